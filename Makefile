@@ -74,10 +74,10 @@ fuzz: ## Feed a decoder until it fails or you stop it: make fuzz TARGET=log
 	cd fuzz && $(cargo) run --bin seeds
 	$(cargo) fuzz run --sanitizer none $(or $(TARGET),log) -- -rss_limit_mb=2048 -timeout=5
 
-bench: ## Build for speed and measure this machine
+bench: ## Build for speed and measure this machine, RUNS=5 times; needs 25 GB of disk
 	@tools/need.sh build
 	$(cargo) build --locked --release
-	@$(release) bench all
+	@$(release) bench all large-state $(if $(RUNS),--runs $(RUNS))
 
 bench-connectors: ## Sinks and the change stream beside their bare clients, on servers of their own
 	@tools/need.sh test

@@ -25,5 +25,7 @@ pub mod object;
 mod pack;
 pub mod savepoint;
 pub mod seal;
+pub mod spilled;
+pub mod sstable;
 pub mod store;
 pub mod sweep;

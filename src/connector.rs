@@ -38,7 +38,7 @@ pub mod database;
 mod formats;
 mod idempotent;
 mod metadata;
-mod options;
+pub(crate) mod options;
 pub mod registry;
 mod scan;
 mod secret;

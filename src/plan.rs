@@ -85,6 +85,8 @@ pub struct Settings {
     pub unbounded_state: bool,
     /// Memory that each process may use, in bytes. None: no limit, but `highwater run` takes that of its container.
     pub memory_limit: Option<u64>,
+    /// State that each process keeps in memory before it spills to disk, in bytes. None: a quarter of the memory limit.
+    pub state_memory: Option<u64>,
 }
 
 /// Distance between two checkpoints.
@@ -112,6 +114,7 @@ impl Default for Settings {
             state_ttl: None,
             unbounded_state: false,
             memory_limit: None,
+            state_memory: None,
         }
     }
 }

@@ -11,7 +11,8 @@
 
 mod acknowledgements;
 mod async_lookup;
-pub(crate) mod begin;
+mod begin;
+mod beginning;
 mod collections;
 mod committer;
 pub mod control;
@@ -21,6 +22,8 @@ mod epoch_buffer;
 pub(crate) mod exchange;
 mod follow;
 pub mod io_thread;
+mod join_filter;
+mod local;
 pub mod memory;
 pub mod mesh;
 pub mod metrics;
@@ -30,14 +33,18 @@ mod poller;
 mod publisher;
 pub mod replay;
 mod reservations;
+mod restore;
 pub mod simulate;
 mod sink;
 mod snapshots;
 mod source;
 pub mod spawn;
+mod spill;
+mod staged;
 mod staging;
 mod step_checkpoint;
 mod steps;
+mod suspect;
 mod tap;
 pub mod upgrade;
 pub mod usage;
@@ -46,9 +53,10 @@ mod watermarks;
 mod worker;
 mod writer;
 
-pub use begin::{Maintenance, StartFrom, StartOptions};
+pub use begin::{StartFrom, StartOptions};
+pub use beginning::Maintenance;
 pub use reservations::release_sources;
-pub use source::Suspect;
+pub use suspect::Suspect;
 
 use crate::checkpoint::store::Store;
 use crate::connector::Context;
@@ -57,11 +65,12 @@ use crate::plan::Plan;
 use crate::time::Clock;
 use control::RunControl;
 use io_thread::Offload;
+use local::Local;
 use memory::Watchdog;
 use mesh::{Guard, Mesh, Peers};
 use metrics::{Metrics, Snapshot};
 use replay::Replay;
-use source::LastRead;
+use spill::budget::Budget;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -69,11 +78,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use suspect::LastRead;
 use timely::communication::WorkerGuards;
 use timely::dataflow::operators::probe::Handle;
 use timely::{CommunicationConfig, WorkerConfig};
 use views::{ViewStore, Views};
-use worker::{CheckpointOptions, Local, SLEEP_MAX};
+use worker::{CheckpointOptions, SLEEP_MAX};
 
 /// Interval at which failures, stop requests and counters are exchanged with the other processes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -164,7 +174,6 @@ impl Environment {
 pub fn start_with(plan: Plan, workers: Workers, environment: Environment) -> Result<Running> {
     plan.check()?;
     let (embedded_broker, clock) = (environment.embedded_broker.clone(), Arc::clone(&environment.clock));
-    let past = environment.past(&plan)?;
     let control = Arc::new(RunControl::default());
     let (first, count) = match &workers {
         Workers::Threads(threads) => (0, *threads),
@@ -173,6 +182,8 @@ pub fn start_with(plan: Plan, workers: Workers, environment: Environment) -> Res
             (process * threads, threads)
         }
     };
+    let budget = Budget::of(&plan.settings, count, &environment.offload)?;
+    let past = environment.past(&plan)?;
     let metrics = Arc::new(Metrics::new(&plan, first, count, Arc::clone(&clock)));
     let watch = |limit| Watchdog::start(limit, count.max(1), Arc::clone(&control), Arc::clone(&metrics));
     let watchdog = plan.settings.memory_limit.map(watch).transpose()?;
@@ -201,6 +212,7 @@ pub fn start_with(plan: Plan, workers: Workers, environment: Environment) -> Res
         workers: local,
         control: shared_control,
         metrics: metrics_of_all,
+        budget,
         view_store: shared_view_store,
         past,
     };
@@ -232,6 +244,7 @@ struct ProcessContext {
     workers: Range<usize>,
     control: Arc<RunControl>,
     metrics: Arc<Metrics>,
+    budget: Arc<Budget>,
     view_store: Arc<ViewStore>,
     past: Past,
 }
@@ -244,6 +257,7 @@ fn work(worker: &mut timely::worker::Worker, shared: &ProcessContext, step: &imp
         workers,
         control,
         metrics,
+        budget,
         view_store,
         past: Past { checkpoints: kept, replay },
     } = shared;
@@ -253,6 +267,7 @@ fn work(worker: &mut timely::worker::Worker, shared: &ProcessContext, step: &imp
         context: context.clone(),
         control: Arc::clone(control),
         metrics: Arc::clone(metrics),
+        budget: Arc::clone(budget),
         probe: Handle::new(),
         early_tick: Rc::default(),
         workers: workers.clone(),

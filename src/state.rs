@@ -4,6 +4,8 @@
 //! given all deltas in order has the same state again. Given only the rows whose key groups a worker owns, it has that worker's share. No
 //! table says which worker wrote it.
 
+pub mod records;
+
 use crate::batch::keys::{KEY_GROUPS, hash_keys};
 use crate::batch::{Batch, batch_of, from_arrow, take_rows};
 use crate::error::{Error, Result};

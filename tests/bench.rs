@@ -175,3 +175,10 @@ fn idle_pipelines_are_measured_on_a_server() {
     std::fs::write(&file, idle.to_string()).unwrap();
     highwater::bench::Earlier::read(file.path()).expect("--against takes what --json has written");
 }
+
+#[test]
+fn large_state_is_verified_and_restarted_from() {
+    let results = &bench(&["large-state", "--rows", "50000", "--runs", "1"])[0];
+    assert_eq!(number(results, "/queries/2/keys"), 25_000.0);
+    assert!(number(results, "/restart_bytes") > 3e6, "{results}");
+}

@@ -2,6 +2,13 @@
 
 use std::process::Command;
 
+/// Queries that keep all rows, each with arguments of `run` and the start of its largest step's name.
+const GROWING: [(&str, &[&str], &str); 3] = [
+    ("SELECT id, max(text) FROM t GROUP BY id", &[], "max by id"),
+    ("SELECT a.id, b.text FROM t a JOIN t b ON a.id = b.id", &["--processes", "2"], "join"),
+    ("SELECT a.id, b.text FROM t a FULL JOIN t b ON a.id = b.id", &["--workers", "2"], "full join"),
+];
+
 /// Exit code and messages of `query` over `rows` rows of 4 KiB, with a limit of 300 MiB.
 fn run(rows: u64, query: &str, arguments: &[&str]) -> (Option<i32>, String) {
     let folder = tempfile::tempdir().unwrap();
@@ -19,13 +26,9 @@ fn run(rows: u64, query: &str, arguments: &[&str]) -> (Option<i32>, String) {
 }
 
 #[test]
-fn state_beyond_the_limit_ends_the_run_and_its_step_is_named() {
-    for (query, arguments, step) in [
-        ("SELECT id, max(text) FROM t GROUP BY id", &[][..], "max by id"),
-        ("SELECT a.id, b.text FROM t a JOIN t b ON a.id = b.id", &["--processes", "2"], "join"),
-        ("SELECT a.id, b.text FROM t a FULL JOIN t b ON a.id = b.id", &["--workers", "2"], "full join"),
-    ] {
-        let (code, errors) = run(500_000, query, arguments);
+fn state_that_is_kept_in_memory_beyond_the_limit_ends_the_run_and_its_step_is_named() {
+    for (query, arguments, step) in GROWING {
+        let (code, errors) = run(500_000, query, &[arguments, &["--set", "state_memory=1 GiB"]].concat());
         assert_eq!(code, Some(2), "{query}: {errors}");
         let error = errors.split_once("out of memory: ").unwrap_or_else(|| panic!("{query}: {errors}")).1;
         assert!(
@@ -39,4 +42,13 @@ fn state_beyond_the_limit_ends_the_run_and_its_step_is_named() {
 fn more_than_the_limit_may_flow_through() {
     let (code, errors) = run(100_000, "SELECT id, text FROM t", &[]);
     assert_eq!(code, Some(0), "{errors}");
+}
+
+#[test]
+fn state_larger_than_the_limit_goes_to_disk() {
+    for (query, _, step) in GROWING {
+        let (code, errors) = run(80_000, query, &[]);
+        assert_eq!(code, Some(0), "{query}: {errors}");
+        assert!(errors.lines().any(|line| line.contains("state moves to disk") && line.contains(step)), "{errors}");
+    }
 }

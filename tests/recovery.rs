@@ -3,7 +3,9 @@
 use crate::support::clock::WildClock;
 use crate::support::functions;
 use crate::support::outside::{Life, Outside, StagedSink};
-use crate::support::pipeline::{MINUTE, Shape, Table, for_seeds, plan, run, run_by, sorted, texts, within};
+use crate::support::pipeline::{
+    MINUTE, Shape, Table, assert_same, for_seeds, plan, run, run_by, sorted, texts, within,
+};
 use crate::support::queries::{QUERIES, text};
 use crate::support::web::Web;
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
@@ -243,6 +245,27 @@ fn a_query_that_is_added_leaves_the_state_of_the_others() {
 #[test]
 fn what_is_published_over_many_lives_is_what_one_long_life_says() {
     many_lives(20, &|_| Arc::new(SystemClock::default()));
+}
+
+/// Each life has its own budget, so state goes to disk and back, and runs are restored beside deltas.
+#[test]
+fn every_query_says_the_same_with_its_state_on_disk() {
+    for_seeds(1, |rng| {
+        for (query, sql) in QUERIES.iter().enumerate() {
+            let table = Table::random(rng);
+            let with = |bytes: u64| format!("SET 'state_memory' = '{bytes}'; {}", text(&table, query));
+            let (expected, in_memory) = run(&with(1 << 30), &table, Shape::Threads(1));
+            let (found, on_disk) = run(&with(0), &table, Shape::Threads(rng.random_range(1..3)));
+            assert_same(&found, &expected, sql);
+            assert_eq!(on_disk.late_rows(), in_memory.late_rows(), "{sql}");
+            let budgets: [u64; 7] = std::array::from_fn(|_| [0, 0, 5000, 1 << 30][rng.random_range(0..4)]);
+            let text_of = |life: u32| with(budgets[life as usize % budgets.len()]);
+            let (found, _) = run_in_changing_lives(rng, &table, &text_of, &mut |rng| rng.random_range(1..4), &|_| {
+                Arc::new(SystemClock::default())
+            });
+            assert_same(&found, &expected, sql);
+        }
+    });
 }
 
 /// Also where the wall clock jumps by an hour and back while it runs: what is young is not swept for old.

@@ -114,13 +114,14 @@ impl Definition {
         let (single, records_max) = (rng.random_bool(0.2), rng.random_range(1..60));
         let nobody = Life::new(world, 0, 0);
         let sink = broker.sink(&nobody, single, records_max);
-        let plan = plan(
+        let mut plan = plan(
             &text,
             &Builtin::default()
                 .with_source("t", table.source())
                 .with_source("newest", table.newest())
                 .with_sink("out", sink),
         );
+        plan.settings.state_memory = pipeline::random_state_memory(rng);
         let upkeep = Maintenance {
             deltas_min: rng.random_range(0..5),
             sweep_every: rng.random_range(1..4),
@@ -240,7 +241,7 @@ impl Oracles {
         for committed in log.checkpoints().rev().take(retain).chain(log.latest_checkpoint()) {
             let manifest = Manifest::read(world.store(), &committed.manifest_ref())
                 .map_err(|error| format!("checkpoint {}: {error:?}", committed.epoch))?;
-            for object in manifest.state.iter().chain(&manifest.outputs) {
+            for object in manifest.objects() {
                 if !there.contains(&object.path) {
                     return Err(format!("checkpoint {} names {}, which is not there", committed.epoch, object.path));
                 }

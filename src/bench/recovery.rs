@@ -48,6 +48,7 @@ const PAYLOAD_LENGTH: usize = 84;
 
 const PIPELINE: &str = "
 SET 'pipeline.name' = '{name}';
+SET 'state_memory' = '1024 GiB';
 SET 'checkpoint_store' = '{store}';
 SET 'checkpoint_interval' = '{interval}';
 CREATE TABLE filled (k BIGINT, payload STRING) WITH (

@@ -1,7 +1,9 @@
-//! This program as a child that supervises pipelines: `highwater run` with checkpoints, or `highwater server`.
+//! This program as a child: `highwater run`, or `highwater server`.
 
+use super::meter::ResourceUsage;
 use crate::error::{Error, Result};
 use crate::runtime::spawn::descendants;
+use crate::runtime::usage;
 use crate::time::{Clock, SystemClock};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -10,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-const STOP_TIMEOUT: Duration = Duration::from_secs(120);
+const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The supervising process. Dropping it ends all processes.
@@ -21,13 +23,13 @@ pub struct Supervised {
 }
 
 impl Supervised {
-    /// Starts the program in the folder of `log`, the file for its standard error.
+    /// Starts the program in the folder of `log`, the file for its standard error. Its output goes to a file beside that.
     pub fn start(arguments: &[&str], log: &Path) -> Result<Self> {
         let cannot = |error: std::io::Error| Error::unavailable(format!("the pipeline cannot be started: {error}"));
         let said = File::create(log).map_err(cannot)?;
         let mut command = Command::new(std::env::current_exe().map_err(cannot)?);
         command.args(arguments).current_dir(log.parent().unwrap_or(log));
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(said);
+        command.stdin(Stdio::null()).stdout(File::create(log.with_extension("out")).map_err(cannot)?).stderr(said);
         command.spawn().map(|child| Supervised { child, log: log.to_owned() }).map_err(cannot)
     }
 
@@ -57,6 +59,38 @@ impl Supervised {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
+    }
+
+    /// The standard output so far.
+    pub fn printed(&self) -> String {
+        printed(&self.log)
+    }
+
+    /// Waits until the process has printed `text`, as [`Supervised::until`] does.
+    pub fn until_printed(&mut self, text: &str, patience: Duration, clock: &SystemClock) -> Result<()> {
+        let log = self.log.clone();
+        self.until(&format!("it prints '{text}'"), patience, clock, || Ok(printed(&log).contains(text).then_some(())))
+    }
+
+    /// Waits for a process that has just started to end by itself, and returns the resources that it has used.
+    pub fn finish(&mut self, patience: Duration) -> Result<ResourceUsage> {
+        let (clock, cpu_before, mut memory_peak_bytes) = (SystemClock::default(), usage::cpu_of_children()?, 0);
+        loop {
+            memory_peak_bytes = usage::of_process(self.id()).1.max(memory_peak_bytes);
+            match self.child.try_wait() {
+                Ok(Some(status)) if status.success() => break,
+                Ok(Some(status)) => return Err(self.ended(&format!("with {status}"))),
+                _ if clock.monotonic() > patience => return Err(Error::internal("the pipeline does not end")),
+                _ => std::thread::sleep(POLL_INTERVAL.min(clock.monotonic() / 20)),
+            }
+        }
+        Ok(ResourceUsage {
+            prepare_seconds: 0.0,
+            wall_seconds: clock.monotonic().as_secs_f64(),
+            cpu_seconds: usage::cpu_of_children()?.saturating_sub(cpu_before).as_secs_f64(),
+            memory_before_bytes: 0,
+            memory_peak_bytes,
+        })
     }
 
     fn ended(&self, how: &str) -> Error {
@@ -97,4 +131,8 @@ pub fn signal(id: u32, signal: Signal) {
     if let Ok(id) = i32::try_from(id) {
         kill(Pid::from_raw(id), signal).unwrap_or_default();
     }
+}
+
+fn printed(log: &Path) -> String {
+    std::fs::read_to_string(log.with_extension("out")).unwrap_or_default()
 }

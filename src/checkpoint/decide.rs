@@ -4,6 +4,7 @@ use super::manifest::StepState;
 use super::object::{ObjectRef, SectionKind};
 use crate::plan::Identity;
 use crate::time::Watermark;
+use std::ops::Range;
 
 /// Finds the objects of `state` that no restore needs, because newer bases cover all of their key groups.
 ///
@@ -27,6 +28,36 @@ pub fn superseded(state: &[ObjectRef]) -> Vec<bool> {
         gone[at] = reached >= end && !bases.is_empty();
     }
     gone
+}
+
+/// The objects with state of the key groups `own`, each with the groups to read from it. A base replaces all earlier objects
+/// for its groups.
+pub fn parts_of<'a>(objects: &'a [ObjectRef], own: &Range<usize>) -> Vec<(&'a ObjectRef, Vec<Range<usize>>)> {
+    let mut sorted: Vec<&ObjectRef> = objects.iter().collect();
+    sorted.sort_by_key(|object| (object.epoch, !object.base));
+    let mut parts = Vec::new();
+    for object in &sorted {
+        let whole = own.start.max(object.groups.0)..own.end.min(object.groups.1);
+        let mut left: Vec<Range<usize>> = std::iter::once(whole).collect();
+        let hides = |base: &&&ObjectRef| {
+            let later = base.epoch > object.epoch || (base.epoch == object.epoch && !object.base);
+            base.base && later && base.path != object.path
+        };
+        for base in sorted.iter().filter(hides) {
+            left = without_groups(left, &(base.groups.0..base.groups.1));
+        }
+        left.retain(|part| part.start < part.end);
+        if !left.is_empty() {
+            parts.push((*object, left));
+        }
+    }
+    parts
+}
+
+/// The key groups of `parts` that are not in `hidden`.
+pub fn without_groups(parts: Vec<Range<usize>>, hidden: &Range<usize>) -> Vec<Range<usize>> {
+    let around = |part: Range<usize>| [part.start..part.end.min(hidden.start), part.start.max(hidden.end)..part.end];
+    parts.into_iter().flat_map(around).filter(|part| !part.is_empty()).collect()
 }
 
 /// True if the deltas in `object` are obsolete: they hold only windows that have closed, by the watermarks of their steps. `mark_of`

@@ -131,7 +131,7 @@ fn chain<'a>(store: &Store, log: &'a Log, end: Committed<'a>) -> (Vec<Committed<
 fn imported(store: &Store, committed: Committed<'_>) -> bool {
     let folder = format!("g{}/import/", committed.generation);
     match Manifest::read(store, &committed.manifest_ref()) {
-        Ok(manifest) => manifest.state.iter().any(|object| object.path.starts_with(&folder)),
+        Ok(manifest) => manifest.state_objects().any(|object| object.path.starts_with(&folder)),
         // the manifest is gone, so nothing is known of the epochs before
         Err(_) => true,
     }

@@ -2,19 +2,24 @@
 
 use super::object::{ObjectRef, checked};
 use super::seal::{checksum, seal, unseal};
+use super::spilled::SpilledState;
 use super::store::Store;
 use crate::connector::SplitStart;
 use crate::error::{Error, Result};
 use crate::time::{Epoch, Micros, Watermark};
 use serde::{Deserialize, Serialize};
+use std::collections::HashSet;
 
-/// Version of the format, which this program writes and reads.
+/// Version of the format.
 pub const VERSION: u32 = 1;
+
+/// Version of a manifest with spilled state, which a program that knows only the first must refuse.
+pub const VERSION_WITH_RUNS: u32 = 2;
 
 /// The contents of a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Version of the format: [`VERSION`].
+    /// Version of the format: [`VERSION`] or [`VERSION_WITH_RUNS`].
     pub version: u32,
     /// The generation that took it.
     pub generation: u64,
@@ -32,6 +37,9 @@ pub struct Manifest {
     pub sinks: Vec<SinkState>,
     /// Objects with state, in the order in which they are restored.
     pub state: Vec<ObjectRef>,
+    /// State that is in sorted runs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spilled: Vec<SpilledState>,
     /// Objects whose records are not all published; some may be in `state`, too.
     pub outputs: Vec<ObjectRef>,
     /// Time of the checkpoint, by the wall clock.
@@ -94,6 +102,28 @@ pub struct ManifestRef {
 }
 
 impl Manifest {
+    /// The distinct objects with state: deltas, bases and SSTables.
+    pub fn state_objects(&self) -> impl Iterator<Item = &ObjectRef> {
+        // workers share SSTables after their number has changed
+        let mut seen = HashSet::new();
+        self.state
+            .iter()
+            .chain(self.spilled.iter().flat_map(SpilledState::objects).filter(move |object| seen.insert(&object.path)))
+    }
+
+    /// All objects. One with both state and records comes twice.
+    pub fn objects(&self) -> impl Iterator<Item = &ObjectRef> {
+        self.state_objects().chain(&self.outputs)
+    }
+
+    /// All references to objects, to change their paths.
+    pub(super) fn objects_mut(&mut self) -> impl Iterator<Item = &mut ObjectRef> {
+        self.state
+            .iter_mut()
+            .chain(self.spilled.iter_mut().flat_map(SpilledState::objects_mut))
+            .chain(&mut self.outputs)
+    }
+
     /// Writes the manifest. It counts once a record of the log refers to it.
     pub fn write(&self, store: &Store) -> Result<ManifestRef> {
         let bytes = seal(self)?;
@@ -118,8 +148,8 @@ impl Manifest {
     pub(super) fn parse(bytes: &[u8]) -> Result<Manifest> {
         let manifest: Manifest = unseal(bytes)?;
         match manifest.version {
-            VERSION => Ok(manifest),
-            other => Err(Error::corrupt(format!("it has version {other}, and this program knows {VERSION}"))),
+            VERSION | VERSION_WITH_RUNS => Ok(manifest),
+            other => Err(Error::corrupt(format!("it has version {other}, and this program knows {VERSION_WITH_RUNS}"))),
         }
     }
 }

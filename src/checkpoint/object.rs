@@ -29,7 +29,7 @@ use std::io::Read;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 const MAGIC: &[u8; 8] = b"HWOBJECT";
-/// Version that is written. Version 1 has neither packed columns nor uncompressed sections.
+/// Version that is written. Version 1 has neither packed columns nor uncompressed sections; version 3 is an SSTable.
 const VERSION: u32 = 2;
 const VERSIONS: std::ops::RangeInclusive<u32> = 1..=VERSION;
 const HEAD: usize = 16;
@@ -42,7 +42,7 @@ const RAW_BYTES_MAX: usize = 256 << 20;
 const WINDOW_LOG_MAX: u32 = 27;
 
 /// Reference to an object, with a summary of its sections.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectRef {
     /// Path below the pipeline's folder, or below that of the savepoint that it is in.
     pub path: String,

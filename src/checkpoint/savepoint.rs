@@ -39,7 +39,7 @@ pub fn save(store: &Store, log: &mut Log, generation: u64, epoch: Epoch, name: &
     let path = format!("savepoints/{name}");
     let folder = store.below(&path);
     let mut copied: Vec<String> = Vec::new();
-    for object in manifest.state.iter_mut().chain(&mut manifest.outputs) {
+    for object in manifest.objects_mut() {
         let bytes = bytes_of(store, object)?;
         object.path = format!("objects/{}", &object.blake3[..32]);
         // an object with state and records is in both lists
@@ -137,7 +137,7 @@ pub fn savepoint_at(place: &str) -> Result<Option<(Store, Manifest)>> {
 
 /// Copies the objects of `manifest`, opened from the savepoint `folder`, into `store`, for `generation` to restore.
 pub fn import(folder: &Store, mut manifest: Manifest, store: &Store, generation: u64) -> Result<Manifest> {
-    for object in manifest.state.iter_mut().chain(&mut manifest.outputs) {
+    for object in manifest.objects_mut() {
         let bytes = bytes_of(folder, object)?;
         object.path = format!("g{generation}/import/{}.hw", &object.blake3[..32]);
         // repeated after a crash, this writes the same bytes

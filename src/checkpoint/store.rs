@@ -14,6 +14,7 @@ use crate::time::{Clock, Micros, SystemClock};
 use bytes::Bytes;
 use rand::rngs::{OsRng, StdRng};
 use rand::{Rng, SeedableRng, TryRngCore};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,6 +94,10 @@ trait Backend: Send + Sync {
     /// True for a directory of this machine.
     fn is_local(&self) -> bool {
         false
+    }
+    /// The file of an object, if it can be read in place.
+    fn file(&self, _path: &str) -> Option<PathBuf> {
+        None
     }
 }
 
@@ -226,6 +231,13 @@ impl Store {
     /// `Corrupt` if it is larger.
     pub fn get_within(&self, path: &str, bytes_max: u64) -> Result<Option<Bytes>> {
         self.retry_at("read", path, |whole| self.backend.get(whole, bytes_max))
+    }
+
+    /// Opens `path` to read parts of it, if it is a file of this machine and has `bytes` bytes. Otherwise it has to be read whole.
+    pub(super) fn open_file(&self, path: &str, bytes: u64) -> Option<File> {
+        check_path(path).ok()?;
+        let path = self.backend.file(&format!("{}{path}", self.root))?;
+        path.metadata().ok().filter(|found| found.is_file() && found.len() == bytes).and_then(|_| File::open(path).ok())
     }
 
     /// Lists the objects below the folder `prefix`, sorted by path; all objects of the pipeline if it is empty.

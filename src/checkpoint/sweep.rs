@@ -110,7 +110,7 @@ fn mark(store: &Store, log: &Log, retain: usize) -> Result<Needed> {
     for committed in &kept {
         if needed.paths.insert(committed.manifest.to_owned()) {
             let manifest = Manifest::read(store, &committed.manifest_ref())?;
-            needed.paths.extend(manifest.state.into_iter().chain(manifest.outputs).map(|object| object.path));
+            needed.paths.extend(manifest.objects().map(|object| object.path.clone()));
         }
     }
     needed.savepoints.extend(log.savepoints().map(|(_, name, ..)| name.to_owned()));

@@ -2,25 +2,28 @@
 
 use super::progress::short;
 use crate::bench::{
-    self, Case, ChangeStream, Earlier, IdleServer, LimitRuns, Measured, Run, SEED, SinkRates, Spread, Suite, Workload,
+    self, Case, ChangeStream, Earlier, IdleServer, LargeState, LimitRuns, Measured, Run, SEED, SinkRates, Spread,
+    Suite, Workload,
 };
 use crate::error::{Error, Result};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
+use serde::Serialize;
 use serde_json::json;
+use std::fmt::Display;
 use std::path::PathBuf;
 
 /// Argument that selects every workload.
 const ALL: &str = "all";
 
 /// Workloads with a report of their own.
-const STANDALONE: [&str; 3] = [IdleServer::NAME, ChangeStream::NAME, SinkRates::NAME];
+const STANDALONE: [&str; 4] = [LargeState::NAME, IdleServer::NAME, ChangeStream::NAME, SinkRates::NAME];
 
 /// Arguments of `bench`.
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// Workloads to measure
+    /// Workloads to measure; `large-state` needs 25 GB of disk, so `all` leaves it out
     #[arg(default_values = [ALL], value_parser = PossibleValuesParser::new(Workload::ALL.map(Workload::name).into_iter().chain(STANDALONE).chain([ALL])))]
     workloads: Vec<String>,
     /// Queries of the nexmark workload [default: all]
@@ -67,6 +70,15 @@ pub struct Arguments {
     task: Option<String>,
 }
 
+impl Arguments {
+    /// Prints the `results` of a workload with a report of its own.
+    fn print(&self, workload: &str, results: &(impl Serialize + Display)) {
+        let mut line = json!(results);
+        line["case"] = json!({ "workload": workload });
+        println!("{}", if self.json { line.to_string() } else { results.to_string() });
+    }
+}
+
 /// Runs the benchmarks and prints their results.
 pub fn run(arguments: &Arguments) -> Result<()> {
     if let Some(task) = &arguments.task {
@@ -79,24 +91,23 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         && arguments.workloads.iter().any(|name| name == ChangeStream::NAME || name == ALL)
     {
         let rates = ChangeStream::measure(url, arguments.rows.unwrap_or(1_000_000), arguments.runs.into())?;
-        let mut line = json!(rates);
-        line["case"] = json!({ "workload": ChangeStream::NAME });
-        println!("{}", if arguments.json { line.to_string() } else { rates.to_string() });
+        arguments.print(ChangeStream::NAME, &rates);
     }
     if arguments.workloads.iter().any(|name| !STANDALONE.contains(&name.as_str())) {
         measure_rates(arguments)?;
     }
     if arguments.workloads.iter().any(|name| name == IdleServer::NAME || name == ALL) {
         let idle = IdleServer::measure(arguments.pipelines.into(), arguments.runs.into())?;
-        let mut line = json!(idle);
-        line["case"] = json!({ "workload": IdleServer::NAME });
-        println!("{}", if arguments.json { line.to_string() } else { idle.to_string() });
+        arguments.print(IdleServer::NAME, &idle);
+    }
+    // not part of `all`, which must not fill a disk
+    if arguments.workloads.iter().any(|name| name == LargeState::NAME) {
+        let results = LargeState::measure(arguments.rows.unwrap_or(LargeState::KEYS), arguments.runs.into())?;
+        arguments.print(LargeState::NAME, &results);
     }
     for url in &arguments.sink {
         let rates = SinkRates::measure(url, arguments.rows, arguments.runs.into())?;
-        let mut line = json!(rates);
-        line["case"] = json!({ "workload": SinkRates::NAME });
-        println!("{}", if arguments.json { line.to_string() } else { rates.to_string() });
+        arguments.print(SinkRates::NAME, &rates);
     }
     Ok(())
 }

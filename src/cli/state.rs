@@ -199,7 +199,7 @@ fn ls(place: &Place, connectors: &dyn Connectors) -> Result<()> {
         let (taken, objects, bytes) = match &line.manifest {
             Ok(manifest) => {
                 let bytes = format_bytes(state_bytes(manifest));
-                (format_micros(manifest.created), manifest.state.len().to_string(), bytes)
+                (format_micros(manifest.created), manifest.state_objects().count().to_string(), bytes)
             }
             Err(_) => ("?".into(), "?".into(), "?".into()),
         };
@@ -231,7 +231,7 @@ fn ls_json(store: &Store, log: &Log, lines: &[Line]) -> Value {
             "generation": line.committed.generation,
             "record": line.committed.number,
             "created_us": manifest.map(|manifest| manifest.created),
-            "objects": manifest.map(|manifest| manifest.state.len()),
+            "objects": manifest.map(|manifest| manifest.state_objects().count()),
             "state_bytes": manifest.map(state_bytes),
             "ended": line.committed.ended,
             "stopped": line.committed.stopped,
@@ -357,7 +357,7 @@ struct Sum {
 }
 
 /// Totals of the sections of this kind, by step and table.
-fn sums(objects: &[ObjectRef], kind: SectionKind) -> BTreeMap<(String, String), Sum> {
+fn sums<'a>(objects: impl IntoIterator<Item = &'a ObjectRef>, kind: SectionKind) -> BTreeMap<(String, String), Sum> {
     let mut sums: BTreeMap<(String, String), Sum> = BTreeMap::new();
     for object in objects {
         for section in object.sections.iter().filter(|section| section.kind == kind) {
@@ -394,7 +394,7 @@ fn show_text(store: &Store, manifest: &Manifest) -> String {
         shortened(&manifest.fingerprint),
     )];
     let mut steps = table(["step", "watermark", "table", "rows", "bytes", "objects", "key groups"]);
-    let state = sums(&manifest.state, SectionKind::State);
+    let state = sums(manifest.state_objects(), SectionKind::State);
     for step in &manifest.steps {
         let mut own = state.iter().filter(|((name, _), _)| *name == step.name).peekable();
         if own.peek().is_none() {
@@ -446,7 +446,7 @@ fn show_text(store: &Store, manifest: &Manifest) -> String {
 
 fn show_json(store: &Store, manifest: &Manifest) -> Value {
     let groups = |groups: &[(usize, usize)]| groups.iter().map(|(start, end)| json!([start, end])).collect::<Vec<_>>();
-    let state = sums(&manifest.state, SectionKind::State);
+    let state = sums(manifest.state_objects(), SectionKind::State);
     let tables = |name: &str| {
         let own = state.iter().filter(|((step, _), _)| step == name);
         let table = |((_, table), sum): (&(String, String), &Sum)| {
@@ -503,14 +503,14 @@ fn show_json(store: &Store, manifest: &Manifest) -> Value {
         "steps": steps.collect::<Vec<_>>(),
         "sources": sources.collect::<Vec<_>>(),
         "sinks": sinks.collect::<Vec<_>>(),
-        "objects": manifest.state,
+        "objects": manifest.state_objects().collect::<Vec<_>>(),
         "outputs": manifest.outputs,
     })
 }
 
 /// Total size of the objects that a restore of the checkpoint reads.
 fn state_bytes(manifest: &Manifest) -> u64 {
-    manifest.state.iter().fold(0, |sum, object| sum.saturating_add(object.bytes))
+    manifest.state_objects().fold(0, |sum, object| sum.saturating_add(object.bytes))
 }
 
 /// The first digits of a fingerprint, enough to tell plans apart.

@@ -6,7 +6,7 @@ use crate::connector::builtin::Builtin;
 use crate::connector::memory::MemorySource;
 use crate::operator::{MultiInputOperator, Output};
 use crate::plan::Plan;
-use crate::runtime::operators::{StepOperator, operator_of, restore};
+use crate::runtime::operators::{StepOperator, operator_of};
 use crate::sql::{self, Text};
 use crate::state::{Delta, Table};
 use crate::time::Watermark;
@@ -160,4 +160,10 @@ fn take_back(bytes: &[u8]) -> bool {
             .and_then(|()| drain(operator.as_mut(), 8, Watermark::END))
             .is_ok()
     })
+}
+
+/// Restores `operator` from its deltas. `mark` is its watermark at the checkpoint.
+fn restore(operator: &mut dyn MultiInputOperator, deltas: Vec<Delta>, mark: Watermark) -> crate::error::Result<()> {
+    deltas.into_iter().try_for_each(|delta| operator.restore(delta))?;
+    operator.restored(mark)
 }

@@ -3,7 +3,7 @@
 use super::{Target, join, parts, reseal_parts, rows, unsealed};
 use crate::broker::fact::{Committed, Fact, TopicPartition};
 use crate::broker::{Config, batch, server::Server};
-use crate::checkpoint::decide::{match_steps, superseded};
+use crate::checkpoint::decide::{match_steps, parts_of, superseded};
 use crate::checkpoint::log::{Binding, Log, Record, SourceBinding};
 use crate::checkpoint::manifest::{Manifest, ManifestRef, SinkState, SourceState, SplitState, StepState, VERSION};
 use crate::checkpoint::object::{self, ObjectRef, Section};
@@ -17,7 +17,6 @@ use crate::connector::kafka::progress::Marker;
 use crate::connector::kafka::source::PartitionRange;
 use crate::connector::kafka::staged::{self, Staged};
 use crate::plan::Identity;
-use crate::runtime::begin::parts_of;
 use crate::state::{Table, groups_of};
 use crate::time::{SplitReport, Watermark};
 use bytes::Bytes;
@@ -199,6 +198,7 @@ fn some_manifest(object: &[u8]) -> Manifest {
         }],
         sinks: vec![SinkState { step: "out".into(), table: "out".into(), shards: vec![Some(3), None] }],
         state: vec![reference(object, true, (0, 64)), reference(object, false, (0, 256))],
+        spilled: Vec::new(),
         outputs: vec![reference(object, false, (0, 256))],
         created: 1_000_000,
     }

@@ -45,6 +45,7 @@ const SETTING_FIELDS: &[Field] = &[
     setting(11),
     setting(12),
     setting(13),
+    setting(14),
 ];
 
 /// Field for a setting of SQL, by its index. SQL calls the first one `pipeline.name`.

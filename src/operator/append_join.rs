@@ -4,9 +4,10 @@
 //! paired with the rows of its key that came before it on the other input, so each pair leaves once, in the epoch of its later row.
 //!
 //! State: all rows of both inputs, those of a key chained from the newest to the oldest. It takes the place of a join of collections in
-//! the same plan, so it has no deltas either: after a restore its inputs replay their rows.
+//! the same plan, so checkpoints have none of it: after a restore its inputs replay their rows. Deltas serve to spill it. They have a table
+//! for each input, with the keys and then the stored columns.
 
-use super::join::SLICES;
+use super::join::{SLICES, TABLES};
 use super::row_store::RowStore;
 use super::{MultiInputOperator, Output};
 use crate::batch::keys::nulls_in;
@@ -14,10 +15,10 @@ use crate::batch::{BATCH_ROWS, Batch, batch_of, from_arrow};
 use crate::error::Result;
 use crate::expr::Groups;
 use crate::plan::{JoinKind, JoinStep};
-use crate::state::Delta;
+use crate::state::{Delta, Table};
 use crate::time::{Epoch, Watermark};
-use arrow::array::ArrayRef;
-use arrow::compute::cast;
+use arrow::array::{ArrayRef, BooleanArray, UInt32Array};
+use arrow::compute::{cast, filter_record_batch, take};
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -35,6 +36,8 @@ pub struct AppendJoin {
     sides: [Side; 2],
     /// Rows whose pairs have not all left yet, oldest first.
     probes: VecDeque<Probe>,
+    /// Rows since the last delta; None if no deltas are taken.
+    unsaved: Option<Delta>,
 }
 
 /// The rows of one input.
@@ -42,6 +45,8 @@ struct Side {
     /// The columns of the input that are stored: those of the output and of the condition, ascending.
     columns: Vec<usize>,
     rows: RowStore,
+    /// The columns of its table in a delta.
+    table: SchemaRef,
     /// By row: the row of its key that came before it, or [`END`].
     previous: Vec<u32>,
 }
@@ -69,7 +74,53 @@ impl AppendJoin {
         let key = |column: &usize| Field::new("key", without_size_limit(inputs[0].field(*column).data_type()), true);
         let keys = Groups::new(Arc::new(Schema::new(spec.sides[0].keys.iter().map(key).collect::<Fields>())))?;
         let sides = [Side::new(&spec, 0, inputs[0])?, Side::new(&spec, 1, inputs[1])?];
-        Ok(AppendJoin { spec, schema, keys, newest: Vec::new(), sides, probes: VecDeque::new() })
+        Ok(AppendJoin { spec, schema, keys, newest: Vec::new(), sides, probes: VecDeque::new(), unsaved: None })
+    }
+
+    /// Adds rows of input `port`, given as their `keys` and `stored` columns. If they are `new`, they are paired with those of the other input.
+    fn insert(&mut self, port: usize, keys: &[ArrayRef], stored: &Batch, new: bool) -> Result<()> {
+        let keys = cast_all(keys, self.keys.schema())?;
+        let mut numbers = Vec::with_capacity(stored.num_rows());
+        self.keys.intern(&keys, stored.num_rows(), &mut numbers)?;
+        self.newest.resize(self.keys.len(), [END; 2]);
+        let nulls = nulls_in(&keys).filter(|_| !self.spec.nulls_equal);
+
+        let (side, other) = (&mut self.sides[port], 1 - port);
+        let first = side.rows.rows();
+        side.rows.push_copy(stored)?;
+        for (row, key) in numbers.into_iter().enumerate() {
+            let newest = &mut self.newest[key];
+            side.previous.push(std::mem::replace(&mut newest[port], first + row as u32));
+            if new && newest[other] != END && nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)) {
+                self.probes.push_back(Probe { pair: *newest, chained: other as u8 });
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes a table of rows of input `port`, without those that can have no partner.
+    fn table(&self, port: usize, keys: Vec<ArrayRef>, stored: &Batch) -> Result<Table> {
+        let schema = &self.sides[port].table;
+        let mut rows =
+            batch_of(Arc::clone(schema), cast_all(&[&keys, stored.columns()].concat(), schema)?, stored.num_rows())?;
+        if let Some(nulls) = nulls_in(&keys).filter(|_| !self.spec.nulls_equal) {
+            rows = filter_record_batch(&rows, &BooleanArray::new(nulls.into_inner(), None)).map_err(from_arrow)?;
+        }
+        Ok(Table::new(TABLES[port], rows, (0..keys.len()).collect()))
+    }
+
+    /// The key number of each row of input `port`.
+    fn key_numbers(&self, port: usize) -> UInt32Array {
+        let previous = &self.sides[port].previous;
+        let mut numbers = vec![0; previous.len()];
+        for (key, newest) in (0..).zip(&self.newest) {
+            let mut row = newest[port];
+            while row != END {
+                numbers[row as usize] = key;
+                row = previous[row as usize];
+            }
+        }
+        numbers.into()
     }
 
     /// Takes the next [`BATCH_ROWS`] pairs with equal keys, or fewer if there are no more: the row numbers of each input.
@@ -112,6 +163,15 @@ impl AppendJoin {
     }
 }
 
+/// `columns` with the types of `schema`.
+fn cast_all(columns: &[ArrayRef], schema: &Schema) -> Result<Vec<ArrayRef>> {
+    columns
+        .iter()
+        .zip(schema.fields())
+        .map(|(column, field)| cast(column, field.data_type()).map_err(from_arrow))
+        .collect()
+}
+
 /// The type in which keys of type `of` are kept. All distinct keys are one array, which 32-bit offsets would limit to 2 GiB.
 fn without_size_limit(of: &DataType) -> DataType {
     match of {
@@ -129,30 +189,20 @@ impl Side {
         columns.sort_unstable();
         columns.dedup();
         let rows = RowStore::new(Arc::new(input.project(&columns).map_err(from_arrow)?));
-        Ok(Side { columns, rows, previous: Vec::new() })
+        let table = Arc::new(input.project(&[&spec.sides[side].keys[..], &columns].concat()).map_err(from_arrow)?);
+        Ok(Side { columns, rows, table, previous: Vec::new() })
     }
 }
 
 impl MultiInputOperator for AppendJoin {
     fn on_batch(&mut self, port: usize, batch: Batch, out: &mut Output) -> Result<()> {
         let backlog = !self.probes.is_empty();
-        let keys = self.spec.sides[port].keys.iter().zip(self.keys.schema().fields());
-        let keys = keys.map(|(column, field)| cast(batch.column(*column), field.data_type()).map_err(from_arrow));
-        let keys = keys.collect::<Result<Vec<_>>>()?;
-        let mut numbers = Vec::with_capacity(batch.num_rows());
-        self.keys.intern(&keys, batch.num_rows(), &mut numbers)?;
-        self.newest.resize(self.keys.len(), [END; 2]);
-        let nulls = nulls_in(&keys).filter(|_| !self.spec.nulls_equal);
-
-        let (side, other) = (&mut self.sides[port], 1 - port);
-        let first = side.rows.rows();
-        side.rows.push_copy(&batch.project(&side.columns).map_err(from_arrow)?)?;
-        for (row, key) in numbers.into_iter().enumerate() {
-            let newest = &mut self.newest[key];
-            side.previous.push(std::mem::replace(&mut newest[port], first + row as u32));
-            if newest[other] != END && nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)) {
-                self.probes.push_back(Probe { pair: *newest, chained: other as u8 });
-            }
+        let keys: Vec<ArrayRef> = self.spec.sides[port].keys.iter().map(|key| Arc::clone(batch.column(*key))).collect();
+        let stored = batch.project(&self.sides[port].columns).map_err(from_arrow)?;
+        self.insert(port, &keys, &stored, true)?;
+        if self.unsaved.is_some() {
+            let table = self.table(port, keys, &stored)?;
+            self.unsaved.get_or_insert_default().push(table);
         }
         // Pairs leave while their rows are in the processor's cache. Once rows have more pairs than that, the rest of the epoch's
         // are left to `emit_next`, between whose calls the next steps get their turn.
@@ -186,13 +236,22 @@ impl MultiInputOperator for AppendJoin {
         self.keys.bytes() + size_of_val(self.newest.as_slice()) + rows.sum::<usize>()
     }
 
-    fn track(&mut self) {}
-
-    fn delta(&mut self) -> Result<Delta> {
-        Ok(Delta::default())
+    fn track(&mut self) {
+        self.unsaved.get_or_insert_default();
     }
 
-    fn restore(&mut self, _: Delta) -> Result<()> {
+    fn delta(&mut self) -> Result<Delta> {
+        Ok(self.unsaved.as_mut().map(std::mem::take).unwrap_or_default())
+    }
+
+    fn restore(&mut self, saved: Delta) -> Result<()> {
+        let keys = self.keys.schema().fields().len();
+        for table in saved {
+            let port = usize::from(table.name != TABLES[0]);
+            let rows = table.into_rows(TABLES[port], &self.sides[port].table)?;
+            let stored = rows.project(&(keys..rows.num_columns()).collect::<Vec<_>>()).map_err(from_arrow)?;
+            self.insert(port, &rows.columns()[..keys], &stored, false)?;
+        }
         Ok(())
     }
 
@@ -201,7 +260,16 @@ impl MultiInputOperator for AppendJoin {
     }
 
     fn snapshot(&mut self) -> Result<Delta> {
-        Ok(Delta::default())
+        let (keys, mut tables) = (self.keys.drain()?, Delta::new());
+        for (port, side) in self.sides.iter().enumerate() {
+            let numbers = self.key_numbers(port);
+            for (start, stored) in side.rows.chunks() {
+                let numbers = numbers.slice(start as usize, stored.num_rows());
+                let keys = keys.iter().map(|key| take(key, &numbers, None).map_err(from_arrow));
+                tables.push(self.table(port, keys.collect::<Result<_>>()?, stored)?);
+            }
+        }
+        Ok(tables)
     }
 }
 

@@ -34,7 +34,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// Names of the tables in a delta: waiting rows, versions of keys, and keys without versions.
-const WAITING: &str = "waiting";
+pub(crate) const WAITING: &str = "waiting";
 const VERSIONS: &str = "versions";
 const GONE: &str = "gone";
 

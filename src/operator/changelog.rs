@@ -99,10 +99,11 @@ impl ChangelogState {
         std::mem::take(&mut self.restored)
     }
 
-    /// As [`Operator::snapshot`](super::Operator::snapshot).
+    /// Takes all changes that are in memory: the restored ones, and those since the last delta.
     pub fn snapshot(&mut self) -> Result<Delta> {
-        let restored = self.take_restored();
-        self.table(&restored)
+        let mut changes = self.take_restored();
+        changes.extend(self.unsaved.take().into_iter().flatten());
+        self.table(&changes)
     }
 
     /// Memory in use, in bytes.

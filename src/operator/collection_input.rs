@@ -134,6 +134,11 @@ impl ExpiringRows {
         Ok(dead)
     }
 
+    /// The rows that are held.
+    pub fn rows(&self) -> Vec<Batch> {
+        self.held.values().flatten().cloned().collect()
+    }
+
     /// Memory in use, in bytes.
     pub fn bytes(&self) -> usize {
         bytes_of(self.held.values().flatten())
@@ -215,7 +220,10 @@ impl Operator for CollectionInput {
     }
 
     fn snapshot(&mut self) -> Result<Delta> {
-        self.changelog.snapshot()
+        match &self.expiring {
+            Some(expiring) => self.changelog.table(&expiring.rows()),
+            None => self.changelog.snapshot(),
+        }
     }
 
     fn state_bytes(&self) -> usize {

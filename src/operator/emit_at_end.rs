@@ -56,11 +56,42 @@ impl Operator for EmitAtEnd {
         changes.into_iter().try_for_each(|changes| self.sum.add(changes, self.changelog.schema()))
     }
 
+    fn restored(&mut self, mark: Watermark) -> Result<()> {
+        // the rows have left before the checkpoint, and the pipeline has gone on with other tables
+        if mark == Watermark::END {
+            self.sum = ChangeBuffer::default();
+        }
+        Ok(())
+    }
+
     fn snapshot(&mut self) -> Result<Delta> {
         self.changelog.table(&std::mem::take(&mut self.sum).into_changes())
     }
 
     fn state_bytes(&self) -> usize {
         self.sum.bytes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow::array::{ArrayRef, Int64Array};
+    use std::sync::Arc;
+
+    #[test]
+    fn rows_that_left_before_a_checkpoint_do_not_leave_again() {
+        let rows = Batch::try_from_iter([("n", Arc::new(Int64Array::from(vec![7])) as ArrayRef)]).unwrap();
+        for (mark, batches) in [(Watermark::NONE, 1), (Watermark::END, 0)] {
+            let [mut first, mut second] = [(); 2].map(|()| EmitAtEnd::new(&rows.schema(), vec![0]));
+            let mut out = Output::default();
+            first.track();
+            first.on_batch(rows.clone(), &mut out).unwrap();
+            first.on_epoch(0, mark, &mut Output::default()).unwrap();
+            second.restore(first.delta().unwrap()).unwrap();
+            second.restored(mark).unwrap();
+            second.on_epoch(1, Watermark::END, &mut out).unwrap();
+            assert_eq!(out.drain().count(), batches);
+        }
     }
 }

@@ -76,7 +76,7 @@ impl Operator for Expire {
     }
 
     fn snapshot(&mut self) -> Result<Delta> {
-        self.changelog.snapshot()
+        self.changelog.table(&[self.expiring.rows(), std::mem::take(&mut self.emitted)].concat())
     }
 
     fn state_bytes(&self) -> usize {

@@ -26,7 +26,7 @@ use std::sync::Arc;
 pub(super) const SLICES: usize = 16;
 
 /// Names of the tables in a delta, one for each input.
-const TABLES: [&str; 2] = ["left", "right"];
+pub(crate) const TABLES: [&str; 2] = ["left", "right"];
 
 /// The window join operator.
 pub struct Join {

@@ -78,6 +78,11 @@ impl RowStore {
         Ok(())
     }
 
+    /// All rows as they are stored, each batch behind the number of its first row.
+    pub fn chunks(&self) -> impl Iterator<Item = (u32, &Batch)> {
+        self.starts.iter().copied().zip(&self.chunks)
+    }
+
     /// Locates the rows with these `numbers`, of which there must be at least one.
     pub fn select(&self, numbers: &[u32]) -> Selection<'_> {
         let mut chunks = Vec::new();

@@ -26,7 +26,7 @@ use open::{Item, MergedSessions, OpenSessions};
 use std::sync::Arc;
 
 /// Name of the table in a delta.
-pub(super) const TABLE: &str = "open";
+pub(crate) const TABLE: &str = "open";
 
 /// The rows, or partial sessions, of the open epoch.
 struct EpochInput {

@@ -27,7 +27,7 @@ use std::sync::Arc;
 /// Names of the tables in a delta.
 const GONE: &str = "gone";
 const ROWS: &str = "rows";
-const UNTRACKED: &str = "untracked";
+pub(crate) const UNTRACKED: &str = "untracked";
 
 /// A key's columns, in Arrow's row encoding.
 type Key = Box<[u8]>;

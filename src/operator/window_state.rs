@@ -190,7 +190,8 @@ impl WindowState {
 
     /// Memory in use, in bytes.
     pub fn bytes(&self) -> usize {
-        match &self.held {
+        let restored = self.restored.iter().flat_map(|partials| partials.keys.iter().chain(&partials.values));
+        let held = match &self.held {
             Held::Plain(block) => block.bytes(),
             Held::Tracked(tracked) => {
                 let keys = tracked.keys.chunks.iter().map(|(_, keys)| keys).chain(&tracked.keys.new).flatten();
@@ -199,7 +200,8 @@ impl WindowState {
                     + tracked.lower.bytes()
                     + tracked.upper.bytes()
             }
-        }
+        };
+        held + restored.map(column_bytes).sum::<usize>()
     }
 }
 

@@ -21,8 +21,10 @@ impl Plan {
             Tick::Every(every) => humantime::format_duration(every).to_string(),
             Tick::Rows(rows) => format!("{rows} rows"),
         };
-        let memory = self.settings.memory_limit.map(|limit| format!(", memory limit {}", format_bytes(limit)));
-        let mut text = format!("pipeline {}, tick {tick}{}\n", self.settings.name, memory.unwrap_or_default());
+        let limits = [("memory limit", self.settings.memory_limit), ("state memory", self.settings.state_memory)];
+        let limits: String =
+            limits.iter().filter_map(|(name, bytes)| Some(format!(", {name} {}", format_bytes((*bytes)?)))).collect();
+        let mut text = format!("pipeline {}, tick {tick}{limits}\n", self.settings.name);
         let mut drawn = vec![false; self.steps.len()];
         for id in self.sinks().map(|(id, _)| id).chain(self.views().map(|(id, _)| id)) {
             text.push('\n');

@@ -29,9 +29,9 @@ impl Write for Hasher {
 /// Writes the canonical text of a plan, which is hashed.
 fn describe(plan: &Plan, out: &mut impl Write) -> fmt::Result {
     writeln!(out, "highwater plan 1")?;
-    // the memory limit may differ between processes, and stored fingerprints have no such field
-    let settings = format!("{:?}", Settings { memory_limit: None, ..plan.settings.clone() });
-    writeln!(out, "{}", settings.replace(", memory_limit: None", ""))?;
+    // limits of memory may differ between processes, and stored fingerprints have no such fields
+    let settings = format!("{:?}", Settings { memory_limit: None, state_memory: None, ..plan.settings.clone() });
+    writeln!(out, "{}", settings.replace(", memory_limit: None, state_memory: None", ""))?;
     for (id, step) in plan.steps.iter().enumerate() {
         writeln!(out, "step {id} {:?} {:?} lateness {}", step.name, step.emit, step.lateness)?;
         for input in &step.inputs {

@@ -5,15 +5,13 @@
 //! ```
 //! The record `Start` makes this generation the newest: after it no older one can commit. So the checkpoint is chosen after it.
 
-use super::io_thread::Offload;
-use super::metronome::SplitNames;
+use super::beginning::{Beginning, Checkpoints, skips, state_names};
+use super::local::Local;
 use super::publisher::{Refusals, publish_staged};
-use super::source::{Skip, Suspect};
 use super::spawn::began;
 use super::step_checkpoint::Staged;
+use super::suspect::Suspect;
 use super::upgrade::{Comparison, unpublished};
-use super::worker::Local;
-use crate::checkpoint::decide::{Match, Verdict};
 use crate::checkpoint::log::{Committed, Log, Order, Record, Starter};
 use crate::checkpoint::manifest::{Manifest, SplitState};
 use crate::checkpoint::object::{ObjectRef, SectionKind};
@@ -24,10 +22,8 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::fail;
 use crate::plan::{Plan, SinkStep};
 use crate::time::{Epoch, Micros, Rewind, Watermark};
-use serde::{Deserialize, Serialize};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 use timely::container::CapacityContainerBuilder;
@@ -87,185 +83,6 @@ pub struct StartOptions {
     pub starter: Option<Starter>,
     /// The initiator of the start: a server, with the number of its attempt, or a person.
     pub order: Order,
-}
-
-/// The start of a run, as worker 0 announces it to all workers.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Beginning {
-    /// Number of this generation.
-    pub generation: u64,
-    /// See [`ShardName::incarnation`].
-    pub incarnation: String,
-    /// The first epoch of the run; higher than any that was ever committed.
-    pub first: Epoch,
-    /// The checkpoint to restore from. Its split positions are where reading begins. Steps whose state is dropped are removed
-    /// from it.
-    manifest: Option<Manifest>,
-    /// For each step with state, the name of that state in checkpoints.
-    states: BTreeMap<String, String>,
-    /// True if the input had ended in an earlier run: nothing is left to do.
-    pub finished: bool,
-    /// Rows to leave out, from the pipeline's log.
-    pub skips: Vec<Skip>,
-    /// See [`StartOptions::skip_refused`].
-    pub skip_refused: bool,
-    /// See [`StartFrom::Input`].
-    pub rewind: Option<Rewind>,
-}
-
-impl Beginning {
-    /// The beginning of a replay, which is no generation of the pipeline. `first` is its first epoch, `manifest` the checkpoint
-    /// before that, and `states` has the names of the steps' states in it.
-    pub fn for_replay(
-        manifest: Option<Manifest>,
-        states: BTreeMap<String, String>,
-        first: Epoch,
-        skips: Vec<Skip>,
-    ) -> Self {
-        let incarnation = String::new();
-        Beginning {
-            generation: 0,
-            incarnation,
-            first,
-            manifest,
-            states,
-            finished: false,
-            skips,
-            skip_refused: false,
-            rewind: None,
-        }
-    }
-
-    /// The name of `step`'s state in checkpoints.
-    pub fn state_name<'a>(&'a self, step: &'a str) -> &'a str {
-        self.states.get(step).map_or(step, String::as_str)
-    }
-
-    /// The step that takes the state called `name` in checkpoints; `None` if no step does.
-    pub fn step_of<'a>(&'a self, name: &'a str) -> Option<&'a str> {
-        match self.states.iter().find(|(_, state)| *state == name) {
-            Some((step, _)) => Some(step),
-            None => (!self.states.contains_key(name)).then_some(name),
-        }
-    }
-
-    /// The objects with the operators' state.
-    pub fn state(&self) -> Vec<ObjectRef> {
-        self.manifest.as_ref().map(|manifest| manifest.state.clone()).unwrap_or_default()
-    }
-
-    /// The objects with staged records, not all of which are published.
-    pub fn outputs(&self) -> Vec<ObjectRef> {
-        self.manifest.as_ref().map(|manifest| manifest.outputs.clone()).unwrap_or_default()
-    }
-
-    /// The watermark of `step` at the checkpoint.
-    pub fn mark_of(&self, step: &str) -> Watermark {
-        let (name, steps) = (self.state_name(step), self.manifest.iter().flat_map(|manifest| &manifest.steps));
-        steps.clone().find(|state| state.name == name).map_or(Watermark::NONE, |state| state.watermark)
-    }
-
-    /// The last checkpoint that `shard` of sink step `step` is known to have published.
-    pub fn published(&self, step: &str, shard: usize) -> Option<Epoch> {
-        let sinks = self.manifest.iter().flat_map(|manifest| &manifest.sinks);
-        let sink = sinks.clone().find(|sink| sink.step == step)?;
-        sink.shards.get(shard).copied().flatten()
-    }
-
-    /// True if the checkpoint has state for `step` to restore.
-    pub fn has_state(&self, step: &str) -> bool {
-        let name = self.state_name(step);
-        self.manifest.iter().flat_map(|manifest| &manifest.steps).any(|state| state.name == name)
-    }
-
-    /// Positions of the splits of `table`; `None` if the table was not read before.
-    pub fn splits(&self, table: &str) -> Option<&[SplitState]> {
-        let sources = self.manifest.iter().flat_map(|manifest| &manifest.sources);
-        sources.clone().find(|source| source.table == table).map(|source| source.splits.as_slice())
-    }
-
-    /// The common watermark of `tables` at the checkpoint: the least of all splits that have not ended.
-    pub fn mark_of_tables<'a>(&self, tables: impl Iterator<Item = &'a str>) -> Watermark {
-        let of_table = |table| {
-            let splits = || self.splits_of(table).iter().map(|split| split.watermark);
-            let least_open = splits().filter(|mark| *mark != Watermark::END).min();
-            least_open.or(splits().next()).unwrap_or(Watermark::NONE)
-        };
-        tables.map(of_table).min().unwrap_or(Watermark::NONE)
-    }
-
-    /// As [`Beginning::splits`], but empty if the table was not read before.
-    pub fn splits_of(&self, table: &str) -> &[SplitState] {
-        self.splits(table).unwrap_or_default()
-    }
-}
-
-/// Checkpoint store and restored checkpoint, shared by the workers of a process.
-pub struct Checkpoints {
-    /// The checkpoint store.
-    pub store: Store,
-    /// The start of the run, with the checkpoint that it restores.
-    pub beginning: Beginning,
-    /// Runs background work outside the workers.
-    pub offload: Offload,
-    /// The names of all splits; filled only in worker 0's process.
-    pub names: SplitNames,
-    /// The rows after which earlier generations died. If set, sources read row by row.
-    pub isolate: Option<Suspect>,
-    /// Maintenance of committed checkpoints: folding and sweeping.
-    pub maintenance: Maintenance,
-}
-
-/// Maintenance of committed checkpoints. The defaults are for pipelines in real stores; simulations fold and sweep more often.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Maintenance {
-    /// Up to this number, delta objects are not folded. Above it they are folded into a new base once they are larger than the
-    /// old one.
-    pub deltas_min: usize,
-    /// Checkpoints between two sweeps, which delete objects that nothing needs any more; at least 1.
-    pub sweep_every: u64,
-    /// Objects younger than this are not swept: a manifest that names them may be about to be written.
-    pub sweep_age: Duration,
-    /// Limit for a sink's staged records in memory, in bytes. Above it they are written as a part of the next checkpoint,
-    /// before that is due.
-    pub part_bytes: usize,
-    /// Whether committed positions are reported to where the input comes from, for example to a Kafka consumer group.
-    pub follow: bool,
-}
-
-impl Default for Maintenance {
-    fn default() -> Self {
-        let sweep_age = Duration::from_secs(10 * 60);
-        Maintenance { deltas_min: 8, sweep_every: 16, sweep_age, part_bytes: 32 << 20, follow: true }
-    }
-}
-
-/// The objects with state of the key groups `own`, each with the groups to read from it. A base replaces all earlier objects
-/// for its groups.
-pub fn parts_of<'a>(objects: &'a [ObjectRef], own: &Range<usize>) -> Vec<(&'a ObjectRef, Vec<Range<usize>>)> {
-    let mut sorted: Vec<&ObjectRef> = objects.iter().collect();
-    sorted.sort_by_key(|object| (object.epoch, !object.base));
-    let mut parts = Vec::new();
-    for object in &sorted {
-        let whole = own.start.max(object.groups.0)..own.end.min(object.groups.1);
-        let mut left: Vec<Range<usize>> = std::iter::once(whole).collect();
-        let hides = |base: &&&ObjectRef| {
-            let later = base.epoch > object.epoch || (base.epoch == object.epoch && !object.base);
-            base.base && later && base.path != object.path
-        };
-        for base in sorted.iter().filter(hides) {
-            let (start, end) = base.groups;
-            left = left
-                .into_iter()
-                .flat_map(|part| [part.start..part.end.min(start), part.start.max(end)..part.end])
-                .collect();
-        }
-        left.retain(|part| part.start < part.end);
-        if !left.is_empty() {
-            parts.push((*object, left));
-        }
-    }
-    parts
 }
 
 /// Decides on worker 0 how the run begins, and sends that to all workers. `None` if the run fails.
@@ -388,6 +205,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         }
         states = state_names(&found, &matches);
         found.steps.retain(|state| matches.iter().any(|matched| matched.takes.as_ref() == Some(&state.name)));
+        found.spilled.retain(|spilled| found.steps.iter().any(|state| state.name == spilled.step));
         for (_, source) in plan.sources() {
             let Some(saved) = found.sources.iter_mut().find(|saved| saved.table == source.table) else { continue };
             let (open, ended): (Vec<SplitState>, Vec<SplitState>) =
@@ -479,17 +297,6 @@ pub fn note_end(checkpoints: &Checkpoints, ended: bool) -> Result<()> {
 /// The `how` of a [`Record::Stop`] after the end of the input.
 const FINISHED: &str = "finished";
 
-/// The rows that `log` lists as left out.
-pub fn skips(log: &Log) -> Vec<Skip> {
-    let skip = |record: &Record| match record {
-        Record::SkipRow { table, split, position, reason } => {
-            Some(Skip { table: table.clone(), split: split.clone(), position: *position, reason: reason.clone() })
-        }
-        _ => None,
-    };
-    log.records().iter().filter_map(|(_, record)| skip(record)).collect()
-}
-
 /// Refuses plans with a custom operator that cannot give its state to checkpoints: it would be lost at a restart.
 fn refuse_unrestorable(plan: &Plan) -> Result<()> {
     for step in &plan.steps {
@@ -549,27 +356,6 @@ fn find(store: &Store, log: &Log, from: &StartFrom) -> Result<Option<Found>> {
             Ok(Some(Found { manifest, ended: false, elsewhere: Some(elsewhere) }))
         }
     }
-}
-
-/// For each step of `matches`, the name that checkpoints will use for its state. A step that takes over existing state keeps
-/// that state's name. Any other gets a name that no state in `manifest` has, because objects contain dropped state until they
-/// are folded.
-pub fn state_names(manifest: &Manifest, matches: &[Match]) -> BTreeMap<String, String> {
-    let sections = manifest.state.iter().flat_map(|object| &object.sections);
-    let states = sections.filter(|section| section.kind == SectionKind::State).map(|section| &section.step);
-    let mut taken: BTreeSet<String> = states.chain(manifest.steps.iter().map(|state| &state.name)).cloned().collect();
-    let mut names = BTreeMap::new();
-    for Match { step, takes, verdict } in matches.iter().filter(|matched| matched.verdict != Verdict::Dropped) {
-        debug_assert_eq!(takes.is_some(), *verdict == Verdict::Kept);
-        let free = || {
-            let numbered = (2..).map(|number| format!("{step} #{number}"));
-            std::iter::once(step.clone()).chain(numbered).find(|name| !taken.contains(name))
-        };
-        let name = takes.clone().or_else(free).expect("there are fewer states than numbers");
-        taken.insert(name.clone());
-        names.insert(step.clone(), name);
-    }
-    names
 }
 
 /// The reason why a generation cannot take the unpublished records of an earlier one into its own outboxes.

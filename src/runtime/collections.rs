@@ -6,24 +6,28 @@
 //! result.
 //!
 //! Collections have no state in checkpoints. After a restart, the steps in front of them (`Action::CollectionInput`) send all rows again,
-//! at the time before the first epoch, and everything is computed from these. The results of that time were sent in an earlier
+//! at times before the first epoch, and everything is computed from these. The results of those times were sent in an earlier
 //! run, so they are dropped where rows leave collections for good ([`edge::drop_replayed`]).
 
+mod cold;
 pub mod edge;
 mod join;
 mod layout;
 pub mod recursion;
 mod reduce;
+mod slab;
 mod sorting;
+mod tactics;
 
+use super::local::Local;
 use super::operators::edge_schema;
 use super::steps::{Pact, Rows, Site, routed};
-use super::worker::Local;
 use crate::batch::coder::Coder;
 use crate::error::{Error, Result};
 use crate::plan::{Action, Emit, JoinStep, ReduceStep, Route, SortColumn, StepId, compared};
 use crate::time::Epoch;
 use arrow::datatypes::Schema;
+use cold::Cold;
 use edge::When;
 use layout::Indexed;
 use std::collections::HashMap;
@@ -114,13 +118,13 @@ impl<'scope> Collections<'scope> {
         }
         let site = Site { id, input: schema, counters: local.counters(id), local: local.clone() };
         let split = Split::ordered(values, keys, order)?;
-        let encoded = routed(rows, &input.route, site, |rows, pact, site| match pact {
+        let encoded = routed(rows, &input.route, site.clone(), |rows, pact, site| match pact {
             Pact::Pipeline => edge::enter(rows, Pipeline, site, split, nulls),
             Pact::Exchange(router) => edge::enter(rows, DistributorPact(|_| *router), site, split, nulls),
         });
         let name = format!("arrange {}", local.plan.steps[input.from].name);
         let arranged = layout::of_epochs(encoded, &name);
-        layout::count_bytes(&arranged, local.counters(id));
+        Cold::default().attach(&arranged, site);
         self.arranged.insert(known, arranged.clone());
         Ok(arranged)
     }

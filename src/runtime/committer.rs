@@ -7,21 +7,23 @@
 //! A generation also learns by appending that a newer one has begun. But its next checkpoint may take long to complete, so it
 //! reads the log now and then: at-least-once output that it writes meanwhile is written by its successor, too.
 
-use super::begin::{Checkpoints, Maintenance};
+use super::beginning::{Checkpoints, Maintenance, SplitNames};
 use super::epoch_buffer::{EpochBuffer, EpochInput};
 use super::follow::{Followers, Positions};
 use super::io_thread::{IoThread, Offload};
-use super::metronome::SplitNames;
+use super::local::Local;
 use super::poller::Poller;
 use super::snapshots::limit_bindings;
 use super::source::Reports;
 use super::watermarks::Watermarks;
-use super::worker::Local;
 use super::writer::{Ack, Acks};
 use crate::checkpoint::decide::{expired, superseded};
 use crate::checkpoint::log::{Binding, Log, Record, SourceBinding};
-use crate::checkpoint::manifest::{Manifest, ManifestRef, SinkState, SourceState, SplitState, StepState, VERSION};
+use crate::checkpoint::manifest::{
+    Manifest, ManifestRef, SinkState, SourceState, SplitState, StepState, VERSION, VERSION_WITH_RUNS,
+};
 use crate::checkpoint::object::{ObjectRef, SectionKind};
+use crate::checkpoint::spilled::SpilledState;
 use crate::checkpoint::store::Store;
 use crate::checkpoint::sweep::sweep;
 use crate::connector::SplitStart;
@@ -297,6 +299,7 @@ struct ManifestBuilder {
     sinks: BTreeMap<(StepId, u32), Option<Epoch>>,
     sink_names: BTreeMap<StepId, (String, String)>,
     state: Vec<ObjectRef>,
+    spilled: Vec<SpilledState>,
     outputs: Vec<ObjectRef>,
     watermarks: Watermarks,
     bindings: Vec<Binding>,
@@ -325,6 +328,7 @@ impl ManifestBuilder {
                 .map(|(id, sink)| (id, (plan.steps[id].name.clone(), sink.table.clone())))
                 .collect(),
             state: beginning.state(),
+            spilled: beginning.spilled().to_vec(),
             outputs: beginning.outputs(),
             watermarks: Watermarks::new(&sources, workers, 0),
             bindings: Vec::new(),
@@ -351,6 +355,7 @@ impl ManifestBuilder {
                     self.state.push(object);
                 }
             }
+            ack.spilled.into_iter().for_each(|state| state.replace_in(&mut self.spilled));
             for (step, mark) in ack.marks {
                 if let Some((_, state)) = self.steps.iter_mut().find(|(id, _)| *id == step) {
                     state.watermark = mark;
@@ -362,18 +367,13 @@ impl ManifestBuilder {
             return None;
         }
         self.tidy();
+        let manifest = self.manifest(epoch, wall);
         // a base that was folded meanwhile belongs to an earlier epoch
-        let written = self.state.iter().chain(&self.outputs).filter(|object| object.epoch == epoch);
+        let written = manifest.objects().filter(|object| object.epoch == epoch);
         let bytes = written.map(|object| object.bytes).sum();
         let over = self.watermarks.has_ended();
         let ended = over && self.watermarks.reports().all(|report| report.ended);
-        Some(Job {
-            manifest: self.manifest(epoch, wall),
-            ended,
-            stopped: over && !ended,
-            bindings: std::mem::take(&mut self.bindings),
-            bytes,
-        })
+        Some(Job { manifest, ended, stopped: over && !ended, bindings: std::mem::take(&mut self.bindings), bytes })
     }
 
     /// True if a restore of the last checkpoint gives the same as one of `job`, and no record waits to be published.
@@ -381,7 +381,10 @@ impl ManifestBuilder {
         let Some(last) = &self.last else { return false };
         let now = &job.manifest;
         let read = job.bindings.iter().flat_map(|binding| &binding.sources).any(|source| !source.splits.is_empty());
-        let same_state = now.steps == last.steps && now.sources == last.sources && now.state == last.state;
+        let same_state = now.steps == last.steps
+            && now.sources == last.sources
+            && now.state == last.state
+            && now.spilled == last.spilled;
         !job.ended && !job.stopped && !read && same_state && now.outputs.is_empty() && last.outputs.is_empty()
     }
 
@@ -432,6 +435,7 @@ impl ManifestBuilder {
         let steps = &self.steps;
         let mark_of = |name: &str| steps.iter().find(|(_, step)| step.name == name).map(|(_, step)| step.watermark);
         self.state.retain(|object| !expired(object, mark_of));
+        self.spilled.retain(|spilled| !spilled.is_obsolete(&self.state));
         let (names, sinks) = (&self.sink_names, &self.sinks);
         let step_of = |name: &str| names.iter().find(|(_, (step, _))| step == name).map(|(id, _)| *id);
         let wanted = |object: &ObjectRef| {
@@ -461,7 +465,7 @@ impl ManifestBuilder {
             .values()
             .map(|(table, splits)| SourceState { table: table.clone(), splits: splits.values().cloned().collect() });
         Manifest {
-            version: VERSION,
+            version: if self.spilled.is_empty() { VERSION } else { VERSION_WITH_RUNS },
             generation: self.generation,
             epoch,
             workers: self.workers,
@@ -470,6 +474,7 @@ impl ManifestBuilder {
             sources: sources.collect(),
             sinks: sinks.into_values().collect(),
             state: self.state.clone(),
+            spilled: self.spilled.clone(),
             outputs: self.outputs.clone(),
             created: wall,
         }

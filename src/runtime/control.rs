@@ -1,6 +1,6 @@
 //! How a run ends: by its first error, or by a request to stop. Shared by all threads of a process.
 
-use super::source::Suspect;
+use super::suspect::Suspect;
 use crate::error::Error;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

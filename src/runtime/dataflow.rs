@@ -1,36 +1,37 @@
 //! Builds the dataflow of a plan, step by step, the same on every worker.
 
 use super::async_lookup::async_lookup;
-use super::begin::{Checkpoints, holds_output, shard_name};
+use super::begin::{holds_output, shard_name};
+use super::beginning::Checkpoints;
 use super::collections::Collections;
 use super::collections::edge::drop_replayed;
 use super::collections::recursion::recurse;
 use super::committer::committer;
 use super::exchange::Router;
+use super::join_filter::JoinFilter;
+use super::local::Local;
 use super::metronome::{Orders, metronome};
-use super::operators::{StepOperator, edge_schema, merges_rows_directly, operator_of, read_state, restore, untracked};
+use super::operators::{StepOperator, edge_schema, merges_rows_directly};
 use super::publisher::publisher;
+use super::restore::operator_states;
 use super::sink::{sink, takes_insertions_only};
 use super::source::{Reports, source};
+use super::spill::operator_state::OperatorState;
+use super::staged::{StepInput, staged};
 use super::staging::Staging;
 use super::step_checkpoint::{Deposit, Outbox, SharedOutbox, StepCheckpointer};
-use super::steps::{Pact, Rows, Site, StepInput, of_an_epoch, routed, router, staged, stateless, until_the_end};
+use super::steps::{Pact, Rows, Site, of_an_epoch, routed, router, stateless, until_the_end};
 use super::tap::tap;
 use super::views::serve::{ViewInput, serve};
 use super::watermarks::Watermarks;
-use super::worker::Local;
 use super::writer::{self, part_writer, writer};
 use crate::connector::Delivery;
 use crate::error::{Error, Result};
 use crate::operator::MultiInputOperator;
-use crate::operator::append_join::AppendJoin;
 use crate::operator::pre_aggregate::{PreAggregate, PreAggregation};
 use crate::operator::session::PreSessions;
 use crate::operator::transform::{AddWeights, Transforms, with_weight};
-use crate::plan::{
-    Action, Aggregation, Emit, Grouping, JoinStep, LookupStep, Plan, Route, SinkStep, SourceStep, StepId,
-};
-use crate::state::{Delta, groups_of};
+use crate::plan::{Action, Aggregation, Emit, Grouping, LookupStep, Plan, Route, SinkStep, SourceStep, StepId};
 use crate::time::{Epoch, Watermark};
 use arrow::datatypes::SchemaRef;
 use std::cell::RefCell;
@@ -40,6 +41,9 @@ use std::sync::Arc;
 use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
 use timely::dataflow::operators::{Concatenate, Exchange, Inspect, Probe};
 use timely::dataflow::{Scope, Stream};
+
+/// Bytes of spilled rows that a worker replays in one round.
+const ROUND_BYTES: u64 = 16 << 20;
 
 /// Builds all operators of `local`'s plan in `scope`, with the state of the checkpoint from which the run begins.
 pub fn build(scope: Scope<'_, Epoch>, local: &Local) -> Result<()> {
@@ -57,8 +61,11 @@ struct Dataflow<'scope, 'a> {
     local: &'a Local,
     plan: &'a Plan,
     orders: Stream<'scope, Epoch, Orders>,
-    /// The deltas of the steps that are still to be restored, by their names.
-    saved: BTreeMap<String, Vec<Delta>>,
+    /// The restored states of the steps that are still to be built.
+    states: BTreeMap<StepId, OperatorState>,
+    /// The number of rounds in which spilled rows are replayed. It is the same for all steps, so that the inputs of a join replay the same
+    /// keys together.
+    replay_rounds: u64,
     /// The output of each step so far; `None` for sinks, views and steps inside a recursion.
     outputs: Vec<Option<Rows<'scope>>>,
     reports: BTreeMap<StepId, Stream<'scope, Epoch, Reports>>,
@@ -77,15 +84,17 @@ struct Dataflow<'scope, 'a> {
 
 impl<'scope, 'a> Dataflow<'scope, 'a> {
     fn new(scope: Scope<'scope, Epoch>, local: &'a Local) -> Result<Self> {
-        let own = groups_of(scope.index(), scope.peers());
-        let read =
-            |checkpoints: &Checkpoints| read_state(&local.plan, checkpoints, &checkpoints.beginning.state(), &own);
+        let states = operator_states(local)?;
+        let to_replay = states.values().map(OperatorState::bytes_to_replay).sum::<u64>();
+        // each round takes one of the times before the first epoch
+        let replay_rounds = to_replay.div_ceil(local.budget.portion(to_replay, ROUND_BYTES)).min(local.first_epoch());
         Ok(Dataflow {
             scope,
             local,
             plan: &local.plan,
             orders: metronome(scope, local).exchange(|(worker, _)| *worker),
-            saved: local.checkpoints.as_deref().map(read).transpose()?.unwrap_or_default(),
+            states,
+            replay_rounds,
             outputs: Vec::new(),
             reports: BTreeMap::new(),
             dead_letters: BTreeMap::new(),
@@ -119,8 +128,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             Action::Union => Some(self.union(id)),
             Action::PreAggregate(spec) => Some(self.pre_aggregate(id, Arc::clone(spec))?),
             Action::Lookup(definition) => Some(self.lookup(id, definition)?),
-            Action::Join(spec) if self.is_append_join(id, spec) => Some(self.append_join(id, spec)?),
-            action if action.over_collections() => {
+            action if action.over_collections() && !self.states.contains_key(&id) => {
                 let inputs = (0..step.inputs.len()).map(|n| self.input(id, n)).collect();
                 Some(self.collections.step(id, inputs, self.local)?)
             }
@@ -143,7 +151,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
     /// The rows of input `n` of step `id`.
     fn input(&self, id: StepId, n: usize) -> Rows<'scope> {
         let (from, first) = (self.plan.steps[id].inputs[n].from, self.local.first_epoch());
-        // after a restart, collections output all their rows again at the time before the first epoch; earlier runs have passed these on
+        // after a restart, collections output all their rows again at times before the first epoch; earlier runs have passed these on
         match first > 0 && self.plan.is_recomputed(from) && !self.plan.gets_replay(id) {
             true => drop_replayed(self.output(from), first),
             false => self.output(from),
@@ -202,42 +210,22 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         })
     }
 
-    /// True if step `id` is a join of collections that needs no arrangements, because nothing in it is ever retracted.
-    fn is_append_join(&self, id: StepId, spec: &JoinStep) -> bool {
-        let step = &self.plan.steps[id];
-        let [left, right] = [0, 1].map(|n| &self.plan.steps[step.inputs[n].from]);
-        step.action.over_collections()
-            && [step, left, right].iter().all(|step| step.emit != Emit::Updating)
-            && AppendJoin::supports(spec, [&left.schema, &right.schema])
-    }
-
-    fn append_join(&mut self, id: StepId, spec: &Arc<JoinStep>) -> Result<Rows<'scope>> {
-        let step = &self.plan.steps[id];
-        let inputs: Vec<SchemaRef> = step.inputs.iter().map(|input| edge_schema(self.plan, input.from)).collect();
-        let operator = Box::new(AppendJoin::new(Arc::clone(spec), [&inputs[0], &inputs[1]], Arc::clone(&step.schema))?);
-        Ok(self.staged(id, StepOperator { operator, inputs }, Watermark::NONE, None))
-    }
-
-    /// Builds a step whose state is in checkpoints, and restores it.
+    /// Builds a step with an operator of its own.
     fn stateful(&mut self, id: StepId) -> Result<Rows<'scope>> {
-        let (name, worker, workers) = (&self.plan.steps[id].name, self.scope.index(), self.scope.peers());
-        let made = operator_of(self.plan, id, worker, workers)?;
-        let mut made = made.ok_or_else(|| Error::internal("a staged step has no operator"))?;
-        let mut mark = Watermark::NONE;
-        if let Some(Checkpoints { beginning, .. }) = self.local.checkpoints.as_deref() {
-            let operator = made.operator.as_mut();
-            if self.local.takes_checkpoints() {
-                operator.track();
-            }
-            mark = beginning.mark_of(name);
-            if beginning.has_state(name) {
-                let deltas = self.saved.remove(name).unwrap_or_default();
-                restore(operator, deltas, mark).map_err(|error| error.within(format!("step \"{name}\": restore")))?;
-            } else if let Some(untracked) = untracked(self.plan, id, beginning, worker, workers)? {
-                restore(operator, vec![untracked], mark)?;
-            }
+        let step = &self.plan.steps[id];
+        let state = self.states.remove(&id).ok_or_else(|| Error::internal("a staged step has no operator"))?;
+        let mark = self.local.checkpoints.as_ref().map_or(Watermark::NONE, |kept| kept.beginning.mark_of(&step.name));
+        // collections have no state in checkpoints
+        let checkpointer = self.checkpointer(id, None).filter(|_| !step.action.over_collections());
+        Ok(self.staged(id, state, mark, checkpointer))
+    }
+
+    /// As [`Dataflow::input`], without rows that need not be exchanged.
+    fn filtered_input(&self, id: StepId, n: usize) -> Rows<'scope> {
+        match JoinFilter::of(self.plan, id, n).filter(|_| self.scope.peers() > 1) {
+            Some(filter) => filter.build(self.input(id, n), self.input(id, 1 - n), self.site(id)),
+            None => self.input(id, n),
         }
-        Ok(self.staged(id, made, mark, self.checkpointer(id, None)))
     }
 
     fn checkpointer(&self, step: StepId, outbox: Option<SharedOutbox>) -> Option<StepCheckpointer> {
@@ -250,12 +238,13 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
     fn staged(
         &mut self,
         id: StepId,
-        StepOperator { operator, inputs }: StepOperator,
+        state: OperatorState,
         mark: Watermark,
         checkpointer: Option<StepCheckpointer>,
     ) -> Rows<'scope> {
         let step = &self.plan.steps[id];
-        let inputs: Vec<_> = inputs.into_iter().enumerate().map(|(n, schema)| (self.input(id, n), schema)).collect();
+        let inputs: Vec<_> =
+            state.inputs.iter().cloned().enumerate().map(|(n, schema)| (self.filtered_input(id, n), schema)).collect();
         let sources = self.plan.watermark_sources(id);
         let reports = self.scope.concatenate(sources.iter().map(|source| self.reports[source].clone()));
         let followed: Vec<u32> = sources.iter().map(|&source| source as u32).collect();
@@ -264,14 +253,14 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let routes = step.inputs.iter().map(|input| &input.route);
         let built = if self.scope.peers() == 1 || routes.clone().all(|route| *route == Route::Forward) {
             let inputs = inputs.into_iter().map(|(rows, schema)| StepInput { rows, route: Pipeline, schema });
-            staged(inputs.collect(), reports, watermarks, site, operator, checkpointer)
+            staged(inputs.collect(), reports, watermarks, site, state, checkpointer, self.replay_rounds)
         } else {
             let exchanged = |((rows, schema), route): ((Rows<'scope>, SchemaRef), &Route)| {
                 let router = router(route, &schema, &site);
                 StepInput { rows, route: DistributorPact(|_| router), schema }
             };
             let inputs = inputs.into_iter().zip(routes).map(exchanged).collect();
-            staged(inputs, reports, watermarks, site, operator, checkpointer)
+            staged(inputs, reports, watermarks, site, state, checkpointer, self.replay_rounds)
         };
         self.deposits.push(built.deposits);
         built.rows
@@ -307,7 +296,8 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             let (operator, outbox) =
                 staging(id, definition, self.scope.index(), self.scope.peers(), self.local, checkpoints)?;
             let operator = StepOperator { operator, inputs: vec![Arc::clone(&site.input)] };
-            let staged = self.staged(id, operator, Watermark::NONE, self.checkpointer(id, outbox.clone()));
+            let state = OperatorState::new(id, operator, false, self.local);
+            let staged = self.staged(id, state, Watermark::NONE, self.checkpointer(id, outbox.clone()));
             self.staged.push(staged);
             self.publishing.push((definition, outbox, site));
         } else {

@@ -4,7 +4,7 @@
 //! worker 0 only. The metronome takes the new splits and assigns them. If a service does not answer, it is asked again after
 //! the next interval: the outage is the concern of the splits that are being read.
 
-use super::worker::Local;
+use super::local::Local;
 use crate::connector::{Context, Source};
 use crate::error::{Error, ErrorKind, Result};
 use crate::plan::StepId;

@@ -1,6 +1,6 @@
 //! Collects the input of epochs that are not complete: reports, and items of one other kind.
 
-use super::steps::least;
+use super::steps::{epoch_of, least};
 use crate::time::{Epoch, Report};
 use std::collections::BTreeMap;
 use timely::dataflow::operators::{Capability, InputCapability};
@@ -27,7 +27,12 @@ impl<T> EpochBuffer<T> {
 
     /// The entry for the epoch of `message`.
     pub fn of(&mut self, message: &InputCapability<Epoch>) -> &mut EpochInput<T> {
-        let epoch = *message.least().expect("a message that holds something has a time");
+        self.of_at_least(message, 0)
+    }
+
+    /// The entry for the epoch of `message`, or for `least` if that is later.
+    pub fn of_at_least(&mut self, message: &InputCapability<Epoch>, least: Epoch) -> &mut EpochInput<T> {
+        let epoch = epoch_of(message).max(least);
         self.0.entry(epoch).or_insert_with(|| EpochInput {
             capability: message.delayed(&epoch, 0),
             reports: Vec::new(),

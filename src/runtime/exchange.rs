@@ -91,7 +91,8 @@ impl ContainerBytes for Packet {
 
 /// Distributes the rows of an edge to the workers, as its route says.
 pub struct Router {
-    route: Route,
+    /// `None` if every worker gets all rows.
+    route: Option<Route>,
     schema: SchemaRef,
     /// The worker that sends.
     worker: usize,
@@ -114,15 +115,21 @@ impl Router {
         counters: Arc<StepCounters>,
         step: String,
     ) -> Self {
-        Router { route, schema, worker, local, encoder: wire::Encoder::default(), control, counters, step }
+        Router { route: Some(route), schema, worker, local, encoder: wire::Encoder::default(), control, counters, step }
+    }
+
+    /// Sends all rows to every worker instead.
+    pub fn broadcasting(self) -> Self {
+        Router { route: None, ..self }
     }
 
     fn shares(&mut self, packet: &mut Packet, workers: usize) -> Result<Vec<(usize, Packet)>> {
         let rows = packet.take(&self.schema)?;
         let shares = match &self.route {
-            Route::Key(columns) => split_by_key(&rows, columns, workers)?,
-            Route::Single => vec![(0, rows)],
-            Route::Forward => vec![(self.worker, rows)],
+            Some(Route::Key(columns)) => split_by_key(&rows, columns, workers)?,
+            Some(Route::Single) => vec![(0, rows)],
+            Some(Route::Forward) => vec![(self.worker, rows)],
+            None => (0..workers).map(|worker| (worker, rows.clone())).collect(),
         };
         let packet = |(worker, rows): (usize, Batch)| match self.local.contains(&worker) {
             true => Ok((worker, Packet::Rows(rows))),

@@ -1,9 +1,9 @@
 //! Reports the positions of committed checkpoints to the systems that sources read from: see [`Follower`]. This runs beside
 //! everything else, and its errors do not end the run.
 
-use super::begin::Checkpoints;
+use super::beginning::Checkpoints;
 use super::io_thread::IoThread;
-use super::worker::Local;
+use super::local::Local;
 use crate::checkpoint::manifest::Manifest;
 use crate::connector::{Follower, SplitStart};
 use crate::error::Result;

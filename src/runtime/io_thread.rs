@@ -31,7 +31,7 @@ pub struct IoThread<J, A> {
 
 enum Place<J, A> {
     Thread { jobs: Sender<J>, answers: Receiver<A> },
-    Inline { work: Box<dyn FnMut(J) -> A>, patience: usize, delay: Arc<dyn Fn() -> usize + Send + Sync> },
+    Inline { work: Box<dyn FnMut(J) -> A + Send>, patience: usize, delay: Arc<dyn Fn() -> usize + Send + Sync> },
 }
 
 impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
@@ -93,11 +93,25 @@ impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
             Place::Thread { answers, .. } => match answers.try_recv() {
                 Ok(answer) => Some(answer),
                 Err(TryRecvError::Empty) => None,
-                Err(TryRecvError::Disconnected) => return Err(Error::internal("a thread beside a worker panicked")),
+                Err(TryRecvError::Disconnected) => return Err(panicked()),
             },
         };
         self.in_flight -= usize::from(answer.is_some());
         Ok(answer)
+    }
+
+    /// The next answer, for which it blocks. There must be a job in flight.
+    ///
+    /// # Errors
+    /// As [`IoThread::poll`].
+    pub fn wait(&mut self) -> Result<A> {
+        self.dispatch();
+        let answer = match &mut self.place {
+            Place::Inline { work, .. } => self.backlog.pop_front().map(work),
+            Place::Thread { answers, .. } => answers.recv().ok(),
+        };
+        self.in_flight -= 1;
+        answer.ok_or_else(panicked)
     }
 
     fn dispatch(&mut self) {
@@ -112,6 +126,10 @@ impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
             }
         }
     }
+}
+
+fn panicked() -> Error {
+    Error::internal("a thread beside a worker panicked")
 }
 
 #[cfg(test)]

@@ -63,8 +63,8 @@ impl Watchdog {
 /// The error is `Invalid`: a restart would restore the same state and end the same way.
 fn exceeded(used: u64, limit: u64, metrics: &Metrics) -> Error {
     Error::invalid(format!("out of memory: {}", report(used, limit, metrics))).help(
-        "raise 'memory_limit' (without it, the container's limit), spread the state over more machines, or bound it with windows or \
-         'state_ttl'",
+        "raise 'memory_limit' (without it, the container's limit), lower 'state_memory' so that more state goes to disk, spread \
+         it over more machines, or bound it with windows or 'state_ttl'",
     )
 }
 

@@ -87,6 +87,8 @@ pub struct StepCounters {
     held_rows: AtomicU64,
     /// Size of the step's state in memory.
     held_bytes: AtomicU64,
+    /// Size of the step's state on disk.
+    spilled_bytes: AtomicU64,
     /// Number of epochs that the step has finished, those of earlier runs included, and since when it is that number, in nanoseconds of the
     /// monotonic clock. [`UNKNOWN`] if the step passes rows on without knowing epochs.
     epochs: AtomicU64,
@@ -172,6 +174,7 @@ impl StepCounters {
             lookup_keys: AtomicU64::new(UNKNOWN),
             held_rows: zero(),
             held_bytes: zero(),
+            spilled_bytes: zero(),
             epochs: AtomicU64::new(UNKNOWN),
             epochs_since: zero(),
             splits: Mutex::default(),
@@ -270,11 +273,6 @@ impl StepCounters {
     pub(super) fn set_view_size(&self, rows: usize, bytes: usize) {
         self.held_rows.store(rows as u64, Relaxed);
         self.held_bytes.store(bytes as u64, Relaxed);
-    }
-
-    /// Records that a part of the step's state, which had `before` bytes, has `after` bytes now.
-    pub(super) fn resize_state(&self, before: usize, after: usize) {
-        self.held_bytes.fetch_add((after as u64).wrapping_sub(before as u64), Relaxed);
     }
 
     /// Rows of a materialized view in memory.
@@ -548,5 +546,26 @@ impl Snapshot {
     /// Records that sources could not read, of tables that tolerate them.
     pub fn bad_records(&self) -> u64 {
         self.steps.iter().map(|step| step.bad_records).sum()
+    }
+}
+
+/// Keeps the size of one part of a step's state in the step's counters.
+pub(super) struct StateGauge {
+    counters: Arc<StepCounters>,
+    memory: u64,
+    disk: u64,
+}
+
+impl StateGauge {
+    /// A part that is empty so far.
+    pub fn new(counters: Arc<StepCounters>) -> Self {
+        StateGauge { counters, memory: 0, disk: 0 }
+    }
+
+    /// Records its bytes in memory and on disk.
+    pub fn set(&mut self, memory: usize, disk: u64) {
+        self.counters.held_bytes.fetch_add((memory as u64).wrapping_sub(self.memory), Relaxed);
+        self.counters.spilled_bytes.fetch_add(disk.wrapping_sub(self.disk), Relaxed);
+        (self.memory, self.disk) = (memory as u64, disk);
     }
 }

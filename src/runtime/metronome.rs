@@ -4,10 +4,11 @@
 //! the next tick: under load epochs grow, and the cost of a row falls. It ticks early when sources would otherwise use up
 //! their budget and wait for the end of the epoch.
 
+use super::beginning::SplitNames;
 use super::discovery::Discovery;
+use super::local::Local;
 use super::poller::Poller;
 use super::reservations::reserve_splits;
-use super::worker::Local;
 use crate::checkpoint::manifest::SplitState;
 use crate::connector::SplitStart;
 use crate::error::{Error, Result};
@@ -16,7 +17,6 @@ use crate::time::{Epoch, Micros, Rewind, Watermark};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use timely::container::CapacityContainerBuilder;
 use timely::dataflow::operators::generic::OutputBuilder;
@@ -68,26 +68,6 @@ pub struct AssignedSplit {
     pub start: SplitStart,
     /// The split's watermark so far; [`Watermark::END`] if it was read to its end.
     pub watermark: Watermark,
-}
-
-/// The names of splits, by source and number. Reports have only the number.
-#[derive(Clone, Default)]
-pub struct SplitNames(Arc<Mutex<BTreeMap<(u32, u32), String>>>);
-
-impl SplitNames {
-    /// The name of split `number` of `source`; empty if it was never assigned.
-    pub fn name(&self, source: u32, number: u32) -> String {
-        self.lock().get(&(source, number)).cloned().unwrap_or_default()
-    }
-
-    fn note(&self, source: StepId, split: &AssignedSplit) {
-        self.lock().insert((source as u32, split.number), split.start.name.clone());
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(u32, u32), String>> {
-        // a panic cannot leave a wrong name behind
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// Orders, each with the number of the worker that it is for.
@@ -302,7 +282,7 @@ impl SplitAssigner {
         let next = self.next.entry(source).or_default();
         let mut shares: Vec<Vec<AssignedSplit>> = vec![Vec::new(); self.peers as usize];
         for split in splits {
-            self.names.note(source, &split);
+            self.names.note(source, split.number, &split.start.name);
             *next = (*next).max(split.number + 1);
             shares[(u64::from(split.number) % self.peers) as usize].push(split);
         }

@@ -1,10 +1,8 @@
 //! Creates a plan's staged operators, for the workers that run them and for folding their state.
 
-use super::begin::{Beginning, Checkpoints, parts_of};
-use crate::checkpoint::object::{self, ObjectRef, Section};
-use crate::connector::Gives;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::operator::aggregate::{Aggregate, Feed};
+use crate::operator::append_join::AppendJoin;
 use crate::operator::as_of::TemporalJoin;
 use crate::operator::bounded_join::BoundedJoin;
 use crate::operator::collection_input::CollectionInput;
@@ -23,14 +21,10 @@ use crate::operator::session::SessionAggregate;
 use crate::operator::top::Top;
 use crate::operator::transform::with_weight;
 use crate::operator::updating::UpdatingAggregate;
-use crate::operator::upsert::{self, Upsert};
+use crate::operator::upsert::Upsert;
 use crate::operator::{MultiInputOperator, OneInput, Operator};
-use crate::plan::{Action, Emit, Grouping, Input, JoinScope, Keeping, Plan, PresentEpochs, Route, Step, StepId};
-use crate::state::{Delta, groups_of};
-use crate::time::{Epoch, Watermark};
+use crate::plan::{Action, Emit, Grouping, JoinScope, Keeping, Plan, PresentEpochs, Route, Step, StepId};
 use arrow::datatypes::SchemaRef;
-use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 
 /// An operator, with the columns of its inputs.
@@ -96,7 +90,12 @@ pub fn operator_of(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Re
                 JoinScope::InWindows(windows) => Box::new(Join::new(spec, windows, of_inputs, output)),
                 JoinScope::AsOf(as_of) => Box::new(TemporalJoin::new(spec, as_of, of_inputs, output)?),
                 JoinScope::WithTable { table } => Box::new(BoundedJoin::new(spec, table, of_inputs, output)),
-                // collections have no state in checkpoints
+                // where nothing is ever retracted, a join needs no arrangements
+                JoinScope::Always
+                    if is_append_only(plan, step) && AppendJoin::supports(&spec, [&inputs[0], &inputs[1]]) =>
+                {
+                    Box::new(AppendJoin::new(spec, [&inputs[0], &inputs[1]], output)?)
+                }
                 JoinScope::Always => return Ok(None),
             };
             Ok(Some(StepOperator { operator, inputs: inputs.to_vec() }))
@@ -137,6 +136,11 @@ pub fn operator_of(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Re
     }
 }
 
+/// True if neither `step` nor one of its inputs retracts rows.
+fn is_append_only(plan: &Plan, step: &Step) -> bool {
+    step.inputs.iter().map(|input| &plan.steps[input.from]).chain([step]).all(|step| step.emit != Emit::Updating)
+}
+
 /// The key columns by which the rows of a step with one input are exchanged; empty if all go to one worker.
 fn routed_by(step: &Step) -> Vec<usize> {
     match &step.inputs[0].route {
@@ -161,110 +165,4 @@ pub fn merges_rows_directly(plan: &Plan, id: StepId, workers: usize) -> bool {
         Action::PreAggregate(spec) => workers == 1 && !spec.overlapping(),
         _ => false,
     }
-}
-
-/// The state in `objects` for the key groups `own`: for each step its deltas, in order. Each object is read once.
-///
-/// # Errors
-/// [`ErrorKind::Corrupt`](crate::error::ErrorKind::Corrupt) for an object that is not as it was written.
-pub fn read_state(
-    plan: &Plan,
-    checkpoints: &Checkpoints,
-    objects: &[ObjectRef],
-    own: &Range<usize>,
-) -> Result<BTreeMap<String, Vec<Delta>>> {
-    let mut kept: BTreeMap<String, Vec<Delta>> = BTreeMap::new();
-    for (object, parts) in parts_of(objects, own) {
-        let mut of_object: BTreeMap<String, Delta> = BTreeMap::new();
-        for section in object::read(&checkpoints.store, object)? {
-            let Section::State { step: state, mut table } = section else { continue };
-            let Some(step) = checkpoints.beginning.step_of(&state) else { continue };
-            if goes_to_one(plan, step) {
-                table.keys.clear();
-            }
-            let delta = of_object.entry(step.to_owned()).or_default();
-            // an object has only rows of its own key groups
-            let whole = object.groups.0..object.groups.1;
-            if !table.keys.is_empty() && parts.iter().all(|part| *part == whole) {
-                delta.push(table);
-                continue;
-            }
-            for groups in &parts {
-                let share = table.share(groups)?;
-                if share.rows.num_rows() > 0 {
-                    delta.push(share);
-                }
-            }
-        }
-        for (step, delta) in of_object {
-            kept.entry(step).or_default().push(delta);
-        }
-    }
-    Ok(kept)
-}
-
-/// True if all rows of `step` go to worker 0, even if its state has keys.
-fn goes_to_one(plan: &Plan, step: &str) -> bool {
-    let single = |step: &Step| step.inputs.iter().all(|input| input.route == Route::Single);
-    plan.steps.iter().any(|of| of.name == step && single(of))
-}
-
-/// The initial state of step `id` on `worker` if the checkpoint has none for it, although its source had been read. Such a
-/// checkpoint is of a version that passed changes on without keeping the newest rows.
-pub fn untracked(
-    plan: &Plan,
-    id: StepId,
-    beginning: &Beginning,
-    worker: usize,
-    workers: usize,
-) -> Result<Option<Delta>> {
-    let step = &plan.steps[id];
-    let read = |input: &Input| match &plan.steps[input.from].action {
-        Action::Source(source) => source.source.gives() == Gives::Changes && beginning.splits(&source.table).is_some(),
-        _ => false,
-    };
-    match step.action {
-        Action::Upsert { .. } if step.inputs.iter().any(read) => {
-            let groups = groups_of(worker, workers);
-            upsert::untracked()?.iter().map(|table| table.share(&groups)).collect::<Result<_>>().map(Some)
-        }
-        _ => Ok(None),
-    }
-}
-
-/// Restores `operator` from its deltas. `mark` is its watermark at the checkpoint.
-pub fn restore(operator: &mut dyn MultiInputOperator, kept: Vec<Delta>, mark: Watermark) -> Result<()> {
-    kept.into_iter().try_for_each(|delta| operator.restore(delta))?;
-    operator.restored(mark)
-}
-
-/// Folds `objects`, the whole state of `worker`'s key groups up to checkpoint `epoch`, into one base.
-pub fn fold(
-    plan: &Plan,
-    checkpoints: &Checkpoints,
-    worker: usize,
-    workers: usize,
-    objects: &[ObjectRef],
-    marks: &[(StepId, Watermark)],
-    epoch: Epoch,
-) -> Result<Option<ObjectRef>> {
-    let groups = groups_of(worker, workers);
-    let mut kept = read_state(plan, checkpoints, objects, &groups)?;
-    let mut sections = Vec::new();
-    for (id, step) in plan.steps.iter().enumerate() {
-        let Some(deltas) = kept.remove(&step.name) else { continue };
-        let Some(StepOperator { mut operator, .. }) = operator_of(plan, id, worker, workers)? else { continue };
-        let mark = marks.iter().find(|(of, _)| *of == id).map(|(_, mark)| *mark);
-        let within = |error: Error| error.within(format!("step \"{}\"", step.name));
-        restore(operator.as_mut(), deltas, mark.unwrap_or_else(|| checkpoints.beginning.mark_of(&step.name)))
-            .map_err(within)?;
-        let whole = operator.snapshot().map_err(within)?;
-        let tables = whole.into_iter().filter(|table| table.rows.num_rows() > 0);
-        let state = checkpoints.beginning.state_name(&step.name);
-        sections.extend(tables.map(|table| Section::State { step: state.to_owned(), table }));
-    }
-    let path = format!("g{}/e{epoch}/base-w{worker}.hw", checkpoints.beginning.generation);
-    let groups = (groups.start, groups.end);
-    let generation = checkpoints.beginning.generation;
-    object::write(&checkpoints.store, &path, &sections, epoch, generation, groups, true).map(Some)
 }

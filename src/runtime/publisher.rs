@@ -5,7 +5,7 @@
 //! repetition cannot fix. One such error is a record that the target refuses for good: a checkpoint cannot be changed any more,
 //! so a person has to allow that the record is [left out](Refusals).
 
-use super::begin::Checkpoints;
+use super::beginning::Checkpoints;
 use super::committer::Commits;
 use super::exchange::Packet;
 use super::io_thread::IoThread;

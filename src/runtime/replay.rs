@@ -7,11 +7,10 @@
 //! All results follow from the epochs, so the number of workers may differ from that of the original run. The store is only
 //! read: a replay is no generation, takes no checkpoint, and opens no sink.
 
-use super::begin::{Beginning, Checkpoints, Maintenance, skips, state_names};
+use super::beginning::{Beginning, Checkpoints, Maintenance, SplitNames, skips, state_names};
 use super::io_thread::Offload;
 use super::metrics::Snapshot;
-use super::metronome::SplitNames;
-use super::source::Skip;
+use super::suspect::Skip;
 use super::{Environment, Running, Workers, start_with};
 use crate::batch::Batch;
 use crate::checkpoint::decide::{Verdict, match_steps};

@@ -1,6 +1,6 @@
 //! Reserves and releases what sources keep for a pipeline in outside systems, such as replication slots.
 
-use super::worker::Local;
+use super::local::Local;
 use crate::checkpoint::log::Log;
 use crate::checkpoint::manifest::Manifest;
 use crate::checkpoint::store::Store;

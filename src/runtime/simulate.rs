@@ -9,6 +9,7 @@
 use super::control::RunControl;
 use super::io_thread::Offload;
 use super::metrics::Metrics;
+use super::spill::budget::Budget;
 use super::views::ViewStore;
 use super::{Environment, ProcessContext, work};
 use crate::connector::Context;
@@ -76,6 +77,7 @@ impl Simulated {
         let clock = Arc::clone(&environment.clock);
         let metrics = Arc::new(Metrics::new(&plan, 0, workers, Arc::clone(&clock)));
         let context = Context { embedded_broker: environment.embedded_broker.clone(), clock, workers };
+        let budget = Budget::of(&plan.settings, workers, &environment.offload)?;
         let past = environment.past(&plan)?;
         let communication =
             if workers == 1 { CommunicationConfig::Thread } else { CommunicationConfig::Process(workers) };
@@ -94,6 +96,7 @@ impl Simulated {
             workers: 0..workers,
             control: Arc::clone(&control),
             metrics: Arc::clone(&metrics),
+            budget,
             past,
         };
         let guards = initialize_from(builders, others, move |allocator| {

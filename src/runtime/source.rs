@@ -9,13 +9,11 @@ mod recorded;
 mod row_builder;
 mod sampler;
 
-pub use poison_row::{LastRead, Skip, Suspect};
-
 use super::exchange::Packet;
+use super::local::Local;
 use super::metrics::{SplitProgress, StepCounters};
 use super::metronome::{AssignedSplit, Order, Orders};
 use super::poller::Poller;
-use super::worker::Local;
 use crate::batch::{BATCH_ROWS, Batch};
 use crate::connector::bad::{Refused, dead_letters};
 use crate::connector::{Phase, Polled, Split, SplitStart};

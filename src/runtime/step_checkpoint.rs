@@ -6,8 +6,11 @@
 //! it, although its epoch is not known yet. The checkpoint then names its parts. Parts that no checkpoint names are swept.
 
 use super::io_thread::IoThread;
+use super::spill::operator_state::OperatorState;
 use crate::batch::Batch;
 use crate::checkpoint::object::{ObjectRef, Section};
+use crate::checkpoint::spilled::SpilledState;
+use crate::checkpoint::sstable::SsTable;
 use crate::error::Result;
 use crate::operator::MultiInputOperator;
 use crate::plan::StepId;
@@ -15,6 +18,7 @@ use crate::time::{Epoch, Watermark};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// Limit for committed records in memory that wait to be published, in bytes. Above it a sink accepts no further epoch.
 const WAITING_BYTES_MAX: usize = 256 << 20;
@@ -26,7 +30,7 @@ const PARTS_MAX: usize = 2;
 pub type Parts = IoThread<(Epoch, Vec<Batch>), Result<ObjectRef>>;
 
 /// The state that a step hands in for a checkpoint.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Deposit {
     /// The step.
     pub step: StepId,
@@ -34,6 +38,8 @@ pub struct Deposit {
     pub mark: Watermark,
     /// The step's delta, or its staged records.
     pub sections: Vec<Section>,
+    /// The step's runs, if its state has been on disk since the last checkpoint.
+    pub spilled: Option<SpilledState<Arc<SsTable>>>,
 }
 
 /// Takes the state of a step for checkpoints.
@@ -48,8 +54,8 @@ pub struct StepCheckpointer {
 
 impl StepCheckpointer {
     /// Takes the operator's delta for checkpoint `epoch`.
-    pub fn deposit(&self, epoch: Epoch, mark: Watermark, operator: &mut dyn MultiInputOperator) -> Result<Deposit> {
-        let delta = operator.delta()?;
+    pub fn deposit(&self, epoch: Epoch, mark: Watermark, state: &mut OperatorState) -> Result<Deposit> {
+        let (delta, spilled) = state.checkpoint(&self.name, epoch, mark)?;
         let sections = match &self.outbox {
             None => {
                 delta.into_iter().filter(|table| table.rows.num_rows() > 0).map(|table| self.state(table)).collect()
@@ -65,7 +71,7 @@ impl StepCheckpointer {
                 }
             }
         };
-        Ok(Deposit { step: self.step, mark, sections })
+        Ok(Deposit { step: self.step, mark, sections, spilled })
     }
 
     fn state(&self, table: crate::state::Table) -> Section {

@@ -3,11 +3,11 @@
 //! All rows go to worker 0. An epoch is sent when it is complete, and then counts as written.
 
 use super::exchange::Router;
+use super::local::Local;
 use super::poller::Poller;
 use super::replay::EpochResults;
 use super::sink::ProgressStream;
 use super::steps::{Rows, Site, least};
-use super::worker::Local;
 use crate::batch::Batch;
 use crate::time::Epoch;
 use crossbeam_channel::{Sender, TrySendError};

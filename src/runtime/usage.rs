@@ -10,8 +10,16 @@ const MILLIS_PER_TICK: u64 = 10;
 
 /// Processor time of all threads, in user and system mode, since the process began.
 pub fn cpu() -> Result<Duration> {
-    let usage = getrusage(UsageWho::RUSAGE_SELF)
-        .map_err(|error| Error::unavailable("processor time cannot be read").caused_by(error))?;
+    cpu_of(UsageWho::RUSAGE_SELF)
+}
+
+/// As [`cpu`], of the child processes that have ended and were waited for.
+pub fn cpu_of_children() -> Result<Duration> {
+    cpu_of(UsageWho::RUSAGE_CHILDREN)
+}
+
+fn cpu_of(who: UsageWho) -> Result<Duration> {
+    let usage = getrusage(who).map_err(|error| Error::unavailable("processor time cannot be read").caused_by(error))?;
     let micros = (usage.user_time() + usage.system_time()).num_microseconds();
     Ok(Duration::from_micros(micros.unsigned_abs()))
 }

@@ -4,19 +4,21 @@
 //! on another thread. The acknowledgement, at the checkpoint's time, is sent when the object is durable. Now and then delta
 //! objects are folded into a base. That also happens outside the worker, with operators of the same kind.
 
-use super::begin::Checkpoints;
+use super::beginning::Checkpoints;
 use super::epoch_buffer::{EpochBuffer, EpochInput};
 use super::exchange::Packet;
 use super::io_thread::IoThread;
-use super::operators::fold;
+use super::local::Local;
 use super::poller::Poller;
+use super::restore::FoldJob;
 use super::source::Reports;
 use super::step_checkpoint::{Deposit, Parts, SharedOutbox};
 use super::watermarks::Watermarks;
-use super::worker::Local;
 use crate::batch::Batch;
 use crate::checkpoint::decide::expired;
 use crate::checkpoint::object::{self, ObjectRef, Section, SectionKind};
+use crate::checkpoint::spilled::SpilledState;
+use crate::checkpoint::sstable::SsTable;
 use crate::checkpoint::store::Store;
 use crate::error::Result;
 use crate::fail;
@@ -40,6 +42,8 @@ pub struct Ack {
     pub worker: u32,
     /// The objects that it wrote: deltas, and perhaps a base that replaces earlier objects.
     pub objects: Vec<ObjectRef>,
+    /// The runs of its steps whose state is on disk.
+    pub spilled: Vec<SpilledState>,
     /// The watermarks of its steps.
     pub marks: Vec<(StepId, Watermark)>,
     /// For each of its shards, with the sink's step: the last checkpoint whose records are all published.
@@ -64,9 +68,23 @@ struct Pending {
     epoch: Epoch,
     capability: Capability<Epoch>,
     marks: Vec<(StepId, Watermark)>,
-    /// True once the write has ended. `object` is then what was written, if there was any state.
-    written: bool,
+    /// Set once the write has ended.
+    written: Option<Written>,
+}
+
+/// The deposits of a worker's steps for one checkpoint.
+#[derive(Default)]
+struct Gathered {
+    sections: Vec<Section>,
+    spilled: Vec<SpilledState<Arc<SsTable>>>,
+}
+
+/// A worker's stored part of a checkpoint.
+#[derive(Default)]
+struct Written {
+    /// The object with all sections; `None` if there are none.
     object: Option<ObjectRef>,
+    spilled: Vec<SpilledState>,
 }
 
 /// Builds the operator.
@@ -92,18 +110,20 @@ pub fn writer<'scope>(
         Chain::new(&checkpoints.beginning.state(), (groups.start, groups.end), checkpoints.maintenance.deltas_min);
     let (store, generation) = (checkpoints.store.clone(), checkpoints.beginning.generation);
     let mut io_thread =
-        IoThread::start("checkpoint", &checkpoints.offload, move |(epoch, sections): (Epoch, Vec<Section>)| {
-            write(&store, generation, epoch, worker, (groups.start, groups.end), &sections)
+        IoThread::start("checkpoint", &checkpoints.offload, move |(epoch, gathered): (Epoch, Gathered)| {
+            write(&store, generation, epoch, worker, (groups.start, groups.end), gathered)
         })?;
     let (plan, peers, folding) = (Arc::clone(&local.plan), scope.peers(), Arc::clone(checkpoints));
-    let folded_plan = Arc::clone(&plan);
+    let (folded_plan, memory) = (Arc::clone(&plan), local.budget.of_worker());
     let mut folder = IoThread::start("fold", &checkpoints.offload, move |fold_job: FoldJob| {
-        fold(&folded_plan, &folding, worker, peers, &fold_job.objects, &fold_job.marks, fold_job.epoch)
+        fold_job.run(&folded_plan, &folding, worker, peers, memory)
     })?;
     let (local, beginning) = (local.clone(), checkpoints.beginning.clone());
     builder.build(move |_| {
         let mut stash: EpochBuffer<Deposit> = EpochBuffer::new();
-        let mut gathered: Vec<Section> = Vec::new();
+        let mut gathered = Gathered::default();
+        // as of the last acknowledged checkpoint
+        let mut all_spilled = beginning.spilled().to_vec();
         let mut known: BTreeMap<StepId, Watermark> = BTreeMap::new();
         let mut pending: VecDeque<Pending> = VecDeque::new();
         move |frontiers| {
@@ -124,12 +144,13 @@ pub fn writer<'scope>(
                 }
                 for deposit in deposited {
                     known.insert(deposit.step, deposit.mark);
-                    gathered.extend(deposit.sections);
+                    gathered.sections.extend(deposit.sections);
+                    gathered.spilled.extend(deposit.spilled);
                 }
                 if watermarks.checkpoint() {
                     io_thread.submit((epoch, std::mem::take(&mut gathered)));
                     let marks = known.iter().map(|(step, mark)| (*step, *mark)).collect();
-                    pending.push_back(Pending { epoch, capability, marks, written: false, object: None });
+                    pending.push_back(Pending { epoch, capability, marks, written: None });
                 }
             }
             let mut collect = || -> Result<()> {
@@ -137,21 +158,22 @@ pub fn writer<'scope>(
                     chain.folded(folded?);
                 }
                 while let Some(written) = io_thread.poll()? {
-                    let checkpoint = pending.iter_mut().find(|checkpoint| !checkpoint.written);
+                    let checkpoint = pending.iter_mut().find(|checkpoint| checkpoint.written.is_none());
                     let checkpoint = checkpoint.expect("each job was given with a pending checkpoint");
                     poller.found();
-                    (checkpoint.written, checkpoint.object) = (true, written?);
-                    if let Some(object) = &checkpoint.object {
+                    if let Some(object) = &checkpoint.written.insert(written?).object {
                         outboxes.iter().for_each(|(_, outbox)| outbox.borrow_mut().stored(object));
                     }
                 }
                 outboxes.iter().try_for_each(|(_, outbox)| outbox.borrow_mut().collect())?;
-                while let Some(checkpoint) = pending.front().filter(|checkpoint| checkpoint.written) {
+                while let Some(checkpoint) = pending.front().filter(|checkpoint| checkpoint.written.is_some()) {
                     let epoch = checkpoint.epoch;
                     let parts = outboxes.iter().map(|(_, outbox)| outbox.borrow().parts_of(epoch));
                     let Some(parts) = parts.collect::<Option<Vec<_>>>() else { break };
-                    let Pending { capability, marks, object, .. } =
+                    let Pending { capability, marks, written, .. } =
                         pending.pop_front().expect("it was there a moment ago");
+                    let Written { object, spilled } = written.unwrap_or_default();
+                    spilled.iter().for_each(|state| state.clone().replace_in(&mut all_spilled));
                     let mut objects: Vec<ObjectRef> = parts.into_iter().flatten().collect();
                     objects.extend(chain.add(object));
                     chain.forget_expired(|name| {
@@ -164,9 +186,9 @@ pub fn writer<'scope>(
                     };
                     let published = outboxes.iter().map(of_shard).collect();
                     if let Some(objects) = chain.to_fold(folder.in_flight()) {
-                        folder.submit(FoldJob { objects, marks: marks.clone(), epoch });
+                        folder.submit(FoldJob { objects, spilled: all_spilled.clone(), marks: marks.clone(), epoch });
                     }
-                    let ack = Ack { worker: worker as u32, objects, marks, published };
+                    let ack = Ack { worker: worker as u32, objects, spilled, marks, published };
                     output.activate().session_with_builder(&capability).give((0, ack));
                 }
                 Ok(())
@@ -186,23 +208,29 @@ pub fn writer<'scope>(
     Ok(acks)
 }
 
-/// Writes a worker's object for a checkpoint; `None` if there is no state.
+/// Writes a worker's object for a checkpoint, and the SSTables that are new since the last one.
 fn write(
     store: &Store,
     generation: u64,
     epoch: Epoch,
     worker: usize,
     groups: (usize, usize),
-    sections: &[Section],
-) -> Result<Option<ObjectRef>> {
-    if sections.is_empty() {
-        return Ok(None);
+    Gathered { sections, spilled }: Gathered,
+) -> Result<Written> {
+    if sections.is_empty() && spilled.is_empty() {
+        return Ok(Written::default());
     }
-    let path = format!("g{generation}/e{epoch}/w{worker}.hw");
     fail::point("checkpoint.write")?;
-    let written = object::write(store, &path, sections, epoch, generation, groups, false)?;
+    let (folder, mut number) = (format!("g{generation}/e{epoch}"), 0);
+    let mut next_sstable = || {
+        number += 1;
+        ObjectRef { path: format!("{folder}/sst-w{worker}-{number}.hw"), epoch, generation, ..ObjectRef::default() }
+    };
+    let spilled = spilled.into_iter().map(|state| state.store(store, &mut next_sstable)).collect::<Result<_>>()?;
+    let write = || object::write(store, &format!("{folder}/w{worker}.hw"), &sections, epoch, generation, groups, false);
+    let object = (!sections.is_empty()).then(write).transpose()?;
     fail::point("checkpoint.written")?;
-    Ok(Some(written))
+    Ok(Written { object, spilled })
 }
 
 /// Starts the thread that writes records of a sink's shard early, as parts of the next checkpoint. `step` is the name of the
@@ -230,20 +258,13 @@ pub fn part_writer(
     })
 }
 
-/// Objects to fold, the checkpoint up to which they go, and the watermarks of the steps at that checkpoint.
-struct FoldJob {
-    objects: Vec<ObjectRef>,
-    marks: Vec<(StepId, Watermark)>,
-    epoch: Epoch,
-}
-
 /// The objects that together are the state of this worker's key groups.
 struct Chain {
     groups: (usize, usize),
     objects: Vec<ObjectRef>,
     /// New bases that no manifest names yet.
     fresh: Vec<ObjectRef>,
-    /// See [`Maintenance`](super::begin::Maintenance).
+    /// See [`Maintenance`](super::beginning::Maintenance).
     deltas_min: usize,
 }
 
@@ -264,18 +285,17 @@ impl Chain {
         self.objects.retain(|object| !expired(object, &mark_of));
     }
 
-    /// Puts a new base in the place of all objects up to its epoch.
-    fn folded(&mut self, base: Option<ObjectRef>) {
-        let Some(base) = base else { return };
-        let mut objects = vec![base.clone()];
-        objects.extend(self.objects.drain(..).filter(|object| object.epoch > base.epoch));
-        self.objects = objects;
-        self.fresh.push(base);
+    /// Puts the new `bases` of a fold in the place of all objects up to their epoch.
+    fn folded(&mut self, bases: Vec<ObjectRef>) {
+        self.objects.retain(|object| bases.iter().all(|base| object.epoch > base.epoch));
+        self.objects.splice(..0, bases.iter().cloned());
+        self.fresh.extend(bases);
     }
 
     /// The objects to fold now; `None` if that is not worth it yet, or while a fold is under way.
     fn to_fold(&self, under_way: usize) -> Option<Vec<ObjectRef>> {
-        let own_base = |object: &&ObjectRef| object.base && object.groups == self.groups;
+        let own_base =
+            |object: &&ObjectRef| object.base && self.groups.0 <= object.groups.0 && object.groups.1 <= self.groups.1;
         let base: u64 = self.objects.iter().filter(own_base).map(|object| object.bytes).sum();
         let deltas = self.objects.iter().filter(|object| !own_base(object));
         let (count, bytes) = deltas.fold((0, 0), |(count, bytes), object| (count + 1, bytes + object.bytes));

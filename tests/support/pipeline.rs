@@ -25,6 +25,7 @@ use highwater::time::{Clock, SystemClock};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
@@ -43,6 +44,16 @@ pub enum Shape {
 /// Where every pipeline must say the same.
 pub const SHAPES: [Shape; 3] = [Shape::Threads(1), Shape::Threads(3), Shape::Processes(2, 2)];
 
+thread_local! {
+    /// Chooses the `state_memory` of each plan in a random test. It is apart from the test's own generator, and has the same seed.
+    static BUDGETS: RefCell<Option<StdRng>> = const { RefCell::new(None) };
+}
+
+/// A `state_memory`: none, nothing, or room for a few rows, with which state goes to disk late and may come back.
+pub fn random_state_memory(rng: &mut StdRng) -> Option<u64> {
+    [None, None, Some(0), Some(rng.random_range(500..40_000))][rng.random_range(0..4)]
+}
+
 /// Runs `check` for `runs` random seeds, or as many as HIGHWATER_RUNS says, or for the one in HIGHWATER_SEED; a failure says its seed.
 pub fn for_seeds(runs: usize, check: impl Fn(&mut StdRng)) {
     let number = |name| {
@@ -52,11 +63,13 @@ pub fn for_seeds(runs: usize, check: impl Fn(&mut StdRng)) {
     let runs = if given.is_some() { 1 } else { number("HIGHWATER_RUNS").unwrap_or(runs as u64) };
     for _ in 0..runs {
         let seed = given.unwrap_or_else(|| rand::rng().random());
+        BUDGETS.set(Some(StdRng::seed_from_u64(seed)));
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| check(&mut StdRng::seed_from_u64(seed)))) {
             eprintln!("to see this again: HIGHWATER_SEED={seed}");
             resume_unwind(panic);
         }
     }
+    BUDGETS.set(None);
 }
 
 /// Gives what `work` gives, or fails the test after `limit` instead of hanging.
@@ -76,12 +89,13 @@ pub fn within<T: Send + 'static>(limit: Duration, what: &str, work: impl FnOnce(
 
 pub const MINUTE: Duration = Duration::from_secs(60);
 
-/// Plans `text`.
+/// Plans `text`. Within [`for_seeds`], half of the plans that set no `state_memory` get so little that their state goes to disk.
 pub fn plan(text: &str, connectors: &dyn Connectors) -> Plan {
-    match sql::plan(Text { name: "test.sql", sql: text }, &[], connectors) {
-        Ok(plan) => plan,
-        Err(error) => panic!("{error:?}\n{text}"),
-    }
+    let planned = sql::plan(Text { name: "test.sql", sql: text }, &[], connectors);
+    let mut plan = planned.unwrap_or_else(|error| panic!("{error:?}\n{text}"));
+    let random = BUDGETS.with_borrow_mut(|rng| random_state_memory(rng.as_mut()?));
+    plan.settings.state_memory = plan.settings.state_memory.or(random);
+    plan
 }
 
 /// Runs `text` to its end; of several processes, process 0's answer.

@@ -36,6 +36,8 @@ pub const QUERIES: &[&str] = &[
     "SELECT a.window_start, a.word, a.n, b.c FROM (SELECT window_start, window_end, word, n FROM TUMBLE((SELECT coalesce(word, '-') AS word, 1 AS n, ts FROM t WHERE n > 0 UNION ALL SELECT word, n, ts FROM t), ts, INTERVAL '10' SECOND)) a LEFT JOIN (SELECT window_start, window_end, word, count(*) AS c FROM TUMBLE(t, ts, INTERVAL '10' SECOND) GROUP BY window_start, window_end, word) b ON a.window_start = b.window_start AND a.window_end = b.window_end AND a.word = b.word",
     // columns that are named twice, and frames without rows
     "SELECT word, n, ts, sum(n) OVER (PARTITION BY word, word ORDER BY ts, n, n DESC ROWS BETWEEN 2 PRECEDING AND 1 PRECEDING) AS s, count(*) OVER (PARTITION BY word ORDER BY ts, n ROWS BETWEEN 3 FOLLOWING AND 1 FOLLOWING) AS c FROM t",
+    "SELECT a.word, a.n, b.ts FROM t a JOIN t b ON a.word = b.word AND a.n = b.n + 1",
+    "SELECT a.word, a.n, a.ts FROM TUMBLE(t, ts, INTERVAL '10' SECOND) a JOIN (SELECT window_start, window_end, max(n) AS m FROM TUMBLE(t, ts, INTERVAL '10' SECOND) GROUP BY window_start, window_end) b ON a.window_start = b.window_start AND a.window_end = b.window_end AND a.n = b.m",
 ];
 
 /// The columns that the queries give, by their number in [`QUERIES`].
@@ -69,6 +71,8 @@ pub const COLUMNS: &[&str] = &[
     "window_start TIMESTAMP(6), word STRING, c BIGINT, s BIGINT",
     "window_start TIMESTAMP(6), word STRING, n BIGINT, c BIGINT",
     "word STRING, n BIGINT, ts TIMESTAMP(6), s BIGINT, c BIGINT",
+    "word STRING, n BIGINT, ts TIMESTAMP(6)",
+    "word STRING, n BIGINT, ts TIMESTAMP(6)",
 ];
 
 /// The definition of a pipeline with the query.

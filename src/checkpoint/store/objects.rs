@@ -14,6 +14,7 @@ use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, PutMode, PutPayload, RetryConfig};
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -25,6 +26,8 @@ pub struct Objects {
     base: String,
     /// Runtime of the connections; none for a directory.
     connections: Option<Handle>,
+    /// The directory; none for a bucket.
+    directory: Option<PathBuf>,
 }
 
 /// Opens the directory at `path`. Each write is on the disk (fsync) when the call returns.
@@ -37,7 +40,12 @@ pub fn local(path: &std::path::Path, create: bool) -> Result<Objects> {
         false => {}
     }
     let store = LocalFileSystem::new_with_prefix(path).map_err(|error| Error::invalid(error.to_string()))?;
-    Ok(Objects { store: Arc::new(store.with_fsync(true)), base: String::new(), connections: None })
+    Ok(Objects {
+        store: Arc::new(store.with_fsync(true)),
+        base: String::new(),
+        connections: None,
+        directory: Some(path.to_owned()),
+    })
 }
 
 /// Opens a bucket, with credentials from the environment.
@@ -75,7 +83,7 @@ pub fn bucket(scheme: &str, bucket: &str, prefix: &str) -> Result<Objects> {
         Error::invalid(error.to_string()).help(format!("it is set up by the environment: {variables}"))
     })?;
     let base = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
-    Ok(Objects { store, base, connections: Some(connections()?) })
+    Ok(Objects { store, base, connections: Some(connections()?), directory: None })
 }
 
 /// The thread on which the connections of all buckets live.
@@ -190,5 +198,9 @@ impl Backend for Objects {
 
     fn is_local(&self) -> bool {
         self.connections.is_none()
+    }
+
+    fn file(&self, path: &str) -> Option<PathBuf> {
+        Some(self.directory.as_ref()?.join(path))
     }
 }

@@ -5,10 +5,12 @@
 //! a partner are all others. So a change costs only as much as the partners it has, and the result is exact at every epoch.
 
 use super::super::steps::Site;
+use super::cold::{Cold, Evictable, Tiered};
 use super::edge::Output;
-use super::layout::{Indexed, KeyOnly, KeyOnlyBuilder, KeyOnlySpine, Slice, by_self, refill, spread};
+use super::layout::{Indexed, KeyOnly, KeyOnlyBatch, KeyOnlyBuilder, KeyedBatch, by_self, refill, spread};
+use super::slab::Slice;
 use super::sorting::{Encoded, EncodedBuilder};
-use super::{Collected, Row, Split};
+use super::{Collected, Row, Split, tactics};
 use crate::batch::batch_of;
 use crate::batch::coder::Coder;
 use crate::error::Result;
@@ -17,10 +19,14 @@ use crate::plan::{JoinKind, JoinStep};
 use crate::time::Epoch;
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use differential_dataflow::AsCollection;
+use differential_dataflow::consolidation::ConsolidatingContainerBuilder;
 use differential_dataflow::lattice::Lattice;
-use differential_dataflow::operators::join::join_traces;
+use differential_dataflow::operators::cursor::join::CursorTactic as CursorJoin;
+use differential_dataflow::operators::cursor::reduce::CursorTactic as CursorReduce;
+use differential_dataflow::trace::{Cursor, Navigable};
+use differential_dataflow::{AsCollection, Data};
 use std::sync::Arc;
+use timely::container::PushInto;
 use timely::dataflow::Stream;
 use timely::dataflow::channels::pact::Pipeline;
 use timely::dataflow::operators::generic::Operator;
@@ -134,10 +140,38 @@ fn row(parts: &[&[u8]]) -> Row {
 
 /// All pairs of rows with the same key. This is the result of a join that [gives nothing else](Shape::gives_all_pairs).
 pub fn pairs<'scope>(left: Indexed<'scope, Epoch>, right: Indexed<'scope, Epoch>) -> Stream<'scope, Epoch, Encoded> {
-    join_traces::<_, _, _, _, EncodedBuilder>(left, right, "pairs", |key, l, r, epoch, a, b, pairs| {
+    let pair = |key: Slice, l: Slice, r: Slice, epoch, a: &i64, b: &i64, pairs: &mut EncodedBuilder| {
         let key = unmarked(key);
         pairs.push(&[key, &l, key, &r], epoch, a * b);
-    })
+    };
+    tactics::join(left, right, CursorJoin::<KeyedBatch<Epoch>, KeyedBatch<Epoch>, _, EncodedBuilder>::new(pair))
+}
+
+/// The other columns of a row in a batch of type `B`.
+type Rest<'a, B> = <<B as Navigable>::Cursor as Cursor>::Val<'a>;
+
+/// The `result` of each pair of rows with the same key.
+fn join_map<'scope, T: Timestamp + Lattice, L, R, D: Data>(
+    left: Tiered<'scope, L>,
+    right: Tiered<'scope, R>,
+    result: impl Fn(Slice, Rest<L>, Rest<R>) -> D + 'static,
+) -> Collected<'scope, T, D>
+where
+    L: Evictable<Time = T> + Navigable<Cursor: for<'a> Cursor<Key<'a> = Slice<'a>, Time = T, Diff = i64>>,
+    R: Evictable<Time = T> + Navigable<Cursor: for<'a> Cursor<Key<'a> = Slice<'a>, Time = T, Diff = i64>>,
+{
+    type Results<D, T> = ConsolidatingContainerBuilder<Vec<(D, T, i64)>>;
+    let pair = move |key: Slice, l: Rest<L>, r: Rest<R>, time, a: &i64, b: &i64, results: &mut Results<D, T>| {
+        results.push_into((result(key, l, r), time, a * b));
+    };
+    tactics::join(left, right, CursorJoin::<L, R, _, Results<D, T>>::new(pair)).as_collection()
+}
+
+/// Arranges `rows`, which are on the worker of their key already, as state of the step at `site`.
+fn arranged<'scope, T: Timestamp + Lattice>(rows: Collected<'scope, T, Row>, site: &Site) -> KeyOnly<'scope, T> {
+    let arranged = by_self(rows, Pipeline, "rows");
+    Cold::default().attach(&arranged, site.clone());
+    arranged
 }
 
 /// The result of a join. In both inputs, the rows of a key are on the same worker.
@@ -148,24 +182,24 @@ pub fn join<'scope, T: Timestamp + Lattice + Ord>(
 ) -> Collected<'scope, T, Row> {
     let Shape { kind, condition, nulls: [left_nulls, right_nulls], marks: [yes, no], site, .. } = shape;
     if kind.is_multiset() {
-        return counted(kind, left, right);
+        return counted(kind, left, right, &site);
     }
     if kind == JoinKind::Inner && condition.is_none() {
-        return left.join_core(right, |key, l, r| {
+        return join_map(left, right, |key, l, r| {
             let key = unmarked(key);
-            Some(row(&[key, &l, key, &r]))
+            row(&[key, &l, key, &r])
         });
     }
     let whole = |indexed: &Indexed<'scope, T>| indexed.clone().as_collection(|key, rest| row(&[unmarked(key), &rest]));
     let conditional = condition.is_some();
     // `None` if the result can be derived without the pairs
     let pairs = (kind.gives_pairs() || condition.is_some()).then(|| {
-        let pairs = left.clone().join_core(right.clone(), |key, l, r| {
+        let pairs = join_map(left.clone(), right.clone(), |key, l, r| {
             let key = unmarked(key);
-            Some((row(&[key, &l]), row(&[key, &r])))
+            (row(&[key, &l]), row(&[key, &r]))
         });
         match condition {
-            Some(condition) => filter(pairs, condition, site),
+            Some(condition) => filter(pairs, condition, site.clone()),
             None => pairs,
         }
     });
@@ -174,12 +208,12 @@ pub fn join<'scope, T: Timestamp + Lattice + Ord>(
         match &pairs {
             Some(pairs) if conditional => {
                 let rows = pairs.clone().map(move |(l, r)| if side == 0 { l } else { r });
-                let in_pairs = distinct(by_self(rows, Pipeline, "rows in pairs"));
-                by_self(whole(own), Pipeline, "rows").join_core(in_pairs, |row, _, _| Some(Row::from(row.0)))
+                let in_pairs = keys_of(arranged(rows, &site), 1, Some(&site));
+                join_map(arranged(whole(own), &site), in_pairs, |row, _, _| Row::from(row.0))
             }
             _ => {
-                let keys = keys_of(other.clone());
-                own.clone().join_core(keys, |key, rest, _| Some(row(&[unmarked(key), &rest])))
+                let keys = keys_of(other.clone(), 1, Some(&site));
+                join_map(own.clone(), keys, |key, rest, _| row(&[unmarked(key), &rest]))
             }
         }
     };
@@ -216,54 +250,37 @@ fn counted<'scope, T: Timestamp + Lattice + Ord>(
     kind: JoinKind,
     left: Indexed<'scope, T>,
     right: Indexed<'scope, T>,
+    site: &Site,
 ) -> Collected<'scope, T, Row> {
     let rows = |indexed: Indexed<'scope, T>| indexed.as_collection(|key, _| row(&[unmarked(key)]));
     let left = rows(left);
-    let more = by_self(left.clone().concat(rows(right).negate()), Pipeline, "difference");
-    let more = more.reduce_abelian::<_, KeyOnlyBuilder<T>, KeyOnlySpine<T>, _, _>(
-        "excess",
-        |_, input, output| {
-            if input[0].1 > 0 {
-                output.push(((), input[0].1));
-            }
-        },
-        refill,
-    );
+    let more = keys_of(arranged(left.clone().concat(rows(right).negate()), site), i64::MAX, Some(site));
     let more = more.as_collection(|row, ()| row.0.into());
     if kind == JoinKind::Common { left.concat(more.negate()) } else { more }
-}
-
-/// The distinct rows of an arrangement.
-fn distinct<'scope, T: Timestamp + Lattice + Ord>(rows: KeyOnly<'scope, T>) -> KeyOnly<'scope, T> {
-    rows.reduce_abelian::<_, KeyOnlyBuilder<T>, KeyOnlySpine<T>, _, _>(
-        "distinct",
-        |_, input, output| {
-            if input[0].1 > 0 {
-                output.push(((), 1));
-            }
-        },
-        refill,
-    )
 }
 
 /// The distinct rows of a collection, with equal rows on any workers.
 pub fn distinct_everywhere<'scope, T: Timestamp + Lattice + Ord>(
     rows: Collected<'scope, T, Row>,
 ) -> Collected<'scope, T, Row> {
-    distinct(by_self(rows, spread(), "rows")).as_collection(|row, ()| row.0.into())
+    keys_of(by_self(rows, spread(), "rows"), 1, None).as_collection(|row, ()| row.0.into())
 }
 
-/// The distinct keys of an arrangement.
-fn keys_of<'scope, T: Timestamp + Lattice + Ord>(rows: Indexed<'scope, T>) -> KeyOnly<'scope, T> {
-    rows.reduce_abelian::<_, KeyOnlyBuilder<T>, KeyOnlySpine<T>, _, _>(
-        "keys",
-        |_, input, output| {
-            if input.iter().any(|(_, weight)| *weight > 0) {
-                output.push(((), 1));
-            }
-        },
-        refill,
-    )
+/// Each key of an arrangement as often as its most frequent row, but at most `most` times. `site` is as for [`tactics::reduce`].
+fn keys_of<'scope, T: Timestamp + Lattice, B>(
+    rows: Tiered<'scope, B>,
+    most: i64,
+    site: Option<&Site>,
+) -> KeyOnly<'scope, T>
+where
+    B: Evictable<Time = T> + Navigable<Cursor: for<'a> Cursor<Key<'a> = Slice<'a>, Time = T, Diff = i64>>,
+{
+    let count = move |_: Slice, rows: &[(Rest<B>, i64)], before: &mut Vec<((), i64)>, changes: &mut Vec<((), i64)>| {
+        let now = rows.iter().map(|(_, weight)| *weight).max().unwrap_or(0).clamp(0, most);
+        let change = now - before.drain(..).map(|((), weight)| weight).sum::<i64>();
+        changes.extend((change != 0).then_some(((), change)));
+    };
+    tactics::reduce(rows, CursorReduce::<B, KeyOnlyBatch<T>, KeyOnlyBuilder<T>, _, _>::new(count, refill), site)
 }
 
 /// Keeps the pairs that meet the condition.

@@ -3,8 +3,8 @@
 //! Inside a recursion every step is a collection of whole rows, whose time is an epoch and a round. A change of the input takes
 //! as many rounds as its consequences need, both for insertions and for retractions.
 
+use super::super::local::Local;
 use super::super::steps::{Rows, Site};
-use super::super::worker::Local;
 use super::edge::{self, Output, When};
 use super::join::{Shape, distinct_everywhere, join};
 use super::layout::{self, Indexed};

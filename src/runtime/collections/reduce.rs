@@ -6,8 +6,9 @@
 //! differential calls the function for one key at a time.
 
 use super::super::steps::Site;
-use super::layout::{Indexed, KeyedBatch, KeyedBuilder, KeyedSpine, Slice, refill};
-use super::{Collected, Row, Split};
+use super::layout::{Indexed, KeyedBatch, KeyedBuilder, KeyedSpine, refill};
+use super::slab::Slice;
+use super::{Collected, Row, Split, tactics};
 use crate::batch::coder::Coder;
 use crate::batch::{BATCH_ROWS, batch_of, from_arrow};
 use crate::error::Result;
@@ -18,7 +19,7 @@ use arrow::array::{ArrayRef, UInt32Array};
 use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
 use differential_dataflow::lattice::Lattice;
-use differential_dataflow::operators::reduce::{ReduceTactic, reduce_with_tactic};
+use differential_dataflow::operators::reduce::ReduceTactic;
 use differential_dataflow::trace::cursor::cursor_list;
 use differential_dataflow::trace::{Builder, Cursor, Description, Span};
 use std::cmp::Ordering;
@@ -36,9 +37,8 @@ pub fn reduce<'scope>(
     site: Site,
 ) -> Result<Collected<'scope, Epoch, Row>> {
     let maker = Maker::new(spec, input, output)?;
-    let name = site.name();
-    let tactic = EpochReducer { maker, needs: spec.needs().unwrap_or(usize::MAX), site };
-    let made = reduce_with_tactic::<_, KeyedSpine<Epoch>, _>(rows, &name, tactic);
+    let tactic = EpochReducer { maker, needs: spec.needs().unwrap_or(usize::MAX), site: site.clone() };
+    let made = tactics::reduce(rows, tactic, Some(&site));
     Ok(made.as_collection(|_, row| row.0.into()))
 }
 

@@ -3,7 +3,7 @@
 //! Rows have no allocations of their own: those of a batch are in one buffer, and sorting moves only their indexes.
 
 use super::Row;
-use super::layout::{KeyedLayout, Slab, Slice};
+use super::slab::{KeyedLayout, Slab, Slice};
 use crate::batch::BATCH_ROWS;
 use crate::time::Epoch;
 use differential_dataflow::batcher::{Batcher, Extract};

@@ -38,7 +38,7 @@ const WITH_OUTPUT: &[Role] = &[Role::Source, Role::Inner, Role::Lookup];
 
 const WITH_WATERMARK: &[Role] = &[Role::Source, Role::Inner, Role::Lookup, Role::View];
 
-const STEPS: [Series; 22] = [
+const STEPS: [Series; 23] = [
     Series {
         name: "step_rows_in",
         about: "Rows that the step took in",
@@ -158,6 +158,12 @@ const STEPS: [Series; 22] = [
         about: "Approximate size of the step's state in memory",
         of: &[Role::Inner, Role::View],
         read: Read::Gauge(|cells, _| Some(cells.held_bytes.load(Relaxed) as f64)),
+    },
+    Series {
+        name: "step_spilled_bytes",
+        about: "Size of the step's state on disk",
+        of: &[Role::Inner],
+        read: Read::Gauge(|cells, _| Some(cells.spilled_bytes.load(Relaxed) as f64)),
     },
     Series {
         name: "view_held_rows",

@@ -9,49 +9,16 @@ use crate::connector::bad::{Origin, Refused};
 use crate::connector::{Acknowledgement, Context, Gives, Phase, Polled, Source, Split, SplitStart};
 use crate::error::{Error, Result};
 use crate::fail;
+use crate::runtime::suspect::{LastRead, Skip, Suspect};
 use crate::time::{Clock, Watermark};
 use arrow::datatypes::SchemaRef;
-use serde::{Deserialize, Serialize};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 /// Pause of a careful generation after each row, so that a panic has time to come: this time, and this number of the worker's
 /// turns, which may be slow.
 const PAUSE: Duration = Duration::from_millis(2);
 const TURNS: u32 = 8;
-
-/// The rows that a worker had read last when it panicked.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Suspect {
-    /// The table.
-    pub table: String,
-    /// The split's name.
-    pub split: String,
-    /// Position of the first row.
-    pub from: u64,
-    /// Position behind the last row.
-    pub to: u64,
-    /// Number of rows.
-    pub rows: u64,
-    /// Origin of the first row, in words for people.
-    pub place: String,
-}
-
-/// A row to leave out.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Skip {
-    /// The table.
-    pub table: String,
-    /// The split's name.
-    pub split: String,
-    /// The row's position in the split.
-    pub position: u64,
-    /// Why it is left out.
-    pub reason: String,
-}
-
-/// The rows that a worker read last.
-pub type LastRead = Arc<Mutex<Option<Suspect>>>;
 
 /// A source that notes the rows that it reads, and leaves out those in `skips`.
 pub(super) struct TrackedSource {

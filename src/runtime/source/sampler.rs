@@ -10,8 +10,8 @@ use crate::connector::bad::Refused;
 use crate::error::Result;
 use crate::operator::panes::event_times;
 use crate::plan::{Action, Grouping, Input, JoinScope, Plan, SourceStep, StepId, Transform, Windows};
+use crate::runtime::local::Local;
 use crate::runtime::metrics::samples::{Sample, Samples};
-use crate::runtime::worker::Local;
 use crate::time::{Epoch, Micros, format_micros};
 use std::collections::VecDeque;
 

@@ -6,11 +6,11 @@
 
 use super::super::epoch_buffer::EpochBuffer;
 use super::super::exchange::Router;
+use super::super::local::Local;
 use super::super::sink::ProgressStream;
 use super::super::source::Reports;
 use super::super::steps::{Rows, Site, least};
 use super::super::watermarks::Watermarks;
-use super::super::worker::Local;
 use super::view_store::{Layers, ViewStore};
 use crate::batch::Batch;
 use crate::batch::changes::added;
@@ -70,7 +70,7 @@ pub fn serve<'scope>(
                         if rows.num_columns() == schema.fields().len() { Ok(rows) } else { added(&rows, schema) }
                     });
                     if let Some(changes) = changes.filter(|changes| is_local && changes.num_rows() > 0) {
-                        stash.of(&message).items.push((view, changes));
+                        stash.of_at_least(&message, first.saturating_sub(1)).items.push((view, changes));
                     }
                 });
             }

@@ -79,6 +79,12 @@ const MEMORY_LIMIT: OptionSpec = OptionSpec::both(
     Preset::None("a little below the container's limit"),
     "memory of each process: near it sources read less, beyond it the run ends",
 );
+const STATE_MEMORY: OptionSpec = OptionSpec::both(
+    "state_memory",
+    Takes::Bytes,
+    Preset::None("a quarter of the memory limit"),
+    "state that each process keeps in memory: beyond it the largest steps move theirs to the local disk",
+);
 
 const DIALECT: OptionSpec = OptionSpec::both(
     "dialect",
@@ -102,6 +108,7 @@ pub const SETTINGS: &[&OptionSpec] = &[
     &STATE_TTL,
     &UNBOUNDED_STATE,
     &MEMORY_LIMIT,
+    &STATE_MEMORY,
     &DIALECT,
 ];
 
@@ -162,6 +169,9 @@ pub(in crate::sql) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &
             return Err(given.wrong(&MEMORY_LIMIT, "no process runs in less than 1 MiB; give a unit, as in '4 GiB'"));
         }
         settings.memory_limit = Some(bytes);
+    }
+    if let Some(bytes) = given.if_given(&STATE_MEMORY, Options::bytes)? {
+        settings.state_memory = Some(bytes);
     }
     if let Some(epochs) = given.if_given(&INFLIGHT_EPOCHS, Options::whole)? {
         settings.inflight_epochs = epochs;
@@ -277,6 +287,7 @@ mod tests {
             state_ttl: Some(zero),
             unbounded_state: true,
             memory_limit: None,
+            state_memory: None,
         };
         for spec in SETTINGS {
             let Preset::Is(text) = spec.preset else { continue };
