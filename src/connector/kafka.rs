@@ -13,6 +13,7 @@
 //! begin and end. Those that will not (a wrong password, a topic that is gone, records that were deleted) end the pipeline,
 //! with their place.
 
+mod brokers;
 pub(crate) mod client;
 mod config;
 pub(crate) mod consume;

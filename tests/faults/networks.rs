@@ -1,8 +1,9 @@
 //! A network that is slow, half-open or cut: between the pipeline and its broker by a proxy, between two machines by network namespaces.
 
+use std::fs;
 use crate::deaths::{Deck, Feed, count, see_through};
 use crate::job::{DevBroker, Input, Job, Run, Special, lives, wait_for};
-use crate::kafka::{Kafka, frame, side_by_side};
+use crate::kafka::{Kafka, create_topic_named, frame, side_by_side};
 use crate::points::{ONE, TWO_BY_ONE, TWO_THAT_WAIT};
 use nix::sys::signal::{Signal, kill};
 use rand::rngs::StdRng;
@@ -35,12 +36,15 @@ enum Mode {
     LateEnds(Duration),
     /// Whether a transaction has ended is told later.
     LateAnswers(Duration),
+    /// Metadata lists no broker, as when all are fenced.
+    NoBrokers,
 }
 
+const METADATA: i16 = 3;
 const END_TXN: i16 = 26;
 
 /// Answers in which addresses of brokers are.
-const WITH_ADDRESSES: [i16; 2] = [3, 10];
+const WITH_ADDRESSES: [i16; 2] = [METADATA, 10];
 
 /// Stands between the pipeline and a broker, and speaks as much of Kafka's protocol as it has to.
 struct Proxy {
@@ -153,6 +157,7 @@ fn answers(shared: &Shared, from: &TcpStream, mut to: &TcpStream, asked: &Asked)
             _ if lost => return,
             Mode::Delay(wait) => sleep(wait),
             Mode::LateAnswers(wait) if api == END_TXN => sleep(wait),
+            Mode::NoBrokers if api == METADATA => remove_broker(&mut answer),
             Mode::CutAfter(bytes) => {
                 let some = left.get_or_insert(bytes);
                 if *some < answer.len() {
@@ -168,6 +173,16 @@ fn answers(shared: &Shared, from: &TcpStream, mut to: &TcpStream, asked: &Asked)
             return;
         }
     }
+}
+
+/// Removes the only broker, at 127.0.0.1, from a metadata response in the compact encoding.
+fn remove_broker(answer: &mut Vec<u8>) {
+    // the list follows size, correlation id, tags and throttle time; its length is written plus one
+    const LIST: usize = 13;
+    const BROKER_BYTES: usize = 20;
+    answer.splice(LIST..=LIST + BROKER_BYTES, [1]);
+    let size = u32::try_from(answer.len() - 4).unwrap();
+    answer[..4].copy_from_slice(&size.to_be_bytes());
 }
 
 /// Puts the proxy's port in the place of the broker's, where its address is told.
@@ -276,6 +291,41 @@ fn a_broker_out_of_reach_is_waited_for() {
     let rows = feed.end();
     assert!(!run.err().contains("a new generation"), "{}", run.err());
     see_through(&job, run, rows, "out of reach");
+}
+
+/// librdkafka drops its brokers then, and by a race also the bootstrap addresses. Many clients make it likely that one loses the race.
+#[test]
+fn consumers_and_producers_go_on_after_metadata_without_brokers() {
+    let broker = DevBroker::start();
+    let proxy = Proxy::start(&broker.address);
+    let job = Job::endless(&Input::new(&broker.address));
+    let copy = |n: usize| {
+        format!(
+            "CREATE TABLE t{n} (n BIGINT) WITH ('connector' = 'kafka', 'topic' = 't{n}', 'format' = 'json',
+               'properties.bootstrap.servers' = '{}', 'properties.topic.metadata.refresh.interval.ms' = '100');
+             INSERT INTO t{n} SELECT n FROM numbers; INSERT INTO seen SELECT {n} FROM t{n};",
+            proxy.address
+        )
+    };
+    let tables = 0..8;
+    tables.clone().for_each(|n| create_topic_named(&broker.address, &format!("t{n}"), 1));
+    let head = "CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '20');
+        CREATE TABLE seen (t BIGINT) WITH ('connector' = 'file', 'path' = 'seen.json', 'format' = 'json');";
+    fs::write(job.path("copies.sql"), head.to_owned() + &tables.clone().map(copy).collect::<String>()).unwrap();
+    let command = job.command(&["run", "copies.sql", "--no-progress", "--workers", "1"]);
+    let mut run = Run::of(command, job.path("copies.err"));
+    let counts = || {
+        let seen = fs::read_to_string(job.path("seen.json")).unwrap_or_default();
+        tables.clone().map(move |n| seen.matches(&format!(":{n}}}")).count())
+    };
+    run.wait_for("rows of each topic", |_| counts().all(|rows| rows > 0));
+    proxy.set(Mode::NoBrokers);
+    run.wait_for("lost broker", |run| run.err().contains("out of reach"));
+    sleep(Duration::from_secs(2));
+    proxy.set(Mode::Clear);
+    let before = counts().max().unwrap();
+    run.wait_for("new rows of each topic", |_| counts().all(|rows| rows > before + 20));
+    run.wait_for("recovery of each client", |run| run.err().matches("out of reach").count() == run.err().matches("answer again").count());
 }
 
 // ---- two machines ----

@@ -1,14 +1,13 @@
 //! Shared by consumers and producers: the events that librdkafka reports, and the first requests to a cluster.
 
+use super::brokers::{Brokers, add_bootstrap};
 use super::oauth::Tokens;
 use crate::connector::Context;
 use crate::error::{Error, Result, nearest};
-use rdkafka::Statistics;
 use rdkafka::client::{Client, ClientContext, OAuthToken};
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::ConsumerContext;
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
-use rdkafka::statistics::Broker;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use tracing::{debug, info, warn};
@@ -19,7 +18,7 @@ pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time that a broker may not know an existing topic, because it is behind the others or was suspended.
 pub(super) const METADATA_LAG_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Like [`BEHIND_WAIT`], for a topic that a person has named, who may have mistyped it and waits for the answer. Also for
+/// Like [`METADATA_LAG_TIMEOUT`], for a topic that a person has named, who may have mistyped it and waits for the answer. Also for
 /// access rights, which are granted topic by topic and reach the brokers in the same way.
 const NAMED_TOPIC_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -42,6 +41,8 @@ const FETCH_WAIT_MAX: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(crate) struct ClientMonitor {
     state: Mutex<State>,
+    /// The bootstrap addresses of the client.
+    bootstrap: String,
     tokens: Option<Tokens>,
     /// Time after which a broker that is read from counts as silent if it has not answered; none for the default.
     silence_timeout: Option<Duration>,
@@ -55,6 +56,8 @@ struct State {
     is_unreachable: bool,
     /// True if a broker that is read from has sent nothing for a while: its connection may be half-open.
     silent: bool,
+    /// True if the newest statistics show no broker that could be asked for metadata.
+    needs_bootstrap: bool,
     /// An error that does not pass by waiting, and advice.
     permanent_error: Option<(String, &'static str)>,
     /// True if librdkafka has reported an error of a topic.
@@ -88,8 +91,8 @@ const TOKEN_ERROR_PREFIX: &str = "Failed to acquire SASL OAUTHBEARER token: ";
 
 impl ClientMonitor {
     /// Watches a client that authenticates with `tokens`, if there are any.
-    pub(super) fn new(tokens: Option<Tokens>) -> Self {
-        ClientMonitor { tokens, ..ClientMonitor::default() }
+    pub(super) fn new(bootstrap: &str, tokens: Option<Tokens>) -> Self {
+        ClientMonitor { bootstrap: bootstrap.to_owned(), tokens, ..ClientMonitor::default() }
     }
 
     /// Lets brokers hold back an empty answer for `wait`, if it is given, before they count as silent.
@@ -124,6 +127,15 @@ impl ClientMonitor {
     /// only a line in the log, so the topic's metadata has to be requested to learn what is wrong.
     pub(super) fn take_topic_error(&self) -> bool {
         std::mem::take(&mut self.state().topic_error)
+    }
+
+    /// Gives `client` its bootstrap addresses again if it has [lost all brokers](super::brokers). A client that outlives failed requests
+    /// must call this after it has polled its events.
+    pub(super) fn rebootstrap<C: ClientContext>(&self, client: &Client<C>) {
+        if std::mem::take(&mut self.state().needs_bootstrap) {
+            debug!("kafka: no broker is connected; trying the bootstrap addresses");
+            add_bootstrap(client, &self.bootstrap);
+        }
     }
 
     /// Fails if there is no use in waiting: the cluster refuses this client.
@@ -188,25 +200,16 @@ impl ClientContext for ClientMonitor {
     }
 
     fn stats_raw(&self, statistics: &[u8]) {
-        let Ok(statistics) = serde_json::from_slice::<Statistics>(statistics) else { return };
-        let silence = self.silence_timeout.unwrap_or(FETCH_WAIT_MAX + SILENCE_TIMEOUT).as_micros();
-        let idle = |micros: i64| u128::try_from(micros).is_ok_and(|micros| micros > silence);
-        let mut read = statistics.brokers.values().filter(|broker| !broker.toppars.is_empty());
-        self.state().silent = read.any(|broker| idle(broker.rxidle));
-        if self.is_unreachable() && all_connected(&statistics) {
-            self.state().is_unreachable = false;
+        let Ok(brokers) = serde_json::from_slice::<Brokers>(statistics) else { return };
+        let timeout = self.silence_timeout.unwrap_or(FETCH_WAIT_MAX + SILENCE_TIMEOUT);
+        let mut state = self.state();
+        state.needs_bootstrap = brokers.need_bootstrap();
+        state.silent = state.needs_bootstrap || brokers.is_any_silent(timeout);
+        if state.is_unreachable && brokers.are_connected() {
+            state.is_unreachable = false;
             info!("kafka: the brokers answer again");
         }
     }
-}
-
-/// True if every broker that is needed is connected. The state `INIT` alone says nothing: a broker that is gone has it
-/// between two attempts, and one that was never needed has it, too.
-fn all_connected(statistics: &Statistics) -> bool {
-    // bootstrap addresses have negative ids
-    let brokers = || statistics.brokers.values().filter(|broker| broker.nodeid >= 0);
-    let is_up = |broker: &Broker| broker.state == "UP";
-    brokers().any(is_up) && brokers().all(|broker| is_up(broker) || broker.state == "INIT" && broker.toppars.is_empty())
 }
 
 /// True if the broker does not accept this client's certificate. Since TLS 1.3 it says so after the handshake, and
@@ -289,7 +292,7 @@ impl<C: ClientContext> ClusterClient<'_, C> {
     /// Repeats the request `ask` until it is answered. Its parameter is the timeout.
     ///
     /// # Errors
-    /// If there is none within [`ANSWER_WAIT`], or the cluster refuses this client.
+    /// If there is none within [`RESPONSE_TIMEOUT`], or the cluster refuses this client.
     pub(super) fn request<T>(
         &self,
         brokers: &str,
@@ -362,7 +365,7 @@ pub(super) fn not_created(error: KafkaError) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rdkafka::statistics::TopicPartition;
+    use rdkafka::statistics::{Broker, Statistics, TopicPartition};
 
     /// Statistics with brokers in these states, the first of which has a partition of ours.
     fn statistics(states: &[&str]) -> Vec<u8> {

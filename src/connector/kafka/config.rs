@@ -220,11 +220,12 @@ impl Connection {
         self.properties.get("group.id")?.reveal().ok()
     }
 
-    /// Creates the [`Watch`] for a client.
+    /// Creates the [`ClientMonitor`] for a client.
     pub(super) fn monitor(&self, context: &Context) -> ClientMonitor {
         let wait = self.properties.iter().find(|(name, _)| *name == "fetch.wait.max.ms");
         let wait = wait.and_then(|(_, value)| value.reveal().ok()?.parse().ok()).map(Duration::from_millis);
-        ClientMonitor::new(self.tokens(context)).with_retry_timeout(wait)
+        let bootstrap = context.embedded_broker.as_ref().filter(|_| self.embedded()).unwrap_or(&self.bootstrap);
+        ClientMonitor::new(bootstrap, self.tokens(context)).with_retry_timeout(wait)
     }
 
     /// The client's configuration: `ours`, replaced by what users have set, which [`Connection::read`] has limited.
@@ -242,7 +243,7 @@ impl Connection {
             .set("client.id", "highwater")
             .set("reconnect.backoff.max.ms", "1000")
             .set("log.connection.close", "false");
-        // statistics show when a broker answers again: see `Watch`
+        // statistics show when a broker answers again: see `ClientMonitor`
         config.set("statistics.interval.ms", "2000");
         for (name, value) in ours {
             config.set(*name, *value);

@@ -380,6 +380,7 @@ impl KafkaShard {
             }
         }
         let deliveries = self.producer.context();
+        deliveries.monitor.rebootstrap(self.producer.client());
         match deliveries.failed() {
             Some((code, partition)) => Err(self.failure(code, partition, None)),
             None => deliveries.monitor.check(),

@@ -567,10 +567,11 @@ impl KafkaSplit {
                     self.consumer.client().fatal_error().map_or_else(|| code.to_string(), |(_, reason)| reason);
                 return Err(Error::unavailable(format!("librdkafka gave up: {reason}")));
             }
-            // all other events have reached the `Watch`, too
+            // all other events have reached the `ClientMonitor`, too
             _ => {
                 let monitor = self.consumer.context();
                 monitor.check()?;
+                monitor.rebootstrap(self.consumer.client());
                 monitor.take_topic_error()
             }
         };
@@ -584,7 +585,7 @@ impl KafkaSplit {
         self.metadata_check.get_or_insert_with(|| MetadataCheck { since: self.clock.monotonic(), last_request: None });
     }
 
-    /// While there is a [`Doubt`], requests the metadata of this worker's topics from time to time. Fails if a topic or
+    /// While there is a [`MetadataCheck`], requests the metadata of this worker's topics from time to time. Fails if a topic or
     /// partition stays unknown for longer than a broker may be behind the others. A request without an answer is no failure.
     fn check_topics(&mut self) -> Result<()> {
         let Some(doubt) = self.metadata_check else { return Ok(()) };

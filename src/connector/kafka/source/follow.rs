@@ -90,7 +90,11 @@ impl Follower for GroupFollower {
             Some(Code::UnknownMemberId | Code::IllegalGeneration | Code::RebalanceInProgress) => {
                 failure.help("the group has members; give another 'properties.group.id', or say 'scan.commit-offsets' = 'false'")
             }
-            _ => failure,
+            _ => {
+                // the client may have lost all brokers, and a new one begins at the bootstrap addresses
+                self.consumer = None;
+                failure
+            }
         }
         .caused_by(error))
     }
