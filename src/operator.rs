@@ -11,6 +11,7 @@ pub mod bounded_join;
 pub mod changelog;
 pub mod collection_input;
 pub mod consolidate;
+pub mod current_watermark;
 mod custom;
 pub mod distinct;
 pub mod earliest;
