@@ -362,8 +362,13 @@ pub struct Run {
 }
 
 impl Run {
-    pub fn of(mut command: Command, err: PathBuf) -> Self {
-        let child = command.stdout(Stdio::null()).stderr(File::create(&err).unwrap()).spawn().unwrap();
+    pub fn of(command: Command, err: PathBuf) -> Self {
+        Run::printing(command, Stdio::null(), err)
+    }
+
+    /// As [`Run::of`], with its standard output going to `out`.
+    pub fn printing(mut command: Command, out: Stdio, err: PathBuf) -> Self {
+        let child = command.stdout(out).stderr(File::create(&err).unwrap()).spawn().unwrap();
         Run { child, err }
     }
 

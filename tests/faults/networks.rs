@@ -1,6 +1,5 @@
 //! A network that is slow, half-open or cut: between the pipeline and its broker by a proxy, between two machines by network namespaces.
 
-use std::fs;
 use crate::deaths::{Deck, Feed, count, see_through};
 use crate::job::{DevBroker, Input, Job, Run, Special, lives, wait_for};
 use crate::kafka::{Kafka, create_topic_named, frame, side_by_side};
@@ -9,6 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::HashMap;
+use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -310,12 +310,13 @@ fn consumers_and_producers_go_on_after_metadata_without_brokers() {
     let tables = 0..8;
     tables.clone().for_each(|n| create_topic_named(&broker.address, &format!("t{n}"), 1));
     let head = "CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '20');
-        CREATE TABLE seen (t BIGINT) WITH ('connector' = 'file', 'path' = 'seen.json', 'format' = 'json');";
+        CREATE TABLE seen (t BIGINT) WITH ('connector' = 'print', 'print.format' = 'json');";
     fs::write(job.path("copies.sql"), head.to_owned() + &tables.clone().map(copy).collect::<String>()).unwrap();
     let command = job.command(&["run", "copies.sql", "--no-progress", "--workers", "1"]);
-    let mut run = Run::of(command, job.path("copies.err"));
+    let mut run =
+        Run::printing(command, fs::File::create(job.path("seen.json")).unwrap().into(), job.path("copies.err"));
     let counts = || {
-        let seen = fs::read_to_string(job.path("seen.json")).unwrap_or_default();
+        let seen = fs::read_to_string(job.path("seen.json")).unwrap();
         tables.clone().map(move |n| seen.matches(&format!(":{n}}}")).count())
     };
     run.wait_for("rows of each topic", |_| counts().all(|rows| rows > 0));
@@ -325,7 +326,9 @@ fn consumers_and_producers_go_on_after_metadata_without_brokers() {
     proxy.set(Mode::Clear);
     let before = counts().max().unwrap();
     run.wait_for("new rows of each topic", |_| counts().all(|rows| rows > before + 20));
-    run.wait_for("recovery of each client", |run| run.err().matches("out of reach").count() == run.err().matches("answer again").count());
+    run.wait_for("recovery of each client", |run| {
+        run.err().matches("out of reach").count() == run.err().matches("answer again").count()
+    });
 }
 
 // ---- two machines ----
