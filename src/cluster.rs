@@ -28,6 +28,7 @@
 
 pub mod api;
 pub mod audit;
+mod cause;
 pub mod child;
 mod connections;
 pub mod contacts;
@@ -35,6 +36,7 @@ pub mod decide;
 pub mod door;
 mod ending;
 mod guard;
+mod http;
 pub mod inspect;
 mod launch;
 pub mod live;

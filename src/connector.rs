@@ -37,6 +37,7 @@ mod chunks;
 pub mod database;
 mod formats;
 mod idempotent;
+mod lookup_options;
 mod metadata;
 mod options;
 pub mod registry;

@@ -5,6 +5,7 @@
 //! and cause read as one line: `sink "counts": topic "counts", partition 3: message too large`. An error about a text has an
 //! [`Excerpt`] of it, and may bring other mistakes along; [`report`] shows all of it.
 
+pub(crate) mod poison;
 mod report;
 
 pub use report::report;

@@ -18,6 +18,7 @@ pub mod csv;
 pub mod debezium;
 pub mod debezium_avro;
 pub mod declared;
+mod file_format;
 pub mod json;
 mod lines;
 mod messages;
@@ -34,8 +35,9 @@ pub mod text;
 
 pub use column_mapping::Missing;
 pub(crate) use column_mapping::with_field_names;
+pub use file_format::FileFormat;
 pub use lines::FileCompression;
-pub use objects::{FileFormat, FileStream, ReadAt, ReadRows, WriteFile};
+pub use objects::{FileStream, ReadAt, ReadRows, WriteFile};
 pub use records::{Framing, RECORD_BYTES_MAX, Records, SkippedLines};
 pub use scalars::out_of_range;
 

@@ -11,6 +11,7 @@ mod input;
 mod play;
 mod rows;
 mod script;
+mod simulation;
 mod subject;
 mod verdict;
 

@@ -229,7 +229,19 @@ fn stages_of_sql_import_only_from_those_before_them() {
 /// A file and those in the folder of its name are one thing: they may import each other.
 #[test]
 fn files_import_each_other_in_no_circle() {
-    let checked = ["sql", "operator", "connector", "plan", "checkpoint", "broker", "bench", "cli"];
+    let checked = [
+        "sql",
+        "operator",
+        "connector",
+        "plan",
+        "checkpoint",
+        "broker",
+        "bench",
+        "cli",
+        "cluster",
+        "format",
+        "testing",
+    ];
     let module = |path: &str| path["src/".len()..path.len() - ".rs".len()].replace('/', "::");
     let files: Vec<_> = files().into_iter().filter(|(path, _)| checked.contains(&room_of(path))).collect();
     let known: BTreeSet<String> = files.iter().map(|(path, _)| module(path)).collect();

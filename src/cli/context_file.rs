@@ -2,9 +2,9 @@
 
 use super::server::{PORT, xdg_folder};
 use crate::error::{Error, ErrorKind, Result, nearest};
+use crate::tls::authority::write_private;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::path::PathBuf;
 
 /// The context that always exists: by default, the server on this machine.
@@ -83,16 +83,7 @@ impl Contexts {
         let file = file().ok_or_else(|| {
             Error::invalid("there is no home directory for the context file").help("set XDG_CONFIG_HOME")
         })?;
-        let folder = file.parent().expect("the file is in a folder");
-        let write = || -> std::io::Result<()> {
-            std::fs::create_dir_all(folder)?;
-            let mut new = tempfile::NamedTempFile::new_in(folder)?;
-            writeln!(new, "{}", serde_json::to_string_pretty(self)?)?;
-            new.persist(&file)?;
-            Ok(())
-        };
-        write().map_err(|error| {
-            Error::unavailable(format!("{}: {error}", file.display())).help("XDG_CONFIG_HOME names another folder")
-        })
+        let text = serde_json::to_string_pretty(self).map_err(|error| Error::internal(error.to_string()))?;
+        write_private(&file, &(text + "\n")).map_err(|error| error.help("XDG_CONFIG_HOME names another folder"))
     }
 }

@@ -116,11 +116,11 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
         }
         printers.values_mut().try_for_each(|printer| printer.shard.finish())
     };
-    let showed = show();
+    let show_result = show();
     let (_, result) = replaying.finish();
-    match showed {
+    match show_result {
         Err(error) if closed_by_reader(&error) => return Ok(()),
-        showed => showed?,
+        show_result => show_result?,
     }
     result?;
     match (&until, found) {

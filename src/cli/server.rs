@@ -104,8 +104,8 @@ impl AccessArguments {
 pub fn run(arguments: Arguments) -> Result<()> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let network = arguments.network.open(arguments.store.as_deref())?;
-    let homeless = || Error::invalid("there is no home directory to keep anything in").help("--dir names a folder");
-    let directory = arguments.dir.or_else(|| xdg_folder("XDG_STATE_HOME", ".local/state")).ok_or_else(homeless)?;
+    let no_home = || Error::invalid("there is no home directory to keep anything in").help("--dir names a folder");
+    let directory = arguments.dir.or_else(|| xdg_folder("XDG_STATE_HOME", ".local/state")).ok_or_else(no_home)?;
     let cannot = |path: &Path, error: std::io::Error| {
         Error::unavailable(format!("{}: {error}", path.display())).help("--dir names another folder").caused_by(error)
     };

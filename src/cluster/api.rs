@@ -9,35 +9,35 @@ mod live;
 mod nodes;
 mod trace;
 
+pub use super::http::{Failure, failure};
 pub(super) use live::forward;
 
 use super::audit::Caller;
-use super::connections::{self, REQUEST_TIMEOUT};
+use super::connections;
 use super::guard::guard;
+use super::http::{Asked, JSON, Json, PROBLEM, blocking};
 use super::metrics::metrics;
 use super::output::Piece;
 use super::page;
 use super::peers;
 use super::problem::Problem;
-use super::record::{Name, Request};
-use super::request::{Change, StartOptions, StopOptions, Submission, find_pipeline};
+use super::record::Name;
+use super::request::{Change, StartOptions, StopOptions, Submission};
 use super::server::Server;
-use super::tokens::Principal;
+use super::state::find_pipeline;
 use super::view::{Details, Summary};
-use crate::checkpoint::seal::checksum;
 use crate::error::{Error, ErrorKind, Result};
-use axum::body::{Body, Bytes, to_bytes};
+use axum::body::{Body, Bytes};
 use axum::extract::rejection::QueryRejection;
-use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request as Received, State};
-use axum::http::header::{CONTENT_TYPE, HeaderName};
+use axum::extract::{FromRequestParts, Path, Query, Request as Received, State};
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
-use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Router, middleware};
 use futures_util::stream;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,102 +47,10 @@ use utoipa::{IntoParams, OpenApi, openapi};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-/// Largest body of a request.
-const BODY_BYTES_MAX: usize = 4 << 20;
-
 /// Pause between two looks for new output.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(200);
 
-const JSON: &str = "application/json";
-const PROBLEM: &str = "application/problem+json";
-const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
-
 type Shared = State<Arc<Server>>;
-
-/// An answer as JSON.
-pub(super) struct Json<T>(pub T);
-
-impl<T: Serialize> IntoResponse for Json<T> {
-    fn into_response(self) -> Response {
-        match serde_json::to_string(&self.0) {
-            Ok(text) => ([(CONTENT_TYPE, JSON)], text).into_response(),
-            Err(error) => Failure::from(Error::internal(error.to_string())).into_response(),
-        }
-    }
-}
-
-/// A request that is refused or has failed.
-#[derive(Debug)]
-pub struct Failure(Box<Problem>);
-
-/// `error` with an HTTP status of its own.
-pub fn failure(error: &Error, status: StatusCode) -> Failure {
-    Failure(Box::new(Problem::of(error).with_status(status.as_u16())))
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        Failure(Box::new(Problem::of(&error)))
-    }
-}
-
-impl From<QueryRejection> for Failure {
-    fn from(rejection: QueryRejection) -> Self {
-        Error::invalid(rejection.body_text()).help("/api/v1/openapi.json has the parameters").into()
-    }
-}
-
-impl IntoResponse for Failure {
-    fn into_response(self) -> Response {
-        let status = StatusCode::from_u16(self.0.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let text = serde_json::to_string(&self.0).unwrap_or_default();
-        (status, [(CONTENT_TYPE, PROBLEM)], text).into_response()
-    }
-}
-
-/// The body of a request, and its sender. An empty body is an empty object.
-pub(super) struct Asked<T> {
-    pub body: T,
-    caller: Caller,
-}
-
-impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Asked<T> {
-    type Rejection = Failure;
-
-    async fn from_request(received: Received, _: &S) -> Result<Self, Failure> {
-        let (parts, body) = received.into_parts();
-        let read = tokio::time::timeout(REQUEST_TIMEOUT, to_bytes(body, BODY_BYTES_MAX)).await.map_err(|_| {
-            let error =
-                Error::invalid(format!("the request's body has not arrived within {} s", REQUEST_TIMEOUT.as_secs()));
-            failure(&error.help("send as many bytes as Content-Length says"), StatusCode::REQUEST_TIMEOUT)
-        })?;
-        let bytes = read.map_err(|error| {
-            let error = Error::invalid(format!("the request cannot be read: {error}"));
-            failure(&error.help("a request has at most 4 MiB"), StatusCode::PAYLOAD_TOO_LARGE)
-        })?;
-        let request = match parts.headers.get(IDEMPOTENCY_KEY) {
-            Some(key) => Some(keyed(key.to_str().unwrap_or_default(), &parts.method, parts.uri.path(), &bytes)?),
-            None => None,
-        };
-        let text: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };
-        let body = serde_json::from_slice(text).map_err(|error| {
-            let error = Error::invalid(format!("the request is not as it should be: {error}"));
-            failure(&error.help("/api/v1/openapi.json has the fields"), StatusCode::UNPROCESSABLE_ENTITY)
-        })?;
-        let name = parts.extensions.get::<Principal>().map(|principal| principal.name.clone());
-        Ok(Asked { body, caller: Caller { name, request } })
-    }
-}
-
-/// The request with `key`, told from others by all that it asks for.
-fn keyed(key: &str, method: &Method, path: &str, body: &Bytes) -> Result<Request, Failure> {
-    if !(1..=200).contains(&key.len()) {
-        return Err(Error::invalid("Idempotency-Key has 1 to 200 visible characters").into());
-    }
-    let mut content = format!("{method} {path}\n").into_bytes();
-    content.extend_from_slice(body);
-    Ok(Request { key: key.to_owned(), blake3: checksum(&content) })
-}
 
 /// The pipeline that a path names.
 struct Named(Name);
@@ -154,17 +62,6 @@ impl<S: Send + Sync> FromRequestParts<S> for Named {
         let name = Path::<String>::from_request_parts(parts, state).await;
         let Path(name) = name.map_err(|error| Error::invalid(error.body_text()))?;
         Ok(Named(Name::new(&name)?))
-    }
-}
-
-/// Runs `work`, which may wait for a store or a process, beside the thread that answers.
-pub(super) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T, Failure> {
-    let span = tracing::Span::current();
-    match tokio::task::spawn_blocking(move || span.in_scope(work)).await {
-        Ok(done) => Ok(done?),
-        Err(error) => Err(Error::internal(format!("the request has failed: {error}")).into()),
     }
 }
 

@@ -3,7 +3,7 @@
 //! A connection beyond the limit gets one answer and is closed: a refusal, unless it asks for a health check or brings a heartbeat. So busy
 //! clients do not make the server look dead. When too many of those are open, too, further ones wait in the kernel's backlog.
 
-use super::api::failure;
+use super::http::{REQUEST_TIMEOUT, failure};
 use super::peers::HEARTBEAT_PATH;
 use crate::error::Error;
 use crate::tls::Tls;
@@ -25,9 +25,6 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
-
-/// Time for a client to send the head of its next request, and again for the body.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Number and lifetime of connections beyond the limit.
 const OVERFLOW_MAX: usize = 64;
@@ -70,7 +67,7 @@ pub async fn serve(mut listener: TcpListener, router: Router, limit: usize, tls:
 }
 
 /// A plain connection, or one inside TLS.
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 

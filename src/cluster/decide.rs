@@ -152,7 +152,7 @@ pub fn decide(facts: &Facts, now: Duration) -> Decision {
     let mut placed = Vec::new();
     for (name, pipeline) in &facts.state.pipelines {
         let own = facts.supervised(name, pipeline).map_or(Next::Nothing, Next::Act);
-        let next = if own == Next::Nothing && leads { facts.led(name, pipeline, &placed, now) } else { own };
+        let next = if own == Next::Nothing && leads { facts.next_as_leader(name, pipeline, &placed, now) } else { own };
         match next {
             Next::Act(action) => {
                 if let Action::Place(placement) = &action {
@@ -241,7 +241,7 @@ impl Facts<'_> {
     }
 
     /// The leader's next action for a pipeline.
-    fn led(&self, name: &Name, pipeline: &Pipeline, placed: &[Placement], now: Duration) -> Next {
+    fn next_as_leader(&self, name: &Name, pipeline: &Pipeline, placed: &[Placement], now: Duration) -> Next {
         let Some(recorded) = &pipeline.spec else { return Next::Nothing };
         let last = pipeline.last();
         if let Some(open) = pipeline.open() {

@@ -15,13 +15,13 @@
 //! Nobody who asks holds the pipeline up. A subscriber that takes nothing for a while although there is something is cut off, and what was
 //! kept for it is dropped.
 
-use super::api::{Asked, Failure, Json, blocking, failure};
+use super::http::{Asked, Failure, Json, blocking, failure};
 use super::problem::Problem;
 use super::rows::{Column, columns_of, diff_of, rows_json};
 use super::samples::Samples;
-use super::server::lock;
 use super::transactions::TransactionMonitor;
 use crate::batch::{Batch, from_arrow};
+use crate::error::poison::lock;
 use crate::error::{Error, Result};
 use crate::runtime::Running;
 use crate::runtime::metrics::Metrics;

@@ -5,8 +5,8 @@
 //! only if that allows it. A site may also point its own name at loopback; then the page and the server look like one site, but `Host` has
 //! the wrong name.
 
-use super::api::{Failure, failure};
 use super::child::host;
+use super::http::{Failure, failure};
 use super::server::Server;
 use crate::error::Error;
 use axum::extract::{Request, State};

@@ -2,11 +2,12 @@
 
 use super::door::NoFacts;
 use super::record::Name;
-use super::request::find_pipeline;
-use super::server::{Server, lock};
+use super::server::Server;
+use super::state::find_pipeline;
 use super::view::{Status, Summary};
 use super::why::{Cause, why};
 use crate::error::Result;
+use crate::error::poison::lock;
 use crate::runtime::metrics::Role;
 use crate::runtime::metrics::facts::{CheckpointFacts, Facts, Release, SplitFacts, StepFacts, WorkerFacts};
 use crate::time::{Epoch, Micros, format_micros};

@@ -1,17 +1,14 @@
 //! Causes in the cluster for which a pipeline is not started or stopped: the store fails, nobody leads, or no node can take it.
 
+use super::cause::{Cause, Reason};
 use super::members::NodeStatus;
 use super::record::Name;
-use super::server::{Server, lock};
+use super::server::Server;
 use super::state::{Pipeline, State};
-use super::why::{Cause, Reason};
 use crate::error::Error;
+use crate::error::poison::lock;
 use crate::runtime::metrics::facts::Retry;
 use crate::time::Micros;
-use std::collections::BTreeMap;
-
-/// Errors of stores after which the supervisor tries again: by pipeline, and without a name for the cluster's own log.
-pub type StoreErrors = BTreeMap<Option<Name>, Retry>;
 
 impl Server {
     /// Records the outcome of the last access to a store for `pipeline`, or for the cluster.

@@ -5,7 +5,7 @@
 
 use super::ending::restarts_of;
 use super::record::{Event, Member, Name, Spec};
-use super::state::{Node, Pipeline, State};
+use super::state::{Node, Pipeline, State, nodes_of};
 use crate::time::Epoch;
 use std::cmp::Reverse;
 
@@ -96,7 +96,7 @@ impl Placement {
     }
 
     fn nodes(&self) -> impl Iterator<Item = &Name> {
-        std::iter::once(&self.node).chain(self.members.iter().skip(1).map(|member| &member.node))
+        nodes_of(Some(&self.node), &self.members)
     }
 
     /// The event that orders the attempt, unless `state` has moved on meanwhile. `checkpoint` is the pipeline's newest one.
@@ -128,11 +128,11 @@ fn node_count(spec: &Spec, nodes: &[&Node]) -> u32 {
     let workers = spec.slots();
     let counts =
         (1..=nodes.len() as u32).filter(|count| workers.is_multiple_of(*count) && workers / count <= THREADS_MAX);
-    let suffices = |count: &u32| {
+    let is_enough = |count: &u32| {
         *count >= u32::from(spec.processes)
             && nodes[..*count as usize].iter().all(|node| workers / count <= node.node.slots)
     };
-    counts.clone().find(suffices).or(counts.max()).unwrap_or(1)
+    counts.clone().find(is_enough).or(counts.max()).unwrap_or(1)
 }
 
 /// Major, minor and patch of a version of the program.

@@ -5,11 +5,11 @@
 
 use super::problem::Problem;
 use super::rows::{Column, columns_of};
-use super::server::lock;
 use crate::batch::Batch;
 use crate::batch::changes::weights;
 use crate::batch::display::values_of;
 use crate::connector::{Changes, Context, Delivery, Shard, Sink};
+use crate::error::poison::lock;
 use crate::error::{Error, Result};
 use crate::plan::{Action, Plan};
 use crate::runtime::metrics::Role;

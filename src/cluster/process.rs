@@ -2,7 +2,7 @@
 
 use super::child::{ChildEnvironment, UNAVAILABLE};
 use super::output::Output;
-use super::server::lock;
+use crate::error::poison::lock;
 use crate::error::{Error, Result};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};

@@ -6,7 +6,7 @@ use super::inspect::{Draft, expect_argument};
 use super::problem::Problem;
 use super::record::{Definition, Deployment, DesiredStatus, Event, FirstStart, Name, Request, Spec};
 use super::server::{Places, Server, local_path};
-use super::state::{Pipeline, State};
+use super::state::{State, find_pipeline};
 use super::upgrade::{DryRun, precautions};
 use super::view::Summary;
 use crate::access::resolve;
@@ -14,7 +14,7 @@ use crate::checkpoint::log::Log;
 use crate::checkpoint::savepoint::open_savepoint;
 use crate::checkpoint::seal::checksum;
 use crate::checkpoint::store::nonce;
-use crate::error::{Error, ErrorKind, Result, nearest};
+use crate::error::{Error, ErrorKind, Result};
 use crate::time::Epoch;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -196,12 +196,12 @@ impl Server {
             let state = self.state();
             return Ok(self.summary(&state, &name, find_pipeline(&state, &name)?));
         }
-        let first_start = submission.first_start.kept()?;
-        let (name, definition) = self.defined(name, submission.clone())?;
-        expect_savepoint(&name, &definition, &submission.first_start, &self.places)?;
+        let (name, definition, first_start) = self.validated(name, &submission)?;
         // if the pipeline's store is away or damaged, its attempts say so
         let checkpoint = newest_checkpoint(&name, &definition).unwrap_or_default();
-        if let Ok(DryRun { refusal: Some(refusal), .. }) = self.effect(&name, &definition, &submission, checkpoint) {
+        if let Ok(DryRun { refusal: Some(refusal), .. }) =
+            self.effect(&name, &definition, &submission.definition, first_start.clone(), checkpoint)
+        {
             return Err(refusal.into_error());
         }
         let version = self.version(&name, &submission.definition, &definition)?;
@@ -227,38 +227,35 @@ impl Server {
 
     /// The effect that [`Server::submit`] would have on the pipeline's state.
     pub fn dry_run(&self, name: Option<Name>, submission: &Submission) -> Result<DryRun> {
-        submission.first_start.kept()?;
+        let (name, definition, first_start) = self.validated(name, submission)?;
+        self.effect(&name, &definition, &submission.definition, first_start, newest_checkpoint(&name, &definition)?)
+    }
+
+    /// Checks the definition and the start options of `submission`, and returns them as the log has them.
+    fn validated(&self, name: Option<Name>, submission: &Submission) -> Result<(Name, Definition, Option<FirstStart>)> {
+        let first_start = submission.first_start.kept()?;
         let (name, definition) = self.defined(name, submission.clone())?;
         expect_savepoint(&name, &definition, &submission.first_start, &self.places)?;
-        self.effect(&name, &definition, submission, newest_checkpoint(&name, &definition)?)
+        Ok((name, definition, first_start))
     }
 
     fn effect(
         &self,
         name: &Name,
         definition: &Definition,
-        submission: &Submission,
+        text: &str,
+        first_start: Option<FirstStart>,
         checkpoint: Option<Epoch>,
     ) -> Result<DryRun> {
         let state = self.state();
         let pending = state.pipelines.get(name).filter(|known| known.is_first_start(checkpoint));
-        let options = submission
-            .first_start
-            .kept()?
-            .or_else(|| pending?.spec.as_ref()?.spec.first_start.clone())
-            .unwrap_or_default();
+        let options = first_start.or_else(|| pending?.spec.as_ref()?.spec.first_start.clone()).unwrap_or_default();
         if checkpoint.is_none() && options.from_savepoint.is_none() {
             return Ok(DryRun { name: name.to_string(), ..DryRun::default() });
         }
         let Definition { file, folder, directory, mut settings, store, .. } = definition.clone();
         settings.extend([("pipeline.name".to_owned(), name.to_string()), ("checkpoint_store".to_owned(), store)]);
-        let draft = Draft {
-            text: submission.definition.clone(),
-            file,
-            folder: folder.into(),
-            directory: directory.into(),
-            settings,
-        };
+        let draft = Draft { text: text.to_owned(), file, folder: folder.into(), directory: directory.into(), settings };
         let mut effect = self.compare(&draft, options.from_savepoint.as_deref())?;
         effect.refusal.take_if(|_| options.allow_dropped_state);
         Ok(if options.reprocess.is_some() { effect.reprocessed() } else { effect })
@@ -476,21 +473,4 @@ fn expect_savepoint(name: &Name, definition: &Definition, options: &StartOptions
         found => found,
     };
     found.map(drop)
-}
-
-/// The pipeline called `name`.
-///
-/// # Errors
-/// [`ErrorKind::NotFound`] if there is none.
-pub fn find_pipeline<'a>(state: &'a State, name: &Name) -> Result<&'a Pipeline> {
-    if let Some(known) = state.pipelines.get(name).filter(|known| known.is_listed()) {
-        return Ok(known);
-    }
-    let error = Error::new(ErrorKind::NotFound, format!("there is no pipeline '{name}'"));
-    let names: Vec<&str> = state.listed().map(|(name, _)| name.as_str()).collect();
-    Err(match (nearest(name.as_str(), names.iter().copied()), names.is_empty()) {
-        (Some(near), _) => error.help(format!("did you mean '{near}'?")),
-        (None, true) => error.help("the server has none yet: `highwater submit FILE`"),
-        (None, false) => error.help("`highwater ls` lists those that there are"),
-    })
 }

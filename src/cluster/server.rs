@@ -1,18 +1,19 @@
 //! A server, as its threads share it: the log, what it has heard of others, and its places on this machine.
 
+use super::cause::Onsets;
 use super::child::host;
 use super::contacts::{Contacts, Identity};
 use super::log::ClusterLog;
-use super::obstacles::StoreErrors;
 use super::record::{Name, Node};
 use super::state::{Attempt, State};
 use super::tokens::Tokens;
-use super::why::Onsets;
 use crate::access::Policy;
 use crate::broker::{self, Broker};
 use crate::checkpoint::seal::checksum;
+use crate::error::poison::lock;
 use crate::error::{Error, Result};
 use crate::runtime::mesh::Secret;
+use crate::runtime::metrics::facts::Retry;
 use crate::runtime::spawn::{began, own_program};
 use crate::time::Clock;
 use crate::tls::Tls;
@@ -23,7 +24,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use tempfile::TempDir;
 use tokio::sync::Notify;
 
@@ -68,6 +69,9 @@ pub enum Notification {
     Stop,
 }
 
+/// Errors of stores after which the supervisor tries again: by pipeline, and without a name for the cluster's own log.
+type StoreErrors = BTreeMap<Option<Name>, Retry>;
+
 /// A server, as the API and the supervising thread share it.
 pub struct Server {
     /// Folder for the doors of processes.
@@ -89,11 +93,6 @@ pub struct Server {
     pub(super) clock: Arc<dyn Clock>,
     /// Held as long as the server lives, so that no other one uses its folder.
     _lock: File,
-}
-
-pub(super) fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    // a panic leaves the data as it was after the last complete step
-    of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A server's description of itself.

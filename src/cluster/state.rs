@@ -4,6 +4,7 @@ use super::record::{
     self, Definition, DesiredStatus, Ended, Event, Leader, Member, Name, Outcome, Record, Request, Rollback, Spec,
     Upgrade,
 };
+use crate::error::{Error, ErrorKind, Result, nearest};
 use crate::time::{Epoch, Micros};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -118,7 +119,7 @@ pub struct Attempt {
 impl Attempt {
     /// The nodes with its processes, that of process 0 first.
     pub fn nodes(&self) -> impl Iterator<Item = &Name> {
-        self.node.iter().chain(self.members.iter().skip(1).map(|member| &member.node))
+        nodes_of(self.node.as_ref(), &self.members)
     }
 
     /// Index of `node` in [`Attempt::nodes`].
@@ -368,4 +369,26 @@ impl Pipeline {
             None => true,
         }
     }
+}
+
+/// The nodes of an attempt, `first` being that of process 0. `members` is empty unless there are several.
+pub(super) fn nodes_of<'a>(first: Option<&'a Name>, members: &'a [Member]) -> impl Iterator<Item = &'a Name> {
+    first.into_iter().chain(members.iter().skip(1).map(|member| &member.node))
+}
+
+/// The pipeline called `name`.
+///
+/// # Errors
+/// [`ErrorKind::NotFound`] if there is none.
+pub fn find_pipeline<'a>(state: &'a State, name: &Name) -> Result<&'a Pipeline> {
+    if let Some(known) = state.pipelines.get(name).filter(|known| known.is_listed()) {
+        return Ok(known);
+    }
+    let error = Error::new(ErrorKind::NotFound, format!("there is no pipeline '{name}'"));
+    let names: Vec<&str> = state.listed().map(|(name, _)| name.as_str()).collect();
+    Err(match (nearest(name.as_str(), names.iter().copied()), names.is_empty()) {
+        (Some(near), _) => error.help(format!("did you mean '{near}'?")),
+        (None, true) => error.help("the server has none yet: `highwater submit FILE`"),
+        (None, false) => error.help("`highwater ls` lists those that there are"),
+    })
 }

@@ -398,17 +398,17 @@ impl Supervisor {
         if self.server.contacts().near(&state).next().is_none() {
             return;
         }
-        self.tell_others(&Event::Drain { node: self.server.me().node.name });
+        self.notify_peers(&Event::Drain { node: self.server.me().node.name });
     }
 
     /// Leaves the cluster, so that the others need not wait for this server.
     fn leave(&self) {
         let me = self.server.me();
-        self.tell_others(&Event::Leave { node: me.node.name, joined: me.joined });
+        self.notify_peers(&Event::Leave { node: me.node.name, joined: me.joined });
     }
 
     /// Appends an event about the end of this server. It ends without the record, too.
-    fn tell_others(&self, event: &Event) {
+    fn notify_peers(&self, event: &Event) {
         let appended = self.server.with_log(|log| log.append(self.server.clock.wall(), |_| Ok(Some(event.clone()))));
         if let Err(error) = appended {
             tracing::warn!("the other servers cannot be told of the end: {error}");

@@ -2,8 +2,8 @@
 //!
 //! A search costs connections to brokers, so it runs only while somebody asks for facts, and facts never wait for it.
 
-use super::server::lock;
 use crate::connector::{Context, Sink};
+use crate::error::poison::lock;
 use crate::plan::{Plan, StepId};
 use crate::runtime::metrics::facts::OpenTransaction;
 use std::sync::{Arc, Mutex};

@@ -3,9 +3,8 @@
 use super::ending::store_of;
 use super::problem::Problem;
 use super::record::{Name, Outcome, Rollback};
-use super::request::find_pipeline;
 use super::server::Server;
-use super::state::{Pipeline, State};
+use super::state::{Pipeline, State, find_pipeline};
 use crate::checkpoint::log::Log;
 use crate::error::Result;
 use crate::time::{Epoch, Micros, format_micros};

@@ -23,7 +23,7 @@ mod wire;
 #[cfg(feature = "cassandra")]
 mod write;
 
-use super::{Lookup, OptionSpec, Preset, Sink, Table, Takes, database, http};
+use super::{Lookup, OptionSpec, Preset, Sink, Table, Takes, database, lookup_options};
 use crate::error::Result;
 use std::sync::Arc;
 
@@ -87,11 +87,11 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &database::TTL,
     &BATCH_SIZE,
     &LOOKUP_KEY,
-    &http::CACHE_ROWS,
-    &http::CACHE_TTL,
-    &http::PARALLELISM,
-    &http::TIMEOUT,
-    &http::RETRIES,
+    &lookup_options::CACHE_ROWS,
+    &lookup_options::CACHE_TTL,
+    &lookup_options::PARALLELISM,
+    &lookup_options::TIMEOUT,
+    &lookup_options::RETRIES,
 ];
 
 /// The sink that `table` describes. The server is not asked yet.
@@ -99,7 +99,7 @@ pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
     #[cfg(feature = "cassandra")]
     return sink::new(table);
     #[cfg(not(feature = "cassandra"))]
-    Err(database::not_built(table, "cassandra"))
+    Err(database::not_built(&table.options, "cassandra"))
 }
 
 /// The lookup that `table` describes. Its rows have `columns` and the key columns.
@@ -108,5 +108,5 @@ pub fn lookup(table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
     #[cfg(feature = "cassandra")]
     return lookup::new(table, columns);
     #[cfg(not(feature = "cassandra"))]
-    Err(database::not_built(table, "cassandra"))
+    Err(database::not_built(&table.options, "cassandra"))
 }

@@ -90,10 +90,9 @@ pub(super) fn ttl(options: &Options, unit: Duration) -> Result<Option<u64>> {
 }
 
 /// The error for a table whose `connector` this build lacks.
-#[cfg_attr(all(feature = "cassandra", feature = "redis"), allow(dead_code))]
-pub(super) fn not_built(table: &super::Table, connector: &str) -> crate::error::Error {
-    let error =
-        table.options.wrong(&super::CONNECTOR, format!("this build of Highwater has no connector '{connector}'"));
+#[allow(dead_code, reason = "a build with all features lacks no connector")]
+pub(super) fn not_built(options: &super::Options, connector: &str) -> crate::error::Error {
+    let error = options.wrong(&super::CONNECTOR, format!("this build of Highwater has no connector '{connector}'"));
     error.help(format!(
         "build it with the cargo feature '{connector}', which is on unless --no-default-features is given"
     ))

@@ -125,24 +125,19 @@ const OWN_OPTIONS: &[&OptionSpec] = &[
 /// Rejects all tables: this build lacks the cargo feature `delta`.
 #[cfg(not(feature = "delta"))]
 mod not_built {
-    use crate::connector::{CONNECTOR, Options, Sink, Source, Table};
-    use crate::error::{Error, Result};
+    use crate::connector::{Options, Sink, Source, Table, database};
+    use crate::error::Result;
     use std::sync::Arc;
 
     pub fn source(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Source>> {
-        Err(error(&table.options))
+        Err(database::not_built(&table.options, "delta"))
     }
 
     pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
-        Err(error(&table.options))
+        Err(database::not_built(&table.options, "delta"))
     }
 
     pub fn columns(options: &Options) -> Result<arrow::datatypes::SchemaRef> {
-        Err(error(options))
-    }
-
-    fn error(options: &Options) -> Error {
-        let error = options.wrong(&CONNECTOR, "this build of Highwater has no connector 'delta'");
-        error.help("build it with the cargo feature 'delta', which is on unless --no-default-features is given")
+        Err(database::not_built(options, "delta"))
     }
 }

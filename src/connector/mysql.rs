@@ -65,6 +65,5 @@ pub fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
 /// Rejects `table`: this build lacks the cargo feature `mysql`.
 #[cfg(not(feature = "mysql"))]
 pub fn source(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Source>> {
-    let error = table.options.wrong(&super::CONNECTOR, "this build of Highwater has no connector 'mysql'");
-    Err(error.help("build it with the cargo feature 'mysql', which is on unless --no-default-features is given"))
+    Err(super::database::not_built(&table.options, "mysql"))
 }

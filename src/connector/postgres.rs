@@ -43,7 +43,7 @@ mod wire;
 #[cfg(feature = "postgres")]
 mod write;
 
-use super::http::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
+use super::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
 use super::scan::{CHANGES, HEARTBEAT, TRUNCATE};
 use super::{Lookup, OptionSpec, Preset, Sink, Source, Table, Takes};
 use crate::error::Result;
@@ -156,7 +156,7 @@ pub fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
 /// Rejects `table`: this build lacks the cargo feature `postgres`.
 #[cfg(not(feature = "postgres"))]
 pub fn source(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Source>> {
-    Err(not_built(table))
+    Err(super::database::not_built(&table.options, "postgres"))
 }
 
 /// The sink that `table` describes.
@@ -168,7 +168,7 @@ pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
 /// Rejects `table`: this build lacks the cargo feature `postgres`.
 #[cfg(not(feature = "postgres"))]
 pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
-    Err(not_built(table))
+    Err(super::database::not_built(&table.options, "postgres"))
 }
 
 /// The lookup that `table` describes. Its rows have `columns` and the key columns.
@@ -180,11 +180,5 @@ pub fn lookup(table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
 /// Rejects `table`: this build lacks the cargo feature `postgres`.
 #[cfg(not(feature = "postgres"))]
 pub fn lookup(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Lookup>> {
-    Err(not_built(table))
-}
-
-#[cfg(not(feature = "postgres"))]
-fn not_built(table: &Table) -> crate::error::Error {
-    let error = table.options.wrong(&super::CONNECTOR, "this build of Highwater has no connector 'postgres'");
-    error.help("build it with the cargo feature 'postgres', which is on unless --no-default-features is given")
+    Err(super::database::not_built(&table.options, "postgres"))
 }

@@ -14,7 +14,7 @@ mod lookup;
 #[cfg(feature = "redis")]
 mod sink;
 
-use super::{Lookup, OptionSpec, Preset, Sink, Table, Takes, database, http};
+use super::{Lookup, OptionSpec, Preset, Sink, Table, Takes, database, lookup_options};
 use crate::error::Result;
 use std::sync::Arc;
 
@@ -72,11 +72,11 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &database::SSL_KEY,
     &database::TTL,
     &REPLICAS,
-    &http::CACHE_ROWS,
-    &http::CACHE_TTL,
-    &http::PARALLELISM,
-    &http::TIMEOUT,
-    &http::RETRIES,
+    &lookup_options::CACHE_ROWS,
+    &lookup_options::CACHE_TTL,
+    &lookup_options::PARALLELISM,
+    &lookup_options::TIMEOUT,
+    &lookup_options::RETRIES,
 ];
 
 /// The sink that `table` describes. The server is not asked yet.
@@ -84,7 +84,7 @@ pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
     #[cfg(feature = "redis")]
     return sink::new(table);
     #[cfg(not(feature = "redis"))]
-    Err(database::not_built(table, "redis"))
+    Err(database::not_built(&table.options, "redis"))
 }
 
 /// The lookup that `table` describes. Its rows have `columns` and the key columns.
@@ -93,5 +93,5 @@ pub fn lookup(table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
     #[cfg(feature = "redis")]
     return lookup::new(table, columns);
     #[cfg(not(feature = "redis"))]
-    Err(database::not_built(table, "redis"))
+    Err(database::not_built(&table.options, "redis"))
 }

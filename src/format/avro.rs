@@ -231,7 +231,7 @@ impl AvroReader {
 
     fn rows_of(&mut self, rows: usize, stored: Vec<u8>) -> Result<Batch> {
         let Some(decoder) = &mut self.decoder else {
-            return self.fit.apply(&[], rows).map_err(misfit);
+            return self.fit.apply(&[], rows).map_err(record_error);
         };
         // A row takes at least a byte, unless none of its columns takes any.
         let bytes = decompress(self.codec, stored)?;
@@ -254,7 +254,7 @@ impl AvroReader {
             true => self.fit.reads().iter().map(|&index| Arc::clone(made.column(index))).collect(),
             false => made.columns().to_vec(),
         };
-        self.fit.apply(&columns, rows).map_err(misfit)
+        self.fit.apply(&columns, rows).map_err(record_error)
     }
 }
 
@@ -262,7 +262,7 @@ fn wrong(what: &str) -> Error {
     Error::data(format!("it is corrupt or cut off: {what}"))
 }
 
-fn misfit(bad: BadRecord) -> Error {
+fn record_error(bad: BadRecord) -> Error {
     Error::data(bad.reason).within(format!("row {}", bad.index + 1))
 }
 

@@ -357,9 +357,9 @@ impl Decode for CsvDecoder {
             self.decoder = self.fresh(BATCH_ROWS);
             return Ok(true);
         }
-        let strange = places.iter().all(Option::is_none) && names.len() == places.len() && !self.is_row(record);
+        let all_unknown = places.iter().all(Option::is_none) && names.len() == places.len() && !self.is_row(record);
         // `sep=;` in the first line is Excel's way to name the delimiter
-        if !strange || record.starts_with(b"sep=") {
+        if !all_unknown || record.starts_with(b"sep=") {
             return Err(self.no_header(record, &names, &places));
         }
         let columns: Vec<&str> = self.table.fields().iter().map(|column| column.name().as_str()).collect();

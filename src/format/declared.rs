@@ -73,7 +73,8 @@ impl DeclaredField {
         }
     }
 
-    fn rename(&self, field: &Field) -> Field {
+    /// `field` with the declared names at all depths. The declaration must [describe](Self::describes) its type.
+    pub(crate) fn rename(&self, field: &Field) -> Field {
         let name = |fields: &Fields, parts: &[DeclaredField]| -> Fields {
             fields.iter().zip(parts).map(|(field, part)| part.rename(field)).collect()
         };

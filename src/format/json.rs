@@ -14,7 +14,6 @@
 pub(in crate::format) mod columns;
 mod flink;
 pub(crate) mod scan;
-mod wrapped;
 
 use super::column_mapping::with_field_names;
 use super::declared::{DeclaredField, same_name, with_names};
@@ -125,14 +124,14 @@ impl JsonDecoder {
 
     /// Warns if `record` has no column of the table at all: most likely it is in another format.
     fn look_for_others(&self, record: &[u8]) {
-        let (mut names, mut strange) = (Vec::new(), true);
+        let (mut names, mut all_unknown) = (Vec::new(), true);
         let read = object(record, |name, _| {
             let name = unquoted(name)?;
-            strange &= !self.others.iter().any(|other| same_name(other, &name));
+            all_unknown &= !self.others.iter().any(|other| same_name(other, &name));
             names.push(name.into_owned());
             Ok(())
         });
-        if read.is_err() || !strange || names.is_empty() {
+        if read.is_err() || !all_unknown || names.is_empty() {
             return;
         }
         let columns: Vec<&str> = self.parts.iter().map(|part| part.name.as_str()).collect();

@@ -210,8 +210,8 @@ impl Check<'_> {
         let has = |name: &str| entries.iter().any(|(key, _)| key.text() == name);
         // A field that is only misspelt is not reported as missing, too.
         let near = |field: &Field| {
-            let strange = entries.iter().filter(|(key, _)| !known().any(|field| field.name == key.text()));
-            strange
+            let unknown_keys = entries.iter().filter(|(key, _)| !known().any(|field| field.name == key.text()));
+            unknown_keys
                 .filter_map(|(key, _)| nearest(key.text(), known().map(|field| field.name)))
                 .any(|name| name == field.name)
         };

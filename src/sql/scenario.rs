@@ -490,12 +490,12 @@ mod tests {
             "USE PIPELINE 'p.sql'; ADVANCE WATERMARK OF \"T\" TO TIMESTAMP '1970-01-01 00:00:01';
              ADVANCE TIME BY INTERVAL '2' MINUTES; END; ASSERT ERROR LIKE '%x';",
         );
-        let deeds = &found.unwrap().cases[0].statements;
-        let StatementKind::Watermark { table: Some(table), to: Moment::At(1_000_000) } = &deeds[0].kind else {
-            panic!("{deeds:?}")
+        let statements = &found.unwrap().cases[0].statements;
+        let StatementKind::Watermark { table: Some(table), to: Moment::At(1_000_000) } = &statements[0].kind else {
+            panic!("{statements:?}")
         };
         assert_eq!(table.name, "T");
-        assert!(matches!(deeds[1].kind, StatementKind::Time(Moment::After(120_000_000))), "{deeds:?}");
+        assert!(matches!(statements[1].kind, StatementKind::Time(Moment::After(120_000_000))), "{statements:?}");
         for (wrong, said) in [
             ("ADVANCE TIME BY INTERVAL '1' MONTH", "this counts months, which are not of one length"),
             ("ADVANCE TIME BY INTERVAL '-1' SECOND", "time does not go back"),

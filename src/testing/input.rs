@@ -95,7 +95,7 @@ impl TestInput {
                 // whatever the format of its records, a table with retractions gives weighted rows here
                 let rows = match table.gives {
                     Gives::Rows => rows,
-                    _ => weighed(&rows, &schema, stage.weights.get(name))?,
+                    _ => with_weights(&rows, &schema, stage.weights.get(name))?,
                 };
                 let keys = records.map(|rows| keys(rows, read)).transpose()?.unwrap_or_default();
                 for (split, share) in distribute(&keys, splits, chance.as_deref_mut()).into_iter().enumerate() {
@@ -146,7 +146,7 @@ impl TestInput {
 }
 
 /// `rows` with a weight column.
-fn weighed(rows: &Batch, schema: &SchemaRef, weights: Option<&Vec<i64>>) -> Result<Batch> {
+fn with_weights(rows: &Batch, schema: &SchemaRef, weights: Option<&Vec<i64>>) -> Result<Batch> {
     let weights: ArrayRef = Arc::new(Int64Array::from(weights.cloned().unwrap_or_default()));
     let columns = rows.columns().iter().cloned().chain([weights]).collect();
     batch_of(loose(&with_weight(schema)), columns, rows.num_rows())

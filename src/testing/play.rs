@@ -9,28 +9,26 @@
 use super::input::TestInput;
 use super::rows::{Row, rows_of};
 use super::script::{Script, Stage};
-use super::subject::{Subject, TICK};
+use super::simulation::{ManualClock, STEPS_MAX, remove_future_limit};
+use super::subject::{Subject, TICK, Tables};
 use crate::batch::Batch;
 use crate::checkpoint::log::Log;
 use crate::checkpoint::store::Store;
 use crate::connector::{Changes, Context, Shard, Sink, Source};
 use crate::error::{Error, Result};
-use crate::plan::{Action, Interval, Plan, SourceStep};
+use crate::plan::{Interval, SourceStep};
 use crate::runtime::Environment;
 use crate::runtime::io_thread::Offload;
 use crate::runtime::simulate::Simulated;
-use crate::time::{Clock, Micros};
+use crate::time::Clock;
 use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-
-/// Limit of steps for an epoch. A run that needs more counts as hanging.
-const STEPS_MAX: u64 = 400_000;
 
 /// Within an epoch a run is killed after at most 2 to the power of this many steps, which is about as long as an epoch takes.
 const KILL_STEPS_LOG_MAX: u32 = 6;
@@ -65,14 +63,6 @@ enum KillPoint {
     AfterEpoch(Option<u64>),
     /// Within the epoch, after this many steps.
     WithinEpoch(u64),
-}
-
-/// Replacements for the connectors of a pipeline.
-pub trait Tables {
-    /// The source for table `name`. None keeps the table's own source.
-    fn source(&self, name: &str, step: &SourceStep) -> Result<Option<Arc<dyn Source>>>;
-    /// The sink for table `name`. If it is `single`, only one worker writes.
-    fn sink(&self, name: &str, single: bool) -> Arc<dyn Sink>;
 }
 
 /// Runs `script` on `subject`.
@@ -160,32 +150,6 @@ fn kill_points(epochs: usize, interval: u64, rng: &mut StdRng) -> Vec<(usize, Ki
     deaths
 }
 
-/// Runs `plan` to the end of its input, all in one epoch.
-pub fn evaluate(mut plan: Plan) -> Result<()> {
-    remove_future_limit(&mut plan);
-    plan.settings.inflight_bytes = usize::MAX / 2;
-    let clock = Arc::new(ManualClock { wall: 0, passed: AtomicU64::new(0) });
-    let environment = Environment { offload: Offload::Inline(Arc::new(|| 0)), ..Environment::new(clock) };
-    let mut sim = Simulated::new(plan, 1, environment)?;
-    let mut steps = 0;
-    while sim.step(0) {
-        steps += 1;
-        if steps > STEPS_MAX {
-            return Err(Error::internal("a query over rows that end comes to no end"));
-        }
-    }
-    sim.control().error().map_or(Ok(()), Err)
-}
-
-/// Removes the limit on event times in the future, which means nothing if the test does not set the clock.
-fn remove_future_limit(plan: &mut Plan) {
-    for step in &mut plan.steps {
-        if let Action::Source(source) = &mut step.action {
-            source.max_future = Duration::MAX;
-        }
-    }
-}
-
 /// One generation of the run.
 struct Generation<'a> {
     sim: Simulated,
@@ -232,38 +196,6 @@ impl Generation<'_> {
         }
         Err(Error::internal("an epoch of a test comes to no end"))
     }
-}
-
-/// A clock that the test moves.
-struct ManualClock {
-    /// Wall-clock time at the beginning.
-    wall: Micros,
-    /// Time since the beginning, in microseconds.
-    passed: AtomicU64,
-}
-
-impl ManualClock {
-    fn pass(&self, time: Duration) {
-        self.set(self.monotonic() + time);
-    }
-
-    /// Sets the time since the beginning. After a restart it goes back to that of the checkpoint.
-    fn set(&self, time: Duration) {
-        self.passed.store(u64::try_from(time.as_micros()).unwrap_or(u64::MAX), Ordering::SeqCst);
-    }
-}
-
-impl Clock for ManualClock {
-    fn wall(&self) -> Micros {
-        self.wall.saturating_add_unsigned(self.passed.load(Ordering::SeqCst))
-    }
-
-    fn monotonic(&self) -> Duration {
-        Duration::from_micros(self.passed.load(Ordering::SeqCst))
-    }
-
-    // time passes only when the test moves it
-    fn sleep(&self, _: Duration) {}
 }
 
 struct TestConnectors<'a> {

@@ -3,8 +3,8 @@
 //! The watermark of a table in each epoch is computed here from all of its rows, not by its splits. So it depends neither on the number
 //! of splits nor on the order of the rows in the epoch.
 
-use super::play::evaluate;
 use super::rows::{Row, rows_of};
+use super::simulation::evaluate;
 use super::subject::{Read, Subject};
 use crate::batch::{Batch, batch_of, from_arrow, take_rows};
 use crate::connector::memory::{MemorySink, MemorySource};

@@ -4,7 +4,6 @@
 //! its own sinks, for their errors, and once with sinks that take every change. So a test sees retractions even where a sink's format
 //! cannot express them.
 
-use super::play::Tables;
 use crate::connector::memory::{MemorySink, MemorySource};
 use crate::connector::{
     CONNECTOR, Changes, ConnectorSpec, Connectors, Context, Delivery, Shard, Sink, SinkInput, Source, Staging, Table,
@@ -67,6 +66,14 @@ pub struct Written {
     pub key: Vec<usize>,
     /// The table's step in the plan.
     pub step: StepId,
+}
+
+/// Replacements for the connectors of a pipeline.
+pub trait Tables {
+    /// The source for table `name`. None keeps the table's own source.
+    fn source(&self, name: &str, step: &SourceStep) -> Result<Option<Arc<dyn Source>>>;
+    /// The sink for table `name`. If it is `single`, only one worker writes.
+    fn sink(&self, name: &str, single: bool) -> Arc<dyn Sink>;
 }
 
 impl Subject {

@@ -72,7 +72,7 @@ fn failed(error: rcgen::Error) -> Error {
 }
 
 /// Replaces `file` atomically by one that only its owner can read.
-fn write_private(file: &Path, text: &str) -> Result<()> {
+pub(crate) fn write_private(file: &Path, text: &str) -> Result<()> {
     let folder = file.parent().expect("the file is in a folder");
     let write = || -> std::io::Result<()> {
         std::fs::create_dir_all(folder)?;

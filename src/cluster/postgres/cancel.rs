@@ -1,7 +1,7 @@
 //! Cancel requests, which come over a connection of their own with the key of a session.
 
 use super::error::{Result, SqlError, code};
-use crate::cluster::server::lock;
+use crate::error::poison::lock;
 use rand::TryRngCore;
 use rand::rngs::OsRng;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -48,7 +48,7 @@ struct Portal {
     statement: Rc<Prepared>,
     values: Vec<Value>,
     formats: Formats,
-    /// The rest of the result, once the query has run.
+    /// Rows of the result that are not sent yet, once the query has run.
     rows: Option<Rows>,
     /// True if it outlives its transaction.
     hold: bool,

@@ -119,7 +119,7 @@ impl Template {
         Ok(())
     }
 
-    /// Where only one of a slot and its parameter has a type, gives it to the other.
+    /// Copies the type between a slot and its parameter, if only one of them has it.
     fn share_types(&mut self, parameters: &mut [Type]) {
         for slot in self.slots() {
             match slot.source {

@@ -139,7 +139,7 @@ impl Type {
         }
     }
 
-    /// Its name in `pg_type`.
+    /// The type's name in `pg_type`.
     pub fn name(self) -> String {
         match self.base() {
             Some(base) => base.name.to_owned(),
@@ -175,7 +175,7 @@ impl Type {
         if self == Type::UNKNOWN { Type::TEXT } else { self }
     }
 
-    /// Its name in SQL, as `format_type` gives it.
+    /// The type's name in SQL, as `format_type` gives it.
     pub fn format(self, modifier: i32) -> String {
         match (self.base(), self.element(), precision_and_scale(modifier)) {
             (_, _, Some((precision, scale))) if self == Type::NUMERIC => format!("numeric({precision},{scale})"),

@@ -3,20 +3,16 @@
 use super::error::{Result, SqlError, code};
 use super::types::{Column, Type};
 use super::value::{Value, binary, text};
+use crate::cluster::connections::Stream;
 use bytes::BufMut;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Time for which a client may take nothing of what is sent to it.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Output is sent when there is this much of it, and otherwise when the client waits for it.
 const OUTPUT_BYTES: usize = 64 << 10;
-
-/// A socket, with or without TLS.
-pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 pub fn violation(message: impl Into<String>) -> SqlError {
     SqlError::new(code::PROTOCOL_VIOLATION, message)

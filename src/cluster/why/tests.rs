@@ -1,6 +1,7 @@
 //! Facts in, causes out. Each test begins with a healthy pipeline and changes what goes wrong.
 
 use super::*;
+use crate::cluster::cause::Onsets;
 use crate::runtime::metrics::facts::{CheckpointFacts, OpenTransaction, Retry};
 
 /// Noon on 1 May 2024.

@@ -2,7 +2,7 @@
 
 use crate::batch::{Batch, batch_of, from_arrow};
 use crate::connector::http::retry::{Failure, RetryPolicy};
-use crate::connector::http::{RETRIES, TIMEOUT, asking};
+use crate::connector::lookup_options::{RETRIES, TIMEOUT, asking};
 use crate::connector::{Asker, Asking, Context, Lookup, OptionSpec, Table};
 use crate::error::{Error, ErrorKind, Result};
 use crate::format::declared::column_called;

@@ -8,7 +8,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Component, Path, PathBuf};
 
 /// Prefixes of the files that Spark, Hive and similar systems write next to the data of a directory.
-const NOTES: [&str; 8] = [
+const METADATA_PREFIXES: [&str; 8] = [
     "_SUCCESS",
     "_temporary",
     "_metadata",
@@ -53,18 +53,20 @@ fn matching(path: &str) -> Result<Vec<PathBuf>> {
     let visible = glob::MatchOptions { require_literal_leading_dot: true, ..glob::MatchOptions::new() };
     let found = glob::glob_with(&pattern, visible)
         .map_err(|error| Error::invalid(format!("option 'path': '{path}' is not a glob: {}", error.msg)))?;
-    let (fixed, asks_for_notes) = match below {
+    let (fixed, includes_metadata) = match below {
         true => (parts(literal).count(), false),
         false => {
             let fixed = parts(literal).take_while(|part| !has_wildcard(part)).count();
             (fixed, parts(literal).skip(fixed).any(|part| part.starts_with('_')))
         }
     };
-    let is_note = |path: &Path| parts(path).skip(fixed).any(|part| NOTES.iter().any(|note| part.starts_with(note)));
+    let is_metadata = |path: &Path| {
+        parts(path).skip(fixed).any(|part| METADATA_PREFIXES.iter().any(|prefix| part.starts_with(prefix)))
+    };
     let mut files = Vec::new();
     for entry in found {
         let path = entry.map_err(|error| unreadable(error.path(), error.error()))?;
-        if !path.is_dir() && (asks_for_notes || !is_note(&path)) {
+        if !path.is_dir() && (includes_metadata || !is_metadata(&path)) {
             files.push(path);
         }
     }
@@ -102,11 +104,11 @@ fn matcher(pattern: &str) -> Result<impl Fn(&str) -> bool> {
         .map_err(|error| Error::invalid(format!("option 'path': '{pattern}' is not a glob: {}", error.msg)))?;
     let visible =
         glob::MatchOptions { require_literal_leading_dot: true, require_literal_separator: true, case_sensitive: true };
-    let asks_for_notes = pattern.split('/').any(|part| part.starts_with('_'));
+    let includes_metadata = pattern.split('/').any(|part| part.starts_with('_'));
     Ok(move |name: &str| {
-        let is_note = name.split('/').any(|part| NOTES.iter().any(|note| part.starts_with(note)));
+        let is_metadata = name.split('/').any(|part| METADATA_PREFIXES.iter().any(|prefix| part.starts_with(prefix)));
         // `._COPYING_` marks an unfinished upload of `hdfs dfs -put`
-        glob.matches_with(name, visible) && (asks_for_notes || !is_note) && !name.ends_with("._COPYING_")
+        glob.matches_with(name, visible) && (includes_metadata || !is_metadata) && !name.ends_with("._COPYING_")
     })
 }
 

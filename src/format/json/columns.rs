@@ -3,8 +3,9 @@
 //! Each column is built from its values in all records at once; so are the fields of a ROW, the elements of an ARRAY, and the keys and
 //! values of a MAP.
 
+mod wrapped;
+
 use super::scan::{Scanner, compact, unquoted};
-use super::wrapped;
 use crate::batch::type_name;
 use crate::format::declared::{DeclaredField, same_name};
 use crate::format::{scalars, warn_once};
@@ -457,12 +458,12 @@ fn text(value: &str) -> Result<Cow<'_, str>, String> {
     if is_string(value) { unquoted(value) } else { Ok(compact(value)) }
 }
 
-pub(super) fn is_string(value: &str) -> bool {
+fn is_string(value: &str) -> bool {
     value.starts_with('"')
 }
 
 /// The content of a string, or the JSON of a number or a word; `None` for objects and arrays.
-pub(super) fn scalar(value: &str) -> Option<Cow<'_, str>> {
+fn scalar(value: &str) -> Option<Cow<'_, str>> {
     match value.as_bytes()[0] {
         b'"' => unquoted(value).ok(),
         b'{' | b'[' => None,

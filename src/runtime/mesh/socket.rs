@@ -2,12 +2,13 @@
 //!
 //! Both threads share the TLS session, but neither holds its lock while it waits for the network.
 
+use crate::error::poison::lock;
 use crate::time::Clock;
 use crate::tls::{Tls, server_name};
 use rustls::{ClientConnection, Connection, ServerConnection};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const BUFFER_BYTES: usize = 128 << 10;
@@ -24,10 +25,6 @@ struct Session {
     /// Ciphertext that was received, and ciphertext that is being sent.
     incoming: Mutex<BufReader<TcpStream>>,
     outgoing: Mutex<Vec<u8>>,
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Socket {

@@ -122,9 +122,9 @@ impl Planner<'_> {
         let sides =
             [joining.sides[side].clone(), JoinSide { keys: joining.sides[1 - side].keys.clone(), output: Vec::new() }];
         let alone = JoinStep { kind: JoinKind::Anti, sides, condition, ..joining.clone() };
-        let turned = of.map(|side| streams[side].clone());
+        let reordered = of.map(|side| streams[side].clone());
         let edges = Some((edges.to_vec(), Emit::Append));
-        let mut stream = self.join_step(&turned, alone, edges, |_, _| Role::None);
+        let mut stream = self.join_step(&reordered, alone, edges, |_, _| Role::None);
         if joining.kind.gives_pairs() {
             let nothing = (DFSchema::empty(), Schema::empty());
             let mut builder = ProjectBuilder::default();

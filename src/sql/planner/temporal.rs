@@ -133,7 +133,7 @@ impl Planner<'_> {
         let plans: [&LogicalPlan; 2] = [&join.left, &join.right];
         let table = named(&join.right);
         let has_time = |side: usize, expr: &Logical| time_of(&streams[side], Some((expr, plans[side]))).is_some();
-        let unpromised = |what: &str, name: &str| {
+        let no_watermark = |what: &str, name: &str| {
             Error::invalid(format!("{what} goes by event time, but column '{name}' has no watermark"))
                 .help(format!("declare one in CREATE TABLE: WATERMARK FOR {name} AS {name} - INTERVAL '5' SECOND"))
         };
@@ -145,7 +145,7 @@ impl Planner<'_> {
                 };
                 if !has_time(0, time) {
                     return Err(match join.left.schema().maybe_index_of_column(column) {
-                        Some(_) => unpromised("FOR SYSTEM_TIME AS OF", column.name()),
+                        Some(_) => no_watermark("FOR SYSTEM_TIME AS OF", column.name()),
                         None => Error::invalid(format!(
                             "FOR SYSTEM_TIME AS OF goes by a time of the rows before JOIN, but '{}' is not theirs",
                             column.name()
@@ -192,7 +192,7 @@ impl Planner<'_> {
                 }
                 for (side, expr, column) in [(0, later, of_left), (1, earlier, of_right)] {
                     if !has_time(side, expr) {
-                        return Err(unpromised("MATCH_CONDITION", column.name()));
+                        return Err(no_watermark("MATCH_CONDITION", column.name()));
                     }
                 }
                 if streams[1].emit == Emit::Updating {

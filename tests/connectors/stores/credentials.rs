@@ -78,8 +78,8 @@ fn credentials_come_only_from_where_the_table_and_the_server_allow() {
 #[test]
 fn an_endpoint_with_tls_is_trusted_by_its_certificate() {
     let (Some(directory), Some(server)) = (server::s3(), server::shared("s3")) else { return };
-    let table = directory.files("json").with("s3.endpoint", server.words[1].trim_start_matches("https://"));
-    let trusting = table.with("storage.ca-certificate", &format!("${{file:{}}}", server.words[2]));
+    let table = directory.files("json").with("s3.endpoint", server.locations[1].trim_start_matches("https://"));
+    let trusting = table.with("storage.ca-certificate", &format!("${{file:{}}}", server.locations[2]));
     trusting.write(0..3).unwrap();
     assert_ids(trusting.read(), 0..3);
     assert_refused(table.read(), "'storage.ca-certificate'");

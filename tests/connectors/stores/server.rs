@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 
 pub struct Server {
     /// The server's URL; for S3 also its TLS URL and the path of its certificate.
-    pub words: Vec<String>,
+    pub locations: Vec<String>,
     /// The script ends when its standard input is closed.
     _script: Child,
 }
@@ -34,7 +34,7 @@ fn start(kind: &str) -> Option<Server> {
         script.wait().unwrap();
         return None;
     };
-    Some(Server { words: line.unwrap().split(' ').map(Into::into).collect(), _script: script })
+    Some(Server { locations: line.unwrap().split(' ').map(Into::into).collect(), _script: script })
 }
 
 fn new_directory(origin: &str) -> Definition {
@@ -43,26 +43,26 @@ fn new_directory(origin: &str) -> Definition {
 
 /// A new directory in S3. The functions below give one in the other stores.
 pub fn s3() -> Option<Definition> {
-    let table = new_directory("s3://highwater").with("s3.endpoint", &shared("s3")?.words[0]);
+    let table = new_directory("s3://highwater").with("s3.endpoint", &shared("s3")?.locations[0]);
     Some(table.with("s3.access-key", "key").with("s3.secret-key", "secret"))
 }
 
 pub fn hdfs() -> Option<Definition> {
-    Some(new_directory(&cfg!(feature = "hdfs").then(|| shared("hdfs"))??.words[0]))
+    Some(new_directory(&cfg!(feature = "hdfs").then(|| shared("hdfs"))??.locations[0]))
 }
 
 pub fn azure() -> Option<Definition> {
     // from Azurite's manual
     let key = "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
     let table = new_directory("abfss://highwater@devstoreaccount1.localhost");
-    Some(table.with("azure.endpoint", &shared("azure")?.words[0]).with("azure.account-key", key))
+    Some(table.with("azure.endpoint", &shared("azure")?.locations[0]).with("azure.account-key", key))
 }
 
 pub fn google() -> Option<Definition> {
     let key = r#"{"disable_oauth": true, "client_email": "", "private_key": "", "private_key_id": ""}"#;
     Some(
         new_directory("gs://highwater")
-            .with("gs.endpoint", &shared("gs")?.words[0])
+            .with("gs.endpoint", &shared("gs")?.locations[0])
             .with("gs.service-account-key", key),
     )
 }

@@ -1,33 +1,14 @@
 //! Aggregate functions.
 
-use super::call::undefined;
 use super::cast::array_of;
-use super::scope::{Expr, Frame, Scope};
-use super::select::{Computed, SortKey, sorted};
+use super::scope::{Aggregate, Computed, Expr, Fold, Scope, undefined};
 use super::{strings, unsupported};
 use crate::cluster::postgres::error::Result;
 use crate::cluster::postgres::types::Type;
-use crate::cluster::postgres::value::{Row, Value};
+use crate::cluster::postgres::value::Value;
 use sqlparser::ast::{self, DuplicateTreatment, FunctionArgumentClause, FunctionArgumentList};
-use std::collections::BTreeSet;
 
 pub const NAMES: [&str; 8] = ["array_agg", "bool_and", "bool_or", "count", "max", "min", "string_agg", "sum"];
-
-/// Makes the result of the values of the first argument, and of the separator if there is one.
-type Fold = fn(Vec<Value>, &str) -> Result<Value>;
-
-/// A bound call of an aggregate.
-pub struct Aggregate {
-    /// At least one.
-    arguments: Vec<Expr>,
-    filter: Expr,
-    order: Vec<SortKey>,
-    distinct: bool,
-    takes_null: bool,
-    /// The result for no rows.
-    empty: Value,
-    fold: Fold,
-}
 
 impl Scope<'_> {
     pub fn aggregate(&self, name: &str, list: &FunctionArgumentList, filter: Option<&ast::Expr>) -> Result<Expr> {
@@ -76,26 +57,4 @@ fn signature(name: &str, arguments: &[Expr]) -> Result<(Type, Fold)> {
         }
         _ => return Err(undefined(name, arguments)),
     })
-}
-
-impl Aggregate {
-    /// The result for the rows of one group.
-    pub fn value(&self, outer: &Frame, group: &[Row]) -> Result<Value> {
-        let (mut inputs, mut seen) = (Vec::new(), BTreeSet::new());
-        for index in sorted(outer, group, &self.order)? {
-            let frame = outer.inner(&group[index]);
-            if self.filter.value(&frame)?.is_true() {
-                inputs.push(outer.context.keep(frame.values(&self.arguments)?)?);
-            }
-        }
-        inputs.retain(|input| {
-            (self.takes_null || !input[0].is_null()) && (!self.distinct || seen.insert(input[0].clone()))
-        });
-        match inputs.first() {
-            Some(first) => {
-                (self.fold)(inputs.iter().map(|input| input[0].clone()).collect(), first.get(1).map_or("", Value::text))
-            }
-            None => Ok(self.empty.clone()),
-        }
-    }
 }

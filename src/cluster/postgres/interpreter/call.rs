@@ -1,8 +1,7 @@
 //! Binds calls. The functions here take NULL, have types that depend on their arguments, or return sets.
 
 use super::cast::element_of;
-use super::scope::{Expr, Scope};
-use super::select::Computed;
+use super::scope::{Computed, Expr, Scope, undefined};
 use super::{aggregate, check_size, functions, strings, unsupported};
 use crate::cluster::postgres::error::{Result, SqlError, code};
 use crate::cluster::postgres::syntax::QualifiedName;
@@ -127,12 +126,6 @@ impl Scope<'_> {
         let arguments = arguments.iter().cloned().zip(function.parameters).map(pass).collect::<Option<_>>()?;
         Some(Expr::strict(function.result, arguments, function.body))
     }
-}
-
-pub fn undefined(name: &str, arguments: &[Expr]) -> SqlError {
-    let types: Vec<_> = arguments.iter().map(|argument| argument.data_type.to_string()).collect();
-    SqlError::new(code::UNDEFINED_FUNCTION, format!("function {name}({}) does not exist", types.join(", ")))
-        .hint("catalog queries have only the functions that SQL tools use")
 }
 
 /// `expr` in the text format, which for a boolean is not its cast to `text`.

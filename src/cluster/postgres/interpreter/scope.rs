@@ -1,6 +1,9 @@
 //! Names during binding, and rows during evaluation: for each [`Scope`] that a closure was bound in, it runs in a [`Frame`].
 
-use super::select::Computed;
+mod computed;
+
+pub use computed::{Aggregate, Computed, Fold, SortKey, sorted};
+
 use super::{CACHED_BYTES_MAX, Context, check_size};
 use crate::cluster::postgres::error::{Result, SqlError, code};
 use crate::cluster::postgres::syntax::normal;
@@ -46,7 +49,7 @@ type Closure<T> = Rc<dyn Fn(&Frame) -> Result<T>>;
 #[derive(Clone)]
 pub struct Expr {
     pub data_type: Type,
-    /// Its index, if the expression is a parameter.
+    /// Index of the parameter, if the expression is one.
     pub parameter: Option<usize>,
     evaluate: Closure<Value>,
 }
@@ -229,4 +232,10 @@ impl<'a> Scope<'a> {
         self.references.update(|count| count + 1);
         Ok(Expr::column(data_type, 0, self.bindings.len() + computed.len() - 1))
     }
+}
+
+pub fn undefined(name: &str, arguments: &[Expr]) -> SqlError {
+    let types: Vec<_> = arguments.iter().map(|argument| argument.data_type.to_string()).collect();
+    SqlError::new(code::UNDEFINED_FUNCTION, format!("function {name}({}) does not exist", types.join(", ")))
+        .hint("catalog queries have only the functions that SQL tools use")
 }

@@ -1,52 +1,14 @@
 //! A SELECT after its FROM and WHERE: groups, window functions, sets, the order, the select list and DISTINCT, in this sequence.
 
-use super::aggregate::Aggregate;
 use super::from::Joins;
-use super::scope::{Binding, Expr, Frame, Relation, Scope};
+use super::scope::{Binding, Computed, Expr, Frame, Relation, Scope, SortKey, sorted};
 use super::unsupported;
 use crate::cluster::postgres::error::{Result, SqlError, code};
 use crate::cluster::postgres::syntax::{QualifiedName, column_name, normal};
 use crate::cluster::postgres::types::{Column, Type};
 use crate::cluster::postgres::value::{Row, Value};
 use sqlparser::ast::{self, Distinct, GroupByExpr, OrderByExpr, SelectItem, SelectItemQualifiedWildcardKind};
-use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// A column that is no function of one row alone.
-pub enum Computed {
-    Aggregate(Aggregate),
-    RowNumber {
-        partition: Vec<Expr>,
-        order: Vec<SortKey>,
-    },
-    /// Gives an array, and the row is repeated for each element.
-    Set(Expr),
-}
-
-pub struct SortKey {
-    expr: Expr,
-    descending: bool,
-    nulls_first: bool,
-}
-
-impl SortKey {
-    fn compare(&self, a: &Value, b: &Value) -> Ordering {
-        let reversed = if a.is_null() || b.is_null() { self.nulls_first } else { self.descending };
-        if reversed { b.cmp(a) } else { a.cmp(b) }
-    }
-}
-
-/// The indexes of `rows` in the order of `keys`.
-pub fn sorted(outer: &Frame, rows: &[Row], keys: &[SortKey]) -> Result<Vec<usize>> {
-    let values = |row: &Row| outer.context.keep(outer.inner(row).values(keys.iter().map(|key| &key.expr))?);
-    let values = rows.iter().map(values).collect::<Result<Vec<_>>>()?;
-    let mut order: Vec<_> = (0..rows.len()).collect();
-    order.sort_by(|a, b| {
-        let mut orderings = keys.iter().zip(values[*a].iter().zip(&values[*b])).map(|(key, (a, b))| key.compare(a, b));
-        orderings.find(|ordering| ordering.is_ne()).unwrap_or(Ordering::Equal)
-    });
-    Ok(order)
-}
 
 /// An item of the select list, after its name.
 type Output = (String, Expr);

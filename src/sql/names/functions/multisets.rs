@@ -145,7 +145,7 @@ impl AggregateUDFImpl for OfMultiset {
     }
 
     fn accumulator(&self, call: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(Lone(self.multisets(&call)?)))
+        Ok(Box::new(SingleGroup(self.multisets(&call)?)))
     }
 
     fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
@@ -334,29 +334,29 @@ fn frequencies(arguments: &[ArrayRef]) -> impl Fn(usize) -> i64 {
 }
 
 /// The multiset of one group.
-struct Lone(Multisets);
+struct SingleGroup(Multisets);
 
-impl std::fmt::Debug for Lone {
+impl std::fmt::Debug for SingleGroup {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Lone")
     }
 }
 
-impl Lone {
+impl SingleGroup {
     fn groups(rows: &[ArrayRef]) -> Vec<usize> {
         vec![0; rows[0].len()]
     }
 }
 
-impl Accumulator for Lone {
+impl Accumulator for SingleGroup {
     fn update_batch(&mut self, arguments: &[ArrayRef]) -> Result<()> {
-        self.0.update_batch(arguments, &Lone::groups(arguments), None, 1)
+        self.0.update_batch(arguments, &SingleGroup::groups(arguments), None, 1)
     }
 
     fn retract_batch(&mut self, arguments: &[ArrayRef]) -> Result<()> {
         let frequencies = frequencies(arguments);
         self.0.groups.resize_with(1, BTreeMap::new);
-        self.0.add(&arguments[0], &Lone::groups(arguments), |row| -frequencies(row))
+        self.0.add(&arguments[0], &SingleGroup::groups(arguments), |row| -frequencies(row))
     }
 
     fn supports_retract_batch(&self) -> bool {
@@ -364,7 +364,7 @@ impl Accumulator for Lone {
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        self.0.merge_batch(states, &Lone::groups(states), 1)
+        self.0.merge_batch(states, &SingleGroup::groups(states), 1)
     }
 
     /// Keeps the multiset, as a frame that moves on is evaluated again and again.
@@ -422,7 +422,7 @@ mod tests {
 
     #[test]
     fn a_value_that_left_a_frame_does_not_count() {
-        let mut frame = Lone(multisets(DataType::Float64, DataType::Float64));
+        let mut frame = SingleGroup(multisets(DataType::Float64, DataType::Float64));
         let column = |values: &[f64]| -> ArrayRef { Arc::new(Float64Array::from(values.to_vec())) };
         frame.update_batch(&[column(&[1.0, 2.0, 9.0])]).unwrap();
         assert_eq!(Accumulator::evaluate(&mut frame).unwrap(), ScalarValue::from(2.0));

@@ -232,9 +232,9 @@ impl Conversion {
         };
         let exact = matches!(self.letter, 'c' | 'd' | 'x' | 'o') && self.precision.is_some();
         let lower_only = self.upper && matches!(self.letter, 'd' | 'o' | 'f');
-        let widthless = self.width.is_none() && (self.has('-') || self.has('0'));
+        let lacks_width = self.width.is_none() && (self.has('-') || self.has('0'));
         let conflicting = self.has('-') && self.has('0') || self.has('+') && self.has(' ');
-        self.flags.chars().all(|flag| allowed.contains(flag)) && !exact && !lower_only && !widthless && !conflicting
+        self.flags.chars().all(|flag| allowed.contains(flag)) && !exact && !lower_only && !lacks_width && !conflicting
     }
 
     /// `value` in this form. None if the conversion does not take it.

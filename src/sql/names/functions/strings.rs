@@ -139,9 +139,9 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
             |columns, _| {
                 let (texts, others) = (texts(columns, 0), texts(columns, 1));
                 let (starts, lengths) = (numbers(columns, 2).unwrap_or_default(), numbers(columns, 3));
-                let laid =
+                let replaced =
                     |row| Some(overlay(texts.value(row), others.value(row), starts[row], lengths.map(|l| l[row])));
-                Ok(Arc::new(by_row(columns, laid).collect::<StringArray>()))
+                Ok(Arc::new(by_row(columns, replaced).collect::<StringArray>()))
             },
         )
         .documented(

@@ -52,14 +52,14 @@ pub(in crate::sql) fn date_part() -> Arc<ScalarUDF> {
 pub(super) fn hidden(name: &str) -> Option<Arc<ScalarUDF>> {
     match name {
         "at_time_zone" => Some(Rowwise::new("at_time_zone", zoned, at_time_zone).planned()),
-        "time_digits" => {
-            Some(Rowwise::new("time_digits", digital, |columns, _| fraction_cut(columns)).transparent().planned())
-        }
+        "time_digits" => Some(
+            Rowwise::new("time_digits", time_digits_types, |columns, _| fraction_cut(columns)).transparent().planned(),
+        ),
         _ => None,
     }
 }
 
-fn digital(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
+fn time_digits_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     match arguments {
         [time @ (DataType::Timestamp(TimeUnit::Microsecond, _) | DataType::Time64(TimeUnit::Microsecond)), digits]
             if digits.is_integer() =>
