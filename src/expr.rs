@@ -84,6 +84,11 @@ impl Expr {
             && difference.right().is::<Literal>()
     }
 
+    /// True if the same row may get another value each time, as from `random()`.
+    pub(crate) fn is_volatile(&self) -> bool {
+        deep::with_stack(&self.0, || self.0.exists(|part| Ok(part.is_volatile_node())).unwrap_or_default())
+    }
+
     /// Adds the columns that this expression reads to `found`, in order. A column that is read twice is added twice.
     pub fn collect_columns(&self, found: &mut Vec<usize>) {
         found.extend(self.as_column());

@@ -16,7 +16,7 @@ use std::sync::Arc;
 const TOGETHER: usize = 20;
 
 /// The texts of `expressions`, or the message of the first one that is refused.
-fn values(expressions: &[&str]) -> Result<Vec<String>, String> {
+fn values(settings: &str, expressions: &[&str]) -> Result<Vec<String>, String> {
     let (mut columns, mut selected) = (String::new(), String::new());
     for (number, expression) in expressions.iter().enumerate() {
         let comma = if number == 0 { "" } else { ", " };
@@ -24,7 +24,7 @@ fn values(expressions: &[&str]) -> Result<Vec<String>, String> {
         write!(selected, "{comma}CAST({expression} AS STRING) AS c{number}").unwrap();
     }
     let text = format!(
-        "SET 'dialect' = 'flink'; CREATE TABLE out ({columns}) WITH ('connector' = 'memory'); INSERT INTO out SELECT {selected};"
+        "SET 'dialect' = 'flink'; {settings} CREATE TABLE out ({columns}) WITH ('connector' = 'memory'); INSERT INTO out SELECT {selected};"
     );
     let sink = MemorySink::new();
     let connectors = Builtin::default().with_sink("out", Arc::new(sink.clone()));
@@ -39,6 +39,10 @@ fn values(expressions: &[&str]) -> Result<Vec<String>, String> {
 }
 
 fn check(file: &str) {
+    check_with("", file);
+}
+
+fn check_with(settings: &str, file: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/flink").join(file);
     let text = fs::read_to_string(path).expect("the file is in the repository");
     let lines = text.lines().filter(|line| !line.starts_with('#'));
@@ -47,9 +51,10 @@ fn check(file: &str) {
     let mut wrong = Vec::new();
     for group in lines.chunks(TOGETHER) {
         let expressions: Vec<&str> = group.iter().map(|(expression, _)| *expression).collect();
-        let given = values(&expressions).unwrap_or_else(|_| {
-            let alone =
-                |expression: &&str| values(&[expression]).map_or_else(|error| error, |mut value| value.remove(0));
+        let given = values(settings, &expressions).unwrap_or_else(|_| {
+            let alone = |expression: &&str| {
+                values(settings, &[expression]).map_or_else(|error| error, |mut value| value.remove(0))
+            };
             expressions.iter().map(alone).collect()
         });
         for ((expression, expected), given) in group.iter().zip(given) {
@@ -94,4 +99,37 @@ fn conditions_are_those_of_flink() {
 #[test]
 fn json_is_that_of_flink() {
     check("json.txt");
+}
+
+#[test]
+fn bitmaps_are_those_of_flink() {
+    check("bitmaps.txt");
+}
+
+#[test]
+fn types_objects_and_variants_are_those_of_flink() {
+    check("types.txt");
+}
+
+#[test]
+fn local_times_are_those_of_flink() {
+    check_with("SET 'table.local-time-zone' = 'Europe/Berlin';", "zones.txt");
+}
+
+#[test]
+fn wrong_arguments_are_explained() {
+    for (expression, expected) in [
+        ("BITMAP_FROM_BYTES(x'0102')", "no 32-bit Roaring bitmap"),
+        ("PARSE_JSON('')", "it is no JSON"),
+        (r#"PARSE_JSON('{"a": 1, "a": 2}')"#, "a key twice"),
+        ("OBJECT_OF('C', 'a')", "followed by its value"),
+        ("OBJECT_OF('C', 'a', 1, 'a', 2)", "'a' twice"),
+        ("OBJECT_UPDATE(OBJECT_OF('C', 'a', 1), 'b', 2)", "no field 'b'"),
+        ("RAND_INTEGER(0)", "the bound of rand_integer"),
+        ("RAND(1)", "no seed"),
+        ("CURRENT_WATERMARK(TIMESTAMP '2026-01-01 00:00:00')", "has no watermark"),
+    ] {
+        let error = values("", &[expression]).unwrap_err();
+        assert!(error.contains(expected), "{expression}: {error}");
+    }
 }

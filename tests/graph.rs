@@ -392,8 +392,8 @@ fn mistakes_in_expressions_are_shown_inside_of_their_strings() {
         &["21:26: expected an expression, found the end", "21:44: expected an expression, found the end"],
     );
     check_wrong(
-        &with_step("op: filter\nfrom: bids\nwhere: random() > 1"),
-        &["21:12: random() is refused: it is not a function of the rows (it gives…"],
+        &with_step("op: filter\nfrom: bids\nwhere: random(1) > 1"),
+        &["21:12: random() takes no seed: the rows of several workers have no order (leave…"],
     );
     check_wrong(&with_step("op: filter\nfrom: bids\nwhere: ''"), &["21:13: 'where' is an expression, not ''"]);
 }

@@ -327,3 +327,41 @@ fn the_first_rows_by_processing_time_need_no_key() {
     assert_eq!(job("proctime ASC"), Ok(()));
     assert!(job("num").unwrap_err().contains("takes rows that stand"));
 }
+
+#[test]
+fn options_are_altered_for_views_but_not_for_earlier_copies() {
+    let table =
+        |name: &str, options: &str| format!("CREATE TABLE {name} (n INT) WITH ('connector' = 'datagen', {options});");
+    let text = format!(
+        "{} CREATE TABLE copy LIKE t; CREATE VIEW v AS SELECT 'altered' FROM t;
+        ALTER TABLE t SET ('number-of-rows' = '2', 'unknown' = ''); ALTER TABLE t RESET ('unknown'); ALTER TABLE IF EXISTS u SET ('a' = 'b');
+        CREATE TABLE out (s STRING) WITH ('connector' = 'memory'); INSERT INTO out SELECT * FROM v UNION ALL SELECT 'copy' FROM copy;",
+        table("t", "'number-of-rows' = '1'")
+    );
+    assert_eq!(written(&text), ["altered", "altered", "copy"]);
+}
+
+#[test]
+fn the_current_database_is_that_of_the_last_use() {
+    let text = "SET 'dialect' = 'flink'; CREATE TABLE out (s STRING) WITH ('connector' = 'memory'); CREATE DATABASE Shop;
+        INSERT INTO out VALUES CURRENT_DATABASE(), concat('a', 'b'); USE Shop; INSERT INTO out SELECT CURRENT_DATABASE();";
+    assert_eq!(written(text), ["Shop", "ab", "default_database"]);
+}
+
+#[test]
+fn inferred_columns_keep_their_capitals_and_are_taken_by_like() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    let file = |name: &str| format!("WITH ('connector' = 'file', 'format' = 'json', 'path' = '{}')", path(name));
+    fs::write(path("in.json"), r#"{"theUser":{"homeTown":"Ulm"}}"#).unwrap();
+    written(&format!(
+        "CREATE TABLE t {}; CREATE TABLE a {} AS SELECT theUser AS aUser, theUser.* FROM t;
+        CREATE TABLE b (n INT) {} LIKE t; INSERT INTO b SELECT *, 1 FROM t;",
+        file("in.json"),
+        file("a.json"),
+        file("b.json")
+    ));
+    let read = |name: &str| fs::read_to_string(path(name)).unwrap();
+    assert_eq!(read("a.json").trim(), r#"{"aUser":{"homeTown":"Ulm"},"homeTown":"Ulm"}"#);
+    assert_eq!(read("b.json").trim(), r#"{"theUser":{"homeTown":"Ulm"},"n":1}"#);
+}

@@ -769,7 +769,12 @@ JOIN tumble(bids, ts, INTERVAL '1' MINUTE) AS b ON a.bidder = b.bidder AND a.win
         "USING or NATURAL in a RIGHT or FULL JOIN is not yet supported",
         "coalesce(a.key, b.key)",
     );
-    check_error("SELECT random() FROM lines", "1:8", "random() is refused: it is not a function of the rows", "replay");
+    check_error(
+        "SELECT random(1) FROM lines",
+        "1:8",
+        "random() takes no seed: the rows of several workers have no order",
+        "hash the row",
+    );
     check_error(
         "SELECT 1 FROM bids WHERE price > 1 AND false",
         "1:1",

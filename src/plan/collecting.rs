@@ -2,8 +2,8 @@
 //!
 //! In each epoch such a step emits the change of its result over exactly the rows up to then.
 
-use super::{Action, Aggregation, SortColumn, Step, StepId};
-use crate::expr::OverCall;
+use super::{Action, Aggregation, SortColumn, Stage, Step, StepId, Transform};
+use crate::expr::{Expr, OverCall};
 use crate::time::Micros;
 use std::sync::Arc;
 
@@ -103,9 +103,19 @@ pub fn is_recomputed(steps: &[Step], id: StepId) -> bool {
     match &step.action {
         Action::CollectionInput(_) | Action::Round => true,
         action if action.over_collections() => true,
+        // random values would come out differently
+        Action::Transform(stages) if stages.iter().any(is_volatile) => false,
         // where some inputs are not computed again, the next step with state has to keep the rows of all of them
         Action::Transform(_) | Action::Union => step.inputs.iter().all(|input| is_recomputed(steps, input.from)),
         _ => false,
+    }
+}
+
+fn is_volatile(stage: &Stage) -> bool {
+    match &stage.transform {
+        Transform::Filter(keep) => keep.is_volatile(),
+        Transform::Project(columns) => columns.iter().any(Expr::is_volatile),
+        Transform::Unnest { .. } | Transform::AssignWindows { .. } => false,
     }
 }
 

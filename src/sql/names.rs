@@ -5,6 +5,8 @@
 
 mod aggregate_syntax;
 pub(super) mod arithmetic;
+pub(super) mod by_type;
+pub(super) mod cast_labels;
 pub(super) mod catalog;
 pub(super) mod clock;
 pub(super) mod compile;
@@ -22,10 +24,12 @@ pub(super) mod processing_time;
 pub(super) mod refuse;
 pub(super) mod rephrase;
 pub(super) mod row_casts;
+pub(super) mod row_wildcards;
 pub(super) mod simplifier;
 pub(super) mod syntax;
 pub(super) mod tables;
 pub(super) mod temporal;
+pub(super) mod time_zone;
 pub(super) mod unnest;
 pub(super) mod windows;
 
@@ -41,5 +45,7 @@ use windows::WindowFunctions;
 pub(super) fn new_catalog() -> Catalog {
     let relations: Vec<Arc<dyn RelationPlanner>> =
         vec![Arc::new(MatchRecognize), Arc::new(HintFunction), Arc::new(UnnestFunction), Arc::new(WindowFunctions)];
-    Catalog::new(relations, temporal::mark)
+    Catalog::new(relations, |name| {
+        temporal::mark(name).or_else(|| row_wildcards::function(name)).or_else(|| cast_labels::function(name))
+    })
 }

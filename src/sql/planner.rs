@@ -31,6 +31,7 @@ mod temporal;
 mod union;
 mod values;
 mod view;
+mod volatile;
 mod windows;
 
 use crate::connector::{self, CONNECTOR, Connectors};

@@ -10,12 +10,13 @@ pub(super) mod multiset;
 mod optimizer;
 mod quantified;
 mod subqueries;
+mod volatile_calls;
 
 use crate::error::{Error, Result, nearest};
 use crate::sql::names::catalog::Catalog;
 use crate::sql::names::{
-    clock, doubles, group_windows, hints, named_windows, processing_time, refuse, rephrase, row_casts, simplifier,
-    syntax, temporal, unnest,
+    by_type, cast_labels, clock, doubles, group_windows, hints, named_windows, processing_time, refuse, rephrase,
+    row_casts, row_wildcards, simplifier, syntax, temporal, time_zone, unnest,
 };
 use crate::sql::text::place::Text;
 use crate::sql::text::settings::Dialect;
@@ -52,10 +53,12 @@ impl<'a> Queries<'a> {
         }
         let plan = || {
             let value = self.sql().sql_to_expr(value, schema, &mut PlannerContext::new())?;
+            let value = by_type::rewrite_value(value, schema)?.data;
             let value = doubles::value_with_double_casts(value, schema)?.data;
             let context = SimplifyContext::builder().with_schema(Arc::new(schema.clone())).build();
             let simplifier = ExprSimplifier::new(context);
-            let value = simplifier::guarded_value(simplifier.coerce(value, schema)?, schema)?.data;
+            let value = time_zone::localize_value(simplifier.coerce(value, schema)?, schema, self.catalog.options())?;
+            let value = simplifier::guarded_value(value, schema)?.data;
             Ok(simplifier::unguarded_value(simplifier.simplify(value)?)?.data)
         };
         plan().map_err(|error| self.text.datafusion_error(error, Span::new(at, at)))
@@ -141,18 +144,25 @@ impl<'a> Queries<'a> {
     fn read(&self, query: &ast::Query) -> datafusion_common::Result<LogicalPlan> {
         let plan = |query: ast::Query| {
             let plan = self.sql().sql_statement_to_plan(ast::Statement::Query(Box::new(query)))?;
-            row_casts::by_position(doubles::with_double_casts(plan)?)
+            row_casts::by_position(doubles::with_double_casts(by_type::rewrite(plan)?)?)
         };
+        let mut query = query.clone();
         let mut planned = plan(query.clone());
+        while planned.as_ref().is_err_and(|error| row_wildcards::expand(&mut query, error, &plan)) {
+            planned = plan(query.clone());
+        }
         if planned.as_ref().is_err_and(|error| error.to_string().contains("expr$")) {
             let mut query = query.clone();
             syntax::name_by_position(&mut query);
             planned = plan(query);
         }
-        for all in [false, true] {
+        for (all, casts) in [(false, false), (true, false), (true, true)] {
             if planned.as_ref().is_err_and(|error| syntax::is_name_clash(&error.to_string())) {
                 let mut query = query.clone();
                 syntax::make_names_distinct(&mut query, all);
+                if casts {
+                    cast_labels::add(&mut query, self.catalog);
+                }
                 planned = plan(query);
             }
         }

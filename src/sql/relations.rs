@@ -133,6 +133,7 @@ impl<'a> Relations<'a> {
             options: BTreeMap::new(),
             query: None,
             columns_inferred: false,
+            inherits_from: None,
             like: None,
             wrong: Vec::new(),
         };

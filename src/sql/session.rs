@@ -12,19 +12,21 @@ use crate::connector::{self, Connectors, OptionText};
 use crate::error::{Error, Result};
 use crate::plan::Settings;
 use crate::sql::names::catalog::Catalog;
-use crate::sql::names::new_catalog;
+use crate::sql::names::{new_catalog, time_zone};
 use crate::sql::queries::Queries;
+use crate::sql::text::configuration::{TIME_ZONE, is_utc};
+use crate::sql::text::create_table::ColumnText;
 use crate::sql::text::dialect::normal;
 use crate::sql::text::place::Text;
+use crate::sql::text::reads::Reads;
 use crate::sql::text::settings::{self, Dialect};
 use crate::sql::text::walk::walk;
 use crate::sql::text::{Kind, Statement, create_function};
 use functions::{CompiledFunctions, FunctionDef};
 use spelling::Spelling;
-use sqlparser::ast::{self, Ident, ObjectName, Visitor};
+use sqlparser::ast::Ident;
 use sqlparser::tokenizer::Location;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 use std::rc::Rc;
 
 /// The state of planning: what the statements so far have declared and set.
@@ -35,6 +37,8 @@ pub(super) struct Session<'a> {
     /// Each table as its connector is given it. Reading and writing share one definition: it notes which options either has used, so that
     /// the rest can be reported as unused.
     pub definitions: BTreeMap<String, Rc<connector::Table>>,
+    /// The columns that were inferred for tables, from their data or their query.
+    pub inferred: BTreeMap<String, Vec<ColumnText>>,
     /// The names of the views, in the order in which they are declared.
     pub views: Vec<String>,
     /// The functions of CREATE FUNCTION in order, for descriptions.
@@ -49,33 +53,6 @@ pub(super) struct Session<'a> {
     pub notes: Vec<String>,
     /// Tables, views and functions whose statements have errors, by the names that [`Kind::declares`] gives them.
     pub broken: BTreeSet<String>,
-}
-
-/// Counts how often names are read: relations and bare columns by name, functions by name with `()`.
-pub(super) struct Reads(pub BTreeMap<String, usize>);
-
-impl Visitor for Reads {
-    type Break = ();
-
-    fn pre_visit_relation(&mut self, relation: &ObjectName) -> ControlFlow<()> {
-        if let Some(name) = relation.0.last().and_then(|part| part.as_ident()) {
-            *self.0.entry(normal(name)).or_default() += 1;
-        }
-        ControlFlow::Continue(())
-    }
-
-    // The argument of a window function is a table, but is parsed as a column.
-    fn pre_visit_expr(&mut self, expr: &ast::Expr) -> ControlFlow<()> {
-        if let ast::Expr::Identifier(name) = expr {
-            *self.0.entry(normal(name)).or_default() += 1;
-        }
-        if let ast::Expr::Function(function) = expr
-            && let Some(name) = function.name.0.last().and_then(|part| part.as_ident())
-        {
-            *self.0.entry(create_function::catalog_key(&normal(name))).or_default() += 1;
-        }
-        ControlFlow::Continue(())
-    }
 }
 
 impl<'a> Session<'a> {
@@ -106,6 +83,7 @@ impl<'a> Session<'a> {
             catalog,
             settings: Settings::default(),
             definitions: BTreeMap::new(),
+            inferred: BTreeMap::new(),
             views: Vec::new(),
             functions: Vec::new(),
             loaded: CompiledFunctions::default(),
@@ -131,15 +109,29 @@ impl<'a> Session<'a> {
         let set = |(key, value): (&String, &OptionText)| {
             settings::set(&mut self.settings, &mut dialect, key, value.clone()).err()
         };
-        let mut wrong: Vec<Error> = given.clone().filter_map(set).collect();
-        wrong.extend(settings::set_all(&mut self.settings, &mut dialect, overrides).err());
+        let mut wrong: Vec<Error> = given.clone().filter(|(key, _)| *key != TIME_ZONE).filter_map(set).collect();
+        let (zones, overrides): (Vec<_>, Vec<_>) =
+            overrides.iter().cloned().partition(|(key, _)| key.eq_ignore_ascii_case(TIME_ZONE));
+        wrong.extend(settings::set_all(&mut self.settings, &mut dialect, &overrides).err());
         self.catalog.set_dialect(dialect);
+        let zone = zones.last().map(|(_, zone)| OptionText::from(zone.as_str()));
+        let zone = zone.or_else(|| given.clone().rfind(|(key, _)| *key == TIME_ZONE).map(|(_, zone)| zone.clone()));
+        wrong.extend(zone.and_then(|zone| self.set_time_zone(zone).err()));
         let mut keys = given.map(|(key, _)| key).chain(overrides.iter().map(|(key, _)| key));
         if dialect == Dialect::Flink && !keys.any(|key| settings::bounds_state(key)) {
             // as in Flink, where a join of endless tables keeps all rows unless it is told otherwise
             self.settings.unbounded_state = true;
         }
         wrong
+    }
+
+    fn set_time_zone(&mut self, zone: OptionText) -> Result<()> {
+        let mut dialect = self.catalog.dialect();
+        if dialect != Dialect::Flink || is_utc(&zone.text) {
+            return settings::set(&mut self.settings, &mut dialect, TIME_ZONE, zone);
+        }
+        self.catalog.set_time_zone(time_zone::parse(&zone.text).map_err(|error| settings::at_value(error, &zone))?);
+        Ok(())
     }
 
     /// True if a table, a view or a function has this name, as [`Kind::declares`] gives it.

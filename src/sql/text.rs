@@ -2,6 +2,8 @@
 //!
 //! A name has no meaning here yet, and DataFusion is not known.
 
+mod alter_table;
+mod bare_values;
 pub(super) mod calls;
 pub(super) mod configuration;
 pub(super) mod create_function;
@@ -12,9 +14,11 @@ pub(super) mod include;
 pub(super) mod json_syntax;
 pub(super) mod namespace;
 pub(super) mod nesting;
+pub(super) mod opaque;
 mod option_hints;
 pub(super) mod parts;
 pub(super) mod place;
+pub(super) mod reads;
 pub(super) mod settings;
 pub(super) mod statements;
 pub(super) mod tokens;

@@ -3,6 +3,8 @@
 //! A query is planned like those of a pipeline, with views as its tables, and emits once. As its input ends, it may have what a stream
 //! cannot: ORDER BY sorts the whole result, and LIMIT without ORDER BY takes the first rows in the order of their columns.
 
+use super::names::compile::refuse_volatile;
+use super::names::errors::to_datafusion;
 use super::names::tables::{ColumnDef, TableDef};
 use super::planner::Query;
 use super::queries::{columns_of, project};
@@ -209,6 +211,7 @@ impl Session<'_> {
         // reports all mistakes but those in ORDER BY and LIMIT
         let bare = ast::Query { order_by: None, limit_clause: None, fetch: None, ..query.clone() };
         let mut plan = self.queries().plan(&bare, start)?;
+        refuse_volatile_calls(&plan).map_err(|error| self.queries().located(error, query, start))?;
         let mut arrangement = SortAndLimit::default();
         if has_order_or_limit(query) {
             let query = self.queries().with_rewritten_syntax(query);
@@ -238,6 +241,12 @@ impl Session<'_> {
         });
         Ok(ViewQuery { plan, columns, order: sorted.collect(), skip, limit })
     }
+}
+
+/// Views look append-only here, but a subscription applies the plan to their retractions, too.
+fn refuse_volatile_calls(plan: &LogicalPlan) -> datafusion_common::Result<()> {
+    let check = |expr: &Expr| refuse_volatile(expr).map(|()| TreeNodeRecursion::Continue).map_err(to_datafusion);
+    plan.apply_with_subqueries(|node| node.apply_expressions(check)).map(drop)
 }
 
 /// True if `query` has ORDER BY or a limit.

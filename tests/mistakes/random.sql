@@ -13,4 +13,5 @@ CREATE TABLE orders (
   'format' = 'json'
 );
 
-SELECT random() FROM orders;
+SELECT random(), count(*) FROM orders;
+SELECT sum(random()) FROM orders;

@@ -4,9 +4,10 @@ use crate::format::declared::DeclaredField;
 use crate::sql::session::schema_inference::column_type;
 use crate::sql::text::create_table::{ColumnKind, ColumnText, CreateTable};
 use crate::sql::text::dialect::normal;
+use crate::sql::text::opaque::Opaque;
 use crate::sql::text::types::is_event_time;
 use crate::sql::text::written::{loose_name, written_name};
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Field};
 
 /// The CREATE TABLE of `table`. If the columns were inferred, it proposes a watermark for the first timestamp.
 pub(super) fn declaration(table: &CreateTable) -> String {
@@ -62,6 +63,10 @@ fn written_type(data_type: &DataType, declared: &DeclaredField) -> String {
     match (data_type, declared.precision) {
         (DataType::Timestamp(_, None), Some(digits)) => format!("TIMESTAMP({digits})"),
         (DataType::Timestamp(_, Some(_)), Some(digits)) => format!("TIMESTAMP_LTZ({digits})"),
+        _ if declared.describes(data_type) => {
+            column_type(declared.rename(&Field::new("", data_type.clone(), true)).data_type())
+        }
+        _ if let Some(opaque) = Opaque::of(data_type) => opaque.name().to_owned(),
         _ => column_type(data_type),
     }
 }

@@ -267,9 +267,7 @@ mod tests {
             let found = find(&window.to_string().to_lowercase()).map(|function| function.kind);
             assert_eq!(found, Some(FunctionKind::Window), "{window}");
         }
-        for refused in ["random", "uuid"] {
-            assert_eq!(find(refused), None, "{refused}");
-        }
+        assert_eq!(find("nth_value").unwrap().kind, FunctionKind::Over, "the aggregate of that name is refused");
         assert!(find("lag").unwrap().example.contains(") OVER ("));
         let without: Vec<_> =
             functions.iter().filter(|function| function.example.is_empty()).map(|f| &f.signature).collect();

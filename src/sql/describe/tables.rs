@@ -89,6 +89,8 @@ fn declared(text: Text, connectors: &dyn Connectors) -> Result<Vec<Relation>> {
     let text = Text { sql: &sql, ..text };
     let statements = statements::parse(text);
     let mut session = Session::new(text, &statements, connectors);
+    // the dialect decides functions and types; a wrong setting does not keep tables from being described
+    session.set(&statements, &[]);
     let mut relations: Vec<Relation> = Vec::new();
     let mut written = BTreeSet::new();
     let mut inserts = 0;

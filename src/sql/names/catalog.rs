@@ -137,7 +137,9 @@ impl Catalog {
         catalog.add_scalars(functions::all());
         catalog.add_aggregates(functions::all_aggregates());
         // additional names, as in PostgreSQL and Flink
-        for (name, theirs) in [("sign", "signum"), ("truncate", "trunc")] {
+        for (name, theirs) in
+            [("sign", "signum"), ("truncate", "trunc"), ("rand", "random"), ("gen_random_uuid", "uuid")]
+        {
             if let Some(function) = catalog.scalars.get(theirs).cloned() {
                 catalog.scalars.insert(name.to_owned(), function);
             }
@@ -202,6 +204,11 @@ impl Catalog {
         self.expr_planners.insert(0, Arc::new(FlinkCalls::new(syntax)));
         // NULL is less than all values
         self.options.sql_parser.default_null_ordering = "nulls_min".into();
+    }
+
+    /// Sets the [local time zone](super::time_zone), by a name that Arrow knows.
+    pub fn set_time_zone(&mut self, zone: String) {
+        self.options.execution.time_zone = Some(zone);
     }
 
     /// Adds the functions and operators of the embedding program. A function replaces any with its name.

@@ -1,5 +1,6 @@
 //! Compiles expressions of a logical plan.
 
+use super::functions::volatile::{misplaced, random_function, reads_watermark};
 use crate::error::Result;
 use crate::expr::{AggregateCall, Expr, from_datafusion};
 use arrow::datatypes::{DataType, Schema};
@@ -14,6 +15,15 @@ use std::sync::Arc;
 
 /// Compiles `expr`. `schema` describes its input under the query's names, `rows` under those that the result uses.
 pub(in crate::sql) fn compile(expr: &Logical, schema: &DFSchema, rows: &Schema) -> Result<Expr> {
+    refuse_volatile(expr)?;
+    compile_with_random(expr, schema, rows)
+}
+
+/// As [`compile`], for an expression that is evaluated only once for each row, and so may call random functions.
+pub(in crate::sql) fn compile_with_random(expr: &Logical, schema: &DFSchema, rows: &Schema) -> Result<Expr> {
+    if reads_watermark(expr) {
+        return Err(misplaced("current_watermark"));
+    }
     let compiled = create_physical_expr(expr, schema, &ExecutionProps::new(), &PhysicalPlanningContext::default());
     let renamed = compiled.and_then(|compiled| {
         compiled.transform_up(|part| match part.downcast_ref::<physical::Column>().map(physical::Column::index) {
@@ -25,11 +35,18 @@ pub(in crate::sql) fn compile(expr: &Logical, schema: &DFSchema, rows: &Schema) 
 }
 
 pub(in crate::sql) fn compile_call(expr: &Logical, schema: &DFSchema) -> Result<AggregateCall> {
+    refuse_volatile(expr)?;
     let (props, context) = (ExecutionProps::new(), PhysicalPlanningContext::default());
     let lowered = LoweredAggregateBuilder::new(expr, schema, schema.as_arrow(), &props, &context)
         .build()
         .map_err(from_datafusion)?;
     Ok(AggregateCall::new(lowered.aggregate, lowered.filter.map(Expr::new)))
+}
+
+/// Refuses calls of random functions and of `current_watermark`.
+pub(in crate::sql) fn refuse_volatile(expr: &Logical) -> Result<()> {
+    let function = random_function(expr).or_else(|| reads_watermark(expr).then_some("current_watermark"));
+    function.map_or(Ok(()), |function| Err(misplaced(function)))
 }
 
 /// A typed NULL, for a column that an INSERT leaves out.

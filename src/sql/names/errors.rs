@@ -5,7 +5,7 @@ use datafusion_common::{DataFusionError, Diagnostic, Span};
 use sqlparser::ast::Spanned;
 
 /// Wraps our own error so that it passes through DataFusion.
-pub(super) fn to_datafusion(error: Error) -> DataFusionError {
+pub(in crate::sql) fn to_datafusion(error: Error) -> DataFusionError {
     DataFusionError::External(Box::new(error))
 }
 

@@ -6,6 +6,7 @@
 
 mod aggregates;
 mod arguments;
+mod bitmaps;
 mod calendar;
 mod clock_texts;
 mod conditions;
@@ -19,6 +20,7 @@ mod lists;
 mod maps;
 mod multisets;
 mod numbers;
+mod objects;
 mod patterns;
 mod printf;
 mod regexes;
@@ -28,15 +30,20 @@ mod splits;
 mod strings;
 mod texts;
 pub(super) mod times;
+pub(super) mod type_of;
 mod units;
 mod urls;
 mod value_texts;
+mod variances;
+pub(in crate::sql) mod volatile;
 mod whole_numbers;
 mod written;
+pub(super) mod zones;
 
 pub(super) use aggregates::corrected;
 pub(super) use flink_calls::FlinkCalls;
 
+pub(super) use clock_texts::zone_named;
 pub(super) use patterns::reader;
 pub(super) use rowwise::Rowwise;
 pub(super) use times::is_length;
@@ -72,14 +79,20 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
         splits::all(),
         strings::all(),
         urls::all(),
+        bitmaps::all(),
+        objects::all(),
+        volatile::all(),
     ];
     words.into_iter().chain(added.into_iter().flatten()).collect()
 }
 
 /// Aggregate functions that DataFusion does not have.
 pub(super) fn all_aggregates() -> Vec<Arc<AggregateUDF>> {
-    let json = json::all_aggregates().into_iter().map(|function| Arc::new(function.planned()));
-    multisets::all_aggregates().into_iter().chain(json).collect()
+    let own = json::all_aggregates()
+        .into_iter()
+        .chain(bitmaps::all_aggregates())
+        .map(|function| Arc::new(function.planned()));
+    multisets::all_aggregates().into_iter().chain(own).collect()
 }
 
 /// Functions that replace those with the same name where Flink's dialect is spoken.
@@ -101,7 +114,8 @@ pub(in crate::sql) fn of_flink() -> Vec<Arc<ScalarUDF>> {
 
 /// Aggregate functions that replace those with the same name where Flink's dialect is spoken.
 pub(in crate::sql) fn aggregates_of_flink() -> Vec<Arc<AggregateUDF>> {
-    whole_numbers::aggregates_of_flink().into_iter().chain(flink_calls::aggregates_of_flink()).collect()
+    [whole_numbers::aggregates_of_flink(), variances::aggregates_of_flink(), flink_calls::aggregates_of_flink()]
+        .concat()
 }
 
 /// The hidden function `name`, to which [`super::syntax`] rewrites an expression.
@@ -114,6 +128,8 @@ pub(super) fn hidden(name: &str) -> Option<Arc<ScalarUDF>> {
         maps::hidden,
         value_texts::hidden,
         json::hidden,
+        type_of::hidden,
+        volatile::hidden,
     ];
     families.into_iter().find_map(|family| family(name))
 }

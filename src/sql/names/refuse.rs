@@ -161,24 +161,24 @@ impl Visitor for Refusal<'_> {
 }
 
 /// Functions of Flink that are not supported, with their replacements.
-const OF_FLINK: [(&str, &str); 11] = [
+const OF_FLINK: [(&str, &str); 8] = [
     ("arg_max", "it is called as arg_max(value, order), without OVER"),
     ("arg_min", "it is called as arg_min(value, order), without OVER"),
-    (
-        "current_watermark",
-        "rows behind the watermark are known where windows are: LATE INTO t keeps them, ALLOWED LATENESS waits for them",
-    ),
-    ("parse_json", "a VARIANT is a STRING here: json_value(text, '$.field') reads it"),
-    ("try_parse_json", "a VARIANT is a STRING here: json_value(text, '$.field') reads it"),
+    ("current_database", "only Flink's dialect has databases: write SET 'dialect' = 'flink' in the file"),
     (
         "ml_predict",
         "a model is asked as a service: JOIN a table WITH ('connector' = 'http', …) FOR SYSTEM_TIME AS OF PROCTIME()",
     ),
     ("raise_error", "a row with NULL in a column that is NOT NULL ends the pipeline"),
-    ("typeof", "`highwater tables FILE` shows the types of columns"),
-    ("source_watermark", "say how far rows may be out of order: WATERMARK FOR ts AS ts - INTERVAL '5' SECOND"),
-    ("bitmap_build_agg", "there is no type BITMAP: array_agg(DISTINCT x) has the same values"),
-    ("bitmap_build_cardinality_agg", "there is no type BITMAP: count(DISTINCT x) is the same number"),
+    (
+        "rand_integer",
+        "it is called as rand_integer(bound); a seed cannot order the rows of several workers, so for repeatable values hash the row",
+    ),
+    ("typeof", "it is called as typeof(value) or typeof(value, TRUE)"),
+    (
+        "source_watermark",
+        "no connector has watermarks of its own; say how far rows may be out of order: WATERMARK FOR ts AS ts - INTERVAL '5' SECOND",
+    ),
 ];
 
 /// True for names that cannot be declared as functions: they have a fixed meaning, or are always refused.
@@ -272,8 +272,11 @@ impl Refusal<'_> {
             "now" | "current_timestamp" | "current_date" | "current_time" | "today" | "localtimestamp" => {
                 "it gives the time of the run, not of the row, so a replay would give another answer"
             }
-            "random" | "rand" | "uuid" | "gen_random_uuid" => {
-                "it gives another value each time, so a replay would give another answer"
+            "random" | "rand" if matches!(&function.args, FunctionArguments::List(list) if !list.args.is_empty()) => {
+                let error =
+                    Error::invalid(format!("{name}() takes no seed: the rows of several workers have no order"));
+                let help = "leave the seed out; for repeatable values hash the row: md5(…)";
+                return ControlFlow::Break((error.help(help), function.name.span()));
             }
             "descriptor" | "unnest" | "grouping" => return ControlFlow::Continue(()),
             "first" | "last" | "prev" | "next" | "match_rowtime" | "match_proctime" if self.patterns > 0 => {

@@ -3,6 +3,7 @@
 
 use super::functions::Rowwise;
 use super::simplifier::map_expressions;
+use crate::sql::text::opaque::Opaque;
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, StructArray};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields};
 use datafusion_common::tree_node::{Transformed, TreeNode};
@@ -50,7 +51,9 @@ pub(in crate::sql) fn cast_row(value: Expr, given: &DataType, wanted: &DataType)
 /// The type `given` with the names of the fields of `wanted`, as far as both have as many and the names are not the same ones.
 fn renamed(given: &DataType, wanted: &DataType) -> DataType {
     match (given, wanted) {
-        (DataType::Struct(own), DataType::Struct(others)) if own.len() == others.len() => {
+        (DataType::Struct(own), DataType::Struct(others))
+            if own.len() == others.len() && Opaque::of(given).or(Opaque::of(wanted)).is_none() =>
+        {
             let by_name = others.iter().all(|other| own.iter().any(|field| field.name() == other.name()));
             let partner = |place: usize, field: &Field| match by_name {
                 true => others.iter().find(|other| other.name() == field.name()).unwrap_or(&others[place]),

@@ -59,7 +59,8 @@ pub(super) fn map_expressions(
     plan.transform_up_with_subqueries(|node| changed(node, &change)).map(|changed| changed.data)
 }
 
-fn changed(
+/// Applies `change` to the expressions of one node, which keep their names.
+pub(super) fn changed(
     node: LogicalPlan,
     change: impl Fn(Expr, &DFSchema) -> Result<Transformed<Expr>>,
 ) -> Result<Transformed<LogicalPlan>> {

@@ -149,6 +149,7 @@ impl Syntax<'_> {
                 read_by_letters(&mut function);
                 Expr::Function(function)
             }
+            Expr::Function(function) if let Some(call) = self.with_hidden_arguments(&function, span) => call,
             Expr::Function(mut function) => match self.remainder(&function) {
                 Some((dividend, divisor)) => nested(binary(nested(dividend), BinaryOperator::Modulo, nested(divisor))),
                 None => {
@@ -161,6 +162,22 @@ impl Syntax<'_> {
             },
             other => other,
         }
+    }
+
+    /// Rewrites `rand_integer` and `typeof`, which need more than their arguments' values.
+    fn with_hidden_arguments(&self, function: &Function, span: Span) -> Option<Expr> {
+        let name = Some(function.name.to_string().to_lowercase()).filter(|name| !self.catalog.has_function(name))?;
+        let (FunctionArguments::List(list), None) = (&function.args, &function.over) else { return None };
+        let args = list.args.iter().map(unnamed).collect::<Option<Vec<_>>>()?;
+        let args = match (name.as_str(), args.as_slice()) {
+            ("rand_integer", &[bound]) => vec![bound.clone(), named("random", Vec::new(), span)],
+            ("typeof", &[value] | &[value, _]) => {
+                let digits = self.precisions.of(value).unwrap_or(6).to_string();
+                [text(digits, span)].into_iter().chain(args.iter().copied().cloned()).collect()
+            }
+            _ => return None,
+        };
+        Some(call(&name, args, span))
     }
 
     /// The arguments of `mod(a, b)`. None if the text declares a function of that name.

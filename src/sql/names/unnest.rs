@@ -331,7 +331,7 @@ fn named(rows: LogicalPlan, parts: Vec<Part>, fields: bool, alias: Option<TableA
     };
     // the value and the name of each column, with the fields of ROWs apart or together
     let values = |apart: bool| -> Result<Vec<(Logical, String)>> {
-        let mut values = Vec::new();
+        let mut values: Vec<(Logical, String)> = Vec::new();
         for Part { field, kind } in &parts {
             let value = match field {
                 Some(field) => get_field(element.clone(), (field + 1).to_string()),
@@ -344,6 +344,9 @@ fn named(rows: LogicalPlan, parts: Vec<Part>, fields: bool, alias: Option<TableA
                     values.extend(inner.iter().map(field));
                 }
                 _ if *kind == PartKind::Number => values.push((value, "ordinality".into())),
+                _ if values.iter().any(|(_, name)| *name == table) => {
+                    values.push((value, format!("{table}{}", values.len())))
+                }
                 _ => values.push((value, table.clone())),
             }
         }

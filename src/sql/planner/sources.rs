@@ -5,12 +5,13 @@ use super::stream::{PLACE_COLUMN, Place, Role, Stream};
 use super::windows::assign_windows;
 use super::{Planner, Reader, changes, connector_name};
 use crate::connector::bad::OnError;
-use crate::connector::{self, IDLE_TIMEOUT, MAX_FUTURE, Options, STATE_TTL, WHEN_ALL_IDLE};
+use crate::connector::{self, Gives, IDLE_TIMEOUT, MAX_FUTURE, Options, STATE_TTL, WHEN_ALL_IDLE};
 use crate::error::{Error, Result};
 use crate::expr::{Expr, from_datafusion};
 use crate::plan::{Action, BadRecords, Emit, SourceStep, TimeAttribute, WhenAllIdle, event_time_type};
 use crate::sql::names::clock::{self, CLOCK};
-use crate::sql::names::compile::compile;
+use crate::sql::names::compile::{compile, compile_with_random};
+use crate::sql::names::functions::volatile::{over_changelog, random_function};
 use crate::sql::names::hints::Retention;
 use crate::sql::names::processing_time;
 use crate::sql::names::tables::{ColumnDef, TableDef, TableRead, ViewRead, WorkTable};
@@ -68,7 +69,7 @@ impl Planner<'_> {
             physical.dedup();
             source = self.connectors.source(definition, &physical)?;
         }
-        let (columns, places) = read_columns(table, &needed, &source.schema())?;
+        let (columns, places) = read_columns(table, &needed, &source.schema(), gives)?;
         let fields = places.iter().zip(table.schema.fields()).filter(|(place, _)| place.is_some());
         let place = with_places.then(|| Arc::new(Field::new(PLACE_COLUMN, DataType::Utf8, false)));
         let fields = fields.map(|(_, field)| Arc::clone(field)).chain(place);
@@ -250,7 +251,12 @@ fn physical_columns(table: &TableDef, needed: &BTreeSet<usize>) -> Result<BTreeS
 }
 
 /// The `needed` columns of `table` as expressions over those that its source gives, and for each column of the table its place among them.
-fn read_columns(table: &TableDef, needed: &BTreeSet<usize>, given: &Schema) -> Result<(Vec<Expr>, Vec<Option<usize>>)> {
+fn read_columns(
+    table: &TableDef,
+    needed: &BTreeSet<usize>,
+    given: &Schema,
+    gives: Gives,
+) -> Result<(Vec<Expr>, Vec<Option<usize>>)> {
     let known = clock::with_clock(given);
     let known_df = DFSchema::try_from(Arc::clone(&known)).map_err(from_datafusion)?;
     let mut columns = Vec::new();
@@ -263,7 +269,10 @@ fn read_columns(table: &TableDef, needed: &BTreeSet<usize>, given: &Schema) -> R
                 let index = given.index_of(field.name()).map_err(|e| Error::internal(e.to_string()))?;
                 Expr::column(field.name(), index)
             }
-            ColumnDef::Computed(value) => compile(value, &known_df, &known)?,
+            ColumnDef::Computed(value) => match random_function(value) {
+                Some(function) if gives != Gives::Rows => return Err(over_changelog(function)),
+                _ => compile_with_random(value, &known_df, &known)?,
+            },
         });
     }
     Ok((columns, places))

@@ -6,12 +6,14 @@ use super::{Planner, bare};
 use crate::error::{Error, Result};
 use crate::expr::Expr;
 use crate::plan::{Action, Input, Route, Stage, Transform, type_name};
-use crate::sql::names::compile::compile;
+use crate::sql::names::compile::compile_with_random;
+use crate::sql::names::functions::volatile::reads_watermark;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
 use datafusion_common::DFSchema;
 use datafusion_expr::Expr as Logical;
 use datafusion_expr::logical_plan::Unnest;
 use sqlparser::tokenizer::Location;
+use std::slice;
 use std::sync::Arc;
 
 /// Prefix of DataFusion's names for lists that are unnested.
@@ -38,6 +40,13 @@ impl Planner<'_> {
     }
 
     pub(super) fn filter(&mut self, stream: &mut Stream, predicate: &Logical, schema: &DFSchema) -> Result<()> {
+        if reads_watermark(predicate) {
+            let (predicates, schema) = self.with_watermark(stream, slice::from_ref(predicate), schema)?;
+            self.filter(stream, &predicates[0], &schema)?;
+            stream.columns.pop();
+            return Ok(());
+        }
+        self.prepare_random(stream, slice::from_ref(predicate))?;
         if stream.reads_windows(predicate, schema) {
             assign_windows(self, stream)?;
         }
@@ -49,7 +58,7 @@ impl Planner<'_> {
         }
         stream.compact();
         let bound = stream.bind(schema)?;
-        let keep = compile(predicate, &bound, &stream.rows)?;
+        let keep = compile_with_random(predicate, &bound, &stream.rows)?;
         let rows = Arc::clone(&stream.rows);
         stream.stages.push(Stage { transform: Transform::Filter(keep), schema: rows });
         Ok(())
@@ -62,6 +71,11 @@ impl Planner<'_> {
         schema: &DFSchema,
         output: &DFSchema,
     ) -> Result<()> {
+        if exprs.iter().any(reads_watermark) {
+            let (exprs, schema) = self.with_watermark(stream, exprs, schema)?;
+            return self.project(stream, &exprs, &schema, output);
+        }
+        self.prepare_random(stream, exprs)?;
         let computed = |expr: &&Logical| bare(expr).is_none();
         if exprs.iter().filter(computed).any(|expr| stream.reads_windows(expr, schema)) {
             assign_windows(self, stream)?;
@@ -80,7 +94,11 @@ impl Planner<'_> {
             columns.push(match stream.column_place(expr, schema) {
                 Some(Place::Row(row)) => Place::Row(builder.copy(stream, row, field.name())),
                 Some(window) => window,
-                None => Place::Row(builder.add(compile(expr, &bound, &stream.rows)?, Arc::clone(field), Role::None)),
+                None => Place::Row(builder.add(
+                    compile_with_random(expr, &bound, &stream.rows)?,
+                    Arc::clone(field),
+                    Role::None,
+                )),
             });
         }
         if let Some(pending) = &stream.pending {

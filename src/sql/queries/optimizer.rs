@@ -1,11 +1,12 @@
 //! DataFusion's optimiser, with the rules that are valid for streams.
 
-use super::{grouping_sets, multiset, subqueries};
-use crate::sql::names::simplifier;
+use super::{grouping_sets, multiset, subqueries, volatile_calls};
+use crate::sql::names::{simplifier, time_zone};
 use chrono::{DateTime, Utc};
 use datafusion_common::Result;
 use datafusion_common::alias::AliasGenerator;
 use datafusion_common::config::ConfigOptions;
+use datafusion_common::tree_node::Transformed;
 use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::registry::{FunctionRegistry, MemoryFunctionRegistry};
 use datafusion_optimizer::{Analyzer, Optimizer, OptimizerConfig, OptimizerContext, OptimizerRule};
@@ -14,9 +15,16 @@ use std::sync::Arc;
 /// Coerces types in `plan` and optimises it. Expressions whose meaning DataFusion's rules would change are protected from them.
 pub(super) fn optimised(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
     let plan = Analyzer::new().execute_and_check(plan, options, |_, _| {})?;
+    let Transformed { data: plan, transformed: is_volatile, .. } =
+        volatile_calls::as_columns(time_zone::localize(plan, options)?)?;
+    let mut rules = rules();
+    // these rules copy the expression of a ROW to each place that reads one of its fields
+    rules.retain(|rule| {
+        !is_volatile || !["extract_leaf_expressions", "push_down_leaf_projections"].contains(&rule.name())
+    });
     let settings = OptimizerSettings::new(options);
     let plan = subqueries::with_marks(multiset::with_multisets(simplifier::guarded(plan)?)?, &settings)?;
-    let plan = Optimizer::with_rules(rules()).optimize(plan, &settings, |_, _| {})?;
+    let plan = Optimizer::with_rules(rules).optimize(plan, &settings, |_, _| {})?;
     grouping_sets::expand_grouping_sets(simplifier::unguarded(plan)?)
 }
 

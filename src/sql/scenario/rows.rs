@@ -6,9 +6,10 @@ use crate::error::{Error, Result};
 use crate::plan::{Plan, type_name};
 use crate::sql::planner::Query;
 use crate::sql::queries::{columns_of, project};
+use crate::sql::session::Session;
 use crate::sql::session::inserts::item_place;
-use crate::sql::session::{Reads, Session};
 use crate::sql::text::place::Text;
+use crate::sql::text::reads::Reads;
 use crate::sql::text::walk::walk;
 use crate::sql::text::{Kind, statements};
 use arrow::compute::can_cast_types;
@@ -57,8 +58,8 @@ pub fn plan_rows(
         let expr = if from == *to { expr } else { Expr::Cast(Cast::new(Box::new(expr), to.clone())) };
         exprs.push(expr.alias(field.name()));
     }
-    let nowhere = |error| text.datafusion_error(error, Span::new(start, start));
-    let plan = project(plan, exprs).and_then(|plan| session.queries().optimise(plan)).map_err(nowhere)?;
+    let at_start = |error| text.datafusion_error(error, Span::new(start, start));
+    let plan = project(plan, exprs).and_then(|plan| session.queries().optimise(plan)).map_err(at_start)?;
     let table = connector::Table {
         name: ROWS_TABLE.into(),
         schema: SchemaRef::clone(schema),

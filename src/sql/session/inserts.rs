@@ -9,7 +9,7 @@ use crate::expr::from_datafusion;
 use crate::format::declared::with_distinct_names;
 use crate::plan::type_name;
 use crate::sql::names::row_casts::cast_row;
-use crate::sql::names::{compile, late};
+use crate::sql::names::{by_type, compile, late, time_zone};
 use crate::sql::planner::Query;
 use crate::sql::queries::{columns_of, project};
 use crate::sql::text::dialect::normal;
@@ -19,6 +19,7 @@ use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_common::Column;
 use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::LogicalPlan;
+use datafusion_expr::planner::ContextProvider;
 use sqlparser::ast::{self, Distinct, Ident, SelectItem, SetExpr, Spanned};
 use sqlparser::tokenizer::{Location, Span};
 use std::collections::BTreeMap;
@@ -41,12 +42,14 @@ impl Session<'_> {
         let (plan, table) = match &insert.table {
             Some(name) => self.cast_to_table(plan, name, &insert)?,
             None => {
+                let plan = by_type::printable(plan).map_err(from_datafusion)?;
                 let mut spelling = self.spelling.clone();
                 spelling.note_query(&insert.query);
                 let table = Rc::new(printed(&plan, number, &spelling));
                 (plan, table)
             }
         };
+        let plan = time_zone::localize_results(plan, self.catalog.options()).map_err(from_datafusion)?;
         let plan = self.with_lateness(plan, &insert.ending, start)?;
         let plan = self.queries().optimise(plan).map_err(|error| {
             self.queries().located(error, &self.queries().with_rewritten_syntax(&insert.query), start)
@@ -185,6 +188,9 @@ fn cast_to_column(column: &Column, given: &DataType, field: &Field, table: &str)
     let wanted = field.data_type();
     if given == wanted {
         return Ok(value);
+    }
+    if let Some(text) = by_type::opaque_as_text(&value, given).filter(|_| *wanted == DataType::Utf8) {
+        return Ok(text);
     }
     if assignable(given, wanted) {
         return cast_row(value, given, wanted).map_err(from_datafusion);

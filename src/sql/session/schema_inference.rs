@@ -17,7 +17,6 @@ use crate::connector::flink::translated;
 use crate::connector::kafka::look as topics;
 use crate::connector::{CONNECTOR, Connectors, Context, Options, delta, file::look as files};
 use crate::error::{Error, Result, nearest};
-use crate::format::declared::DeclaredField;
 use crate::format::schemas::{Language, split_schema_id};
 use crate::format::{FileFormat, Format};
 use crate::sql::text::create_table::{ColumnKind, ColumnText, CreateTable, parse_element};
@@ -48,6 +47,11 @@ impl Session<'_> {
     /// # Errors
     /// If they cannot be inferred.
     pub fn infer_columns(&mut self, table: &mut CreateTable, connectors: &dyn Connectors) -> Result<()> {
+        if let Some(inherited) = table.inherits_from.as_ref().and_then(|base| self.inferred.get(base)) {
+            let own = std::mem::take(&mut table.columns);
+            let is_new = |column: &&ColumnText| own.iter().all(|own| normal(&own.name) != normal(&column.name));
+            table.columns = inherited.iter().filter(is_new).chain(&own).cloned().collect();
+        }
         let is_computed = |column: &ColumnText| matches!(column.kind, ColumnKind::Computed { .. });
         let declared = !table.columns.iter().all(is_computed) || self.is_declared(&normal(&table.name));
         if declared || !table.wrong.is_empty() {
@@ -109,12 +113,15 @@ impl Session<'_> {
         let plan = self.queries().plan(query, start)?;
         let mut spelling = self.spelling.clone();
         spelling.note_query(query);
-        let column = |field: &FieldRef| (DeclaredField::of(&spelling.on(field)).name, column_type(field.data_type()));
+        let column = |field: &FieldRef| {
+            let field = spelling.as_typed(field);
+            (field.name().clone(), column_type(field.data_type()))
+        };
         Ok(plan.schema().fields().iter().map(column).collect())
     }
 
     /// Adds `columns` before those of `table`.
-    fn declare(&self, table: &mut CreateTable, columns: Columns) -> Result<()> {
+    fn declare(&mut self, table: &mut CreateTable, columns: Columns) -> Result<()> {
         let computed = std::mem::take(&mut table.columns);
         let directories = table.options.get(PARTITION).map(|option| option.text.clone()).unwrap_or_default();
         let directories = directories.split(';').map(str::trim).filter(|name| !name.is_empty());
@@ -138,6 +145,7 @@ impl Session<'_> {
             let mut parser = parser().with_tokens_with_locations(rewrite(tokens));
             parse_element(self.text, &mut parser, table).map_err(|_| unfit())?;
         }
+        self.inferred.insert(normal(&table.name), table.columns.clone());
         table.columns.extend(computed);
         Ok(())
     }

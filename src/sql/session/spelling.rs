@@ -1,29 +1,61 @@
 //! Column names with the capitals of the text, for results. Plans have them in lower case.
 
-use crate::format::declared::DeclaredField;
+use crate::format::declared::{DeclaredField, same_name};
 use crate::sql::text::create_table::ColumnText;
 use crate::sql::text::dialect::normal;
+use crate::sql::text::types::declared;
 use crate::sql::text::walk::walk;
-use arrow::datatypes::FieldRef;
-use sqlparser::ast::{Ident, Query, SelectItem, SetExpr, Visitor};
+use arrow::datatypes::{Field, FieldRef};
+use sqlparser::ast::{Expr, Ident, Query, SelectItem, SetExpr, Visitor};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// The names of columns as typed, by their names in plans.
 #[derive(Debug, Clone, Default)]
-pub(in crate::sql) struct Spelling(BTreeMap<String, DeclaredField>);
+pub(in crate::sql) struct Spelling {
+    columns: BTreeMap<String, DeclaredField>,
+    /// The names of the fields of all ROW types, for rows that have lost their column's declaration.
+    fields: BTreeMap<String, String>,
+}
 
 impl Spelling {
     /// Records the name of a table's column.
     pub fn note_column(&mut self, column: &ColumnText) {
-        self.0.entry(normal(&column.name)).or_insert_with(|| column.declared.clone());
+        self.columns.entry(normal(&column.name)).or_insert_with(|| column.declared.clone());
+        self.note_fields(&column.declared);
+    }
+
+    fn note_fields(&mut self, declared: &DeclaredField) {
+        for part in &declared.parts {
+            self.fields.entry(part.name.to_lowercase()).or_insert_with(|| part.name.clone());
+            self.note_fields(part);
+        }
+    }
+
+    /// `field` under its typed name, and with those of its nested fields.
+    pub fn as_typed(&self, field: &FieldRef) -> Field {
+        let known = self.columns.get(field.name());
+        let mut declared = DeclaredField::of(field);
+        self.respell(&mut declared, known);
+        declared.rename(field)
+    }
+
+    /// Takes the names in `plain` from the declaration `known`, and else from any field that has them.
+    fn respell(&self, plain: &mut DeclaredField, known: Option<&DeclaredField>) {
+        let known = known.filter(|known| same_name(&known.name, &plain.name));
+        if let Some(typed) = known.map(|known| &known.name).or(self.fields.get(&plain.name)) {
+            plain.name.clone_from(typed);
+        }
+        for (index, part) in plain.parts.iter_mut().enumerate() {
+            self.respell(part, known.and_then(|known| known.parts.get(index)));
+        }
     }
 
     /// Records a name that a query or a view gives to a column.
     pub fn note(&mut self, name: &Ident) {
         let declared = DeclaredField { name: name.value.clone(), precision: None, parts: Vec::new() };
-        self.0.insert(normal(name), declared);
+        self.columns.insert(normal(name), declared);
     }
 
     /// Records all column aliases in `query`.
@@ -31,9 +63,9 @@ impl Spelling {
         let _ = walk(query, self);
     }
 
-    /// `field` with its typed name in [`Declared`] metadata.
+    /// `field` with its typed name in [`DeclaredField`] metadata.
     pub fn on(&self, field: &FieldRef) -> FieldRef {
-        let Some(known) = self.0.get(field.name()) else { return Arc::clone(field) };
+        let Some(known) = self.columns.get(field.name()) else { return Arc::clone(field) };
         let mut declared = known.clone();
         if !declared.describes(field.data_type()) {
             declared.parts = DeclaredField::of(field).parts;
@@ -44,6 +76,13 @@ impl Spelling {
 
 impl Visitor for Spelling {
     type Break = ();
+
+    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
+        if let Expr::Cast { data_type, .. } = expr {
+            self.note_fields(&declared("", data_type));
+        }
+        ControlFlow::Continue(())
+    }
 
     fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
         if let SetExpr::Select(select) = query.body.as_ref() {

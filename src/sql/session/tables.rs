@@ -9,15 +9,19 @@ use crate::error::{Error, Result, nearest};
 use crate::expr::from_datafusion;
 use crate::format::declared::with_distinct_names;
 use crate::plan::type_name;
-use crate::sql::names::clock;
+use crate::sql::names::errors::to_datafusion;
+use crate::sql::names::functions::volatile::random_function;
 use crate::sql::names::tables::{ColumnDef, TableDef};
+use crate::sql::names::{clock, time_zone};
 use crate::sql::text::create_table::{ColumnKind, CreateTable, WatermarkText};
 use crate::sql::text::dialect::normal;
+use crate::sql::text::opaque::Opaque;
 use crate::sql::text::settings::Dialect;
 use crate::sql::text::types::{assignable, is_event_time};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef, TimeUnit};
 use datafusion_common::DFSchema;
 use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_expr::planner::ContextProvider;
 use datafusion_expr::{Cast, Expr, ExprSchemable};
 use sqlparser::ast;
 use sqlparser::tokenizer::{Location, Span};
@@ -124,7 +128,11 @@ impl Session<'_> {
                     (data_type, *nullable)
                 }
             };
-            let field = Field::new(normal(&column.name), data_type.clone(), nullable);
+            let data_type = stored_type(data_type, connector).unwrap_or_else(|error| {
+                wrong.push(self.text.error_at(error, column.name.span.start));
+                DataType::Null
+            });
+            let field = Field::new(normal(&column.name), data_type, nullable);
             declared.push(column.declared.on(field.clone()));
             physical.push(field);
         }
@@ -174,12 +182,15 @@ impl Session<'_> {
                     let (value, field) = self.computed(value, &name, &seen, *at)?;
                     let value = value.transform(|part| match &part {
                         Expr::Column(column) => match computed.get(column.name()) {
+                            Some(inner) if random_function(inner).is_some() => {
+                                Err(to_datafusion(reads_random(column.name())))
+                            }
                             Some(inner) => Ok(Transformed::yes(inner.clone())),
                             None => Ok(Transformed::no(part)),
                         },
                         _ => Ok(Transformed::no(part)),
                     });
-                    let value = value.map_err(from_datafusion)?.data;
+                    let value = value.map_err(|error| self.text.error_at(from_datafusion(error), *at))?.data;
                     computed.insert(name, value.clone());
                     seen.push(Arc::clone(&field));
                     fields.push(field);
@@ -203,6 +214,13 @@ impl Session<'_> {
     ) -> Result<MetadataColumn> {
         let find = || {
             let spec = find_metadata(connector.metadata, connector.name, name)?;
+            if matches!(data_type, DataType::Timestamp(_, None)) && time_zone::of(self.catalog.options()).is_some() {
+                let error = Error::invalid(format!(
+                    "metadata '{}' as a TIMESTAMP would be in UTC, not in the local time zone",
+                    spec.name
+                ));
+                return Err(error.help("declare the column TIMESTAMP_LTZ(3)"));
+            }
             let own = (spec.data_type)();
             let fits = assignable(&own, data_type) && (is_virtual || !spec.writable || assignable(data_type, &own));
             match fits {
@@ -267,6 +285,26 @@ impl Session<'_> {
             }
         }
     }
+}
+
+/// The type in which `connector` gets a column of the `declared` type. No format has opaque types, but they can be printed.
+fn stored_type(declared: &DataType, connector: Option<&ConnectorSpec>) -> Result<DataType> {
+    let Some(opaque) = Opaque::within(declared) else { return Ok(declared.clone()) };
+    if connector.is_some_and(|spec| matches!(spec.name, "print" | "blackhole")) {
+        return Ok(DataType::Utf8);
+    }
+    Err(Error::invalid(format!("a {} cannot be read from a table or written to one", opaque.name())).help(
+        match opaque {
+            Opaque::Bitmap => "declare it BYTES: bitmap_from_bytes(…) reads it, and bitmap_to_bytes(…) writes it",
+            Opaque::Variant => "declare it STRING: parse_json(…) reads it, and json_string(…) writes it",
+        },
+    ))
+}
+
+/// The error for a computed column that reads the random column `name`: it would call the function again.
+fn reads_random(name: &str) -> Error {
+    Error::invalid(format!("a computed column cannot read '{name}', which is random"))
+        .help("compute it in a view of the table")
 }
 
 /// Checks a table's options against those of its connector: unknown names and invalid values.

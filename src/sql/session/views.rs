@@ -6,7 +6,7 @@ use super::spelling::Spelling;
 use crate::connector;
 use crate::error::{Error, Result};
 use crate::sql::names::tables::ViewDef;
-use crate::sql::names::temporal;
+use crate::sql::names::{temporal, time_zone};
 use crate::sql::planner::Query;
 use crate::sql::queries::multiset::Multiset;
 use crate::sql::queries::{columns_of, project};
@@ -15,6 +15,7 @@ use crate::sql::text::walk::walk;
 use crate::sql::text::{CreateView, nesting};
 use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::LogicalPlan;
+use datafusion_expr::planner::ContextProvider;
 use sqlparser::ast::{self, Ident};
 use sqlparser::tokenizer::{Location, Span};
 use std::collections::BTreeSet;
@@ -73,6 +74,7 @@ impl Session<'_> {
             .queries()
             .sql()
             .sql_statement_to_plan(ast::Statement::Query(query))
+            .and_then(|plan| time_zone::localize_results(plan, self.catalog.options()))
             .and_then(|plan| self.queries().optimise(plan));
         let plan = plan.map_err(|error| self.text.datafusion_error(error, Span::new(start, start)))?;
         let table = connector::Table { name, ..printed(&plan, 0, &Spelling::default()) };

@@ -18,6 +18,9 @@ enum Key {
     Only(&'static [&'static str], &'static str),
 }
 
+/// The key of the local time zone, which only Flink's dialect has.
+pub(in crate::sql) const TIME_ZONE: &str = "table.local-time-zone";
+
 const EXACTLY_ONCE: &str = "state is always as after each row once";
 const SHELL: &str = "it is about Flink's shell";
 const CLUSTER: &str = "it is about Flink's cluster";
@@ -40,13 +43,7 @@ const KEYS: &[(&str, Key)] = &[
     ("execution.checkpointing.*", Needless("one checkpoint is under way at a time, and none holds rows up")),
     ("parallelism.default", Needless(WORKERS)),
     ("table.exec.resource.default-parallelism", Needless(WORKERS)),
-    (
-        "table.local-time-zone",
-        Only(
-            &["UTC", "Z", "GMT", "Etc/UTC", "GMT+00:00", "UTC+00:00"],
-            "a TIMESTAMP_LTZ is shown in UTC: write ts AT TIME ZONE 'Europe/Berlin' where the time of a place is meant",
-        ),
-    ),
+    (TIME_ZONE, Is(TIME_ZONE)),
     (
         "execution.runtime-mode",
         Only(
@@ -136,6 +133,11 @@ pub(super) fn setting(key: String, mut value: OptionText) -> Result<Kind> {
     }
 }
 
+/// True for Java's names of UTC.
+pub(in crate::sql) fn is_utc(zone: &str) -> bool {
+    ["UTC", "Z", "GMT", "Etc/UTC", "GMT+00:00", "UTC+00:00"].iter().any(|name| name.eq_ignore_ascii_case(zone))
+}
+
 /// A duration as Flink reads it: a number without a unit is of milliseconds, and 0 stands for none.
 fn duration(text: &str) -> String {
     let text = text.trim();
@@ -187,8 +189,7 @@ mod tests {
             "ONE_PHASE",
             "setting 'table.optimizer.agg-phase-strategy' is not needed",
         );
-        check("table.local-time-zone", "UTC", "setting 'table.local-time-zone' says what holds");
-        check("table.local-time-zone", "Asia/Shanghai", "a TIMESTAMP_LTZ is shown in UTC");
+        check("table.sql-dialect", "default", "setting 'table.sql-dialect' says what holds");
         check("execution.runtime-mode", "batch", "write EMIT FINAL");
     }
 }

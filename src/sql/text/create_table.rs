@@ -35,6 +35,8 @@ pub(in crate::sql) struct CreateTable {
     pub columns_inferred: bool,
     /// The table from which others parts are taken, until [`like::resolve`] has done so.
     pub like: Option<Like>,
+    /// The table whose inferred columns this one takes by LIKE. They are known only once that table is declared.
+    pub inherits_from: Option<String>,
     /// Errors that do not keep the rest of the statement from being parsed.
     pub wrong: Vec<Error>,
 }
@@ -82,6 +84,7 @@ pub(super) fn parse_create_table(text: Text, parser: &mut Parser) -> Result<Crea
         query: None,
         columns_inferred: false,
         like: None,
+        inherits_from: None,
         wrong: Vec::new(),
     };
     // a table may have the columns of another, or those that its records have

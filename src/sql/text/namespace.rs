@@ -14,13 +14,21 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 pub(super) struct Namespaces {
     catalogs: Vec<String>,
     databases: Vec<String>,
+    /// The database of the last USE, as it was typed.
+    current: String,
 }
 
 impl Default for Namespaces {
     fn default() -> Self {
-        Namespaces { catalogs: vec!["default_catalog".into()], databases: vec!["default_database".into()] }
+        Namespaces {
+            catalogs: vec!["default_catalog".into()],
+            databases: vec![DEFAULT_DATABASE.into()],
+            current: DEFAULT_DATABASE.into(),
+        }
     }
 }
+
+const DEFAULT_DATABASE: &str = "default_database";
 
 const ONE_PLACE: &str = "leave it out: all tables of a text are in one place, and each is declared by CREATE TABLE";
 
@@ -46,6 +54,10 @@ impl Namespaces {
                 [one] => self.databases.contains(one),
                 [catalog, database] => self.catalogs.contains(catalog) && self.databases.contains(database),
                 _ => return Some(Err(text.error_at(Error::invalid("USE takes a name"), statement[0].span.start))),
+            };
+            self.current = match statement.last().map(|last| &last.token) {
+                Some(Token::Word(database)) if !catalog => database.value.clone(),
+                _ => DEFAULT_DATABASE.into(),
             };
             let what = if catalog { "catalog" } else { "database" };
             let error = || Error::invalid(format!("there is no {what} '{}'", named.join("."))).help(ONE_PLACE);
@@ -74,6 +86,17 @@ impl Namespaces {
             return (!is_declared(&key)).then_some(Ok(()));
         }
         None
+    }
+
+    /// Replaces each call `CURRENT_DATABASE()` by the name of the database.
+    pub fn replace_current_database(&self, statement: &mut Vec<TokenWithSpan>) {
+        let is_call = |call: &[TokenWithSpan]| {
+            is_words(call, &["CURRENT_DATABASE"]) && call[1].token == Token::LParen && call[2].token == Token::RParen
+        };
+        while let Some(at) = statement.windows(3).position(is_call) {
+            statement[at].token = Token::SingleQuotedString(self.current.clone());
+            statement.drain(at + 1..at + 3);
+        }
     }
 
     /// Removes catalogs and databases before the names of tables.

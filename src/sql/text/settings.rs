@@ -139,6 +139,12 @@ pub fn is_named(text: Text) -> bool {
 
 /// Changes one setting.
 pub(in crate::sql) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &str, value: OptionText) -> Result<()> {
+    if key == configuration::TIME_ZONE {
+        // in Flink's dialect the session takes this key itself
+        let error = Error::invalid(format!("the time zone '{}' needs a file of SQL in Flink's dialect", value.text))
+            .help("add SET 'dialect' = 'flink', or write ts AT TIME ZONE 'Europe/Berlin' where the time of a place is meant");
+        return if configuration::is_utc(&value.text) { Ok(()) } else { Err(at_value(error, &value)) };
+    }
     let given = Options::settings([(key.to_lowercase(), value)]);
     let declared: Vec<NamedOption> = SETTINGS.iter().map(|spec| NamedOption::from(*spec)).collect();
     if let Some(error) = given.check(&declared).into_iter().next() {
@@ -192,6 +198,14 @@ pub(in crate::sql) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &
         settings.unbounded_state = allowed;
     }
     Ok(())
+}
+
+/// Puts `error` at the place of `value`, if that is in a text.
+pub(in crate::sql) fn at_value(error: Error, value: &OptionText) -> Error {
+    match &value.places {
+        Some((_, place)) => error.at(place.clone()),
+        None => error,
+    }
 }
 
 /// Parses the value of the setting `state_ttl`, which a hint has, too: a duration or `off`.

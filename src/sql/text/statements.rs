@@ -16,7 +16,7 @@ use super::parts::{
 };
 use super::place::Text;
 use super::tokens::{angled_rows, is_words, loosen_names, rewrite, sets_flink_dialect};
-use super::{CreateView, Ending, Insert, Kind, Statement, configuration};
+use super::{CreateView, Ending, Insert, Kind, Statement, alter_table, bare_values, configuration};
 use crate::error::{Error, Result, nearest};
 use sqlparser::ast::Ident;
 use sqlparser::keywords::Keyword;
@@ -73,6 +73,16 @@ pub(in crate::sql) fn parse(text: Text) -> Vec<Statement> {
                 continue;
             }
             None => namespaces.strip(&mut statement),
+        }
+        if of_flink && !is_declared(&catalog_key("current_database")) {
+            namespaces.replace_current_database(&mut statement);
+        }
+        if alter_table::changes_options(&statement) {
+            // earlier copies keep the old options
+            like::resolve(text, &mut statements);
+            let error = alter_table::apply(text, &statement, &mut statements).err();
+            statements.extend(error.map(|error| Statement { start, kind: Kind::Wrong(error, None) }));
+            continue;
         }
         for table in hints.extract(&mut statement) {
             let declares = declared_name(&table);
@@ -205,7 +215,8 @@ fn declared_name(tokens: &[TokenWithSpan]) -> Option<String> {
 }
 
 fn parse_statement(text: Text, tokens: Vec<TokenWithSpan>) -> Result<Statement> {
-    read_statement(text, tokens.clone()).map_err(|error| {
+    let with_bare_rows = || read_statement(text, bare_values::with_parentheses(&tokens)?).ok();
+    read_statement(text, tokens.clone()).or_else(|error| with_bare_rows().ok_or(error)).map_err(|error| {
         let place = error.excerpt().map(|place| Location::new(place.line as u64, place.column as u64));
         // an unknown first word has advice already, but a similar keyword is better
         let first = place == Some(tokens[0].span.start);

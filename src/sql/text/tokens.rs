@@ -1,6 +1,7 @@
 //! Rewrites syntax that sqlparser cannot read, token by token: `TABLE t` inside a window function's arguments, `MAP<K, V>`, `ROW<…>`,
 //! versions of tables. Tokens keep their places.
 
+use super::types::is_type_name;
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Word};
 use std::iter::Peekable;
@@ -79,6 +80,14 @@ pub(in crate::sql) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> 
                 out.push(token);
                 out.extend(mark.map(|part| TokenWithSpan::new(part, span)));
                 closing = Some(0);
+                continue;
+            }
+            // `STRUCTURED<'class', a INT>` is a ROW
+            Token::Word(word) if word.value.eq_ignore_ascii_case("STRUCTURED") && opens_class(tokens.clone()) => {
+                out.push(TokenWithSpan::new(Token::make_keyword("STRUCT"), token.span));
+                out.extend(tokens.next());
+                tokens.nth(1);
+                angles.push(Token::Gt);
                 continue;
             }
             Token::Word(word) if next == Some(Token::Lt) && is_type_word(word) => {
@@ -176,6 +185,12 @@ fn with_match_conditions(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
         out.push(token);
     }
     out
+}
+
+/// True if `<'class', name TYPE` comes next, which no comparison with a text looks like.
+fn opens_class(tokens: impl Iterator<Item = TokenWithSpan>) -> bool {
+    let next: Vec<Token> = tokens.take(5).map(|token| token.token).collect();
+    matches!(&next[..], [Token::Lt, Token::SingleQuotedString(_), Token::Comma, Token::Word(_), Token::Word(word)] if is_type_name(&word.value))
 }
 
 fn follows(tokens: &[TokenWithSpan], keyword: Keyword) -> bool {

@@ -1,6 +1,7 @@
 //! Converts SQL types to Arrow types: strings are `Utf8`, and timestamps have microseconds.
 
 use super::dialect::normal;
+use super::opaque::Opaque;
 use crate::error::{Error, nearest};
 use crate::format::declared::DeclaredField;
 use arrow::datatypes::{DataType, Field, Fields, IntervalUnit, TimeUnit};
@@ -8,7 +9,7 @@ use sqlparser::ast::{ArrayElemTypeDef, CharacterLength, DataType as SqlType, Exa
 use std::sync::Arc;
 
 /// The time zone of `TIMESTAMP_LTZ`, whose values are moments and are printed in UTC.
-const UTC: &str = "+00:00";
+pub(in crate::sql) const UTC: &str = "+00:00";
 
 /// The type of `TIMESTAMP_LTZ`.
 pub(in crate::sql) fn moment_type() -> DataType {
@@ -80,13 +81,19 @@ pub(in crate::sql) fn arrow_type(sql: &SqlType) -> Result<DataType, Error> {
             micros(&precision)?;
             DataType::Timestamp(TimeUnit::Microsecond, Some(UTC.into()))
         }
+        S::Custom(name, modifiers)
+            if modifiers.is_empty()
+                && let Some(opaque) = Opaque::named(&name.to_string()) =>
+        {
+            opaque.data_type()
+        }
         other => return Err(unknown_type(other)),
     })
 }
 
 /// The declaration of column `name`, for formats: names in the case in which they are typed, and the precision of times. Arrow's types have
 /// neither.
-pub(super) fn declared(name: &str, sql: &SqlType) -> DeclaredField {
+pub(in crate::sql) fn declared(name: &str, sql: &SqlType) -> DeclaredField {
     use SqlType as S;
     let precision = match sql {
         S::Time(precision, _) | S::Timestamp(precision, _) => *precision,
@@ -133,6 +140,10 @@ const NAMES: [&str; 19] = [
     "MAP",
     "ROW",
 ];
+
+pub(super) fn is_type_name(word: &str) -> bool {
+    NAMES.iter().chain(&["CHAR", "STRUCTURED"]).any(|name| name.eq_ignore_ascii_case(word))
+}
 
 fn unknown_type(sql: &SqlType) -> Error {
     let name = sql.to_string();

@@ -17,7 +17,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 /// The pattern of functions that are not given one.
-const USUAL: &str = "yyyy-MM-dd HH:mm:ss";
+pub(super) const USUAL: &str = "yyyy-MM-dd HH:mm:ss";
 
 const TIMESTAMP: DataType = DataType::Timestamp(TimeUnit::Microsecond, None);
 
@@ -362,7 +362,7 @@ const ABBREVIATIONS: [(&str, &str); 25] = [
 ];
 
 /// The zone that Java knows by this name: `Europe/Berlin`, `PST`, `GMT+8`, `UTC-08:00` or `+08:00`.
-fn zone_named(name: &str) -> Option<Tz> {
+pub(in crate::sql) fn zone_named(name: &str) -> Option<Tz> {
     let full = ABBREVIATIONS.iter().find(|(short, _)| *short == name).map_or(name, |(_, full)| *full);
     if let Ok(zone) = full.parse() {
         return Some(zone);

@@ -11,7 +11,6 @@ pub(super) fn aggregates_of_flink() -> Vec<Arc<AggregateUDF>> {
     let named = |theirs: Arc<AggregateUDF>, name| Arc::new(theirs.as_ref().clone().with_aliases([name]));
     vec![
         named(datafusion_functions_aggregate::string_agg::string_agg_udaf(), "listagg"),
-        named(datafusion_functions_aggregate::variance::var_samp_udaf(), "variance"),
         named(datafusion_functions_aggregate::approx_distinct::approx_distinct_udaf(), "approx_count_distinct"),
     ]
 }

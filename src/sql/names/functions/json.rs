@@ -7,6 +7,7 @@ mod build;
 mod gather;
 mod path;
 mod text;
+pub(super) mod variant;
 
 pub(in crate::sql) use gather::all_aggregates;
 
@@ -89,7 +90,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
             "JSON_UNQUOTE('\"a\\\"b\"') -- a\"b",
         ),
     ];
-    functions.into_iter().chain(build::all()).map(Rowwise::planned).collect()
+    functions.into_iter().chain(build::all()).chain(variant::all()).map(Rowwise::planned).collect()
 }
 
 /// The hidden function `name`, to which calls with options are rewritten.

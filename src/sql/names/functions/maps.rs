@@ -1,7 +1,9 @@
 //! Flink's functions of maps, and those that take both arrays and maps. A key is in a map once: the last value that it is given counts.
 
+use super::json::variant;
 use super::lists::{Lists, common_element_type, comparable};
 use super::rowwise::{Rowwise, unfit};
+use crate::sql::text::opaque::Opaque;
 use arrow::array::{Array, ArrayRef, AsArray, Int32Array, MapArray, StructArray, UInt32Array};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::{concat, take};
@@ -191,6 +193,9 @@ fn item_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
         [DataType::List(element), position] if position.is_integer() || position.is_null() => {
             Ok((vec![arguments[0].clone(), DataType::Int64], element.data_type().clone()))
         }
+        [variant, key] if Opaque::of(variant) == Some(Opaque::Variant) && (key.is_integer() || key.is_string()) => {
+            Ok((vec![variant.clone(), if key.is_string() { DataType::Utf8 } else { DataType::Int64 }], variant.clone()))
+        }
         [map, key] if let Some((of, value)) = types_in(map) => match common_element_type(&of, key) {
             Some(common_element_type) => {
                 Ok((vec![map_of(common_element_type.clone(), value.clone()), common_element_type], value))
@@ -203,6 +208,9 @@ fn item_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
 
 /// The element of an array at a position, from 1, or the value of a key in a map; NULL if there is none.
 fn item(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
+    if Opaque::of(columns[0].data_type()).is_some() {
+        return variant::item(&columns[0], &columns[1]);
+    }
     let rows = columns[0].len();
     if let DataType::Map(..) = columns[0].data_type() {
         let maps = columns[0].as_map();

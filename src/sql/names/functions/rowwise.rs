@@ -63,6 +63,11 @@ impl Rowwise {
         Rowwise { partial: true, ..self }
     }
 
+    /// Keeps the optimiser from evaluating or merging calls.
+    pub fn volatile(self) -> Self {
+        Rowwise { signature: Signature::user_defined(Volatility::Volatile), ..self }
+    }
+
     /// Describes the function: its call with the names of arguments, its meaning in a sentence, and an example with its result.
     pub fn documented(self, call: &str, meaning: &str, example: &str) -> Self {
         let documentation = Documentation::builder(DocSection::default(), meaning, call).with_sql_example(example);

@@ -1,7 +1,10 @@
 //! `CAST(… AS STRING)` as Flink writes values: `[1, NULL]`, `{a=2}`, `(a, TRUE)`.
 
+use super::bitmaps;
+use super::objects::attribute_names;
 use super::rowwise::{Rowwise, unfit};
 use super::written::{float_texts, time_texts};
+use crate::sql::text::opaque::Opaque;
 use arrow::array::{Array, ArrayRef, AsArray, StringArray, StringBuilder};
 use arrow::compute::cast;
 use arrow::datatypes::{
@@ -43,14 +46,20 @@ fn texts_of(values: &ArrayRef, digits: Option<usize>) -> Result<StringArray> {
             let entry = |text: &mut String, place| text.extend([shown(&keys, place), "=", shown(&of, place)]);
             written(values, '{', '}', |row| range(maps.value_offsets(), row), entry)
         }
-        DataType::Struct(_) => {
+        other if let Some(opaque) = Opaque::of(other) => match opaque {
+            Opaque::Bitmap => bitmaps::texts(values)?,
+            Opaque::Variant => Opaque::content(values)?.as_string().clone(),
+        },
+        DataType::Struct(fields) => {
+            let names = attribute_names(fields);
             let fields = values.as_struct().columns().iter().map(|field| texts_of(field, digits));
             let fields = fields.collect::<Result<Vec<_>>>()?;
-            let rows = (0..values.len()).map(|row| {
-                let fields: Vec<&str> = fields.iter().map(|field| shown(field, row)).collect();
-                values.is_valid(row).then(|| format!("({})", fields.join(", ")))
-            });
-            rows.collect()
+            let field = |text: &mut String, place: usize| {
+                let (row, index) = (place / fields.len(), place % fields.len());
+                text.extend(names.iter().flat_map(|names| [names[index], "="]));
+                text.push_str(shown(&fields[index], row));
+            };
+            written(values, '(', ')', |row| row * fields.len()..(row + 1) * fields.len(), field)
         }
         DataType::Boolean => {
             values.as_boolean().iter().map(|yes| yes.map(|yes| if yes { "TRUE" } else { "FALSE" })).collect()

@@ -9,7 +9,7 @@ use crate::error::{Error, nearest};
 use crate::plan::{End, Navigation, Reading, SortColumn, event_time_type, type_name};
 use crate::sql::names::compile::{compile, compile_call};
 use crate::sql::names::errors::{at, to_datafusion};
-use crate::sql::names::{doubles, simplifier};
+use crate::sql::names::{by_type, doubles, simplifier, time_zone};
 use crate::sql::text::calls::unnamed;
 use crate::sql::text::walk::walk_mut;
 use arrow::datatypes::{DataType, Field, FieldRef};
@@ -163,10 +163,16 @@ impl Reader<'_> {
     /// Plans `value` over `schema`, with coerced types.
     fn plan(&mut self, value: ast::Expr, schema: &DFSchema) -> Result<Expr> {
         let value = self.context.sql_to_expr(value, schema)?;
+        let value = by_type::rewrite_value(value, schema)?.data;
         let value = doubles::value_with_double_casts(value, schema)?.data;
         let context = SimplifyContext::builder().with_schema(Arc::new(schema.clone())).build();
         let simplifier = ExprSimplifier::new(context);
-        let value = simplifier::guarded_value(simplifier.coerce(value, schema)?, schema)?.data;
+        let value = time_zone::localize_value(
+            simplifier.coerce(value, schema)?,
+            schema,
+            self.context.context_provider().options(),
+        )?;
+        let value = simplifier::guarded_value(value, schema)?.data;
         let aggregate = matches!(value, Expr::AggregateFunction(_));
         Ok(simplifier::unguarded_value(if aggregate { value } else { simplifier.simplify(value)? })?.data)
     }

@@ -134,6 +134,7 @@ fn merge(text: Text, table: &mut CreateTable, base: &CreateTable, like: &Like) {
         wrong.push(text.error_at(error, at));
     };
     let excluding = |part: &str| format!("write LIKE {} (EXCLUDING {part}), or leave it out here", base.name);
+    table.inherits_from = Some(base.inherits_from.clone().unwrap_or_else(|| normal(&base.name)));
     let mut own = std::mem::take(&mut table.columns);
     for column in &base.columns {
         let (merge, help) = match column.kind {

@@ -1,7 +1,9 @@
 //! Functions that make JSON of SQL values: `JSON_STRING`, `JSON_OBJECT` and `JSON_ARRAY`.
 
+use super::super::objects::attribute_names;
 use super::super::rowwise::{Rowwise, unfit};
 use super::text::{canonical, is_valid, quoted};
+use crate::sql::text::opaque::Opaque;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, StringArray, StringBuilder};
 use arrow::datatypes::{DataType, Field, FieldRef};
 use arrow::error::ArrowError;
@@ -165,7 +167,7 @@ fn written(values: &ArrayRef) -> Result<StringArray> {
         .with_explicit_nulls(true)
         .with_timestamp_format("%Y-%m-%dT%H:%M:%S%.f".into())
         .with_timestamp_tz_format("%Y-%m-%dT%H:%M:%S%.fZ".into())
-        .with_encoder_factory(Arc::new(Base64));
+        .with_encoder_factory(Arc::new(Encoders));
     let field = Arc::new(Field::new("value", values.data_type().clone(), true));
     let mut encoder = make_encoder(&field, values.as_ref(), &options)?;
     // rows and maps within have names, which come in order
@@ -187,19 +189,59 @@ fn written(values: &ArrayRef) -> Result<StringArray> {
     Ok(texts.finish())
 }
 
-/// Writes BYTES in base64.
+/// Writes BYTES in base64, a VARIANT as its JSON, and an object with the names that OBJECT_OF was given.
 #[derive(Debug)]
-struct Base64;
+struct Encoders;
 
-impl EncoderFactory for Base64 {
+impl EncoderFactory for Encoders {
     fn make_default_encoder<'a>(
         &self,
         _field: &'a FieldRef,
         array: &'a dyn Array,
-        _options: &'a EncoderOptions,
+        options: &'a EncoderOptions,
     ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
-        let bytes = array.as_binary_opt::<i32>();
-        Ok(bytes.map(|bytes| NullableEncoder::new(Box::new(BytesEncoder(bytes)), bytes.nulls().cloned())))
+        let encoder: Box<dyn Encoder + 'a> = match array.data_type() {
+            DataType::Binary => Box::new(BytesEncoder(array.as_binary())),
+            other if Opaque::of(other) == Some(Opaque::Variant) => {
+                Box::new(VariantEncoder(array.as_struct().column(0).as_string()))
+            }
+            DataType::Struct(fields) if let Some(names) = attribute_names(fields) => {
+                let values = fields.iter().zip(array.as_struct().columns());
+                let members = names
+                    .into_iter()
+                    .zip(values)
+                    .map(|(name, (field, values))| Ok((quoted(name), make_encoder(field, values.as_ref(), options)?)));
+                Box::new(ObjectEncoder(members.collect::<Result<_, ArrowError>>()?))
+            }
+            _ => return Ok(None),
+        };
+        Ok(Some(NullableEncoder::new(encoder, array.nulls().cloned())))
+    }
+}
+
+struct VariantEncoder<'a>(&'a StringArray);
+
+impl Encoder for VariantEncoder<'_> {
+    fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
+        // `named_struct` can make a value of this type with any text in it
+        out.extend_from_slice(Some(self.0.value(row)).filter(|text| is_valid(text)).unwrap_or("null").as_bytes());
+    }
+}
+
+/// The quoted name and the encoder of each attribute.
+struct ObjectEncoder<'a>(Vec<(String, NullableEncoder<'a>)>);
+
+impl Encoder for ObjectEncoder<'_> {
+    fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
+        out.push(b'{');
+        for (index, (name, values)) in self.0.iter_mut().enumerate() {
+            out.extend((index > 0).then_some(b',').into_iter().chain(name.bytes()).chain(*b":"));
+            match values.is_null(row) {
+                true => out.extend_from_slice(b"null"),
+                false => values.encode(row, out),
+            }
+        }
+        out.push(b'}');
     }
 }
 

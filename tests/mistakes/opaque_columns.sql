@@ -1,0 +1,2 @@
+CREATE TABLE t (v VARIANT, b ARRAY<BITMAP>) WITH ('connector' = 'file', 'path' = 't.json', 'format' = 'json');
+SELECT * FROM t;

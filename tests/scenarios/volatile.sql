@@ -1,0 +1,40 @@
+-- Values that do not follow from their row: the watermark, and random ones.
+
+SET 'unbounded_state' = 'true';
+CREATE TABLE t (x BIGINT, at TIMESTAMP(3), WATERMARK FOR at AS at) WITH ('connector' = 'memory');
+CREATE TABLE later (x BIGINT, at TIMESTAMP(3), WATERMARK FOR at AS at) WITH ('connector' = 'memory');
+CREATE TABLE marks (x BIGINT, mark TIMESTAMP(3)) WITH ('connector' = 'memory');
+CREATE TABLE punctual (start TIMESTAMP(3), total BIGINT) WITH ('connector' = 'memory');
+CREATE TABLE ids (n BIGINT, different BIGINT) WITH ('connector' = 'memory');
+
+INSERT INTO marks SELECT x, current_watermark(at) FROM t;
+
+CREATE VIEW in_order AS SELECT * FROM t WHERE current_watermark(at) IS NULL OR at > current_watermark(at);
+INSERT INTO punctual SELECT window_start, sum(x) FROM tumble(in_order, at, INTERVAL '1' HOUR) GROUP BY window_start;
+
+-- both joins are computed again after a restore
+CREATE VIEW tagged AS SELECT a.x, uuid() AS id FROM t a JOIN t b ON a.x = b.x;
+INSERT INTO ids SELECT count(*), count(DISTINCT id) FROM tagged JOIN later ON tagged.x = later.x;
+
+TEST 'a row meets the watermark of the epoch before';
+
+INSERT INTO t VALUES (1, TIMESTAMP '2026-01-01 00:05:00');
+TICK;
+INSERT INTO t VALUES (2, TIMESTAMP '2026-01-01 00:01:00'), (4, TIMESTAMP '2026-01-01 00:06:00');
+TICK;
+INSERT INTO t VALUES (8, TIMESTAMP '2026-01-01 01:00:00');
+ASSERT TABLE marks IS VALUES
+  (1, NULL), (2, TIMESTAMP '2026-01-01 00:05:00'), (4, TIMESTAMP '2026-01-01 00:05:00'), (8, TIMESTAMP '2026-01-01 00:06:00');
+ASSERT TABLE punctual IS VALUES (TIMESTAMP '2026-01-01 00:00:00', 5);
+
+TEST 'a row keeps its random value';
+
+INSERT INTO t VALUES (1, TIMESTAMP '2026-01-01 00:00:00'), (2, TIMESTAMP '2026-01-01 00:00:00');
+INSERT INTO later VALUES (1, TIMESTAMP '2026-01-01 00:00:00'), (2, TIMESTAMP '2026-01-01 00:00:00');
+TICK;
+INSERT INTO later VALUES (1, TIMESTAMP '2026-01-01 00:00:00');
+TICK;
+INSERT INTO later VALUES (2, TIMESTAMP '2026-01-01 00:00:00');
+TICK;
+INSERT INTO later VALUES (1, TIMESTAMP '2026-01-01 00:00:00'), (2, TIMESTAMP '2026-01-01 00:00:00');
+ASSERT TABLE ids IS VALUES (6, 2);
