@@ -133,9 +133,14 @@ impl ClientMonitor {
     /// must call this after it has polled its events.
     pub(super) fn rebootstrap<C: ClientContext>(&self, client: &Client<C>) {
         if std::mem::take(&mut self.state().needs_bootstrap) {
-            debug!("kafka: no broker is connected; trying the bootstrap addresses");
-            add_bootstrap(client, &self.bootstrap);
+            self.force_rebootstrap(client);
         }
+    }
+
+    /// As [`ClientMonitor::rebootstrap`], for a client without statistics. Harmless if it still has brokers.
+    pub(super) fn force_rebootstrap<C: ClientContext>(&self, client: &Client<C>) {
+        debug!("kafka: trying the bootstrap addresses");
+        add_bootstrap(client, &self.bootstrap);
     }
 
     /// Fails if there is no use in waiting: the cluster refuses this client.

@@ -25,6 +25,7 @@ use crate::fail;
 use crate::time::{Clock, Epoch, PollInterval};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -97,6 +98,8 @@ pub(super) struct TopicPublisher {
     transaction_timeout: Duration,
     /// Time after which the open transaction is given up, whatever librdkafka reports or fails to report.
     deadline: Duration,
+    /// Time after which the open transaction is so slow that the producer may have lost all brokers.
+    rebootstrap_at: Cell<Duration>,
     /// The last marker that is committed.
     marker: Option<Marker>,
     /// The last checkpoint that is published completely, as far as markers show; without records there is none.
@@ -213,6 +216,7 @@ impl TopicPublisher {
             commit_wait: Duration::from_millis(socket_timeout).mul_f64(0.8),
             transaction_timeout: Duration::from_millis(super::property(&config, "transaction.timeout.ms") as u64),
             deadline: Duration::MAX,
+            rebootstrap_at: Cell::new(Duration::MAX),
             marker,
             published,
             is_unusable: false,
@@ -302,6 +306,7 @@ impl TopicPublisher {
         fail::point("publish.begun")?;
         // librdkafka's own timeouts come first, because they have a reason
         self.deadline = self.clock.monotonic() + self.transaction_timeout + RESPONSE_TIMEOUT;
+        self.rebootstrap_at.set(self.clock.monotonic() + REQUEST_TIMEOUT);
         Ok(Transaction { begun: self.clock.monotonic(), bytes: 0, rows: 0 })
     }
 
@@ -389,7 +394,12 @@ impl TopicPublisher {
         std::thread::sleep(interval.next(self.clock.monotonic()));
         self.poll_events();
         self.check_deliveries()?;
-        match self.clock.monotonic() > self.deadline {
+        let now = self.clock.monotonic();
+        if now > self.rebootstrap_at.get() {
+            self.rebootstrap_at.set(now + REQUEST_TIMEOUT);
+            self.producer.context().monitor.force_rebootstrap(self.producer.client());
+        }
+        match now > self.deadline {
             true => Err(Error::unavailable("records are not acknowledged within the timeout of their transaction")
                 .within(self.place())),
             false => Ok(()),
