@@ -37,6 +37,7 @@ mod chunks;
 pub mod database;
 mod formats;
 mod idempotent;
+mod lookup_options;
 mod metadata;
 pub(crate) mod options;
 pub mod registry;

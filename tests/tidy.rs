@@ -229,9 +229,8 @@ fn stages_of_sql_import_only_from_those_before_them() {
 /// A file and those in the folder of its name are one thing: they may import each other.
 #[test]
 fn files_import_each_other_in_no_circle() {
-    let checked = ["sql", "operator", "connector", "plan", "checkpoint", "runtime", "broker", "bench", "cli"];
     let module = |path: &str| path["src/".len()..path.len() - ".rs".len()].replace('/', "::");
-    let files: Vec<_> = files().into_iter().filter(|(path, _)| checked.contains(&room_of(path))).collect();
+    let files = files();
     let known: BTreeSet<String> = files.iter().map(|(path, _)| module(path)).collect();
     let within = |inner: &str, outer: &str| inner.strip_prefix(outer).is_some_and(|rest| rest.starts_with("::"));
     let mut imports = BTreeMap::new();
