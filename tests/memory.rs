@@ -13,7 +13,7 @@ const GROWING: [(&str, &[&str], &str); 3] = [
 fn run(rows: u64, query: &str, arguments: &[&str]) -> (Option<i32>, String) {
     let folder = tempfile::tempdir().unwrap();
     let text = format!(
-        "SET 'memory_limit' = '300 MiB'; SET 'tick' = '200 rows';
+        "SET 'memory_limit' = '300 MiB'; SET 'state_memory' = '40 MiB'; SET 'tick' = '200 rows';
          CREATE TABLE numbers (id BIGINT) WITH ('connector' = 'datagen', 'fields.id.kind' = 'sequence', 'fields.id.end' = '{rows}');
          CREATE VIEW t AS SELECT id, repeat(CAST(10000000 + id AS STRING), 512) AS text FROM numbers;
          CREATE TABLE out (id BIGINT, text STRING, PRIMARY KEY (id) NOT ENFORCED) WITH ('connector' = 'blackhole');

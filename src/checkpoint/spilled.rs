@@ -21,7 +21,7 @@ pub struct SpilledState<S = SsTableRef> {
     pub groups: Range<usize>,
     /// Deltas and bases of earlier epochs do not count for this step and these groups.
     pub since: Epoch,
-    /// End of the first open window, if the state is of windows.
+    /// The next watermark at which all keys are due, such as the end of the first open window.
     pub due: Option<Micros>,
     /// The operator's tables; empty if the state is in memory again.
     pub tables: Vec<SpilledTable<S>>,

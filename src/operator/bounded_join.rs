@@ -29,7 +29,7 @@ pub struct BoundedJoin {
 
 /// Names of the tables in a delta: rows of the table, and rows that wait for it.
 const TABLE: &str = "table";
-const WAITING: &str = "waiting";
+pub(crate) const WAITING: &str = "waiting";
 
 enum Phase {
     /// The table is still being read. Has its rows so far, and the rows that wait for it.

@@ -9,6 +9,7 @@ use super::metrics::Metrics;
 use super::usage;
 use crate::batch::format_bytes;
 use crate::error::{Error, Result};
+use mimalloc as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -16,6 +17,15 @@ use std::time::Duration;
 
 /// Percentage of the limit from which sources are throttled.
 const THROTTLE_PERCENT: u64 = 80;
+
+/// Percentage of the limit from which freed memory is returned to the kernel before each check.
+const PURGE_PERCENT: u64 = 60;
+
+// mimalloc keeps freed pages for a second, in which a step that spills frees a large part of the limit. Its crate does not offer this call.
+#[expect(unsafe_code, reason = "the function has no preconditions")]
+unsafe extern "C" {
+    safe fn mi_collect(force: bool);
+}
 
 /// Upper bound of the rate at which a worker gets new pages, in bytes a second. With it the next check comes before the limit is reached.
 const GROWTH_MAX: f64 = 2e9;
@@ -36,7 +46,11 @@ impl Watchdog {
         let watch = move || {
             let mut warned = false;
             loop {
-                let used = usage::anonymous_memory();
+                let mut used = usage::anonymous_memory();
+                if used > limit / 100 * PURGE_PERCENT {
+                    mi_collect(true);
+                    used = usage::anonymous_memory();
+                }
                 if used > limit {
                     return control.fail_out_of_memory(exceeded(used, limit, &metrics));
                 }

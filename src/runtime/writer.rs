@@ -76,7 +76,8 @@ struct Pending {
 #[derive(Default)]
 struct Gathered {
     sections: Vec<Section>,
-    spilled: Vec<SpilledState<Arc<SsTable>>>,
+    /// The newest runs of each step: one whose watermark has ended deposits them in every epoch.
+    spilled: BTreeMap<StepId, SpilledState<Arc<SsTable>>>,
 }
 
 /// A worker's stored part of a checkpoint.
@@ -145,7 +146,7 @@ pub fn writer<'scope>(
                 for deposit in deposited {
                     known.insert(deposit.step, deposit.mark);
                     gathered.sections.extend(deposit.sections);
-                    gathered.spilled.extend(deposit.spilled);
+                    gathered.spilled.extend(deposit.spilled.map(|runs| (deposit.step, runs)));
                 }
                 if watermarks.checkpoint() {
                     io_thread.submit((epoch, std::mem::take(&mut gathered)));
@@ -226,7 +227,7 @@ fn write(
         number += 1;
         ObjectRef { path: format!("{folder}/sst-w{worker}-{number}.hw"), epoch, generation, ..ObjectRef::default() }
     };
-    let spilled = spilled.into_iter().map(|state| state.store(store, &mut next_sstable)).collect::<Result<_>>()?;
+    let spilled = spilled.into_values().map(|state| state.store(store, &mut next_sstable)).collect::<Result<_>>()?;
     let write = || object::write(store, &format!("{folder}/w{worker}.hw"), &sections, epoch, generation, groups, false);
     let object = (!sections.is_empty()).then(write).transpose()?;
     fail::point("checkpoint.written")?;

@@ -38,6 +38,7 @@ pub const QUERIES: &[&str] = &[
     "SELECT word, n, ts, sum(n) OVER (PARTITION BY word, word ORDER BY ts, n, n DESC ROWS BETWEEN 2 PRECEDING AND 1 PRECEDING) AS s, count(*) OVER (PARTITION BY word ORDER BY ts, n ROWS BETWEEN 3 FOLLOWING AND 1 FOLLOWING) AS c FROM t",
     "SELECT a.word, a.n, b.ts FROM t a JOIN t b ON a.word = b.word AND a.n = b.n + 1",
     "SELECT a.word, a.n, a.ts FROM TUMBLE(t, ts, INTERVAL '10' SECOND) a JOIN (SELECT window_start, window_end, max(n) AS m FROM TUMBLE(t, ts, INTERVAL '10' SECOND) GROUP BY window_start, window_end) b ON a.window_start = b.window_start AND a.window_end = b.window_end AND a.n = b.m",
+    "SELECT a.word, b.m, a.ts FROM t a LEFT JOIN (VALUES (0, 10), (1, 11), (1, 12), (3, 13)) AS b (n, m) ON a.n = b.n",
 ];
 
 /// The columns that the queries give, by their number in [`QUERIES`].
@@ -71,6 +72,7 @@ pub const COLUMNS: &[&str] = &[
     "window_start TIMESTAMP(6), word STRING, c BIGINT, s BIGINT",
     "window_start TIMESTAMP(6), word STRING, n BIGINT, c BIGINT",
     "word STRING, n BIGINT, ts TIMESTAMP(6), s BIGINT, c BIGINT",
+    "word STRING, n BIGINT, ts TIMESTAMP(6)",
     "word STRING, n BIGINT, ts TIMESTAMP(6)",
     "word STRING, n BIGINT, ts TIMESTAMP(6)",
 ];

@@ -28,7 +28,7 @@ pub struct SpilledOperator {
     budget: Arc<Budget>,
     tables: Vec<DiskTable>,
     timers: Timers,
-    /// End of the first open window.
+    /// See [`SpilledState::due`].
     due: Option<Micros>,
     /// The watermark of the last epoch whose results have all left.
     mark: Watermark,
@@ -83,7 +83,7 @@ impl SpilledOperator {
         })
     }
 
-    /// The end of the first open window and the runs, for a checkpoint.
+    /// The time at which all keys are due and the runs, for a checkpoint.
     pub fn runs(&self) -> (Option<Micros>, Vec<SpilledTable<Arc<SsTable>>>) {
         let runs = self.timers.tree.snapshot();
         let timers = SpilledTable { name: timers::TABLE.into(), schema: String::new(), keys: Vec::new(), runs };
@@ -156,7 +156,7 @@ impl SpilledOperator {
         for table in state.iter().filter(|table| table.rows.num_rows() > 0) {
             self.table(Header::of(table))?;
             self.timers.set(self.scheme.timers(table)?)?;
-            self.due = self.due.into_iter().chain(self.scheme.first_window_end(table)?).min();
+            self.due = self.due.into_iter().chain(self.scheme.all_due(table)?).min();
         }
         for (n, DiskTable { codec, tree }) in self.tables.iter_mut().enumerate() {
             let records = codec.encode(state.iter().filter(|table| Header::of(table) == codec.header))?;
@@ -220,7 +220,7 @@ impl SpilledOperator {
 
     /// True if the slices of `pass` write their deltas, false if their snapshots.
     fn writes_deltas(&self, pass: &Pass) -> bool {
-        pass.fired.is_some() && matches!(self.scheme.access, Access::Changelog { .. } | Access::Join)
+        pass.fired.is_some() && !matches!(self.scheme.access, Access::Keyed { .. } | Access::Windows { .. })
     }
 
     /// Restores an operator for the slice that begins at `first`, and gives it the epoch.
@@ -236,7 +236,7 @@ impl SpilledOperator {
             Some(fired) => {
                 let fired: Vec<Token> = fired.drain(..fired.partition_point(|token| *token <= last)).collect();
                 self.lookup(|table| {
-                    let readers = inputs.iter().filter(|(port, ..)| self.scheme.reads(*port, table));
+                    let readers = inputs.iter().filter(|(port, ..)| self.scheme.reads(*port, table, pass.mark));
                     readers.flat_map(|(.., tokens)| tokens).chain(&fired).copied().collect()
                 })?
             }
@@ -282,8 +282,8 @@ impl MultiInputOperator for SpilledOperator {
 
     fn on_epoch(&mut self, epoch: Epoch, mark: Watermark, _: &mut Output) -> Result<()> {
         self.inputs.iter_mut().for_each(ByToken::sort);
-        let closes_window = self.due.take_if(|due| *due <= mark.micros()).is_some();
-        let fired = if closes_window { None } else { self.timers.due(mark)?.map(VecDeque::from) };
+        let all_due = self.due.take_if(|due| *due <= mark.micros()).is_some();
+        let fired = if all_due { None } else { self.timers.due(mark)?.map(VecDeque::from) };
         if fired.is_none() {
             // every key sets its timer anew
             self.timers.tree.clear();

@@ -5,7 +5,7 @@ use crate::batch::changes::weights;
 use crate::batch::keys::hash_keys;
 use crate::error::{Error, Result};
 use crate::operator::panes::event_times;
-use crate::operator::{MultiInputOperator, as_of, join, session};
+use crate::operator::{MultiInputOperator, as_of, bounded_join, join, session};
 use crate::plan::{Action, Aggregation, Grouping, JoinScope, Keeping, Plan, PresentEpochs, Route, StepId, Ttl};
 use crate::runtime::operators::{merges_rows_directly, operator_of};
 use crate::state::Table;
@@ -28,6 +28,8 @@ pub enum Access {
     Changelog { ttl: Option<Ttl> },
     /// A row is added to the table of its input, and reads that of the other input.
     Join,
+    /// A join with input `table`, which ends. Until then rows are only added; then all are read, and later rows read the table's.
+    TableJoin { table: usize },
 }
 
 /// The keys of an input's rows.
@@ -105,10 +107,11 @@ impl Scheme {
         Ok(of_keys.into_iter().zip(of_rows).map(|(key, row)| key & !within_group | row & within_group).collect())
     }
 
-    /// True if rows of input `port` need the rows that their keys have in the table `name`.
-    pub fn reads(&self, port: usize, name: &str) -> bool {
+    /// True if rows of input `port` need the rows that their keys have in the table `name`, in an epoch that ends at `mark`.
+    pub fn reads(&self, port: usize, name: &str, mark: Watermark) -> bool {
         match self.access {
             Access::Keyed { .. } => true,
+            Access::TableJoin { table } => port != table && mark == Watermark::END,
             Access::Join => name != join::TABLES[port],
             Access::Windows { .. } | Access::Changelog { .. } => false,
         }
@@ -130,14 +133,15 @@ impl Scheme {
         }
     }
 
-    /// The end of the first window in `table`; `None` if the state is not of windows.
-    pub fn first_window_end(&self, table: &Table) -> Result<Option<Micros>> {
+    /// The first time at which all keys are due because of `table`: the end of a window, or of the input.
+    pub fn all_due(&self, table: &Table) -> Result<Option<Micros>> {
         match self.access {
             Access::Windows { ends: Some(ends) } => {
                 let column = ends[usize::from(table.name == join::TABLES[1])];
                 Ok(event_times(table.rows.column(column))?.iter().copied().min())
             }
             Access::Windows { ends: None } => Ok(Some(Watermark::END.micros())),
+            Access::TableJoin { .. } if table.name == bounded_join::WAITING => Ok(Some(Watermark::END.micros())),
             _ => Ok(None),
         }
     }
@@ -158,7 +162,7 @@ fn access(action: &Action) -> Option<Access> {
             JoinScope::InWindows(bounds) => Access::Windows { ends: Some(bounds.map(|bounds| bounds.end)) },
             JoinScope::AsOf(times) => Access::Keyed { timer: Some((as_of::WAITING, times.times[0])) },
             JoinScope::Always => Access::Join,
-            JoinScope::WithTable { .. } => return None,
+            JoinScope::WithTable { table } => Access::TableJoin { table },
         },
         Action::Top(_) | Action::Upsert { .. } => Access::Keyed { timer: None },
         Action::Rank(spec) => windows(spec.end),

@@ -104,7 +104,7 @@ impl DiskTable {
             Access::Keyed { .. } => (Combine::Replace, true, None),
             Access::Windows { .. } => (Combine::Append, false, Some(fold)),
             Access::Changelog { ttl } => (Combine::Append, ttl.is_some(), Some(fold)),
-            Access::Join => (Combine::Append, true, None),
+            Access::Join | Access::TableJoin { .. } => (Combine::Append, true, None),
         };
         Ok(DiskTable { codec, tree: Tree::new(TreeOptions { combine, for_lookups, fold }, budget) })
     }
