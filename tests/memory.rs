@@ -1,6 +1,8 @@
 //! The memory limit, as a user of `highwater run` meets it.
 
+use std::path::Path;
 use std::process::Command;
+use tempfile::TempDir;
 
 /// Queries that keep all rows, each with arguments of `run` and the start of its largest step's name.
 const GROWING: [(&str, &[&str], &str); 3] = [
@@ -51,4 +53,51 @@ fn state_larger_than_the_limit_goes_to_disk() {
         assert_eq!(code, Some(0), "{query}: {errors}");
         assert!(errors.lines().any(|line| line.contains("state moves to disk") && line.contains(step)), "{errors}");
     }
+}
+
+/// Runs the program in `folder`, and returns its output and its messages.
+fn highwater(folder: &Path, arguments: &str, variables: &[(&str, &str)]) -> (String, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_highwater"));
+    let output =
+        command.args(arguments.split(' ')).envs(variables.iter().copied()).current_dir(folder).output().unwrap();
+    (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap())
+}
+
+/// Counts 20,000 keys in the first window, and 10 in each of the two others.
+fn burst() -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let text = "SET 'state_memory' = '600 KiB'; SET 'tick' = '4000 rows';
+        CREATE TABLE t (id BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen', 'number-of-rows' = '60000',
+          'splits' = '1', 'fields.id.kind' = 'sequence', 'fields.ts.start' = '2026-01-01T00:00:00Z', 'fields.ts.step' = '1 ms');
+        CREATE VIEW counts AS SELECT count(*) AS c FROM tumble(t, ts, INTERVAL '20' SECOND)
+          GROUP BY window_start, lpad(CAST(CASE WHEN id < 20000 THEN id ELSE id % 10 END AS STRING), 50);
+        SELECT CAST(count(*) AS STRING) || ' keys, rows ' || CAST(sum(c) AS STRING) FROM counts EMIT FINAL;";
+    std::fs::write(folder.path().join("p.sql"), text).unwrap();
+    folder
+}
+
+#[test]
+fn state_returns_to_memory_after_a_burst_and_every_checkpoint_on_the_way_is_whole() {
+    const RUN: &str =
+        "run p.sql --set checkpoint_store=store --set checkpoint_interval=1epochs --set checkpoint_retain=100";
+    const ANSWER: &str = "20020 keys, rows 60000";
+    let folder = burst();
+    for arguments in ["run p.sql", RUN] {
+        let (printed, log) = highwater(folder.path(), arguments, &[]);
+        assert!(
+            printed.contains(ANSWER) && log.contains("moves to disk") && log.contains("returns to memory"),
+            "{printed}{log}"
+        );
+    }
+    for (epoch, workers) in [(7, 1), (4, 3), (3, 1)] {
+        let (printed, log) =
+            highwater(folder.path(), &format!("{RUN} --fall-back-to {epoch} --workers {workers}"), &[]);
+        assert!(printed.contains(ANSWER), "{epoch}: {printed}{log}");
+    }
+}
+
+#[test]
+fn a_directory_that_takes_no_state_is_named() {
+    let (_, log) = highwater(burst().path(), "run p.sql", &[("TMPDIR", "missing")]);
+    assert!(log.contains("state cannot be written to missing") && log.contains("set TMPDIR"), "{log}");
 }

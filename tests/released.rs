@@ -2,6 +2,7 @@
 //!
 //! tests/released/7cd9b95 has the documents, examples and pipelines of that release as they were, its command line, and stores that it wrote.
 //! `tests/released/make.sh PROGRAM VERSION` adds those of a later one: each version of a stored format brings its own.
+//! Those in tests/released/runs were made with `HIGHWATER_STATE_MEMORY=0`: manifest 2 and object 3.
 
 use crate::readme::{Block, blocks, check, is_like, run, split_commands, workplace};
 use serde_json::Value;
@@ -202,7 +203,12 @@ fn stores_of_each_release_open_whole() {
             unpack(store, folder.path());
             let workers = ["1", "3"][number % 2];
             let run = ["run", "p.sql", "--no-progress", "--log", "warn", "--workers", workers];
-            let output = Command::new(HIGHWATER).args(run).current_dir(folder.path()).output().unwrap();
+            let output = Command::new(HIGHWATER)
+                .args(run)
+                .env("HIGHWATER_STATE_MEMORY", ["", "", "0"][number % 3])
+                .current_dir(folder.path())
+                .output()
+                .unwrap();
             let said = String::from_utf8_lossy(&output.stderr);
             assert!(output.status.success(), "{}: {said}", store.display());
             let whole = tempfile::tempdir().unwrap();

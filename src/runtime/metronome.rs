@@ -150,7 +150,9 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
             if let Tick::Every(every) = local.plan.settings.tick {
                 let elapsed = local.context.clock.monotonic().saturating_sub(last);
                 let full = local.early_tick.take() && elapsed >= every / EARLY;
-                if (elapsed >= every || full) && open.len() < local.plan.settings.inflight_epochs {
+                // each epoch is a pass over the state on disk, so a backlog is best worked off in few, large ones
+                let open_max = if local.budget.has_spilled() { 1 } else { local.plan.settings.inflight_epochs };
+                if (elapsed >= every || full) && open.len() < open_max {
                     let epoch = *now.time();
                     let checkpoint = checkpoint_schedule.ends_with_checkpoint(epoch, &local);
                     // processing time goes on where the machine's clock is set back

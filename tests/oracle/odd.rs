@@ -260,7 +260,7 @@ impl Writer<'_> {
         let (from, columns) = self.from(depth);
         // rows that are alike in all columns are alike in their results, whichever comes first
         let all: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
-        let mut values = Vec::new();
+        let (mut values, mut has_positions) = (Vec::new(), false);
         for text in texts {
             let value = self.value(&columns, *text);
             if self.rng.random_bool(0.3) {
@@ -291,6 +291,12 @@ impl Writer<'_> {
                 (true, _) => (format!("max({value})"), true),
             };
             let frame = if framed { frame } else { "" };
+            // two windows may put equal rows in different orders, so only one may tell them apart
+            let goes_by_position = if framed { frame.starts_with("ROWS") } else { !call.contains("rank") };
+            if goes_by_position && std::mem::replace(&mut has_positions, true) {
+                values.push(format!("max({value}) OVER ({partition}{order})"));
+                continue;
+            }
             values.push(format!("{call} OVER ({partition}{order} {frame})"));
         }
         format!("SELECT {} FROM {from}", named(&values))

@@ -90,11 +90,13 @@ pub fn within<T: Send + 'static>(limit: Duration, what: &str, work: impl FnOnce(
 pub const MINUTE: Duration = Duration::from_secs(60);
 
 /// Plans `text`. Within [`for_seeds`], half of the plans that set no `state_memory` get so little that their state goes to disk.
+/// HIGHWATER_STATE_MEMORY gives all of them one budget instead.
 pub fn plan(text: &str, connectors: &dyn Connectors) -> Plan {
     let planned = sql::plan(Text { name: "test.sql", sql: text }, &[], connectors);
     let mut plan = planned.unwrap_or_else(|error| panic!("{error:?}\n{text}"));
     let random = BUDGETS.with_borrow_mut(|rng| random_state_memory(rng.as_mut()?));
-    plan.settings.state_memory = plan.settings.state_memory.or(random);
+    plan.settings.state_memory =
+        plan.settings.state_memory.or(random.filter(|_| std::env::var_os("HIGHWATER_STATE_MEMORY").is_none()));
     plan
 }
 

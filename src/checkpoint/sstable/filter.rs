@@ -45,7 +45,9 @@ impl Filter {
     pub fn may_contain(&self, token: Token) -> bool {
         let start = self.block_start(token);
         let (words, _) = self.bytes[start..start + BLOCK_BYTES].as_chunks();
-        words.iter().enumerate().fold(0, |missing, (n, word)| missing | bit(token, n) & !u32::from_le_bytes(*word)) == 0
+        let missing = |n: usize| bit(token, n) & !u32::from_le_bytes(words[n]);
+        // three words reject 9 of 10 absent tokens, with one branch that is easy to predict
+        (missing(0) | missing(1) | missing(2)) == 0 && (3..words.len()).all(|n| missing(n) == 0)
     }
 
     fn block_start(&self, token: Token) -> usize {

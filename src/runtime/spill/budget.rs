@@ -44,6 +44,11 @@ impl Budget {
         }))
     }
 
+    /// True if some state of the process is on disk.
+    pub fn has_spilled(&self) -> bool {
+        self.filters.used.load(Relaxed) > 0
+    }
+
     /// One worker's share of the budget, in bytes.
     pub fn of_worker(&self) -> u64 {
         self.state.limit / self.workers
