@@ -127,7 +127,7 @@ unused · table, print · written · p.sql:10:1
     assert!(found.contains("split_words(text)") && found.lines().count() == 2, "{found}");
     let json: Value = serde_json::from_str(&good(folder.path(), &["functions", "--format", "json"])).unwrap();
     let names: BTreeSet<&str> = json.as_array().unwrap().iter().map(|one| one["name"].as_str().unwrap()).collect();
-    assert!(names.len() > 200 && names.contains("upper") && !names.contains("random"), "{names:?}");
+    assert!(names.len() > 200 && names.contains("upper") && names.contains("random"), "{names:?}");
     // a word that is in no name
     assert!(good(folder.path(), &["functions", "white space"]).contains("split_words"));
 }

@@ -13,7 +13,12 @@ for file in "$here"/pipelines/*.sql; do
   cp "$file" "$work/whole/p.sql"
   cp "$file" "$work/half/p.sql"
   (cd "$work/whole" && "$program" run p.sql --no-progress --log warn)
-  (cd "$work/half" && { "$program" run p.sql --no-progress --log warn & sleep 1.2; "$program" stop p.sql; wait; })
+  if grep -q "^SET 'tick' = '.* rows'" "$file"; then
+    # a stop would cut an epoch short, and so move the ends of all later ones
+    (cd "$work/half" && ! timeout --signal KILL 1.5 "$program" run p.sql --no-progress --log warn && sleep 1)
+  else
+    (cd "$work/half" && { "$program" run p.sql --no-progress --log warn & sleep 1.2; "$program" stop p.sql; wait; })
+  fi
   tar -C "$work/whole" -czf "$here/$2/whole/$name.tar.gz" out
   tar -C "$work/half" -czf "$here/$2/stores/$name.tar.gz" .
   rm -rf "$work"
