@@ -360,7 +360,7 @@ fn wait_with_progress(running: Running, role: &ProcessRole, live: bool, clock: &
     let longest = if child::door().is_some() { SERVED_POLL_INTERVAL } else { POLL_INTERVAL };
     while !running.finished() {
         // the duration that a short run reports stays exact to 5 %
-        let pause = (elapsed() / 20).clamp(POLL_INTERVAL, longest);
+        let pause = (elapsed() / 20).clamp(Duration::from_millis(1), longest);
         std::thread::sleep(if run_control.stopping() { POLL_INTERVAL } else { pause });
         if !quiet && elapsed().saturating_sub(shown) >= REFRESH {
             shown = elapsed();

@@ -63,7 +63,9 @@ impl Poller {
     /// Lets the operator sleep until a message comes or `limit` is over, because nothing is under way that it would have to poll.
     pub fn rest(&mut self, limit: Duration) {
         self.found();
-        self.run_after(REST.min(limit));
+        // the end of a short run is noticed in a fraction of its length
+        let age = self.timer.map_or(Duration::ZERO, |timer| timer.elapsed());
+        self.run_after(REST.min(limit).min(age / 8));
     }
 
     fn run_after(&mut self, pause: Duration) {
