@@ -6,7 +6,7 @@
 
 pub mod records;
 
-use crate::batch::keys::{KEY_GROUPS, hash_keys};
+use crate::batch::keys::{KEY_GROUPS, hash_rows};
 use crate::batch::{Batch, batch_of, from_arrow, take_rows};
 use crate::error::{Error, Result};
 use crate::time::Micros;
@@ -87,9 +87,7 @@ impl Table {
         if let Some(wrong) = self.keys.iter().find(|key| **key >= self.rows.num_columns()) {
             return Err(Error::internal(format!("table \"{}\" has no key column {wrong}", self.name)));
         }
-        let keys: Vec<ArrayRef> = self.keys.iter().map(|key| self.rows.column(*key).clone()).collect();
-        let mut hashes = Vec::new();
-        hash_keys(&keys, self.rows.num_rows(), &mut hashes)?;
+        let hashes = hash_rows(&self.rows, &self.keys)?;
         let own = |hash: &u64| groups.contains(&((hash % KEY_GROUPS as u64) as usize));
         if hashes.iter().all(own) {
             return Ok(self.clone());

@@ -23,6 +23,13 @@ pub fn hash_keys(columns: &[ArrayRef], rows: usize, hashes: &mut Vec<u64>) -> Re
     columns.iter().try_for_each(|column| mix_column(column, hashes))
 }
 
+/// The hash of each row of `batch` over its key `columns`.
+pub fn hash_rows(batch: &Batch, columns: &[usize]) -> Result<Vec<u64>> {
+    let mut hashes = vec![0; batch.num_rows()];
+    columns.iter().try_for_each(|column| mix_column(batch.column(*column), &mut hashes))?;
+    Ok(hashes)
+}
+
 /// The rows in which one of the key `columns` is NULL; None if there are none.
 pub fn nulls_in(columns: &[ArrayRef]) -> Option<NullBuffer> {
     columns.iter().fold(None, |nulls, column| NullBuffer::union(nulls.as_ref(), column.logical_nulls().as_ref()))
@@ -39,9 +46,7 @@ pub fn split_by_key(batch: &Batch, columns: &[usize], workers: usize) -> Result<
     if workers == 1 {
         return Ok(vec![(0, batch.clone())]);
     }
-    let keys: Vec<ArrayRef> = columns.iter().map(|&column| batch.column(column).clone()).collect();
-    let mut hashes = Vec::new();
-    hash_keys(&keys, batch.num_rows(), &mut hashes)?;
+    let hashes = hash_rows(batch, columns)?;
     let owners: Vec<u32> = hashes.iter().map(|&hash| owner(hash, workers) as u32).collect();
     let Some(&first) = owners.first() else { return Ok(Vec::new()) };
     if owners.iter().all(|worker| *worker == first) {

@@ -174,7 +174,7 @@ fn restart(settings: &str, keys: u64) -> Result<(u64, f64)> {
     Ok((objects.iter().map(|object| object.bytes).sum(), run_until("found2")?))
 }
 
-/// `sql` for `n` numbers, behind the tables that it may read.
+/// Prepends the generator tables to `sql`, and replaces `{n}` by `n`.
 fn with_tables(sql: &str, n: u64) -> String {
     let table = |(name, rows): (&str, u64)| {
         format!(

@@ -231,7 +231,7 @@ impl SsTable {
         Ok(())
     }
 
-    /// Those of `tokens` that pass the filter, each behind the number of its block.
+    /// `(block, token)` for each of `tokens` that passes the Bloom filter.
     fn candidates(&self, tokens: &[Token]) -> Vec<(usize, Token)> {
         let filter = self.filter.read().unwrap_or_else(PoisonError::into_inner);
         let passed = tokens.iter().filter(|token| filter.as_ref().is_none_or(|filter| filter.may_contain(**token)));

@@ -78,7 +78,7 @@ impl RowStore {
         Ok(())
     }
 
-    /// All rows as they are stored, each batch behind the number of its first row.
+    /// The stored batches, as `(number of the first row, batch)`.
     pub fn chunks(&self) -> impl Iterator<Item = (u32, &Batch)> {
         self.starts.iter().copied().zip(&self.chunks)
     }

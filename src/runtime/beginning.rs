@@ -147,7 +147,7 @@ pub struct Checkpoints {
     pub maintenance: Maintenance,
 }
 
-/// Maintenance of committed checkpoints. The defaults are for pipelines in real stores; simulations fold and sweep more often.
+/// Settings for compaction (folding) and garbage collection (sweeping) of checkpoints. Simulations do both more often than the defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Maintenance {
     /// Up to this number, delta objects are not folded. Above it they are folded into a new base once they are larger than the

@@ -7,15 +7,13 @@ use super::epoch_buffer::EpochBuffer;
 use super::exchange::Packet;
 use super::operators::edge_schema;
 use super::steps::{Rows, Site, router};
-use crate::batch::keys::hash_keys;
+use crate::batch::keys::hash_rows;
 use crate::batch::{Batch, take_rows};
 use crate::error::Result;
 use crate::operator::panes::event_times;
 use crate::plan::{Action, Grouping, JoinKind, JoinScope, Plan, Route, StepId, Transform};
 use crate::time::{Epoch, Micros};
-use arrow::array::ArrayRef;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use timely::container::NoopBuilder;
 use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
 use timely::dataflow::operators::generic::OutputBuilder;
@@ -108,10 +106,7 @@ impl JoinFilter {
     }
 
     fn hashes(&self, port: usize, rows: &Batch) -> Result<Vec<u64>> {
-        let keys: Vec<ArrayRef> = self.columns[port].0.iter().map(|key| Arc::clone(rows.column(*key))).collect();
-        let mut hashes = Vec::new();
-        hash_keys(&keys, rows.num_rows(), &mut hashes)?;
-        Ok(hashes)
+        hash_rows(rows, &self.columns[port].0)
     }
 }
 

@@ -92,7 +92,7 @@ impl Deltas<'_> {
             let Section::State { step: state, mut table } = section else { continue };
             let name = self.checkpoints.beginning.step_of(&state);
             let Some(id) = self.plan.steps.iter().position(|step| Some(step.name.as_str()) == name) else { continue };
-            // all rows of such a step go to worker 0, even if its state has keys
+            // a step with `Route::Single` runs on worker 0 alone, so its state must not be partitioned by key
             if self.plan.steps[id].inputs.iter().all(|input| input.route == Route::Single) {
                 table.keys.clear();
             }

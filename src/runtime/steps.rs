@@ -28,7 +28,7 @@ use timely::progress::frontier::MutableAntichain;
 /// The rows of a step.
 pub type Rows<'scope> = Stream<'scope, Epoch, Packet>;
 
-/// The output by which a step sends its rows.
+/// Timely output handle for a step's batches.
 pub(super) type RowOutput = OutputBuilder<Epoch, NoopBuilder<Packet>>;
 
 /// A step's place in this worker's dataflow.

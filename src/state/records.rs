@@ -114,7 +114,7 @@ impl Records {
         &self.bytes[if n == 0 { 0 } else { self.ends[n - 1] }..self.ends[n]]
     }
 
-    /// The indices of the records of `token` that begin at `next`, which is moved behind them.
+    /// Advances the cursor `next` past the records of `token`, and returns their indices.
     fn take_token(&self, token: Token, next: &mut usize) -> Range<usize> {
         let start = *next;
         while self.tokens.get(*next) == Some(&token) {

@@ -70,18 +70,18 @@ impl Budget {
     }
 }
 
-/// Memory that several holders share.
+/// A memory pool with a soft limit, shared by several consumers.
 #[derive(Default)]
 pub struct Pool {
     limit: u64,
     used: AtomicU64,
-    holders: AtomicU64,
+    consumers: AtomicU64,
 }
 
 impl Pool {
-    /// Adds a holder, without any memory.
+    /// Registers a consumer and returns its empty reservation.
     pub fn reserve(self: &Arc<Self>) -> Reservation {
-        self.holders.fetch_add(1, Relaxed);
+        self.consumers.fetch_add(1, Relaxed);
         Reservation { pool: Arc::clone(self), bytes: 0 }
     }
 
@@ -91,29 +91,29 @@ impl Pool {
     }
 }
 
-/// One holder's part of a [`Pool`].
+/// One consumer's part of a [`Pool`].
 pub struct Reservation {
     pool: Arc<Pool>,
     bytes: u64,
 }
 
 impl Reservation {
-    /// Records the holder's size.
+    /// Records the consumer's size.
     pub fn resize(&mut self, bytes: usize) {
         self.pool.used.fetch_add((bytes as u64).wrapping_sub(self.bytes), Relaxed);
         self.bytes = bytes as u64;
     }
 
-    /// True if the pool is exceeded, and this holder has at least the average. Small holders stay as they are.
+    /// True if the pool is exceeded, and this consumer has at least the average. Small consumers stay as they are.
     pub fn must_shrink(&self) -> bool {
         let used = self.pool.used.load(Relaxed);
-        used > self.pool.limit && self.bytes * self.pool.holders.load(Relaxed) >= used
+        used > self.pool.limit && self.bytes * self.pool.consumers.load(Relaxed) >= used
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.resize(0);
-        self.pool.holders.fetch_sub(1, Relaxed);
+        self.pool.consumers.fetch_sub(1, Relaxed);
     }
 }

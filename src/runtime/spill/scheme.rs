@@ -117,7 +117,7 @@ impl Scheme {
         }
     }
 
-    /// The times at which the keys in `table` are due even without input, each behind its token.
+    /// The event-time timers of the rows in `table`, as `(key's token, time)`.
     pub fn timers(&self, table: &Table) -> Result<Vec<(Token, Micros)>> {
         let timers = |column: usize, delay: Micros| -> Result<Vec<_>> {
             let (tokens, times) = (self.tokens(&table.rows, &table.keys)?, event_times(table.rows.column(column))?);

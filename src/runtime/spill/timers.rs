@@ -21,7 +21,7 @@ const KEY_MASK: Token = (1 << KEY_BITS) - 1;
 const UNWRITTEN_MAX: usize = 1 << 18;
 const FIRED_BYTES_MAX: u64 = 16 << 20;
 
-/// The timers of a step on one worker. Each record is the token of a key.
+/// Event-time timers of a spilled step on one worker: an index on disk from firing time to key token.
 pub struct Timers {
     /// The written timers.
     pub tree: Tree,

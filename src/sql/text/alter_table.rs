@@ -18,7 +18,7 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::collections::BTreeMap;
 
-/// True if `tokens` are such a statement.
+/// True if `tokens` are an `ALTER TABLE … SET` or `RESET` statement.
 pub(super) fn changes_options(tokens: &[TokenWithSpan]) -> bool {
     let name = if is_words(tokens, &["ALTER", "TABLE", "IF", "EXISTS"]) { 4 } else { 2 };
     let action = tokens.get(name + 1..).unwrap_or_default();

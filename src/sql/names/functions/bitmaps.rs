@@ -19,7 +19,7 @@ const LISTED_MAX: u64 = 1 << 27;
 
 type Bitmaps = Vec<Option<RoaringBitmap>>;
 
-/// A function that makes one bitmap of two.
+/// Defines a scalar function for a binary set operation on bitmaps, such as union.
 macro_rules! set_operation {
     ($name:literal, $operation:expr, $meaning:literal, $result:literal) => {
         Rowwise::new(

@@ -29,7 +29,7 @@ struct ObjectFunction {
 }
 
 impl ObjectFunction {
-    /// A field for each pair of a name and a value behind the first argument.
+    /// A field for each pair of a name and a value after the first argument.
     fn attributes(&self, args: &ReturnFieldArgs) -> Result<Vec<Field>> {
         let mut fields: Vec<Field> = Vec::new();
         for at in (1..args.arg_fields.len()).step_by(2) {

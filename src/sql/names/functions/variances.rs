@@ -1,4 +1,4 @@
-//! Variances and standard deviations of whole numbers with Flink's types: they have the type of their argument, and are truncated.
+//! `VAR_*` and `STDDEV_*` of integers as in Flink: the result is truncated to the argument's type.
 //!
 //! The sums are exact. In floating point the order of rows would decide whether a variance of 2 is truncated to 1.
 
@@ -32,7 +32,7 @@ pub(super) fn aggregates_of_flink() -> Vec<Arc<AggregateUDF>> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Statistic {
-    /// True for that of a sample, false for that of a population.
+    /// True for the sample variance (divisor n - 1), false for the population variance (divisor n).
     sample: bool,
     /// True for the standard deviation.
     root: bool,
