@@ -15,7 +15,7 @@
 //! # Ok(())
 //! # }
 //! ```
-//! Expressions are SQL. Mistakes in them are reported when the plan is made, all at once, each with the line of the program that made the
+//! Expressions are SQL. Errors in them are reported when the plan is made, all at once, each with the line of the program that made the
 //! step.
 
 use crate::connector::Connectors;
@@ -159,8 +159,7 @@ impl Pipeline {
 
     /// The plan, to be run with [`runtime::start`](crate::runtime::start).
     ///
-    /// # Errors
-    /// Every mistake in the steps, as one error with the [others](Error::each) beside it; or the error of a connector.
+    /// # Errors Every error in the steps, as one error with the [others](Error::each) beside it; or the error of a connector.
     pub fn plan(&self, connectors: &dyn Connectors) -> Result<Plan> {
         let text = Text { name: "pipeline", sql: &self.listing.text };
         let moved = |error: Error| match error.excerpt().and_then(|excerpt| self.listing.callers.get(excerpt.line - 1))
@@ -391,7 +390,7 @@ pub fn dedup(order: &str) -> Operation {
 }
 
 /// Joins two inputs: the pairs of rows for which `on` is true, such as `orders.id = payments.order_id`. Both rows are of the same window.
-/// An input without windows is a table that ends, and is read whole first.
+/// An input without windows is a bounded table, and is read whole first.
 pub fn join<const N: usize>(kind: JoinKind, on: &str, columns: [(&str, &str); N]) -> Operation {
     let kind = match kind {
         JoinKind::Inner => "inner",
@@ -404,8 +403,8 @@ pub fn join<const N: usize>(kind: JoinKind, on: &str, columns: [(&str, &str); N]
     Kind::Join { kind, on: on.to_owned(), as_of: None, newest: None, columns: pairs(columns) }.into()
 }
 
-/// As-of join: each row of the first input with the version that the second one, a table with a key, had at the event time `time`, such
-/// as `orders.ordered`. If `time` is `proctime()`, the row is looked up in an outside table. Kinds are [`JoinKind::Inner`] and
+/// As-of join: each row of the first input with the version that the second one, a table with a key, had at the event time `time`, such as
+/// `orders.ordered`. If `time` is `proctime()`, the row is looked up in an external table. Kinds are [`JoinKind::Inner`] and
 /// [`JoinKind::Left`].
 pub fn join_as_of<const N: usize>(kind: JoinKind, time: &str, on: &str, columns: [(&str, &str); N]) -> Operation {
     let mut operation = join(kind, on, columns);
@@ -425,7 +424,7 @@ pub fn join_newest<const N: usize>(kind: JoinKind, times: &str, on: &str, column
     operation
 }
 
-/// Kind of a join: the rows that leave.
+/// Join type, which determines the rows that are emitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JoinKind {
     /// Pairs only.

@@ -1,9 +1,9 @@
 //! The error type: what went wrong, where, and what the caller should do next.
 //!
-//! An [`Error`] is one sentence about the cause, the places it passed on its way up (outermost first when
-//! printed), and a [`ErrorKind`] that says what to do. Text is lower case and has no full stop, so that places
-//! and cause read as one line: `sink "counts": topic "counts", partition 3: message too large`. An error about a text has an
-//! [`Excerpt`] of it, and may bring other mistakes along; [`report`] shows all of it.
+//! An [`Error`] is one sentence about the cause, the places it passed on its way up (outermost first when printed), and a [`ErrorKind`]
+//! that determines what to do. Text is lower case and has no full stop, so that places and cause read as one line:
+//! `sink "counts": topic "counts", partition 3: message too large`. An error about a text has an [`Excerpt`] of it, and may carry further
+//! errors in the same text; [`report`] shows all of it.
 
 pub(crate) mod poison;
 mod report;
@@ -26,11 +26,11 @@ pub enum ErrorKind {
     NotFound,
     /// The input holds something that the definition does not allow. Fix the data or the definition.
     Data,
-    /// An outside service, file or peer did not answer. Look at it, then start again.
+    /// An external service, file or peer did not respond. Check it, then restart.
     Unavailable,
     /// Stored bytes are not what was written. Stop, and overwrite nothing.
     Corrupt,
-    /// A newer run owns this pipeline, or a peer is not who it should be. Exit.
+    /// A newer run owns this pipeline, or a peer failed to prove its identity. Exit.
     Fenced,
     /// A bug in Highwater.
     Internal,
@@ -65,7 +65,7 @@ impl fmt::Display for Excerpt {
     }
 }
 
-/// A cause with the places it happened in.
+/// An error: a cause, with the context in which it happened.
 #[derive(Clone)]
 pub struct Error {
     kind: ErrorKind,
@@ -74,13 +74,13 @@ pub struct Error {
     places: Vec<String>,
     excerpt: Option<Box<Excerpt>>,
     help: Option<Box<str>>,
-    /// Other mistakes in the same text.
+    /// Other errors in the same text.
     also: Box<[Error]>,
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
 }
 
 impl Error {
-    /// An error of `kind` that says `message`.
+    /// An error of `kind` with `message`.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Error {
             kind,
@@ -103,7 +103,7 @@ impl Error {
         Self::new(ErrorKind::Data, message)
     }
 
-    /// An outside service, file or peer did not answer.
+    /// An external service, file or peer did not answer.
     pub fn unavailable(message: impl Into<String>) -> Self {
         Self::new(ErrorKind::Unavailable, message)
     }
@@ -118,7 +118,7 @@ impl Error {
         Self::new(ErrorKind::Internal, message)
     }
 
-    /// Adds the place that the error passes: `step "count"`, `topic "words", partition 2, offset 17`.
+    /// Adds context: `step "count"`, `topic "words", partition 2, offset 17`.
     pub fn within(mut self, place: impl Into<String>) -> Self {
         self.places.push(place.into());
         self
@@ -158,7 +158,7 @@ impl Error {
         Some(first)
     }
 
-    /// This mistake and the others in the same text.
+    /// This error and the others in the same text.
     pub fn each(&self) -> impl Iterator<Item = &Error> {
         std::iter::once(self).chain(&self.also)
     }
@@ -251,7 +251,7 @@ pub fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) ->
         .map(|candidate| (strsim::damerau_levenshtein(&name.to_lowercase(), &candidate.to_lowercase()), candidate))
         .filter(|(distance, candidate)| {
             let length = candidate.chars().count().min(name.chars().count());
-            // at least half of a short name must match: `mod` is not meant for `cos`
+            // at least half of a short name must match: `mod` is no typo of `cos`
             *distance <= 1 + length / 3 && 2 * distance <= length
         })
         .min_by_key(|(distance, _)| *distance)

@@ -63,8 +63,7 @@ impl Expr {
     }
 
     /// The column that this expression copies, possibly cast to a type in which different values stay different: between texts, and from
-    /// whole numbers to texts or whole numbers of any width. A number that does not fit makes the cast fail, so it cannot equal another
-    /// one.
+    /// integers to texts or integers of any width. A number that does not fit makes the cast fail, so it cannot equal another one.
     pub fn as_distinct(&self, schema: &Schema) -> Option<usize> {
         let Some(cast) = self.0.downcast_ref::<datafusion_physical_expr::expressions::CastExpr>() else {
             return self.as_column();
@@ -76,7 +75,7 @@ impl Expr {
         (from == *to || whole || (text(&from) && text(to))).then_some(column)
     }
 
-    /// True if the value is known never to fall while column `index` rises: it is the column, or the column minus a constant.
+    /// True if the value is known never to decrease while column `index` increases: it is the column, or the column minus a constant.
     pub fn is_monotonic_in(&self, index: usize) -> bool {
         let Some(difference) = self.0.downcast_ref::<BinaryExpr>() else { return self.as_column() == Some(index) };
         *difference.op() == Operator::Minus
@@ -319,7 +318,7 @@ impl AggregateCall {
             && self.function.groups_accumulator_supported()
     }
 
-    /// True if the accumulator quickly makes a state of each row alone.
+    /// True if the accumulator has a fast conversion of single rows to states.
     pub fn has_states_of_rows(&self) -> bool {
         matches!(self.function.fun().name(), "avg" | "count" | "max" | "min" | "sum")
             && !self.function.is_distinct()

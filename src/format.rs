@@ -53,7 +53,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// Decodes records into rows of a fixed schema.
 pub trait Decode: Send {
-    /// Fetches what is needed to decode `records`, such as schemas from a registry. They are decoded next. May block until an outside
+    /// Fetches what is needed to decode `records`, such as schemas from a registry. They are decoded next. May block until an external
     /// service answers.
     ///
     /// # Errors
@@ -246,7 +246,7 @@ fn warn_once(text: String) {
     }
 }
 
-/// Decodes `records` records in ranges of at most [`BATCH_ROWS`], which is what a decoder has room for.
+/// Decodes `records` records in ranges of at most [`BATCH_ROWS`], which is a decoder's capacity.
 fn in_batches(
     schema: &SchemaRef,
     records: usize,

@@ -4,7 +4,7 @@
 //! text ─ yaml ─▶ nodes ─ shape, spec ─▶ checked nodes ─ read ─▶ Graph ─ lower ─▶ sql::relations ─▶ Plan
 //! ```
 //! A step becomes a view and a sink an INSERT, so a graph has the same plan as the same pipeline in SQL. A file is read to its end: every
-//! mistake that does not follow from another one is reported with its place, also inside expressions.
+//! error that does not follow from another one is reported with its place, also inside expressions.
 
 mod lower;
 mod read;
@@ -95,8 +95,7 @@ pub fn is_named(text: Text) -> bool {
 ///
 /// `overrides` are settings that win over the file's, as `--set key=value` gives them.
 ///
-/// # Errors
-/// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) for every mistake, with its place and advice; whatever a connector says.
+/// # Errors [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) for every error, with its place and advice; whatever a connector says.
 pub fn plan(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Plan, Vec<Error>> {
     let mut wrong = Vec::new();
     let graph = read::graph(text, &mut wrong);

@@ -89,8 +89,8 @@ pub trait Operator: Send {
         self.again(out)
     }
 
-    /// Returns a snapshot: the whole state as one delta. Called once, after [`Operator::restored`]; the operator is not used afterwards.
-    /// Built-in operators whose state can be spilled are also asked between two epochs.
+    /// Returns a snapshot: the whole state as one delta. Called once, after [`Operator::restored`]; the operator is not used afterwards. On
+    /// built-in operators whose state can be spilled it is also called between two epochs.
     fn snapshot(&mut self) -> Result<Delta> {
         #[expect(deprecated, reason = "operators that implement the former name keep working")]
         self.whole()

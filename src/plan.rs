@@ -160,7 +160,7 @@ pub struct Step {
 pub enum Emit {
     /// Rows are never retracted.
     Append,
-    /// Rows leave once, at the end of the input.
+    /// Rows are emitted once, at the end of the input.
     Final,
     /// Rows carry [`WEIGHT`], and later ones may retract earlier ones.
     Updating,
@@ -205,7 +205,7 @@ pub enum Action {
     Top(Arc<Topping>),
     /// Joins two inputs, which are partitioned alike.
     Join(Arc<JoinStep>),
-    /// Lookup join: each row of the input with the rows that an outside table returns for its key.
+    /// Lookup join: each row of the input with the rows that an external table returns for its key.
     Lookup(LookupStep),
     /// Turns its input into a collection, and retains the rows in checkpoints.
     CollectionInput(Keeping),
@@ -220,7 +220,7 @@ pub enum Action {
         /// True if a row counts once, however often it is derived: `UNION` instead of `UNION ALL`.
         distinct: bool,
     },
-    /// Consolidates the changes of each epoch: a row that is added and retracted in the same epoch does not leave.
+    /// Consolidates the changes of each epoch: a row that is added and retracted in the same epoch is not emitted.
     Consolidate,
     /// The rows of a changelog that are present when the input has ended.
     EmitAtEnd,
@@ -423,7 +423,7 @@ pub struct Aggregation {
     pub keys: Vec<(Expr, Arc<Field>)>,
     /// The aggregate functions, over the input.
     pub calls: Arc<[AggregateCall]>,
-    /// The grouping by windows, if any, and the time at which results leave.
+    /// The grouping by windows, if any, and the time at which results are emitted.
     pub grouping: Grouping,
     /// Columns of the result, in order.
     pub output: Vec<OutputColumn>,
@@ -432,7 +432,7 @@ pub struct Aggregation {
     pub present: Option<usize>,
 }
 
-/// The grouping by windows of a GROUP BY, if any, and the time at which its results leave.
+/// The grouping by windows of a GROUP BY, if any, and the time at which its results are emitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Grouping {
     /// By windows of the event-time column `time`, each when the watermark reaches its end.
@@ -493,11 +493,11 @@ pub enum OutputColumn {
 pub struct Settling {
     /// The columns of the key.
     pub key: Vec<usize>,
-    /// The changes that leave for each key.
+    /// The changes that are emitted for each key.
     pub says: ChangeMode,
 }
 
-/// The changes of a key that leave after consolidation.
+/// The changes of a key that are emitted after consolidation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChangeMode {
     /// All changes that do not cancel out: each retraction directly before the row that replaces it.
@@ -655,8 +655,8 @@ impl Plan {
         }
     }
 
-    /// Refuses a plan that cannot run: a dangling edge, a sink that cannot carry its input's changes, a tick in rows over
-    /// a source that does not end.
+    /// Refuses a plan that cannot run: a dangling edge, a sink that cannot carry its input's changes, a tick in rows over an unbounded
+    /// source.
     pub fn check(&self) -> Result<()> {
         if self.sinks().next().is_none() && self.views().next().is_none() {
             return Err(Error::invalid("the pipeline writes nothing")
@@ -700,8 +700,8 @@ impl Plan {
     }
 }
 
-/// The unbounded source that makes the output of step `id` grow without bound, if there is one. Results by key do not: there are as
-/// many as keys.
+/// The unbounded source that makes the output of step `id` grow without bound, if there is one. Results by key do not count as unbounded:
+/// there is one for each key.
 pub fn unbounded_source(steps: &[Step], id: StepId) -> Option<StepId> {
     let any = || steps[id].inputs.iter().find_map(|input| unbounded_source(steps, input.from));
     match &steps[id].action {

@@ -1,6 +1,6 @@
 //! SQL: text to [`Plan`].
 //!
-//! The way of a query, from top to bottom:
+//! The path of a query, from top to bottom:
 //!
 //! ```text
 //! text::statements   cuts the text into statements and parses them           ─▶ Statement
@@ -12,12 +12,12 @@
 //! ```
 //!
 //! The folders are stages: `text`, `names`, `queries`, `planner`, `session`, and `describe` with descriptions for people and tools. Each
-//! imports only from those before it, which `tests/tidy.rs` checks. The files beside them are further ways in:
-//! [`relations`](mod@relations) and [`phrase`] for definitions that are not SQL text, [`scenario`] for tests, `view_query` for questions to a
-//! pipeline that runs.
+//! imports only from those before it, which `tests/tidy.rs` checks. The files beside them are further entry points:
+//! [`relations`](mod@relations) and [`phrase`] for definitions that are not SQL text, [`scenario`] for tests, `view_query` for queries of a
+//! running pipeline.
 //!
-//! Planning is a function of the text, the overrides and the connectors' answers: every process does it for itself and comes to
-//! the same plan. Every error says where in the text it is, in `file:line:column`.
+//! Planning is a function of the text, the overrides and the connectors' answers: every process does it for itself and comes to the same
+//! plan. Every error has its location in the text, as `file:line:column`.
 
 mod describe;
 mod names;
@@ -60,7 +60,7 @@ use std::collections::BTreeMap;
 use text::dialect::DIALECT;
 use text::{Kind, include, nesting, statements};
 
-/// The plans that an SQL text asks for.
+/// The plans of an SQL text.
 pub struct Script {
     /// One pipeline of all its INSERTs and materialized views. None if it has none.
     pub plan: Option<Plan>,
@@ -72,8 +72,7 @@ pub struct Script {
 ///
 /// `overrides` are settings that win over SET, as `--set key=value` gives them.
 ///
-/// # Errors
-/// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) for all mistakes that can be told apart, each with its place and advice;
+/// # Errors [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) for all errors that can be told apart, each with its place and advice;
 /// and any error that a connector returns.
 pub fn plan(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Plan> {
     let script = script(text, overrides, connectors)?;
@@ -124,7 +123,7 @@ fn planned(
     for statement in statements {
         let start = statement.start;
         if session.reads_broken(&statement.kind) {
-            // the error in what it reads is reported already
+            // the error in its input is reported already
             session.broken.extend(statement.kind.declares());
             wrong.extend(match statement.kind {
                 Kind::Wrong(error, _) => Some(error),
@@ -176,8 +175,7 @@ fn planned(
 
 /// Compiles the condition `text` over rows of `schema`, whose columns it names. It gives true, false or NULL for each row.
 ///
-/// # Errors
-/// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) if `text` is no condition, with the place of the mistake.
+/// # Errors [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) if `text` is no condition, with the place of the error.
 pub fn condition(text: Text, schema: &Schema, connectors: &dyn Connectors) -> Result<crate::expr::Expr> {
     nesting::with_stack(|| compiled(text, schema, connectors))
 }

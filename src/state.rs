@@ -2,7 +2,7 @@
 //!
 //! A [`Delta`] holds the changes of an operator's state since the delta before, or since its beginning. An operator without state that is
 //! given all deltas in order has the same state again. Given only the rows whose key groups a worker owns, it has that worker's share. No
-//! table says which worker wrote it.
+//! table records which worker wrote it.
 
 pub mod records;
 
@@ -16,7 +16,7 @@ use arrow::datatypes::{Field, FieldRef, Schema, SchemaRef};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// State rows of one kind. The name says what they mean to the operator, such as an insertion or a removal.
+/// State rows of one kind. The name identifies their meaning to the operator, such as an insertion or a removal.
 #[derive(Debug, Clone)]
 pub struct Table {
     /// Name of this kind of rows: letters, digits and `_`, the same in every version that can read it.
@@ -99,7 +99,7 @@ impl Table {
 
 /// The key groups that `worker` of `workers` owns.
 pub fn groups_of(worker: usize, workers: usize) -> Range<usize> {
-    // the least group whose owner is at least `worker`, as `batch::keys::owner` deals them
+    // the least group whose owner is at least `worker`, as `batch::keys::owner` assigns them
     let first = |worker: usize| (worker * KEY_GROUPS).div_ceil(workers);
     first(worker)..first(worker + 1)
 }

@@ -147,7 +147,7 @@ fn check_restorable(subject: &Subject, script: &Script) -> Result<(), String> {
         }
     }
     let passes: Duration = script.epochs.iter().map(|stage| stage.time).sum();
-    // by processing time nothing depends on the silence before a restore
+    // with processing time, nothing depends on how long a source was idle before a restore
     let silent = |read: &subject::Read| {
         !read.step.by_processing_time() && read.step.idle_timeout.is_some_and(|timeout| timeout <= passes)
     };

@@ -1,8 +1,8 @@
 //! Event time, epochs, watermarks, and the only clock.
 //!
 //! An epoch is a set of input rows. Its *binding* is the end of each split in it, the watermarks and the wall time. The sources decide it
-//! once and carry it in their [`Report`]; everything downstream is a function of that. This file is the only one that asks the operating
-//! system what time it is.
+//! once and carry it in their [`Report`]; everything downstream is a function of that. This file is the only one that reads the operating
+//! system's clocks.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -14,7 +14,7 @@ pub type Epoch = u64;
 /// A moment in event time or on the wall clock, in microseconds since 1970-01-01 UTC.
 pub type Micros = i64;
 
-/// A promise about event time: no row before this moment will come any more, but late ones.
+/// A promise about event time: any further row before this time is late.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Watermark(Micros);
 
@@ -194,7 +194,7 @@ impl PollInterval {
         (waited / 8).clamp(Self::MIN, self.max)
     }
 
-    /// Notes that the answer is there.
+    /// Resets the interval once the answer has arrived.
     pub fn reset(&mut self) {
         self.waiting_since = None;
     }

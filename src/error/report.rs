@@ -1,4 +1,4 @@
-//! An error as a person reads it: what is wrong, the line with the place underlined, what to do.
+//! Renders errors for people: the message, the source line with the span underlined, and advice.
 
 use super::{Error, Excerpt};
 use annotate_snippets::renderer::DecorStyle;
@@ -7,7 +7,7 @@ use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet};
 /// A line longer than this is shown in part.
 const WIDTH: usize = 120;
 
-/// All of `error`, one mistake after the other, and how many there are if it is not one; with colours for a terminal.
+/// Renders `error` and the errors joined to it, followed by their count if there are several. Colours are for terminals.
 pub fn report(error: &Error, colour: bool) -> String {
     let renderer = if colour { Renderer::styled() } else { Renderer::plain() };
     let renderer = renderer.decor_style(DecorStyle::Ascii).term_width(WIDTH);

@@ -121,9 +121,8 @@ pub struct AggregateFunction {
 }
 
 impl AggregateFunction {
-    /// Makes the function that SQL calls `name`, in small letters. It needs at least one argument. Arguments are cast to the types
-    /// `arguments` where SQL casts implicitly. The columns of a state have the types `states`. `make` returns an accumulator without
-    /// groups.
+    /// Makes the function that SQL calls `name`, in lower case. It needs at least one argument. Arguments are cast to the types `arguments`
+    /// where SQL casts implicitly. The columns of a state have the types `states`. `make` returns an accumulator without groups.
     pub fn new(
         name: impl Into<String>,
         arguments: impl IntoIterator<Item = DataType>,
@@ -249,7 +248,7 @@ impl AggregateUDFImpl for AggregateFunction {
     }
 }
 
-/// Wraps a custom accumulator and checks its results, so that a wrong type or length is reported as the function's mistake.
+/// Wraps a custom accumulator and checks its results, so that a wrong type or length is reported as the function's error.
 struct Checked {
     function: AggregateFunction,
     inner: Box<dyn Accumulate>,

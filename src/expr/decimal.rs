@@ -17,7 +17,7 @@ pub(crate) fn power(exponent: i32) -> Option<i256> {
     i256::from_i128(10).checked_pow(u32::try_from(exponent).ok()?)
 }
 
-/// `dividend / divisor`, rounded to a whole number. None if the divisor is 0 or the result does not fit.
+/// `dividend / divisor`, rounded to an integer. None if the divisor is 0 or the result does not fit.
 pub(crate) fn rounded(dividend: i256, divisor: i256) -> Option<i256> {
     let quotient = dividend.checked_div(divisor)?;
     let rest = dividend.checked_rem(divisor)?.wrapping_abs();
@@ -36,7 +36,7 @@ pub(crate) fn scaled(value: i256, from: i32, to: i32) -> Option<i256> {
 
 /// `dividend / divisor` as an unscaled value with scale `behind`. The arguments are unscaled values, each with its scale.
 pub(crate) fn quotient(dividend: (i256, i32), divisor: (i256, i32), behind: i32) -> Option<i256> {
-    // both are whole numbers, so the difference in scale is multiplied into one of them
+    // both are integers, so the difference in scale is multiplied into one of them
     let shift = behind + divisor.1 - dividend.1;
     match shift >= 0 {
         true => rounded(dividend.0.checked_mul(power(shift)?)?, divisor.0),

@@ -39,8 +39,8 @@ pub struct ScalarFunction {
 }
 
 impl ScalarFunction {
-    /// Makes the function that SQL calls `name`, in small letters. It needs at least one argument. Arguments are cast to the types
-    /// `arguments` where SQL casts implicitly.
+    /// Makes the function that SQL calls `name`, in lower case. It needs at least one argument. Arguments are cast to the types `arguments`
+    /// where SQL casts implicitly.
     pub fn new(
         name: impl Into<String>,
         arguments: impl IntoIterator<Item = DataType>,

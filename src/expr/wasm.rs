@@ -33,7 +33,7 @@ use std::sync::Arc;
 /// A function declared by CREATE FUNCTION, with its code.
 #[derive(Debug, Clone)]
 pub struct DeclaredFunction {
-    /// The name in SQL, in small letters.
+    /// The name in SQL, in lower case.
     pub name: String,
     /// The names and types of its arguments.
     pub arguments: Vec<(String, DataType)>,

@@ -1,7 +1,7 @@
 //! Decodes records of which some may be bad: good ones become rows, bad ones are reported one by one.
 //!
-//! Good input is decoded once. After a bad record the next attempt is as long as the good stretch before it, and attempts grow while there
-//! are no errors. So even if every second record is bad, the work equals a few decodings of the whole input.
+//! Good input is decoded once. After a bad record the next attempt is as long as the run of good records before it, and attempts grow while
+//! there are no errors. So even if every second record is bad, the work equals a few decodings of the whole input.
 
 use super::{BadRecord, Decode};
 use crate::batch::Batch;
@@ -56,7 +56,7 @@ pub trait Readable {
     fn is_unreadable(&mut self, at: usize) -> bool;
 }
 
-/// Decodes `records`, and treats bad ones as `on_bad` says.
+/// Decodes `records`, and handles bad ones according to `on_bad`.
 ///
 /// # Errors
 /// The first bad record with [`OnBad::Fail`]; with [`OnBad::Null`] one that would need NULL in a NOT NULL column.

@@ -1,4 +1,4 @@
-//! Fits the columns of a file to those that a table declares.
+//! Maps the columns of a file to those that a table declares.
 //!
 //! Parquet and Avro files bring their own columns. The table's columns are found in them by name, in the exact case or else in any case.
 //! Values are cast where none can be lost: to a wider number, another unit of time, another representation of text. Integers may also

@@ -82,7 +82,7 @@ impl Settings {
         Some(Marks { delimiter: self.delimiter, quote: self.quote?, escape: self.escape? })
     }
 
-    /// Converts `record` to doubled quotes, which are all that the reader knows, and removes a byte order mark.
+    /// Converts `record` to doubled quotes, the only kind that the reader supports, and removes a byte order mark.
     fn plain<'a>(&self, record: &'a [u8]) -> Cow<'a, [u8]> {
         let record = record.strip_prefix(BYTE_ORDER_MARK).unwrap_or(record);
         self.marks().map_or(Cow::Borrowed(record), |marks| marks.doubled(record))
@@ -119,7 +119,7 @@ impl Settings {
         let (mut fields, mut quoted) = (1, false);
         for at in memchr2_iter(self.delimiter, quote, record) {
             match record[at] == quote {
-                // the second of two opens its field again
+                // the second of two consecutive quotes reopens the field
                 true => quoted = !quoted && (at == 0 || [self.delimiter, quote].contains(&record[at - 1])),
                 false => fields += usize::from(!quoted),
             }
@@ -147,7 +147,7 @@ pub struct CsvDecoder {
     fields: Vec<Option<usize>>,
     /// True once a batch could not be read with the faster parsers of [`as_usual`].
     unusual: bool,
-    /// Arrow's reader. It is empty between calls, and has room for [`BATCH_ROWS`] records and one more.
+    /// Arrow's reader. It is empty between calls, and has capacity for [`BATCH_ROWS`] records and one more.
     decoder: Decoder,
 }
 
@@ -174,7 +174,7 @@ impl CsvDecoder {
     }
 
     fn fresh(&self, records: usize) -> Decoder {
-        // room for one more reveals a record that is read as two rows
+        // capacity for one more record reveals a record that is read as two rows
         self.reader(if self.unusual { as_text } else { as_usual }).with_batch_size(records + 1).build_decoder()
     }
 
@@ -217,7 +217,7 @@ impl CsvDecoder {
             let fed = feed(&mut self.decoder, &self.settings, fields, records, part);
             fed.map_err(|bad| bad.reason).and_then(|()| self.flush()).map(drop)
         });
-        // only now, because allocating room for a whole batch takes much longer than reading one record
+        // only now, because allocating buffers for a whole batch takes much longer than reading one record
         self.decoder = self.fresh(BATCH_ROWS);
         Err(bad)
     }

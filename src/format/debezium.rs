@@ -206,8 +206,8 @@ pub(super) fn parts(row: &Fields) -> Fields {
     Fields::from(vec![side("before"), side("after"), Field::new("op", DataType::Utf8, true)])
 }
 
-/// Says whether a change with this `op` retracts its row `before`, and whether it adds its row `after`. `given` says which of the two the
-/// record has. If the table is `keyed`, `u` needs no `before`: the new row replaces the one with its key.
+/// Returns whether a change with this `op` retracts its row `before`, and whether it adds its row `after`. `given` indicates which of the
+/// two the record has. If the table is `keyed`, `u` needs no `before`: the new row replaces the one with its key.
 pub(super) fn row_changes(op: Option<&str>, given: (bool, bool), keyed: bool) -> Result<(bool, bool), String> {
     let lacks = |side: &str| Err(format!("a change with op \"{}\" has no \"{side}\"", op.unwrap_or_default()));
     match (op, given) {
@@ -374,7 +374,7 @@ mod tests {
             let changes = decoder.decode(&BinaryArray::from_iter_values(records))?;
             Ok::<_, BadRecord>([0, 1].map(|side| changes.column(side).null_count()))
         };
-        // as PostgreSQL writes them: nothing of a row that is replaced, and the key of one that is deleted
+        // as PostgreSQL writes them: no `before` for an update, and only the key for a delete
         let changes = [
             r#"{"before":null,"after":{"id":1,"name":"b"},"op":"u"}"#,
             r#"{"before":{"id":1,"name":null},"after":null,"op":"d"}"#,

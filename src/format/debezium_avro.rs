@@ -41,7 +41,7 @@ impl DebeziumAvroDecoder {
         Ok(DebeziumAvroDecoder { inner, columns: columns.to_vec(), sides, keyed: !settings.key.is_empty(), schema })
     }
 
-    /// The rows of one side of the changes, where `kept` says so.
+    /// The rows of one side of the changes, where `kept` is true.
     fn rows(&self, side: usize, found: &StructArray, kept: &[bool]) -> Result<ArrayRef, BadRecord> {
         let DataType::Struct(fields) = self.sides[side].data_type() else { unreachable!("a side has rows") };
         let columns: Vec<ArrayRef> = self.columns.iter().map(|column| Arc::clone(found.column(*column))).collect();

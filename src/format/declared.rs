@@ -1,7 +1,7 @@
 //! The names and precisions that a table declares, which plans do not keep.
 //!
-//! SQL finds a column in whatever case its name is typed, so plans use the name in small letters. Times are kept in microseconds, whatever
-//! precision a column has. Records know nothing of that: there a field is called `userId`, and a number in a TIMESTAMP(3) is in
+//! SQL finds a column in whatever case its name is typed, so plans use the name in lower case. Times are kept in microseconds, whatever
+//! precision a column has. Records follow the declaration instead: a field is called `userId`, and a number in a TIMESTAMP(3) is in
 //! milliseconds. So the columns of a [`Table`](crate::connector::Table) carry their declaration as metadata of their fields, and formats
 //! follow it.
 
@@ -80,7 +80,7 @@ impl DeclaredField {
         };
         let data_type = match field.data_type() {
             DataType::Struct(fields) => DataType::Struct(name(fields, &self.parts)),
-            // the name of a list's element is not declared by anybody
+            // a list's element has no declared name
             DataType::List(item) => DataType::List(Arc::new(self.parts[0].rename(item).with_name(item.name()))),
             DataType::Map(entries, ordered) => match entries.data_type() {
                 DataType::Struct(pair) => {

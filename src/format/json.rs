@@ -6,10 +6,10 @@
 //! BYTES are hexadecimal digits, or with `json.dialect` = `flink` base64. Numbers and booleans may come as strings, and any value becomes text in a STRING column. A record has
 //! exactly one object, nested at most [`DEPTH_MAX`] deep.
 //!
-//! Writing: one object a row, without a newline in it. NULL is written (`"a":null`) as Flink does, unless
-//! `json.encode.nulls` says no. Timestamps are written as Flink does, `2024-05-01 12:00:00.5`, or with
-//! `json.timestamp-format.standard` = `ISO-8601` as `2024-05-01T12:00:00.5`; with a time zone they end in its offset.
-//! With `json.dialect` = `flink` other values are as Flink writes them, too.
+//! Writing: one object a row, without a newline in it. NULL is written (`"a":null`) as Flink does, unless `json.encode.nulls` is false.
+//! Timestamps are written as Flink does, `2024-05-01 12:00:00.5`, or with `json.timestamp-format.standard` = `ISO-8601` as
+//! `2024-05-01T12:00:00.5`; with a time zone they end in its offset. With `json.dialect` = `flink` other values are as Flink writes them,
+//! too.
 
 pub(in crate::format) mod columns;
 mod flink;

@@ -332,7 +332,7 @@ impl Reader {
             Some(advice) => format!("{error} ({advice})"),
             None => error.to_string(),
         };
-        // a field that the table does not name is known by name only
+        // of a field that the table does not declare, only the name is needed
         let exact = |field: &FieldDescriptor| table.fields().iter().find(|column| column.name() == field.name());
         let folded = |field: &FieldDescriptor| {
             table.fields().iter().find(|column| column.name().eq_ignore_ascii_case(field.name()))

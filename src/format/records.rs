@@ -25,7 +25,7 @@ impl Default for Records {
 }
 
 impl Records {
-    /// Reserves room for this many records and bytes.
+    /// Reserves capacity for this many records and bytes.
     pub fn with_capacity(records: usize, bytes: usize) -> Self {
         let mut ends = Vec::with_capacity(records + 1);
         ends.push(0);

@@ -71,7 +71,7 @@ impl Digits {
     }
 }
 
-/// Parses a whole number of type `N`.
+/// Parses an integer of type `N`.
 pub(super) fn whole<N: TryFrom<i128>>(text: &str) -> Option<N> {
     let text = text.trim_ascii();
     let number = match text.parse::<i64>() {

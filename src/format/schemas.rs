@@ -1,7 +1,7 @@
 //! Schemas of messages, and the prefix with which a message names its schema.
 //!
 //! In Confluent's wire format a message is a zero byte, the id of its schema as a big-endian `u32`, and the encoded value. A registry has
-//! the schemas by id. It is asked before records are decoded, so that decoding itself never waits.
+//! the schemas by id. It is queried before records are decoded, so that decoding itself never waits.
 
 use crate::error::{Error, ErrorKind, Result};
 use arrow::array::{Array, BinaryArray};

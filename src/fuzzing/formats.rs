@@ -215,7 +215,7 @@ fn packed(bytes: &[u8]) -> bool {
             match stream.take() {
                 Ok(ReadResult::Ended) => return true,
                 Ok(ReadResult::Pending) => {}
-                // a stream that unpacks to very much takes long, but no memory: this is enough of it
+                // a stream that expands hugely costs time but no memory, so stop here
                 Ok(ReadResult::Bytes { length, .. }) if received + length > 8 << 20 => return true,
                 Ok(ReadResult::Bytes { bytes, length, .. }) => {
                     received += length;

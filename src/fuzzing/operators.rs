@@ -77,7 +77,7 @@ pub(super) fn stream(rows: &Batch) -> Vec<u8> {
     writer.write(rows).and_then(|()| writer.into_inner()).expect("memory takes everything")
 }
 
-/// Decodes the first batch of such a stream, if arrow accepts it. Arrow panics at some streams, which the reader of objects knows.
+/// Decodes the first batch of such a stream, if arrow accepts it. Arrow panics on some streams; the reader of objects handles that.
 pub(super) fn rows_of(bytes: &[u8]) -> Option<Batch> {
     let decode = || StreamDecoder::new().decode(&mut Buffer::from(bytes));
     catch_unwind(AssertUnwindSafe(decode)).ok()?.ok()?

@@ -24,7 +24,7 @@ use std::time::Duration;
 /// A packet of the exchange from another worker. Only a process that has proven the mesh's secret can send one.
 pub const EXCHANGE: Target = Target { name: "exchange", seeds: packets, reseal: unsealed, run: exchange };
 
-/// The messages of a stranger on a connection of the mesh, to a listener and to a dialer.
+/// The messages of an unauthenticated peer on a connection of the mesh, to a listener and to a dialer.
 pub const HANDSHAKE: Target = Target { name: "handshake", seeds: hellos, reseal: unsealed, run: handshake };
 
 /// The messages of a peer on the control connection.
@@ -105,7 +105,7 @@ fn handshake(bytes: &[u8]) -> bool {
         0 => accept(&ours, &credentials(), deadline, &clock, |_| true).map(drop),
         _ => dial(&ours, &credentials(), Kind::Control, 1, deadline, &clock),
     };
-    // nonces are not known before, so a stranger fails at the proof at the latest
+    // nonces are unpredictable, so an unauthenticated peer fails at the proof at the latest
     assert!(answer.is_err(), "a stranger was let in");
     let Err(Rejection::NotAPeer(what)) = answer else { return true };
     what.contains("secret")

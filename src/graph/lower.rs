@@ -1,6 +1,6 @@
 //! Translation of a [`Graph`] to a plan: every step becomes a view, every sink an INSERT.
 //!
-//! Steps are taken in topological order. A step with a mistake is reported, and those that read it are left out, so that no mistake is
+//! Steps are taken in topological order. A step with an error is reported, and those that read it are left out, so that no error is
 //! reported twice.
 
 use super::read::interval;
@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The columns that windows add.
 const WINDOW_COLUMNS: [&str; 3] = ["window_start", "window_end", "window_time"];
 
-/// The plan of `graph`, or all mistakes in it, those in `wrong` included.
+/// The plan of `graph`, or all errors in it, those in `wrong` included.
 pub(super) fn plan(
     graph: &Graph,
     text: Text,
@@ -28,7 +28,7 @@ pub(super) fn plan(
     relations(graph, text, connectors, wrong)?.plan(overrides).map_err(|error| vec![error])
 }
 
-/// The tables, views and INSERTs of `graph`, or all mistakes in it, those in `wrong` included.
+/// The tables, views and INSERTs of `graph`, or all errors in it, those in `wrong` included.
 pub(super) fn relations<'a>(
     graph: &'a Graph,
     text: Text<'a>,
@@ -61,7 +61,7 @@ fn called(text: Text, name: &Phrase) -> String {
     name.name(text).unwrap_or_else(|_| name.text().to_owned())
 }
 
-/// A column's name in quotes, in which any character may stand.
+/// Quotes a column's name, so that it may contain any character.
 fn quoted(name: &str, at: At) -> Phrase {
     Phrase::at(format!("\"{}\"", name.replace('"', "\"\"")), at)
 }
@@ -107,7 +107,7 @@ impl<'a> Lower<'a> {
         self.wrong.push(self.text.wrong(error, about));
     }
 
-    /// Declares a relation, and records `name` as readable or the mistakes.
+    /// Declares a relation, and records `name` as readable or the errors.
     fn keep(&mut self, name: &Phrase, declare: impl FnOnce(&mut Self) -> Result<(), Vec<Error>>) {
         match declare(self) {
             Ok(()) => drop(self.good.insert(called(self.text, name))),
@@ -405,7 +405,7 @@ impl<'a> Lower<'a> {
     }
 
     /// The query of a join. If both inputs have windows, only rows of the same window match, without a condition for it. The window of a
-    /// pair is that of the side whose rows all stay, or of the only side that has one.
+    /// pair is that of the side whose rows are all preserved, or of the only side that has one.
     fn join(
         &self,
         step: &Step,

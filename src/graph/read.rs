@@ -10,7 +10,7 @@ use crate::sql::phrase::Phrase;
 use crate::sql::relations::{Column, Columns, EndingWords, Table};
 use std::time::Duration;
 
-/// Reads the graph in `text`. Parts with mistakes are left out, and the mistakes go to `wrong`.
+/// Reads the graph in `text`. Parts with errors are left out, and the errors go to `wrong`.
 pub(super) fn graph(text: Text, wrong: &mut Vec<Error>) -> Graph {
     let mut graph = Graph::default();
     let Some(document) = yaml::load(text, wrong) else { return graph };

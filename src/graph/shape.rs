@@ -15,11 +15,11 @@ pub(super) enum Shape {
     Names,
     /// A SQL expression.
     Expression,
-    /// A SQL type, perhaps with NOT NULL behind it.
+    /// A SQL type, perhaps with NOT NULL after it.
     Type,
     /// A time such as `5s` or `1 minute`.
     Duration,
-    /// A whole number above 0.
+    /// An integer above 0.
     Count,
     /// Any text, number or truth value.
     Scalar,
@@ -68,7 +68,7 @@ pub(super) const STEP_FIELDS: [Field; 3] = [
     Field { name: "from", shape: Shape::Names, required: true, about: "the sources and steps whose rows it takes" },
 ];
 
-/// Checks nodes against their shapes and collects the mistakes.
+/// Checks nodes against their shapes and collects the errors.
 pub(super) struct Check<'a> {
     pub text: Text<'a>,
     pub wrong: Vec<Error>,

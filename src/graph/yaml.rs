@@ -1,7 +1,7 @@
 //! Parser from YAML text to nodes in which every character has its place in the file.
 //!
 //! The nodes are built from the parser's events, not by a library's loader. So an error in an expression can point into its string, and a
-//! duplicate key is reported beside other mistakes.
+//! duplicate key is reported beside other errors.
 
 use crate::error::{Error, Result};
 use crate::sql::Text;
@@ -62,7 +62,7 @@ impl Node {
     }
 }
 
-/// Parses the document in `text` and adds its mistakes to `wrong`. None if there is no usable document.
+/// Parses the document in `text` and adds its errors to `wrong`. None if there is no usable document.
 pub(super) fn load(text: Text, wrong: &mut Vec<Error>) -> Option<Node> {
     let source = Source::new(text);
     let mut loader = Loader { source: &source, open: Vec::new(), anchors: HashMap::new(), repeated: 0, document: None };

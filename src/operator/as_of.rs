@@ -1,15 +1,16 @@
-//! Temporal join: each row of the first input meets the version of its key that the second input had at the row's time.
+//! Temporal join: each row of the first input is joined with the version of its key that the second input had at the row's time.
 //!
-//! A version holds from its event time to that of the next version of its key. A row of the first input waits until the watermark, the
-//! lesser of both inputs', has passed its time. By then all versions that it may meet have come, except late ones, and it leaves with the
-//! newest of them, or without any. So the output does not depend on which input was read faster. A row of the first input is late when the
-//! watermark had passed its time in an *earlier* epoch. A late version holds from the watermark on, unless there is a newer one.
+//! A version is valid from its event time to that of the next version of its key. A row of the first input waits until the watermark, the
+//! lesser of both inputs', has passed its time. By then all versions that it may match have arrived, except late ones, and it is emitted
+//! with the newest of them, or without any. So the output does not depend on which input was read faster. A row of the first input is late
+//! when the watermark had passed its time in an *earlier* epoch. A late version is valid from the watermark on, unless there is a newer
+//! one.
 //!
 //! Where versions can be retracted, a version that is replaced in the same epoch ends where the new one begins. A key without a row at the
 //! end of an epoch has no version for rows whose time the watermark has not passed by then. Of several versions with the same key and time
 //! the one with the greatest columns counts, but never a retracted one if there is another.
 //!
-//! State: the waiting rows, and for each key the version that holds at the watermark and all later ones. A delta has the rows that came
+//! State: the waiting rows, and for each key the version that is valid at the watermark and all later ones. A delta has the rows that came
 //! since the last delta and still wait, and all versions of each key that changed.
 
 use super::join::SLICES;
@@ -54,13 +55,13 @@ pub struct TemporalJoin {
     /// Rows of the second input in the open epoch.
     pending: Vec<Batch>,
     versions: Versions,
-    /// Keys whose last row was retracted. Their versions are removed once the rows of the epoch have left.
+    /// Keys whose last row was retracted. Their versions are removed once the rows of the epoch have been emitted.
     ending: Vec<Key>,
-    /// Rows whose time the watermark has passed, on their way out.
+    /// Rows whose time the watermark has passed, ready to be emitted.
     leaving: VecDeque<Batch>,
     /// The watermark of the last complete epoch.
     mark: Watermark,
-    /// True once all rows of that epoch have left and the versions that it made obsolete are removed.
+    /// True once all rows of that epoch have been emitted and the versions that it made obsolete are removed.
     settled: bool,
     /// Changes since the last delta; None if the pipeline takes no deltas.
     unsaved: Option<Unsaved>,
@@ -190,14 +191,14 @@ impl TemporalJoin {
             columns.push(match met.get(column) {
                 Some(met) if alone => take(met, &places, None).map_err(from_arrow)?,
                 Some(met) => Arc::clone(met),
-                // no row has met a version
+                // no row has matched a version
                 None => new_null_array(self.inputs[1].field(column).data_type(), count),
             });
         }
         batch_of(Arc::clone(&self.schema), columns, count)
     }
 
-    /// Removes versions that no later row can meet.
+    /// Removes versions that no later row can match.
     fn settle(&mut self) -> Result<()> {
         self.settled = true;
         for key in std::mem::take(&mut self.ending) {
@@ -213,7 +214,7 @@ impl TemporalJoin {
         }
     }
 
-    /// Makes a delta of waiting rows and the versions of `keys`; keys without versions are listed as gone.
+    /// Makes a delta of waiting rows and the versions of `keys`; keys without versions are listed as deleted.
     fn delta_of<'a>(&self, waiting: &[Batch], keys: impl Iterator<Item = &'a Key>) -> Result<Delta> {
         let (mut gone, mut numbers) = (Vec::new(), Vec::new());
         for key in keys {
@@ -344,7 +345,7 @@ impl MultiInputOperator for TemporalJoin {
 
     fn restored(&mut self, mark: Watermark) -> Result<()> {
         self.mark = mark;
-        // rows whose time the watermark had passed left before the checkpoint
+        // rows whose time the watermark had passed were emitted before the checkpoint
         self.waiting.pass(mark.micros(), self.as_of.times[0], &mut VecDeque::new())?;
         self.settle()
     }
@@ -382,7 +383,7 @@ impl Keys {
     }
 }
 
-/// A version that holds from `time` on. `number` is the place of its row in [`Versions::rows`].
+/// A version that is valid from `time` on. `number` is the place of its row in [`Versions::rows`].
 #[derive(Clone, Copy)]
 struct Version {
     time: Micros,
@@ -420,7 +421,7 @@ impl Versions {
         self.keys.get(key).map(Vec::as_slice)
     }
 
-    /// The number of the version of `key` that holds at `time`, or just before it if `before`.
+    /// The number of the version of `key` that is valid at `time`, or just before it if `before`.
     fn at(&self, key: &[u8], time: Micros, before: bool) -> Option<u32> {
         let versions = self.of(key)?;
         let count = versions.partition_point(|version| if before { version.time < time } else { version.time <= time });
@@ -496,7 +497,7 @@ impl Versions {
         self.rows.remove(versions.iter().map(|version| version.number as usize))
     }
 
-    /// Removes versions that no row at or after `mark` can meet.
+    /// Removes versions that no row at or after `mark` can match.
     fn forget(&mut self, mark: Micros, before: bool) -> Result<()> {
         let holds = |time: Micros| if before { time < mark } else { time <= mark };
         let mut gone = Vec::new();

@@ -1,4 +1,4 @@
-//! Joins a stream with a bounded table: each row is emitted beside its partners in the table.
+//! Joins a stream with a bounded table: each row is emitted with its matches in the table.
 //!
 //! The table is complete in the first epoch whose watermark, which is that of the table's sources alone, is the end. Rows of the stream
 //! wait until then; rows of later epochs probe the table as they come. So each row is compared with the complete table, whichever input was
@@ -127,7 +127,7 @@ impl MultiInputOperator for BoundedJoin {
         if mark != Watermark::END {
             return Ok(());
         }
-        // the waiting rows met the table before the checkpoint
+        // the waiting rows were joined with the table before the checkpoint
         if let Phase::Reading { waiting, .. } = &mut self.phase {
             *waiting = BatchBuffer::default();
         }

@@ -52,7 +52,7 @@ impl ChangelogState {
         }
     }
 
-    /// Retracts rows that were noted and emitted before.
+    /// Retracts rows that were recorded and emitted before.
     pub fn retract(&mut self, emitted: Vec<Batch>, out: &mut Output) -> Result<()> {
         for rows in emitted {
             let back = negated(&rows)?;

@@ -27,7 +27,7 @@ pub struct CollectionInput {
     /// True if input rows have weights.
     updating: bool,
     expiring: Option<ExpiringRows>,
-    /// True if rows are retracted one epoch after the one in which they expire, so that they meet all rows of that epoch.
+    /// True if rows are retracted one epoch after the one in which they expire, so that they are joined with all rows of that epoch.
     silent: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Adds the watermark that rows meet as a column: the one at the end of the previous epoch, which also decides what is late.
+//! Adds the current watermark as a column: the one at the end of the previous epoch, which also decides which rows are late.
 //!
 //! It is the same on all workers and for all rows of an epoch. The runtime restores it, so the operator has no state of its own.
 

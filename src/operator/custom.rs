@@ -12,7 +12,7 @@ use arrow::datatypes::SchemaRef;
 /// The output for an epoch must depend only on the rows of the epochs so far: not on their order within an epoch, which the network
 /// decides, nor on a clock. All rows of a key come to one worker; without a key all rows come to one.
 pub trait CustomOperator: Send + Sync {
-    /// The name in SQL: small letters, digits and underscores.
+    /// The name in SQL: lower-case letters, digits and underscores.
     fn name(&self) -> &str;
 
     /// The output's columns for an input with the columns `input`.

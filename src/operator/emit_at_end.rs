@@ -29,7 +29,7 @@ impl EmitAtEnd {
 impl Operator for EmitAtEnd {
     fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
         let schema = self.changelog.schema();
-        // rows that are never taken back come without weights
+        // append-only rows have no weights
         let batch = if batch.num_columns() < schema.fields().len() { added(&batch, schema)? } else { batch };
         self.changelog.note(&batch);
         self.sum.add(batch, self.changelog.schema())
@@ -57,7 +57,7 @@ impl Operator for EmitAtEnd {
     }
 
     fn restored(&mut self, mark: Watermark) -> Result<()> {
-        // the rows have left before the checkpoint, and the pipeline has gone on with other tables
+        // the rows were emitted before the checkpoint, and the pipeline continued with other tables
         if mark == Watermark::END {
             self.sum = ChangeBuffer::default();
         }

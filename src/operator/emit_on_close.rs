@@ -1,8 +1,8 @@
-//! Emits the rows of an updating stream that stand when their window closes.
+//! Emits the rows of an updating stream that remain when their window closes.
 //!
-//! Changes are summed up by window. A window closes in the epoch whose watermark reaches its end: the rows that remain of its changes leave
-//! then, and are never retracted. A change is late when its window closed in an *earlier* epoch: it is dropped and counted. State: the sums
-//! of open windows. A delta has the changes that came for them since the last delta.
+//! Changes are summed up by window. A window closes in the epoch whose watermark reaches its end: the rows that remain of its changes are
+//! emitted then, and are never retracted. A change is late when its window closed in an *earlier* epoch: it is dropped and counted. State:
+//! the sums of open windows. A delta has the changes that came for them since the last delta.
 
 use super::aggregate::push_sliced;
 use super::changelog::{ChangeBuffer, ChangelogState};

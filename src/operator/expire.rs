@@ -1,7 +1,7 @@
 //! Emits each row in the epoch in which it expires, and retracts it in the next one.
 //!
-//! A row is held until the watermark is so far ahead of it that no partner can come any more. A step that joins the row in the epoch in
-//! which it expires finds out whether it has ever met a partner. The end of the input expires all rows. State: the rows that are held, and
+//! A row is held until the watermark is so far ahead of it that no match can arrive any more. A step that joins the row in the epoch in
+//! which it expires finds out whether it has ever had a match. The end of the input expires all rows. State: the rows that are held, and
 //! those that were emitted and are not retracted yet; the watermark tells them apart.
 
 use super::changelog::ChangelogState;

@@ -1,9 +1,9 @@
 //! Window join: joins the rows of two inputs window by window.
 //!
-//! A window's pairs leave in the epoch whose watermark, the lesser of both inputs', reaches its end. A row is late when its window closed
-//! in an *earlier* epoch. A closed window is joined in slices, because it may have many more pairs than rows: one side is built into a hash
-//! table by key, the other probes it batch by batch. State: the rows of open windows. A delta has the rows that came since the last delta
-//! for windows that are still open.
+//! A window's pairs are emitted in the epoch whose watermark, the lesser of both inputs', reaches its end. A row is late when its window
+//! closed in an *earlier* epoch. A closed window is joined in slices, because it may have many more pairs than rows: one side is built into
+//! a hash table by key, the other probes it batch by batch. State: the rows of open windows. A delta has the rows that came since the last
+//! delta for windows that are still open.
 
 use super::batch_buffer::BatchBuffer;
 use super::panes::{Span, cut_by_span, event_times};
@@ -37,7 +37,7 @@ pub struct Join {
     open: BTreeMap<Span, [BatchBuffer; 2]>,
     /// Rows that came for the open windows since the last delta; None if the pipeline takes no deltas.
     unsaved: Option<BTreeMap<Span, [Vec<Batch>; 2]>>,
-    /// Windows that have closed and whose pairs have not left yet.
+    /// Windows that have closed and whose pairs have not been emitted yet.
     closed: VecDeque<[BatchBuffer; 2]>,
     working: Option<HashJoin>,
     /// The watermark of the last complete epoch: windows that end at or before it have closed.
@@ -185,7 +185,7 @@ pub(super) struct HashJoin {
     /// Rows that are still to probe the table.
     probes: VecDeque<Batch>,
     probe: Option<Probe>,
-    /// Place of the next row of the table to be checked for having found no partner.
+    /// Index of the next row of the table to check for being unmatched.
     leftover: usize,
 }
 
@@ -202,17 +202,17 @@ struct Table {
     starts: Vec<usize>,
     /// The batch and the row in it of each row, sorted by key.
     rows: Vec<(u32, u32)>,
-    /// By place in `rows`: true if the row has found a partner.
+    /// By place in `rows`: true if the row has found a match.
     matched: Vec<bool>,
 }
 
 /// A slice of rows that probe the table.
 struct Probe {
     rows: Batch,
-    /// The key number of each row; None for rows that can have no partner.
+    /// The key number of each row; None for rows that can have no match.
     keys: Vec<Option<usize>>,
     matched: Vec<bool>,
-    /// The next row to be joined, and how many of its partners are done.
+    /// The next row to be joined, and how many of its matches are done.
     at: (usize, usize),
 }
 
@@ -236,7 +236,7 @@ impl HashJoin {
         if idle(0) || idle(1) {
             return Ok(None);
         }
-        // semi, anti and mark joins emit a row of the first input once for all its partners, so the second input is the table
+        // semi, anti and mark joins emit a row of the first input once for all its matches, so the second input is the table
         let build_side = if kind.gives_pairs() && window[0].rows() < window[1].rows() { 0 } else { 1 };
         let [mut table, mut probes] = window;
         if build_side == 1 {
@@ -335,7 +335,7 @@ impl HashJoin {
                 _ => 0..0,
             };
             let from = partners.start + partner;
-            // without a condition one partner decides whether the row leaves
+            // without a condition, one match decides whether the row is emitted
             let wanted = if once && self.spec.condition.is_none() { 1 } else { BATCH_ROWS - pairs.probe.len() };
             let to = partners.end.min(from + wanted);
             pairs.table.extend(from..to);
@@ -361,7 +361,7 @@ impl HashJoin {
         Ok(Pairs { probe, table })
     }
 
-    /// Emits rows of the probe beside rows of the table, with NULL for a side that is missing. `marks` is added as the last column.
+    /// Emits rows of the probe joined with rows of the table, with NULL for a side that is missing. `marks` is added as the last column.
     fn push(
         &self,
         probe: Option<(&Batch, &[u32])>,
@@ -432,7 +432,7 @@ impl Table {
         let columns = columns_of(&rows, keys);
         let mut hashes = Vec::new();
         hash_keys(&columns, count, &mut hashes)?;
-        // often most rows have no partner: those whose hash is unknown are neither compared nor added to the keys of the table
+        // often most rows have no match: those whose hash is unknown are neither compared nor added to the keys of the table
         let likely = (0..count as u32).filter(|row| self.hashes.contains(&hashes[*row as usize]));
         let likely = UInt32Array::from_iter_values(likely);
         let columns: Result<Vec<ArrayRef>> =

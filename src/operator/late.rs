@@ -1,9 +1,9 @@
 //! Emits the late rows of windows, if a query asks for them. The aggregate itself only counts them.
 //!
 //! This step reads the same rows as the aggregate. It emits the late ones, each with the start and the end of the last window that it lies
-//! in, and the watermark that it met. For windows with fixed bounds the watermark of the previous epoch decides what is late. For sessions
-//! this step keeps their spans a second time, without results. So it and the aggregate always agree on what is late. State: these sessions,
-//! saved and restored like those of the aggregate.
+//! in, and the watermark at its arrival. For windows with fixed bounds the watermark of the previous epoch decides what is late. For
+//! sessions this step keeps their spans a second time, without results. So it and the aggregate always agree on what is late. State: these
+//! sessions, saved and restored like those of the aggregate.
 
 use super::aggregate::Bounds;
 use super::panes::{Span, event_times};
@@ -105,7 +105,7 @@ impl LateSessions {
         })
     }
 
-    /// Notes the keys of the sessions that had rows in the epoch.
+    /// Records the keys of the sessions that had rows in the epoch.
     fn note_keys(&mut self, joined: &MergedSessions) -> Result<()> {
         let mut first_rows: Vec<Option<(usize, usize)>> = vec![None; joined.parts.len()];
         let mut part_of = joined.part_of.iter();

@@ -9,8 +9,8 @@
 //! row, and it is evaluated once for the next rows of all of them.
 //!
 //! State: the waiting rows, and for each partition the rows since its earliest attempt at a match began. WITHIN bounds them; what attempts
-//! have mapped so far follows from these rows. A delta has the rows that came since the last delta and are still needed, and for each
-//! partition whose earliest attempt is another one its place in the order of rows.
+//! have mapped so far follows from these rows. A delta has the rows that came since the last delta and are still needed, and the new
+//! position of each partition's earliest attempt, if it has changed.
 
 mod navigation;
 mod partition;
@@ -144,7 +144,7 @@ impl MatchRecognize {
         let mut found = Found::default();
         let reads_others =
             self.spec.pattern.iter().flat_map(|variable| &variable.condition).any(|of| !of.reads.is_empty());
-        // conditions that read other rows are evaluated for several partitions at once, others need no company
+        // conditions that read other rows are evaluated for several partitions at once, the others need no batching
         let together = if reads_others { BATCH_ROWS } else { 1 };
         for partitions in active.chunks_mut(together) {
             self.run(partitions, &due, &mut found)?;
@@ -214,7 +214,8 @@ impl MatchRecognize {
             match &of.condition {
                 None => met.iter_mut().for_each(|met| *met |= bit),
                 Some(condition) if condition.reads.is_empty() => {
-                    // A row for which the condition fails with an error may never be asked about. If it is, the error comes then.
+                    // The result for a row on which the condition fails with an error may never be needed. If it is, the error is raised
+                    // then.
                     let Ok(holds) = condition.values[0].holds(rows) else { continue };
                     met.iter_mut().zip(holds).for_each(|(met, holds)| *met |= if holds { bit } else { 0 });
                 }

@@ -1,6 +1,6 @@
 //! Window functions over event time: `sum(x) OVER (PARTITION BY k ORDER BY ts …)`, where no frame goes beyond the current row.
 //!
-//! A row waits until the watermark has passed its time. By then all rows of its frame have come, so it leaves with results that stand. A
+//! A row waits until the watermark has passed its time. By then all rows of its frame have arrived, so it is emitted with final results. A
 //! row that comes when the watermark had passed its time in an *earlier* epoch is late.
 //!
 //! State: the waiting rows, and of each key the past rows that frames may still contain; the watermark tells them apart. A delta has the
@@ -111,7 +111,7 @@ struct Running {
     /// Numbers that can be used again. All numbers from `next` on are unused, too.
     free: Vec<u32>,
     next: u32,
-    /// The watermark at which past rows are next looked through for those that no frame contains.
+    /// The watermark at which the next sweep removes past rows that no frame contains.
     sweep_at: Micros,
     /// The watermark of the last complete epoch.
     mark: Watermark,

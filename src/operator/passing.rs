@@ -1,6 +1,6 @@
 //! Emits each row in the epoch in which it comes, and retracts it in the next one.
 //!
-//! A step that joins it meets what the other input holds in that epoch. A further column, which changes from one epoch to the next, tells
+//! A join thus matches the row against the other input as of that epoch. A further column, which changes from one epoch to the next, tells
 //! equal rows apart: else a retraction would cancel the same row of the next epoch. State: the rows of the last epoch.
 
 use super::changelog::ChangelogState;

@@ -1,7 +1,7 @@
 //! Top-N per window: the first rows of each key in each window, with their row numbers.
 //!
-//! A window's rows leave in the epoch whose watermark reaches its end; a row is late when its window closed in an *earlier* epoch. Rows
-//! that ORDER BY does not tell apart are compared by all their columns, so the output does not depend on the order in which rows came.
+//! A window's rows are emitted in the epoch whose watermark reaches its end; a row is late when its window closed in an *earlier* epoch.
+//! Rows that ORDER BY does not tell apart are compared by all their columns, so the output does not depend on the order in which rows came.
 //! State: for each open window the first rows of each key, and up to as many again, or a batch, that are not compared with them yet. A
 //! delta has the first of the rows that came since the last delta, for each open window; until then these rows are kept twice.
 

@@ -2,7 +2,7 @@
 //!
 //! Each call of [`Segments::put`] adds a segment. Segments of similar size are merged, so their count grows with the logarithm of the
 //! state. All are rewritten when more than half of their rows are replaced or removed. Any row can be read by its number at any time. After
-//! [`Segments::track`] they also note which numbers got a row since they were last asked, as a flag for each number and as a list.
+//! [`Segments::track`] they also record which numbers got a row since the changes were last taken, as a flag for each number and as a list.
 
 use crate::batch::{column_bytes, from_arrow};
 use crate::error::Result;
@@ -67,7 +67,7 @@ impl Segments {
         (0..self.places.len() as u32).filter(|number| self.places[*number as usize] != NOWHERE).collect()
     }
 
-    /// Starts noting which numbers get a row.
+    /// Starts recording which numbers get a row.
     pub fn track(&mut self) {
         self.changes.get_or_insert_default();
     }
@@ -95,7 +95,7 @@ impl Segments {
         self.restore(numbers, columns)
     }
 
-    /// As [`Segments::put`], but without noting a change.
+    /// As [`Segments::put`], but without recording a change.
     pub fn restore(&mut self, numbers: Vec<u32>, columns: Vec<ArrayRef>) -> Result<()> {
         if numbers.is_empty() {
             return Ok(());

@@ -2,9 +2,9 @@
 //!
 //! The aggregation has two halves, around the exchange, as for other windows. [`PreSessions`] makes the partial sessions of one epoch.
 //! [`SessionAggregate`] merges them by key with the open sessions; a partial session that overlaps two open ones merges these, too. A
-//! session's results leave in the epoch whose watermark reaches its end. [`open`] decides which spans are one session, and which are late.
-//! State: the span of each open session, and in [`Segments`] its key and partial results. A delta has the present state of the sessions
-//! that changed since the last delta. It does not list closed ones; [`open`] says why.
+//! session's results are emitted in the epoch whose watermark reaches its end. [`open`] decides which spans are one session, and which are
+//! late. State: the span of each open session, and in [`Segments`] its key and partial results. A delta has the present state of the
+//! sessions that changed since the last delta. It does not list closed ones; [`open`] explains why.
 
 pub mod open;
 

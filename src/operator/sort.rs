@@ -1,4 +1,4 @@
-//! Sorts the rows of each epoch by `ORDER BY`: the last step before a sink whose results leave once, at the end of the input.
+//! Sorts the rows of each epoch by `ORDER BY`: the last step before a sink whose results are emitted once, at the end of the input.
 //!
 //! To a pipeline an epoch is a set, so no step relies on the order of rows; only the reader of the output does. All rows come to one
 //! worker.
@@ -22,7 +22,7 @@ pub struct Sort {
 }
 
 impl CustomOperator for Sort {
-    // the name leaves out the order, so that any order can go on from a checkpoint: nothing is kept from one epoch to the next
+    // the name leaves out the order, so that any order can resume from a checkpoint: nothing is kept from one epoch to the next
     fn name(&self) -> &str {
         "sort"
     }

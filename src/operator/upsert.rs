@@ -56,7 +56,7 @@ pub struct Upsert {
     untracked_saved: bool,
 }
 
-/// The state of a step that goes on from a checkpoint without rows: every key group may have untracked rows.
+/// The state of a step that resumes from a checkpoint without rows: every key group may have untracked rows.
 pub fn untracked() -> Result<Delta> {
     let mut numbers = BTreeMap::new();
     let mut next = 0_i64;

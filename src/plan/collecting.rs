@@ -15,7 +15,7 @@ pub struct Keeping {
     pub ttl: Option<Ttl>,
     /// The epochs around its expiry in which a row is present.
     pub there: PresentEpochs,
-    /// Sources whose watermark counts beside that of the input, because rows that match these come from them.
+    /// Sources whose watermarks count in addition to the input's, because matching rows come from them.
     pub beside: Vec<StepId>,
 }
 
@@ -25,7 +25,7 @@ pub enum PresentEpochs {
     /// All epochs before that one. Results made of the row are retracted then.
     #[default]
     Before,
-    /// Also in that epoch: the row meets all rows of it. No result is retracted then, because no match can come any more.
+    /// Also in that epoch: the row is joined with all of its rows. No result is retracted then, because no match can come any more.
     Through,
     /// Only that epoch. Whether the row has found a match is final then.
     Last,

@@ -174,7 +174,7 @@ impl Plan {
         match (sink.delivery, sink.sink.staging()) {
             (Delivery::ExactlyOnce, Some(staging)) if staging.repeats() => ("idempotent", staging.how()),
             (Delivery::ExactlyOnce, Some(staging)) => ("exactly once", staging.how()),
-            // no plan has it: the planner requires staging for exactly once
+            // unreachable: the planner requires staging for exactly once
             (Delivery::ExactlyOnce, None) => ("exactly once", "the connector does not say how"),
             (Delivery::AtLeastOnce, None) => ("at least once", "the connector writes rows as they come"),
             (Delivery::AtLeastOnce, Some(_)) if self.settings.checkpoint_store.is_none() => {

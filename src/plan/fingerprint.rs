@@ -1,6 +1,7 @@
 //! The fingerprint of a plan: equal in every process that planned the same text.
 //!
-//! Stored state finds its step by these texts, too. So the names of the types and fields that are written with `{:?}` must stay.
+//! Stored state is matched with its step by these texts, too. So the `Debug` text of everything that is written with `{:?}` must not
+//! change.
 
 use super::{Action, Aggregation, Plan, Reduction, Settings, Stage, Step, Transform};
 use crate::connector::Gives;

@@ -1,5 +1,5 @@
-//! Matching of stored state with steps: a step restores the state of one that did the same with the same columns, whatever else its plan
-//! did.
+//! Matches stored state with steps: a step restores the state of one with the same operation and columns, regardless of the rest of the
+//! plan.
 //!
 //! A checkpoint stores two digests beside each state. The first describes the state: a step restores only a state with the same digest.
 //! The second describes the rows that the state is made of: their tables, filters and computed columns. It finds the state of a step
@@ -100,7 +100,7 @@ impl Plan {
                     written(writeln!(text, "  newest by {:?} {}", column.name(), column.data_type()));
                 }
             }
-            // the other steps, and the watermarks that this one follows because of them, make no other state
+            // other steps, and the watermarks that this one follows because of them, do not affect its identity
             Action::CollectionInput(keeping) => {
                 written(writeln!(text, "  keep {:?} {:?}", keeping.ttl, keeping.there));
                 self.columns_around(step, &mut text);
@@ -174,7 +174,7 @@ impl Lineage {
     }
 }
 
-/// Description of what `transform` does to rows, but for the choice of columns.
+/// Description of what `transform` does to rows, except for the choice of columns.
 fn computed(transform: &Transform) -> String {
     match transform {
         Transform::Filter(keep) => format!(" filter {keep}"),
@@ -197,7 +197,7 @@ fn read_by(spec: &Aggregation) -> Result<BTreeSet<usize>> {
     Ok(read.into_inner())
 }
 
-/// `spec` for an input whose column `n` stands at index `to(n)`.
+/// `spec` for an input whose column `n` is at index `to(n)`.
 fn moved(spec: &Aggregation, to: &dyn Fn(usize) -> usize) -> Result<Aggregation> {
     let column = |place: usize, name: &str| Expr::column(name, to(place));
     let keys = spec.keys.iter().map(|(key, field)| Ok((key.replace_columns(column)?, Arc::clone(field))));
@@ -288,7 +288,7 @@ impl Identity {
         takes.then(|| self.columns.iter().filter(|column| there(column).is_none()).collect())
     }
 
-    /// True if a step that was called `name` may be this one, as far as names tell.
+    /// True if a step that was called `name` may be this one, judging by names alone.
     pub fn may_be(&self, name: &str) -> bool {
         let name = unnumbered(name);
         name == unnumbered(&self.name) || self.direct_name.as_deref() == Some(name)

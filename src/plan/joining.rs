@@ -1,4 +1,4 @@
-//! Joins of two inputs: window by window, with a table that ends, as of a time, or over collections.
+//! Joins of two inputs: window by window, with a bounded table, as of a time, or over collections.
 
 use super::Route;
 use crate::connector::Lookup;
@@ -6,16 +6,16 @@ use crate::expr::Expr;
 use arrow::datatypes::SchemaRef;
 use std::sync::Arc;
 
-/// `a JOIN b ON …`: rows of the first input beside rows of the second.
+/// `a JOIN b ON …`: rows of the first input paired with rows of the second.
 #[derive(Debug, Clone)]
 pub struct JoinStep {
-    /// The join kind, which decides the rows that leave.
+    /// The join kind, which decides the rows that are emitted.
     pub kind: JoinKind,
     /// Scope of the join: the rows that are compared.
     pub scope: JoinScope,
     /// Keys and output columns of the first and the second input.
     pub sides: [JoinSide; 2],
-    /// Condition on pairs, beside equal keys.
+    /// Residual condition on pairs with equal keys.
     pub condition: Option<JoinCondition>,
     /// True if NULL equals NULL in the keys, as in INTERSECT and EXCEPT.
     pub nulls_equal: bool,
@@ -26,9 +26,9 @@ pub struct JoinStep {
 pub enum JoinScope {
     /// Rows of the same window, once it has closed.
     InWindows([WindowBounds; 2]),
-    /// Rows of one input with all rows of the other, a table that ends. They wait for its end.
+    /// Rows of one input with all rows of the other, a bounded table. They wait for its end.
     WithTable {
-        /// Index of the input that is the table. Its unmatched rows do not leave.
+        /// Index of the input that is the table. Its unmatched rows are not emitted.
         table: usize,
     },
     /// As-of join: each row of the first input with the newest row that the second input has for its key at its time.
@@ -57,8 +57,8 @@ pub struct WindowBounds {
     pub end: usize,
 }
 
-/// `a JOIN b FOR SYSTEM_TIME AS OF PROCTIME() ON …`: each row beside the rows that an outside table has for its key at the time of the
-/// lookup.
+/// `a JOIN b FOR SYSTEM_TIME AS OF PROCTIME() ON …`: each row paired with the rows that an external table has for its key at the time of
+/// the lookup.
 #[derive(Clone)]
 pub struct LookupStep {
     /// The table's name.
@@ -73,11 +73,11 @@ pub struct LookupStep {
     pub keys: Vec<usize>,
     /// Output columns: those of the input, then those of the table.
     pub output: [Vec<usize>; 2],
-    /// Condition on pairs, beside equal keys.
+    /// Residual condition on pairs with equal keys.
     pub condition: Option<JoinCondition>,
 }
 
-/// Kind of a join: the rows that leave.
+/// Join type, which determines the rows that are emitted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JoinKind {
     /// Pairs.
@@ -96,16 +96,16 @@ pub enum JoinKind {
     Mark,
     /// `INTERSECT ALL`: each row as often as both inputs have it. The keys are all columns.
     Common,
-    /// `EXCEPT ALL`: each row as often as the first input has it more often than the second. The keys are all columns.
+    /// `EXCEPT ALL`: each row with its multiplicity in the first input minus that in the second. The keys are all columns.
     Excess,
 }
 
 /// One input of a join; columns are indexes into it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinSide {
-    /// Key columns, in the order of the other input's. A row with NULL in one has no match, but for [`JoinStep::nulls_equal`].
+    /// Key columns, in the order of the other input's. A row with NULL in one has no match, except for [`JoinStep::nulls_equal`].
     pub keys: Vec<usize>,
-    /// Columns of this input that leave. In the output those of the first input come first.
+    /// Columns of this input that are emitted. In the output those of the first input come first.
     pub output: Vec<usize>,
 }
 
@@ -136,17 +136,17 @@ impl JoinKind {
         }
     }
 
-    /// True if pairs leave, not rows of the first input alone.
+    /// True if pairs are emitted, not rows of the first input alone.
     pub fn gives_pairs(self) -> bool {
         matches!(self, JoinKind::Inner | JoinKind::Left | JoinKind::Right | JoinKind::Full)
     }
 
-    /// True if it matters how often equal rows are there.
+    /// True if the multiplicity of rows matters.
     pub fn is_multiset(self) -> bool {
         matches!(self, JoinKind::Common | JoinKind::Excess)
     }
 
-    /// True if unmatched rows of input `side` leave.
+    /// True if unmatched rows of input `side` are emitted.
     pub fn gives_unmatched(self, side: usize) -> bool {
         match self {
             JoinKind::Inner | JoinKind::Semi | JoinKind::Common => false,

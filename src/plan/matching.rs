@@ -110,7 +110,7 @@ impl Matching {
         if self.keys.is_empty() { Route::Single } else { Route::Key(self.keys.clone()) }
     }
 
-    /// Refuses patterns whose matches would have no end, no rows, or no row to go on from.
+    /// Refuses patterns whose matches would have no end, no rows, or no row to resume from.
     pub fn check(&self) -> Result<()> {
         if self.pattern.len() > VARIABLES_MAX {
             let wrong = format!("the pattern has {} variables; {VARIABLES_MAX} are the most", self.pattern.len());

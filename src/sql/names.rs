@@ -1,7 +1,7 @@
-//! Names to meaning, the second stage: the catalog, and what a query can name or say.
+//! Name resolution, the second stage: the catalog, and the names and syntax that a query can use.
 //!
-//! DataFusion's planner looks up tables, functions and types in the [`Catalog`]. What it does not know has a file each: how the syntax is
-//! rewritten for that planner, and which node of the logical plan it becomes.
+//! DataFusion's planner looks up tables, functions and types in the [`Catalog`]. Each construct that it does not support has a file, which
+//! defines how the syntax is rewritten for that planner, and which node of the logical plan it becomes.
 
 mod aggregate_syntax;
 pub(super) mod arithmetic;

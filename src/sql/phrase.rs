@@ -45,7 +45,8 @@ impl Phrase {
         Phrase { text, places }
     }
 
-    /// `text` that is not in the definition: all its characters get the place `at`, which is what the front end says it about.
+    /// `text` that is not in the definition: all its characters get the place `at`, that of the part of the definition for which the front
+    /// end generates it.
     pub fn at(text: impl Into<String>, at: At) -> Self {
         let text = text.into();
         let places = vec![at; text.chars().count() + 1];
@@ -234,8 +235,7 @@ impl<'a> Sentence<'a> {
 
     /// Parses the query.
     ///
-    /// # Errors
-    /// All mistakes in the phrases, each at its place.
+    /// # Errors All errors in the phrases, each at its place.
     pub(super) fn query(self) -> Result<Box<Query>, Vec<Error>> {
         let Sentence { text, at, tokens, mut wrong } = self;
         if wrong.is_empty() {

@@ -72,9 +72,9 @@ pub(super) struct Query {
     pub printed: bool,
     /// True for EMIT FINAL: aggregates without windows emit once, at the end of the input.
     pub emit_final: bool,
-    /// The place of its ORDER BY without LIMIT: all results leave at the end of the input, in that order.
+    /// The place of its ORDER BY without LIMIT: all results are emitted at the end of the input, in that order.
     pub sorted: Option<Location>,
-    /// True for EMIT ON WINDOW CLOSE: results leave when their windows close and are never retracted.
+    /// True for EMIT ON WINDOW CLOSE: results are emitted when their windows close and are never retracted.
     pub emit_on_close: bool,
     /// True for EMIT CHANGES: results do not wait for windows to close.
     pub emit_changes: bool,
@@ -166,10 +166,9 @@ pub(super) struct Planner<'a> {
     lookup_tables: BTreeMap<String, LookupTable>,
     /// Number of readers of each distinct part, in all queries.
     uses: HashMap<LogicalPlan, usize>,
-    /// Parts that are lowered already, by whether their aggregates emit only at the end of the input, and by what is asked of their
-    /// windows.
+    /// Parts that are lowered already, by whether their aggregates emit only at the end of the input, and by their window options.
     lowered: HashMap<(LogicalPlan, bool, WindowOptions), Stream>,
-    /// The steps that keep rows for collections, by the step whose rows they are, how they keep them, and how far event time lags there.
+    /// The steps that keep rows for collections, by input step, retention and watermark lag.
     collection_inputs: HashMap<(StepId, Keeping, Micros), StepId>,
     /// The recursions that are being lowered, innermost last: name, and the rows of the previous round.
     rounds: Vec<(String, Stream)>,
@@ -288,7 +287,7 @@ impl<'a> Planner<'a> {
         self.steps.len() - 1
     }
 
-    /// Lag of event time behind step `id`, compared with that of its sources: its rows may be so much older than their epoch's watermark.
+    /// Lag of event time after step `id`, compared with that of its sources: its rows may be so much older than their epoch's watermark.
     fn watermark_lag(&self, id: StepId) -> Micros {
         self.steps[id].lateness.max(self.window_options.lateness)
     }

@@ -1,6 +1,6 @@
 //! Queries to logical plans, the third stage: syntax is rewritten, DataFusion plans it with the catalog's names, and optimises.
 //!
-//! A query with mistakes is planned again without the first one, so that all are reported.
+//! A query with errors is planned again without the first one, so that all are reported.
 
 mod arrival;
 mod failing_expr;
@@ -66,8 +66,7 @@ impl<'a> Queries<'a> {
 
     /// Plans a query, without optimising it.
     ///
-    /// # Errors
-    /// Every mistake that does not follow from another one, as far as they can be told apart: at most [`MISTAKES_MAX`].
+    /// # Errors Every error that does not follow from another one, as far as they can be told apart: at most [`MISTAKES_MAX`].
     pub fn plan(&self, query: &ast::Query, start: Location) -> Result<LogicalPlan> {
         let mut query = *self.with_rewritten_syntax(query);
         hints::rewrite(&mut query, self.text)?;
@@ -113,7 +112,7 @@ impl<'a> Queries<'a> {
         query
     }
 
-    /// Plans `query`. An error is the first mistake that is found.
+    /// Plans `query`, up to the first error.
     fn planned(&self, query: &ast::Query, start: Location) -> Result<LogicalPlan, Box<Mistake>> {
         if let Some((error, span)) = refuse::refuse(query, self.catalog, self.text) {
             let error = self.text.error_over(error, span);
@@ -197,11 +196,11 @@ const MISTAKES_MAX: usize = 10;
 struct Mistake {
     error: Error,
     place: Option<Span>,
-    /// True if it may only follow from the NULL that has replaced an earlier mistake.
+    /// True if it may only follow from the NULL that has replaced an earlier error.
     follows: bool,
 }
 
-/// True if DataFusion's error may be due to a NULL that has replaced an earlier mistake.
+/// True if DataFusion's error may be due to a NULL that has replaced an earlier error.
 fn follows_from_null(error: &DataFusionError) -> bool {
     match error.find_root() {
         DataFusionError::SchemaError(error, _) => match error.as_ref() {

@@ -1,7 +1,7 @@
 //! Declares tables, views and inserts of a definition that is not SQL text: the planner's interface for other front ends.
 //!
-//! Each call plans at once and does not depend on the others. So a front end can go on after a mistake and report all of them. The
-//! resulting plan is that of the same statements in SQL.
+//! Each call plans at once and does not depend on the others. So a front end can go on after an error and report all of them. The resulting
+//! plan is that of the same statements in SQL.
 
 use super::describe::tables::{Facts, Relation, RelationKind, note_uses, view_relation};
 use super::phrase::{Phrase, Sentence};
@@ -117,8 +117,7 @@ impl<'a> Relations<'a> {
 
     /// Declares a table.
     ///
-    /// # Errors
-    /// All mistakes that can be told apart.
+    /// # Errors All errors that can be told apart.
     pub fn table(&mut self, parts: &Table) -> Result<(), Vec<Error>> {
         let text = self.session.text;
         let mut wrong = Vec::new();

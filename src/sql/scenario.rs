@@ -287,10 +287,10 @@ struct Found<'a> {
 }
 
 impl Found<'_> {
-    /// Notes a statement of the pipeline. Refuses it after the first test.
+    /// Records a statement of the pipeline. Refuses it after the first test.
     fn definition(&mut self, words: &[TokenWithSpan], first: Span) -> Result<()> {
         self.here.get_or_insert(first);
-        // `settings` reports statements that may not stand beside USE PIPELINE
+        // `settings` reports statements that are not allowed together with USE PIPELINE
         if self.cases.is_empty() || (self.file.is_some() && !is_words(words, &["SET"])) {
             return Ok(());
         }

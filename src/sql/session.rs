@@ -1,4 +1,4 @@
-//! Statements, one after the other: what they declare and set, the queries that they are, and the steps of the whole pipeline.
+//! Processes statements in order: declarations, settings and queries, and then the steps of the whole pipeline.
 
 pub(super) mod functions;
 pub(super) mod inserts;
@@ -99,7 +99,7 @@ impl<'a> Session<'a> {
         Queries { text: self.text, catalog: &self.catalog }
     }
 
-    /// Applies the SETs among `statements`, then `overrides`, as `--set key=value` gives them. Returns what is wrong with them.
+    /// Applies the SETs among `statements`, then `overrides`, as `--set key=value` gives them. Returns their errors.
     pub fn set(&mut self, statements: &[Statement], overrides: &[(String, String)]) -> Vec<Error> {
         let given = statements.iter().filter_map(|statement| match &statement.kind {
             Kind::Set { key, value } => Some((key, value)),
@@ -119,7 +119,7 @@ impl<'a> Session<'a> {
         wrong.extend(zone.and_then(|zone| self.set_time_zone(zone).err()));
         let mut keys = given.map(|(key, _)| key).chain(overrides.iter().map(|(key, _)| key));
         if dialect == Dialect::Flink && !keys.any(|key| settings::bounds_state(key)) {
-            // as in Flink, where a join of endless tables keeps all rows unless it is told otherwise
+            // as in Flink, where a join of unbounded tables keeps all rows by default
             self.settings.unbounded_state = true;
         }
         wrong
@@ -159,7 +159,7 @@ impl<'a> Session<'a> {
         names.0.keys().any(|name| self.broken.contains(name))
     }
 
-    /// Refuses a name that is declared already. True if the statement is to be passed over, as it has IF NOT EXISTS.
+    /// Refuses a name that is declared already. True if the statement is to be skipped, as it has IF NOT EXISTS.
     fn refuse_taken(&self, name: &Ident, start: Location, if_not_exists: bool) -> Result<bool> {
         let key = normal(name);
         match self.is_declared(&key) {

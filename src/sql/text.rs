@@ -1,6 +1,6 @@
-//! Text to statements, the first stage: what was written, as trees.
+//! Parsing, the first stage: SQL text to syntax trees of statements.
 //!
-//! A name has no meaning here yet, and DataFusion is not known.
+//! Names are not resolved yet, and this stage does not use DataFusion.
 
 mod alter_table;
 mod bare_values;
@@ -57,7 +57,7 @@ pub(super) enum Kind {
     Insert(Insert),
     /// `SET 'key' = 'value'`.
     Set { key: String, value: OptionText },
-    /// A statement that has a purpose in Flink and none here: the text says so, for EXPLAIN.
+    /// A statement of Flink that has no effect here, with a note for EXPLAIN.
     Noted(String),
     /// `EXPLAIN` of an INSERT or a SELECT.
     Explain(Insert),
@@ -66,8 +66,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// The name of the table or view that the statement declares. A function's name has `()` behind it, as a table may have the same
-    /// name.
+    /// The name of the table or view that the statement declares. A function's name has `()` after it, as a table may have the same name.
     pub fn declares(&self) -> Option<String> {
         match self {
             Kind::CreateTable(table) => Some(normal(&table.name)),

@@ -36,7 +36,7 @@ const VIEWS: &str = "memory";
 
 /// A planned query of views.
 pub struct ViewQuery {
-    /// The steps. The only sink takes the rows of the result, unsorted. Behind the result's columns they have those to sort by.
+    /// The steps. The only sink takes the rows of the result, unsorted. After the result's columns they have those to sort by.
     pub plan: Plan,
     /// The names of the result's columns.
     pub columns: Vec<String>,
@@ -59,8 +59,8 @@ pub fn plan_view_query(text: Text, views: &[(String, SchemaRef)], connectors: &d
     })
 }
 
-/// A field for each placeholder in the SELECT `text` whose type follows from its context. A wrong query has none: its mistakes are
-/// reported when it is planned with values.
+/// A field for each placeholder in the SELECT `text` whose type follows from its context. A wrong query has none: its errors are reported
+/// when it is planned with values.
 pub(crate) fn view_query_parameters(text: Text, views: &[(String, SchemaRef)], connectors: &dyn Connectors) -> Schema {
     let infer = |session: &Session, query: &ast::Query, _| {
         let plan = session.queries().logical(&session.queries().with_rewritten_syntax(query));
@@ -208,7 +208,7 @@ impl Session<'_> {
         {
             query = inner; // parentheses around all of it
         }
-        // reports all mistakes but those in ORDER BY and LIMIT
+        // reports all errors but those in ORDER BY and LIMIT
         let bare = ast::Query { order_by: None, limit_clause: None, fetch: None, ..query.clone() };
         let mut plan = self.queries().plan(&bare, start)?;
         refuse_volatile_calls(&plan).map_err(|error| self.queries().located(error, query, start))?;

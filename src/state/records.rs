@@ -57,7 +57,7 @@ impl TokenRange {
         TokenRange { first, last: if n + 1 == parts { self.last } else { first + width - 1 } }
     }
 
-    /// Those of the `sorted` tokens that are in the range.
+    /// Selects the `sorted` tokens that are in the range.
     pub fn select(self, sorted: &[Token]) -> &[Token] {
         let sorted = &sorted[sorted.partition_point(|token| *token < self.first)..];
         &sorted[..sorted.partition_point(|token| *token <= self.last)]
@@ -123,13 +123,13 @@ impl Records {
         start..*next
     }
 
-    /// Sorts records that were added in any order. Those of a token keep theirs.
+    /// Sorts records that were added in any order. The sort is stable.
     pub fn sorted(self) -> Records {
         if self.tokens.is_sorted() {
             return self;
         }
         let mut order: Vec<(Token, usize)> = self.tokens.iter().copied().zip(0..).collect();
-        // the stable sort is linear for a few sorted stretches: restored keys, then new ones
+        // the stable sort is linear for a few sorted runs: restored keys, then new ones
         order.sort_by_key(|(token, _)| *token);
         let mut sorted = Records::with_room_for(std::slice::from_ref(&self));
         order.into_iter().for_each(|(token, n)| sorted.push(token, self.record(n)));

@@ -61,8 +61,8 @@ struct SplitProgress {
 }
 
 impl TestInput {
-    /// The rows of `script` for `subject`, each table's dealt to `splits` splits. With `chance` the rows of an epoch are shuffled within
-    /// each split. Of a table with a PRIMARY KEY, the rows with the same key stay in one split and in their order.
+    /// The rows of `script` for `subject`, each table's distributed over `splits` splits. With `chance` the rows of an epoch are shuffled
+    /// within each split. Of a table with a PRIMARY KEY, the rows with the same key stay in one split and in their order.
     pub fn new(
         subject: &Subject,
         script: &Script,
@@ -175,7 +175,7 @@ fn keys(rows: &Batch, read: &Read) -> Result<Vec<Option<Key>>> {
     Ok(keys.collect())
 }
 
-/// Deals rows to splits in turn, but rows with the same key always to the same split.
+/// Assigns rows to splits round-robin, but rows with the same key always to the same split.
 fn distribute(keys: &[Option<Key>], splits: usize, chance: Option<&mut StdRng>) -> Vec<Vec<u32>> {
     let mut shares: Vec<Vec<u32>> = vec![Vec::new(); splits];
     for (row, key) in (0_u32..).zip(keys) {
@@ -208,7 +208,7 @@ fn shuffle(rows: &mut [u32], keys: &[Option<Key>], chance: &mut StdRng) {
 
 impl TableInput {
     fn progress(&self) -> MutexGuard<'_, Vec<SplitProgress>> {
-        // a panic leaves the progress of splits whole
+        // a panic leaves the progress of splits consistent
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

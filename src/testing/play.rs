@@ -1,4 +1,4 @@
-//! One run of a test: workers that move one at a time, a clock that the test moves, and perhaps crashes.
+//! One run of a test: workers that are stepped one at a time, a clock that the test advances, and perhaps crashes.
 //!
 //! ```text
 //! release an epoch's rows ─▶ all read ─▶ the clock moves: the epoch closes ─▶ complete: its changes are taken out
@@ -168,7 +168,7 @@ impl Generation<'_> {
         self.step_until(|sim| sim.complete() > epoch)
     }
 
-    /// Moves workers until `checkpoint` is committed.
+    /// Steps workers until `checkpoint` is committed.
     fn commit(&mut self, store: &Store, checkpoint: Option<u64>) -> Result<()> {
         let Some(checkpoint) = checkpoint else { return Ok(()) };
         self.steps_left = None;
@@ -219,7 +219,7 @@ struct Collected(Arc<Mutex<Vec<(String, Batch)>>>);
 
 impl Collected {
     fn lock(&self) -> MutexGuard<'_, Vec<(String, Batch)>> {
-        // a panic leaves the batches whole
+        // a panic leaves the batches consistent
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -198,7 +198,7 @@ fn unknown<'a>(name: &Named, done: &str, known: impl Iterator<Item = &'a String>
 
 /// The views of the definition that the tests read, each once.
 fn views<'a>(scenario: &'a Scenario, definition: Text, connectors: &dyn Connectors) -> Vec<&'a Named> {
-    // mistakes in the definition are reported when it is planned
+    // errors in the definition are reported when it is planned
     let Ok(relations) = sql::relations(definition, connectors) else { return Vec::new() };
     let mut views: Vec<&Named> = Vec::new();
     for deed in scenario.cases.iter().flat_map(|case| &case.statements) {

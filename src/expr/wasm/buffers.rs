@@ -62,7 +62,7 @@ impl Packed {
 }
 
 fn aligned(bytes: usize) -> usize {
-    // an empty buffer takes room, too, so that its address is neither 0 nor that of another one
+    // an empty buffer takes space, too, so that its address is neither 0 nor that of another one
     bytes.max(1).next_multiple_of(ALIGNMENT)
 }
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 /// Number of groups whose results are requested in one call.
 const GROUPS_AT_ONCE: usize = 8192;
 
-/// Maximum number of appended pieces, because reading states has to go through all of them.
+/// Maximum number of appended chunks, because reading states has to go through all of them.
 const PIECES_MAX: usize = 64;
 
 /// The guest and the types that all accumulators of a function share.
@@ -31,11 +31,11 @@ pub(super) struct Shape {
 /// The states of all groups, on the host.
 pub(super) struct Groups {
     shape: Arc<Shape>,
-    /// For each group the piece that has its state, and the row in it. New groups point to row 0 of piece 0, which is NULL in all columns,
+    /// For each group the chunk that has its state, and the row in it. New groups point to row 0 of chunk 0, which is NULL in all columns,
     /// over zeros.
     places: Vec<(usize, usize)>,
     pieces: Vec<Vec<ArrayRef>>,
-    /// The number of rows in all pieces.
+    /// The number of rows in all chunks.
     rows: usize,
 }
 

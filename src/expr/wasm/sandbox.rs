@@ -108,7 +108,7 @@ pub(super) struct Instance {
 pub(super) enum Failure {
     /// The guest trapped, or reported a failure.
     Guest(wasmtime::Error),
-    /// The guest returned something invalid, or the mistake is ours.
+    /// The guest returned something invalid, or the host failed.
     Ours(Error),
 }
 

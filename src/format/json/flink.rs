@@ -1,4 +1,4 @@
-//! Values that Flink writes otherwise: BYTES in base64, and times without zeros at the end, those of a TIMESTAMP_LTZ with `Z`.
+//! Values that Flink encodes differently: BYTES in base64, and times without zeros at the end, those of a TIMESTAMP_LTZ with `Z`.
 
 use arrow::array::{Array, AsArray, BinaryArray, PrimitiveArray};
 use arrow::datatypes::{DataType, FieldRef, TimeUnit, TimestampMicrosecondType};

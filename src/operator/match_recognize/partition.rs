@@ -142,7 +142,7 @@ impl Partition {
         self.settle(time, spec, found)
     }
 
-    /// Lets attempts fail that began too long before `time`, which no further row will be older than.
+    /// Fails the attempts that began too long before `time`. No further row will be older than `time`.
     pub fn expire(&mut self, time: Micros, spec: &Matching, found: &mut Found) -> Result<()> {
         let Some(within) = spec.within else { return Ok(()) };
         // one by one: a match that becomes certain when an earlier attempt fails may end other attempts

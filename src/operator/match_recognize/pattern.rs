@@ -29,8 +29,8 @@ impl Thread {
         &self.counts
     }
 
-    /// The variables whose conditions decide about the next row, given that those in `known` have been checked and `met` are the ones that
-    /// it meets.
+    /// The variables whose conditions must be evaluated for the next row. Those in `known` are evaluated already, and `met` are those that
+    /// held.
     pub fn asks(&self, pattern: &[Variable], known: Variables, met: Variables) -> Variables {
         let mut asked = 0;
         let (mut at, mut count) = (self.at, self.counts[self.at]);

@@ -21,7 +21,7 @@ use std::collections::BinaryHeap;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Stands for no session and for no key.
+/// Sentinel for no session and no key.
 const NONE: u32 = u32::MAX;
 
 /// Keys without a session that may always be kept, so that a small table of keys is not rebuilt all the time.

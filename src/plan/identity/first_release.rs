@@ -1,7 +1,7 @@
 //! Digests that the first release, commit 7cd9b95, stored beside a state.
 //!
-//! There was one digest for each state. It contained the indexes of columns in the rows of their table, which depended on the columns
-//! that all queries of the pipeline read. Today's plan does not tell these, so all possible indexes are tried.
+//! There was one digest for each state. It contained the indexes of columns in the rows of their table, which depended on the columns that
+//! all queries of the pipeline read. The current plan does not determine them, so all possible indexes are tried.
 
 use super::super::fingerprint::{Hasher, aggregation, fields};
 use super::super::{Action, Aggregation, OutputColumn, Plan, Step, StepId, Transform};
@@ -25,16 +25,16 @@ const OPEN: usize = 4_000_000_000;
 pub(super) enum FirstReleaseState {
     /// Identical to today's text.
     Same,
-    /// One of these texts, in which some column indexes are unknown. They are in rising order.
+    /// One of these texts, in which some column indexes are unknown. They are in ascending order.
     Numbers(Vec<Template>),
     /// The newest rows of each key, with some of these columns. `rows` is the schema of the step, `changes` that of its input.
     Columns { key: Vec<usize>, rows: SchemaRef, changes: SchemaRef },
 }
 
-/// A text with unknown numbers, which are in rising order.
+/// A text with unknown numbers, which are in ascending order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Template {
-    /// Pieces of the text. Behind each but the last stands the unknown that `numbers` has at the same index.
+    /// Fragments of the text. Each but the last is followed by the unknown that `numbers` has at the same index.
     texts: Vec<String>,
     numbers: Vec<usize>,
     /// Number of different unknowns.
@@ -76,8 +76,8 @@ impl Plan {
         Ok(FirstReleaseState::Numbers(vec![Template::of(&text, count)]))
     }
 
-    /// The output that aggregate `id` would have if only one of the steps that read it did, for each of them: the columns that this one
-    /// reads, or the same with the names that it gives them.
+    /// For each step that reads aggregate `id`, the aggregate's output if that step were its only reader: the columns that the step reads,
+    /// with or without its names for them.
     fn given_to_one(&self, id: StepId, spec: &Aggregation) -> Vec<(Vec<OutputColumn>, SchemaRef)> {
         let schema = &self.steps[id].schema;
         let mut given = Vec::new();
@@ -178,7 +178,7 @@ impl Template {
         Template { texts, numbers, count }
     }
 
-    /// True if some rising numbers complete the template to the text whose digest is `identity`.
+    /// True if some ascending numbers complete the template to the text whose digest is `identity`.
     fn gave(&self, identity: &str) -> bool {
         let mut least = self.count;
         while least < 64 && rows_of(least + 1, self.count) <= TRIES_MAX {
@@ -197,13 +197,13 @@ impl Template {
     }
 }
 
-/// Number of rising sequences of `count` numbers below `below`; [`usize::MAX`] if there are too many.
+/// Number of ascending sequences of `count` numbers below `below`; [`usize::MAX`] if there are too many.
 fn rows_of(below: usize, count: usize) -> usize {
     let step = |rows: usize, n: usize| Some(rows.checked_mul(below - n)? / (n + 1));
     (0..count).try_fold(1, step).unwrap_or(usize::MAX)
 }
 
-/// True if `right` accepts a rising sequence of `count` numbers below `below` that begins with `first`.
+/// True if `right` accepts a ascending sequence of `count` numbers below `below` that begins with `first`.
 fn any_rising(first: &mut Vec<usize>, count: usize, below: usize, right: &dyn Fn(&[usize]) -> bool) -> bool {
     if first.len() == count {
         return right(first);

@@ -152,8 +152,8 @@ fn relation_name(tokens: &[TokenWithSpan]) -> Option<String> {
     name(tokens[start..].iter().find(|token| !is(token, &["IF", "NOT", "EXISTS"]))?)
 }
 
-/// Finds `LIMIT n` at the end or before EMIT. None behind an ORDER BY: there the limit is part of the query, as it decides which rows are
-/// in the result.
+/// Finds `LIMIT n` at the end or before EMIT. None after an ORDER BY: there the limit is part of the query, as it decides which rows are in
+/// the result.
 fn limit(statement: &str, tokens: &[TokenWithSpan]) -> Option<Limit> {
     if ordered(tokens) {
         return None;

@@ -25,7 +25,7 @@ use sqlparser::ast::Ident;
 pub struct FunctionInfo {
     /// Name of the function.
     pub name: String,
-    /// The kind of function, which says where it can be called.
+    /// The kind of function, which determines where it can be called.
     pub kind: FunctionKind,
     /// Arguments of the function: `round(numeric_expression, decimal_places)`.
     pub signature: String,

@@ -78,8 +78,7 @@ pub struct ColumnInfo {
 
 /// Describes the tables and views of `text`, in the order of their declarations.
 ///
-/// # Errors
-/// As [`plan`](crate::sql::plan) for a text with mistakes. Options are checked one by one only, not by the connectors.
+/// # Errors As [`plan`](crate::sql::plan) for a text with errors. Options are checked one by one only, not by the connectors.
 pub fn relations(text: Text, connectors: &dyn Connectors) -> Result<Vec<Relation>> {
     nesting::with_stack(|| declared(text, connectors))
 }
@@ -127,7 +126,7 @@ fn declared(text: Text, connectors: &dyn Connectors) -> Result<Vec<Relation>> {
     Ok(relations)
 }
 
-/// Notes for each relation whether it is read and whether it is among `written`.
+/// Records for each relation whether it is read and whether it is among `written`.
 pub(in crate::sql) fn note_uses(relations: &mut [Relation], session: &Session, written: &BTreeSet<String>) {
     for relation in relations {
         relation.read = session.reads.contains_key(&relation.name);

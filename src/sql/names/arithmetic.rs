@@ -113,7 +113,7 @@ fn has_days_only(interval: &Expr) -> bool {
     }
 }
 
-/// Turns a literal whole number into an INT, as Flink does, if it fits.
+/// Turns a literal integer into an INT, as Flink does, if it fits.
 fn short(expr: Expr) -> Expr {
     match expr {
         Expr::Literal(ScalarValue::Int64(Some(value)), _) if i32::try_from(value).is_ok() => lit(value as i32),

@@ -1,4 +1,4 @@
-//! Tells `sum(n)` from `sum(CAST(n AS DOUBLE))`. DataFusion finds an aggregate by a name that leaves casts out, so the two clash.
+//! Distinguishes `sum(n)` from `sum(CAST(n AS DOUBLE))`. DataFusion finds an aggregate by a name that leaves casts out, so the two clash.
 
 use super::catalog::Catalog;
 use super::functions::Rowwise;

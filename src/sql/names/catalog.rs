@@ -89,7 +89,7 @@ impl Catalog {
 
     /// A catalog with all functions and without tables.
     ///
-    /// `relations` plan what stands in FROM. `marks` finds the functions that only rewritten syntax calls.
+    /// `relations` plan the items of FROM. `marks` finds the functions that only rewritten syntax calls.
     pub fn new(relations: Vec<Arc<dyn RelationPlanner>>, marks: fn(&str) -> Option<Arc<ScalarUDF>>) -> Self {
         let mut options = ConfigOptions::default();
         options.sql_parser.map_string_types_to_utf8view = false;
@@ -191,7 +191,7 @@ impl Catalog {
         self.dialect
     }
 
-    /// Gives names that systems disagree about the meaning that they have in `dialect`. Once it is Flink's, it stays so.
+    /// Resolves names whose meaning differs between systems as `dialect` does. A switch to Flink's dialect cannot be undone.
     pub fn set_dialect(&mut self, dialect: Dialect) {
         if dialect != Dialect::Flink || self.dialect == dialect {
             return;

@@ -1,8 +1,8 @@
-//! The clock: `PROCTIME()`, `NOW()`, `CURRENT_TIMESTAMP` and their kin.
+//! The clock: `PROCTIME()`, `NOW()`, `CURRENT_TIMESTAMP` and related functions.
 //!
-//! They give the wall time at which the row's epoch began. It is recorded with the epoch, so a replay sees the same, and all workers do. A
-//! source knows it, and adds it as a further column where a query asks for it. In trees and plans the functions are calls of a hidden one,
-//! until that column takes its place.
+//! They give the wall time at which the row's epoch began. It is recorded with the epoch, so it is the same in a replay and on all workers.
+//! A source adds it as a further column if a query needs it. In trees and plans the functions are calls of a hidden one, until that column
+//! takes its place.
 
 use super::errors::to_datafusion;
 use super::tables::{ColumnDef, TableDef, TableRead, ViewRead};
@@ -22,10 +22,10 @@ use sqlparser::tokenizer::Span;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-/// The column behind those of a table that has the time.
+/// The extra column, after those of a table, that holds the processing time.
 pub(in crate::sql) const CLOCK: &str = "wall clock";
 
-/// The name of the hidden function, behind the prefix that hides it.
+/// The name of the hidden function, after the prefix that hides it.
 const FUNCTION: &str = "CLOCK";
 
 /// Replaces the functions in `tree` by calls of the hidden one.
@@ -129,7 +129,7 @@ fn field() -> FieldRef {
     Arc::new(Field::new(CLOCK, moment_type(), false))
 }
 
-/// `columns` and behind them the clock's.
+/// `columns`, followed by the processing-time column.
 pub(in crate::sql) fn with_clock(columns: &Schema) -> SchemaRef {
     Arc::new(Schema::new(columns.fields().iter().cloned().chain([field()]).collect::<Vec<_>>()))
 }

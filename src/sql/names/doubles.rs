@@ -1,5 +1,5 @@
-//! Casts a DECIMAL to DOUBLE where it meets a DOUBLE, as in Flink and PostgreSQL: `temperature > 36.6`, `coalesce(temperature, 0.0)`.
-//! DataFusion would cast both to DECIMAL(30, 15), which cannot hold large numbers and NaN.
+//! Casts a DECIMAL to DOUBLE where it is combined with a DOUBLE, as in Flink and PostgreSQL: `temperature > 36.6`,
+//! `coalesce(temperature, 0.0)`. DataFusion would cast both to DECIMAL(30, 15), which cannot hold large numbers and NaN.
 
 use super::simplifier::map_expressions;
 use arrow::datatypes::DataType;

@@ -11,18 +11,18 @@ use sqlparser::tokenizer::Span;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-/// The number of digits behind the second that columns were declared with, by name. `None` for names that were declared with several.
+/// The number of fractional-second digits that columns were declared with, by name. `None` for names that were declared with several.
 #[derive(Debug, Clone, Default)]
 pub(in crate::sql) struct Precisions(BTreeMap<String, Option<u8>>);
 
 impl Precisions {
-    /// Notes the declaration of a column.
+    /// Records the declaration of a column.
     pub fn note(&mut self, column: &str, digits: u8) {
         let known = self.0.entry(column.to_owned()).or_insert(Some(digits));
         *known = known.filter(|known| *known == digits);
     }
 
-    /// The number of digits behind the second of `time`, if its type in Flink is known.
+    /// The number of fractional-second digits of `time`, if its type in Flink is known.
     pub fn of(&self, time: &Expr) -> Option<u8> {
         let column = |name: &Ident| match normal(name).as_str() {
             "window_start" | "window_end" | "window_time" => Some(3),
@@ -75,7 +75,7 @@ impl Precisions {
     }
 }
 
-/// Notes the aliases of times, so that a time keeps its precision under another name.
+/// Records the aliases of times, so that a time keeps its precision under another name.
 impl Visitor for Precisions {
     type Break = ();
 

@@ -1,4 +1,4 @@
-//! Scalar functions of our own. Those that split a text are here, those that take a piece of one in [`extract`].
+//! Scalar functions of our own. Those that split a text are here, those that extract a substring in [`extract`].
 //!
 //! Words are views into the text that they are cut from, so no byte is copied but the twelve that a view holds itself. Separators are
 //! searched eight bytes at a time and collected as bits, 64 bytes to a word of bits. So the loop has hardly a branch that depends on the
@@ -95,7 +95,7 @@ pub(super) fn all_aggregates() -> Vec<Arc<AggregateUDF>> {
     multisets::all_aggregates().into_iter().chain(own).collect()
 }
 
-/// Functions that replace those with the same name where Flink's dialect is spoken.
+/// Functions that replace those with the same name in Flink's dialect.
 pub(in crate::sql) fn of_flink() -> Vec<Arc<ScalarUDF>> {
     let families = [
         calendar::of_flink(),
@@ -112,7 +112,7 @@ pub(in crate::sql) fn of_flink() -> Vec<Arc<ScalarUDF>> {
     families.into_iter().flatten().collect()
 }
 
-/// Aggregate functions that replace those with the same name where Flink's dialect is spoken.
+/// Aggregate functions that replace those with the same name in Flink's dialect.
 pub(in crate::sql) fn aggregates_of_flink() -> Vec<Arc<AggregateUDF>> {
     [whole_numbers::aggregates_of_flink(), variances::aggregates_of_flink(), flink_calls::aggregates_of_flink()]
         .concat()

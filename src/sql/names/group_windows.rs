@@ -1,7 +1,7 @@
-//! `GROUP BY TUMBLE(ts, size)`, `HOP(ts, slide, size)` and `SESSION(ts, gap)`, with `TUMBLE_START` and its kin: Flink's windows from
-//! before there were window functions.
+//! `GROUP BY TUMBLE(ts, size)`, `HOP(ts, slide, size)` and `SESSION(ts, gap)`, with `TUMBLE_START` and related functions: Flink's windows
+//! from before there were window functions.
 //!
-//! The rows of FROM and WHERE become the argument of the window function of that name. GROUP BY goes by the columns that it adds, and
+//! The rows of FROM and WHERE become the argument of the window function of that name. GROUP BY uses the columns that it adds, and
 //! `TUMBLE_START(ts, size)` is one of them.
 
 use super::clock;
@@ -17,7 +17,7 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Span;
 use std::ops::ControlFlow;
 
-/// The ends of the names of the functions that read such a window, and the window's column that each is.
+/// Name suffixes of the functions that read such a window, each with the window column that it returns.
 const BOUNDS: [(&str, &str); 4] =
     [("_START", "window_start"), ("_END", "window_end"), ("_ROWTIME", "window_time"), ("_PROCTIME", "window_time")];
 

@@ -1,4 +1,4 @@
-//! Processing time as event time, where a query goes by it: `TUMBLE(TABLE t, DESCRIPTOR(read_at), …)` with a column `read_at` that is
+//! Processing time as event time, where a query uses it so: `TUMBLE(TABLE t, DESCRIPTOR(read_at), …)` with a column `read_at` that is
 //! `PROCTIME()`. The same holds in `OVER`, in joins of intervals and in `MATCH_RECOGNIZE`.
 //!
 //! A source has one watermark, and such a query needs one that follows the clock. So its scans are replaced by scans of the table under
@@ -78,7 +78,7 @@ fn times_of(node: &LogicalPlan) -> Vec<Vec<Column>> {
     }
 }
 
-/// The first column in the ORDER BY of a window function, if its results go by event time.
+/// The first column in the ORDER BY of a window function, if its results depend on event time.
 fn order_of(expr: &Expr) -> Option<Column> {
     match expr.clone().unalias() {
         Expr::WindowFunction(call) if !NUMBERING.contains(&call.fun.name()) => {
@@ -120,7 +120,7 @@ fn rows_by_clock(plan: &LogicalPlan, column: usize) -> Result<Option<LogicalPlan
     match plan {
         LogicalPlan::TableScan(scan) if scan.projection.is_none() => {
             if let Some(view) = scan.source.downcast_ref::<ViewRead>() {
-                // planned for this reader alone, as others may go by the event time of its tables
+                // planned for this reader alone, as others may use the event time of its tables
                 let Some(rows) = rows_by_clock(&view.0.plan, column)? else { return Ok(None) };
                 return LogicalPlanBuilder::from(rows).alias(scan.table_name.clone())?.build().map(Some);
             }

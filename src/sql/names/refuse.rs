@@ -62,7 +62,7 @@ impl Visitor for Refusal<'_> {
     }
 
     fn pre_visit_select(&mut self, select: &Select) -> Found {
-        // DataFusion returns the left side's column, which is NULL for rows of the right side without a partner
+        // DataFusion returns the left side's column, which is NULL for rows of the right side without a match
         for join in select.from.iter().flat_map(|table| &table.joins) {
             if let JoinOperator::Right(by) | JoinOperator::RightOuter(by) | JoinOperator::FullOuter(by) =
                 &join.join_operator

@@ -1,5 +1,6 @@
-//! Casts of a ROW to one whose fields have other names go by position, as in Flink: `CAST(ROW(1, 'a') AS ROW<id INT, name STRING>)`.
-//! DataFusion finds fields by name, so the value's fields are renamed first. Rows whose fields have the same names are still cast by name.
+//! Casts of a ROW to one whose fields have other names match fields by position, as in Flink:
+//! `CAST(ROW(1, 'a') AS ROW<id INT, name STRING>)`. DataFusion finds fields by name, so the value's fields are renamed first. Rows whose
+//! fields have the same names are still cast by name.
 
 use super::functions::Rowwise;
 use super::simplifier::map_expressions;
@@ -20,7 +21,7 @@ static RENAMED: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
     Rowwise::new("renamed", types, values).transparent().planned()
 });
 
-/// Lets the casts in `plan` go by position where the names differ.
+/// Makes the casts in `plan` match fields by position where the names differ.
 pub(in crate::sql) fn by_position(plan: LogicalPlan) -> Result<LogicalPlan> {
     map_expressions(plan, |expr: Expr, schema: &DFSchema| {
         expr.transform_up(|part| {

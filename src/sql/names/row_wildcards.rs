@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 const PROBE: &str = "fields of";
 
-/// Expands one wildcard of `query`, if `error` is about it and it stands behind a ROW. False if nothing has changed.
+/// Expands one wildcard of `query`, if `error` is about it and it follows a ROW. False if nothing has changed.
 pub(in crate::sql) fn expand(
     query: &mut Query,
     error: &DataFusionError,

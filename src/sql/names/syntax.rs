@@ -45,7 +45,7 @@ impl VisitorMut for Syntax<'_> {
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        // finding the span of a chain of operators visits all of it, and nobody needs it
+        // finding the span of a chain of operators visits all of it, and the span is not needed
         let span = if matches!(expr, Expr::BinaryOp { .. }) { Span::empty() } else { expr.span() };
         let taken = std::mem::replace(expr, Expr::Value(Value::Null.into()));
         let taken = match self.catalog.dialect() {

@@ -1,5 +1,5 @@
-//! Joins that DataFusion does not know: `JOIN t FOR SYSTEM_TIME AS OF time ON …`, where the time may be `PROCTIME()`, and
-//! `ASOF JOIN t MATCH_CONDITION (…) ON …`, whose comparison of times may also stand in ON.
+//! Joins that DataFusion does not support: `JOIN t FOR SYSTEM_TIME AS OF time ON …`, where the time may be `PROCTIME()`, and
+//! `ASOF JOIN t MATCH_CONDITION (…) ON …`, whose comparison of times may also be in ON.
 //!
 //! In the syntax tree such a join becomes a plain one. Its condition contains a call of a marker function, which says what kind of join
 //! it is. In DataFusion's plan the join then becomes a [`TemporalJoin`] node. The optimiser pushes no filter through that, as a filter
@@ -39,7 +39,7 @@ const NOW: &str = "FOR SYSTEM_TIME AS OF PROCTIME()";
 pub(in crate::sql) struct TemporalJoin {
     pub left: Arc<LogicalPlan>,
     pub right: Arc<LogicalPlan>,
-    /// True for a LEFT JOIN: rows without a partner are kept.
+    /// True for a LEFT JOIN: rows without a match are kept.
     pub outer: bool,
     pub newest: Newest,
     /// The condition that the newest row must meet, equal keys included.
@@ -54,7 +54,7 @@ pub(in crate::sql) enum Newest {
     At(Expr),
     /// The newest row that meets this comparison of times.
     Match(Expr),
-    /// The answer of an outside table to a lookup.
+    /// The result of a lookup in an external table.
     Lookup,
 }
 
@@ -306,7 +306,7 @@ impl VisitorMut for Joins<'_> {
     }
 }
 
-/// The time in FOR SYSTEM_TIME AS OF behind `table`. The rewritten tokens have it as arguments of the table.
+/// The time in FOR SYSTEM_TIME AS OF after `table`. The rewritten tokens have it as arguments of the table.
 pub(super) fn system_time(table: &TableFactor) -> Option<&ast::Expr> {
     let TableFactor::Table { args: Some(args), .. } = table else { return None };
     match args.args.iter().map(unnamed).collect::<Option<Vec<_>>>()?.as_slice() {
@@ -315,7 +315,8 @@ pub(super) fn system_time(table: &TableFactor) -> Option<&ast::Expr> {
     }
 }
 
-/// True for `PROCTIME()`, and for the name of a column that is that in the query, a table or a view, and nothing else in others.
+/// True for `PROCTIME()`, and for a column name that is defined as `PROCTIME()` in the query, a table or a view, and as nothing else in the
+/// others.
 fn is_now(expr: &ast::Expr, catalog: &Catalog, clocks: &Clocks) -> bool {
     let name = match expr {
         ast::Expr::Identifier(name) => name,

@@ -35,7 +35,7 @@ use std::sync::Arc;
 /// The name of the hidden function.
 const FUNCTION: &str = "\0UNNEST";
 
-/// The name of the column that holds the list before its elements become rows. The planner knows it by its beginning.
+/// The name of the column that holds the list before its elements become rows. The planner recognises it by its prefix.
 const LIST: &str = "__unnest_placeholder(list)";
 
 /// Rewrites every such relation in `query`. Forms that are not supported are left, to be refused.
@@ -176,7 +176,7 @@ impl Relations<'_> {
     }
 }
 
-/// The join with a relation of lists that `operator` asks for. None if such a relation cannot be joined so.
+/// The join with a relation of lists that `operator` specifies. None if such a relation cannot be joined so.
 fn joined(operator: &JoinOperator) -> Option<Joined> {
     let always = |condition: &Expr| matches!(condition, Expr::Value(value) if value.value == Value::Boolean(true));
     match operator {
@@ -321,7 +321,7 @@ fn one_null(data_type: &DataType) -> Option<ListArray> {
 }
 
 /// Makes columns of the last column of `rows`, an element with these parts, and names them as `alias` says. Entries of a MAP are two
-/// columns. A ROW is one column for each field if there are names for them, or if `fields` says so and it can be; else it is one column.
+/// columns. A ROW is one column for each field if there are names for them, or if `fields` is true and it can be; else it is one column.
 fn named(rows: LogicalPlan, parts: Vec<Part>, fields: bool, alias: Option<TableAlias>) -> Result<LogicalPlan> {
     let mut columns: Vec<Logical> = rows.schema().iter().map(|column| Column::from(column).into()).collect();
     let Some(element) = columns.pop() else { return internal_err!("an UNNEST without an element") };
@@ -329,7 +329,7 @@ fn named(rows: LogicalPlan, parts: Vec<Part>, fields: bool, alias: Option<TableA
         Some(TableAlias { name, columns, .. }) => (normal(name), columns.as_slice()),
         None => ("unnest".to_owned(), [].as_slice()),
     };
-    // the value and the name of each column, with the fields of ROWs apart or together
+    // the value and the name of each column, with the fields of ROWs flattened or not
     let values = |apart: bool| -> Result<Vec<(Logical, String)>> {
         let mut values: Vec<(Logical, String)> = Vec::new();
         for Part { field, kind } in &parts {

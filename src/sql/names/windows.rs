@@ -56,7 +56,7 @@ pub(in crate::sql) struct LateInto {
 pub(in crate::sql) enum LateColumn {
     /// A column of the window's input.
     Row(Column),
-    /// A text that says why the row is late.
+    /// The reason why the row is late, as text.
     Reason,
     /// The watermark when the row came.
     Watermark,

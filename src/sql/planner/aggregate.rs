@@ -1,4 +1,4 @@
-//! `GROUP BY` over rows that stand.
+//! Lowers `GROUP BY` over append-only rows.
 
 use super::stream::{Bound, Pending, PendingWindows, Place, Role, Stream, called};
 use super::windows::assign_windows;

@@ -89,8 +89,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Adds a step that drops the changes in `stream` that `sink`, which writes `table`, need not be told. Returns false if none is
-    /// needed.
+    /// Adds a step that drops the changes in `stream` that `sink`, which writes `table`, does not need. Returns false if none is needed.
     pub(super) fn net_changes(
         &mut self,
         stream: &mut Stream,

@@ -1,8 +1,8 @@
 //! Steps over collections: joins, reductions and recursions of rows that may be retracted.
 //!
-//! Rows enter collections by CollectionInput, one for each step whose rows are needed. Counts and sums of whole numbers need no
-//! collection, as they follow from the weights of changes alone. They stay ordinary aggregates, over sums of weights and of values that
-//! count negative when they are retracted.
+//! Rows enter collections by CollectionInput, one for each step whose rows are needed. Counts and sums of integers need no collection, as
+//! they follow from the weights of changes alone. They stay ordinary aggregates, over sums of weights and of values that count negative
+//! when they are retracted.
 
 use super::aggregate::aggregate_name;
 use super::stream::{Place, ProjectBuilder, Role, Stream, called};
@@ -32,7 +32,8 @@ impl Planner<'_> {
         self.collection_edge_with(stream, keys, what, None)
     }
 
-    /// As `collection_edge`, but rows are kept as `keeping` says, by a watermark that lags that of the sources by so many microseconds.
+    /// As `collection_edge`, but rows are kept as `keeping` specifies, by a watermark that lags that of the sources by so many
+    /// microseconds.
     pub(super) fn collection_edge_with(
         &mut self,
         stream: &Stream,
@@ -506,7 +507,7 @@ impl Sums {
                 let (count, sum) = (self.count(over, text)?, self.sum(value, over, text)?);
                 Box::new(move |first| {
                     if data_type.is_integer() {
-                        // Flink's mean of whole numbers is truncated
+                        // Flink's mean of integers is truncated
                         let rows = some_of(column(first, count), column(first, count));
                         return cast(column(first, sum) / rows, data_type.clone());
                     }

@@ -1,4 +1,4 @@
-//! `count(DISTINCT x)` beside other aggregates, as aggregates over distinct rows.
+//! `count(DISTINCT x)` together with other aggregates, as aggregates over distinct rows.
 //!
 //! The distinct values of a key would be one state of that key, and each change would have to write all of it. Instead each distinct row
 //! (key, x) is a key of its own, in a step that emits when it appears and disappears. These rows and those of the input go into one
@@ -84,7 +84,7 @@ impl<'a> Call<'a> {
         alone.then(|| self.cast().map_or(value, |cast| &*cast.expr))
     }
 
-    /// The cast to DOUBLE in a mean of whole numbers. Distinct values stay distinct under it, so it can be applied after them.
+    /// The cast to DOUBLE in a mean of integers. Distinct values stay distinct under it, so it can be applied after them.
     fn cast(&self) -> Option<&'a Cast> {
         match self.0.params.args.as_slice() {
             [Logical::Cast(cast)] if self.0.func.name() == "avg" => Some(cast),

@@ -1,4 +1,4 @@
-//! When results leave: checks EMIT clauses and holds rows until the end of the input.
+//! Emission of results: checks EMIT clauses and buffers rows until the end of the input.
 
 use super::stream::Stream;
 use super::{Planner, Query};
@@ -62,7 +62,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Refuses EMIT FINAL over an input that does not end.
+    /// Refuses EMIT FINAL over an unbounded input.
     pub(super) fn check_bounded(&self, stream: &Stream) -> Result<()> {
         match self.endless_table(stream) {
             None => Ok(()),
@@ -75,7 +75,7 @@ impl Planner<'_> {
         }
     }
 
-    /// A table behind `stream` that does not end.
+    /// An unbounded table upstream of `stream`.
     pub(super) fn endless_table(&self, stream: &Stream) -> Option<&str> {
         let mut open = vec![stream.base];
         while let Some(id) = open.pop() {

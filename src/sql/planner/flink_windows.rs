@@ -1,4 +1,4 @@
-//! Windows in Flink's dialect, where they differ by the last moment.
+//! Windows in Flink's dialect, which differ at their end boundary.
 //!
 //! `window_time` is a millisecond before the end, not a microsecond. A row that comes exactly the gap after the last one belongs to its
 //! session: so the gap is planned a microsecond longer, and the results have the end without it.
@@ -43,7 +43,7 @@ impl Planner<'_> {
         }
         let changed: Vec<(usize, Micros)> = stream.roles.iter().enumerate().filter_map(earlier).collect();
         if sessions {
-            // they close a microsecond after the end that their results have
+            // sessions close a microsecond after the end that their results show
             self.steps[stream.base].lateness += 1;
         }
         if changed.is_empty() {

@@ -1,8 +1,9 @@
-//! Interval joins: partners are within bounds of each other in event time. Rows of both sides are kept for as long as a partner may come.
+//! Interval joins: matching rows are within bounds of each other in event time. Rows of both sides are kept for as long as a match may
+//! arrive.
 //!
-//! A row without a partner leaves in the last epoch in which one could come. For that it is joined once more with the rows of the other
-//! side, which are kept for as long as they may have been its partners. So results are never retracted. A result may be older than its
-//! epoch's watermark by as long as rows are kept, and steps that go by its event time lag by as much.
+//! A row without a match is emitted in the last epoch in which one could come. For that it is joined once more with the rows of the other
+//! side, which are kept for as long as they may have been its matches. So results are never retracted. A result may be older than its
+//! epoch's watermark by as long as rows are kept, and steps that use its event time lag by as much.
 
 use super::stream::{Place, ProjectBuilder, Role, Stream};
 use super::{Planner, bare};
@@ -29,23 +30,23 @@ pub(super) struct TimeBounds {
 }
 
 impl TimeBounds {
-    /// Maximum time after a row of `side` at which a partner may come.
+    /// Maximum time after a row of `side` at which a match may come.
     fn waits(self, side: usize) -> Micros {
         [self.least.saturating_neg(), self.most][side].max(0)
     }
 
-    /// Retention of the rows of `side`: until the watermark has passed the last partner that they may have. If the join must know whether
-    /// a row of the other side has had a partner, they are also kept until that row leaves.
+    /// Retention of the rows of `side`: until the watermark has passed the last match that they may have. If the join must know whether a
+    /// row of the other side has had a match, they are also kept until that row is emitted.
     fn retention(self, side: usize, kind: JoinKind) -> Ttl {
         let own = self.waits(side).saturating_add(1);
         let asked = kind.gives_unmatched(1 - side) || (kind == JoinKind::Semi && side == 1);
         let keep = if asked { own.saturating_add(self.waits(1 - side)) } else { own };
-        // a row that comes after its partner has left unmatched could be in no result
+        // a row that arrives after its match was emitted as unmatched could be in no result
         let admit = if kind == JoinKind::Full { 1 } else { own };
         Ttl { time: self.times[side], keep, admit }
     }
 
-    /// The time at which rows of `side` without a partner leave.
+    /// The time at which rows of `side` without a match are emitted.
     fn end(self, side: usize, kind: JoinKind) -> Ttl {
         Ttl { keep: self.waits(side).saturating_add(1), ..self.retention(side, kind) }
     }
@@ -106,7 +107,7 @@ impl Planner<'_> {
         Ok(stream)
     }
 
-    /// The rows of `side` that have no partner in their last epoch. `edges` give such rows, and the rows of the other side.
+    /// The rows of `side` that have no match in their last epoch. `edges` give such rows, and the rows of the other side.
     fn without_partner(
         &mut self,
         side: usize,

@@ -1,4 +1,4 @@
-//! Lowers `JOIN`, `IN` and `EXISTS`: to a join in windows, with a table that ends, or over collections.
+//! Lowers `JOIN`, `IN` and `EXISTS`: to a join in windows, with a bounded table, or over collections.
 
 use super::collect::one_row;
 use super::rank::place_of;
@@ -73,7 +73,7 @@ impl Planner<'_> {
         let matching = match (windows, table.filter(|table| append_only && !emits_unmatched(kind, *table))) {
             (Some(windows), _) => Matching::InWindows(windows),
             (None, Some(table)) => Matching::WithTable(table),
-            // a subquery that is a value joins without a condition
+            // a scalar subquery joins without a condition
             (None, None) if on.is_empty() && is_value(plans[1]) && !one_row(plans[1]) => {
                 return Err(Error::invalid(
                     "a query that stands for a value gives one row, and this one may give several",
@@ -84,7 +84,7 @@ impl Planner<'_> {
             (None, None) => Matching::Always,
         };
         let sides = join_sides(&mut streams, &plans, &on, kind, matching)?;
-        // an inner join that meets all rows applies its filter behind the join
+        // an inner join over collections applies its filter after the join
         let behind = matches!(matching, Matching::Always) && kind == JoinKind::Inner;
         let condition = match filter {
             Some(filter) if !behind => Some(condition(filter, &streams, &plans)?),
@@ -229,7 +229,7 @@ impl Planner<'_> {
         let mut fields: Vec<FieldRef> = Vec::new();
         let mut roles = Vec::new();
         for (side, of_side) in streams.iter().enumerate() {
-            // rows without a partner on this side have NULL in its columns
+            // rows without a match on this side have NULL in its columns
             let optional = kind.gives_pairs() && kind.gives_unmatched(1 - side);
             for &row in &joining.sides[side].output {
                 let mut field = of_side.rows.fields()[row].as_ref().clone();
@@ -296,7 +296,7 @@ impl Planner<'_> {
     }
 }
 
-/// True for the query of a subquery that is a value: the optimiser has named it.
+/// True for a scalar subquery, recognised by the alias that the optimiser gives it.
 fn is_value(plan: &LogicalPlan) -> bool {
     matches!(plan, LogicalPlan::SubqueryAlias(alias) if alias.alias.table().starts_with("__scalar_sq"))
 }
@@ -315,7 +315,7 @@ fn collects(plan: &LogicalPlan) -> bool {
     itself || Multiset::of(plan).is_some() || plan.inputs().into_iter().any(collects)
 }
 
-/// The rows of two inputs that can be partners.
+/// Scope of a join: the rows of two inputs that can match.
 #[derive(Clone, Copy)]
 enum Matching {
     /// Rows in the same window. These are the numbers of the windows of each side.
@@ -326,12 +326,12 @@ enum Matching {
     Always,
 }
 
-/// True if the join emits rows of side `table` that have no partner: they would have to wait for the end of the other side.
+/// True if the join emits rows of side `table` that have no match: they would have to wait for the end of the other side.
 fn emits_unmatched(kind: JoinKind, table: usize) -> bool {
     kind.gives_unmatched(table) || (!kind.gives_pairs() && table == 0)
 }
 
-/// The keys of both sides, which `on` equates, and the columns that each gives to the join. Drops columns that nobody reads.
+/// The keys of both sides, which `on` equates, and the columns that each gives to the join. Drops unused columns.
 fn join_sides(
     streams: &mut [Stream; 2],
     plans: &[&LogicalPlan; 2],
@@ -391,7 +391,7 @@ fn windows_of(streams: &[Stream; 2], plans: &[&LogicalPlan; 2], on: &[[&Logical;
     equal.iter().map(|(ids, _)| *ids).find(both)
 }
 
-/// Compiles the condition that partners must meet beyond equal keys. It reads columns of both inputs.
+/// Compiles the condition that matches must meet beyond equal keys. It reads columns of both inputs.
 pub(super) fn condition(filter: &Logical, streams: &[Stream; 2], plans: &[&LogicalPlan; 2]) -> Result<JoinCondition> {
     let mut reads = Vec::new();
     let mut fields: Vec<(Option<TableReference>, FieldRef)> = Vec::new();

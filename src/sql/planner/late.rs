@@ -17,7 +17,7 @@ use datafusion_expr::{Cast, Expr as Logical, lit};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The column of a LATE INTO table that says where a row was read.
+/// The column of a LATE INTO table with the origin of a row.
 pub(super) const PLACE: &str = "place";
 
 /// The options of a query's windows. Queries share a step only if theirs are equal.

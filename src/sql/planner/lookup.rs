@@ -1,4 +1,4 @@
-//! Lowers `JOIN … FOR SYSTEM_TIME AS OF PROCTIME()` to a step that looks keys up in an outside table.
+//! Lowers `JOIN … FOR SYSTEM_TIME AS OF PROCTIME()` to a step that looks keys up in an external table.
 
 use super::join::condition;
 use super::rank::place_of;
@@ -19,12 +19,12 @@ use datafusion_expr::{Expr as Logical, ExprSchemable, TryCast};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// An outside table, which can only be looked up.
+/// An external table, which can only be looked up.
 #[derive(Clone)]
 pub(super) struct LookupTable {
     connector: String,
     lookup: Arc<dyn Lookup>,
-    /// For each column of the table: its index in an answer, if some query needs it.
+    /// For each column of the table: its index in a lookup result, if some query needs it.
     columns: Vec<Option<usize>>,
 }
 
@@ -92,7 +92,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Joins the rows of the left input that meet `keep` with what a lookup in the right one finds for each.
+    /// Joins the rows of the left input that meet `keep` with the results of their lookups in the right one.
     pub(super) fn look_up(&mut self, join: &TemporalJoin, keep: Option<Logical>, emit_final: bool) -> Result<Stream> {
         self.error_location = join.condition.as_ref().and_then(place_of);
         let (right, kept) = unfiltered(&join.right).map_err(from_datafusion)?;
@@ -179,7 +179,7 @@ impl Planner<'_> {
     }
 }
 
-/// The values of the left side by which table `name` is asked, one for each column of its `key`. Takes them out of `pairs`, which the
+/// The values of the left side by which table `name` is looked up, one for each column of its `key`. Takes them out of `pairs`, which the
 /// condition of `join` equates. `answers` has the columns of `right`.
 fn key_values(
     pairs: &mut Vec<([Logical; 2], Logical)>,

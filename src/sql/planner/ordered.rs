@@ -1,5 +1,5 @@
-//! Order, where results depend on it. The rows of an epoch have none, so aggregates that depend on the order of their rows get one that
-//! the rows' values decide. The rows of `ORDER BY … LIMIT n EMIT FINAL` are sorted when they leave.
+//! Order, where results depend on it. The rows of an epoch have none, so aggregates that depend on the order of their rows get one that the
+//! rows' values decide. The rows of `ORDER BY … LIMIT n EMIT FINAL` are sorted when they are emitted.
 
 use super::over::sort_columns;
 use super::rank::place_of;
@@ -20,7 +20,7 @@ use datafusion_expr::{Expr as Logical, ExprSchemable};
 use sqlparser::tokenizer::Location;
 use std::sync::Arc;
 
-/// Advice for ORDER BY over a table that does not end: the equivalent in windows.
+/// Advice for ORDER BY over an unbounded table: the equivalent in windows.
 const FIRST_ROWS: &str = "for those of each window, number them: SELECT … FROM (SELECT *, row_number() OVER \
                           (PARTITION BY window_start, window_end ORDER BY x DESC) AS n FROM …) WHERE n <= 10";
 
@@ -39,7 +39,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Adds a step that sorts the rows of `stream`, which leave only once. Does nothing if `order` is empty.
+    /// Adds a step that sorts the rows of `stream`, which are emitted only once. Does nothing if `order` is empty.
     pub(super) fn sorted(&mut self, stream: &mut Stream, order: Vec<SortColumn>) {
         if order.is_empty() {
             return;
@@ -52,8 +52,8 @@ impl Planner<'_> {
         stream.columns = columns;
     }
 
-    /// Lowers a query with an ORDER BY at `at` and without a LIMIT: its rows leave at the end of the input, in that order. If that is the
-    /// order of event time, they leave when the watermark has passed them.
+    /// Lowers a query with an ORDER BY at `at` and without a LIMIT: its rows are emitted at the end of the input, in that order. If that is
+    /// the order of event time, they are emitted when the watermark has passed them.
     pub(super) fn in_order(&mut self, plan: &LogicalPlan, at: Location) -> Result<Stream> {
         let sort = match plan {
             LogicalPlan::Projection(projection) => {
@@ -74,7 +74,7 @@ impl Planner<'_> {
         if let Some(table) = self.endless_table(&stream).map(str::to_owned) {
             self.materialise(&mut stream)?;
             if stream.emit == Emit::Append && stream.goes_by_time(&order) {
-                // each row leaves when the watermark has passed it
+                // each row is emitted when the watermark has passed it
                 let fields = stream.rows.fields().to_vec();
                 let sorting = (Vec::new(), order, Vec::new());
                 return self.over_time(stream, "in order of time".into(), sorting, Past::Rows(0), &fields);
@@ -92,8 +92,8 @@ impl Planner<'_> {
         Ok(stream)
     }
 
-    /// Makes the order in an aggregate `call` total: behind its ORDER BY comes the aggregated value itself. Refuses calls whose result
-    /// would depend on the order in which rows come.
+    /// Makes the order in an aggregate `call` total: after its ORDER BY comes the aggregated value itself. Refuses calls whose result would
+    /// depend on the order in which rows come.
     pub(super) fn ordered(&mut self, call: &Logical, schema: &DFSchema) -> Result<Logical> {
         let mut refused = None;
         let ordered = call.clone().transform(|part| {

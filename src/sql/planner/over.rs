@@ -172,7 +172,7 @@ pub(super) fn each_once(columns: &[usize]) -> Vec<usize> {
 }
 
 /// `frame` in a form that DataFusion can evaluate. A frame whose end comes before its start has no rows, but DataFusion would count fewer
-/// than none; it becomes one behind all rows.
+/// than none; it becomes one after all rows.
 fn frame_of(frame: &WindowFrame) -> Result<WindowFrame> {
     use WindowFrameBound::{CurrentRow, Following, Preceding};
     let (start, end) = match (&frame.start_bound, &frame.end_bound) {

@@ -1,4 +1,4 @@
-//! Window functions over event time in Flink's dialect: results leave when the watermark has passed the row, and stand.
+//! Window functions over event time in Flink's dialect: results are emitted when the watermark has passed the row, and are final.
 
 use super::Planner;
 use super::stream::{Bound, Place, Role, Stream};
@@ -15,12 +15,12 @@ use datafusion_expr::expr::WindowFunction;
 use datafusion_expr::{Expr as Logical, WindowFrameBound, WindowFrameUnits};
 use std::sync::Arc;
 
-/// Functions that read rows behind the current one, whatever their frame.
+/// Functions that read rows after the current one, whatever their frame.
 const AHEAD: [&str; 4] = ["lead", "ntile", "percent_rank", "cume_dist"];
 
 impl Planner<'_> {
-    /// The past rows that `calls` need, if they go by event time and no row that is still to come can change their results. None if the
-    /// results have to be kept up to date.
+    /// The past rows that `calls` need, if they are ordered by event time and no row that is still to come can change their results. None
+    /// if the results have to be kept up to date.
     pub(super) fn past_of(&self, stream: &Stream, order: &[SortColumn], calls: &[WindowFunction]) -> Option<Past> {
         if self.dialect != Dialect::Flink || stream.emit == Emit::Updating || !stream.goes_by_time(order) {
             return None;
@@ -143,7 +143,7 @@ fn duration(span: i64) -> std::time::Duration {
     std::time::Duration::from_micros(span.unsigned_abs())
 }
 
-/// The past rows that a function needs. None if it reads rows behind the current one.
+/// The past rows that a function needs. None if it reads rows after the current one.
 fn past_of_call(call: &WindowFunction) -> Option<Past> {
     let name = call.fun.name();
     if AHEAD.contains(&name) {
@@ -180,7 +180,7 @@ fn is_numbering(name: &str) -> bool {
     matches!(name, "row_number" | "rank" | "dense_rank")
 }
 
-/// The larger one. Where one goes by rows and the other by time, all rows are kept.
+/// The larger of two retentions. If one counts rows and the other time, all rows are kept.
 fn longer(one: Past, other: Past) -> Past {
     match (one, other) {
         (Past::Rows(0), past) | (past, Past::Rows(0)) => past,

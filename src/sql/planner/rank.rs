@@ -185,7 +185,7 @@ pub(super) fn bound(keep: &Logical, plan: &LogicalPlan) -> (Option<usize>, Optio
     (limit, conjunction(rest))
 }
 
-/// The value of `expr`, if it is a literal whole number.
+/// The value of `expr`, if it is a literal integer.
 fn whole(expr: &Logical) -> Option<i128> {
     let Logical::Literal(value, _) = expr else { return None };
     match value {

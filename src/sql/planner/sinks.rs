@@ -54,8 +54,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Adds a step that nets the changes of each epoch before they leave by `route`, if an insertion and a retraction may be of equal
-    /// rows: columns that told them apart may be gone. Returns the route to use behind that step.
+    /// Adds a step that nets the changes of each epoch before they are emitted by `route`, if an insertion and a retraction may be of equal
+    /// rows: columns that told them apart may be gone. Returns the route to use after that step.
     fn consolidate(&mut self, stream: &mut Stream, route: Route) -> Route {
         if stream.emit != Emit::Updating || !self.may_cancel(stream.base) {
             return route;

@@ -127,7 +127,7 @@ impl Planner<'_> {
         }
     }
 
-    /// True if rows of `table` count for a time to live that goes by processing time: in Flink's dialect, where no event time is declared.
+    /// True if rows of `table` count for a time to live in processing time: in Flink's dialect, where no event time is declared.
     fn expires_by_clock(&self, table: &TableDef, options: &Options, bounded: bool) -> Result<bool> {
         if table.time.is_some() || bounded || self.dialect != Dialect::Flink {
             return Ok(false);
@@ -148,7 +148,7 @@ impl Planner<'_> {
         };
         let max_future = options.if_given(&MAX_FUTURE, Options::duration)?.unwrap_or(self.settings.max_future);
         if table.by_clock {
-            // the rows of the next epoch have its time, so the watermark is there already, whether any come or not
+            // rows of the next epoch carry that epoch's time, so the watermark can advance to it even without rows
             return Ok((Some(Duration::ZERO), WhenAllIdle::FollowWallClock, max_future));
         }
         Ok((idle_timeout, when_all_idle, max_future))

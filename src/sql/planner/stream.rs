@@ -13,7 +13,7 @@ use datafusion_expr::{Expr as Logical, ExprSchemable};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The hidden column of rows on their way that carries the place where each was read. No query can name it.
+/// The hidden column that carries the origin of each row. No query can name it.
 pub(super) const PLACE_COLUMN: &str = "__place";
 
 /// Rows that are being planned: a step, stages to come on top of it, and the places of the query's columns.

@@ -116,7 +116,7 @@ impl Planner<'_> {
         let kind = if join.outer { JoinKind::Left } else { JoinKind::Inner };
         let scope = JoinScope::AsOf(AsOf { times: [left, right], before, changes });
         let joining = JoinStep { kind, scope, sides, condition, nulls_equal: false };
-        // rows wait until the watermark reaches their own time and leave then, so event time of the result does not lag
+        // rows wait until the watermark reaches their own time and are emitted then, so event time of the result does not lag
         let mut stream =
             self.join_step(&streams, joining, None, |side, role| if side == 0 { role } else { Role::None });
         stream.late = std::mem::take(&mut streams[0].late);
@@ -339,7 +339,7 @@ pub(super) fn temporal(plan: &LogicalPlan) -> Option<&TemporalJoin> {
     }
 }
 
-/// `plan` without its filters, and their conditions. They must be checked after the join: a version that a view filters out still holds
+/// `plan` without its filters, and their conditions. They must be checked after the join: a version that a view filters out is still valid
 /// at its time, and then the view has no row. Conditions become columns at the end of the plan where a projection drops the columns that
 /// they read.
 pub(super) fn unfiltered(plan: &LogicalPlan) -> datafusion_common::Result<(LogicalPlan, Vec<Logical>)> {

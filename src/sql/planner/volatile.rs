@@ -1,7 +1,7 @@
 //! Filters and projections that call random functions or `current_watermark`.
 //!
 //! A row must get such a value once. So the input is append-only, and the step does not count as [recomputed](crate::plan::is_recomputed):
-//! collections and views behind it keep its rows in checkpoints.
+//! collections and views after it keep its rows in checkpoints.
 
 use super::Planner;
 use super::stream::{Bound, Place, Role, Stream};

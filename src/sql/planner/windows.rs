@@ -1,4 +1,4 @@
-//! Assigns rows to the windows of `TUMBLE` and its kin.
+//! Assigns rows to the windows of `TUMBLE` and related functions.
 
 use super::Planner;
 use super::stream::{Bound, Pending, PendingWindows, Place, Role, Stream};

@@ -1,7 +1,7 @@
-//! Aggregates that go by the order in which rows come, as Flink's `FIRST_VALUE`, `LAST_VALUE`, `LISTAGG` and `ARRAY_AGG` do.
+//! Aggregates that depend on the arrival order of rows, as Flink's `FIRST_VALUE`, `LAST_VALUE`, `LISTAGG` and `ARRAY_AGG` do.
 //!
-//! In which order rows come depends on the run, so here it is that of their event time. Where they have none, the first and the last value
-//! go by the epochs of their rows.
+//! Arrival order differs between runs, so event-time order is used instead. Without event time, the first and the last value are chosen by
+//! the epochs of their rows.
 
 use crate::sql::names::clock;
 use crate::sql::names::tables::{TableRead, ViewRead};
@@ -37,7 +37,7 @@ pub(super) fn in_order_of_time(plan: LogicalPlan) -> Result<LogicalPlan> {
             let calls = calls.collect::<Result<Vec<_>>>()?;
             let schema = Arc::clone(&aggregate.schema);
             let keys = aggregate.group_expr.clone();
-            // the names of the columns stay those that the query knows
+            // the columns keep the names that the query uses
             let ordered = Aggregate::try_new_with_schema(Arc::clone(&aggregate.input), keys, calls, schema)?;
             Ok(Transformed::yes(LogicalPlan::Aggregate(ordered)))
         }

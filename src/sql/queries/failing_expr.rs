@@ -33,7 +33,7 @@ pub(super) fn find_failing(query: &Query, fails: impl Fn(&Query) -> bool) -> Opt
         }
         match failing_parts.as_slice() {
             [part] => found = Some(*part),
-            // two that do not fit each other: the later one is more likely the mistake
+            // of two incompatible expressions, the later one is more likely wrong
             [.., part] if found.is_none() => found = Some(*part),
             _ => break,
         }

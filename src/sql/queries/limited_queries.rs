@@ -1,4 +1,4 @@
-//! `(SELECT x FROM b WHERE b.k = a.k ORDER BY y LIMIT n)`: the first rows of a query that reads the rows around it.
+//! `(SELECT x FROM b WHERE b.k = a.k ORDER BY y LIMIT n)`: the first rows of a correlated subquery.
 //!
 //! The optimiser can make a join of such a query only without its LIMIT. So the rows of each `b.k` are numbered in that order, and a filter
 //! keeps the first ones.
@@ -69,7 +69,7 @@ fn projections(mut plan: &LogicalPlan) -> (Vec<&Projection>, &LogicalPlan) {
     (found, plan)
 }
 
-/// The side of an equality that does not read the rows around the query. None if `part` is no such equality.
+/// The side of an equality that has no outer references. None if `part` is no such equality.
 fn own_side(part: &Expr) -> Option<Expr> {
     let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) = part else { return None };
     match (left.contains_outer(), right.contains_outer()) {

@@ -1,5 +1,4 @@
-//! `INTERSECT ALL` gives each row as often as both sides have it. `EXCEPT ALL` gives it as often as the left side has it more than the
-//! right one.
+//! `INTERSECT ALL` gives each row with the lesser of its two multiplicities, `EXCEPT ALL` with the left one minus the right one.
 
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchemaRef, JoinType, NullEquality, Result, internal_err};

@@ -1,5 +1,5 @@
-//! `x = ANY (query)`, `x > ALL (query)` and the like, in terms of what the planner knows: `IN`, and a comparison with the least or the
-//! greatest row of the query.
+//! `x = ANY (query)`, `x > ALL (query)` and the like, rewritten to forms that the planner supports: `IN`, and a comparison with the least
+//! or the greatest row of the query.
 
 use datafusion_common::tree_node::{Transformed, TreeNode};
 use datafusion_common::{Column, Result, ScalarValue, internal_err};

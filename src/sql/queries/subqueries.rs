@@ -1,11 +1,11 @@
-//! Subqueries wherever a value may stand: `IN`, `EXISTS`, and those that are a value.
+//! Subqueries in expressions: `IN`, `EXISTS`, and scalar subqueries.
 //!
-//! One that is itself a condition of WHERE is left as it is: the optimiser turns it into a join. Inside other expressions, and in the
-//! columns of a SELECT, each becomes a *mark*: a column that is true for rows for which the subquery has a row. `x IN (query)` is NULL,
-//! not false, if x or a row of the subquery is NULL, and so is NOT IN. Where the difference matters, further marks tell it.
+//! A subquery that is itself a condition of WHERE is left as it is: the optimiser turns it into a join. Inside other expressions, and in
+//! the columns of a SELECT, each becomes a *mark*: a column that is true for rows for which the subquery has a row. `x IN (query)` is NULL,
+//! not false, if x or a row of the subquery is NULL, and so is NOT IN. Where the difference matters, further marks detect it.
 //!
-//! The optimiser also makes joins of subqueries that are values, in WHERE and in the columns of a SELECT. Elsewhere, in an aggregate or in
-//! ON, they are computed first, as further columns of the input.
+//! The optimiser also makes joins of scalar subqueries, in WHERE and in the columns of a SELECT. Elsewhere, in an aggregate or in ON, they
+//! are computed first, as further columns of the input.
 
 use super::limited_queries::with_numbers;
 use super::quantified::without_quantifiers;
@@ -41,7 +41,7 @@ pub(super) fn with_marks(plan: LogicalPlan, config: &dyn OptimizerConfig) -> Res
     marked.map(|marked| marked.data)
 }
 
-/// Computes the subqueries that are values before the nodes in which the optimiser would leave them.
+/// Computes scalar subqueries before the nodes in which the optimiser would leave them.
 fn with_values(plan: LogicalPlan) -> Result<LogicalPlan> {
     let computed = plan.transform_up_with_subqueries(|node| {
         let is_value = |part: &Expr| Ok(matches!(part, Expr::ScalarSubquery(_)));

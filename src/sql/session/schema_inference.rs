@@ -1,8 +1,8 @@
 //! Infers the schema of a table that declares no columns: `CREATE TABLE orders WITH ('connector' = 'file', …)`.
 //!
-//! Files of Parquet and Avro have a schema, files of CSV a header, and topics may have their schema in a registry. Of records in JSON the
-//! first in a file, or the newest in a topic, say which fields there are. The definition is then planned as if it had these columns, so what
-//! it does still follows from its text and the connectors' answers.
+//! Files of Parquet and Avro have a schema, files of CSV a header, and topics may have their schema in a registry. The fields of JSON are
+//! sampled from the first records of a file, or the newest of a topic. The definition is then planned as if it had these columns, so the
+//! plan still follows from its text and the connectors' answers.
 
 mod records;
 mod schemas;
@@ -78,7 +78,7 @@ impl Session<'_> {
         let (name, at) = (normal(&table.name), table.name.span.start);
         let columns = match found {
             Ok(Some(columns)) if !columns.is_empty() => columns,
-            // such as one that counts lines, and needs no more than the time of reading
+            // computed columns can be enough, as in a table that counts lines and needs only the processing time
             Ok(_) if !table.columns.is_empty() => return Ok(()),
             Ok(_) => {
                 let error =

@@ -44,8 +44,7 @@ struct Records {
 impl Session<'_> {
     /// Declares a table.
     ///
-    /// # Errors
-    /// All mistakes that can be told apart.
+    /// # Errors All errors that can be told apart.
     pub fn create_table(&mut self, mut table: CreateTable, connectors: &dyn Connectors) -> Result<()> {
         if self.refuse_taken(&table.name, table.name.span.start, table.if_not_exists)? {
             return Ok(());

@@ -12,9 +12,9 @@ enum Key {
     Is(&'static str),
     /// The setting of this name. The value is a duration; 0 is `off`.
     Lasts(&'static str),
-    /// Nothing: the text says why.
+    /// Has no effect; the text is the reason.
     Needless(&'static str),
-    /// Nothing with one of these values. Any other is refused with the advice.
+    /// Has no effect with one of these values. Any other is refused with the advice.
     Only(&'static [&'static str], &'static str),
 }
 
@@ -29,7 +29,7 @@ const STATE: &str =
     "state of Flink cannot be read: leave it out, and let the pipeline read its topics from where it should begin";
 const WORKERS: &str = "`highwater run --workers` says on how many workers a pipeline runs";
 
-/// The keys. One that ends with `*` stands for all that begin so; the first that fits counts.
+/// The keys. A trailing `*` matches any suffix; the first match counts.
 const KEYS: &[(&str, Key)] = &[
     ("table.exec.state.ttl", Lasts("state_ttl")),
     ("table.exec.source.idle-timeout", Lasts("idle_timeout")),
@@ -91,7 +91,7 @@ const KEYS: &[(&str, Key)] = &[
     ("metrics.*", Needless("`highwater run --metrics-port` serves metrics")),
 ];
 
-/// The statement that `SET 'key' = 'value'` is.
+/// Translates `SET 'key' = 'value'` to a statement.
 ///
 /// # Errors
 /// What to write instead, for a value of a key of Flink that has no equal. The error has no place yet.

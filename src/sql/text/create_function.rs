@@ -28,7 +28,7 @@ pub(in crate::sql) struct CreateFunction {
     pub wrong: Vec<Error>,
 }
 
-/// The name of a function among those of tables and views: with `()` behind it.
+/// The name of a function among those of tables and views: with `()` after it.
 pub(in crate::sql) fn catalog_key(name: &str) -> String {
     format!("{name}()")
 }
@@ -94,7 +94,7 @@ pub(super) fn parse_create_function(
     Ok(CreateFunction { name, if_not_exists, aggregate, arguments, states, returns, strict, file, options, wrong })
 }
 
-/// The clauses behind the arguments, as far as they are there.
+/// The clauses after the arguments, as far as they are there.
 #[derive(Default)]
 struct Clauses {
     returns: Option<DataType>,
@@ -106,7 +106,7 @@ struct Clauses {
     options: BTreeMap<String, OptionText>,
 }
 
-/// Parses the clauses behind the arguments, up to the first word that starts none.
+/// Parses the clauses after the arguments, up to the first word that starts none.
 fn parse_clauses(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Result<Clauses, Failure> {
     let mut clauses = Clauses::default();
     loop {

@@ -33,7 +33,7 @@ pub(in crate::sql) struct CreateTable {
     pub query: Option<Box<Query>>,
     /// True if the columns were inferred from the table's data, because the statement declares none.
     pub columns_inferred: bool,
-    /// The table from which others parts are taken, until [`like::resolve`] has done so.
+    /// The table from which other parts are taken, until [`like::resolve`] has done so.
     pub like: Option<Like>,
     /// The table whose inferred columns this one takes by LIKE. They are known only once that table is declared.
     pub inherits_from: Option<String>,

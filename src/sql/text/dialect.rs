@@ -1,4 +1,4 @@
-//! The SQL dialect: sqlparser's generic one, but for the precedence of some operators.
+//! The SQL dialect: sqlparser's generic one, except for the precedence of some operators.
 
 use super::calls::call;
 use super::json_syntax;
@@ -57,7 +57,7 @@ impl Dialect for Highwater {
         }
     }
 
-    /// If the arguments after a word such as CAST are wrong, sqlparser parses them again as those of a function. So a mistake within ten
+    /// If the arguments after a word such as CAST are wrong, sqlparser parses them again as those of a function. So an error within ten
     /// such calls is parsed a thousand times. Before a parenthesis these words cannot be anything else, so here they are parsed once.
     /// `user` without a parenthesis is a column and not a function.
     fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {

@@ -84,7 +84,7 @@ fn cut_emit(tokens: &mut Vec<TokenWithSpan>) -> Option<(EmitClause, Location)> {
     Some((clause, at))
 }
 
-/// Refuses these clauses behind `what`, a statement without an INSERT.
+/// Refuses these clauses after `what`, a statement without an INSERT.
 pub(super) fn refuse_ending(text: Text, ending: &Ending, what: &str) -> Result<(), Failure> {
     let emit = ending.emit.map(|(_, at)| ("EMIT", at));
     let lateness = ending.lateness.map(|(_, at)| ("ALLOWED LATENESS", at));

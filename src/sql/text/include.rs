@@ -1,7 +1,7 @@
 //! `INCLUDE 'tables.sql';`: the statements of another file, for declarations that several pipelines share.
 //!
-//! The file's text takes the statement's place. Comments that no person writes say from which file and line the text after them is, so
-//! that [`Text`] finds the places of errors. A file that is included again, by whichever file, adds nothing.
+//! The file's text takes the statement's place. Generated line directives record the file and line of the text after them, so that [`Text`]
+//! finds the places of errors. A file that is included again, by whichever file, adds nothing.
 
 use super::dialect::DIALECT;
 use super::place::{Text, offset, origin_line};
@@ -14,7 +14,7 @@ use std::borrow::Cow;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
-/// `text` with the files that it includes. `folder` is where their names begin; without one that of the including file.
+/// `text` with the files that it includes. Their paths are relative to `folder`, by default that of the including file.
 ///
 /// # Errors
 /// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) for a file that cannot be read, at its name.
@@ -29,7 +29,7 @@ pub(in crate::sql) fn expanded<'a>(text: Text<'a>, folder: Option<&Path>) -> Res
 
 fn insert(text: Text, folder: Option<&Path>, seen: &mut Vec<PathBuf>) -> Result<String> {
     let mut tokens = Vec::new();
-    // a text that cannot be read has its error from the parser
+    // the parser reports text that cannot be tokenized
     let _ = Tokenizer::new(&DIALECT, text.sql).tokenize_with_location_into_buf(&mut tokens);
     tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
     let mut made = String::with_capacity(text.sql.len());

@@ -1,5 +1,5 @@
-//! Reads the syntax of SQL/JSON that sqlparser does not know: `IS JSON …`, and the options of `JSON_VALUE` and its kin, which stand after
-//! the arguments without a comma.
+//! Reads the syntax of SQL/JSON that sqlparser does not know: `IS JSON …`, and the options of `JSON_VALUE` and related functions, which
+//! follow the arguments without a comma.
 //!
 //! Calls with options become calls of hidden functions, for which each option is an argument. Calls without any stay as they are.
 
@@ -187,7 +187,7 @@ fn absent(parser: &mut Parser) -> Option<bool> {
     }
 }
 
-/// Reads a value and tells whether it is JSON already, and so not quoted again.
+/// Reads a value and returns whether it is JSON already, and so not quoted again.
 fn item(parser: &mut Parser) -> Parsed<[Expr; 2]> {
     // sqlparser takes JSON for a type
     if take(parser, &["JSON"]) {

@@ -1,5 +1,5 @@
-//! Catalogs and databases, as Flink has them. Here all tables of a text are in one place: a table's catalog and database may be written
-//! before its name and say nothing.
+//! Catalogs and databases, as Flink has them. Here all tables of a text are in one namespace: a table's catalog and database may be written
+//! before its name and are ignored.
 
 use super::create_function::catalog_key;
 use super::dialect::normal;
@@ -33,7 +33,7 @@ const DEFAULT_DATABASE: &str = "default_database";
 const ONE_PLACE: &str = "leave it out: all tables of a text are in one place, and each is declared by CREATE TABLE";
 
 impl Namespaces {
-    /// Reads a statement about catalogs or databases, or a DROP IF EXISTS of what `is_declared` does not know. None for any other
+    /// Reads a statement about catalogs or databases, or a DROP IF EXISTS of a name for which `is_declared` is false. None for any other
     /// statement.
     pub fn read(
         &mut self,

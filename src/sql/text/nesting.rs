@@ -127,7 +127,7 @@ fn nothing() -> SetExpr {
     SetExpr::Table(Box::new(Table { table_name: None, schema_name: None }))
 }
 
-/// True if a chain of `op` can be evaluated in any order, but for the last digits of a DOUBLE.
+/// True if a chain of `op` can be evaluated in any order, except for the last digits of a DOUBLE.
 fn is_associative(op: &BinaryOperator) -> bool {
     use BinaryOperator::{And, Multiply, Or, Plus, StringConcat};
     matches!(op, And | Or | Plus | Multiply | StringConcat)

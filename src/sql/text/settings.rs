@@ -133,7 +133,7 @@ pub fn names_pipeline(setting: &str) -> bool {
     setting.eq_ignore_ascii_case(NAME.name)
 }
 
-/// True for the name of a setting that says how much state may be kept, in any case.
+/// True for the name of a setting that bounds state, in any case.
 pub(in crate::sql) fn bounds_state(setting: &str) -> bool {
     [STATE_TTL.name, UNBOUNDED_STATE.name].iter().any(|name| setting.eq_ignore_ascii_case(name))
 }
@@ -233,7 +233,7 @@ pub(in crate::sql) fn set_all(
     overrides.iter().try_for_each(|(key, value)| {
         match configuration::setting(key.clone(), OptionText::from(value.as_str()))? {
             Kind::Set { key, value } => set(settings, dialect, &key, value),
-            // a key of Flink that needs no equal
+            // a key of Flink that needs no equivalent
             _ => Ok(()),
         }
         .map_err(|error| error.within(format!("--set {key}={value}")))

@@ -355,7 +355,7 @@ fn parse_set(text: Text, parser: &mut Parser) -> Result<Kind, Failure> {
     configuration::setting(key, value).map_err(Failure::Located)
 }
 
-/// Parses what stands between INSERT and the query: a table, and perhaps some of its columns.
+/// Parses the part between INSERT and the query: a table, and perhaps some of its columns.
 fn parse_target(text: Text, parser: &mut Parser) -> Result<(Ident, Vec<Ident>), Failure> {
     let refused = |parser: &Parser, what: &str, help: &str| {
         let error = Error::invalid(format!("{what} is not supported")).help(help);

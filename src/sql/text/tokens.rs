@@ -7,7 +7,7 @@ use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Word};
 use std::iter::Peekable;
 use std::vec::IntoIter;
 
-/// The name of a marker argument, which stands in front of SESSION's keys. No name in a text can equal it, not even a quoted one.
+/// The name of a marker argument, which precedes SESSION's keys. No name in a text can equal it, not even a quoted one.
 pub(in crate::sql) const PARTITION_BY: &str = "\0PARTITION BY";
 
 /// The name of the marker function for the time of a version. It also marks the argument that `FOR SYSTEM_TIME AS OF` becomes.
@@ -19,7 +19,7 @@ pub(in crate::sql) const ASOF_LEFT: &str = "ASOF LEFT";
 /// The marker for a MATCH_CONDITION that is part of ON.
 pub(in crate::sql) const ASOF_ON: &str = "ASOF ON";
 
-/// The name under which the length of WITHIN stands in DEFINE, as sqlparser does not know the clause.
+/// The name under which the length of WITHIN is put into DEFINE, as sqlparser does not know the clause.
 pub(in crate::sql) const WITHIN: &str = "WITHIN";
 
 /// Rewrites syntax that sqlparser cannot read: drops `NOT NULL` and `COMMENT 'text'` within a type and `TABLE` before a name in a
@@ -104,7 +104,7 @@ pub(in crate::sql) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> 
                 angles.push(if map { Token::RParen } else { Token::Gt });
                 continue;
             }
-            // parts of a type are nullable, whatever it says
+            // nested types are nullable, whatever is declared
             Token::Word(word) if !angles.is_empty() && word.quote_style.is_none() && is_remark(word, &next) => {
                 tokens.next();
                 continue;
@@ -283,7 +283,7 @@ pub(super) fn sets_flink_dialect(tokens: &[TokenWithSpan]) -> bool {
     words.windows(4).any(|words| words == ["set", "dialect", "=", "flink"])
 }
 
-/// Lets names in backquotes be found in any case, as others are: in Flink's SQL they are quoted only so that they are no keywords.
+/// Makes names in backquotes case-insensitive, like others: Flink's SQL quotes them only to escape keywords.
 pub(super) fn loosen_names(tokens: &mut [TokenWithSpan]) {
     for token in tokens {
         if let Token::Word(word) = &mut token.token
@@ -292,7 +292,7 @@ pub(super) fn loosen_names(tokens: &mut [TokenWithSpan]) {
             && word.value.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
             && word.value.contains(|c: char| c.is_ascii_uppercase())
         {
-            // without a keyword it is a name wherever it stands
+            // without a keyword the word is a name in any position
             (word.quote_style, word.keyword) = (None, Keyword::NoKeyword);
         }
     }

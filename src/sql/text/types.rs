@@ -8,7 +8,7 @@ use arrow::datatypes::{DataType, Field, Fields, IntervalUnit, TimeUnit};
 use sqlparser::ast::{ArrayElemTypeDef, CharacterLength, DataType as SqlType, ExactNumberInfo, Ident, TimezoneInfo};
 use std::sync::Arc;
 
-/// The time zone of `TIMESTAMP_LTZ`, whose values are moments and are printed in UTC.
+/// The time zone of `TIMESTAMP_LTZ`, whose values are instants and are printed in UTC.
 pub(in crate::sql) const UTC: &str = "+00:00";
 
 /// The type of `TIMESTAMP_LTZ`.
@@ -158,7 +158,7 @@ pub(in crate::sql) fn is_ltz(name: &str) -> bool {
     name.eq_ignore_ascii_case("TIMESTAMP_LTZ") || name.eq_ignore_ascii_case("TIMESTAMPTZ")
 }
 
-/// Checks the precision of a time. Values have microseconds whatever it is; it says which unit numbers in records have.
+/// Checks the precision of a time. Values have microseconds whatever it is; it sets the unit of numbers in records.
 fn micros(precision: &Option<u64>) -> Result<(), Error> {
     match precision {
         Some(digits) if *digits > 9 => {

@@ -1,4 +1,5 @@
-//! Descriptions of the functions that bring none along: syntax that is rewritten, and those that DataFusion defines otherwise.
+//! Descriptions of the functions without documentation of their own: syntax that is rewritten, and those that DataFusion defines
+//! differently.
 
 use super::FunctionKind::{self, Aggregate, Over, Scalar, Window};
 

@@ -128,7 +128,7 @@ fn column_of(bitmaps: impl IntoIterator<Item = Option<RoaringBitmap>>) -> ArrayR
     Bitmap.wrap(bitmaps.into_iter().map(|bitmap| bitmap.map(encode)).collect::<BinaryArray>())
 }
 
-/// Equal sets get equal bytes, however they were made: comparisons and retractions go by these.
+/// Equal sets get equal bytes, however they were made: comparisons and retractions use the bytes.
 fn encode(mut bitmap: RoaringBitmap) -> Vec<u8> {
     bitmap.remove_run_compression();
     bitmap.optimize();

@@ -121,7 +121,7 @@ fn part(unit: Unit, micros: i64) -> Result<i64> {
     })
 }
 
-/// The part `unit` of an interval, beside its larger ones: 3 hours of `1 03:00:00`.
+/// The part `unit` of an interval, excluding larger units: 3 hours of `1 03:00:00`.
 fn part_of_interval(unit: Unit, interval: IntervalMonthDayNano) -> Result<i64> {
     let micros = interval.nanoseconds / 1000;
     let months = i64::from(interval.months);

@@ -16,7 +16,7 @@ use datafusion_expr::ScalarUDF;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// The pattern of functions that are not given one.
+/// The default pattern.
 pub(super) const USUAL: &str = "yyyy-MM-dd HH:mm:ss";
 
 const TIMESTAMP: DataType = DataType::Timestamp(TimeUnit::Microsecond, None);
@@ -138,7 +138,7 @@ fn moment_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     Ok((types, given))
 }
 
-/// Reads the times in a column of texts, by the pattern in each row of another column or by the usual one.
+/// Reads the times in a column of texts, by the pattern in each row of another column or by the default pattern.
 fn read(
     texts: &StringArray,
     patterns: Option<&ArrayRef>,
@@ -253,7 +253,7 @@ fn to_timestamp_ltz(columns: &[ArrayRef]) -> Result<ArrayRef> {
     Ok(Arc::new(moments.with_timezone("+00:00")))
 }
 
-/// Moments from numbers since 1970. Their precision is the digits of a second in the unit: 0 for seconds, 3 for milliseconds.
+/// Instants from numbers since 1970. Their precision is the digits of a second in the unit: 0 for seconds, 3 for milliseconds.
 fn scaled(columns: &[ArrayRef]) -> Result<TimestampMicrosecondArray> {
     // the years that have four digits
     const WRITABLE: std::ops::Range<i64> = -62_167_219_200 * SECOND..253_402_300_800 * SECOND;
@@ -289,7 +289,7 @@ fn scaled(columns: &[ArrayRef]) -> Result<TimestampMicrosecondArray> {
     Ok(moments.into())
 }
 
-/// Converts local times to moments, each by the zone in its row. A name that is no zone gives NULL.
+/// Converts local times to instants, each by the zone in its row. A name that is no zone gives NULL.
 fn in_zones(local: &TimestampMicrosecondArray, zones: &StringArray) -> Result<TimestampMicrosecondArray> {
     let mut known = Known::default();
     let moments = local.iter().zip(zones).map(|(micros, zone)| {
@@ -311,7 +311,7 @@ fn convert_tz(columns: &[ArrayRef]) -> Result<ArrayRef> {
     let utc = Tz::from_str("+00:00")?;
     let moved = times.into_iter().zip(from).zip(to).map(|((time, from), to)| {
         let (time, from, to) = (time?, from?, to?);
-        // Java takes a name that it does not know for UTC
+        // Java treats an unknown name as UTC
         let (from, to) = (known_from.zone(from).unwrap_or(utc), known_to.zone(to).unwrap_or(utc));
         let moment = time.checked_sub_offset(offset_of_local(from, time))?;
         Some(micros(moment.checked_add_offset(to.offset_from_utc_datetime(&moment).fix())?))
@@ -319,7 +319,7 @@ fn convert_tz(columns: &[ArrayRef]) -> Result<ArrayRef> {
     written(Arc::new(moved.collect::<TimestampMicrosecondArray>()), None)
 }
 
-/// The zone of the row before, so that a constant is parsed once.
+/// Caches the zone of the previous row, so that a constant is parsed once.
 #[derive(Default)]
 struct Known<'a>(Option<(&'a str, Option<Tz>)>);
 

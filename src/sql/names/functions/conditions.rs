@@ -16,7 +16,7 @@ use datafusion_expr::{
 };
 use std::sync::{Arc, LazyLock};
 
-/// Functions whose names nobody else has.
+/// Functions that are the same in both dialects.
 pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         Arc::new(ScalarUDF::from(If { signature: Signature::user_defined(Volatility::Immutable) })),

@@ -1,5 +1,5 @@
-//! Products, quotients and sums of decimals whose exact type would have more than 38 digits. Digits behind the point are dropped in
-//! favour of those before it, as in Flink. Arrow's operators keep the digits behind the point, and fail for rows that then do not fit.
+//! Products, quotients and sums of decimals whose exact type would have more than 38 digits. Digits after the point are dropped in favour
+//! of those before it, as in Flink. Arrow's operators keep the digits after the point, and fail for rows that then do not fit.
 
 use super::rowwise::{Rowwise, unfit};
 use crate::expr::decimal::{combined, divided, fitted, scaled};
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 const MOST: i32 = DECIMAL128_MAX_PRECISION as i32;
 
-/// Digits behind the point that are always kept, unless the exact result has fewer.
+/// Digits after the point that are always kept, unless the exact result has fewer.
 const LEAST_SCALE: i32 = 6;
 
 /// The precision and scale of a decimal.
@@ -67,11 +67,11 @@ fn exact(op: Operator, left: Digits, right: Digits) -> Digits {
     }
 }
 
-/// True if Arrow's operator would leave the result fewer digits before the point than a side has, or could not shift the dividend, or
-/// would give a quotient fewer than six digits behind the point.
+/// True if Arrow's operator would leave the result fewer digits before the point than a side has, or could not shift the dividend, or would
+/// give a quotient fewer than six digits after the point.
 fn needs_rescaling(op: Operator, left: Digits, right: Digits) -> bool {
     match op {
-        // Arrow's quotient has four more digits behind the point than the dividend
+        // Arrow's quotient has four more digits after the point than the dividend
         Operator::Divide => left.behind + 4 < LEAST_SCALE || left.all + right.behind + 4 > MOST,
         _ => MOST - exact(op, left, right).behind < left.before().max(right.before()),
     }

@@ -11,7 +11,7 @@ use datafusion_expr::ScalarUDF;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// Functions whose names nobody else has.
+/// Functions that are the same in both dialects.
 pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         Rowwise::new(
@@ -212,7 +212,7 @@ impl Charset {
         }
     }
 
-    /// The text of `bytes`. Those that are none become U+FFFD.
+    /// Decodes `bytes`. Invalid sequences become U+FFFD.
     fn decode(self, bytes: &[u8]) -> String {
         let wide = |bytes: &[u8], read: fn([u8; 2]) -> u16| {
             let (pairs, rest) = bytes.as_chunks::<2>();

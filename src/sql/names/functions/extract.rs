@@ -1,5 +1,5 @@
-//! Functions that take a piece out of a text, with the names and numbering of Flink. A delimiter or pattern that is a constant is prepared
-//! once for each batch; a pattern must be one. The result is NULL if there is no such piece.
+//! Functions that extract a substring, with the names and numbering of Flink. A delimiter or pattern that is a constant is prepared once
+//! for each batch; a pattern must be one. The result is NULL if there is no such substring.
 
 use super::arguments::{by_row, numbers, texts};
 use super::{equal_bytes, offset, separator_bits};
@@ -180,7 +180,7 @@ impl Pattern {
     }
 }
 
-/// The longest literal that every match of `pattern` contains, and the maximal length of what is before it. Literals behind a part of
+/// The longest literal that every match of `pattern` contains, and the maximal length of what is before it. Literals after a part of
 /// unlimited length do not count.
 fn needle(pattern: &str) -> Option<(Vec<u8>, usize)> {
     let hir = regex_syntax::parse(pattern).ok()?;
@@ -214,8 +214,8 @@ fn constants<'a>(name: &str, call: &'a ScalarFunctionArgs) -> Result<(Option<&'a
     }
 }
 
-/// Cuts a piece out of each text of the first argument. `of` returns its range. It is given the text, and the text's bytes together with
-/// any that follow in the buffer, so that it may read them in chunks.
+/// Extracts a substring from each text of the first argument. `of` returns its range. It is given the text, and the text's bytes together
+/// with any that follow in the buffer, so that it may read them in chunks.
 fn each_text(
     call: &ScalarFunctionArgs,
     mut of: impl FnMut(&str, &[u8]) -> Option<Range<usize>>,

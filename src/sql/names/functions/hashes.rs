@@ -10,7 +10,7 @@ use sha1::Sha1;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 use std::sync::Arc;
 
-/// Functions whose names nobody else has.
+/// Functions that are the same in both dialects.
 pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         Rowwise::new("sha1", |a| bytes("sha1", a), |columns, _| Ok(hashed::<Sha1>(columns)))

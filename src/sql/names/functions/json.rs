@@ -22,7 +22,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use text::{canonical, is_valid, scalar};
 
-/// Functions that Highwater and DataFusion did not have.
+/// The JSON functions that can be called by name.
 pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     let length: fn(&[DataType]) -> _ = |arguments| Ok((documents("json_length", arguments, 1..=2)?, DataType::Int32));
     let kind: fn(&[DataType]) -> _ = |arguments| Ok((documents("json_type", arguments, 1..=2)?, DataType::Utf8));
@@ -211,7 +211,7 @@ fn rows(columns: &[ArrayRef]) -> Vec<Option<Row<'_>>> {
     rows
 }
 
-/// The error of a function whose options ask for one.
+/// The error of a function whose options specify `ERROR`.
 fn raised<T>(function: &str, columns: &[ArrayRef], row: usize, miss: Miss) -> Result<T> {
     const SHOWN: usize = 200;
     let reason = match miss {

@@ -1,7 +1,7 @@
 //! Flink's functions of arrays, where DataFusion has none, or one with other arguments or other results.
 //!
-//! A function that returns arrays only says which elements each of them has: [`Lists::build`] copies these at once, whatever their type.
-//! Elements are compared in Arrow's row format, so arrays may hold arrays, rows and maps. In it NULL equals NULL.
+//! A function that returns arrays only selects the elements of each: [`Lists::build`] copies these at once, whatever their type. Elements
+//! are compared in Arrow's row format, so arrays may hold arrays, rows and maps. In it NULL equals NULL.
 
 use super::rowwise::{Rowwise, unfit};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int32Array, ListArray, StringBuilder, UInt32Array};
@@ -15,7 +15,7 @@ use datafusion_expr::type_coercion::binary::comparison_coercion;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-/// Functions whose names nobody else has.
+/// Functions that are the same in both dialects.
 pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         Rowwise::new("element", |a| Ok((lists("element", a, 1..=1)?, element_of("element", a)?)), sole_element)
@@ -182,8 +182,8 @@ fn element_of(function: &str, arguments: &[DataType]) -> Result<DataType> {
     }
 }
 
-/// The type in which elements of type `one` meet those of type `other`. A whole number becomes one of the array's type: literals are
-/// BIGINT, but do not make a BIGINT of an INT.
+/// The common type of the element types `one` and `other`. An integer becomes one of the array's type: literals are BIGINT, but do not make
+/// a BIGINT of an INT.
 pub(super) fn common_element_type(one: &DataType, other: &DataType) -> Option<DataType> {
     match (one, other) {
         _ if one == other || (one.is_integer() && other.is_integer()) || other.is_null() => Some(one.clone()),
@@ -195,7 +195,7 @@ pub(super) fn common_element_type(one: &DataType, other: &DataType) -> Option<Da
     }
 }
 
-/// The types for arguments that are all arrays, of elements that can meet.
+/// The types for arguments that are all arrays, whose elements have a common type.
 fn lists(function: &str, arguments: &[DataType], count: RangeInclusive<usize>) -> Result<Vec<DataType>> {
     let mut element = element_of(function, arguments)?;
     for other in arguments {
@@ -392,7 +392,7 @@ mod tests {
     use super::*;
     use arrow::array::{Int32Array, Int64Array};
 
-    /// Calls a function of several rows on slices of longer columns, which have rows before and behind them.
+    /// Calls a function of several rows on slices of longer columns, which have rows before and after them.
     #[test]
     fn slices_with_null_rows_keep_their_places() {
         let lists = ListArray::from_iter_primitive::<arrow::datatypes::Int32Type, _, _>([

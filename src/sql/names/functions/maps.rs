@@ -14,7 +14,7 @@ use datafusion_expr::ScalarUDF;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Functions whose names nobody else has.
+/// Functions that are the same in both dialects.
 pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         map_from_arrays(),

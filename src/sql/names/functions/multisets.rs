@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-/// All functions of this module. Nobody else has their names.
+/// All functions of this module. They are the same in both dialects.
 pub(super) fn all_aggregates() -> Vec<Arc<AggregateUDF>> {
     let documentation = |call: &str, meaning: &str| Documentation::builder(DocSection::default(), meaning, call);
     let collect = documentation("collect(value)", "A map of the distinct values to how often each of them occurs.")
@@ -78,7 +78,7 @@ impl OfMultiset {
     }
 }
 
-/// The shares that `percentile` is called with, which must be constants.
+/// The fractions that `percentile` is called with, which must be constants.
 fn shares(call: &AccumulatorArgs) -> Result<Vec<f64>> {
     let one_row = RecordBatchOptions::new().with_row_count(Some(1));
     let row = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &one_row)?;

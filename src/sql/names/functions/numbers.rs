@@ -16,7 +16,7 @@ use datafusion_functions::utils::make_scalar_function;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// A function of one floating number.
+/// A function of one floating-point number.
 macro_rules! of_float {
     ($name:literal, $function:expr, $meaning:literal, $example:literal) => {
         Rowwise::new(
@@ -29,7 +29,7 @@ macro_rules! of_float {
     };
 }
 
-/// Functions whose names nobody else has.
+/// Functions that are the same in both dialects.
 pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         Rowwise::new(
@@ -120,7 +120,7 @@ fn same(function: &str, arguments: &[DataType]) -> Result<(Vec<DataType>, DataTy
     }
 }
 
-/// The types of a function whose result is a whole number: a DECIMAL loses the digits behind its point.
+/// The types of a function whose result is an integer: a DECIMAL loses the digits after its point.
 fn whole(function: &str, arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     match arguments {
         [Decimal128(precision, scale)] if *scale > 0 => Ok((arguments.to_vec(), Decimal128(*precision, 0))),
@@ -261,7 +261,7 @@ impl ScalarUDFImpl for Rounding {
     }
 }
 
-/// The numbers of the first column with as many decimal places as the second says, or none.
+/// Rounds the numbers of the first column to the number of decimal places in the second, or to none.
 fn rounded(columns: &[ArrayRef], given: &DataType, up: bool) -> Result<ArrayRef> {
     let places = numbers(columns, 1);
     let places = |row: usize| places.map_or(0, |places| places[row]);
@@ -297,7 +297,7 @@ fn rounded(columns: &[ArrayRef], given: &DataType, up: bool) -> Result<ArrayRef>
     }
 }
 
-/// `number` without its last `digits`. They round it if `up`.
+/// Drops the last `digits` of `number`: by rounding if `up`, else by truncating.
 fn without(number: i128, digits: i64, up: bool) -> i128 {
     let Some(unit) = u32::try_from(digits).ok().and_then(|digits| 10_i128.checked_pow(digits)) else { return 0 };
     let more = up && unit > 1 && (number % unit).abs() >= unit / 2;

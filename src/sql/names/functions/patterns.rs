@@ -199,7 +199,7 @@ impl Pattern {
         Ok(Pattern(parts))
     }
 
-    /// Writes the moment `utc` as local time at the given offset from UTC.
+    /// Writes the instant `utc` as local time at the given offset from UTC.
     pub fn write(&self, out: &mut impl Write, utc: NaiveDateTime, offset: Option<FixedOffset>) {
         let seconds = offset.map_or(0, |offset| offset.local_minus_utc());
         let time = utc + Duration::seconds(seconds.into());

@@ -13,7 +13,7 @@ use std::fmt::Write;
 use std::str::Chars;
 use std::sync::Arc;
 
-/// Functions whose names nobody else has.
+/// Functions that are the same in both dialects.
 pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         Rowwise::new("printf", types, |columns, _| printf(columns))
@@ -331,7 +331,7 @@ impl Conversion {
     }
 }
 
-/// The number at the start of `text`, if it is not longer than any text should be, and what is behind it.
+/// The number at the start of `text`, if it is not longer than any text should be, and what is after it.
 fn leading_number(text: &str) -> (Option<usize>, &str) {
     let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (digits, behind) = text.split_at(end);
@@ -345,7 +345,7 @@ struct Digits {
 }
 
 impl Digits {
-    /// The digits with which a double is written, which are as few as tell it from others.
+    /// The shortest digits that identify a double uniquely.
     fn of_double(number: f64) -> Self {
         let written = format!("{:e}", number.abs());
         let (digits, exponent) = written.split_once('e').expect("the format has an exponent");
@@ -410,7 +410,7 @@ impl Digits {
         text
     }
 
-    /// The number with one digit before the point, so many behind it, and an exponent.
+    /// The number with one digit before the point, so many after it, and an exponent.
     fn scientific(&self, places: usize) -> String {
         let rounded = self.rounded(i64::try_from(places).unwrap_or(i64::MAX).saturating_add(1));
         let exponent = if rounded.is_zero() { 0 } else { rounded.exponent - 1 };

@@ -11,7 +11,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Functions whose names nobody else has.
+/// Functions that are the same in both dialects.
 pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         Rowwise::new(
@@ -251,7 +251,7 @@ fn translated(pattern: &str) -> String {
     regex
 }
 
-/// Translates what follows a `\` and returns what is behind it.
+/// Translates what follows a `\` and returns what is after it.
 fn translate_escape<'a>(regex: &mut String, rest: &'a str, in_set: bool) -> &'a str {
     let Some(letter) = rest.chars().next() else {
         regex.push('\\');

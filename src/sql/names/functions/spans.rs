@@ -1,4 +1,4 @@
-//! What lies between times, as Flink has it: TIMESTAMPADD, TIMESTAMPDIFF, OVERLAPS.
+//! Flink's arithmetic on time spans: TIMESTAMPADD, TIMESTAMPDIFF, OVERLAPS.
 
 use super::rowwise::{Rowwise, unfit};
 use super::times::is_length;
@@ -73,7 +73,7 @@ fn out_of_range() -> ArrowError {
     ArrowError::ComputeError("a time is out of range".into())
 }
 
-/// The same day and time some months later, or the last day of a month that is too short for it.
+/// Adds months to a time. The day is clamped to the last one of a shorter month.
 fn months_later(micros: i64, months: i64) -> Option<i64> {
     let (time, count) = (naive(micros)?, Months::new(u32::try_from(months.unsigned_abs()).ok()?));
     let moved = if months < 0 { time.checked_sub_months(count) } else { time.checked_add_months(count) };
@@ -117,7 +117,7 @@ fn periods(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     }
 }
 
-/// True where two periods have a moment in common; their ends belong to them.
+/// True where two periods overlap; their ends are inclusive.
 fn overlaps(columns: &[ArrayRef]) -> Result<ArrayRef> {
     let (first, second) = (bounds(&columns[0], &columns[1])?, bounds(&columns[2], &columns[3])?);
     let overlap = |row: usize| {
@@ -125,7 +125,7 @@ fn overlaps(columns: &[ArrayRef]) -> Result<ArrayRef> {
             let of = |times: &Int64Array| times.is_valid(row).then(|| times.value(row));
             match (of(starts), of(ends)) {
                 (Some(start), Some(end)) => (Some(start.min(end)), Some(start.max(end))),
-                // the bound that is there can still show that the periods are apart
+                // the bound that is not NULL can still prove the periods disjoint
                 (start, end) => (end, start),
             }
         });

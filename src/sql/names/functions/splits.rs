@@ -11,7 +11,7 @@ use datafusion_expr::ScalarUDF;
 use regex::Regex;
 use std::sync::Arc;
 
-/// Functions whose names nobody else has.
+/// Functions that are the same in both dialects.
 pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         Rowwise::new(

@@ -1,4 +1,4 @@
-//! Flink's functions that search texts, and take, replace or join pieces of them. Positions count characters from 1.
+//! Flink's functions that search texts, and take, replace or join substrings. Positions count characters from 1.
 
 use super::Rowwise;
 use super::arguments::{by_row, fitted, numbers, texts};
@@ -11,7 +11,7 @@ use datafusion_expr::ScalarUDF;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// Functions whose names nobody else has.
+/// Functions that are the same in both dialects.
 pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         Rowwise::new(
@@ -214,7 +214,7 @@ fn length_before(position: i64) -> usize {
     length(position).saturating_sub(1)
 }
 
-/// Cuts or fills the texts of the first column to the lengths in the second. `fill` joins a text and what it lacks.
+/// Truncates or pads the texts of the first column to the lengths in the second. `fill` joins a text and its padding.
 fn padded(columns: &[ArrayRef], fill: impl Fn(&str, String) -> String) -> ArrayRef {
     let (texts, lengths, fillings) = (texts(columns, 0), numbers(columns, 1).unwrap_or_default(), texts(columns, 2));
     let padded = |row| -> Option<Cow<str>> {

@@ -171,7 +171,7 @@ fn zoned(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     }
 }
 
-/// Converts a moment to the local time in a zone, or a local time there to its moment.
+/// Converts an instant to the local time in a zone, or a local time there to its instant.
 fn at_time_zone(columns: &[ArrayRef], given: &DataType) -> Result<ArrayRef> {
     let times = columns[0].as_primitive::<TimestampMicrosecondType>();
     let zones = columns[1].as_string::<i32>();
@@ -283,7 +283,7 @@ pub(super) fn formatted(times: &ArrayRef, patterns: &ArrayRef, style: Style) -> 
         DataType::Timestamp(_, Some(zone)) => Some(zone.parse()?),
         _ => None,
     };
-    // a time of day becomes a moment on 1 January 1970
+    // a time of day becomes an instant on 1 January 1970
     let plain = match times.data_type() {
         DataType::Time32(_) | DataType::Time64(_) => arrow::compute::cast(
             &arrow::compute::cast(times, &DataType::Time64(TimeUnit::Microsecond))?,
@@ -318,8 +318,8 @@ pub(super) fn formatted(times: &ArrayRef, patterns: &ArrayRef, style: Style) -> 
     Ok(Arc::new(texts.finish()))
 }
 
-/// Corrects DataFusion's `date_part`, which for `b - a` drops the fraction of a second, and gives all hours instead of those beside the
-/// days.
+/// Corrects DataFusion's `date_part`, which for `b - a` drops the fraction of a second, and gives all hours instead of those in excess of
+/// whole days.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct DatePart {
     inner: Arc<ScalarUDF>,
@@ -380,7 +380,7 @@ impl ScalarUDFImpl for DatePart {
     }
 }
 
-/// The nanoseconds in the unit that is asked for, if that is less than a second. DataFusion loses the fraction for these.
+/// The nanoseconds in the requested unit, if that is less than a second. DataFusion loses the fraction for these.
 fn fraction_asked(part: &ColumnarValue) -> Option<i64> {
     let ColumnarValue::Scalar(part) = part else { return None };
     match part.try_as_str().flatten()?.parse::<Part>().ok()? {

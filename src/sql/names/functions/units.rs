@@ -1,4 +1,4 @@
-//! Units of time, and scalar functions that are told one: `EXTRACT(DAY FROM t)`, `FLOOR(t TO DAY)`, `TIMESTAMPADD(DAY, 1, t)`.
+//! Units of time, and scalar functions that take one as an argument: `EXTRACT(DAY FROM t)`, `FLOOR(t TO DAY)`, `TIMESTAMPADD(DAY, 1, t)`.
 
 use arrow::array::{ArrayRef, AsArray, Int64Array};
 use arrow::compute::cast;

@@ -16,7 +16,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// The hidden function `name`, to which a CAST is rewritten: `text_of_value(value [, digits])`. Times have at least `digits`, a constant,
-/// behind the second.
+/// in the fraction of the second.
 pub(super) fn hidden(name: &str) -> Option<Arc<ScalarUDF>> {
     let types = |arguments: &[DataType]| match arguments {
         [_] => Ok((arguments.to_vec(), DataType::Utf8)),

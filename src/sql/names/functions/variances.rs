@@ -38,7 +38,7 @@ struct Statistic {
     root: bool,
 }
 
-/// Computed here for whole numbers, by `inner` for others.
+/// Computed here for integers, by `inner` for others.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Variance {
     inner: Arc<AggregateUDF>,

@@ -1,4 +1,4 @@
-//! `sum` and `avg` of whole numbers with Flink's types: both are of the type of their argument, so a mean is truncated.
+//! `sum` and `avg` of integers with Flink's types: both are of the type of their argument, so a mean is truncated.
 
 use super::aggregates::corrected;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Decimal128Array, Int64Array, UInt64Array};
@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
-/// Holds the sum of any whole numbers that a machine can read.
+/// A type wide enough for any sum of integers that can occur in practice.
 const SUM: DataType = DataType::Decimal128(DECIMAL128_MAX_PRECISION, 0);
 
 /// Functions that replace those of DataFusion.
@@ -27,7 +27,7 @@ pub(super) fn aggregates_of_flink() -> Vec<Arc<AggregateUDF>> {
         .into()
 }
 
-/// `sum` or `avg`: computed here for whole numbers, by `theirs` for others.
+/// `sum` or `avg`: computed here for integers, by `theirs` for others.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct IntegerFunction {
     theirs: Arc<AggregateUDF>,

@@ -80,7 +80,7 @@ fn push(out: &mut StringBuilder, ascii: &[u8]) {
     out.write_str(std::str::from_utf8(ascii).expect("digits are ASCII")).expect("a text takes all that is written");
 }
 
-/// Writes floating numbers as Java does.
+/// Writes floating-point numbers as Java does.
 pub(super) fn float_texts<T: LowerExp + Copy>(numbers: impl Iterator<Item = Option<T>>) -> StringArray {
     let mut texts = StringBuilder::new();
     let mut digits = String::new();
@@ -98,7 +98,7 @@ pub(super) fn float_texts<T: LowerExp + Copy>(numbers: impl Iterator<Item = Opti
     texts.finish()
 }
 
-/// A floating number as Java writes it.
+/// A floating-point number as Java writes it.
 pub(super) fn java_text(number: f64) -> String {
     let mut text = String::new();
     write_as_java(&mut text, &format!("{number:e}")).expect("a text takes all that is written");

@@ -75,7 +75,7 @@ fn instants(columns: &[ArrayRef], given: &DataType) -> Result<ArrayRef> {
     let (zone, is_instant) = (zone_of(&columns[1])?, columns[2].as_boolean());
     shifted(&columns[0], |row, time| match zone.offset_from_local_datetime(&time).earliest() {
         _ if is_instant.value(row) => 0,
-        // of a time that clocks show twice, Flink's casts take the first and its UNIX_TIMESTAMP the second
+        // for an ambiguous local time, Flink's casts take the first instant and its UNIX_TIMESTAMP the second
         Some(first) if !given.is_integer() => -first.fix().local_minus_utc(),
         _ => -offset_of_local(zone, time).local_minus_utc(),
     })

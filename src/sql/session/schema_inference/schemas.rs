@@ -91,7 +91,7 @@ fn avro_type(schema: &Value, named: &mut Map<String, Value>, write: fn(&str) -> 
     }
 }
 
-/// The columns of `schema`, but for those whose type no column can have.
+/// The columns of `schema`, except for those whose type no column can have.
 pub(super) fn arrow_columns(schema: &Schema, write: fn(&str) -> String) -> Vec<(String, String)> {
     let column = |field: &arrow::datatypes::FieldRef| {
         let kept = if field.is_nullable() { "" } else { " NOT NULL" };

@@ -25,11 +25,11 @@ pub(in crate::sql) struct Like {
 /// Treatment of one part of the base table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Merge {
-    /// Both tables' parts are there. That both have the same thing is an error.
+    /// Keeps the parts of both tables. A duplicate is an error.
     Including,
-    /// Only the new table's part is there.
+    /// Keeps only the new table's part.
     Excluding,
-    /// Both tables' parts are there, and the new table's wins.
+    /// Keeps the parts of both tables; of duplicates the new table's wins.
     Overwriting,
 }
 
@@ -81,7 +81,7 @@ pub(super) fn parse_like(text: Text, parser: &mut Parser) -> Result<Like, Failur
             }
         }
     }
-    // a single part counts more than ALL, wherever that stands
+    // an option for a single part overrides ALL, in any order
     for (part, merge) in single {
         *match part {
             1 => &mut like.options,
@@ -95,7 +95,7 @@ pub(super) fn parse_like(text: Text, parser: &mut Parser) -> Result<Like, Failur
     Ok(like)
 }
 
-/// Gives each table that is declared LIKE another what it takes from that one. A base stands before it.
+/// Merges each table that is declared LIKE another with its base, which must be declared before it.
 pub(in crate::sql::text) fn resolve(text: Text, statements: &mut [Statement]) {
     for place in 0..statements.len() {
         let (before, rest) = statements.split_at_mut(place);

@@ -59,7 +59,7 @@ pub(super) fn all() -> [Rowwise; 3] {
 }
 
 /// Functions with options: first whether NULLs are left out, then for each value the value itself and whether it is JSON already. In an
-/// object, the key stands before these two.
+/// object, the key precedes these two.
 pub(super) fn hidden(name: &str) -> Option<Rowwise> {
     Some(match name {
         "json_object" => Rowwise::new(
@@ -81,7 +81,7 @@ pub(super) fn hidden(name: &str) -> Option<Rowwise> {
             },
         )
         .partial(),
-        // what an aggregate function collects: NULL only where the value is left out
+        // the input of an aggregate function: NULL only where the value is left out
         "json_item" => Rowwise::new(
             "json_item",
             |given| Ok((given.to_vec(), DataType::Utf8)),
@@ -108,7 +108,7 @@ fn is_true(option: &ArrayRef) -> bool {
     option.as_boolean().iter().next().flatten() == Some(true)
 }
 
-/// The JSON of `values`, which are JSON texts if `json` says so.
+/// The JSON of `values`, which are JSON texts if `json` is true.
 fn item(values: &ArrayRef, json: &ArrayRef) -> Result<StringArray> {
     if !is_true(json) {
         return written(values);

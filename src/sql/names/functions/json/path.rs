@@ -1,7 +1,7 @@
 //! JSON paths: `[lax | strict] $.name[0]…`, compiled once and applied to many documents.
 //!
-//! No tree is built: a value is a piece of the document's text, and the scanner of the format `json` finds where it ends. What lies beside
-//! the path must have the structure of JSON; only the values that are returned are checked as a whole.
+//! No tree is built: a value is a slice of the document's text, and the scanner of the format `json` finds where it ends. Text off the path
+//! must have the structure of JSON; only the values that are returned are checked as a whole.
 
 mod filter;
 
@@ -17,7 +17,7 @@ pub(super) struct Path {
     /// True if a value that is not there counts as empty, false if as an error.
     pub lax: bool,
     steps: Vec<Step>,
-    /// True if they can match several values.
+    /// True if the steps can match several values.
     several: bool,
 }
 
@@ -68,7 +68,7 @@ impl Path {
         reader.rest.is_empty().then_some(Path { lax, steps, several })
     }
 
-    /// Finds the values of the path in `document`, without white space around them; or says why there is none.
+    /// Finds the values of the path in `document`, without white space around them; or returns the reason why there is none.
     pub fn find<'a>(&self, document: &'a str) -> Result<Found<'a>, &'static str> {
         const NOTHING: &str = "the path leads to no value";
         const WRONG: &str = "the text is not JSON";
@@ -136,7 +136,7 @@ fn gather<'a>(value: &'a str, steps: &[Step], depth: usize, found: &mut Vec<&'a 
         return Some(());
     };
     let each = |values: Vec<&'a str>, found: &mut Vec<&'a str>| {
-        // a match of several may lack what the steps after it want
+        // some of the matches may lack what the following steps select
         for value in values {
             let _ = gather(value, rest, 0, found);
         }
@@ -221,7 +221,7 @@ impl<'a> Reader<'a> {
         self.rest = self.rest.trim_start();
     }
 
-    /// The steps up to the end of the path, or up to what cannot be one.
+    /// Parses steps up to the end of the path, or up to text that is not a step.
     pub fn steps(&mut self) -> Option<Vec<Step>> {
         let mut steps = Vec::new();
         loop {
@@ -262,7 +262,7 @@ impl<'a> Reader<'a> {
             c.is_whitespace() || matches!(c, '.' | '[' | ']' | '(' | ')' | ',' | '=' | '<' | '>' | '!' | '&' | '|')
         };
         let (word, rest) = self.rest.split_at(self.rest.find(ends).unwrap_or(self.rest.len()));
-        // what a parenthesis follows is a function
+        // a word followed by a parenthesis is a function
         if word.is_empty() || rest.starts_with('(') {
             return None;
         }
@@ -270,7 +270,7 @@ impl<'a> Reader<'a> {
         Some(word.to_owned())
     }
 
-    /// A text in single or double quotes, in which `\` stands before a quote.
+    /// A text in single or double quotes, in which `\` escapes a quote.
     pub fn quoted(&mut self) -> Option<String> {
         let quote = self.rest.chars().next().filter(|quote| matches!(quote, '"' | '\''))?;
         let mut text = String::new();
@@ -321,7 +321,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A whole number, `last`, or `last` minus a number.
+    /// An integer, `last`, or `last` minus a number.
     fn number(&mut self) -> Option<i64> {
         if self.take("last") {
             self.skip_space();

@@ -41,8 +41,8 @@ struct Found {
     offset: Option<i64>,
 }
 
-/// The first year that two digits mean in the 20th century. Java takes the one from 80 years before today to 20 after; as functions do not
-/// read the clock, it is that of 2026 here.
+/// The first year that two digits mean in the 20th century. Java takes the century from 80 years before today to 20 after; as functions do
+/// not read the clock, today is fixed to 2026 here.
 const LENIENT_1900S: i64 = 46;
 
 /// The longest number that fits into 64 bits.
@@ -74,7 +74,7 @@ impl Reader {
         }
     }
 
-    /// Reads the parts from number `at` on, up to the end of the section that they are in. Returns the text behind.
+    /// Reads the parts from number `at` on, up to the end of the section that they are in. Returns the remaining text.
     fn section<'t>(&self, mut at: usize, mut text: &'t str, mut found: Found) -> Option<(&'t str, Found)> {
         while let Some(part) = self.parts.get(at) {
             match part {
@@ -106,7 +106,7 @@ impl Reader {
         self.parts[start..].iter().position(closes).map_or(self.parts.len(), |length| start + length)
     }
 
-    /// Reads part `at` from the start of `text` into `found`. Returns the text behind it.
+    /// Reads part `at` from the start of `text` into `found`. Returns the text after it.
     fn part<'t>(&self, at: usize, text: &'t str, found: &mut Found) -> Option<&'t str> {
         let lenient = self.parse_mode == ParseMode::Lenient;
         match &self.parts[at] {
@@ -176,7 +176,7 @@ impl Reader {
             ParseMode::Lenient => {
                 number(text.trim_start_matches([' ', '\t']), 1, if followed { digits } else { DIGITS_MAX })
             }
-            // a single letter takes all digits but those that the numbers right behind it need
+            // a single letter takes all digits but those that the numbers right after it need
             ParseMode::Exact if digits == 1 => {
                 let next = self.parts[at + 1..].iter().take_while(numeric);
                 let taken: usize =
@@ -256,7 +256,7 @@ impl Found {
         self.hour.or_else(of_12).unwrap_or_default()
     }
 
-    /// The moment in UTC. Parts that are too large are carried over: 30 February is 2 March.
+    /// The instant in UTC. Parts that are too large are carried over: 30 February is 2 March.
     fn rolled(self) -> Option<NaiveDateTime> {
         let months = self.month.unwrap_or(1).checked_sub(1)?;
         let year = self.year.unwrap_or(1970).checked_add(months.div_euclid(12))?;
