@@ -23,8 +23,8 @@ use crate::error::{Error, Result};
 use crate::graph::{self, Graph, Keep, Op, Sink, Step, Values, Windows};
 use crate::plan::Plan;
 use crate::sql::Text;
-use crate::sql::phrase::{At, Phrase};
-use crate::sql::relations::{self, Column, Columns, EndingWords};
+use crate::sql::fragment::{At, Fragment};
+use crate::sql::relations::{self, Column, Columns, TrailingClauseText};
 use arrow::datatypes::{Schema, SchemaRef};
 use std::fmt;
 use std::panic::Location;
@@ -46,7 +46,7 @@ struct Listing {
 
 impl Listing {
     /// Adds `text`, an argument about `what` of the call at `caller`.
-    fn phrase(&mut self, caller: &Location, what: &str, text: &str) -> Phrase {
+    fn fragment(&mut self, caller: &Location, what: &str, text: &str) -> Fragment {
         let mut places = Vec::with_capacity(text.len() + 1);
         let mut at = At { line: self.callers.len() as u64 + 1, column: what.chars().count() as u64 + 3 };
         for char in text.chars() {
@@ -60,18 +60,18 @@ impl Listing {
         self.text.push_str(&format!("{what}: {text}\n"));
         let lines = text.matches('\n').count() + 1;
         self.callers.extend(std::iter::repeat_n(caller.to_string(), lines));
-        Phrase::new(text, places)
+        Fragment::new(text, places)
     }
 
     fn values(&mut self, caller: &Location, what: &str, values: &[(String, String)]) -> Values {
         let value = |(name, value): &(String, String)| {
-            (self.phrase(caller, what, name), self.phrase(caller, &format!("{what}, {name}"), value))
+            (self.fragment(caller, what, name), self.fragment(caller, &format!("{what}, {name}"), value))
         };
         values.iter().map(value).collect()
     }
 
-    fn names(&mut self, caller: &Location, what: &str, names: &[String]) -> Vec<Phrase> {
-        names.iter().map(|name| self.phrase(caller, what, name)).collect()
+    fn names(&mut self, caller: &Location, what: &str, names: &[String]) -> Vec<Fragment> {
+        names.iter().map(|name| self.fragment(caller, what, name)).collect()
     }
 }
 
@@ -108,8 +108,8 @@ impl Pipeline {
     #[track_caller]
     pub fn setting(mut self, name: &str, value: &str) -> Self {
         let caller = Location::caller();
-        let name = self.listing.phrase(caller, "setting", name);
-        let value = self.listing.phrase(caller, &format!("setting {}", name.text()), value);
+        let name = self.listing.fragment(caller, "setting", name);
+        let value = self.listing.fragment(caller, &format!("setting {}", name.text()), value);
         self.graph.settings.push((name, value));
         self
     }
@@ -129,7 +129,7 @@ impl Pipeline {
         let what = format!("step {name}");
         let Names(from) = from.into();
         let step = Step {
-            name: self.listing.phrase(caller, "step", name),
+            name: self.listing.fragment(caller, "step", name),
             from: self.listing.names(caller, &what, &from),
             op: operation.op(&mut self.listing, caller, &what),
         };
@@ -145,8 +145,8 @@ impl Pipeline {
         let Names(from) = from.into();
         let what = format!("sink {name}");
         let mut ending =
-            |words: &Option<String>| words.as_deref().map(|words| self.listing.phrase(caller, &what, words));
-        let ending = EndingWords {
+            |words: &Option<String>| words.as_deref().map(|words| self.listing.fragment(caller, &what, words));
+        let ending = TrailingClauseText {
             emit: ending(&table.emit),
             lateness: ending(&table.lateness),
             late: ending(&table.late_into),
@@ -159,7 +159,8 @@ impl Pipeline {
 
     /// The plan, to be run with [`runtime::start`](crate::runtime::start).
     ///
-    /// # Errors Every error in the steps, as one error with the [others](Error::each) beside it; or the error of a connector.
+    /// # Errors
+    /// Every error in the steps, as one error with the [others](Error::each) beside it; or the error of a connector.
     pub fn plan(&self, connectors: &dyn Connectors) -> Result<Plan> {
         let text = Text { name: "pipeline", sql: &self.listing.text };
         let moved = |error: Error| match error.excerpt().and_then(|excerpt| self.listing.callers.get(excerpt.line - 1))
@@ -255,21 +256,21 @@ impl Table {
     fn parts(self, listing: &mut Listing, caller: &Location, kind: &str, name: &str) -> relations::Table {
         let what = format!("{kind} {name}");
         let column = |listing: &mut Listing, (column, text, computed): &(String, String, bool)| {
-            let value = listing.phrase(caller, &format!("{what}, {column}"), text);
+            let value = listing.fragment(caller, &format!("{what}, {column}"), text);
             let value = if *computed { Column::Computed(value) } else { Column::Typed(value) };
-            (listing.phrase(caller, &what, column), value)
+            (listing.fragment(caller, &what, column), value)
         };
         let columns = match self.columns.is_empty() && kind == "sink" {
             true => Columns::Like(SchemaRef::new(Schema::empty())),
             false => Columns::Declared(self.columns.iter().map(|parts| column(listing, parts)).collect()),
         };
         let watermark = self.watermark.map(|(column, value)| {
-            (listing.phrase(caller, &what, &column), listing.phrase(caller, &format!("{what}, watermark"), &value))
+            (listing.fragment(caller, &what, &column), listing.fragment(caller, &format!("{what}, watermark"), &value))
         });
         let connector = ("connector".to_owned(), self.connector);
         let options: Vec<(String, String)> = [connector].into_iter().chain(self.options).collect();
         relations::Table {
-            name: listing.phrase(caller, kind, name),
+            name: listing.fragment(caller, kind, name),
             columns,
             watermark,
             primary_key: listing.names(caller, &what, &self.primary_key),
@@ -487,36 +488,36 @@ impl Operation {
         let key = self.key.map(|key| listing.values(caller, what, &key));
         let keep = self.keep.map(|keep| Keep::Columns(listing.names(caller, what, &keep)));
         match self.kind {
-            Kind::Filter(condition) => Op::Filter { keep: listing.phrase(caller, what, &condition) },
+            Kind::Filter(condition) => Op::Filter { keep: listing.fragment(caller, what, &condition) },
             Kind::Project(columns) => Op::Project {
                 columns: listing.values(caller, what, &columns),
                 keep: keep.unwrap_or(Keep::Columns(Vec::new())),
             },
             Kind::FlatMap { list, element } => Op::FlatMap {
-                list: listing.phrase(caller, what, &list),
-                element: listing.phrase(caller, what, &element),
+                list: listing.fragment(caller, what, &list),
+                element: listing.fragment(caller, what, &element),
                 keep: keep.unwrap_or(Keep::All),
             },
             Kind::KeyBy => Op::KeyBy { key: key.unwrap_or_default() },
             Kind::Window { function, time, lengths } => Op::Window {
-                time: listing.phrase(caller, what, &time),
+                time: listing.fragment(caller, what, &time),
                 windows: Windows { function, lengths: listing.names(caller, what, &lengths) },
             },
             Kind::Aggregate(calls) => Op::Aggregate { key, calls: listing.values(caller, what, &calls) },
             Kind::TopN { order, rows, rank } => Op::TopN {
                 key,
-                order: listing.phrase(caller, what, &order),
-                rows: listing.phrase(caller, what, &rows.to_string()),
-                rank: rank.map(|rank| listing.phrase(caller, what, &rank)),
+                order: listing.fragment(caller, what, &order),
+                rows: listing.fragment(caller, what, &rows.to_string()),
+                rank: rank.map(|rank| listing.fragment(caller, what, &rank)),
             },
             Kind::Join { kind, on, as_of, newest, columns } => Op::Join {
                 kind,
-                on: listing.phrase(caller, what, &on),
-                as_of: as_of.map(|time| listing.phrase(caller, what, &time)),
-                newest: newest.map(|times| listing.phrase(caller, what, &times)),
+                on: listing.fragment(caller, what, &on),
+                as_of: as_of.map(|time| listing.fragment(caller, what, &time)),
+                newest: newest.map(|times| listing.fragment(caller, what, &times)),
                 columns: listing.values(caller, what, &columns),
             },
-            Kind::Operator(name) => Op::Operator { call: listing.phrase(caller, what, &name), key },
+            Kind::Operator(name) => Op::Operator { call: listing.fragment(caller, what, &name), key },
             Kind::Union => Op::Union,
             Kind::Distinct => Op::Distinct,
         }

@@ -145,11 +145,11 @@ impl Error {
 
     /// Joins `errors` into one, in the order of their places in the text and without duplicates. None if there are none.
     pub fn join(errors: Vec<Error>) -> Option<Self> {
-        let apart = |mut error: Error| {
+        let flatten = |mut error: Error| {
             let also = std::mem::take(&mut error.also);
             std::iter::once(error).chain(also)
         };
-        let mut all: Vec<Error> = errors.into_iter().flat_map(apart).collect();
+        let mut all: Vec<Error> = errors.into_iter().flat_map(flatten).collect();
         all.sort_by_key(|error| error.excerpt().map_or((usize::MAX, 0), |place| (place.line, place.column)));
         all.dedup_by(|one, other| one.excerpt == other.excerpt && one.message == other.message);
         let mut all = all.into_iter();
@@ -165,9 +165,9 @@ impl Error {
 
     /// The text beside the excerpt: the message, after those places that the excerpt does not show.
     fn title(&self) -> String {
-        let shown = self.excerpt().map(Excerpt::to_string);
+        let excerpt_text = self.excerpt().map(Excerpt::to_string);
         let mut title = String::new();
-        for place in self.places.iter().rev().filter(|place| Some(*place) != shown.as_ref()) {
+        for place in self.places.iter().rev().filter(|place| Some(*place) != excerpt_text.as_ref()) {
             title.push_str(&format!("{place}: "));
         }
         title + &self.message
@@ -263,13 +263,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_printed_outermost_first() {
+    fn context_is_printed_outer_to_inner() {
         let error = Error::data("not a number").within("line 3").within("file \"in.csv\"");
         assert_eq!(error.to_string(), "file \"in.csv\": line 3: not a number");
     }
 
     #[test]
-    fn the_nearest_name_is_found_or_nothing_is_said() {
+    fn nearest_suggests_only_similar_names() {
         assert_eq!(nearest("topc", ["topic", "format"]), Some("topic"));
         assert_eq!(nearest("zzz", ["topic", "format"]), None);
         assert_eq!(nearest("mod", ["cos", "max"]), None);

@@ -44,7 +44,7 @@ pub struct Expr(Arc<dyn PhysicalExpr>);
 impl Expr {
     /// Wraps a physical expression of DataFusion's planner.
     pub fn new(inner: Arc<dyn PhysicalExpr>) -> Self {
-        Expr(deep::anywhere(checked(inner)))
+        Expr(deep::stack_safe(checked(inner)))
     }
 
     /// The physical expression of DataFusion.
@@ -134,7 +134,7 @@ impl Expr {
     }
 
     /// As [`Expr::evaluate`], but reuses the column of a literal, `kept`, as long as it has enough rows.
-    fn evaluate_once(&self, batch: &Batch, kept: &mut Option<ArrayRef>) -> Result<ArrayRef> {
+    fn evaluate_cached(&self, batch: &Batch, kept: &mut Option<ArrayRef>) -> Result<ArrayRef> {
         if !self.0.is::<datafusion_physical_expr::expressions::Literal>() {
             return self.evaluate(batch);
         }
@@ -185,15 +185,15 @@ impl Expr {
                 None => Transformed::no(part),
             })
         });
-        let shown = quoted.map_or_else(|_| Arc::clone(&self.0), |quoted| quoted.data);
+        let printable = quoted.map_or_else(|_| Arc::clone(&self.0), |quoted| quoted.data);
         match exact {
             true => {
-                write!(f, "{shown}")?;
+                write!(f, "{printable}")?;
                 let mut digests = Vec::new();
                 self.collect_digests(&mut digests);
                 digests.into_iter().try_for_each(|(name, digest)| write!(f, " [{name} {digest}]"))
             }
-            false => shown.fmt_sql(f),
+            false => printable.fmt_sql(f),
         }
     }
 }
@@ -275,7 +275,7 @@ impl AggregateCall {
     }
 
     /// Changes how the call is shown: each column `n` is replaced by the expression `value(n, name)`. The call still computes the same.
-    pub fn shown_over(&self, value: impl Fn(usize, &str) -> Expr) -> Result<Self> {
+    pub fn with_display_columns(&self, value: impl Fn(usize, &str) -> Expr) -> Result<Self> {
         let arguments =
             self.arguments.iter().map(|argument| argument.replace_columns(&value)).collect::<Result<_>>()?;
         let filter = self.filter.as_ref().map(|filter| filter.replace_columns(&value)).transpose()?;
@@ -394,7 +394,7 @@ impl Accumulator {
     /// The arguments and the filter of `call` for the rows of `batch`.
     fn evaluate(&mut self, call: &AggregateCall, batch: &Batch) -> Result<(Vec<ArrayRef>, Option<BooleanArray>)> {
         let arguments = call.arguments.iter().zip(&mut self.constants);
-        let arguments = arguments.map(|(argument, constant)| argument.evaluate_once(batch, constant));
+        let arguments = arguments.map(|(argument, constant)| argument.evaluate_cached(batch, constant));
         let filter = call.filter.as_ref().map(|filter| filter.evaluate(batch)).transpose()?;
         Ok((arguments.collect::<Result<_>>()?, filter.map(|filter| filter.as_boolean().clone())))
     }

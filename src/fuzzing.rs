@@ -62,7 +62,7 @@ pub fn target(name: &str) -> Option<&'static Target> {
 }
 
 /// `reseal` for inputs without checksums.
-fn unsealed(_: &mut Vec<u8>) {}
+fn no_checksums(_: &mut Vec<u8>) {}
 
 /// Joins parts to an input.
 fn join<P: AsRef<[u8]>>(parts: impl IntoIterator<Item = P>) -> Vec<u8> {
@@ -88,7 +88,7 @@ fn parts(mut bytes: &[u8]) -> Vec<&[u8]> {
 
 /// Applies `reseal` to each part of an input.
 fn reseal_parts(bytes: &mut Vec<u8>, reseal: fn(&mut Vec<u8>)) {
-    let resealed: Vec<Vec<u8>> = parts(bytes)
+    let fixed: Vec<Vec<u8>> = parts(bytes)
         .into_iter()
         .map(|part| {
             let mut part = part.to_vec();
@@ -96,7 +96,7 @@ fn reseal_parts(bytes: &mut Vec<u8>, reseal: fn(&mut Vec<u8>)) {
             part
         })
         .collect();
-    *bytes = join(resealed);
+    *bytes = join(fixed);
 }
 
 /// Sample rows for the seeds.

@@ -15,15 +15,15 @@ mod yaml;
 use crate::connector::Connectors;
 use crate::error::{Error, Result};
 use crate::plan::Plan;
-use crate::sql::phrase::Phrase;
-use crate::sql::relations::{EndingWords, Table};
+use crate::sql::fragment::Fragment;
+use crate::sql::relations::{Table, TrailingClauseText};
 use crate::sql::{Relation, Text};
 
 /// A pipeline as a graph.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Graph {
     /// Settings by name.
-    pub settings: Vec<(Phrase, Phrase)>,
+    pub settings: Vec<(Fragment, Fragment)>,
     /// The source tables.
     pub sources: Vec<Table>,
     /// The steps, in any order.
@@ -31,59 +31,59 @@ pub(crate) struct Graph {
     /// The sink tables with their inputs.
     pub sinks: Vec<Sink>,
     /// Names of sources, steps and sinks that could not be read. The steps and sinks that read them are not checked.
-    pub broken: Vec<Phrase>,
+    pub broken: Vec<Fragment>,
 }
 
 /// A named operator with its inputs.
 #[derive(Debug, Clone)]
 pub(crate) struct Step {
-    pub name: Phrase,
+    pub name: Fragment,
     /// Names of the inputs.
-    pub from: Vec<Phrase>,
+    pub from: Vec<Fragment>,
     pub op: Op,
 }
 
 /// The operator of a step.
 #[derive(Debug, Clone)]
 pub(crate) enum Op {
-    Filter { keep: Phrase },
+    Filter { keep: Fragment },
     Project { columns: Values, keep: Keep },
-    FlatMap { list: Phrase, element: Phrase, keep: Keep },
+    FlatMap { list: Fragment, element: Fragment, keep: Keep },
     KeyBy { key: Values },
-    Window { time: Phrase, windows: Windows },
+    Window { time: Fragment, windows: Windows },
     Aggregate { key: Option<Values>, calls: Values },
-    TopN { key: Option<Values>, order: Phrase, rows: Phrase, rank: Option<Phrase> },
-    Join { kind: &'static str, on: Phrase, as_of: Option<Phrase>, newest: Option<Phrase>, columns: Values },
-    Operator { call: Phrase, key: Option<Values> },
+    TopN { key: Option<Values>, order: Fragment, rows: Fragment, rank: Option<Fragment> },
+    Join { kind: &'static str, on: Fragment, as_of: Option<Fragment>, newest: Option<Fragment>, columns: Values },
+    Operator { call: Fragment, key: Option<Values> },
     Union,
     Distinct,
 }
 
 /// Names and their expressions, in order.
-pub(crate) type Values = Vec<(Phrase, Phrase)>;
+pub(crate) type Values = Vec<(Fragment, Fragment)>;
 
 /// Columns of the input that stay in the output.
 #[derive(Debug, Clone)]
 pub(crate) enum Keep {
     All,
-    Columns(Vec<Phrase>),
+    Columns(Vec<Fragment>),
 }
 
 /// Windows of event time: the window function of SQL and its lengths, as durations in words.
 #[derive(Debug, Clone)]
 pub(crate) struct Windows {
     pub function: &'static str,
-    pub lengths: Vec<Phrase>,
+    pub lengths: Vec<Fragment>,
 }
 
 /// A sink table with its inputs.
 #[derive(Debug, Clone)]
 pub(crate) struct Sink {
     /// Names of the inputs. Empty if only late rows go into the sink.
-    pub from: Vec<Phrase>,
+    pub from: Vec<Fragment>,
     /// The table. Without columns of its own it has those of its input.
     pub table: Table,
-    pub ending: EndingWords,
+    pub ending: TrailingClauseText,
 }
 
 /// True if `text`, a YAML document, gives the pipeline a name.
@@ -95,7 +95,8 @@ pub fn is_named(text: Text) -> bool {
 ///
 /// `overrides` are settings that win over the file's, as `--set key=value` gives them.
 ///
-/// # Errors [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) for every error, with its place and advice; whatever a connector says.
+/// # Errors
+/// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) for every problem, with its place and advice; and any error of a connector.
 pub fn plan(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Plan, Vec<Error>> {
     let mut wrong = Vec::new();
     let graph = read::graph(text, &mut wrong);
@@ -112,7 +113,7 @@ pub fn relations(text: Text, connectors: &dyn Connectors) -> Result<Vec<Relation
     Ok(lower::relations(&graph, text, connectors, wrong)?.list())
 }
 
-/// The plan of a graph that a program has built. `text` is the text to which the places of its phrases refer.
+/// The plan of a graph that a program has built. `text` is the text to which the places of its fragments refer.
 pub(crate) fn lower(graph: &Graph, text: Text, connectors: &dyn Connectors) -> Result<Plan, Vec<Error>> {
     lower::plan(graph, text, &[], connectors, Vec::new())
 }

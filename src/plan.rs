@@ -3,24 +3,24 @@
 //! A plan is a list of steps in an order in which each step's inputs come before it. It holds no closure over machine
 //! state and no secret: every process makes it from the same text, and they compare [`Plan::fingerprint`] before a row moves.
 
-mod collecting;
+mod collections;
 mod explain;
 mod fingerprint;
 mod identity;
-mod joining;
+mod join;
 mod keys;
 mod matching;
 mod ranking;
 
 pub use crate::batch::type_name;
-pub use collecting::{
-    Keeping, PresentEpochs, ReduceStep, Reduction, Ttl, is_fully_recomputed, is_in_recursion, is_recomputed,
+pub use collections::{
+    CollectionInputStep, PresentEpochs, ReduceStep, Reduction, Ttl, is_fully_recomputed, is_in_recursion, is_recomputed,
 };
 pub use identity::Identity;
-pub use joining::{AsOf, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, LookupStep, WindowBounds};
+pub use join::{AsOf, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, LookupStep, WindowBounds};
 pub use keys::{keeps_keys, net_changes_for, retraction_origin};
 pub use matching::{End, Matching, Navigation, Reading, Skip, VARIABLES_MAX, Variable};
-pub use ranking::{Ranking, SortColumn, Topping, compared};
+pub use ranking::{Ranking, SortColumn, TopStep, compared};
 
 use crate::batch::Batch;
 use crate::connector::{Changes, Delivery, Sink, Source};
@@ -202,13 +202,13 @@ pub enum Action {
     /// Finds a pattern in the rows of each partition: MATCH_RECOGNIZE.
     Match(Arc<Matching>),
     /// Keeps the first rows of each key over the whole input, which is partitioned by key and never retracts.
-    Top(Arc<Topping>),
+    Top(Arc<TopStep>),
     /// Joins two inputs, which are partitioned alike.
     Join(Arc<JoinStep>),
     /// Lookup join: each row of the input with the rows that an external table returns for its key.
     Lookup(LookupStep),
     /// Turns its input into a collection, and retains the rows in checkpoints.
-    CollectionInput(Keeping),
+    CollectionInput(CollectionInputStep),
     /// Reduces all rows of each key: to aggregates, to its first rows, or with window functions. The input is partitioned by key.
     Reduce(Arc<ReduceStep>),
     /// Inside a recursion: the rows of the previous round. Its input is the step that the recursion begins with.
@@ -245,7 +245,7 @@ pub enum Action {
         every: bool,
     },
     /// Consolidates the changes of each epoch by key, which the input is partitioned by.
-    NetChanges(Settling),
+    NetChanges(NetChangesStep),
     /// The rows of all inputs.
     Union,
     /// Dead letters: the records that its input, a source, leaves out, as rows of
@@ -490,11 +490,11 @@ pub enum OutputColumn {
 
 /// Consolidation of an epoch's changes by key, see [`Action::NetChanges`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settling {
+pub struct NetChangesStep {
     /// The columns of the key.
     pub key: Vec<usize>,
     /// The changes that are emitted for each key.
-    pub says: ChangeMode,
+    pub mode: ChangeMode,
 }
 
 /// The changes of a key that are emitted after consolidation.
@@ -636,8 +636,8 @@ impl Plan {
             Action::LateRows { ref sources, .. } => sources.clone(),
             _ => self.steps[id].inputs.iter().flat_map(|input| self.sources_of(input.from)).collect(),
         };
-        if let Action::CollectionInput(keeping) = &self.steps[id].action {
-            found.extend(&keeping.beside);
+        if let Action::CollectionInput(input_spec) = &self.steps[id].action {
+            found.extend(&input_spec.extra_sources);
         }
         found.sort_unstable();
         found.dedup();
@@ -708,7 +708,7 @@ pub fn unbounded_source(steps: &[Step], id: StepId) -> Option<StepId> {
         Action::Source(source) => (!source.source.bounded()).then_some(id),
         Action::Aggregate(spec) if spec.grouping == Grouping::Updating => None,
         Action::Upsert { .. } | Action::Top(_) => None,
-        Action::Reduce(reducing) => match reducing.reduction {
+        Action::Reduce(reduce_spec) => match reduce_spec.reduction {
             Reduction::Aggregate(_) | Reduction::First { limit: Some(_), .. } => None,
             _ => any(),
         },

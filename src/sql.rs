@@ -13,15 +13,15 @@
 //!
 //! The folders are stages: `text`, `names`, `queries`, `planner`, `session`, and `describe` with descriptions for people and tools. Each
 //! imports only from those before it, which `tests/tidy.rs` checks. The files beside them are further entry points:
-//! [`relations`](mod@relations) and [`phrase`] for definitions that are not SQL text, [`scenario`] for tests, `view_query` for queries of a
-//! running pipeline.
+//! [`relations`](mod@relations) and [`fragment`] for definitions that are not SQL text, [`scenario`] for tests, `view_query` for queries of
+//! a running pipeline.
 //!
 //! Planning is a function of the text, the overrides and the connectors' answers: every process does it for itself and comes to the same
 //! plan. Every error has its location in the text, as `file:line:column`.
 
 mod describe;
+pub mod fragment;
 mod names;
-pub mod phrase;
 mod planner;
 mod queries;
 pub mod relations;
@@ -72,7 +72,8 @@ pub struct Script {
 ///
 /// `overrides` are settings that win over SET, as `--set key=value` gives them.
 ///
-/// # Errors [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) for all errors that can be told apart, each with its place and advice;
+/// # Errors
+/// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) for all independent problems, each with its place and advice;
 /// and any error that a connector returns.
 pub fn plan(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Plan> {
     let script = script(text, overrides, connectors)?;
@@ -124,17 +125,17 @@ fn planned(
         let start = statement.start;
         if session.reads_broken(&statement.kind) {
             // the error in its input is reported already
-            session.broken.extend(statement.kind.declares());
+            session.broken.extend(statement.kind.declared_name());
             wrong.extend(match statement.kind {
                 Kind::Wrong(error, _) => Some(error),
                 _ => None,
             });
             continue;
         }
-        let declares = statement.kind.declares();
+        let declared_name = statement.kind.declared_name();
         let outcome = match statement.kind {
             Kind::Set { .. } => Ok(()),
-            Kind::Noted(note) => {
+            Kind::Ignored(note) => {
                 session.notes.push(note);
                 Ok(())
             }
@@ -159,7 +160,7 @@ fn planned(
         };
         if let Err(error) = outcome {
             // a name that is declared twice keeps its first definition
-            session.broken.extend(declares.filter(|name| !session.is_declared(name)));
+            session.broken.extend(declared_name.filter(|name| !session.is_declared(name)));
             wrong.push(error);
         }
     }
@@ -175,7 +176,8 @@ fn planned(
 
 /// Compiles the condition `text` over rows of `schema`, whose columns it names. It gives true, false or NULL for each row.
 ///
-/// # Errors [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) if `text` is no condition, with the place of the error.
+/// # Errors
+/// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) if `text` is no condition, with the place of the error.
 pub fn condition(text: Text, schema: &Schema, connectors: &dyn Connectors) -> Result<crate::expr::Expr> {
     nesting::with_stack(|| compiled(text, schema, connectors))
 }

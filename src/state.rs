@@ -113,7 +113,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn the_groups_of_all_workers_are_all_groups_and_those_that_rows_are_sent_by() {
+    fn key_groups_are_complete_and_match_routing() {
         for workers in [1, 2, 3, 5, 7, 64, 1000] {
             let mut next = 0;
             for worker in 0..workers {
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_another_definition_wrote_are_refused() {
+    fn state_with_another_schema_is_rejected() {
         let numbers: ArrayRef = Arc::new(Int64Array::from_iter_values(0..3));
         let table = Table::new("rows", Batch::try_from_iter([("n", numbers)]).unwrap(), vec![0]);
         let schema = table.rows.schema();

@@ -1,34 +1,34 @@
 //! Tests of pipelines: SQL files that insert rows, move time and assert the output.
 //!
 //! ```text
-//! text ─ sql::scenario ─▶ statements ─ script ─▶ epochs, assertions ─ play ─▶ changes by epoch ─ verdict ─▶ failures
+//! text ─ sql::scenario ─▶ statements ─ script ─▶ epochs, assertions ─ execute ─▶ changes by epoch ─ compare ─▶ failures
 //!                                      subject: the pipeline, its tables in memory
 //! ```
 //! A pipeline is a function of its epochs. So each test is run several times: as it is written, with the rows of each epoch in another
 //! order, on several workers, killed and restored, and with all of that at once. Whatever is asserted must hold in all of these runs.
 
+mod compare;
+mod execute;
 mod input;
-mod play;
 mod rows;
 mod script;
 mod simulation;
 mod subject;
-mod verdict;
 
+pub use compare::{Difference, Failure};
 pub use rows::Row;
-pub use verdict::{Difference, Failure};
 
 use crate::connector::Connectors;
 use crate::error::{Error, Result};
 use crate::plan::Action;
 use crate::sql::Text;
 use crate::sql::scenario::scenario;
-use play::{Variant, play};
+use compare::check_assertions;
+use execute::{Variant, execute};
 use script::Script;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 use subject::Subject;
-use verdict::judge;
 
 /// Options for running tests.
 #[derive(Debug, Clone, Copy)]
@@ -101,7 +101,7 @@ pub fn run(text: Text, options: &Options, connectors: &dyn Connectors) -> Result
 fn run_case(subject: &Subject, script: &Script, options: &Options) -> Result<CaseOutcome> {
     let seed = options.seed;
     let plain = Variant { seed, workers: 1, shuffled: false, killed: false };
-    let failures = judge(subject, script, &play(subject, script, &plain)?);
+    let failures = check_assertions(subject, script, &execute(subject, script, &plain)?);
     let mut outcome = CaseOutcome {
         name: None,
         assertions: script.checks.len(),
@@ -122,14 +122,14 @@ fn run_case(subject: &Subject, script: &Script, options: &Options) -> Result<Cas
         if variant == plain {
             continue;
         }
-        if let (true, Err(why)) = (killed, &kept) {
-            outcome.left_out.push(format!("{}: {why}", variant.describe()));
+        if let (true, Err(reason)) = (killed, &kept) {
+            outcome.left_out.push(format!("{}: {reason}", variant.describe()));
             continue;
         }
         outcome.runs += 1;
-        let result = play(subject, script, &variant)?;
+        let result = execute(subject, script, &variant)?;
         outcome.restores += result.restores;
-        let failures = judge(subject, script, &result);
+        let failures = check_assertions(subject, script, &result);
         let named = |failure| Failure { variant: Some(format!("{} (--seed {seed})", variant.describe())), ..failure };
         outcome.failures.extend(failures.into_iter().map(named));
     }
@@ -148,10 +148,10 @@ fn check_restorable(subject: &Subject, script: &Script) -> Result<(), String> {
     }
     let passes: Duration = script.epochs.iter().map(|stage| stage.time).sum();
     // with processing time, nothing depends on how long a source was idle before a restore
-    let silent = |read: &subject::Read| {
+    let has_idle_timeout = |read: &subject::Read| {
         !read.step.by_processing_time() && read.step.idle_timeout.is_some_and(|timeout| timeout <= passes)
     };
-    match subject.sources.iter().find(|(_, read)| silent(read)) {
+    match subject.sources.iter().find(|(_, read)| has_idle_timeout(read)) {
         Some((table, _)) => Err(format!("for how long table \"{table}\" has been silent is not kept in checkpoints")),
         None => Ok(()),
     }

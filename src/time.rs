@@ -190,8 +190,8 @@ impl PollInterval {
 
     /// The time until the next poll, at monotonic time `now`.
     pub fn next(&mut self, now: Duration) -> Duration {
-        let waited = now.saturating_sub(*self.waiting_since.get_or_insert(now));
-        (waited / 8).clamp(Self::MIN, self.max)
+        let elapsed = now.saturating_sub(*self.waiting_since.get_or_insert(now));
+        (elapsed / 8).clamp(Self::MIN, self.max)
     }
 
     /// Resets the interval once the answer has arrived.
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_poll_comes_an_eighth_of_the_waiting_time_late_at_most() {
+    fn poll_interval_grows_with_wait_time() {
         let mut interval = PollInterval::default();
         let mut at = |millis| interval.next(Duration::from_millis(millis)).as_micros();
         assert_eq!(
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watermark_prints_as_a_moment_or_in_words() {
+    fn watermark_display() {
         assert_eq!(Watermark::at(1_700_000_000_000_000).to_string(), "2023-11-14T22:13:20.000000Z");
         assert_eq!(Watermark::END.to_string(), "end");
         assert_eq!(Watermark::at(i64::MAX - 1).to_string(), "9223372036854775806us");

@@ -12,7 +12,7 @@ use highwater::operator::net_changes::NetChanges;
 use highwater::operator::transform::with_weight;
 use highwater::operator::upsert::{Upsert, untracked};
 use highwater::operator::{Operator, Output};
-use highwater::plan::{ChangeMode, Settling};
+use highwater::plan::{ChangeMode, NetChangesStep};
 use highwater::sql::{self, Text};
 use highwater::state::{Delta, groups_of};
 use highwater::time::Watermark;
@@ -590,7 +590,7 @@ fn newest_rows_become_the_changes_of_a_map_whatever_is_restored_in_between() {
 fn what_an_epoch_leaves_does_not_depend_on_the_order_of_its_changes() {
     for_seeds(20, |rng| {
         for says in [ChangeMode::Changes, ChangeMode::Newest] {
-            let spec = Settling { key: KEY.to_vec(), says };
+            let spec = NetChangesStep { key: KEY.to_vec(), mode: says };
             let mut operator = NetChanges::new(&spec, &schema()).unwrap();
             for epoch in 0..10 {
                 let mut rows = given(rng, &[1, -1, 2, -2]);

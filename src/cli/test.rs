@@ -158,7 +158,7 @@ fn table(difference: &Difference) -> String {
         }
     };
     add(&difference.missing, "- expected", Color::Red);
-    add(&difference.surplus, "+ found", Color::Green);
+    add(&difference.unexpected, "+ found", Color::Green);
     let mut text = table.trim_fmt();
     if difference.same > 0 {
         text.push_str(&format!("\n  and {} as expected", count(difference.same, "row")));
@@ -178,7 +178,7 @@ fn as_json(tested: &[Tested], seed: u64) -> Value {
             json!({
                 "columns": difference.columns,
                 "expected": rows(&difference.missing),
-                "found": rows(&difference.surplus),
+                "found": rows(&difference.unexpected),
                 "same": difference.same,
             })
         });

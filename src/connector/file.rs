@@ -361,7 +361,7 @@ impl FileSource {
     /// The parts of an uncompressed file of `size` bytes; at least one.
     fn cut_by_bytes(&self, size: u64) -> Vec<Part> {
         let step = match &self.format {
-            FileFormat::Records(format) if !format.framing().can_start_anywhere() => u64::MAX,
+            FileFormat::Records(format) if !format.framing().is_splittable() => u64::MAX,
             _ => self.step(size),
         };
         let part = |number: u64| {

@@ -54,12 +54,13 @@ mod tests {
     #[track_caller]
     fn check(text: &str, column: usize, length: usize, expected: &str) {
         let excerpt = Excerpt { file: "p.sql".into(), line: 7, column, length, text: text.into() };
-        let shown = report(&Error::invalid("unknown option 'topc'").at(excerpt).help("did you mean 'topic'?"), false);
-        assert_eq!(shown, expected, "it is\n{shown}");
+        let rendered =
+            report(&Error::invalid("unknown option 'topc'").at(excerpt).help("did you mean 'topic'?"), false);
+        assert_eq!(rendered, expected, "it is\n{rendered}");
     }
 
     #[test]
-    fn the_place_is_underlined_between_what_is_wrong_and_what_to_do() {
+    fn report_has_message_excerpt_and_help() {
         let expected = "\
 error: unknown option 'topc'
  --> p.sql:7:3
@@ -73,7 +74,7 @@ help: did you mean 'topic'?
     }
 
     #[test]
-    fn tabs_wide_characters_and_the_end_of_the_line_are_underlined_where_they_are() {
+    fn underline_handles_tab_wide_characters_and_line_end() {
         let tab = "error: unknown option 'topc'\n --> p.sql:7:2\n  |\n7 |     'topc'\n  |     ^^^^^^\n  |\nhelp: did you mean 'topic'?\n";
         check("\t'topc'", 2, 6, tab);
         let wide = "error: unknown option 'topc'\n --> p.sql:7:4\n  |\n7 | 词ü 'topc'\n  |     ^^^^^^\n  |\nhelp: did you mean 'topic'?\n";
@@ -84,7 +85,7 @@ help: did you mean 'topic'?
     }
 
     #[test]
-    fn several_mistakes_are_counted() {
+    fn multiple_errors_are_counted() {
         let error = Error::join(vec![Error::invalid("one"), Error::invalid("two").help("mend it")]).unwrap();
         assert_eq!(report(&error, false), "error: one\n\nerror: two\nhelp: mend it\n\n2 errors\n");
     }

@@ -4,7 +4,7 @@
 //! exchange: the first turns rows into states, the second merges states and returns results. States are columns, so they are sent, saved in
 //! checkpoints and merged over the panes of a window like those of `sum` and `count`.
 
-use super::function::{becomes_all, checked};
+use super::function::{checked, coerce_arguments};
 use crate::error::{Error, Result};
 use arrow::array::{Array, ArrayRef, BooleanArray};
 use arrow::compute::filter;
@@ -212,19 +212,19 @@ impl AggregateUDFImpl for AggregateFunction {
     }
 
     fn coerce_types(&self, given: &[DataType]) -> datafusion_common::Result<Vec<DataType>> {
-        becomes_all(&self.name, given, &self.arguments)
+        coerce_arguments(&self.name, given, &self.arguments)
     }
 
     fn state_fields(&self, call: StateFieldsArgs) -> datafusion_common::Result<Vec<FieldRef>> {
-        let refused = |what: &str, help: &str| {
+        let unsupported = |what: &str, help: &str| {
             let error = Error::invalid(format!("{what} in {}() is not supported", self.name)).help(help);
             Err(DataFusionError::External(Box::new(error)))
         };
         if call.is_distinct {
-            return refused("DISTINCT", "select the distinct rows in a query in FROM, and aggregate those");
+            return unsupported("DISTINCT", "select the distinct rows in a query in FROM, and aggregate those");
         }
         if !call.ordering_fields.is_empty() {
-            return refused("ORDER BY", "its result does not depend on the order of rows: leave it out");
+            return unsupported("ORDER BY", "its result does not depend on the order of rows: leave it out");
         }
         let field = |(number, data_type): (usize, &DataType)| {
             Arc::new(Field::new(format_state_name(call.name, &number.to_string()), data_type.clone(), true))

@@ -45,7 +45,7 @@ pub(crate) fn quotient(dividend: (i256, i32), divisor: (i256, i32), behind: i32)
 }
 
 /// Converts `value` to 128 bits; None if it has more digits than a decimal can have.
-pub(crate) fn fitted(value: i256) -> Option<i128> {
+pub(crate) fn narrow(value: i256) -> Option<i128> {
     let limit = power(DECIMAL128_MAX_PRECISION.into()).expect("there is room for twice as many digits");
     (value.wrapping_abs() < limit).then(|| value.to_i128()).flatten()
 }
@@ -90,7 +90,7 @@ impl PhysicalExpr for Division {
         let (left, right) = (self.0.left().evaluate(batch)?, self.0.right().evaluate(batch)?);
         let constant = matches!((&left, &right), (ColumnarValue::Scalar(_), ColumnarValue::Scalar(_)));
         let rows = if constant { 1 } else { batch.num_rows() };
-        let values = divided(&left.into_array(rows)?, &right.into_array(rows)?, &self.0.data_type(schema)?)?;
+        let values = divide(&left.into_array(rows)?, &right.into_array(rows)?, &self.0.data_type(schema)?)?;
         Ok(match constant {
             true => ColumnarValue::Scalar(ScalarValue::try_from_array(&values, 0)?),
             false => ColumnarValue::Array(values),
@@ -112,7 +112,7 @@ impl PhysicalExpr for Division {
 }
 
 /// Divides two columns of decimals. The results have type `given`.
-pub(crate) fn divided(left: &ArrayRef, right: &ArrayRef, given: &DataType) -> Result<ArrayRef> {
+pub(crate) fn divide(left: &ArrayRef, right: &ArrayRef, given: &DataType) -> Result<ArrayRef> {
     let (left, right) = (left.as_primitive::<Decimal128Type>(), right.as_primitive::<Decimal128Type>());
     let DataType::Decimal128(precision, scale) = *given else { return exec_err!("{given} is no decimal") };
     let (behind_left, behind_right) = (i32::from(left.scale()), i32::from(right.scale()));
@@ -127,7 +127,7 @@ pub(crate) fn divided(left: &ArrayRef, right: &ArrayRef, given: &DataType) -> Re
     };
     let exact = |a: i128, b: i128| {
         let (a, b) = ((i256::from_i128(a), behind_left), (i256::from_i128(b), behind_right));
-        quotient(a, b, scale.into()).and_then(fitted)
+        quotient(a, b, scale.into()).and_then(narrow)
     };
     let most = 10_i128.pow(precision.into());
     combined([left, right], (precision, scale), Operator::Divide, |a, b| match b {
@@ -174,17 +174,17 @@ mod tests {
             let whole = |value| i256::from_i128(value);
             assert_eq!(rounded(whole(dividend), whole(divisor)), Some(whole(expected)), "{dividend} / {divisor}");
             let given = DataType::Decimal128(4, 0);
-            let values = divided(&decimal(dividend, 4, 0), &decimal(divisor, 4, 0), &given).unwrap();
+            let values = divide(&decimal(dividend, 4, 0), &decimal(divisor, 4, 0), &given).unwrap();
             assert_eq!(values.as_primitive::<Decimal128Type>().value(0), expected, "{dividend} / {divisor}");
         }
     }
 
     #[test]
-    fn arrow_still_cuts_quotients() {
+    fn arrow_division_still_truncates() {
         let (two, three) = (decimal(200, 10, 2), decimal(300, 10, 2));
-        let theirs = numeric::div(&two, &three).unwrap();
-        let ours = divided(&two, &three, theirs.data_type()).unwrap();
-        assert_eq!(ours.as_primitive::<Decimal128Type>().value(0), 666_667);
-        assert_eq!(theirs.as_primitive::<Decimal128Type>().value(0), 666_666, "it rounds now: `Division` can go");
+        let truncated = numeric::div(&two, &three).unwrap();
+        let actual = divide(&two, &three, truncated.data_type()).unwrap();
+        assert_eq!(actual.as_primitive::<Decimal128Type>().value(0), 666_667);
+        assert_eq!(truncated.as_primitive::<Decimal128Type>().value(0), 666_666, "it rounds now: `Division` can go");
     }
 }

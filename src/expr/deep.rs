@@ -10,7 +10,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 /// Nesting up to which any thread's stack is large enough.
-const FEW: usize = 64;
+const SHALLOW_DEPTH: usize = 64;
 
 /// Maximum stack space for one level, in a build without optimisation.
 const LEVEL_BYTES: usize = 16 << 10;
@@ -21,9 +21,9 @@ pub(super) fn with_stack<T>(expr: &Arc<dyn PhysicalExpr>, work: impl FnOnce() ->
 }
 
 /// Wraps `expr`, if it is deeply nested, so that it can be evaluated on any thread.
-pub(super) fn anywhere(expr: Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
+pub(super) fn stack_safe(expr: Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
     match levels(&expr) {
-        ..=FEW => expr,
+        ..=SHALLOW_DEPTH => expr,
         levels => Arc::new(Deep { inner: expr, levels }),
     }
 }
@@ -40,7 +40,7 @@ fn levels(expr: &Arc<dyn PhysicalExpr>) -> usize {
 
 fn grown<T>(levels: usize, work: impl FnOnce() -> T) -> T {
     match levels {
-        ..=FEW => work(),
+        ..=SHALLOW_DEPTH => work(),
         levels => stacker::maybe_grow(levels * LEVEL_BYTES, 2 * levels * LEVEL_BYTES, work),
     }
 }
@@ -92,7 +92,7 @@ impl PhysicalExpr for Deep {
     }
 
     fn with_new_children(self: Arc<Self>, mut children: Vec<Arc<dyn PhysicalExpr>>) -> Result<Arc<dyn PhysicalExpr>> {
-        Ok(anywhere(children.remove(0)))
+        Ok(stack_safe(children.remove(0)))
     }
 
     fn fmt_sql(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -111,7 +111,7 @@ mod tests {
     use datafusion_physical_expr::expressions::{BinaryExpr, Column, Literal};
 
     #[test]
-    fn many_levels_are_evaluated_on_a_small_stack() {
+    fn deep_nesting_is_evaluated_on_a_small_stack() {
         let run = || {
             let one = || Arc::new(Literal::new(ScalarValue::from(1_i64))) as Arc<dyn PhysicalExpr>;
             let column: Arc<dyn PhysicalExpr> = Arc::new(Column::new("n", 0));

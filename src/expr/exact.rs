@@ -2,7 +2,7 @@
 //! truncated, and minima and maxima of values with a NaN. Their states have the same form as DataFusion's, so either can read what the
 //! other has saved.
 
-use super::decimal::{divided, fitted, quotient};
+use super::decimal::{divide, narrow, quotient};
 use crate::batch::type_name;
 use crate::error::Error;
 use arrow::array::{Array, ArrayRef, ArrowNativeTypeOp, AsArray, BooleanArray, Decimal128Array, PrimitiveArray};
@@ -31,7 +31,7 @@ pub(super) fn accumulator(call: &AggregateFunctionExpr) -> Result<Option<Box<dyn
         ("sum", DataType::UInt64) => Box::new(Values::<UInt64Type, Total>::new(data_type)),
         ("sum", DataType::Decimal128(..)) => Box::new(Values::<Decimal128Type, Total>::new(data_type)),
         ("avg", DataType::Decimal128(..)) => {
-            Box::new(Means { theirs: call.create_groups_accumulator()?, data_type: data_type.clone() })
+            Box::new(Means { inner: call.create_groups_accumulator()?, data_type: data_type.clone() })
         }
         ("min", DataType::Float32) => Box::new(Values::<Float32Type, Least>::new(data_type)),
         ("min", DataType::Float64) => Box::new(Values::<Float64Type, Least>::new(data_type)),
@@ -47,7 +47,7 @@ trait Merge<N>: Default + Send + Sync {
     fn merge(&mut self, kept: &mut N, new: N, group: usize);
 
     /// Called when the first `groups` groups are taken. True if the result of one of them does not fit its type.
-    fn lacks(&mut self, _groups: usize) -> bool {
+    fn overflows(&mut self, _groups: usize) -> bool {
         false
     }
 }
@@ -101,11 +101,11 @@ impl<T: ArrowPrimitiveType, M: Merge<T::Native> + 'static> GroupsAccumulator for
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
         let (values, seen) = (emit_to.take_needed(&mut self.values), emit_to.take_needed(&mut self.seen));
-        let lacks = self.merge.lacks(values.len());
+        let overflows = self.merge.overflows(values.len());
         let nulls = Some(NullBuffer::from(seen)).filter(|nulls| nulls.null_count() > 0);
         let values = PrimitiveArray::<T>::new(values.into(), nulls).with_data_type(self.data_type.clone());
         let digits = values.as_any().downcast_ref::<Decimal128Array>();
-        if lacks || digits.is_some_and(|sums| sums.validate_decimal_precision(DECIMAL128_MAX_PRECISION).is_err()) {
+        if overflows || digits.is_some_and(|sums| sums.validate_decimal_precision(DECIMAL128_MAX_PRECISION).is_err()) {
             return Err(overflow_error("sum", &self.data_type));
         }
         Ok(Arc::new(values))
@@ -150,16 +150,16 @@ impl<N: ArrowNativeTypeOp> Merge<N> for Total {
         *kept = sum;
     }
 
-    fn lacks(&mut self, groups: usize) -> bool {
+    fn overflows(&mut self, groups: usize) -> bool {
         let wraps = std::mem::take(&mut self.wraps);
-        let mut lacks = false;
+        let mut overflows = false;
         for (group, wraps) in wraps {
             match group.checked_sub(groups) {
                 Some(group) => drop(self.wraps.insert(group, wraps)),
-                None => lacks |= wraps != 0,
+                None => overflows |= wraps != 0,
             }
         }
-        lacks
+        overflows
     }
 }
 
@@ -174,7 +174,7 @@ fn overflow_error(what: &str, data_type: &DataType) -> DataFusionError {
 
 /// Averages of decimals, computed from the counts and sums of DataFusion's accumulator.
 struct Means {
-    theirs: Box<dyn GroupsAccumulator>,
+    inner: Box<dyn GroupsAccumulator>,
     data_type: DataType,
 }
 
@@ -186,27 +186,27 @@ impl GroupsAccumulator for Means {
         filter: Option<&BooleanArray>,
         count: usize,
     ) -> Result<()> {
-        self.theirs.update_batch(values, groups, filter, count)
+        self.inner.update_batch(values, groups, filter, count)
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
-        mean(&self.theirs.state(emit_to)?, &self.data_type)
+        mean(&self.inner.state(emit_to)?, &self.data_type)
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
-        self.theirs.state(emit_to)
+        self.inner.state(emit_to)
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], count: usize) -> Result<()> {
-        self.theirs.merge_batch(states, groups, count)
+        self.inner.merge_batch(states, groups, count)
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        self.theirs.convert_to_state(values, filter)
+        self.inner.convert_to_state(values, filter)
     }
 
     fn size(&self) -> usize {
-        self.theirs.size()
+        self.inner.size()
     }
 }
 
@@ -215,7 +215,7 @@ fn mean(state: &[ArrayRef], given: &DataType) -> Result<ArrayRef> {
     let [counts, sums] = state else { return exec_err!("a mean is kept as a count and a sum") };
     let counts = cast(counts, &DataType::Decimal128(20, 0))?;
     if let DataType::Decimal128(..) = sums.data_type() {
-        return divided(sums, &counts, given);
+        return divide(sums, &counts, given);
     }
     let (DataType::Decimal256(_, behind), DataType::Decimal128(precision, scale)) = (sums.data_type(), given) else {
         return exec_err!("a mean of {} is no {given}", sums.data_type());
@@ -227,7 +227,7 @@ fn mean(state: &[ArrayRef], given: &DataType) -> Result<ArrayRef> {
         means.push(match (count, sum) {
             (Some(count), Some(sum)) if count > 0 => {
                 let count = (i256::from_i128(count), 0);
-                let mean = quotient((sum, behind), count, (*scale).into()).and_then(fitted);
+                let mean = quotient((sum, behind), count, (*scale).into()).and_then(narrow);
                 Some(mean.ok_or_else(|| overflow_error("mean", given))?)
             }
             _ => None,
@@ -236,20 +236,20 @@ fn mean(state: &[ArrayRef], given: &DataType) -> Result<ArrayRef> {
     Ok(Arc::new(Decimal128Array::from(means).with_precision_and_scale(*precision, *scale)?))
 }
 
-/// The accumulator for a frame of rows after OVER. `theirs` makes DataFusion's, which is replaced if it can return wrong results.
+/// The accumulator for a frame of rows after OVER. `inner` makes DataFusion's, which is replaced if it can return wrong results.
 pub(crate) fn of_frame(
     function: &str,
     data_type: &DataType,
-    theirs: impl FnOnce() -> Result<Box<dyn Accumulator>>,
+    inner: impl FnOnce() -> Result<Box<dyn Accumulator>>,
 ) -> Result<Box<dyn Accumulator>> {
     match (function, data_type) {
         ("sum", DataType::Int64 | DataType::UInt64 | DataType::Decimal128(..)) => {
             Ok(Box::new(SumOfFrame { sum: i256::ZERO, rows: 0, data_type: data_type.clone() }))
         }
         ("avg", DataType::Decimal128(..)) => {
-            Ok(Box::new(MeanOfFrame { theirs: theirs()?, data_type: data_type.clone() }))
+            Ok(Box::new(MeanOfFrame { inner: inner()?, data_type: data_type.clone() }))
         }
-        _ => theirs(),
+        _ => inner(),
     }
 }
 
@@ -296,7 +296,7 @@ impl Accumulator for SumOfFrame {
         if self.rows == 0 {
             return ScalarValue::try_from(&self.data_type);
         }
-        let sum = fitted(self.sum);
+        let sum = narrow(self.sum);
         let sum = match &self.data_type {
             DataType::Int64 => sum.and_then(|sum| i64::try_from(sum).ok()).map(ScalarValue::from),
             DataType::UInt64 => sum.and_then(|sum| u64::try_from(sum).ok()).map(ScalarValue::from),
@@ -324,25 +324,25 @@ impl Accumulator for SumOfFrame {
 /// As [`Means`], for one frame.
 #[derive(Debug)]
 struct MeanOfFrame {
-    theirs: Box<dyn Accumulator>,
+    inner: Box<dyn Accumulator>,
     data_type: DataType,
 }
 
 impl Accumulator for MeanOfFrame {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.theirs.update_batch(values)
+        self.inner.update_batch(values)
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.theirs.retract_batch(values)
+        self.inner.retract_batch(values)
     }
 
     fn supports_retract_batch(&self) -> bool {
-        self.theirs.supports_retract_batch()
+        self.inner.supports_retract_batch()
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        let state = self.theirs.state()?;
+        let state = self.inner.state()?;
         if state.iter().any(|part| part.is_null() || *part == ScalarValue::from(0_u64)) {
             return ScalarValue::try_from(&self.data_type);
         }
@@ -351,15 +351,15 @@ impl Accumulator for MeanOfFrame {
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        self.theirs.state()
+        self.inner.state()
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        self.theirs.merge_batch(states)
+        self.inner.merge_batch(states)
     }
 
     fn size(&self) -> usize {
-        self.theirs.size()
+        self.inner.size()
     }
 }
 
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sum_may_leave_its_type_and_come_back_but_not_stay_there() {
+    fn sum_allows_only_intermediate_overflow() {
         let sum = |rows: Vec<Option<i64>>| {
             of::<Int64Type>(&mut Values::<Int64Type, Total>::new(&DataType::Int64), Arc::new(Int64Array::from(rows)))
         };
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nan_is_the_greatest_wherever_it_comes() {
+    fn nan_is_greatest_in_any_position() {
         // the NaN that processors make has a sign
         for nan in [f64::NAN, -f64::NAN] {
             for rows in [[nan, 3.0, 5.0], [3.0, nan, 5.0], [5.0, 3.0, nan]] {

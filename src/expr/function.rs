@@ -22,11 +22,11 @@ type Compute = dyn Fn(&[ArrayRef]) -> Result<ArrayRef> + Send + Sync;
 /// use highwater::expr::ScalarFunction;
 /// use std::sync::Arc;
 ///
-/// let shouts = ScalarFunction::new("shouts", [DataType::Utf8], DataType::Boolean, |arguments| {
+/// let is_urgent = ScalarFunction::new("is_urgent", [DataType::Utf8], DataType::Boolean, |arguments| {
 ///     let texts = arguments[0].as_string::<i32>();
 ///     Ok(Arc::new(texts.iter().map(|text| Some(text?.ends_with('!'))).collect::<BooleanArray>()) as ArrayRef)
 /// });
-/// assert_eq!(shouts.name(), "shouts");
+/// assert_eq!(is_urgent.name(), "is_urgent");
 /// ```
 #[derive(Clone)]
 pub struct ScalarFunction {
@@ -120,7 +120,7 @@ impl ScalarUDFImpl for ScalarFunction {
     }
 
     fn coerce_types(&self, given: &[DataType]) -> datafusion_common::Result<Vec<DataType>> {
-        becomes_all(&self.name, given, &self.arguments)
+        coerce_arguments(&self.name, given, &self.arguments)
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> datafusion_common::Result<ColumnarValue> {
@@ -135,7 +135,7 @@ impl ScalarUDFImpl for ScalarFunction {
 }
 
 /// The types to which the arguments of a call of `name` are cast. An error if their number or types do not match.
-pub(super) fn becomes_all(
+pub(super) fn coerce_arguments(
     name: &str,
     given: &[DataType],
     wanted: &[DataType],
@@ -144,7 +144,7 @@ pub(super) fn becomes_all(
     if given.len() != takes {
         return plan_err!("{name}() takes {takes} argument{}, not {}", if takes == 1 { "" } else { "s" }, given.len());
     }
-    match given.iter().zip(wanted).position(|(given, wanted)| !becomes(given, wanted)) {
+    match given.iter().zip(wanted).position(|(given, wanted)| !can_coerce(given, wanted)) {
         Some(at) => plan_err!("argument {} of {name}() is {}, not {}", at + 1, wanted[at], given[at]),
         None => Ok(wanted.to_vec()),
     }
@@ -163,7 +163,7 @@ pub(super) fn checked(what: &str, values: &ArrayRef, wanted: &DataType, rows: us
 
 /// True if SQL casts `given` to `wanted` implicitly: within texts, bytes, times and numbers, from NULL, and between nested types that can
 /// be cast.
-fn becomes(given: &DataType, wanted: &DataType) -> bool {
+fn can_coerce(given: &DataType, wanted: &DataType) -> bool {
     let text = |t: &DataType| matches!(t, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View);
     let bytes = |t: &DataType| matches!(t, DataType::Binary | DataType::LargeBinary | DataType::BinaryView);
     let time = |t: &DataType| matches!(t, DataType::Timestamp(..) | DataType::Date32);

@@ -111,7 +111,7 @@ impl AvroReader {
         if written["type"] != "record" {
             return Err(Error::data("what it holds are no records"));
         }
-        forget_uuids(&mut written);
+        strip_uuid_types(&mut written);
         let whole = decoder(&written, None)?;
         let fit = ColumnMapping::new(&fields_of(&whole)?, table, missing)?;
         // A column may use a type by name that a column left out declares, so all columns are decoded then.
@@ -121,9 +121,9 @@ impl AvroReader {
             _ if all => Some(whole),
             reads => {
                 let columns: Vec<Value> = reads.iter().map(|&index| written["fields"][index].clone()).collect();
-                let mut asked = written.clone();
-                asked["fields"] = columns.into();
-                Some(decoder(&written, Some(&asked))?)
+                let mut reader_schema = written.clone();
+                reader_schema["fields"] = columns.into();
+                Some(decoder(&written, Some(&reader_schema))?)
             }
         };
         let mut reader = AvroReader {
@@ -302,8 +302,8 @@ impl ReadRows for AvroReader {
     }
 }
 
-/// Makes a decoder of blocks whose records have the schema `written`. It returns them with the schema `asked`, if given.
-fn decoder(written: &Value, asked: Option<&Value>) -> Result<Decoder> {
+/// Makes a decoder of blocks whose records have the schema `written`. It returns them with the schema `reader_schema`, if given.
+fn decoder(written: &Value, reader_schema: Option<&Value>) -> Result<Decoder> {
     let list = |record: &Value| {
         let rows = json!({ "name": "rows", "type": { "type": "array", "items": record } });
         AvroSchema::new(json!({ "type": "record", "name": "__block", "fields": [rows] }).to_string())
@@ -312,8 +312,8 @@ fn decoder(written: &Value, asked: Option<&Value>) -> Result<Decoder> {
         let mut store = SchemaStore::new_with_type(FingerprintAlgorithm::Id);
         store.set(Fingerprint::Id(0), list(written))?;
         let mut builder = ReaderBuilder::new().with_batch_size(1).with_writer_schema_store(store);
-        if let Some(asked) = asked {
-            builder = builder.with_reader_schema(list(asked));
+        if let Some(reader_schema) = reader_schema {
+            builder = builder.with_reader_schema(list(reader_schema));
         }
         builder.build_decoder()
     })
@@ -331,7 +331,7 @@ fn fields_of(decoder: &Decoder) -> Result<Fields> {
 }
 
 /// Removes the logical type `uuid` from strings, so that they are read as text.
-pub(super) fn forget_uuids(schema: &mut Value) {
+pub(super) fn strip_uuid_types(schema: &mut Value) {
     match schema {
         Value::Object(parts) => {
             if parts.get("type").is_some_and(|kind| kind == "string")
@@ -339,9 +339,9 @@ pub(super) fn forget_uuids(schema: &mut Value) {
             {
                 parts.remove("logicalType");
             }
-            parts.values_mut().for_each(forget_uuids);
+            parts.values_mut().for_each(strip_uuid_types);
         }
-        Value::Array(parts) => parts.iter_mut().for_each(forget_uuids),
+        Value::Array(parts) => parts.iter_mut().for_each(strip_uuid_types),
         _ => {}
     }
 }
@@ -430,9 +430,9 @@ fn write_number(bytes: &mut Vec<u8>, number: u64) {
 /// Writes rows into an object container file.
 pub struct AvroWriter {
     schema: SchemaRef,
-    writer: Writer<Taken, AvroOcfFormat>,
+    writer: Writer<SharedBuffer, AvroOcfFormat>,
     /// Bytes that the writer has written and that are not taken yet.
-    ready: Taken,
+    ready: SharedBuffer,
     taken: u64,
     /// Rows that wait until there are enough for a block.
     gathered: Vec<Batch>,
@@ -450,7 +450,7 @@ impl AvroWriter {
             Codec::Snappy => Some(CompressionCodec::Snappy),
             Codec::Zstandard => Some(CompressionCodec::ZStandard),
         };
-        let ready = Taken::default();
+        let ready = SharedBuffer::default();
         let builder = WriterBuilder::new(Schema::clone(schema)).with_compression(codec);
         let writer = builder
             .build(ready.clone())
@@ -510,9 +510,9 @@ impl WriteFile for AvroWriter {
 
 /// The buffer that the library writes to, and from which we take the bytes.
 #[derive(Clone, Default)]
-struct Taken(Arc<Mutex<Vec<u8>>>);
+struct SharedBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl Taken {
+impl SharedBuffer {
     fn take(&self) -> Vec<u8> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -522,7 +522,7 @@ impl Taken {
     }
 }
 
-impl Write for Taken {
+impl Write for SharedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(bytes);
         Ok(bytes.len())

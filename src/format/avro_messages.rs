@@ -6,7 +6,7 @@
 //!
 //! Writing: by `avro.schema`, or the schema that follows from the columns.
 
-use super::avro::{check_types, forget_uuids, names_a_type, reason};
+use super::avro::{check_types, names_a_type, reason, strip_uuid_types};
 use super::avro_names::with_references;
 use super::column_mapping::{ColumnMapping, Missing, renamed};
 use super::messages::decode_grouped;
@@ -48,7 +48,7 @@ impl Default for Settings {
 struct Reader {
     id: u32,
     written: Value,
-    asked: Option<Value>,
+    projected: Option<Value>,
     decoder: Decoder,
     fit: ColumnMapping,
     /// True if it decodes all fields, from which `fit` picks its own.
@@ -62,7 +62,7 @@ impl Reader {
         if written["type"] != "record" {
             return Err("it describes no record".into());
         }
-        forget_uuids(&mut written);
+        strip_uuid_types(&mut written);
         let with_advice = |error: Error| match error.advice() {
             Some(advice) => format!("{error} ({advice})"),
             None => error.to_string(),
@@ -71,17 +71,17 @@ impl Reader {
         let fit = ColumnMapping::new(whole.schema().fields(), table, Missing::Null).map_err(with_advice)?;
         // a record without fields would have no bytes to decode, and a field may use a type by name that a field left out declares
         let all = fit.reads().is_empty() || names_a_type(&written["fields"]);
-        let asked = (!all).then(|| {
+        let projected = (!all).then(|| {
             let fields: Vec<Value> = fit.reads().iter().map(|&index| written["fields"][index].clone()).collect();
-            let mut asked = written.clone();
-            asked["fields"] = fields.into();
-            asked
+            let mut projected = written.clone();
+            projected["fields"] = fields.into();
+            projected
         });
-        let decoder = match &asked {
-            Some(asked) => decoder(id, &written, Some(asked)).map_err(with_advice)?,
+        let decoder = match &projected {
+            Some(projected) => decoder(id, &written, Some(projected)).map_err(with_advice)?,
             None => whole,
         };
-        Ok(Reader { id, written, asked, decoder, fit, all })
+        Ok(Reader { id, written, projected, decoder, fit, all })
     }
 
     /// Decodes the columns of the `records` with the indexes `members`. `framed` is true if they are in Confluent's wire format.
@@ -116,7 +116,7 @@ impl Reader {
             Ok(rows) => Ok(rows.columns().to_vec()),
             Err(error) => {
                 // after an error the decoder's buffered rows cannot be trusted
-                let fresh = decoder(self.id, &self.written, self.asked.as_ref());
+                let fresh = decoder(self.id, &self.written, self.projected.as_ref());
                 self.decoder = fresh.expect("it was made of the same schemas before");
                 Err(BadRecord { index: at, reason: error.to_string() })
             }
@@ -140,15 +140,15 @@ impl Reader {
     }
 }
 
-/// Makes a decoder of messages with the writer schema `written` and the schema id `id`. It returns the fields of `asked`, or all.
-fn decoder(id: u32, written: &Value, asked: Option<&Value>) -> Result<Decoder> {
+/// Makes a decoder of messages with the writer schema `written` and the schema id `id`. It returns the fields of `projected`, or all.
+fn decoder(id: u32, written: &Value, projected: Option<&Value>) -> Result<Decoder> {
     guarded(|| {
         let mut store = SchemaStore::new_with_type(FingerprintAlgorithm::Id);
         store.set(Fingerprint::Id(id), AvroSchema::new(written.to_string()))?;
         let builder = ReaderBuilder::new().with_batch_size(BATCH_ROWS).with_writer_schema_store(store);
         let mut builder = builder.with_active_fingerprint(Fingerprint::Id(id));
-        if let Some(asked) = asked {
-            builder = builder.with_reader_schema(AvroSchema::new(asked.to_string()));
+        if let Some(projected) = projected {
+            builder = builder.with_reader_schema(AvroSchema::new(projected.to_string()));
         }
         builder.build_decoder()
     })
@@ -164,14 +164,15 @@ pub struct AvroDecoder {
 impl AvroDecoder {
     /// Makes a decoder for the columns `columns` of `schema`.
     pub fn new(schema: &SchemaRef, columns: &[usize], settings: &Settings) -> Result<Self> {
-        let asked = Arc::new(schema.project(columns).map_err(crate::batch::from_arrow)?);
+        let projected = Arc::new(schema.project(columns).map_err(crate::batch::from_arrow)?);
         let mut readers = SchemaCache::default();
         if settings.registry.is_none() {
             let (_, written) = written(schema, settings)?;
-            let reader = Reader::new(0, &written, &[], &asked).map_err(|reason| unsupported_schema("avro", reason))?;
+            let reader =
+                Reader::new(0, &written, &[], &projected).map_err(|reason| unsupported_schema("avro", reason))?;
             readers.set(0, reader);
         }
-        Ok(AvroDecoder { registry: settings.registry.clone(), schema: asked, readers })
+        Ok(AvroDecoder { registry: settings.registry.clone(), schema: projected, readers })
     }
 }
 

@@ -75,8 +75,8 @@ fn in_full(schema: &Value, namespace: &str) -> Value {
 
 /// The name of the type that `parts` declare; None if they declare none.
 fn declared_name(parts: &Map<String, Value>) -> Option<&str> {
-    let declares = matches!(parts.get("type")?.as_str()?, "record" | "error" | "enum" | "fixed");
-    parts.get("name").filter(|_| declares)?.as_str()
+    let is_declaration = matches!(parts.get("type")?.as_str()?, "record" | "error" | "enum" | "fixed");
+    parts.get("name").filter(|_| is_declaration)?.as_str()
 }
 
 fn is_kind(value: &Value) -> bool {
@@ -155,7 +155,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_type_is_written_out_where_it_is_used_first() {
+    fn types_are_inlined_at_first_use() {
         let text = json!({ "type": "record", "name": "Order", "namespace": "shop", "fields": [
             { "name": "to", "type": ["null", "people.Person"] },
             { "name": "from", "type": "people.Person" },

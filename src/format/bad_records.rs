@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_records_are_left_out_and_named_whatever_their_pattern() {
+    fn bad_records_are_skipped_and_reported() {
         let seed: u64 = rand::random();
         println!("seed {seed}");
         let mut random = StdRng::seed_from_u64(seed);
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_be_read_of_a_bad_record_stays() {
+    fn lenient_mode_keeps_readable_values() {
         let records = ["{\"n\":1,\"s\":\"a\"}", "{\"n\":\"one\",\"s\":\"b\"}", "{", "{\"n\":4}"].map(str::to_owned);
         let decoded = numbers(&records, OnBad::Null).unwrap();
         assert_eq!(
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_bad_record_fails_where_none_is_taken() {
+    fn strict_mode_fails_at_first_bad_record() {
         let records = ["{\"n\":1}", "{\"n\":true}", "{"].map(str::to_owned);
         assert_eq!(numbers(&records, OnBad::Fail).unwrap_err().index, 1);
     }

@@ -71,8 +71,8 @@ pub fn from_weighted_rows(rows: &Batch, fields: &Fields, key: &[usize]) -> Resul
     let (before, after) = (side(|pair| pair.before)?, side(|pair| pair.after)?);
     let field = |name, column: &ArrayRef| Field::new(name, column.data_type().clone(), true);
     let schema = Arc::new(Schema::new(vec![field("before", &before), field("after", &after)]));
-    let shown = pairs.iter().filter_map(|pair| pair.after.or(pair.before)).collect();
-    Ok((batch_of(schema, vec![before, after], pairs.len())?, shown))
+    let row_indices = pairs.iter().filter_map(|pair| pair.after.or(pair.before)).collect();
+    Ok((batch_of(schema, vec![before, after], pairs.len())?, row_indices))
 }
 
 /// A change, as indexes of its rows.
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_replaces_the_one_of_its_key_that_is_taken_back_directly_before_it() {
+    fn retraction_and_insert_of_a_key_form_an_update() {
         let all = [("a", 1, -1), ("a", 2, 1), ("b", 3, -1), ("c", 4, 1)];
         check(&all, &[0], &[(Some(0), Some(1)), (Some(2), None), (None, Some(3))]);
         check(&all, &[], &[(Some(0), None), (None, Some(1)), (Some(2), None), (None, Some(3))]);
@@ -149,12 +149,12 @@ mod tests {
     }
 
     #[test]
-    fn changes_that_are_closed_and_opened_are_what_they_were() {
+    fn changes_round_trip() {
         let all = rows(&[("a", 1, -1), ("a", 2, 1), ("b", 3, -1), ("c", 4, 1), ("c", 5, 1)]);
         let fields = all.schema().fields()[..2].iter().cloned().collect::<Fields>();
-        let (changes, shown) = from_weighted_rows(&all, &fields, &[0]).unwrap();
+        let (changes, row_indices) = from_weighted_rows(&all, &fields, &[0]).unwrap();
         assert_eq!(changes.num_rows(), 4);
-        assert_eq!(shown.values(), &[1, 2, 3, 4]);
+        assert_eq!(row_indices.values(), &[1, 2, 3, 4]);
         let (again, origins) = to_weighted_rows(&changes, &all.schema()).unwrap();
         assert_eq!(again, all);
         assert_eq!(origins, [0, 0, 1, 2, 3]);

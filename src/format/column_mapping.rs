@@ -85,7 +85,7 @@ impl ColumnMapping {
 
     /// Makes rows of the table. `columns` are the file's columns that `reads` returns, with `rows` rows each.
     pub fn apply(&self, columns: &[ArrayRef], rows: usize) -> Result<Batch, BadRecord> {
-        let mut fitted = Vec::with_capacity(self.places.len());
+        let mut mapped = Vec::with_capacity(self.places.len());
         for ((place, field), own) in self.places.iter().zip(self.named.fields()).zip(self.schema.fields()) {
             let column = match place {
                 None => new_null_array(field.data_type(), rows),
@@ -99,17 +99,17 @@ impl ColumnMapping {
                     reason: format!("column \"{}\": NULL, but it is NOT NULL", field.name()),
                 });
             }
-            fitted.push(with_field_names(&column, own.data_type()));
+            mapped.push(with_field_names(&column, own.data_type()));
         }
         let wrong = |error: Error| BadRecord { index: 0, reason: error.to_string() };
-        batch_of(Arc::clone(&self.schema), fitted, rows).map_err(wrong)
+        batch_of(Arc::clone(&self.schema), mapped, rows).map_err(wrong)
     }
 }
 
 /// The first row of `column` that cannot be cast, and why.
 fn bad_row(column: &ArrayRef, field: &Field, reason: String) -> BadRecord {
-    let alone = |row: u32| take(column, &UInt32Array::from(vec![row]), None).ok();
-    let wrong = |row: u32| cast(&alone(row)?, field.data_type()).err().map(|reason| (row as usize, reason));
+    let single_row = |row: u32| take(column, &UInt32Array::from(vec![row]), None).ok();
+    let wrong = |row: u32| cast(&single_row(row)?, field.data_type()).err().map(|reason| (row as usize, reason));
     let (index, reason) = (0..column.len() as u32).find_map(wrong).unwrap_or((0, reason));
     BadRecord { index, reason: format!("column \"{}\": {reason}", field.name()) }
 }
@@ -293,22 +293,22 @@ pub(crate) fn renamed(rows: &Batch, schema: &SchemaRef) -> Result<Batch> {
     batch_of(Arc::clone(schema), columns.collect::<Result<_>>()?, rows.num_rows())
 }
 
-/// Refuses a schema with a type, also a nested one, that a format does not support: one for which `refused` returns advice.
+/// Refuses a schema with a type, also a nested one, that a format does not support: one for which `unsupported` returns advice.
 pub(super) fn refuse_types(
     format: &str,
     schema: &Schema,
-    refused: fn(&DataType) -> Option<&'static str>,
+    unsupported: fn(&DataType) -> Option<&'static str>,
 ) -> Result<()> {
-    fn search(data_type: &DataType, refused: fn(&DataType) -> Option<&'static str>) -> Option<&'static str> {
-        let inside = |fields: &Fields| fields.iter().find_map(|field| search(field.data_type(), refused));
-        refused(data_type).or_else(|| match data_type {
-            DataType::List(item) | DataType::Map(item, _) => search(item.data_type(), refused),
+    fn search(data_type: &DataType, unsupported: fn(&DataType) -> Option<&'static str>) -> Option<&'static str> {
+        let inside = |fields: &Fields| fields.iter().find_map(|field| search(field.data_type(), unsupported));
+        unsupported(data_type).or_else(|| match data_type {
+            DataType::List(item) | DataType::Map(item, _) => search(item.data_type(), unsupported),
             DataType::Struct(fields) => inside(fields),
             _ => None,
         })
     }
     for field in schema.fields() {
-        if let Some(help) = search(field.data_type(), refused) {
+        if let Some(help) = search(field.data_type(), unsupported) {
             let wrong = format!(
                 "format '{format}' cannot write column \"{}\" of type {}",
                 field.name(),

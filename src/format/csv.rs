@@ -29,7 +29,7 @@ use arrow::datatypes::{
     Int64Type, Schema, SchemaRef, Time64MicrosecondType, TimestampMicrosecondType, UInt8Type, UInt16Type, UInt32Type,
     UInt64Type,
 };
-use escapes::Marks;
+use escapes::SpecialBytes;
 use memchr::{memchr_iter, memchr2_iter};
 use regex::Regex;
 use std::borrow::Cow;
@@ -78,14 +78,14 @@ impl Settings {
     }
 
     /// The bytes to convert between escaped and doubled quotes; None if quotes are doubled already.
-    fn marks(&self) -> Option<Marks> {
-        Some(Marks { delimiter: self.delimiter, quote: self.quote?, escape: self.escape? })
+    fn special_bytes(&self) -> Option<SpecialBytes> {
+        Some(SpecialBytes { delimiter: self.delimiter, quote: self.quote?, escape: self.escape? })
     }
 
     /// Converts `record` to doubled quotes, the only kind that the reader supports, and removes a byte order mark.
     fn plain<'a>(&self, record: &'a [u8]) -> Cow<'a, [u8]> {
         let record = record.strip_prefix(BYTE_ORDER_MARK).unwrap_or(record);
-        self.marks().map_or(Cow::Borrowed(record), |marks| marks.doubled(record))
+        self.special_bytes().map_or(Cow::Borrowed(record), |special_bytes| special_bytes.doubled(record))
     }
 
     /// Removes a delimiter from the end of `record` if it would begin one field more than `fields`: some programs end every field with one.
@@ -97,7 +97,7 @@ impl Settings {
     }
 
     /// True if text follows the closing quote of a field. Then quotes in `record` follow other rules than the settings say.
-    fn misquoted(&self, record: &[u8]) -> bool {
+    fn has_invalid_quotes(&self, record: &[u8]) -> bool {
         let Some(quote) = self.quote else { return false };
         let (mut quoted, mut doubled) = (false, None);
         for at in memchr_iter(quote, record) {
@@ -129,7 +129,7 @@ impl Settings {
 }
 
 /// Number of characters of a text that an error message shows at most.
-const TEXT_SHOWN: usize = 40;
+const EXCERPT_CHARS_MAX: usize = 40;
 
 /// The reader's quote character if quotes are switched off: a byte that UTF-8 never has.
 const NO_QUOTE: u8 = 0xff;
@@ -145,8 +145,8 @@ pub struct CsvDecoder {
     null: Option<Regex>,
     /// For each field of a record its column in the table; None if it has none.
     fields: Vec<Option<usize>>,
-    /// True once a batch could not be read with the faster parsers of [`as_usual`].
-    unusual: bool,
+    /// True once a batch could not be read with the faster parsers of [`fast_path_type`].
+    slow_path: bool,
     /// Arrow's reader. It is empty between calls, and has capacity for [`BATCH_ROWS`] records and one more.
     decoder: Decoder,
 }
@@ -166,7 +166,7 @@ impl CsvDecoder {
             settings: settings.clone(),
             null,
             fields: (0..schema.fields().len()).map(Some).collect(),
-            unusual: false,
+            slow_path: false,
             decoder: ReaderBuilder::new(Arc::clone(schema)).build_decoder(),
         };
         decoder.decoder = decoder.fresh(BATCH_ROWS);
@@ -175,7 +175,7 @@ impl CsvDecoder {
 
     fn fresh(&self, records: usize) -> Decoder {
         // capacity for one more record reveals a record that is read as two rows
-        self.reader(if self.unusual { as_text } else { as_usual }).with_batch_size(records + 1).build_decoder()
+        self.reader(if self.slow_path { as_text } else { fast_path_type }).with_batch_size(records + 1).build_decoder()
     }
 
     /// Configures a reader of the fields that are needed. `read` maps a column's type to the type that Arrow parses.
@@ -199,7 +199,7 @@ impl CsvDecoder {
 
     fn decode_range(&mut self, records: &BinaryArray, range: Range<usize>) -> Result<Batch, BadRecord> {
         let (mut end, fields) = (range.end, self.fields.len());
-        match feed(&mut self.decoder, &self.settings, fields, records, range.clone()) {
+        match push_records(&mut self.decoder, &self.settings, fields, records, range.clone()) {
             Ok(()) => {
                 if let Ok(batch) = self.flush() {
                     return Ok(batch);
@@ -208,14 +208,14 @@ impl CsvDecoder {
             // earlier records may still have values of the wrong type, which only a flush finds
             Err(bad) => end = bad.index + 1,
         }
-        if !std::mem::replace(&mut self.unusual, true) {
+        if !std::mem::replace(&mut self.slow_path, true) {
             self.decoder = self.fresh(BATCH_ROWS);
             return self.decode_range(records, range);
         }
         let bad = first_bad(range.start..end, |part| {
             self.decoder = self.fresh(part.len());
-            let fed = feed(&mut self.decoder, &self.settings, fields, records, part);
-            fed.map_err(|bad| bad.reason).and_then(|()| self.flush()).map(drop)
+            let result = push_records(&mut self.decoder, &self.settings, fields, records, part);
+            result.map_err(|bad| bad.reason).and_then(|()| self.flush()).map(drop)
         });
         // only now, because allocating buffers for a whole batch takes much longer than reading one record
         self.decoder = self.fresh(BATCH_ROWS);
@@ -226,8 +226,8 @@ impl CsvDecoder {
     fn texts(&self, record: &[u8]) -> Option<Batch> {
         let mut decoder = self.reader(|_| DataType::Utf8).with_batch_size(2).with_truncated_rows(true).build_decoder();
         let records = BinaryArray::from_iter_values([record]);
-        let fed = feed(&mut decoder, &self.settings, self.fields.len(), &records, 0..1);
-        fed.ok().and_then(|()| decoder.flush().ok()?)
+        let result = push_records(&mut decoder, &self.settings, self.fields.len(), &records, 0..1);
+        result.ok().and_then(|()| decoder.flush().ok()?)
     }
 
     fn flush(&mut self) -> Result<Batch, String> {
@@ -322,10 +322,10 @@ impl CsvDecoder {
                 },
             );
         }
-        let lacking = self.table.fields().iter().zip(places).find(|(_, place)| place.is_none());
-        let lacking = lacking.map_or("", |(column, _)| column.name());
-        Error::data(format!("its header has no column \"{lacking}\"")).help(
-            match nearest(lacking, names.iter().map(String::as_str)) {
+        let missing = self.table.fields().iter().zip(places).find(|(_, place)| place.is_none());
+        let missing = missing.map_or("", |(column, _)| column.name());
+        Error::data(format!("its header has no column \"{missing}\"")).help(
+            match nearest(missing, names.iter().map(String::as_str)) {
                 Some(near) => format!("did you mean \"{near}\"?"),
                 None => format!("its columns are {listed}"),
             },
@@ -408,7 +408,7 @@ fn as_text(kind: &DataType) -> DataType {
 }
 
 /// As [`as_text`], except for integers: Arrow's parser of them is faster, and accepts none that [`of_texts`] would read differently.
-fn as_usual(kind: &DataType) -> DataType {
+fn fast_path_type(kind: &DataType) -> DataType {
     if kind.is_integer() { kind.clone() } else { as_text(kind) }
 }
 
@@ -448,7 +448,7 @@ fn of_texts(texts: &StringArray, kind: &DataType) -> Result<ArrayRef, String> {
         DataType::Time64(_) => column::<Time64MicrosecondType>(texts, kind, scalars::time),
         DataType::Timestamp(_, zone) => {
             let zone = Tz::from_str(zone.as_deref().unwrap_or("+00:00")).map_err(|error| reason(&error))?;
-            column::<TimestampMicrosecondType>(texts, kind, |text| scalars::moment(text, &zone))
+            column::<TimestampMicrosecondType>(texts, kind, |text| scalars::timestamp(text, &zone))
         }
         other => Err(format!("no text is {}", type_name(other))),
     }
@@ -463,7 +463,7 @@ fn value<T>(text: Option<&str>, kind: &DataType, read: impl Fn(&str) -> Option<T
 }
 
 /// Passes the records of `range`, which should have `fields` fields, to the decoder. Each must become exactly one row.
-fn feed(
+fn push_records(
     decoder: &mut Decoder,
     settings: &Settings,
     fields: usize,
@@ -480,18 +480,19 @@ fn feed(
         if record.len() > RECORD_BYTES_MAX {
             return Err(bad(format!("the record has {} bytes, more than {RECORD_BYTES_MAX}", record.len())));
         }
-        if settings.misquoted(record) {
-            let meant = match record.windows(2).any(|two| two == b"\\\"") {
+        if settings.has_invalid_quotes(record) {
+            let hint = match record.windows(2).any(|two| two == b"\\\"") {
                 true => "'csv.escape-character' = '\\'",
                 false => "'csv.disable-quote-character' = 'true'",
             };
-            warn_once(format!("text stands behind the closing quote of a field: is {meant} missing?"));
+            warn_once(format!("text stands behind the closing quote of a field: is {hint} missing?"));
         }
         let before = decoder.capacity();
         let mut consumed = 0;
         // The decoder keeps a record open until it has seen its newline.
         for part in [record, b"\n"] {
-            consumed += decoder.decode(part).map_err(|error| bad(miscounted(&reason(&error), record, settings)))?;
+            consumed +=
+                decoder.decode(part).map_err(|error| bad(field_count_message(&reason(&error), record, settings)))?;
         }
         match before - decoder.capacity() {
             1 if consumed == record.len() + 1 => {}
@@ -508,7 +509,7 @@ fn feed(
 
 /// Rewrites arrow-csv's message `incorrect number of fields for line 1, expected 3 got 2`: without the line number, and with the delimiter
 /// that would fit.
-fn miscounted(text: &str, record: &[u8], settings: &Settings) -> String {
+fn field_count_message(text: &str, record: &[u8], settings: &Settings) -> String {
     let Some((expected, found)) = text.split_once(", expected ").and_then(|(_, rest)| rest.split_once(" got ")) else {
         return text.to_owned();
     };
@@ -544,7 +545,7 @@ impl CsvEncoder {
 impl Encode for CsvEncoder {
     fn encode(&mut self, rows: &Batch) -> Result<BinaryArray> {
         for (column, field) in rows.columns().iter().zip(self.schema.fields()) {
-            if let Some(reason) = scalars::out_of_range(column).or_else(|| self.unquotable(column)) {
+            if let Some(reason) = scalars::out_of_range(column).or_else(|| self.quoting_error(column)) {
                 return Err(Error::data(format!("column \"{}\": {reason}", field.name())));
             }
         }
@@ -559,16 +560,16 @@ impl Encode for CsvEncoder {
             .write(rows)
             .map_err(|error| Error::invalid(format!("format 'csv' cannot write a row: {}", reason(&error))))?;
         drop(writer);
-        if let Some(marks) = self.settings.marks() {
-            lines = marks.escaped(&lines);
+        if let Some(special_bytes) = self.settings.special_bytes() {
+            lines = special_bytes.escaped(&lines);
         }
         records::check_size(lines.len())?;
         let framing = self.settings.framing();
         let mut records = records::Records::with_capacity(rows.num_rows(), lines.len());
         let mut rest = lines.as_slice();
-        while let Some(piece) = framing.first(rest, true) {
-            records.push(piece.record);
-            rest = &rest[piece.length..];
+        while let Some(frame) = framing.first(rest, true) {
+            records.push(frame.record);
+            rest = &rest[frame.length..];
         }
         Ok(records.finish())
     }
@@ -576,14 +577,14 @@ impl Encode for CsvEncoder {
 
 impl CsvEncoder {
     /// An error message if `column` has a text that needs quotes while they are switched off.
-    fn unquotable(&self, column: &ArrayRef) -> Option<String> {
+    fn quoting_error(&self, column: &ArrayRef) -> Option<String> {
         let texts = column.as_string_opt::<i32>().filter(|_| self.settings.quote.is_none())?;
         let delimiter = char::from(self.settings.delimiter);
         let needs_quotes = |text: &str| {
             text.contains([delimiter, '\n', '\r']) || (self.settings.comments && text.as_bytes().starts_with(COMMENT))
         };
         let bad = texts.iter().flatten().find(|text| needs_quotes(text))?;
-        let start: String = bad.chars().take(TEXT_SHOWN).collect();
+        let start: String = bad.chars().take(EXCERPT_CHARS_MAX).collect();
         Some(format!("the text {start:?} needs quotes, and they are switched off"))
     }
 }
@@ -604,15 +605,15 @@ pub fn header(schema: &Schema, settings: &Settings) -> Vec<u8> {
     let mut writer = writer(settings).build(&mut line);
     writer.write(&Batch::new_empty(with_names(schema))).expect("a header can be written to memory");
     drop(writer);
-    match settings.marks() {
-        Some(marks) => marks.escaped(&line),
+    match settings.special_bytes() {
+        Some(special_bytes) => special_bytes.escaped(&line),
         None => line,
     }
 }
 
 fn check_types(schema: &Schema) -> Result<()> {
-    let unfit = |data_type: &DataType| data_type.is_nested() || matches!(data_type, DataType::Binary);
-    match schema.fields().iter().find(|field| unfit(field.data_type())) {
+    let is_unsupported = |data_type: &DataType| data_type.is_nested() || matches!(data_type, DataType::Binary);
+    match schema.fields().iter().find(|field| is_unsupported(field.data_type())) {
         Some(field) => {
             let what = format!(
                 "format 'csv' cannot carry column \"{}\" of type {}",
@@ -632,9 +633,13 @@ mod tests {
     #[test]
     fn fields_are_counted_outside_quotes() {
         let settings = Settings::default();
-        let check = |record: &str, fields: usize, misquoted: bool| {
+        let check = |record: &str, fields: usize, has_invalid_quotes: bool| {
             let record = record.as_bytes();
-            assert_eq!((settings.count_fields(record), settings.misquoted(record)), (fields, misquoted), "{record:?}");
+            assert_eq!(
+                (settings.count_fields(record), settings.has_invalid_quotes(record)),
+                (fields, has_invalid_quotes),
+                "{record:?}"
+            );
         };
         check("", 1, false);
         check("a,b,", 3, false);

@@ -250,8 +250,8 @@ fn as_nullable(side: &ArrayRef) -> Result<ArrayRef> {
     let rows = side.as_struct_opt().ok_or_else(|| Error::internal("a change has rows"))?;
     let fields = rows.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
     let (columns, nulls) = (rows.columns().to_vec(), rows.nulls().cloned());
-    let loose = StructArray::try_new_with_length(fields, columns, nulls, rows.len());
-    Ok(Arc::new(loose.map_err(crate::batch::from_arrow)?))
+    let nullable_rows = StructArray::try_new_with_length(fields, columns, nulls, rows.len());
+    Ok(Arc::new(nullable_rows.map_err(crate::batch::from_arrow)?))
 }
 
 /// Encodes [changes](super::change) as records.
@@ -340,30 +340,30 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_followed_is_refused() {
-        let refused = |record: &str, reason: &str| {
+    fn invalid_changes_are_rejected() {
+        let rejected = |record: &str, reason: &str| {
             let good = r#"{"after":{"id":1},"op":"c"}"#;
             let bad = read(&[0, 1], &[Some(good), None, Some(record)]).unwrap_err();
             assert_eq!(bad.index, 2);
             assert!(bad.reason.contains(reason), "{record}: {}", bad.reason);
         };
-        refused(r#"{"op":"t","before":null,"after":null}"#, "truncated");
-        refused(r#"{"op":"u","before":null,"after":{"id":1}}"#, "has no \"before\"");
-        refused(r#"{"op":"d","before":null}"#, "has no \"before\"");
-        refused(r#"{"op":"c"}"#, "has no \"after\"");
-        refused(r#"{"op":"m"}"#, "unknown op \"m\"");
-        refused(r#"{"id":1}"#, "no \"op\"");
-        refused("{}", "no \"op\"");
-        refused(r#"{"op":"d","before":{"name":"a","at":0}}"#, "NULL, but it is NOT NULL");
-        refused(r#"{"op":"d","before":{"id":1}}"#, "has only one value");
+        rejected(r#"{"op":"t","before":null,"after":null}"#, "truncated");
+        rejected(r#"{"op":"u","before":null,"after":{"id":1}}"#, "has no \"before\"");
+        rejected(r#"{"op":"d","before":null}"#, "has no \"before\"");
+        rejected(r#"{"op":"c"}"#, "has no \"after\"");
+        rejected(r#"{"op":"m"}"#, "unknown op \"m\"");
+        rejected(r#"{"id":1}"#, "no \"op\"");
+        rejected("{}", "no \"op\"");
+        rejected(r#"{"op":"d","before":{"name":"a","at":0}}"#, "NULL, but it is NOT NULL");
+        rejected(r#"{"op":"d","before":{"id":1}}"#, "has only one value");
         let source = r#""source":{"connector":"postgresql"}"#;
-        refused(&format!(r#"{{"op":"d","before":{{"id":1,"name":null}},{source}}}"#), "declare a PRIMARY KEY");
-        refused(r#"{"op":"c","after":{"id":"x"}}"#, "after");
-        refused("7", "not an object");
+        rejected(&format!(r#"{{"op":"d","before":{{"id":1,"name":null}},{source}}}"#), "declare a PRIMARY KEY");
+        rejected(r#"{"op":"c","after":{"id":"x"}}"#, "after");
+        rejected("7", "not an object");
     }
 
     #[test]
-    fn with_a_key_it_is_enough_of_a_row_that_is_taken_back() {
+    fn keyed_retraction_needs_only_the_key() {
         let strict = Arc::new(Schema::new(vec![
             Field::new("id", DataType::Int64, true),
             Field::new("name", DataType::Utf8, false),
@@ -381,13 +381,13 @@ mod tests {
             r#"{"before":{"id":1},"op":"d"}"#,
         ];
         assert_eq!(read(&changes), Ok([1, 2]));
-        let refused = |record: &str| read(&[record]).unwrap_err().reason;
-        assert_eq!(refused(r#"{"before":{"name":"a"},"op":"d"}"#), "column \"before.id\": NULL, but it is NOT NULL");
-        assert_eq!(refused(r#"{"after":{"id":1},"op":"c"}"#), "column \"after.name\": NULL, but it is NOT NULL");
+        let rejected = |record: &str| read(&[record]).unwrap_err().reason;
+        assert_eq!(rejected(r#"{"before":{"name":"a"},"op":"d"}"#), "column \"before.id\": NULL, but it is NOT NULL");
+        assert_eq!(rejected(r#"{"after":{"id":1},"op":"c"}"#), "column \"after.name\": NULL, but it is NOT NULL");
     }
 
     #[test]
-    fn what_a_record_says_of_its_types_counts() {
+    fn envelope_schema_sets_encodings() {
         let field = |name: &str, kind: &str, more: &str| format!(r#"{{"field":"{name}","name":"{kind}"{more}}}"#);
         let record = |kind: &str, at: &str| {
             let fields = [
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn round_trip() {
         let records = [
             Some(r#"{"before":null,"after":{"id":1,"name":"a","at":"2026-01-02 03:04:05.500"},"op":"c"}"#),
             Some(r#"{"before":{"id":1,"name":null,"at":null},"after":{"id":1,"name":"b","at":null},"op":"u"}"#),

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn round_trip() {
         let json = [
             r#"{"before":null,"after":{"id":1,"name":"a"},"op":"c"}"#,
             r#"{"before":{"id":1,"name":"a"},"after":{"id":1,"name":null},"op":"u"}"#,

@@ -119,11 +119,11 @@ pub fn with_names(schema: &Schema) -> SchemaRef {
 /// Makes declared names unique: of the columns `A` and `"A"` the first is called `a`, as in plans.
 pub fn with_distinct_names(fields: Vec<Field>) -> Vec<Field> {
     let names: Vec<String> = fields.iter().map(|field| DeclaredField::of(field).name).collect();
-    let apart = |(field, name): (Field, &String)| match names.iter().filter(|other| *other == name).count() {
+    let distinct = |(field, name): (Field, &String)| match names.iter().filter(|other| *other == name).count() {
         1 => field,
         _ => DeclaredField { name: field.name().clone(), ..DeclaredField::of(&field) }.on(field),
     };
-    fields.into_iter().zip(&names).map(apart).collect()
+    fields.into_iter().zip(&names).map(distinct).collect()
 }
 
 /// Finds the column that an option calls `name`: by its name in the plan, else by its declared name, else in another case if only one
@@ -155,12 +155,13 @@ mod tests {
     }
 
     #[test]
-    fn a_field_carries_what_was_declared_and_formats_see_it() {
+    fn declaration_is_kept_in_field_metadata() {
         let row = Fields::from(vec![Field::new("zipcode", DataType::Utf8, true)]);
         let list = DataType::List(Arc::new(Field::new_list_field(DataType::Struct(row), true)));
-        let said = declared("homeAddress", None, vec![declared("item", None, vec![declared("zipCode", None, vec![])])]);
-        let field = said.on(Field::new("homeaddress", list, true));
-        assert_eq!(DeclaredField::of(&field), said);
+        let declaration =
+            declared("homeAddress", None, vec![declared("item", None, vec![declared("zipCode", None, vec![])])]);
+        let field = declaration.on(Field::new("homeaddress", list, true));
+        assert_eq!(DeclaredField::of(&field), declaration);
         let named = with_names(&Schema::new(vec![field.clone()]));
         assert_eq!(named.field(0).name(), "homeAddress");
         assert_eq!(named.field(0).data_type().to_string(), "List(Struct(\"zipCode\": Utf8))");
@@ -170,13 +171,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_as_the_plan_has_it_carries_nothing() {
+    fn default_declaration_adds_no_metadata() {
         let field = Field::new("at", DataType::Int64, true);
         assert!(declared("at", None, vec![]).on(field.clone()).metadata().is_empty());
         assert_eq!(declared("at", Some(3), vec![]).unit(), TimeUnit::Millisecond);
         let quoted = Field::new("At", DataType::Int64, true);
-        let apart = with_distinct_names(vec![declared("At", None, vec![]).on(field.clone()), quoted]);
-        assert_eq!(apart.iter().map(|field| DeclaredField::of(field).name).collect::<Vec<_>>(), ["at", "At"]);
+        let distinct = with_distinct_names(vec![declared("At", None, vec![]).on(field.clone()), quoted]);
+        assert_eq!(distinct.iter().map(|field| DeclaredField::of(field).name).collect::<Vec<_>>(), ["at", "At"]);
         let schema = Schema::new(vec![declared("At", None, vec![]).on(field), Field::new("n", DataType::Int64, true)]);
         assert_eq!(
             ["at", "At", "AT", "N", "m"].map(|name| column_called(&schema, name)),

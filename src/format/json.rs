@@ -34,7 +34,7 @@ use std::sync::Arc;
 pub const DEPTH_MAX: usize = 512;
 
 /// Number of a record's fields that a warning names at most.
-const NAMES_SHOWN: usize = 20;
+const WARNING_NAMES_MAX: usize = 20;
 
 /// Settings of the format.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,7 +114,7 @@ impl JsonDecoder {
             return Err(bad);
         }
         if !known && let Some(index) = range.clone().find(|index| records.is_valid(*index)) {
-            self.look_for_others(records.value(index));
+            self.warn_if_no_known_field(records.value(index));
         }
         self.known = true;
         let options = RecordBatchOptions::new().with_row_count(Some(range.len()));
@@ -123,7 +123,7 @@ impl JsonDecoder {
     }
 
     /// Warns if `record` has no column of the table at all: most likely it is in another format.
-    fn look_for_others(&self, record: &[u8]) {
+    fn warn_if_no_known_field(&self, record: &[u8]) {
         let (mut names, mut all_unknown) = (Vec::new(), true);
         let read = object(record, |name, _| {
             let name = unquoted(name)?;
@@ -135,8 +135,8 @@ impl JsonDecoder {
             return;
         }
         let columns: Vec<&str> = self.parts.iter().map(|part| part.name.as_str()).collect();
-        if names.len() > NAMES_SHOWN {
-            names.truncate(NAMES_SHOWN);
+        if names.len() > WARNING_NAMES_MAX {
+            names.truncate(WARNING_NAMES_MAX);
             names.push("…".into());
         }
         let advice = match ["payload", "schema"].iter().all(|part| names.iter().any(|name| name == part)) {

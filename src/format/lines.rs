@@ -68,7 +68,7 @@ impl LinesWriter {
             FileCompression::None => Compressor::None(Vec::new()),
             FileCompression::Gzip => Compressor::Gzip(GzEncoder::new(Vec::new(), flate2::Compression::default())),
             FileCompression::Zstd => {
-                Compressor::Zstd(zstd::stream::write::Encoder::new(Vec::new(), 0).map_err(unpacked)?)
+                Compressor::Zstd(zstd::stream::write::Encoder::new(Vec::new(), 0).map_err(compression_error)?)
             }
             FileCompression::Lz4 => {
                 let frame = FrameInfo::new().block_size(BlockSize::Max256KB).content_checksum(true);
@@ -89,7 +89,7 @@ impl LinesWriter {
         if let Format::Csv(settings) = format
             && settings.header
         {
-            writer.compressor.write_all(&csv::header(schema, settings)).map_err(unpacked)?;
+            writer.compressor.write_all(&csv::header(schema, settings)).map_err(compression_error)?;
         }
         Ok(writer)
     }
@@ -102,8 +102,8 @@ impl WriteFile for LinesWriter {
             None => self.encoder.encode(rows)?,
         };
         for record in &records {
-            self.compressor.write_all(record.unwrap_or_default()).map_err(unpacked)?;
-            self.compressor.write_all(b"\n").map_err(unpacked)?;
+            self.compressor.write_all(record.unwrap_or_default()).map_err(compression_error)?;
+            self.compressor.write_all(b"\n").map_err(compression_error)?;
         }
         Ok(())
     }
@@ -127,9 +127,9 @@ impl WriteFile for LinesWriter {
     fn finish(self: Box<Self>) -> Result<Vec<u8>> {
         match self.compressor {
             Compressor::None(bytes) => Ok(bytes),
-            Compressor::Gzip(packer) => packer.finish().map_err(unpacked),
-            Compressor::Zstd(packer) => packer.finish().map_err(unpacked),
-            Compressor::Lz4(packer) => packer.finish().map_err(|error| unpacked(error.into())),
+            Compressor::Gzip(packer) => packer.finish().map_err(compression_error),
+            Compressor::Zstd(packer) => packer.finish().map_err(compression_error),
+            Compressor::Lz4(packer) => packer.finish().map_err(|error| compression_error(error.into())),
         }
     }
 }
@@ -161,6 +161,6 @@ impl Write for Compressor {
 }
 
 /// Errors here are internal, because writing to memory does not fail.
-fn unpacked(error: io::Error) -> Error {
+fn compression_error(error: io::Error) -> Error {
     Error::internal(format!("cannot compress: {error}"))
 }

@@ -87,9 +87,9 @@ pub(super) fn guarded<T, E: Into<Failure>>(call: impl FnOnce() -> Result<T, E>) 
     }
 }
 
-/// The error for a file with only `there` rows, of which `rows` were read before.
-pub(super) fn too_few(there: u64, rows: u64) -> Error {
-    Error::unavailable(format!("{rows} rows of it were read before, and it has only {there} now"))
+/// The error for a file with only `available` rows, of which `rows` were read before.
+pub(super) fn too_few(available: u64, rows: u64) -> Error {
+    Error::unavailable(format!("{rows} rows of it were read before, and it has only {available} now"))
 }
 
 /// A library's error converted to ours.

@@ -160,9 +160,9 @@ impl ParquetReader {
         table: &SchemaRef,
         missing: Missing,
     ) -> Result<ParquetReader> {
-        let there = footer.0.metadata().num_row_groups();
-        if groups.end > there {
-            return Err(Error::unavailable(format!("it has {there} row groups, fewer than when it was listed")));
+        let available = footer.0.metadata().num_row_groups();
+        if groups.end > available {
+            return Err(Error::unavailable(format!("it has {available} row groups, fewer than when it was listed")));
         }
         let fit = ColumnMapping::new(footer.0.schema().fields(), table, missing)?;
         let columns = ProjectionMask::roots(footer.0.parquet_schema(), fit.reads().iter().copied());
@@ -197,13 +197,13 @@ impl ReadRows for ParquetReader {
             if self.groups.is_empty() {
                 return Err(too_few(rows - rest, rows));
             }
-            let there = self.rows_of(self.groups.start);
-            if there > rest {
+            let available = self.rows_of(self.groups.start);
+            if available > rest {
                 self.open_next(rest)?;
                 break;
             }
             self.groups.start += 1;
-            rest -= there;
+            rest -= available;
         }
         Ok(())
     }
@@ -230,8 +230,8 @@ impl ReadRows for ParquetReader {
             self.before = self.read;
             self.read += rows.num_rows() as u64;
             if rows.num_rows() > 0 {
-                let fitted = self.fit.apply(rows.columns(), rows.num_rows());
-                return fitted.map(Some).map_err(|bad| Error::data(bad.reason).within(self.place(bad.index)));
+                let mapped = self.fit.apply(rows.columns(), rows.num_rows());
+                return mapped.map(Some).map_err(|bad| Error::data(bad.reason).within(self.place(bad.index)));
             }
         }
     }
@@ -275,11 +275,11 @@ impl ParquetWriter {
 
 impl WriteFile for ParquetWriter {
     fn write(&mut self, rows: &Batch) -> Result<()> {
-        self.writer.write(&renamed(rows, &self.schema)?).map_err(unwritten)
+        self.writer.write(&renamed(rows, &self.schema)?).map_err(write_error)
     }
 
     fn take(&mut self) -> Result<Vec<u8>> {
-        self.writer.sync().map_err(|error| unwritten(error.into()))?;
+        self.writer.sync().map_err(|error| write_error(error.into()))?;
         Ok(std::mem::take(self.writer.inner_mut()))
     }
 
@@ -288,11 +288,11 @@ impl WriteFile for ParquetWriter {
     }
 
     fn finish(self: Box<Self>) -> Result<Vec<u8>> {
-        self.writer.into_inner().map_err(unwritten)
+        self.writer.into_inner().map_err(write_error)
     }
 }
 
-fn unwritten(error: ParquetError) -> Error {
+fn write_error(error: ParquetError) -> Error {
     Error::internal(format!("format 'parquet': {}", reason(&error)))
 }
 
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn times_as_spark_wrote_them_for_long_have_room_for_all_years() {
+    fn int96_timestamps_cover_all_years() {
         let schema = Arc::new(parse_message_type("message m { required int64 n; optional int96 validTo; }").unwrap());
         let mut writer = SerializedFileWriter::new(Vec::new(), schema, Arc::default()).unwrap();
         let mut group = writer.next_row_group().unwrap();
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_are_read_however_they_are_compressed() {
+    fn all_page_codecs_are_read() {
         let numbers: ArrayRef = Arc::new((0..3000).collect::<Int64Array>());
         let rows = Batch::try_from_iter([("n", numbers)]).unwrap();
         for codec in [Codec::LZ4, Codec::LZ4_RAW, Codec::BROTLI(Default::default()), Codec::SNAPPY] {

@@ -12,7 +12,7 @@
 mod imports;
 mod values;
 
-use self::imports::{Around, Texts, compiled, is_built_in};
+use self::imports::{DirectoryResolver, MemoryResolver, compiled, is_built_in};
 use super::column_mapping::{ColumnMapping, Missing};
 use super::messages::decode_grouped;
 use super::schemas::{Language, RegisteredSchema, Registry, SchemaCache, frame, split_schema_id, unsupported_schema};
@@ -74,7 +74,7 @@ impl DeclaredMessage {
         let source = String::from_utf8(bytes).map_err(|_| at(Error::invalid("it is no text")))?;
         let source = source.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(source);
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        let (pool, name_of_file) = compiled(&source, Around(path.clone())).map_err(at)?;
+        let (pool, name_of_file) = compiled(&source, DirectoryResolver(path.clone())).map_err(at)?;
         let file = pool
             .get_file_by_name(name_of_file)
             .ok_or_else(|| Error::internal("a file that was compiled is not there"))?;
@@ -113,7 +113,7 @@ fn message(all: impl Iterator<Item = MessageDescriptor>, name: Option<&str>) -> 
 
 /// Compiles the `.proto` text of `schema`. Also returns the name of its file in the pool.
 fn compiled_text(schema: &RegisteredSchema) -> Result<(DescriptorPool, &'static str)> {
-    compiled(&schema.text, Texts(schema.references.clone()))
+    compiled(&schema.text, MemoryResolver(schema.references.clone()))
 }
 
 // From messages to columns.
@@ -438,15 +438,20 @@ pub struct ProtobufDecoder {
 impl ProtobufDecoder {
     /// Makes a decoder for the columns `columns` of `schema`.
     pub fn new(schema: &SchemaRef, columns: &[usize], settings: &Settings) -> Result<Self> {
-        let asked = Arc::new(schema.project(columns).map_err(crate::batch::from_arrow)?);
+        let projected = Arc::new(schema.project(columns).map_err(crate::batch::from_arrow)?);
         let plain = match settings.registry {
             Some(_) => None,
             None => {
                 let DeclaredMessage { descriptor, .. } = declared(schema, settings)?;
-                Some(Reader::new(descriptor, &asked).map_err(|reason| unsupported_schema("protobuf", reason))?)
+                Some(Reader::new(descriptor, &projected).map_err(|reason| unsupported_schema("protobuf", reason))?)
             }
         };
-        Ok(ProtobufDecoder { registry: settings.registry.clone(), schema: asked, plain, files: SchemaCache::default() })
+        Ok(ProtobufDecoder {
+            registry: settings.registry.clone(),
+            schema: projected,
+            plain,
+            files: SchemaCache::default(),
+        })
     }
 }
 
@@ -629,13 +634,13 @@ impl ProtobufEncoder {
             Ok((field, kind))
         };
         let fields: Vec<(FieldDescriptor, DataType)> = schema.fields().iter().map(field).collect::<Result<_>>()?;
-        if let Some(lacking) = descriptor
+        if let Some(missing) = descriptor
             .fields()
             .find(|field| field.cardinality() == Cardinality::Required && !fields.iter().any(|(own, _)| own == field))
         {
             return Err(unsupported_schema(
                 "protobuf",
-                format!("field \"{}\" is required, and no column has that name", lacking.name()),
+                format!("field \"{}\" is required, and no column has that name", missing.name()),
             ));
         }
         if settings.registry.is_some() {

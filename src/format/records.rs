@@ -114,7 +114,7 @@ pub(super) const COMMENT: &[u8] = b"#";
 
 /// One record of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Piece<'a> {
+pub struct Frame<'a> {
     /// The record, without its end of line.
     pub record: &'a [u8],
     /// The bytes up to the start of the next record.
@@ -124,7 +124,7 @@ pub struct Piece<'a> {
 impl Framing {
     /// Splits off the first record of `bytes`, which must begin with a record. None if its newline is missing, unless the stream is
     /// `at_end`.
-    pub fn first<'a>(&self, bytes: &'a [u8], at_end: bool) -> Option<Piece<'a>> {
+    pub fn first<'a>(&self, bytes: &'a [u8], at_end: bool) -> Option<Frame<'a>> {
         let newline = match self {
             Framing::Lines { .. } => memchr(b'\n', bytes),
             // quotes in a comment have no meaning
@@ -140,7 +140,7 @@ impl Framing {
             None if at_end && !bytes.is_empty() => (bytes, bytes.len()),
             None => return None,
         };
-        Some(Piece { record: line.strip_suffix(b"\r").unwrap_or(line), length })
+        Some(Frame { record: line.strip_suffix(b"\r").unwrap_or(line), length })
     }
 
     /// True if `record` is not a record but a line to be skipped.
@@ -155,7 +155,7 @@ impl Framing {
     }
 
     /// True if every newline ends a record, so that a file can be split anywhere and read from the next line on.
-    pub fn can_start_anywhere(&self) -> bool {
+    pub fn is_splittable(&self) -> bool {
         matches!(self, Framing::Lines { .. })
     }
 }
@@ -186,17 +186,17 @@ mod tests {
 
     fn check(framing: Framing, text: &str, expected: &[&str]) {
         let (mut rest, mut found) = (text.as_bytes(), Vec::new());
-        while let Some(piece) = framing.first(rest, true) {
-            if !framing.skips(piece.record) {
-                found.push(String::from_utf8_lossy(piece.record).into_owned());
+        while let Some(frame) = framing.first(rest, true) {
+            if !framing.skips(frame.record) {
+                found.push(String::from_utf8_lossy(frame.record).into_owned());
             }
-            rest = &rest[piece.length..];
+            rest = &rest[frame.length..];
         }
         assert_eq!(found, expected, "{text:?}");
     }
 
     #[test]
-    fn lines_end_at_newlines_with_or_without_a_carriage_return() {
+    fn lines_end_with_lf_or_crlf() {
         let raw = Framing::Lines { skips: SkippedLines::Nothing };
         check(raw, "", &[]);
         check(raw, "a\nb", &["a", "b"]);
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_are_no_records() {
+    fn comment_lines_are_skipped() {
         let skips = SkippedLines::EmptyAndComments;
         let text = "# it's \"new\nto\n\n#\n be # not\n\"#\"\n";
         check(Framing::Lines { skips }, text, &["to", " be # not", "\"#\""]);

@@ -16,7 +16,7 @@ use std::str::FromStr;
 
 /// The years 1 to 9999, in days and in microseconds since 1970.
 const DAYS: std::ops::RangeInclusive<i32> = -719_162..=2_932_896;
-const MOMENTS: std::ops::RangeInclusive<i64> = -62_135_596_800_000_000..=253_402_300_799_999_999;
+const TIMESTAMP_RANGE: std::ops::RangeInclusive<i64> = -62_135_596_800_000_000..=253_402_300_799_999_999;
 const DAY_MICROS: i64 = 86_400_000_000;
 
 /// A decimal number as digits; `before_point` of them are before the point.
@@ -113,7 +113,7 @@ pub(super) fn date(text: &str) -> Option<i32> {
     const DAY: usize = "2026-12-18".len();
     let text = text.trim_ascii();
     let day = match text.starts_with(|c: char| c.is_ascii_digit()) && text.len() > DAY {
-        true => moment(text, &"+00:00".parse().ok()?).and(text.get(..DAY))?,
+        true => timestamp(text, &"+00:00".parse().ok()?).and(text.get(..DAY))?,
         false => text,
     };
     Date32Type::parse(day).filter(|days| DAYS.contains(days))
@@ -129,11 +129,11 @@ pub(super) fn time(text: &str) -> Option<i64> {
 }
 
 /// Parses a TIMESTAMP in RFC 3339 or SQL form, as microseconds since 1970. A text without an offset is in `zone`. Seconds may be missing.
-pub(super) fn moment(text: &str, zone: &Tz) -> Option<i64> {
+pub(super) fn timestamp(text: &str, zone: &Tz) -> Option<i64> {
     let text = text.trim_ascii();
     let parsed = string_to_datetime(zone, text).ok();
     let parsed = parsed.or_else(|| string_to_datetime(zone, &with_seconds(text)?).ok());
-    parsed.map(|moment| moment.timestamp_micros())
+    parsed.map(|timestamp| timestamp.timestamp_micros())
 }
 
 /// Adds seconds to a text that begins like `2026-12-18 05:06`; None if it has another form or has seconds.
@@ -150,9 +150,9 @@ pub(super) fn date_of_number(text: &str) -> Result<i32, String> {
 }
 
 /// Reads a number of `unit`s since 1970 as a TIMESTAMP, in microseconds.
-pub(super) fn moment_of_number(text: &str, unit: TimeUnit) -> Result<i64, String> {
-    let moment = micros(text, unit).filter(|micros| MOMENTS.contains(micros));
-    moment.ok_or_else(|| {
+pub(super) fn timestamp_of_number(text: &str, unit: TimeUnit) -> Result<i64, String> {
+    let timestamp = micros(text, unit).filter(|micros| TIMESTAMP_RANGE.contains(micros));
+    timestamp.ok_or_else(|| {
         let units = [TimeUnit::Millisecond, TimeUnit::Microsecond, TimeUnit::Nanosecond];
         let likely = units.iter().zip([3, 6, 9]).find(|(unit, _)| micros(text, **unit).is_some_and(|at| at < 1 << 52));
         let advice = likely.map_or(String::new(), |(unit, precision)| {
@@ -217,12 +217,12 @@ pub(super) fn unreadable(value: &str, kind: &DataType) -> String {
 
 /// The error message for a date or time in `column` that is too large to print. Arrow would write its own error in place of the value.
 pub fn out_of_range(column: &ArrayRef) -> Option<String> {
-    fn extreme<T: ArrowPrimitiveType>(column: &ArrayRef, shown: impl Fn(T::Native) -> bool) -> Option<T::Native>
+    fn extreme<T: ArrowPrimitiveType>(column: &ArrayRef, is_printable: impl Fn(T::Native) -> bool) -> Option<T::Native>
     where
         T::Native: arrow::datatypes::ArrowNativeType,
     {
         let column = column.as_primitive::<T>();
-        [min(column), max(column)].into_iter().flatten().find(|value| !shown(*value))
+        [min(column), max(column)].into_iter().flatten().find(|value| !is_printable(*value))
     }
     match column.data_type() {
         DataType::Date32 => extreme::<Date32Type>(column, |days| date32_to_datetime(days).is_some())
@@ -247,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_becomes_a_decimal_as_cast_makes_it() {
+    fn decimals_are_parsed_like_cast() {
         let check = |text: &str, expected: Option<i128>| assert_eq!(decimal(text, 10, 2), expected, "{text}");
         check("10.999", Some(1100));
         check("0.005", Some(1));
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_number_is_never_cut() {
+    fn integers_are_never_truncated() {
         let check = |text: &str, expected: Option<i128>| assert_eq!(whole::<i128>(text), expected, "{text}");
         check("17", Some(17));
         check("2.0", Some(2));
@@ -284,14 +284,14 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_is_too_large_is_not_infinite() {
+    fn float_overflow_is_an_error() {
         assert_eq!((real::<f64>(" 1.5e3"), real::<f64>("-Infinity")), (Some(1500.0), Some(f64::NEG_INFINITY)));
         assert!(real::<f64>("nan").is_some_and(f64::is_nan));
         assert_eq!((real::<f64>("1e999"), real::<f32>("1e39"), real::<f64>("1,5")), (None, None, None));
     }
 
     #[test]
-    fn truth_has_the_words_of_several_databases() {
+    fn booleans_accept_common_literals() {
         for (yes, no) in [("true", "FALSE"), ("t", "f"), ("1", "0"), ("Yes", "no"), ("on", "off")] {
             assert_eq!((boolean(yes), boolean(no)), (Some(true), Some(false)));
         }
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_date_is_the_day_that_is_written() {
+    fn dates_ignore_the_time_zone() {
         for text in ["2026-01-01", "20260101", " 2026-1-1 ", "2026-01-01 00:30", "2026-01-01T00:30:00+02:00"] {
             assert_eq!(date(text), Some(20_454), "{text}");
         }
@@ -309,16 +309,16 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_a_time_in_its_unit() {
+    fn numeric_times_use_their_unit() {
         let micros = 1_767_261_600_123_000;
-        assert_eq!(moment_of_number("1767261600123", TimeUnit::Millisecond), Ok(micros));
-        assert_eq!(moment_of_number("1767261600.123", TimeUnit::Second), Ok(micros));
-        assert_eq!(moment_of_number("1767261600123000999", TimeUnit::Nanosecond), Ok(micros));
-        assert_eq!(moment_of_number("-1", TimeUnit::Nanosecond), Ok(-1));
-        let wrong = moment_of_number("1767261600123000", TimeUnit::Millisecond).unwrap_err();
+        assert_eq!(timestamp_of_number("1767261600123", TimeUnit::Millisecond), Ok(micros));
+        assert_eq!(timestamp_of_number("1767261600.123", TimeUnit::Second), Ok(micros));
+        assert_eq!(timestamp_of_number("1767261600123000999", TimeUnit::Nanosecond), Ok(micros));
+        assert_eq!(timestamp_of_number("-1", TimeUnit::Nanosecond), Ok(-1));
+        let wrong = timestamp_of_number("1767261600123000", TimeUnit::Millisecond).unwrap_err();
         let expected = "1767261600123000 milliseconds since 1970 are no time of the years 1 to 9999";
         assert_eq!(wrong, format!("{expected}: declare TIMESTAMP(6) if they are microseconds"));
-        assert!(moment_of_number("1e300", TimeUnit::Second).is_err_and(|wrong| wrong.ends_with("9999")));
+        assert!(timestamp_of_number("1e300", TimeUnit::Second).is_err_and(|wrong| wrong.ends_with("9999")));
         assert_eq!(date_of_number("20440"), Ok(20_440));
         assert!(date_of_number("20251218").is_err() && date_of_number("1766034367").is_err());
         assert_eq!(time_of_number("3600", TimeUnit::Second), Ok(3_600_000_000));
@@ -329,10 +329,10 @@ mod tests {
     fn seconds_may_be_missing() {
         let utc: Tz = "+00:00".parse().unwrap();
         for text in ["2026-12-18 05:06", "2026-12-18T05:06Z", "2026-12-18T07:06+02:00", "2026-12-18 05:06:00"] {
-            assert_eq!(moment(text, &utc), Some(1_797_570_360_000_000), "{text}");
+            assert_eq!(timestamp(text, &utc), Some(1_797_570_360_000_000), "{text}");
         }
         for text in ["2026-12-18 05", "2026-12-18 05:6", "2026-12-18 05:061", "20261218"] {
-            assert_eq!(moment(text, &utc), None, "{text}");
+            assert_eq!(timestamp(text, &utc), None, "{text}");
         }
         assert_eq!((time("05:06"), time("05:06:07.5Z")), (Some(18_360_000_000), Some(18_367_500_000)));
         assert_eq!((time("506"), time("24:00")), (None, None));

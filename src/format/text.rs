@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_read_however_they_were_saved() {
+    fn all_encodings_are_decoded() {
         let text = "SELECT 'ä𐍈';\r\n";
         let little = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
         let big = |text: &str| text.encode_utf16().flat_map(u16::to_be_bytes).collect::<Vec<u8>>();
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_told_with_its_line() {
+    fn invalid_text_is_reported_with_its_line() {
         check(b"one\ntw\xf6", "error: the text is not UTF-8: line 2 has the byte 0xF6");
         check(b"\xff\xfe\0\0S\0\0\0", "error: the text is in UTF-32");
         check(b"\xff\xfeS", "error: the text begins as UTF-16, but is not");

@@ -1,6 +1,6 @@
 //! Fuzz targets for the formats that sources read.
 
-use super::{Target, rows, unsealed};
+use super::{Target, no_checksums, rows};
 use crate::connector::file::block::ReadResult;
 use crate::connector::file::handle::{FileHandle, OpenFiles};
 use crate::connector::file::stream::Stream;
@@ -15,32 +15,36 @@ use std::sync::Arc;
 
 /// A stream of bytes, cut into records and decoded as JSON.
 pub const JSON: Target =
-    Target { name: "json", seeds: || records(&json()), reseal: unsealed, run: |bytes| decode(&json(), bytes) };
+    Target { name: "json", seeds: || records(&json()), reseal: no_checksums, run: |bytes| decode(&json(), bytes) };
 
 /// A stream of bytes, cut into records and decoded as CSV.
 pub const CSV: Target =
-    Target { name: "csv", seeds: || records(&csv()), reseal: unsealed, run: |bytes| decode(&csv(), bytes) };
+    Target { name: "csv", seeds: || records(&csv()), reseal: no_checksums, run: |bytes| decode(&csv(), bytes) };
 
 /// A stream of bytes, cut into plain lines.
-pub const RAW: Target =
-    Target { name: "raw", seeds: || records(&Format::Raw), reseal: unsealed, run: |bytes| decode(&Format::Raw, bytes) };
+pub const RAW: Target = Target {
+    name: "raw",
+    seeds: || records(&Format::Raw),
+    reseal: no_checksums,
+    run: |bytes| decode(&Format::Raw, bytes),
+};
 
 /// A stream of bytes, cut into records and decoded as changes of Debezium.
 pub const DEBEZIUM: Target = Target {
     name: "debezium",
     seeds: || records(&debezium()),
-    reseal: unsealed,
+    reseal: no_checksums,
     run: |bytes| decode(&debezium(), bytes),
 };
 
 /// Avro's object container files.
-pub const AVRO: Target = Target { name: "avro", seeds: avro_files, reseal: unsealed, run: avro };
+pub const AVRO: Target = Target { name: "avro", seeds: avro_files, reseal: no_checksums, run: avro };
 
 /// Parquet files.
-pub const PARQUET: Target = Target { name: "parquet", seeds: parquet_files, reseal: unsealed, run: parquet };
+pub const PARQUET: Target = Target { name: "parquet", seeds: parquet_files, reseal: no_checksums, run: parquet };
 
 /// Compressed streams of lines. The first byte selects the compression.
-pub const PACKED: Target = Target { name: "packed", seeds: packed_files, reseal: unsealed, run: packed };
+pub const PACKED: Target = Target { name: "packed", seeds: packed_files, reseal: no_checksums, run: packed };
 
 fn json() -> Format {
     Format::Json(json::Settings::default())
@@ -84,8 +88,8 @@ fn records(format: &Format) -> Vec<Vec<u8>> {
         );
     }
     if format.changes() {
-        let enveloped = r#"{"schema":{},"payload":{"before":{"n":1},"after":{"n":2},"op":"u"}}"#;
-        all.push(format!("{enveloped}\n{{\"op\":\"d\",\"before\":{{\"word\":\"a\"}}}}\n").into_bytes());
+        let with_envelope = r#"{"schema":{},"payload":{"before":{"n":1},"after":{"n":2},"op":"u"}}"#;
+        all.push(format!("{with_envelope}\n{{\"op\":\"d\",\"before\":{{\"word\":\"a\"}}}}\n").into_bytes());
     }
     all
 }
@@ -94,11 +98,11 @@ fn decode(format: &Format, bytes: &[u8]) -> bool {
     let (schema, framing) = (schema(format), format.framing());
     let (mut rest, mut records) = (bytes, Records::default());
     for at_end in [false, true] {
-        while let Some(piece) = framing.first(rest, at_end) {
-            if !framing.skips(piece.record) {
-                records.push(piece.record);
+        while let Some(frame) = framing.first(rest, at_end) {
+            if !framing.skips(frame.record) {
+                records.push(frame.record);
             }
-            rest = &rest[piece.length..];
+            rest = &rest[frame.length..];
         }
     }
     let records = records.finish();
@@ -131,8 +135,8 @@ impl ReadAt for InMemory {
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let start = usize::try_from(offset).ok();
-        let there = start.and_then(|start| self.0.get(start..start.checked_add(buffer.len())?));
-        buffer.copy_from_slice(there.ok_or(io::ErrorKind::UnexpectedEof)?);
+        let available = start.and_then(|start| self.0.get(start..start.checked_add(buffer.len())?));
+        buffer.copy_from_slice(available.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! Fuzz targets for messages with schemas, and for the schemas that a registry gives for them.
 
-use super::{Target, join, parts, rows, unsealed};
+use super::{Target, join, no_checksums, parts, rows};
 use crate::error::Result;
 use crate::format::bad_records::{Decoding, OnBad, decode_with_policy};
 use crate::format::schemas::{
@@ -13,16 +13,16 @@ use std::sync::{Arc, Mutex};
 
 /// Avro messages. The first part is the schema that all of them name, the others are messages.
 pub const AVRO: Target =
-    Target { name: "avro_messages", seeds: || messages(avro), reseal: unsealed, run: |bytes| decode(avro, bytes) };
+    Target { name: "avro_messages", seeds: || messages(avro), reseal: no_checksums, run: |bytes| decode(avro, bytes) };
 
 /// Messages of Protocol Buffers, in the same parts.
 pub const PROTOBUF: Target =
-    Target { name: "protobuf", seeds: || messages(proto), reseal: unsealed, run: |bytes| decode(proto, bytes) };
+    Target { name: "protobuf", seeds: || messages(proto), reseal: no_checksums, run: |bytes| decode(proto, bytes) };
 
 /// A registry with one schema.
-struct One(Mutex<Option<Arc<RegisteredSchema>>>);
+struct SingleSchemaRegistry(Mutex<Option<Arc<RegisteredSchema>>>);
 
-impl SchemaRegistry for One {
+impl SchemaRegistry for SingleSchemaRegistry {
     fn schema(&self, _: u32) -> Result<Option<Arc<RegisteredSchema>>> {
         Ok(self.0.lock().ok().and_then(|schema| schema.clone()))
     }
@@ -60,10 +60,10 @@ fn schema() -> SchemaRef {
     Arc::new(Schema::new(columns.to_vec()))
 }
 
-fn with_registry(kind: Kind, text: Option<&str>) -> (Format, Arc<One>) {
+fn with_registry(kind: Kind, text: Option<&str>) -> (Format, Arc<SingleSchemaRegistry>) {
     let (_, language) = kind(None);
     let known = text.map(|text| Arc::new(RegisteredSchema { language, text: text.to_owned(), references: Vec::new() }));
-    let one = Arc::new(One(Mutex::new(known)));
+    let one = Arc::new(SingleSchemaRegistry(Mutex::new(known)));
     let schemas: Arc<dyn SchemaRegistry> = Arc::clone(&one) as Arc<dyn SchemaRegistry>;
     let registry =
         Registry { schemas, naming: SubjectNameStrategy::RecordName, subject: None, topic: ("t".into(), "value") };

@@ -1,6 +1,6 @@
 //! Fuzz target for state tables, as operators restore them.
 
-use super::{Target, join, parts, rows, unsealed};
+use super::{Target, join, no_checksums, parts, rows};
 use crate::batch::Batch;
 use crate::connector::builtin::Builtin;
 use crate::connector::memory::MemorySource;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 /// A delta for one of the operators of [`QUERIES`]. The first part is the operator's number; then names and rows of tables follow in
 /// turn.
-pub const STATE: Target = Target { name: "state", seeds, reseal: unsealed, run };
+pub const STATE: Target = Target { name: "state", seeds, reseal: no_checksums, run };
 
 /// Queries whose operators are fuzzed. Each has a string among its results.
 const QUERIES: &[&str] = &[
@@ -97,7 +97,7 @@ fn seeds_of(number: usize, staged: &FuzzedOperator) -> Vec<Vec<u8>> {
     operator.track();
     let mut seeds = Vec::new();
     for epoch in 0..3 {
-        feed(operator.as_mut(), &inputs, epoch as i64).expect("the rows are right");
+        push_rows(operator.as_mut(), &inputs, epoch as i64).expect("the rows are right");
         drain(operator.as_mut(), epoch, Watermark::at(1_000_000)).expect("the rows are right");
         seeds.push(operator.delta().expect("it can say what it has learnt"));
     }
@@ -109,7 +109,7 @@ fn seeds_of(number: usize, staged: &FuzzedOperator) -> Vec<Vec<u8>> {
     seeds.into_iter().map(input).collect()
 }
 
-fn feed(operator: &mut dyn MultiInputOperator, inputs: &[SchemaRef], salt: i64) -> crate::error::Result<()> {
+fn push_rows(operator: &mut dyn MultiInputOperator, inputs: &[SchemaRef], salt: i64) -> crate::error::Result<()> {
     let mut out = Output::default();
     for (port, schema) in inputs.iter().enumerate() {
         operator.on_batch(port, rows::batch(schema, 12, salt), &mut out)?;
@@ -154,7 +154,7 @@ fn take_back(bytes: &[u8]) -> bool {
         operator.track();
         let taken = restore(operator.as_mut(), vec![delta], Watermark::at(1_000_000));
         taken
-            .and_then(|()| feed(operator.as_mut(), &inputs, 1))
+            .and_then(|()| push_rows(operator.as_mut(), &inputs, 1))
             .and_then(|()| drain(operator.as_mut(), 7, Watermark::at(3_000_000)))
             .and_then(|()| operator.delta().map(drop))
             .and_then(|()| drain(operator.as_mut(), 8, Watermark::END))

@@ -1,7 +1,7 @@
 //! Fuzz targets for what other processes and clients send.
 
 use super::stored::reseal_batches;
-use super::{Target, join, parts, reseal_parts, rows, unsealed};
+use super::{Target, join, no_checksums, parts, reseal_parts, rows};
 use crate::batch::keys::split_by_key;
 use crate::batch::wire::Encoder;
 use crate::broker::protocol::{Api, SUPPORTED};
@@ -22,13 +22,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A packet of the exchange from another worker. Only a process that has proven the mesh's secret can send one.
-pub const EXCHANGE: Target = Target { name: "exchange", seeds: packets, reseal: unsealed, run: exchange };
+pub const EXCHANGE: Target = Target { name: "exchange", seeds: packets, reseal: no_checksums, run: exchange };
 
 /// The messages of an unauthenticated peer on a connection of the mesh, to a listener and to a dialer.
-pub const HANDSHAKE: Target = Target { name: "handshake", seeds: hellos, reseal: unsealed, run: handshake };
+pub const HANDSHAKE: Target =
+    Target { name: "handshake", seeds: handshake_seeds, reseal: no_checksums, run: handshake };
 
 /// The messages of a peer on the control connection.
-pub const CONTROL: Target = Target { name: "control", seeds: messages, reseal: unsealed, run: control };
+pub const CONTROL: Target = Target { name: "control", seeds: messages, reseal: no_checksums, run: control };
 
 /// Requests to one development broker.
 pub const BROKER: Target = Target {
@@ -76,7 +77,7 @@ fn hello() -> serde_json::Value {
     })
 }
 
-fn hellos() -> Vec<Vec<u8>> {
+fn handshake_seeds() -> Vec<Vec<u8>> {
     let preamble = [&b"HWMESH"[..], &1_u16.to_be_bytes()].concat();
     let proof = wire::frame(&json!({ "proof": "00".repeat(32) }));
     let dialer = [&[0], &preamble[..], &wire::frame(&hello()), &proof].concat();
@@ -94,16 +95,16 @@ fn handshake(bytes: &[u8]) -> bool {
         return serde_json::from_slice::<Hello>(samples).is_ok_and(|hello| credentials().mismatch(&hello).is_none());
     }
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("loopback has a port");
-    let mut theirs = TcpStream::connect(listener.local_addr().expect("it is bound")).expect("someone listens");
-    let ours = Socket::plain(listener.accept().expect("someone has dialed").0);
+    let mut remote = TcpStream::connect(listener.local_addr().expect("it is bound")).expect("someone listens");
+    let local = Socket::plain(listener.accept().expect("someone has dialed").0);
     // closed at once, or the ports would soon be used up
-    socket2::SockRef::from(&theirs).set_linger(Some(Duration::ZERO)).expect("it is a socket");
-    theirs.write_all(&samples[..samples.len().min(60_000)]).expect("it fits the socket's buffer");
-    theirs.shutdown(Shutdown::Write).expect("it is connected");
+    socket2::SockRef::from(&remote).set_linger(Some(Duration::ZERO)).expect("it is a socket");
+    remote.write_all(&samples[..samples.len().min(60_000)]).expect("it fits the socket's buffer");
+    remote.shutdown(Shutdown::Write).expect("it is connected");
     let (clock, deadline) = (SystemClock::default(), Duration::from_secs(2));
     let answer = match side {
-        0 => accept(&ours, &credentials(), deadline, &clock, |_| true).map(drop),
-        _ => dial(&ours, &credentials(), Kind::Control, 1, deadline, &clock),
+        0 => accept(&local, &credentials(), deadline, &clock, |_| true).map(drop),
+        _ => dial(&local, &credentials(), Kind::Control, 1, deadline, &clock),
     };
     // nonces are unpredictable, so an unauthenticated peer fails at the proof at the latest
     assert!(answer.is_err(), "a stranger was let in");
@@ -124,12 +125,12 @@ fn messages() -> Vec<Vec<u8>> {
 
 fn control(bytes: &[u8]) -> bool {
     let watch = Watch::new(0, 2, Deadlines::default(), Arc::new(SystemClock::default()));
-    let mut inbox = bytes.to_vec();
-    while let Ok(Some(message)) = wire::take::<Message>(&mut inbox) {
+    let mut buffer = bytes.to_vec();
+    while let Ok(Some(message)) = wire::take::<Message>(&mut buffer) {
         watch.on_message(1, message);
     }
     let _ = watch.failure();
-    inbox.is_empty()
+    buffer.is_empty()
 }
 
 fn request(api: Api, version: i16, body: impl FnOnce(&mut Writer)) -> Vec<u8> {
@@ -198,7 +199,7 @@ fn requests() -> Vec<Vec<u8>> {
         out.text_or_null(Some("tx"));
         out.i32(60_000);
     });
-    let touch = request(Api::AddPartitionsToTxn, 0, |out| {
+    let add_partitions = request(Api::AddPartitionsToTxn, 0, |out| {
         out.text("tx");
         out.i64(0);
         out.i16(0);
@@ -234,7 +235,7 @@ fn requests() -> Vec<Vec<u8>> {
             out.bytes(b"any");
         });
     });
-    let all = [create(), produce, fetch, offsets, producer, touch, end, commit, join_group];
+    let all = [create(), produce, fetch, offsets, producer, add_partitions, end, commit, join_group];
     // and each request in each version, with fields that are empty and with some that have one element
     let each = SUPPORTED.iter().flat_map(|(api, versions)| versions.clone().map(move |version| (*api, version)));
     let blank = each.map(|(api, version)| {

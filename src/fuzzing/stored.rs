@@ -1,6 +1,6 @@
 //! Fuzz targets for what is read from a store, from progress topics and from the development broker's files.
 
-use super::{Target, join, parts, reseal_parts, rows, unsealed};
+use super::{Target, join, no_checksums, parts, reseal_parts, rows};
 use crate::broker::fact::{Committed, Fact, TopicPartition};
 use crate::broker::{Config, batch, server::Server};
 use crate::checkpoint::decide::{match_steps, parts_of, superseded};
@@ -45,13 +45,13 @@ pub const SAVEPOINT: Target = Target {
 pub const OBJECT: Target = Target { name: "object", seeds: objects, reseal: reseal_object, run: object_ };
 
 /// Staged records in an object, as a publisher reads them.
-pub const STAGED: Target = Target { name: "staged", seeds: staged_records, reseal: unsealed, run: staged };
+pub const STAGED: Target = Target { name: "staged", seeds: staged_records, reseal: no_checksums, run: staged };
 
 /// Markers of a progress topic.
-pub const MARKER: Target = Target { name: "marker", seeds: markers, reseal: unsealed, run: marker };
+pub const MARKER: Target = Target { name: "marker", seeds: markers, reseal: no_checksums, run: marker };
 
 /// Names of splits.
-pub const SPLITS: Target = Target { name: "splits", seeds: names, reseal: unsealed, run: splits };
+pub const SPLITS: Target = Target { name: "splits", seeds: names, reseal: no_checksums, run: splits };
 
 /// The development broker's files: its journal, and one partition.
 pub const JOURNAL: Target = Target { name: "ledger", seeds: journals, reseal: reseal_journal, run: journal };
@@ -335,31 +335,31 @@ fn journals() -> Vec<Vec<u8>> {
         [&(bytes.len() as u32).to_be_bytes()[..], &crc32c::crc32c(&bytes).to_be_bytes(), &bytes].concat()
     };
     let with = |facts: &[Fact]| {
-        let ledger = [b"hwbroker1".to_vec(), facts.iter().flat_map(entry).collect()].concat();
+        let journal_bytes = [b"hwbroker1".to_vec(), facts.iter().flat_map(entry).collect()].concat();
         let batches: Vec<u8> = (0..3)
             .flat_map(|offset| batch::placed_at(&batch::marker(7, 3, offset == 1, 1_000), offset).into_vec())
             .collect();
-        join([ledger, batches])
+        join([journal_bytes, batches])
     };
     vec![with(&facts), with(&facts[..5]), with(&[])]
 }
 
 fn reseal_journal(bytes: &mut Vec<u8>) {
     let parts: Vec<Vec<u8>> = parts(bytes).into_iter().map(<[u8]>::to_vec).collect();
-    let [mut ledger, mut batches] = match <[_; 2]>::try_from(parts) {
+    let [mut journal_bytes, mut batches] = match <[_; 2]>::try_from(parts) {
         Ok(parts) => parts,
         Err(_) => return,
     };
     let mut at = b"hwbroker1".len();
-    while let Some(length) = ledger.get(at..at + 4) {
+    while let Some(length) = journal_bytes.get(at..at + 4) {
         let length = u32::from_be_bytes(length.try_into().expect("four bytes were taken")) as usize;
-        let Some(fact) = ledger.get(at + 8..(at + 8).saturating_add(length)) else { break };
+        let Some(fact) = journal_bytes.get(at + 8..(at + 8).saturating_add(length)) else { break };
         let sum = crc32c::crc32c(fact);
-        ledger[at + 4..at + 8].copy_from_slice(&sum.to_be_bytes());
+        journal_bytes[at + 4..at + 8].copy_from_slice(&sum.to_be_bytes());
         at += 8 + length;
     }
     reseal_batches(&mut batches);
-    *bytes = join([ledger, batches]);
+    *bytes = join([journal_bytes, batches]);
 }
 
 /// Corrects the checksums of record batches, wherever the first begins.
@@ -380,10 +380,10 @@ pub(super) fn reseal_batches(bytes: &mut [u8]) {
 
 fn journal(bytes: &[u8]) -> bool {
     let parts = parts(bytes);
-    let [ledger, batches, ..] = parts.as_slice() else { return false };
+    let [journal_bytes, batches, ..] = parts.as_slice() else { return false };
     let dir = tempfile::tempdir().expect("there is room for a directory");
     let partition = dir.path().join("partitions").join("1-0");
-    let written = fs::write(dir.path().join("ledger"), ledger)
+    let written = fs::write(dir.path().join("ledger"), journal_bytes)
         .and_then(|()| fs::create_dir_all(&partition))
         .and_then(|()| fs::write(partition.join(format!("{:020}.log", 0)), batches));
     written.expect("there is room for some bytes");

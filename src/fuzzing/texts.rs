@@ -1,19 +1,19 @@
 //! Fuzz targets for texts that people write: definitions and their options.
 
-use super::{Target, unsealed};
+use super::{Target, no_checksums};
 use crate::connector::builtin::{Builtin, CONNECTORS};
 use crate::graph;
 use crate::plan::Plan;
 use crate::sql::{self, Text};
 
 /// SQL.
-pub const SQL: Target = Target { name: "sql", seeds: || texts(SCRIPTS), reseal: unsealed, run: sql };
+pub const SQL: Target = Target { name: "sql", seeds: || texts(SCRIPTS), reseal: no_checksums, run: sql };
 
 /// YAML graphs.
-pub const GRAPH: Target = Target { name: "graph", seeds: || texts(GRAPHS), reseal: unsealed, run: graph };
+pub const GRAPH: Target = Target { name: "graph", seeds: || texts(GRAPHS), reseal: no_checksums, run: graph };
 
 /// Options of a table: the connector in the first line, then names and values in turn, a line each.
-pub const OPTIONS: Target = Target { name: "options", seeds: tables, reseal: unsealed, run: options };
+pub const OPTIONS: Target = Target { name: "options", seeds: tables, reseal: no_checksums, run: options };
 
 const SCRIPTS: &[&str] = &[
     "SET 'tick' = '50 ms'; SET 'checkpoint_interval' = '1s';

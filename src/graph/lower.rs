@@ -10,7 +10,7 @@ use crate::connector::Connectors;
 use crate::error::{Error, Result, nearest};
 use crate::plan::Plan;
 use crate::sql::Text;
-use crate::sql::phrase::{At, Phrase, Sentence};
+use crate::sql::fragment::{At, Fragment, QueryBuilder};
 use crate::sql::relations::{Columns, Relations, Table};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,18 +57,18 @@ pub(super) fn relations<'a>(
 }
 
 /// `name` without its quotes, for messages and look-ups.
-fn called(text: Text, name: &Phrase) -> String {
+fn called(text: Text, name: &Fragment) -> String {
     name.name(text).unwrap_or_else(|_| name.text().to_owned())
 }
 
 /// Quotes a column's name, so that it may contain any character.
-fn quoted(name: &str, at: At) -> Phrase {
-    Phrase::at(format!("\"{}\"", name.replace('"', "\"\"")), at)
+fn quoted(name: &str, at: At) -> Fragment {
+    Fragment::at(format!("\"{}\"", name.replace('"', "\"\"")), at)
 }
 
 impl Graph {
     /// Names of the inputs of all steps and sinks, with repetitions.
-    fn edges(&self) -> impl Iterator<Item = &Phrase> {
+    fn edges(&self) -> impl Iterator<Item = &Fragment> {
         self.steps.iter().flat_map(|step| &step.from).chain(self.sinks.iter().flat_map(|sink| &sink.from))
     }
 }
@@ -77,9 +77,9 @@ impl Graph {
 #[derive(Clone, Copy)]
 enum Newest<'p> {
     /// `FOR SYSTEM_TIME AS OF`: the version at this time.
-    AsOf(&'p Phrase),
+    AsOf(&'p Fragment),
     /// `MATCH_CONDITION`: the newest row for which this comparison of times holds.
-    Match(&'p Phrase),
+    Match(&'p Fragment),
 }
 
 struct Lower<'a> {
@@ -89,7 +89,7 @@ struct Lower<'a> {
     /// Names of the sources and steps that are planned, and so can be read.
     good: BTreeSet<String>,
     /// For each step, the key that the next aggregate uses if it has none.
-    keys: BTreeMap<String, Vec<Phrase>>,
+    keys: BTreeMap<String, Vec<Fragment>>,
     wrong: Vec<Error>,
 }
 
@@ -103,12 +103,12 @@ impl<'a> Lower<'a> {
         }
     }
 
-    fn report(&mut self, error: Error, about: &Phrase) {
+    fn report(&mut self, error: Error, about: &Fragment) {
         self.wrong.push(self.text.wrong(error, about));
     }
 
     /// Declares a relation, and records `name` as readable or the errors.
-    fn keep(&mut self, name: &Phrase, declare: impl FnOnce(&mut Self) -> Result<(), Vec<Error>>) {
+    fn keep(&mut self, name: &Fragment, declare: impl FnOnce(&mut Self) -> Result<(), Vec<Error>>) {
         match declare(self) {
             Ok(()) => drop(self.good.insert(called(self.text, name))),
             Err(wrong) => self.wrong.extend(wrong),
@@ -171,7 +171,7 @@ impl<'a> Lower<'a> {
     fn order(&mut self) -> Vec<&'a Step> {
         let graph = self.graph;
         let names: Vec<String> = graph.steps.iter().map(|step| called(self.text, &step.name)).collect();
-        let place = |name: &Phrase| names.iter().position(|known| *known == called(self.text, name));
+        let place = |name: &Fragment| names.iter().position(|known| *known == called(self.text, name));
         let inputs: Vec<Vec<usize>> =
             graph.steps.iter().map(|step| step.from.iter().filter_map(place).collect()).collect();
         let mut order = Vec::new();
@@ -185,7 +185,7 @@ impl<'a> Lower<'a> {
         // From any step that is left, a walk along inputs that are left ends in a cycle.
         while let Some(mut step) = done.iter().position(|done| !done) {
             let mut path = Vec::new();
-            let circle = loop {
+            let cycle = loop {
                 if let Some(start) = path.iter().position(|seen| *seen == step) {
                     break path.split_off(start);
                 }
@@ -195,20 +195,20 @@ impl<'a> Lower<'a> {
                     None => break Vec::new(),
                 }
             };
-            if let Some(&first) = circle.iter().min() {
-                let turn = circle.iter().position(|step| *step == first).unwrap_or_default();
-                let walk = circle.iter().cycle().skip(turn).take(circle.len() + 1).map(|step| names[*step].as_str());
+            if let Some(&first) = cycle.iter().min() {
+                let turn = cycle.iter().position(|step| *step == first).unwrap_or_default();
+                let walk = cycle.iter().cycle().skip(turn).take(cycle.len() + 1).map(|step| names[*step].as_str());
                 let walk = walk.collect::<Vec<_>>().join(" reads ");
                 let error = Error::invalid(format!("these steps read each other in a circle: {walk}"));
                 self.report(error.help("rows flow from sources to sinks"), &graph.steps[first].name);
             }
-            path.into_iter().chain(circle).for_each(|step| done[step] = true);
+            path.into_iter().chain(cycle).for_each(|step| done[step] = true);
         }
         order
     }
 
     /// True if all of `from` can be read. If not, the reason is reported already.
-    fn readable(&self, from: &[Phrase]) -> bool {
+    fn readable(&self, from: &[Fragment]) -> bool {
         from.iter().all(|name| self.good.contains(&called(self.text, name)))
     }
 
@@ -240,29 +240,29 @@ impl<'a> Lower<'a> {
     }
 
     /// Columns of a source or step that can be read.
-    fn columns(&self, name: &Phrase) -> Vec<String> {
+    fn columns(&self, name: &Fragment) -> Vec<String> {
         let schema = self.relations.columns(&called(self.text, name));
         schema.iter().flat_map(|schema| schema.fields()).map(|field| field.name().clone()).collect()
     }
 
     /// The SQL query of a step.
-    fn query(&self, step: &Step) -> Result<Sentence<'a>> {
+    fn query(&self, step: &Step) -> Result<QueryBuilder<'a>> {
         let from = &step.from[0];
         let at = step.name.start();
-        let sentence = || Sentence::new(self.text, at);
+        let builder = || QueryBuilder::new(self.text, at);
         Ok(match &step.op {
-            Op::Filter { keep } => sentence().say("SELECT * FROM").name(from).say("WHERE").expression(keep),
+            Op::Filter { keep } => builder().sql("SELECT * FROM").name(from).sql("WHERE").expression(keep),
             Op::Project { columns, keep } => {
                 let kept = self.kept(from, keep, columns, at)?;
-                values(sentence().say("SELECT"), &kept, columns).say("FROM").name(from)
+                values(builder().sql("SELECT"), &kept, columns).sql("FROM").name(from)
             }
             Op::FlatMap { list, element, keep } => {
                 let new = [(element.clone(), list.clone())];
                 let kept = self.kept(from, keep, &new, at)?;
-                let unnest = |s: Sentence<'a>, name: &Phrase| s.name(name);
-                let sentence = sentence().say("SELECT").list(&kept, unnest);
-                let sentence = if kept.is_empty() { sentence } else { sentence.say(",") };
-                sentence.say("unnest(").expression(list).say(") AS").name(element).say("FROM").name(from)
+                let unnest = |s: QueryBuilder<'a>, name: &Fragment| s.name(name);
+                let builder = builder().sql("SELECT").list(&kept, unnest);
+                let builder = if kept.is_empty() { builder } else { builder.sql(",") };
+                builder.sql("unnest(").expression(list).sql(") AS").name(element).sql("FROM").name(from)
             }
             Op::KeyBy { key } => {
                 // A name without an expression is an existing column, which stays where it is.
@@ -271,18 +271,18 @@ impl<'a> Lower<'a> {
                     .try_for_each(|(name, _)| self.column(from, name))?;
                 let new: Values = key.iter().filter(|(name, value)| !same(name, value)).cloned().collect();
                 let kept = self.kept(from, &Keep::All, &new, at)?;
-                values(sentence().say("SELECT"), &kept, &new).say("FROM").name(from)
+                values(builder().sql("SELECT"), &kept, &new).sql("FROM").name(from)
             }
             Op::Window { time, windows } => {
                 self.column(from, time)?;
-                let start = sentence().say("SELECT * FROM TABLE(").say(windows.function).say("(TABLE").name(from);
-                let start = start.say(", DESCRIPTOR(").name(time).say(")");
+                let start = builder().sql("SELECT * FROM TABLE(").sql(windows.function).sql("(TABLE").name(from);
+                let start = start.sql(", DESCRIPTOR(").name(time).sql(")");
                 let lengths = windows.lengths.iter().map(|length| {
                     let micros = duration(length.text()).map_err(|error| self.text.wrong(error, length))?;
-                    Ok(Phrase::at(interval(micros), length.start()))
+                    Ok(Fragment::at(interval(micros), length.start()))
                 });
                 let lengths = lengths.collect::<Result<Vec<_>>>()?;
-                lengths.iter().fold(start, |s, length| s.say(",").expression(length)).say("))")
+                lengths.iter().fold(start, |s, length| s.sql(",").expression(length)).sql("))")
             }
             Op::Aggregate { key, calls } => self.aggregate(step, key.as_ref(), calls)?,
             Op::TopN { key, order, rows, rank } => {
@@ -308,20 +308,20 @@ impl<'a> Lower<'a> {
             Op::Operator { call, key } => {
                 let key = self.plain_key(step, key.as_ref())?;
                 self.relations.operator(call)?;
-                let sentence = sentence().say("SELECT * FROM TABLE(").name(call).say("(TABLE").name(from);
-                let sentence = match key.is_empty() {
-                    true => sentence,
-                    false => sentence.say("PARTITION BY").list(&key, |sentence, (name, _)| sentence.name(name)),
+                let builder = builder().sql("SELECT * FROM TABLE(").name(call).sql("(TABLE").name(from);
+                let builder = match key.is_empty() {
+                    true => builder,
+                    false => builder.sql("PARTITION BY").list(&key, |builder, (name, _)| builder.name(name)),
                 };
-                sentence.say("))")
+                builder.sql("))")
             }
             Op::Union => self.union(step)?,
-            Op::Distinct => sentence().say("SELECT DISTINCT * FROM").name(from),
+            Op::Distinct => builder().sql("SELECT DISTINCT * FROM").name(from),
         })
     }
 
     /// Columns of `from` that stay beside the `new` ones. A new column replaces the old one of the same name.
-    fn kept(&self, from: &Phrase, keep: &Keep, new: &[(Phrase, Phrase)], at: At) -> Result<Vec<Phrase>> {
+    fn kept(&self, from: &Fragment, keep: &Keep, new: &[(Fragment, Fragment)], at: At) -> Result<Vec<Fragment>> {
         match keep {
             Keep::Columns(columns) => {
                 columns.iter().try_for_each(|column| self.column(from, column))?;
@@ -336,7 +336,7 @@ impl<'a> Lower<'a> {
     }
 
     /// Refuses a column that `from` does not have.
-    fn column(&self, from: &Phrase, column: &Phrase) -> Result<()> {
+    fn column(&self, from: &Fragment, column: &Fragment) -> Result<()> {
         let (name, columns) = (column.name(self.text)?, self.columns(from));
         if columns.contains(&name) {
             return Ok(());
@@ -376,32 +376,39 @@ impl<'a> Lower<'a> {
         Ok(key)
     }
 
-    fn aggregate(&self, step: &Step, key: Option<&Values>, calls: &Values) -> Result<Sentence<'a>> {
+    fn aggregate(&self, step: &Step, key: Option<&Values>, calls: &Values) -> Result<QueryBuilder<'a>> {
         let key = self.key(step, key)?;
         let all: Values = key.iter().chain(calls).cloned().collect();
-        let sentence = values(Sentence::new(self.text, step.name.start()).say("SELECT"), &[], &all);
-        let sentence = sentence.say("FROM").name(&step.from[0]);
+        let builder = values(QueryBuilder::new(self.text, step.name.start()).sql("SELECT"), &[], &all);
+        let builder = builder.sql("FROM").name(&step.from[0]);
         if key.is_empty() {
-            return Ok(sentence);
+            return Ok(builder);
         }
-        Ok(sentence.say("GROUP BY").list(&key, |sentence, (_, value)| sentence.expression(value)))
+        Ok(builder.sql("GROUP BY").list(&key, |builder, (_, value)| builder.expression(value)))
     }
 
     /// Numbers the rows in a subquery; the outer query keeps the first of them.
-    fn top_n(&self, step: &Step, key: &Values, order: &Phrase, rows: &Phrase, rank: Option<&Phrase>) -> Sentence<'a> {
+    fn top_n(
+        &self,
+        step: &Step,
+        key: &Values,
+        order: &Fragment,
+        rows: &Fragment,
+        rank: Option<&Fragment>,
+    ) -> QueryBuilder<'a> {
         let (from, at) = (&step.from[0], step.name.start());
         let number = rank.cloned().unwrap_or_else(|| quoted("row number", at));
-        let mut columns: Vec<Phrase> = self.columns(from).iter().map(|column| quoted(column, at)).collect();
-        let name = |sentence: Sentence<'a>, name: &Phrase| sentence.name(name);
-        let inner = |sentence: Sentence<'a>, columns: &[Phrase]| {
-            let sentence = sentence.say("SELECT").list(columns, name).say(", row_number() OVER (PARTITION BY");
-            let sentence = sentence.list(key, |sentence, (_, value)| sentence.expression(value));
-            sentence.say("ORDER BY").order(order).say(") AS").name(&number).say("FROM").name(from)
+        let mut columns: Vec<Fragment> = self.columns(from).iter().map(|column| quoted(column, at)).collect();
+        let name = |builder: QueryBuilder<'a>, name: &Fragment| builder.name(name);
+        let inner = |builder: QueryBuilder<'a>, columns: &[Fragment]| {
+            let builder = builder.sql("SELECT").list(columns, name).sql(", row_number() OVER (PARTITION BY");
+            let builder = builder.list(key, |builder, (_, value)| builder.expression(value));
+            builder.sql("ORDER BY").order(order).sql(") AS").name(&number).sql("FROM").name(from)
         };
         let kept = columns.clone();
         columns.extend(rank.cloned());
-        let sentence = Sentence::new(self.text, at).say("SELECT").list(&columns, name).say("FROM (");
-        inner(sentence, &kept).say(") WHERE").name(&number).say("<=").expression(rows)
+        let builder = QueryBuilder::new(self.text, at).sql("SELECT").list(&columns, name).sql("FROM (");
+        inner(builder, &kept).sql(") WHERE").name(&number).sql("<=").expression(rows)
     }
 
     /// The query of a join. If both inputs have windows, only rows of the same window match, without a condition for it. The window of a
@@ -410,28 +417,28 @@ impl<'a> Lower<'a> {
         &self,
         step: &Step,
         kind: &str,
-        on: &Phrase,
+        on: &Fragment,
         newest: Option<Newest>,
         columns: &Values,
-    ) -> Result<Sentence<'a>> {
+    ) -> Result<QueryBuilder<'a>> {
         if let (Some(Newest::AsOf(time) | Newest::Match(time)), false) = (newest, matches!(kind, "inner" | "left")) {
             let error = Error::invalid(format!("a join as of a time is of kind 'inner' or 'left', not '{kind}'"));
             return Err(self.text.wrong(error, time));
         }
         let at = step.name.start();
         let [left, right] = step.from.as_slice() else { return Err(Error::internal("a join reads two inputs")) };
-        let has_windows = |side: &Phrase| {
+        let has_windows = |side: &Fragment| {
             let columns = self.columns(side);
             WINDOW_COLUMNS[..2].iter().all(|bound| columns.iter().any(|column| column == bound))
         };
         let windows = [has_windows(left), has_windows(right)];
-        let equated = match windows {
+        let window_bounds = match windows {
             [true, true] if newest.is_none() => &WINDOW_COLUMNS[..2],
             _ => &[],
         };
-        let same_window = |sentence: Sentence<'a>| {
-            equated.iter().fold(sentence, |sentence, bound| {
-                sentence.name(left).say(&format!(".{bound} =")).name(right).say(&format!(".{bound} AND"))
+        let same_window = |builder: QueryBuilder<'a>| {
+            window_bounds.iter().fold(builder, |builder, bound| {
+                builder.name(left).sql(&format!(".{bound} =")).name(right).sql(&format!(".{bound} AND"))
             })
         };
         let exists = match kind {
@@ -451,49 +458,49 @@ impl<'a> Lower<'a> {
         };
         let named: BTreeSet<String> = columns.iter().map(|(name, _)| called(self.text, name)).collect();
         let bounds = WINDOW_COLUMNS[..2].iter().filter(|bound| !columns.is_empty() && !named.contains(**bound));
-        let mut sentence = Sentence::new(self.text, at).say("SELECT");
+        let mut builder = QueryBuilder::new(self.text, at).sql("SELECT");
         for bound in bounds {
-            sentence = match (kind, whole) {
-                ("full", _) if windows == [true, true] => sentence
-                    .say("coalesce(")
+            builder = match (kind, whole) {
+                ("full", _) if windows == [true, true] => builder
+                    .sql("coalesce(")
                     .name(left)
-                    .say(&format!(".{bound},"))
+                    .sql(&format!(".{bound},"))
                     .name(right)
-                    .say(&format!(".{bound}) AS {bound},")),
-                (_, Some(whole)) => sentence.name(whole).say(&format!(".{bound},")),
-                (_, None) => sentence,
+                    .sql(&format!(".{bound}) AS {bound},")),
+                (_, Some(whole)) => builder.name(whole).sql(&format!(".{bound},")),
+                (_, None) => builder,
             };
         }
-        let sentence = match columns.is_empty() {
-            true => sentence.say("*"),
-            false => values(sentence, &[], columns),
+        let builder = match columns.is_empty() {
+            true => builder.sql("*"),
+            false => values(builder, &[], columns),
         };
-        let sentence = sentence.say("FROM").name(left);
+        let builder = builder.sql("FROM").name(left);
         Ok(match exists {
             Some(exists) => {
-                let sentence = sentence.say(exists).say("(SELECT 1 FROM").name(right).say("WHERE");
-                same_window(sentence).say("(").expression(on).say("))")
+                let builder = builder.sql(exists).sql("(SELECT 1 FROM").name(right).sql("WHERE");
+                same_window(builder).sql("(").expression(on).sql("))")
             }
             None => {
-                let sentence = match newest {
-                    None => sentence.say(&format!("{kind} JOIN")).name(right),
+                let builder = match newest {
+                    None => builder.sql(&format!("{kind} JOIN")).name(right),
                     Some(Newest::AsOf(time)) => {
-                        let sentence = sentence.say(&format!("{kind} JOIN")).name(right);
-                        sentence.say("FOR SYSTEM_TIME AS OF").expression(time)
+                        let builder = builder.sql(&format!("{kind} JOIN")).name(right);
+                        builder.sql("FOR SYSTEM_TIME AS OF").expression(time)
                     }
                     Some(Newest::Match(times)) => {
                         let kind = if kind == "left" { "ASOF LEFT JOIN" } else { "ASOF JOIN" };
-                        sentence.say(kind).name(right).say("MATCH_CONDITION (").expression(times).say(")")
+                        builder.sql(kind).name(right).sql("MATCH_CONDITION (").expression(times).sql(")")
                     }
                 };
-                let sentence = sentence.say("ON");
-                same_window(sentence).say("(").expression(on).say(")")
+                let builder = builder.sql("ON");
+                same_window(builder).sql("(").expression(on).sql(")")
             }
         })
     }
 
     /// Selects the columns of the first input from all inputs, which must have the same ones.
-    fn union(&self, step: &Step) -> Result<Sentence<'a>> {
+    fn union(&self, step: &Step) -> Result<QueryBuilder<'a>> {
         let at = step.name.start();
         let [first, others @ ..] = step.from.as_slice() else { return Err(Error::internal("a step reads something")) };
         if others.is_empty() {
@@ -502,9 +509,11 @@ impl<'a> Lower<'a> {
         }
         let columns = self.columns(first);
         for other in others {
-            let theirs = self.columns(other);
-            let missing = columns.iter().find(|column| !theirs.contains(column)).map(|column| (other, first, column));
-            let extra = || theirs.iter().find(|column| !columns.contains(column)).map(|column| (first, other, column));
+            let other_columns = self.columns(other);
+            let missing =
+                columns.iter().find(|column| !other_columns.contains(column)).map(|column| (other, first, column));
+            let extra =
+                || other_columns.iter().find(|column| !columns.contains(column)).map(|column| (first, other, column));
             if let Some((without, with, column)) = missing.or_else(extra) {
                 let (without, with) = (called(self.text, without), called(self.text, with));
                 let error = Error::invalid(format!("'{with}' has a column '{column}', but '{without}' has none"));
@@ -512,12 +521,12 @@ impl<'a> Lower<'a> {
                 return Err(self.text.wrong(error.help(help), other));
             }
         }
-        let select = |sentence: Sentence<'a>, from: &Phrase| {
+        let select = |builder: QueryBuilder<'a>, from: &Fragment| {
             let names = columns.iter().map(|column| quoted(column, at));
-            sentence.say("SELECT").list(names, |sentence, name| sentence.name(&name)).say("FROM").name(from)
+            builder.sql("SELECT").list(names, |builder, name| builder.name(&name)).sql("FROM").name(from)
         };
-        let sentence = select(Sentence::new(self.text, at), first);
-        Ok(others.iter().fold(sentence, |sentence, other| select(sentence.say("UNION ALL"), other)))
+        let builder = select(QueryBuilder::new(self.text, at), first);
+        Ok(others.iter().fold(builder, |builder, other| select(builder.sql("UNION ALL"), other)))
     }
 
     /// The columns of a sink: its own, or those of its input.
@@ -556,7 +565,7 @@ impl<'a> Lower<'a> {
         if !self.readable(from) || !self.good.contains(&called(self.text, &table.name)) {
             return;
         }
-        let names: Vec<Phrase> = match self.sink_columns(sink) {
+        let names: Vec<Fragment> = match self.sink_columns(sink) {
             Columns::Declared(columns) => columns.iter().map(|(name, _)| name.clone()).collect(),
             Columns::Like(schema) => {
                 schema.fields().iter().map(|field| quoted(field.name(), table.name.start())).collect()
@@ -565,8 +574,8 @@ impl<'a> Lower<'a> {
         for from in from {
             let known = names.iter().try_for_each(|name| self.column(from, name));
             let written = known.map_err(|error| vec![error]).and_then(|()| {
-                let query = Sentence::new(self.text, from.start()).say("SELECT");
-                let query = query.list(&names, |query, name| query.name(name)).say("FROM").name(from);
+                let query = QueryBuilder::new(self.text, from.start()).sql("SELECT");
+                let query = query.list(&names, |query, name| query.name(name)).sql("FROM").name(from);
                 self.relations.insert(&table.name, &[], query, ending)
             });
             self.wrong.extend(written.err().into_iter().flatten());
@@ -575,13 +584,13 @@ impl<'a> Lower<'a> {
 }
 
 /// True if a new column only repeats the existing column of its name.
-fn same(name: &Phrase, value: &Phrase) -> bool {
+fn same(name: &Fragment, value: &Fragment) -> bool {
     name.text() == value.text()
 }
 
 /// Adds the columns of a SELECT, those that stay before the new ones: `a, b, value AS name`.
-fn values<'a>(sentence: Sentence<'a>, kept: &[Phrase], new: &[(Phrase, Phrase)]) -> Sentence<'a> {
-    let sentence = sentence.list(kept, |sentence, name| sentence.name(name));
-    let sentence = if kept.is_empty() || new.is_empty() { sentence } else { sentence.say(",") };
-    sentence.list(new, |sentence, (name, value)| sentence.expression(value).say("AS").name(name))
+fn values<'a>(builder: QueryBuilder<'a>, kept: &[Fragment], new: &[(Fragment, Fragment)]) -> QueryBuilder<'a> {
+    let builder = builder.list(kept, |builder, name| builder.name(name));
+    let builder = if kept.is_empty() || new.is_empty() { builder } else { builder.sql(",") };
+    builder.list(new, |builder, (name, value)| builder.expression(value).sql("AS").name(name))
 }

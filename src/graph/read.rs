@@ -6,8 +6,8 @@ use super::yaml::{self, Node, Value};
 use super::{Graph, Keep, Op, Sink, Step, Values, Windows};
 use crate::error::Error;
 use crate::sql::Text;
-use crate::sql::phrase::Phrase;
-use crate::sql::relations::{Column, Columns, EndingWords, Table};
+use crate::sql::fragment::Fragment;
+use crate::sql::relations::{Column, Columns, Table, TrailingClauseText};
 use std::time::Duration;
 
 /// Reads the graph in `text`. Parts with errors are left out, and the errors go to `wrong`.
@@ -19,7 +19,7 @@ pub(super) fn graph(text: Text, wrong: &mut Vec<Error>) -> Graph {
     wrong.append(&mut check.wrong);
     let document = Fields(&document);
     if let Some(pipeline) = document.get("pipeline") {
-        let known = |name: &Phrase| PIPELINE.fields.iter().any(|field| field.name == name.text());
+        let known = |name: &Fragment| PIPELINE.fields.iter().any(|field| field.name == name.text());
         graph.settings = pairs(entries(pipeline)).into_iter().filter(|(name, _)| known(name)).collect();
     }
     let mut each = |list: &str, shape: Shape, read: &mut dyn FnMut(Fields)| {
@@ -47,15 +47,15 @@ impl<'a> Fields<'a> {
         entries(self.0).iter().find(|(key, _)| key.text() == name).map(|(_, node)| node)
     }
 
-    fn phrase(self, name: &str) -> Option<Phrase> {
+    fn fragment(self, name: &str) -> Option<Fragment> {
         self.get(name).and_then(scalar).cloned()
     }
 
-    fn must(self, name: &str) -> Phrase {
-        self.phrase(name).unwrap_or_else(|| Phrase::at("", self.0.at))
+    fn must(self, name: &str) -> Fragment {
+        self.fragment(name).unwrap_or_else(|| Fragment::at("", self.0.at))
     }
 
-    fn names(self, name: &str) -> Vec<Phrase> {
+    fn names(self, name: &str) -> Vec<Fragment> {
         self.get(name).map(names).unwrap_or_default()
     }
 
@@ -75,7 +75,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-fn entries(node: &Node) -> &[(Phrase, Node)] {
+fn entries(node: &Node) -> &[(Fragment, Node)] {
     match &node.value {
         Value::Map(entries) => entries,
         _ => &[],
@@ -89,25 +89,25 @@ fn items(node: &Node) -> &[Node] {
     }
 }
 
-fn scalar(node: &Node) -> Option<&Phrase> {
+fn scalar(node: &Node) -> Option<&Fragment> {
     match &node.value {
-        Value::Scalar(phrase, _) => Some(phrase),
+        Value::Scalar(fragment, _) => Some(fragment),
         _ => None,
     }
 }
 
-fn names(node: &Node) -> Vec<Phrase> {
+fn names(node: &Node) -> Vec<Fragment> {
     scalar(node).into_iter().chain(items(node).iter().filter_map(scalar)).cloned().collect()
 }
 
-fn pairs(entries: &[(Phrase, Node)]) -> Values {
+fn pairs(entries: &[(Fragment, Node)]) -> Values {
     entries.iter().filter_map(|(key, node)| Some((key.clone(), scalar(node)?.clone()))).collect()
 }
 
 /// Reads the fields that sources and sinks have in common.
 fn table(fields: Fields, columns: Columns) -> Table {
     let connector =
-        fields.get("connector").and_then(scalar).map(|value| (Phrase::at("connector", value.start()), value.clone()));
+        fields.get("connector").and_then(scalar).map(|value| (Fragment::at("connector", value.start()), value.clone()));
     let options = fields.get("options").map(|node| pairs(entries(node))).unwrap_or_default();
     Table {
         name: fields.must("name"),
@@ -119,7 +119,7 @@ fn table(fields: Fields, columns: Columns) -> Table {
 }
 
 fn source(fields: Fields) -> Table {
-    let column = |(name, node): &(Phrase, Node)| {
+    let column = |(name, node): &(Fragment, Node)| {
         let column = match scalar(node) {
             Some(data_type) => Column::Typed(data_type.clone()),
             None => Column::Computed(Fields(node).must("as")),
@@ -128,11 +128,11 @@ fn source(fields: Fields) -> Table {
     };
     let columns = fields.get("columns").map(entries).unwrap_or_default().iter().map(column).collect();
     let watermark = fields.get("watermark").map(|node| {
-        let (column, delay) = (Fields(node).must("column"), Fields(node).phrase("delay"));
+        let (column, delay) = (Fields(node).must("column"), Fields(node).fragment("delay"));
         let value = match delay {
             Some(delay) => {
                 let value = format!("{} - {}", column.text(), interval(duration(delay.text()).unwrap_or_default()));
-                Phrase::at(value, delay.start())
+                Fragment::at(value, delay.start())
             }
             None => Fields(node).must("as"),
         };
@@ -165,22 +165,22 @@ fn step(fields: Fields) -> Step {
             key: fields.values("key"),
             order: fields.must("order_by"),
             rows: fields.must("rows"),
-            rank: fields.phrase("rank"),
+            rank: fields.fragment("rank"),
         },
         "dedup" => Op::TopN {
             key: fields.values("key"),
             order: fields.must("order_by"),
-            rows: Phrase::at("1", fields.0.at),
+            rows: Fragment::at("1", fields.0.at),
             rank: None,
         },
         "join" => Op::Join {
             kind: fields
-                .phrase("kind")
+                .fragment("kind")
                 .and_then(|kind| JOINS.into_iter().find(|known| *known == kind.text()))
                 .unwrap_or(JOINS[0]),
             on: fields.must("on"),
-            as_of: fields.phrase("as_of"),
-            newest: fields.phrase("match"),
+            as_of: fields.fragment("as_of"),
+            newest: fields.fragment("match"),
             columns: fields.values("columns").unwrap_or_default(),
         },
         "operator" => Op::Operator { call: fields.must("call"), key: fields.values("key") },
@@ -203,7 +203,7 @@ fn windows(fields: Fields) -> Windows {
     let (function, lengths, node) = given.unwrap_or(("TUMBLE", &[], fields.0));
     let lengths = match scalar(node) {
         Some(size) => vec![size.clone()],
-        None => lengths.iter().filter_map(|name| Fields(node).phrase(name)).collect(),
+        None => lengths.iter().filter_map(|name| Fields(node).fragment(name)).collect(),
     };
     Windows { function, lengths }
 }
@@ -213,10 +213,10 @@ fn sink(fields: Fields) -> Sink {
     let columns = fields.get("columns").map(|node| pairs(entries(node)).into_iter().map(typed).collect());
     let like_input = || Columns::Like(arrow::datatypes::SchemaRef::new(arrow::datatypes::Schema::empty()));
     let columns = columns.map_or_else(like_input, Columns::Declared);
-    let ending = EndingWords {
-        emit: fields.phrase("emit"),
-        lateness: fields.phrase("allowed_lateness"),
-        late: fields.phrase("late_into"),
+    let ending = TrailingClauseText {
+        emit: fields.fragment("emit"),
+        lateness: fields.fragment("allowed_lateness"),
+        late: fields.fragment("late_into"),
     };
     Sink { from: fields.names("from"), table: table(fields, columns), ending }
 }

@@ -3,7 +3,7 @@
 use super::yaml::{Kind, Node, Value};
 use crate::error::{Error, nearest};
 use crate::sql::Text;
-use crate::sql::phrase::Phrase;
+use crate::sql::fragment::Fragment;
 use serde_json::{Map, Value as Json, json};
 
 /// Kinds of values in a definition.
@@ -151,7 +151,7 @@ impl Check<'_> {
 
     fn report(&mut self, error: Error, node: &Node) {
         self.wrong.push(match &node.value {
-            Value::Scalar(phrase, kind) if *kind != Kind::Null => self.text.wrong(error, phrase),
+            Value::Scalar(fragment, kind) if *kind != Kind::Null => self.text.wrong(error, fragment),
             _ => self.text.wrong_at(error, node.at),
         });
     }
@@ -169,7 +169,7 @@ impl Check<'_> {
         self.report(error, node);
     }
 
-    fn step(&mut self, kinds: &'static [Object], entries: &[(Phrase, Node)], node: &Node) {
+    fn step(&mut self, kinds: &'static [Object], entries: &[(Fragment, Node)], node: &Node) {
         let names = || kinds.iter().map(|kind| kind.name);
         let Some((_, op)) = entries.iter().find(|(key, _)| key.text() == "op") else {
             let error = Error::invalid("this step has no 'op', which says what it does");
@@ -189,7 +189,7 @@ impl Check<'_> {
         }
     }
 
-    fn fields(&mut self, object: &Object, common: &'static [Field], entries: &[(Phrase, Node)], node: &Node) {
+    fn fields(&mut self, object: &Object, common: &'static [Field], entries: &[(Fragment, Node)], node: &Node) {
         let known = || common.iter().chain(object.fields);
         for (key, value) in entries {
             match known().find(|field| field.name == key.text()) {
@@ -240,7 +240,7 @@ pub(super) fn duration(text: &str) -> Result<std::time::Duration, Error> {
     })
 }
 
-/// True if [`Phrase::name`] accepts `text`.
+/// True if [`Fragment::name`] accepts `text`.
 fn is_name(text: &str) -> bool {
     let mut chars = text.chars();
     let plain = chars.next().is_some_and(|c| c.is_alphabetic() || c == '_')

@@ -5,7 +5,7 @@
 
 use crate::error::{Error, Result};
 use crate::sql::Text;
-use crate::sql::phrase::{At, Phrase};
+use crate::sql::fragment::{At, Fragment};
 use saphyr_parser::{Event, Marker, Parser, ScalarStyle, ScanError, Tag};
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -25,10 +25,10 @@ pub(super) struct Node {
 
 #[derive(Debug, Clone)]
 pub(super) enum Value {
-    Scalar(Phrase, Kind),
+    Scalar(Fragment, Kind),
     List(Vec<Node>),
     /// Entries in the order of the text, without duplicate keys.
-    Map(Vec<(Phrase, Node)>),
+    Map(Vec<(Fragment, Node)>),
 }
 
 /// Type of a scalar. A quoted one is always text.
@@ -45,9 +45,9 @@ impl Node {
     pub fn describe(&self) -> String {
         match &self.value {
             Value::Scalar(_, Kind::Null) => "nothing".into(),
-            Value::Scalar(phrase, Kind::Text) => format!("'{}'", phrase.text()),
-            Value::Scalar(phrase, Kind::Number) => format!("the number {}", phrase.text()),
-            Value::Scalar(phrase, Kind::Boolean) => format!("the truth value {}", phrase.text()),
+            Value::Scalar(fragment, Kind::Text) => format!("'{}'", fragment.text()),
+            Value::Scalar(fragment, Kind::Number) => format!("the number {}", fragment.text()),
+            Value::Scalar(fragment, Kind::Boolean) => format!("the truth value {}", fragment.text()),
             Value::List(_) => "a list".into(),
             Value::Map(_) => "a mapping".into(),
         }
@@ -91,7 +91,7 @@ pub(super) fn load(text: Text, wrong: &mut Vec<Error>) -> Option<Node> {
 struct Open {
     node: Node,
     /// The key whose value comes next.
-    key: Option<Phrase>,
+    key: Option<Fragment>,
     anchor: usize,
 }
 
@@ -121,8 +121,8 @@ impl Loader<'_> {
                     self.refuse_tag(at, tag)?;
                 }
                 let kind = if style == ScalarStyle::Plain && !text { kind(&value) } else { Kind::Text };
-                let phrase = self.source.phrase(start.index(), &value, style);
-                self.put(Node { at, value: Value::Scalar(phrase, kind) }, anchor, wrong);
+                let fragment = self.source.fragment(start.index(), &value, style);
+                self.put(Node { at, value: Value::Scalar(fragment, kind) }, anchor, wrong);
             }
             Event::Alias(anchor) => {
                 let Some(node) = self.anchors.get(&anchor).cloned() else {
@@ -175,11 +175,11 @@ impl Loader<'_> {
         match value {
             Value::List(items) => items.push(node),
             Value::Map(entries) => match (key.take(), node.value) {
-                (None, Value::Scalar(phrase, _)) => *key = Some(phrase),
+                (None, Value::Scalar(fragment, _)) => *key = Some(fragment),
                 (None, _) => {
                     wrong.push(self.source.wrong(Error::invalid("a key is a word, not a list or a mapping"), node.at));
                     // The next node is the value of this key.
-                    *key = Some(Phrase::at("?", node.at));
+                    *key = Some(Fragment::at("?", node.at));
                 }
                 (Some(key), _) if entries.iter().any(|(known, _)| known.text() == key.text()) => {
                     let error = Error::invalid(format!("'{}' is there twice", key.text()));
@@ -280,7 +280,7 @@ impl<'a> Source<'a> {
     }
 
     /// The scalar that starts at `start` and has the content `value`. Each character has the place in the text that it comes from.
-    fn phrase(&self, start: usize, value: &str, style: ScalarStyle) -> Phrase {
+    fn fragment(&self, start: usize, value: &str, style: ScalarStyle) -> Fragment {
         let char = |index: usize| self.chars.get(index).copied();
         let block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
         let mut next = start;
@@ -327,7 +327,7 @@ impl<'a> Source<'a> {
             }
         }
         places.push(self.at(next));
-        Phrase::new(value, places)
+        Fragment::new(value, places)
     }
 }
 
@@ -341,18 +341,18 @@ mod tests {
         let Some(Node { value: Value::Map(entries), .. }) = load(Text { name: "p.yaml", sql: yaml }, &mut wrong) else {
             panic!("{wrong:?}")
         };
-        let Value::Scalar(phrase, _) = &entries[0].1.value else { panic!("no scalar") };
+        let Value::Scalar(fragment, _) = &entries[0].1.value else { panic!("no scalar") };
         let place = |word: &&str| {
-            let at = phrase.text().find(word).unwrap_or_else(|| panic!("{word} is not in {:?}", phrase.text()));
-            let places = phrase.places();
-            let At { line, column } = places[phrase.text()[..at].chars().count()];
+            let at = fragment.text().find(word).unwrap_or_else(|| panic!("{word} is not in {:?}", fragment.text()));
+            let places = fragment.places();
+            let At { line, column } = places[fragment.text()[..at].chars().count()];
             format!("{line}:{column}")
         };
         words.iter().map(place).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
-    fn characters_of_every_style_know_their_places() {
+    fn positions_are_tracked_in_all_scalar_styles() {
         assert_eq!(find("a: b > c", &["b", ">", "c"]), "1:4 1:6 1:8");
         assert_eq!(find("a:   'it''s > c'", &["it", "'", "s >", "c"]), "1:7 1:9 1:11 1:15");
         assert_eq!(find(r#"a: "\"b\" \u00e9 > c""#, &["\"b", "b", "é", "c"]), "1:5 1:7 1:11 1:20");
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_word_is_text_unless_it_reads_as_something_else() {
+    fn plain_scalars_follow_the_core_schema() {
         for (plain, expected) in [
             ("yes", Kind::Text),
             ("true", Kind::Boolean),
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_nests_or_repeats_without_end_is_refused() {
+    fn nesting_and_alias_expansion_are_limited() {
         let check = |yaml: &str, expected: &str| {
             let mut wrong = Vec::new();
             assert!(load(Text { name: "p.yaml", sql: yaml }, &mut wrong).is_none());
@@ -388,12 +388,12 @@ mod tests {
         };
         check(&format!("{}{}", "[".repeat(40), "]".repeat(40)), "nested more than 32 deep");
         check(&"[".repeat(10_000), "nested more than 32 deep");
-        let mut bomb = String::from("a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n");
+        let mut exponential = String::from("a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n");
         for level in 1..9 {
             let below = format!("*a{}, ", level - 1).repeat(9);
-            bomb.push_str(&format!("a{level}: &a{level} [{below}x]\n"));
+            exponential.push_str(&format!("a{level}: &a{level} [{below}x]\n"));
         }
-        check(&bomb, "aliases repeat too much");
+        check(&exponential, "aliases repeat too much");
         check("a: 1\n---\nb: 2\n", "a second document");
     }
 }

@@ -16,7 +16,7 @@
 use super::join::SLICES;
 use super::panes::event_times;
 use super::segments::Segments;
-use super::waiting::{Waiting, still_waiting};
+use super::waiting::{Waiting, pending_rows};
 use super::{MultiInputOperator, Output};
 use crate::batch::coder::{Coder, EncodedRows};
 use crate::batch::keys::nulls_in;
@@ -37,7 +37,7 @@ use std::sync::Arc;
 /// Names of the tables in a delta: waiting rows, versions of keys, and keys without versions.
 pub(crate) const WAITING: &str = "waiting";
 const VERSIONS: &str = "versions";
-const GONE: &str = "gone";
+const DELETED: &str = "gone";
 
 /// A key's columns in Arrow's row encoding; empty if the join has no key columns.
 type Key = Arc<[u8]>;
@@ -58,7 +58,7 @@ pub struct TemporalJoin {
     /// Keys whose last row was retracted. Their versions are removed once the rows of the epoch have been emitted.
     ending: Vec<Key>,
     /// Rows whose time the watermark has passed, ready to be emitted.
-    leaving: VecDeque<Batch>,
+    ready: VecDeque<Batch>,
     /// The watermark of the last complete epoch.
     mark: Watermark,
     /// True once all rows of that epoch have been emitted and the versions that it made obsolete are removed.
@@ -93,7 +93,7 @@ impl TemporalJoin {
             waiting: Waiting::default(),
             pending: Vec::new(),
             ending: Vec::new(),
-            leaving: VecDeque::new(),
+            ready: VecDeque::new(),
             mark: Watermark::NONE,
             settled: true,
             unsaved: None,
@@ -120,26 +120,26 @@ impl TemporalJoin {
             keys.get(a).cmp(&keys.get(b)).then_with(|| times[a as usize].cmp(&times[b as usize]))
         });
         let columns = &rows.columns()[..self.inputs[1].fields().len()];
-        let (mut picked, mut numbers) = (Vec::new(), Vec::new());
+        let (mut selected, mut numbers) = (Vec::new(), Vec::new());
         for of_key in sorted.chunk_by(|&a, &b| keys.get(a) == keys.get(b)) {
             let key: Key = keys.get(of_key[0]).expect("rows without a key are left out").into();
-            let had = i64::from(self.versions.of(&key).is_some());
+            let existed = i64::from(self.versions.of(&key).is_some());
             for same in of_key.chunk_by(|&a, &b| times[a as usize] == times[b as usize]) {
                 let time = times[same[0] as usize];
                 if let Some(row) = self.versions.newest_of(&key, time, same, weight, columns)? {
-                    picked.push(row);
+                    selected.push(row);
                     numbers.push(self.versions.number(&key, time));
                 }
             }
-            if had + of_key.iter().map(|row| weight(*row)).sum::<i64>() <= 0 {
+            if existed + of_key.iter().map(|row| weight(*row)).sum::<i64>() <= 0 {
                 self.ending.push(Arc::clone(&key));
             }
             if let Some(unsaved) = &mut self.unsaved {
                 unsaved.keys.insert(key);
             }
         }
-        let picked = take_rows(&rows, picked)?;
-        self.versions.rows.put(numbers, picked.columns()[..self.inputs[1].fields().len()].to_vec())
+        let selected = take_rows(&rows, selected)?;
+        self.versions.rows.put(numbers, selected.columns()[..self.inputs[1].fields().len()].to_vec())
     }
 
     /// Joins `rows` of the first input, whose time the watermark has passed, with their versions.
@@ -170,26 +170,26 @@ impl TemporalJoin {
                 met = met.iter().map(|column| take(column, &kept, None).map_err(from_arrow)).collect::<Result<_>>()?;
             }
         }
-        let alone = self.spec.kind == JoinKind::Left && found.len() < rows.num_rows();
-        let count = if alone { rows.num_rows() } else { found.len() };
+        let has_unmatched = self.spec.kind == JoinKind::Left && found.len() < rows.num_rows();
+        let count = if has_unmatched { rows.num_rows() } else { found.len() };
         let whole = found.len() == rows.num_rows();
         let picks = UInt32Array::from(found.clone());
-        let mut places = vec![None; if alone { count } else { 0 }];
-        if alone {
+        let mut places = vec![None; if has_unmatched { count } else { 0 }];
+        if has_unmatched {
             found.iter().enumerate().for_each(|(n, &row)| places[row as usize] = Some(n as u32));
         }
         let places = UInt32Array::from(places);
         let [left, right] = &self.spec.sides;
         let mut columns = Vec::with_capacity(self.schema.fields().len());
         for &column in &left.output {
-            columns.push(match alone || whole {
+            columns.push(match has_unmatched || whole {
                 true => Arc::clone(rows.column(column)),
                 false => take(rows.column(column), &picks, None).map_err(from_arrow)?,
             });
         }
         for &column in &right.output {
             columns.push(match met.get(column) {
-                Some(met) if alone => take(met, &places, None).map_err(from_arrow)?,
+                Some(met) if has_unmatched => take(met, &places, None).map_err(from_arrow)?,
                 Some(met) => Arc::clone(met),
                 // no row has matched a version
                 None => new_null_array(self.inputs[1].field(column).data_type(), count),
@@ -216,18 +216,19 @@ impl TemporalJoin {
 
     /// Makes a delta of waiting rows and the versions of `keys`; keys without versions are listed as deleted.
     fn delta_of<'a>(&self, waiting: &[Batch], keys: impl Iterator<Item = &'a Key>) -> Result<Delta> {
-        let (mut gone, mut numbers) = (Vec::new(), Vec::new());
+        let (mut deleted, mut numbers) = (Vec::new(), Vec::new());
         for key in keys {
             match self.versions.of(key) {
                 Some(versions) => numbers.extend(versions.iter().map(|version| version.number as usize)),
-                None => gone.push(key),
+                None => deleted.push(key),
             }
         }
         let mut delta = Delta::new();
-        if !gone.is_empty() {
+        if !deleted.is_empty() {
             let schema = Arc::new(self.inputs[1].project(&self.spec.sides[1].keys).map_err(from_arrow)?);
-            let rows = batch_of(Arc::clone(&schema), self.keys.decode(gone.iter().map(|key| &***key))?, gone.len())?;
-            delta.push(Table::new(GONE, rows, (0..schema.fields().len()).collect()));
+            let rows =
+                batch_of(Arc::clone(&schema), self.keys.decode(deleted.iter().map(|key| &***key))?, deleted.len())?;
+            delta.push(Table::new(DELETED, rows, (0..schema.fields().len()).collect()));
         }
         if !numbers.is_empty() {
             let columns = self.versions.rows.get(numbers.iter().copied())?;
@@ -263,11 +264,11 @@ impl MultiInputOperator for TemporalJoin {
     fn on_epoch(&mut self, _: Epoch, mark: Watermark, _: &mut Output) -> Result<()> {
         self.mark = mark;
         self.apply_versions()?;
-        self.waiting.pass(mark.micros(), self.as_of.times[0], &mut self.leaving)?;
+        self.waiting.pass(mark.micros(), self.as_of.times[0], &mut self.ready)?;
         if let Some(unsaved) = &mut self.unsaved {
             let rows: usize = unsaved.rows.iter().map(Batch::num_rows).sum();
             if rows > 2 * self.waiting.rows() + BATCH_ROWS {
-                unsaved.rows = still_waiting(&unsaved.rows, mark.micros(), self.as_of.times[0])?;
+                unsaved.rows = pending_rows(&unsaved.rows, mark.micros(), self.as_of.times[0])?;
             }
         }
         self.settled = false;
@@ -276,14 +277,14 @@ impl MultiInputOperator for TemporalJoin {
 
     fn emit_next(&mut self, out: &mut Output) -> Result<bool> {
         for _ in 0..SLICES {
-            let Some(batch) = self.leaving.pop_front() else { break };
+            let Some(batch) = self.ready.pop_front() else { break };
             let rows = batch.slice(0, BATCH_ROWS.min(batch.num_rows()));
             if rows.num_rows() < batch.num_rows() {
-                self.leaving.push_front(batch.slice(rows.num_rows(), batch.num_rows() - rows.num_rows()));
+                self.ready.push_front(batch.slice(rows.num_rows(), batch.num_rows() - rows.num_rows()));
             }
             out.push(self.join_versions(&rows)?);
         }
-        if !self.leaving.is_empty() {
+        if !self.ready.is_empty() {
             return Ok(true);
         }
         if !self.settled {
@@ -302,17 +303,17 @@ impl MultiInputOperator for TemporalJoin {
 
     fn delta(&mut self) -> Result<Delta> {
         let unsaved = self.unsaved.as_mut().map(std::mem::take).unwrap_or_default();
-        let waiting = still_waiting(&unsaved.rows, self.mark.micros(), self.as_of.times[0])?;
+        let waiting = pending_rows(&unsaved.rows, self.mark.micros(), self.as_of.times[0])?;
         self.delta_of(&waiting, unsaved.keys.iter())
     }
 
     fn restore(&mut self, saved: Delta) -> Result<()> {
-        let gone = Arc::new(self.inputs[1].project(&self.spec.sides[1].keys).map_err(from_arrow)?);
+        let deleted = Arc::new(self.inputs[1].project(&self.spec.sides[1].keys).map_err(from_arrow)?);
         let mut versions = Vec::new();
         for table in saved {
             match table.name.as_str() {
-                GONE => {
-                    let rows = table.into_rows(GONE, &gone)?;
+                DELETED => {
+                    let rows = table.into_rows(DELETED, &deleted)?;
                     let keys = Keys::new(&self.keys, rows.columns())?;
                     for row in 0..rows.num_rows() as u32 {
                         keys.get(row).map_or(Ok(()), |key| self.versions.remove(key))?;
@@ -323,15 +324,15 @@ impl MultiInputOperator for TemporalJoin {
             }
         }
         // a delta has all versions of a key that it names: they replace the key's earlier ones
-        let mut coded = Vec::with_capacity(versions.len());
+        let mut encoded = Vec::with_capacity(versions.len());
         for rows in versions {
             let keys = self.keys_of(&rows, 1)?;
             for row in 0..rows.num_rows() as u32 {
                 keys.get(row).map_or(Ok(()), |key| self.versions.remove(key))?;
             }
-            coded.push((rows, keys));
+            encoded.push((rows, keys));
         }
-        for (rows, keys) in coded {
+        for (rows, keys) in encoded {
             let times = event_times(rows.column(self.as_of.times[1]))?;
             let mut numbers = Vec::with_capacity(rows.num_rows());
             for (row, time) in (0..).zip(times.iter()) {
@@ -439,14 +440,14 @@ impl Versions {
         columns: &[ArrayRef],
     ) -> Result<Option<u32>> {
         let versions = self.of(key).unwrap_or_default();
-        let there = versions.binary_search_by_key(&time, |version| version.time).ok().map(|at| versions[at].number);
-        if let ([row], None) = (same, there) {
+        let existing = versions.binary_search_by_key(&time, |version| version.time).ok().map(|at| versions[at].number);
+        if let ([row], None) = (same, existing) {
             return Ok((weight(*row) > 0).then_some(*row));
         }
         let picks = UInt32Array::from_iter_values(same.iter().copied());
         let columns = columns.iter().map(|column| take(column, &picks, None).map_err(from_arrow));
-        let coded = self.values.convert_columns(&columns.collect::<Result<Vec<_>>>()?).map_err(from_arrow)?;
-        let before = match there {
+        let encoded = self.values.convert_columns(&columns.collect::<Result<Vec<_>>>()?).map_err(from_arrow)?;
+        let before = match existing {
             Some(number) => {
                 Some(self.values.convert_columns(&self.rows.get([number as usize].into_iter())?).map_err(from_arrow)?)
             }
@@ -458,14 +459,14 @@ impl Versions {
             rows.insert(before.row(0).data(), (1, None));
         }
         for (n, &row) in same.iter().enumerate() {
-            let entry = rows.entry(coded.row(n).data()).or_default();
+            let entry = rows.entry(encoded.row(n).data()).or_default();
             entry.0 += weight(row);
             entry.1 = entry.1.or((weight(row) > 0).then_some(row));
         }
-        let is_there = |bytes: &[u8]| before.as_ref().is_some_and(|before| before.row(0).data() == bytes);
+        let is_existing = |bytes: &[u8]| before.as_ref().is_some_and(|before| before.row(0).data() == bytes);
         let current = rows.iter().rev().find(|(_, (weight, _))| *weight > 0);
         let added = || rows.iter().rev().find(|(_, (_, added))| added.is_some());
-        Ok(current.or_else(added).filter(|(bytes, _)| !is_there(bytes)).and_then(|(_, (_, added))| *added))
+        Ok(current.or_else(added).filter(|(bytes, _)| !is_existing(bytes)).and_then(|(_, (_, added))| *added))
     }
 
     /// The number of the version of `key` that begins at `time`. Inserts one if there is none.
@@ -500,15 +501,15 @@ impl Versions {
     /// Removes versions that no row at or after `mark` can match.
     fn forget(&mut self, mark: Micros, before: bool) -> Result<()> {
         let holds = |time: Micros| if before { time < mark } else { time <= mark };
-        let mut gone = Vec::new();
+        let mut deleted = Vec::new();
         while let Some(entry) = self.replaced.first_entry().filter(|entry| holds(*entry.key())) {
             for key in entry.remove() {
                 let Some(versions) = self.keys.get_mut(&key) else { continue };
                 let count = versions.partition_point(|version| holds(version.time)).saturating_sub(1);
-                gone.extend(versions.drain(..count).map(|version| version.number));
+                deleted.extend(versions.drain(..count).map(|version| version.number));
             }
         }
-        self.free.extend(&gone);
-        self.rows.remove(gone.into_iter().map(|number| number as usize))
+        self.free.extend(&deleted);
+        self.rows.remove(deleted.into_iter().map(|number| number as usize))
     }
 }

@@ -192,7 +192,7 @@ mod tests {
     }
 
     /// The operator's output, sorted, as rows of the form `a b`.
-    fn said(lookup: &mut BoundedJoin, out: &mut Output) -> String {
+    fn emitted(lookup: &mut BoundedJoin, out: &mut Output) -> String {
         while lookup.emit_next(out).unwrap() {}
         let mut lines = Vec::new();
         for batch in out.drain() {
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_wait_for_the_end_of_the_table_and_then_for_nothing() {
+    fn rows_wait_only_until_the_table_ends() {
         for (kind, table, before, after) in [
             (JoinKind::Inner, 1, "1 1, 1 1, 2 2", "1 1, 1 1"),
             (JoinKind::Left, 1, "1 1, 1 1, 2 2, 9 -", "1 1, 1 1, 8 -"),
@@ -223,20 +223,20 @@ mod tests {
             lookup.on_batch(1 - table, rows([1, 9]), &mut out).unwrap();
             lookup.on_batch(table, rows([1, 2, 3]), &mut out).unwrap();
             lookup.on_epoch(0, Watermark::NONE, &mut out).unwrap();
-            assert_eq!(said(&mut lookup, &mut out), "", "{kind:?}: the table may have more rows");
+            assert_eq!(emitted(&mut lookup, &mut out), "", "{kind:?}: the table may have more rows");
             lookup.on_batch(1 - table, rows([2]), &mut out).unwrap();
             lookup.on_batch(table, rows([1]), &mut out).unwrap();
             lookup.on_epoch(1, Watermark::END, &mut out).unwrap();
-            assert_eq!(said(&mut lookup, &mut out), before, "{kind:?}");
+            assert_eq!(emitted(&mut lookup, &mut out), before, "{kind:?}");
             lookup.on_batch(1 - table, rows([8, 1]), &mut out).unwrap();
             let mut now = Output::default();
             std::mem::swap(&mut now, &mut out);
-            assert_eq!(said(&mut lookup, &mut now), after, "{kind:?}: before the epoch has ended");
+            assert_eq!(emitted(&mut lookup, &mut now), after, "{kind:?}: before the epoch has ended");
         }
     }
 
     #[test]
-    fn a_row_with_many_partners_does_not_give_them_all_at_once() {
+    fn many_matches_are_emitted_in_slices() {
         let (mut lookup, mut out) = (lookup(JoinKind::Inner, 1), Output::default());
         lookup.on_batch(1, rows((0..1000).map(|_| 7)), &mut out).unwrap();
         lookup.on_epoch(0, Watermark::END, &mut out).unwrap();

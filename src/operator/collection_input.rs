@@ -11,7 +11,7 @@ use crate::batch::changes::{added, consolidated, negated, present_rows};
 use crate::batch::{Batch, bytes_of, take_rows};
 use crate::error::Result;
 use crate::operator::transform::with_weight;
-use crate::plan::{Keeping, PresentEpochs, Ttl};
+use crate::plan::{CollectionInputStep, PresentEpochs, Ttl};
 use crate::state::Delta;
 use crate::time::{Epoch, Micros, Watermark};
 use arrow::datatypes::SchemaRef;
@@ -28,7 +28,7 @@ pub struct CollectionInput {
     updating: bool,
     expiring: Option<ExpiringRows>,
     /// True if rows are retracted one epoch after the one in which they expire, so that they are joined with all rows of that epoch.
-    silent: bool,
+    delays_retraction: bool,
 }
 
 /// Rows with a time to live.
@@ -43,12 +43,12 @@ pub(super) struct ExpiringRows {
 impl CollectionInput {
     /// Makes the operator for rows with the columns of `schema`, followed by a weight if they are `updating`. `keys` are the columns by
     /// which rows are routed.
-    pub fn new(schema: &SchemaRef, updating: bool, keys: Vec<usize>, keeping: &Keeping) -> Self {
+    pub fn new(schema: &SchemaRef, updating: bool, keys: Vec<usize>, input_spec: &CollectionInputStep) -> Self {
         CollectionInput {
             changelog: ChangelogState::new(with_weight(schema), keys),
             updating,
-            expiring: keeping.ttl.map(ExpiringRows::new),
-            silent: keeping.there == PresentEpochs::Through,
+            expiring: input_spec.ttl.map(ExpiringRows::new),
+            delays_retraction: input_spec.presence == PresentEpochs::Through,
         }
     }
 
@@ -82,17 +82,17 @@ impl ExpiringRows {
 
     /// Holds restored rows that have not expired at the watermark, and returns the others.
     pub fn restored(&mut self, rows: &Batch) -> Result<Batch> {
-        let (over, living) = self.parted(rows)?;
-        self.hold(&living)?;
-        Ok(over)
+        let (expired, live) = self.split_expired(rows)?;
+        self.hold(&live)?;
+        Ok(expired)
     }
 
     /// Splits rows into expired ones and others.
-    fn parted(&self, rows: &Batch) -> Result<(Batch, Batch)> {
+    fn split_expired(&self, rows: &Batch) -> Result<(Batch, Batch)> {
         let times = event_times(rows.column(self.ttl.time))?;
-        let (over, living): (Vec<u32>, Vec<u32>) =
+        let (expired, live): (Vec<u32>, Vec<u32>) =
             (0..rows.num_rows() as u32).partition(|row| self.is_expired(times[*row as usize]));
-        Ok((take_rows(rows, over)?, take_rows(rows, living)?))
+        Ok((take_rows(rows, expired)?, take_rows(rows, live)?))
     }
 
     /// The number of late rows since the last call.
@@ -124,10 +124,10 @@ impl ExpiringRows {
             }
             let part = *entry.key();
             let rows = consolidated(&entry.remove(), schema)?;
-            let (over, living) = self.parted(&rows)?;
-            dead.push(over);
-            if living.num_rows() > 0 {
-                self.held.insert(part, vec![living]);
+            let (expired, live) = self.split_expired(&rows)?;
+            dead.push(expired);
+            if live.num_rows() > 0 {
+                self.held.insert(part, vec![live]);
                 break;
             }
         }
@@ -174,7 +174,7 @@ impl Operator for CollectionInput {
         let Some(expiring) = &mut self.expiring else { return Ok(()) };
         // the end of the input expires no rows
         let mark = if mark == Watermark::END { expiring.mark } else { mark };
-        if !self.silent {
+        if !self.delays_retraction {
             expiring.mark = mark;
         }
         let dead = expiring.take_expired(self.changelog.schema())?;

@@ -78,7 +78,7 @@ impl Operator for DistinctKeys {
             };
             let columns = self.spec.output.iter().map(column).collect::<Result<_>>()?;
             push_sliced(batch_of(Arc::clone(&self.schema), columns, keys.num_rows())?, out);
-            self.unsaved.iter_mut().for_each(|learnt| learnt.push(keys.clone()));
+            self.unsaved.iter_mut().for_each(|batches| batches.push(keys.clone()));
         }
         Ok(())
     }

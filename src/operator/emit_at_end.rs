@@ -80,7 +80,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn rows_that_left_before_a_checkpoint_do_not_leave_again() {
+    fn restore_does_not_emit_rows_again() {
         let rows = Batch::try_from_iter([("n", Arc::new(Int64Array::from(vec![7])) as ArrayRef)]).unwrap();
         for (mark, batches) in [(Watermark::NONE, 1), (Watermark::END, 0)] {
             let [mut first, mut second] = [(); 2].map(|()| EmitAtEnd::new(&rows.schema(), vec![0]));

@@ -16,11 +16,11 @@ use std::sync::Arc;
 
 /// A function of all rows of a key.
 pub struct GroupFunction {
-    what: What,
+    what: Kind,
     output: SchemaRef,
 }
 
-enum What {
+enum Kind {
     Aggregate { spec: Arc<Aggregation>, accumulators: Accumulators },
     First { skip: usize, limit: usize, numbered: bool },
     Over(Vec<OverCall>),
@@ -31,12 +31,12 @@ impl GroupFunction {
     pub fn new(spec: &ReduceStep, output: SchemaRef) -> Result<Self> {
         let what = match &spec.reduction {
             Reduction::Aggregate(spec) => {
-                What::Aggregate { spec: Arc::clone(spec), accumulators: Accumulators::new(&spec.calls)? }
+                Kind::Aggregate { spec: Arc::clone(spec), accumulators: Accumulators::new(&spec.calls)? }
             }
             Reduction::First { skip, limit, numbered, .. } => {
-                What::First { skip: *skip, limit: limit.unwrap_or(usize::MAX), numbered: *numbered }
+                Kind::First { skip: *skip, limit: limit.unwrap_or(usize::MAX), numbered: *numbered }
             }
-            Reduction::Over { calls, .. } => What::Over(calls.clone()),
+            Reduction::Over { calls, .. } => Kind::Over(calls.clone()),
         };
         Ok(GroupFunction { what, output })
     }
@@ -52,25 +52,25 @@ impl GroupFunction {
         let starts = std::iter::once(0).chain(ends.iter().copied());
         let keys = starts.zip(ends.iter().copied());
         match &mut self.what {
-            What::Aggregate { spec, accumulators } => {
+            Kind::Aggregate { spec, accumulators } => {
                 // a key without rows has no result and gets no group
                 let mut numbers = Vec::with_capacity(rows.num_rows());
-                let (mut firsts, mut made) = (Vec::new(), Vec::with_capacity(ends.len()));
+                let (mut first_rows, mut made) = (Vec::new(), Vec::with_capacity(ends.len()));
                 for (start, end) in keys {
                     if end > start {
-                        numbers.resize(end, firsts.len());
-                        firsts.push(start as u32);
+                        numbers.resize(end, first_rows.len());
+                        first_rows.push(start as u32);
                     }
-                    made.push(firsts.len());
+                    made.push(first_rows.len());
                 }
-                let count = firsts.len();
+                let count = first_rows.len();
                 accumulators.update(rows, &numbers, count)?;
-                let firsts = take_rows(rows, firsts)?;
-                let keys = spec.evaluate_keys(&firsts)?;
+                let first_rows = take_rows(rows, first_rows)?;
+                let keys = spec.evaluate_keys(&first_rows)?;
                 let drained = Drained { rows: count, keys, values: accumulators.results()? };
                 Ok((batch_of(output, output_columns(spec, Bounds::None, drained), count)?, made))
             }
-            What::First { skip, limit, numbered } => {
+            Kind::First { skip, limit, numbered } => {
                 let (mut chosen, mut numbers, mut made) = (Vec::new(), Vec::new(), Vec::with_capacity(ends.len()));
                 for (start, end) in keys {
                     for (number, row) in (start..end).enumerate().skip(*skip).take(*limit) {
@@ -86,7 +86,7 @@ impl GroupFunction {
                 }
                 Ok((batch_of(output, columns, count)?, made))
             }
-            What::Over(calls) => {
+            Kind::Over(calls) => {
                 let mut results: Vec<Vec<ArrayRef>> = vec![Vec::new(); calls.len()];
                 for (start, end) in keys.filter(|(start, end)| end > start) {
                     let of_key = rows.slice(start, end - start);

@@ -279,11 +279,11 @@ impl HashJoin {
 
     /// Emits at most one batch of pairs. False once all queued rows are done.
     pub(super) fn work(&mut self, out: &mut Output) -> Result<bool> {
-        let probing = 1 - self.build_side;
+        let probe_side = 1 - self.build_side;
         if let Some(mut probe) = self.probe.take() {
             let pairs = self.next_pairs(&mut probe);
             if !pairs.probe.is_empty() {
-                let pairs = self.that_hold(&probe, pairs)?;
+                let pairs = self.filter_pairs(&probe, pairs)?;
                 pairs.probe.iter().for_each(|&row| probe.matched[row as usize] = true);
                 pairs.table.iter().for_each(|&place| self.table.matched[place] = true);
                 if self.spec.kind.gives_pairs() {
@@ -298,7 +298,7 @@ impl HashJoin {
                 let kind = self.spec.kind;
                 let leaves = |paired: bool| match kind {
                     JoinKind::Semi => paired,
-                    _ => !paired && kind.gives_unmatched(probing),
+                    _ => !paired && kind.gives_unmatched(probe_side),
                 };
                 let rows: Vec<u32> =
                     (0..probe.rows.num_rows() as u32).filter(|row| leaves(probe.matched[*row as usize])).collect();
@@ -311,15 +311,15 @@ impl HashJoin {
             if rows.num_rows() < batch.num_rows() {
                 self.probes.push_front(batch.slice(rows.num_rows(), batch.num_rows() - rows.num_rows()));
             }
-            self.probe = Some(self.table.probe(rows, &self.spec.sides[probing].keys)?);
+            self.probe = Some(self.table.probe(rows, &self.spec.sides[probe_side].keys)?);
             return Ok(true);
         }
         if !self.spec.kind.gives_pairs() || !self.spec.kind.gives_unmatched(self.build_side) {
             return Ok(false);
         }
         let end = self.table.rows.len().min(self.leftover + BATCH_ROWS);
-        let alone: Vec<usize> = (self.leftover..end).filter(|place| !self.table.matched[*place]).collect();
-        self.push(None, Some(&alone), alone.len(), None, out)?;
+        let unmatched: Vec<usize> = (self.leftover..end).filter(|place| !self.table.matched[*place]).collect();
+        self.push(None, Some(&unmatched), unmatched.len(), None, out)?;
         self.leftover = end;
         Ok(end < self.table.rows.len())
     }
@@ -329,25 +329,25 @@ impl HashJoin {
         let once = !self.spec.kind.gives_pairs();
         let mut pairs = Pairs::default();
         while probe.at.0 < probe.keys.len() && pairs.probe.len() < BATCH_ROWS {
-            let (row, partner) = probe.at;
-            let partners = match probe.keys[row] {
+            let (row, match_index) = probe.at;
+            let candidates = match probe.keys[row] {
                 Some(key) if !(once && probe.matched[row]) => self.table.starts[key]..self.table.starts[key + 1],
                 _ => 0..0,
             };
-            let from = partners.start + partner;
+            let from = candidates.start + match_index;
             // without a condition, one match decides whether the row is emitted
             let wanted = if once && self.spec.condition.is_none() { 1 } else { BATCH_ROWS - pairs.probe.len() };
-            let to = partners.end.min(from + wanted);
+            let to = candidates.end.min(from + wanted);
             pairs.table.extend(from..to);
             pairs.probe.resize(pairs.table.len(), row as u32);
-            let done = to == partners.end || (once && self.spec.condition.is_none());
-            probe.at = if done { (row + 1, 0) } else { (row, to - partners.start) };
+            let done = to == candidates.end || (once && self.spec.condition.is_none());
+            probe.at = if done { (row + 1, 0) } else { (row, to - candidates.start) };
         }
         pairs
     }
 
     /// Keeps the pairs that satisfy the join condition.
-    fn that_hold(&self, probe: &Probe, pairs: Pairs) -> Result<Pairs> {
+    fn filter_pairs(&self, probe: &Probe, pairs: Pairs) -> Result<Pairs> {
         let Some(condition) = &self.spec.condition else { return Ok(pairs) };
         let rows = UInt32Array::from(pairs.probe);
         let read = |&(side, column): &(usize, usize)| match side == self.build_side {
@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn many_pairs_leave_slice_by_slice() {
+    fn pairs_are_emitted_in_slices() {
         let mut join = join(JoinKind::Inner, Vec::new());
         let mut out = Output::default();
         for part in 0..3 {
@@ -517,15 +517,15 @@ mod tests {
         let mut more = true;
         while more {
             more = join.emit_next(&mut out).unwrap();
-            let mut said = 0;
+            let mut emitted = 0;
             for batch in out.drain() {
                 assert!(batch.num_rows() <= BATCH_ROWS);
-                said += batch.num_rows();
+                emitted += batch.num_rows();
                 let values = |column: usize| batch.column(column).as_primitive::<Int64Type>().values().iter();
                 sum += values(0).zip(values(1)).map(|(a, b)| i128::from(a * 10_000 + b)).sum::<i128>();
             }
-            assert!(said <= SLICES * BATCH_ROWS, "{said} rows at once");
-            pairs += said;
+            assert!(emitted <= SLICES * BATCH_ROWS, "{emitted} rows at once");
+            pairs += emitted;
         }
         assert_eq!(pairs, 3000 * 2000);
         let numbers = |count: i128| count * (count - 1) / 2;

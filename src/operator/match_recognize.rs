@@ -41,7 +41,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Names of the tables in a delta: places of the earliest attempts, and rows.
-const BEGINS: &str = "begins";
+const STARTS: &str = "begins";
 const ROWS: &str = "rows";
 
 /// The columns of PARTITION BY in Arrow's row encoding; empty if there are none.
@@ -71,12 +71,12 @@ pub struct MatchRecognize {
     /// By partition: the place of the earliest attempt, as deltas have it.
     saved: HashMap<Key, Place, foldhash::fast::FixedState>,
     /// Changes since the last delta; None if the pipeline takes no deltas.
-    fresh: Option<Fresh>,
+    unsaved: Option<Unsaved>,
     late_rows: u64,
 }
 
 #[derive(Default)]
-struct Fresh {
+struct Unsaved {
     rows: Vec<Batch>,
     /// Partitions whose earliest attempt is not the one in `saved`.
     keys: BTreeSet<Key>,
@@ -126,7 +126,7 @@ impl MatchRecognize {
             store: Store::default(),
             mark: Watermark::NONE,
             saved: HashMap::default(),
-            fresh: None,
+            unsaved: None,
             late_rows: 0,
             spec,
             input,
@@ -145,8 +145,8 @@ impl MatchRecognize {
         let reads_others =
             self.spec.pattern.iter().flat_map(|variable| &variable.condition).any(|of| !of.reads.is_empty());
         // conditions that read other rows are evaluated for several partitions at once, the others need no batching
-        let together = if reads_others { BATCH_ROWS } else { 1 };
-        for partitions in active.chunks_mut(together) {
+        let chunk_size = if reads_others { BATCH_ROWS } else { 1 };
+        for partitions in active.chunks_mut(chunk_size) {
             self.run(partitions, &due, &mut found)?;
             for active in &mut *partitions {
                 active.partition.expire(self.mark.micros(), &self.spec, &mut found)?;
@@ -241,10 +241,10 @@ impl MatchRecognize {
     fn rest(&mut self, active: Active) {
         let Active { key, partition, .. } = active;
         let begin = partition.begin();
-        if let Some(fresh) = &mut self.fresh {
+        if let Some(unsaved) = &mut self.unsaved {
             match self.saved.get(&key).copied() == begin {
-                true => fresh.keys.remove(&key),
-                false => fresh.keys.insert(Arc::clone(&key)),
+                true => unsaved.keys.remove(&key),
+                false => unsaved.keys.insert(Arc::clone(&key)),
             };
         }
         if let Some(until) = self.until(&partition) {
@@ -269,7 +269,7 @@ impl MatchRecognize {
                 let row = active[n].rows.start;
                 active[n].partition.push(due.numbers[row], due.times[row], spec, found)?;
             }
-            let met = self.answers(&open.iter().map(|n| &active[*n]).collect::<Vec<_>>(), due)?;
+            let met = self.satisfied(&open.iter().map(|n| &active[*n]).collect::<Vec<_>>(), due)?;
             let mut met = met.into_iter();
             for &n in &open {
                 active[n].partition.advance(&mut met, spec, found)?;
@@ -281,29 +281,29 @@ impl MatchRecognize {
     }
 
     /// For each thread of `active`: the variables whose conditions the next row meets, as far as they matter.
-    fn answers(&self, active: &[&Active], due: &Due) -> Result<Vec<Variables>> {
-        let mut answers = Vec::new();
-        let mut asked: Vec<(Vec<usize>, Vec<Mapped>)> = vec![Default::default(); self.conditions.len()];
+    fn satisfied(&self, active: &[&Active], due: &Due) -> Result<Vec<Variables>> {
+        let mut satisfied = Vec::new();
+        let mut requests: Vec<(Vec<usize>, Vec<Mapped>)> = vec![Default::default(); self.conditions.len()];
         for active in active {
             let (met, time) = (due.met[active.rows.start], due.times[active.rows.start]);
             for (rows, thread) in active.partition.threads() {
-                let mut asks = thread.asks(&self.spec.pattern, due.known, met);
-                while asks != 0 {
-                    let variable = asks.trailing_zeros() as usize;
-                    asks &= asks - 1;
-                    asked[variable].0.push(answers.len());
-                    asked[variable].1.push(Mapped { rows, counts: thread.counts(), current: Some(variable), time });
+                let mut required = thread.required(&self.spec.pattern, due.known, met);
+                while required != 0 {
+                    let variable = required.trailing_zeros() as usize;
+                    required &= required - 1;
+                    requests[variable].0.push(satisfied.len());
+                    requests[variable].1.push(Mapped { rows, counts: thread.counts(), current: Some(variable), time });
                 }
-                answers.push(met);
+                satisfied.push(met);
             }
         }
-        for (variable, (threads, rows)) in asked.iter().enumerate().filter(|(_, (threads, _))| !threads.is_empty()) {
+        for (variable, (threads, rows)) in requests.iter().enumerate().filter(|(_, (threads, _))| !threads.is_empty()) {
             let Some(condition) = &self.conditions[variable] else { continue };
             let holds = condition.holds(&self.store.rows, rows)?;
             let holds = threads.iter().zip(holds).filter(|(_, holds)| *holds);
-            holds.for_each(|(thread, _)| answers[*thread] |= 1 << variable);
+            holds.for_each(|(thread, _)| satisfied[*thread] |= 1 << variable);
         }
-        Ok(answers)
+        Ok(satisfied)
     }
 
     /// Emits the matches in `found` and removes the rows that were needed only for them.
@@ -344,23 +344,23 @@ impl MatchRecognize {
         self.partitions.get(key).and_then(Partition::begin)
     }
 
-    /// The columns of the table [`BEGINS`]: the key, and the place of the earliest attempt, which is NULL if there is none any more.
-    fn begins_schema(&self) -> Result<SchemaRef> {
+    /// The columns of the table [`STARTS`]: the key, and the place of the earliest attempt, which is NULL if there is none any more.
+    fn starts_schema(&self) -> Result<SchemaRef> {
         let keys = self.input.project(&self.spec.keys).map_err(from_arrow)?;
         let place = ["time", "before"].map(|name| Arc::new(Field::new(name, DataType::Int64, true)));
         Ok(Arc::new(Schema::new(keys.fields().iter().cloned().chain(place).collect::<Vec<_>>())))
     }
 
-    fn delta_of(&self, begins: &[(Key, Option<Place>)], rows: &[Batch]) -> Result<Delta> {
+    fn delta_of(&self, starts: &[(Key, Option<Place>)], rows: &[Batch]) -> Result<Delta> {
         let mut delta = Delta::new();
-        if !begins.is_empty() {
-            let mut columns = self.keys.decode(begins.iter().map(|(key, _)| &**key))?;
+        if !starts.is_empty() {
+            let mut columns = self.keys.decode(starts.iter().map(|(key, _)| &**key))?;
             let place = |value: fn(Place) -> i64| -> ArrayRef {
-                Arc::new(begins.iter().map(|(_, place)| place.map(value)).collect::<Int64Array>())
+                Arc::new(starts.iter().map(|(_, place)| place.map(value)).collect::<Int64Array>())
             };
             columns.extend([place(|place| place.time), place(|place| i64::from(place.before))]);
-            let rows = batch_of(self.begins_schema()?, columns, begins.len())?;
-            delta.push(Table::new(BEGINS, rows, (0..self.spec.keys.len()).collect()));
+            let rows = batch_of(self.starts_schema()?, columns, starts.len())?;
+            delta.push(Table::new(STARTS, rows, (0..self.spec.keys.len()).collect()));
         }
         delta.extend(Table::of_batches(ROWS, &self.input, rows, self.spec.keys.clone())?);
         Ok(delta)
@@ -377,8 +377,8 @@ impl Operator for MatchRecognize {
             0 => batch,
             _ => take_rows(&batch, (0..times.len() as u32).filter(|row| !late(&times[*row as usize])).collect())?,
         };
-        if let Some(fresh) = &mut self.fresh {
-            fresh.rows.push(batch.clone());
+        if let Some(unsaved) = &mut self.unsaved {
+            unsaved.rows.push(batch.clone());
         }
         self.waiting.arrived.push(batch);
         Ok(())
@@ -390,11 +390,11 @@ impl Operator for MatchRecognize {
         self.waiting.pass(mark.micros(), self.spec.time, &mut due)?;
         self.map(due.make_contiguous(), out)?;
         self.restored.clear();
-        let received = self.fresh.iter().flat_map(|fresh| &fresh.rows).map(Batch::num_rows).sum::<usize>();
+        let received = self.unsaved.iter().flat_map(|unsaved| &unsaved.rows).map(Batch::num_rows).sum::<usize>();
         if received > 2 * (self.waiting.rows() + self.store.rows()) + BATCH_ROWS {
-            let rows = self.fresh.as_mut().map(|fresh| std::mem::take(&mut fresh.rows)).unwrap_or_default();
+            let rows = self.unsaved.as_mut().map(|unsaved| std::mem::take(&mut unsaved.rows)).unwrap_or_default();
             let rows = self.needed(&rows, |key| self.begin(key))?;
-            self.fresh.get_or_insert_default().rows = rows;
+            self.unsaved.get_or_insert_default().rows = rows;
         }
         Ok(())
     }
@@ -404,15 +404,15 @@ impl Operator for MatchRecognize {
     }
 
     fn track(&mut self) {
-        self.fresh.get_or_insert_default();
+        self.unsaved.get_or_insert_default();
     }
 
     fn delta(&mut self) -> Result<Delta> {
-        let Fresh { rows, keys } = self.fresh.as_mut().map(std::mem::take).unwrap_or_default();
-        let begins: Vec<_> = keys.into_iter().map(|key| (Arc::clone(&key), self.begin(&key))).collect();
+        let Unsaved { rows, keys } = self.unsaved.as_mut().map(std::mem::take).unwrap_or_default();
+        let starts: Vec<_> = keys.into_iter().map(|key| (Arc::clone(&key), self.begin(&key))).collect();
         let rows = self.needed(&rows, |key| self.begin(key))?;
-        let delta = self.delta_of(&begins, &rows)?;
-        for (key, begin) in begins {
+        let delta = self.delta_of(&starts, &rows)?;
+        for (key, begin) in starts {
             match begin {
                 Some(begin) => drop(self.saved.insert(key, begin)),
                 None => drop(self.saved.remove(&key)),
@@ -423,11 +423,11 @@ impl Operator for MatchRecognize {
 
     fn restore(&mut self, saved: Delta) -> Result<()> {
         for table in saved {
-            if table.name != BEGINS {
+            if table.name != STARTS {
                 self.restored.push(table.into_rows(ROWS, &self.input)?);
                 continue;
             }
-            let rows = table.into_rows(BEGINS, &self.begins_schema()?)?;
+            let rows = table.into_rows(STARTS, &self.starts_schema()?)?;
             let width = self.spec.keys.len();
             let keys = self.keys.encode_columns(&rows.columns()[..width])?;
             let [times, before] = [0, 1].map(|column| rows.column(width + column).as_primitive::<Int64Type>());
@@ -454,11 +454,11 @@ impl Operator for MatchRecognize {
     }
 
     fn snapshot(&mut self) -> Result<Delta> {
-        let mut begins: Vec<_> = self.saved.drain().map(|(key, begin)| (key, Some(begin))).collect();
-        begins.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+        let mut starts: Vec<_> = self.saved.drain().map(|(key, begin)| (key, Some(begin))).collect();
+        starts.sort_unstable_by(|one, other| one.0.cmp(&other.0));
         let mut rows = std::mem::take(&mut self.restored);
         rows.extend(std::mem::take(&mut self.waiting).into_batches());
-        self.delta_of(&begins, &rows)
+        self.delta_of(&starts, &rows)
     }
 
     fn state_bytes(&self) -> usize {
@@ -471,9 +471,9 @@ impl Store {
     fn put(&mut self, rows: &Batch) -> Result<Vec<u32>> {
         let count = rows.num_rows();
         let mut numbers = self.free.split_off(self.free.len().saturating_sub(count));
-        let further = (count - numbers.len()) as u32;
-        numbers.extend(self.next..self.next + further);
-        self.next += further;
+        let additional = (count - numbers.len()) as u32;
+        numbers.extend(self.next..self.next + additional);
+        self.next += additional;
         self.rows.put(numbers.clone(), rows.columns().to_vec())?;
         Ok(numbers)
     }

@@ -8,7 +8,7 @@ use super::transform::with_weight;
 use super::{Operator, Output};
 use crate::batch::{BATCH_ROWS, Batch, batch_of, from_arrow};
 use crate::error::Result;
-use crate::plan::{ChangeMode, Settling};
+use crate::plan::{ChangeMode, NetChangesStep};
 use crate::time::{Epoch, Watermark};
 use arrow::array::{ArrayRef, AsArray, Int64Array, UInt32Array};
 use arrow::compute::{concat_batches, take};
@@ -40,7 +40,7 @@ struct EpochChanges {
 
 impl NetChanges {
     /// Makes the operator of `spec`, over rows with the columns of `schema`, followed by the weight.
-    pub fn new(spec: &Settling, schema: &Schema) -> Result<Self> {
+    pub fn new(spec: &NetChangesStep, schema: &Schema) -> Result<Self> {
         let others = (0..schema.fields().len()).filter(|column| !spec.key.contains(column));
         let order: Vec<usize> = spec.key.iter().copied().chain(others).collect();
         let (key, rest) = order.split_at(spec.key.len());
@@ -49,7 +49,7 @@ impl NetChanges {
             RowConverter::new(columns.iter().map(field).collect()).map_err(from_arrow)
         };
         Ok(NetChanges {
-            says: spec.says,
+            says: spec.mode,
             schema: with_weight(schema),
             converters: [converter(key)?, converter(rest)?],
             keys: spec.key.len(),

@@ -172,7 +172,7 @@ impl Running {
     fn keep(&mut self, rows: &Batch, ends: Vec<KeyEnd>) -> Result<()> {
         let times = event_times(rows.column(self.time))?;
         let (mut kept, mut numbers, mut dropped) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut start, mut gone) = (0, Vec::new());
+        let (mut start, mut removed) = (0, Vec::new());
         for (key, end) in ends {
             let most = match self.past {
                 Past::Rows(most) => most,
@@ -192,7 +192,7 @@ impl Running {
                     numbers.push(number);
                 }
                 let over = known.len().saturating_sub(most);
-                gone.extend(known.drain(..over).map(|(_, number)| number));
+                removed.extend(known.drain(..over).map(|(_, number)| number));
             }
             start = end;
         }
@@ -201,20 +201,20 @@ impl Running {
         if !dropped.is_empty() && self.changelog.tracks() {
             self.note_removed(&take_rows(rows, dropped)?)?;
         }
-        self.remove(gone)
+        self.remove(removed)
     }
 
     /// Removes past rows by their numbers.
-    fn remove(&mut self, gone: Vec<u32>) -> Result<()> {
-        if gone.is_empty() {
+    fn remove(&mut self, removed: Vec<u32>) -> Result<()> {
+        if removed.is_empty() {
             return Ok(());
         }
         if self.changelog.tracks() {
-            let rows = self.rows.get(gone.iter().map(|number| *number as usize))?;
-            self.note_removed(&batch_of(Arc::clone(&self.input), rows, gone.len())?)?;
+            let rows = self.rows.get(removed.iter().map(|number| *number as usize))?;
+            self.note_removed(&batch_of(Arc::clone(&self.input), rows, removed.len())?)?;
         }
-        self.rows.remove(gone.iter().map(|number| *number as usize))?;
-        self.free.extend(gone);
+        self.rows.remove(removed.iter().map(|number| *number as usize))?;
+        self.free.extend(removed);
         Ok(())
     }
 
@@ -232,13 +232,13 @@ impl Running {
             return Ok(());
         }
         self.sweep_at = mark.saturating_add(span.max(1));
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         self.known.retain(|_, known| {
             let over = known.partition_point(|(time, _)| time.saturating_add(span) < mark);
-            gone.extend(known.drain(..over).map(|(_, number)| number));
+            removed.extend(known.drain(..over).map(|(_, number)| number));
             !known.is_empty()
         });
-        self.remove(gone)
+        self.remove(removed)
     }
 }
 
@@ -258,9 +258,9 @@ impl Operator for Running {
 
     fn on_epoch(&mut self, _: Epoch, mark: Watermark, out: &mut Output) -> Result<()> {
         self.mark = mark;
-        let mut leaving = VecDeque::new();
-        self.waiting.pass(mark.micros(), self.time, &mut leaving)?;
-        let fresh = concat_batches(&self.input, leaving.make_contiguous().iter()).map_err(from_arrow)?;
+        let mut ready = VecDeque::new();
+        self.waiting.pass(mark.micros(), self.time, &mut ready)?;
+        let fresh = concat_batches(&self.input, ready.make_contiguous().iter()).map_err(from_arrow)?;
         if fresh.num_rows() > 0 {
             self.emit(&fresh, out)?;
         }

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_window_keeps_the_first_rows_of_each_key_and_little_more() {
+    fn open_window_state_is_bounded() {
         let seed: u64 = rand::rng().random();
         println!("seed {seed}");
         let mut random = StdRng::seed_from_u64(seed);

@@ -15,7 +15,7 @@ const DEAD_ROWS_MIN: usize = 1024;
 /// Rows by number, in segments.
 #[derive(Debug, Default)]
 pub struct Segments {
-    /// By number: the place of its row, or [`NOWHERE`].
+    /// By number: the place of its row, or [`VACANT`].
     places: Vec<Place>,
     segments: Vec<Segment>,
     /// The number of rows in all segments, and of those that are live.
@@ -27,7 +27,7 @@ pub struct Segments {
 /// Distinct numbers that got a row since they were last taken, in the order in which they first did.
 #[derive(Debug, Default)]
 struct Changes {
-    noted: Vec<bool>,
+    is_changed: Vec<bool>,
     numbers: Vec<u32>,
 }
 
@@ -37,7 +37,7 @@ struct Place {
     row: u32,
 }
 
-const NOWHERE: Place = Place { segment: u32::MAX, row: 0 };
+const VACANT: Place = Place { segment: u32::MAX, row: 0 };
 
 /// Rows of some numbers. A row is live if its number's place in [`Segments::places`] points to it.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ impl Segments {
 
     /// The numbers that have a row.
     pub fn all(&self) -> Vec<u32> {
-        (0..self.places.len() as u32).filter(|number| self.places[*number as usize] != NOWHERE).collect()
+        (0..self.places.len() as u32).filter(|number| self.places[*number as usize] != VACANT).collect()
     }
 
     /// Starts recording which numbers get a row.
@@ -73,16 +73,16 @@ impl Segments {
     }
 
     /// True if `number` got a row since [`Segments::take_changes`] was last called.
-    pub fn noted(&self, number: u32) -> bool {
-        self.changes.as_ref().is_some_and(|changes| changes.noted.get(number as usize) == Some(&true))
+    pub fn is_changed(&self, number: u32) -> bool {
+        self.changes.as_ref().is_some_and(|changes| changes.is_changed.get(number as usize) == Some(&true))
     }
 
     /// Takes the numbers that got a row since the last call and still have one, in the order in which they first got it.
     pub fn take_changes(&mut self) -> Vec<u32> {
         let Some(changes) = &mut self.changes else { return Vec::new() };
         let mut numbers = std::mem::take(&mut changes.numbers);
-        numbers.iter().for_each(|number| changes.noted[*number as usize] = false);
-        numbers.retain(|number| self.places[*number as usize] != NOWHERE);
+        numbers.iter().for_each(|number| changes.is_changed[*number as usize] = false);
+        numbers.retain(|number| self.places[*number as usize] != VACANT);
         numbers
     }
 
@@ -101,26 +101,26 @@ impl Segments {
             return Ok(());
         }
         let most = numbers.iter().max().map_or(0, |most| *most as usize + 1);
-        self.places.resize(self.places.len().max(most), NOWHERE);
-        self.live += numbers.iter().filter(|number| self.places[**number as usize] == NOWHERE).count();
+        self.places.resize(self.places.len().max(most), VACANT);
+        self.live += numbers.iter().filter(|number| self.places[**number as usize] == VACANT).count();
         self.push(Segment { numbers, columns });
         while let [.., older, newer] = self.segments.as_slice()
             && older.numbers.len() <= 2 * newer.numbers.len()
         {
             self.merge(self.segments.len() - 2)?;
         }
-        self.tidy()
+        self.compact()
     }
 
     /// Removes the rows of `numbers`.
     pub fn remove(&mut self, numbers: impl Iterator<Item = usize>) -> Result<()> {
         for number in numbers {
-            self.live -= usize::from(std::mem::replace(&mut self.places[number], NOWHERE) != NOWHERE);
+            self.live -= usize::from(std::mem::replace(&mut self.places[number], VACANT) != VACANT);
         }
-        self.tidy()
+        self.compact()
     }
 
-    fn tidy(&mut self) -> Result<()> {
+    fn compact(&mut self) -> Result<()> {
         match self.rows > 2 * self.live + DEAD_ROWS_MIN {
             true => self.merge(0),
             false => Ok(()),
@@ -186,10 +186,10 @@ impl Changes {
     fn note(&mut self, numbers: &[u32]) {
         for &number in numbers {
             let place = number as usize;
-            if place >= self.noted.len() {
-                self.noted.resize(place + 1, false);
+            if place >= self.is_changed.len() {
+                self.is_changed.resize(place + 1, false);
             }
-            if !std::mem::replace(&mut self.noted[place], true) {
+            if !std::mem::replace(&mut self.is_changed[place], true) {
                 self.numbers.push(number);
             }
         }
@@ -207,7 +207,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn the_newest_row_of_a_number_counts_until_it_is_removed() {
+    fn latest_row_wins_until_removed() {
         let seed: u64 = rand::rng().random();
         println!("seed {seed}");
         let mut rng = StdRng::seed_from_u64(seed);
@@ -222,9 +222,9 @@ mod tests {
             expected.extend(numbers.iter().copied().zip(values.iter().copied()));
             changed.extend(numbers.iter().copied());
             segments.put(numbers, vec![Arc::new(Int64Array::from(values))]).unwrap();
-            let gone: Vec<u32> = expected.keys().copied().filter(|_| rng.random_bool(0.2)).collect();
-            expected.retain(|number, _| !gone.contains(number));
-            segments.remove(gone.iter().map(|number| *number as usize)).unwrap();
+            let removed: Vec<u32> = expected.keys().copied().filter(|_| rng.random_bool(0.2)).collect();
+            expected.retain(|number, _| !removed.contains(number));
+            segments.remove(removed.iter().map(|number| *number as usize)).unwrap();
             if rng.random_bool(0.2) {
                 changed.retain(|number| expected.contains_key(number));
                 assert_eq!(segments.take_changes().into_iter().collect::<BTreeSet<_>>(), changed, "round {round}");

@@ -283,7 +283,7 @@ pub(super) fn restore_sessions(
             span: Span { start: starts[row], end: ends[row] },
         });
         let restored = open.restore(items.collect())?;
-        state.remove(restored.gone.iter().map(|number| *number as usize))?;
+        state.remove(restored.removed.iter().map(|number| *number as usize))?;
         state.restore(restored.numbers, columns.to_vec())?;
     }
     Ok(())

@@ -17,7 +17,7 @@ use super::{Operator, Output};
 use crate::batch::{BATCH_ROWS, Batch, batch_of, from_arrow};
 use crate::error::Result;
 use crate::expr::Groups;
-use crate::plan::Topping;
+use crate::plan::TopStep;
 use crate::state::{Delta, Table};
 use crate::time::{Epoch, Watermark};
 use arrow::array::{ArrayRef, Int64Array, UInt64Array};
@@ -38,7 +38,7 @@ const DEAD_ROWS_MIN: usize = if cfg!(test) { 4 } else { BATCH_ROWS };
 
 /// The Top-N operator.
 pub struct Top {
-    spec: Arc<Topping>,
+    spec: Arc<TopStep>,
     order: RowOrder,
     input: SchemaRef,
     /// The output's columns and the weight.
@@ -94,7 +94,7 @@ struct Candidate {
 
 impl Top {
     /// Makes the operator of `spec` over rows of `input`. The output has the columns of `schema`, followed by the weight.
-    pub fn new(spec: Arc<Topping>, input: SchemaRef, schema: &SchemaRef) -> Result<Self> {
+    pub fn new(spec: Arc<TopStep>, input: SchemaRef, schema: &SchemaRef) -> Result<Self> {
         Ok(Top {
             keys: Groups::new(Arc::new(input.project(&spec.keys).map_err(from_arrow)?))?,
             order: RowOrder::new(&spec, &input)?,
@@ -394,7 +394,7 @@ mod tests {
         Arc::new(Schema::new(fields))
     }
 
-    fn top(spec: &Topping) -> Top {
+    fn top(spec: &TopStep) -> Top {
         Top::new(Arc::new(spec.clone()), schema(false), &schema(spec.numbered)).unwrap()
     }
 
@@ -406,7 +406,7 @@ mod tests {
     /// The rows that stand after all changes, with their row number, or 0 if they are not numbered, and their count.
     type Standing = BTreeMap<([i64; 3], u64), i64>;
 
-    fn sum(standing: &mut Standing, spec: &Topping, out: &mut Output) {
+    fn sum(standing: &mut Standing, spec: &TopStep, out: &mut Output) {
         let mut signs = BTreeMap::new();
         for changes in out.drain() {
             let column = |n: usize| changes.column(n).as_primitive::<Int64Type>();
@@ -423,7 +423,7 @@ mod tests {
         }
     }
 
-    fn recomputed(all: &[[i64; 3]], spec: &Topping) -> Standing {
+    fn recomputed(all: &[[i64; 3]], spec: &TopStep) -> Standing {
         let mut by_key: BTreeMap<i64, Vec<[i64; 3]>> = BTreeMap::new();
         all.iter().for_each(|row| by_key.entry(if spec.keys.is_empty() { 0 } else { row[0] }).or_default().push(*row));
         let mut standing = Standing::new();
@@ -444,7 +444,7 @@ mod tests {
         let mut random = StdRng::seed_from_u64(seed);
         let order = vec![SortColumn { column: 1, descending: true, nulls_first: false }];
         for _ in 0..100 {
-            let spec = Topping {
+            let spec = TopStep {
                 keys: if random.random() { vec![0] } else { Vec::new() },
                 order: order.clone(),
                 skip: random.random_range(0..3),
@@ -488,7 +488,7 @@ mod tests {
     #[test]
     fn what_cannot_be_among_the_first_is_not_held() {
         let order = vec![SortColumn { column: 1, descending: true, nulls_first: false }];
-        let spec = Topping { keys: vec![0], order, skip: 0, limit: 2, numbered: false };
+        let spec = TopStep { keys: vec![0], order, skip: 0, limit: 2, numbered: false };
         let mut operator = top(&spec);
         operator.track();
         let mut out = Output::default();

@@ -60,7 +60,7 @@ impl UpdatingAggregate {
     /// each changed key.
     fn note_keys(&mut self, keys: &[ArrayRef], order: &[u32], numbers: &[usize]) -> Result<()> {
         let Some(changed) = &mut self.changed else { return Ok(()) };
-        let fresh = order.iter().zip(numbers).filter(|(_, number)| !self.states.noted(**number as u32));
+        let fresh = order.iter().zip(numbers).filter(|(_, number)| !self.states.is_changed(**number as u32));
         let rows: UInt32Array = fresh.map(|(row, _)| *row).collect();
         if !rows.is_empty() {
             let keys = keys.iter().map(|key| take(key, &rows, None).map_err(from_arrow)).collect::<Result<_>>()?;

@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// Names of the tables in a delta.
-const GONE: &str = "gone";
+const DELETED: &str = "gone";
 const ROWS: &str = "rows";
 pub(crate) const UNTRACKED: &str = "untracked";
 
@@ -182,12 +182,12 @@ impl Upsert {
     }
 
     /// Makes the table of deleted `keys`.
-    fn gone(&self, keys: &[&Key]) -> Result<Option<Table>> {
+    fn deleted(&self, keys: &[&Key]) -> Result<Option<Table>> {
         let parser = self.keys.parser();
         let columns = self.keys.convert_rows(keys.iter().map(|key| parser.parse(key))).map_err(from_arrow)?;
         let schema = self.key_schema()?;
         let rows = batch_of(Arc::clone(&schema), columns, keys.len())?;
-        Table::of_batches(GONE, &schema, &[rows], (0..self.key.len()).collect())
+        Table::of_batches(DELETED, &schema, &[rows], (0..self.key.len()).collect())
     }
 
     /// Works out the change of each key in `rows`. Also returns the old rows of those keys, as columns.
@@ -210,7 +210,7 @@ impl Upsert {
             newest.iter().map(|&row| self.numbers.get(keys.row(row as usize).data()).copied()).collect();
         let before = self.rows.get(old.iter().flatten().map(|number| *number as usize))?;
         let encode = |columns: &[ArrayRef]| self.values.convert_columns(columns).map_err(from_arrow);
-        let had = if before.is_empty() { None } else { Some(encode(&before)?) };
+        let previous = if before.is_empty() { None } else { Some(encode(&before)?) };
         let picks = UInt32Array::from(newest.clone());
         let has = rows.columns()[..rows.num_columns() - 1].iter();
         let has = has.map(|column| take(column, &picks, None).map_err(from_arrow)).collect::<Result<Vec<_>>>()?;
@@ -220,8 +220,8 @@ impl Upsert {
         for (at, (&row, old)) in newest.iter().zip(&old).enumerate() {
             let before = old.and_then(|_| places.next());
             let stays = weights.value(row as usize) > 0;
-            let same = match (&had, before) {
-                (Some(had), Some(before)) => stays && had.row(before as usize) == has.row(at),
+            let same = match (&previous, before) {
+                (Some(previous), Some(before)) => stays && previous.row(before as usize) == has.row(at),
                 _ => !stays,
             };
             let between = between.remove(&row).unwrap_or_default();
@@ -283,10 +283,10 @@ impl Operator for Upsert {
         if let Some(changed) = &mut self.changed {
             changed.extend(changes.iter().map(|change| change.key.clone()));
         }
-        let (mut gone, mut kept, mut numbers) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut deleted, mut kept, mut numbers) = (Vec::new(), Vec::new(), Vec::new());
         for change in changes {
             match change.after {
-                None => gone.push(change.key),
+                None => deleted.push(change.key),
                 Some(row) => {
                     kept.push(row);
                     numbers.push(self.number(change.key));
@@ -295,7 +295,7 @@ impl Operator for Upsert {
         }
         let kept = take_rows(&rows, kept)?;
         self.rows.put(numbers, kept.columns()[..kept.num_columns() - 1].to_vec())?;
-        self.remove(gone.into_iter())
+        self.remove(deleted.into_iter())
     }
 
     fn track(&mut self) {
@@ -304,18 +304,18 @@ impl Operator for Upsert {
 
     fn delta(&mut self) -> Result<Delta> {
         let changed = self.changed.as_mut().map(std::mem::take).unwrap_or_default();
-        let (mut gone, mut numbers) = (Vec::new(), Vec::new());
+        let (mut deleted, mut numbers) = (Vec::new(), Vec::new());
         for key in &changed {
             match self.numbers.get(key) {
                 Some(number) => numbers.push(*number),
-                None => gone.push(key),
+                None => deleted.push(key),
             }
         }
         let untracked = (!self.untracked.is_empty() && !self.untracked_saved)
             .then(|| untracked_table(&self.untracked))
             .transpose()?;
         self.untracked_saved = true;
-        Ok(untracked.into_iter().chain(self.gone(&gone)?).chain(self.table(&numbers)?).collect())
+        Ok(untracked.into_iter().chain(self.deleted(&deleted)?).chain(self.table(&numbers)?).collect())
     }
 
     fn restore(&mut self, saved: Delta) -> Result<()> {
@@ -327,8 +327,8 @@ impl Operator for Upsert {
                 self.untracked.extend(groups.into_iter().zip(numbers.values().iter().copied()));
                 continue;
             }
-            if table.name == GONE {
-                let keys = table.into_rows(GONE, &self.key_schema()?)?;
+            if table.name == DELETED {
+                let keys = table.into_rows(DELETED, &self.key_schema()?)?;
                 let keys = self.keys.convert_columns(keys.columns()).map_err(from_arrow)?;
                 let keys: Vec<Key> = keys.iter().map(|key| key.data().into()).collect();
                 self.remove(keys.into_iter())?;

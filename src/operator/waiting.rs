@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Selects the rows of `batches` whose time `mark` has not passed.
-pub fn still_waiting(batches: &[Batch], mark: Micros, time: usize) -> Result<Vec<Batch>> {
+pub fn pending_rows(batches: &[Batch], mark: Micros, time: usize) -> Result<Vec<Batch>> {
     let mut waiting = Vec::new();
     for batch in batches {
         let times = event_times(batch.column(time))?;
@@ -47,38 +47,38 @@ impl Waiting {
         arrived + self.runs.iter().map(|run| run.rows.num_rows()).sum::<usize>()
     }
 
-    /// Moves the rows whose time, in column `time`, `mark` has passed into `leaving`.
-    pub fn pass(&mut self, mark: Micros, time: usize, leaving: &mut VecDeque<Batch>) -> Result<()> {
-        let mut staying = Vec::new();
+    /// Moves the rows whose time, in column `time`, `mark` has passed into `ready`.
+    pub fn pass(&mut self, mark: Micros, time: usize, ready: &mut VecDeque<Batch>) -> Result<()> {
+        let mut remaining = Vec::new();
         for batch in std::mem::take(&mut self.arrived) {
             let times = event_times(batch.column(time))?;
-            let (gone, stay): (Vec<u32>, Vec<u32>) =
+            let (due, pending): (Vec<u32>, Vec<u32>) =
                 (0..times.len() as u32).partition(|row| times[*row as usize] < mark);
-            match (gone.is_empty(), stay.is_empty()) {
-                (_, true) => leaving.push_back(batch),
-                (true, false) => staying.push(batch),
+            match (due.is_empty(), pending.is_empty()) {
+                (_, true) => ready.push_back(batch),
+                (true, false) => remaining.push(batch),
                 (false, false) => {
-                    leaving.push_back(take_rows(&batch, gone)?);
-                    staying.push(take_rows(&batch, stay)?);
+                    ready.push_back(take_rows(&batch, due)?);
+                    remaining.push(take_rows(&batch, pending)?);
                 }
             }
         }
         for run in &mut self.runs {
-            let (gone, rows) = (run.times.partition_point(|time| *time < mark), run.rows.num_rows());
-            if gone == 0 {
+            let (due, rows) = (run.times.partition_point(|time| *time < mark), run.rows.num_rows());
+            if due == 0 {
                 continue;
             }
-            leaving.push_back(run.rows.slice(0, gone));
-            *run = Run { times: run.times.slice(gone, rows - gone), rows: run.rows.slice(gone, rows - gone), ..*run };
+            ready.push_back(run.rows.slice(0, due));
+            *run = Run { times: run.times.slice(due, rows - due), rows: run.rows.slice(due, rows - due), ..*run };
             // copies the rest, so that a few rows do not keep the memory of many
-            if rows - gone < run.made / 2 {
+            if rows - due < run.made / 2 {
                 *run =
                     Run::new(&[std::mem::replace(&mut run.rows, Batch::new_empty(Arc::new(Schema::empty())))], time)?;
             }
         }
         self.runs.retain(|run| run.rows.num_rows() > 0);
-        if !staying.is_empty() {
-            self.runs.push(Run::new(&staying, time)?);
+        if !remaining.is_empty() {
+            self.runs.push(Run::new(&remaining, time)?);
         }
         while let [.., older, newer] = self.runs.as_slice()
             && older.rows.num_rows() < 2 * newer.rows.num_rows()

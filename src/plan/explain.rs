@@ -2,9 +2,9 @@
 
 use super::unbounded_source;
 use super::{
-    Action, Aggregation, AsOf, ChangeMode, Emit, Grouping, Input, JoinScope, JoinStep, Keeping, Lateness, LookupStep,
-    Plan, PresentEpochs, Ranking, ReduceStep, Reduction, Route, Settling, SinkStep, SortColumn, Stage, Step, StepId,
-    Tick, Transform, Ttl, describe_sessions, describe_windows,
+    Action, Aggregation, AsOf, ChangeMode, CollectionInputStep, Emit, Grouping, Input, JoinScope, JoinStep, Lateness,
+    LookupStep, NetChangesStep, Plan, PresentEpochs, Ranking, ReduceStep, Reduction, Route, SinkStep, SortColumn,
+    Stage, Step, StepId, Tick, Transform, Ttl, describe_sessions, describe_windows,
 };
 use crate::batch::{format_bytes, type_name};
 use crate::connector::{Asking, Delivery, Gives};
@@ -45,9 +45,9 @@ impl Plan {
         if seen {
             return;
         }
-        let stem = if step.inputs.is_empty() { "   " } else { "│  " };
+        let indent = if step.inputs.is_empty() { "   " } else { "│  " };
         for line in self.details(id) {
-            writeln!(text, "{rest}{stem}  {line}").expect(INFALLIBLE);
+            writeln!(text, "{rest}{indent}  {line}").expect(INFALLIBLE);
         }
         for (position, input) in step.inputs.iter().enumerate() {
             let last = position + 1 == step.inputs.len();
@@ -88,7 +88,7 @@ impl Plan {
     /// The lines below a step's name.
     fn details(&self, id: StepId) -> Vec<String> {
         let step = &self.steps[id];
-        let mut lines = self.does(id);
+        let mut lines = self.operator_lines(id);
         if let Action::Sink(sink) = &step.action {
             let (promise, why) = self.delivery(sink);
             lines.push(format!("delivery {promise}: {why}"));
@@ -107,7 +107,7 @@ impl Plan {
     }
 
     /// Description of a step's operator, with one line for each stage.
-    fn does(&self, id: StepId) -> Vec<String> {
+    fn operator_lines(&self, id: StepId) -> Vec<String> {
         let step = &self.steps[id];
         match &step.action {
             Action::Source(source) => {
@@ -138,7 +138,7 @@ impl Plan {
             Action::Match(spec) => vec![spec.to_string()],
             Action::Rank(ranking) => ranking_text(ranking, &step.schema),
             Action::Top(top) => first_text(&top.keys, &top.order, top.skip, Some(top.limit), &step.schema),
-            Action::CollectionInput(keeping) => keeping_text(keeping, &step.schema),
+            Action::CollectionInput(input_spec) => retention_text(input_spec, &step.schema),
             Action::EmitAtEnd | Action::Consolidate => Vec::new(),
             Action::EmitOnClose(_) => vec!["rows that are there when their window closes".into()],
             Action::Round => vec!["the rows of the round before".into()],
@@ -146,14 +146,14 @@ impl Plan {
                 vec!["each row once, round by round until there are no new ones".into()]
             }
             Action::Recurse { .. } => vec!["round by round until there are no new rows".into()],
-            Action::Reduce(reducing) => reducing_text(reducing, &self.steps[step.inputs[0].from].schema),
+            Action::Reduce(reduce_spec) => reduce_text(reduce_spec, &self.steps[step.inputs[0].from].schema),
             Action::Upsert { key, every } => {
                 let rows = if *every { "every new row" } else { "newest row" };
                 vec![format!("{rows} of each {}", names(&step.schema, key))]
             }
-            Action::NetChanges(Settling { key, says }) => {
+            Action::NetChanges(NetChangesStep { key, mode }) => {
                 let key = names(&step.schema, key);
-                vec![match says {
+                vec![match mode {
                     ChangeMode::Changes => format!("changes of an epoch by {key}, without those that cancel out"),
                     ChangeMode::Newest => format!("what an epoch leaves of each {key}: its row, or that it has none"),
                 }]
@@ -161,7 +161,7 @@ impl Plan {
             Action::Join(join) => {
                 let schemas: Vec<&Schema> =
                     step.inputs.iter().map(|input| self.steps[input.from].schema.as_ref()).collect();
-                joining_text(join, &schemas)
+                join_text(join, &schemas)
             }
             Action::Lookup(lookup) => lookup_text(lookup, &self.steps[step.inputs[0].from].schema),
             Action::Sink(sink) => vec![format!("connector {}", sink.connector)],
@@ -230,7 +230,7 @@ impl Plan {
                 Grouping::Updating => "by keys".into(),
             },
             Action::Custom(_) => "its own".into(),
-            Action::CollectionInput(keeping) => self.kept_text(id, keeping),
+            Action::CollectionInput(input_spec) => self.kept_text(id, input_spec),
             Action::Reduce(_) => self.index_text(id),
             Action::Recurse { .. } => "indexes of its input and of all rows that it finds".into(),
             Action::EmitAtEnd => "by rows of its input until the input ends".into(),
@@ -283,9 +283,9 @@ impl Plan {
     }
 
     /// Bound on the rows that are retained for collections.
-    fn kept_text(&self, id: StepId, keeping: &Keeping) -> String {
-        match keeping.ttl {
-            None if keeping.there == PresentEpochs::Own => "rows of one epoch".into(),
+    fn kept_text(&self, id: StepId, input_spec: &CollectionInputStep) -> String {
+        match input_spec.ttl {
+            None if input_spec.presence == PresentEpochs::Own => "rows of one epoch".into(),
             Some(ttl) => {
                 let keep = Duration::from_micros(ttl.keep.unsigned_abs());
                 let tables = self.watermark_tables(id).join(", ");
@@ -300,7 +300,7 @@ impl Plan {
     fn held_text(&self, id: StepId) -> String {
         let from = self.steps[id].inputs[0].from;
         let bound = match &self.steps[from].action {
-            Action::CollectionInput(Keeping { ttl: Some(ttl), .. }) => {
+            Action::CollectionInput(CollectionInputStep { ttl: Some(ttl), .. }) => {
                 let keep = Duration::from_micros(ttl.keep.unsigned_abs());
                 format!("the rows of the last {} by event time", humantime::format_duration(keep))
             }
@@ -346,11 +346,11 @@ impl Plan {
     pub fn explain_json(&self) -> Value {
         let steps: Vec<Value> = self.steps.iter().enumerate().map(|(id, step)| self.step_json(id, step)).collect();
         let fingerprint = blake3::Hash::from_bytes(self.fingerprint()).to_hex().to_string();
-        let mut explained = json!({ "pipeline": self.settings.name, "fingerprint": fingerprint, "steps": steps });
+        let mut description = json!({ "pipeline": self.settings.name, "fingerprint": fingerprint, "steps": steps });
         if !self.notes.is_empty() {
-            explained["notes"] = json!(self.notes);
+            description["notes"] = json!(self.notes);
         }
-        explained
+        description
     }
 
     fn step_json(&self, id: StepId, step: &Step) -> Value {
@@ -366,11 +366,11 @@ impl Plan {
         let columns = step.schema.fields().iter().map(|field| {
             json!({ "name": field.name(), "type": type_name(field.data_type()), "nullable": field.is_nullable() })
         });
-        let mut explained = json!({
+        let mut description = json!({
             "id": id,
             "name": step.name,
             "kind": kind(&step.action),
-            "does": self.does(id),
+            "does": self.operator_lines(id),
             "inputs": inputs.collect::<Vec<_>>(),
             "columns": columns.collect::<Vec<_>>(),
             "key": self.key_names(id),
@@ -381,9 +381,9 @@ impl Plan {
         });
         if let Action::Sink(sink) = &step.action {
             let (promise, why) = self.delivery(sink);
-            explained["delivery"] = json!({ "promise": promise, "why": why });
+            description["delivery"] = json!({ "promise": promise, "why": why });
         }
-        explained
+        description
     }
 
     /// The plan as a Mermaid flowchart, rows flowing down.
@@ -556,30 +556,30 @@ fn sorts_text(order: &[SortColumn], schema: &Schema) -> String {
     sorts.collect::<Vec<_>>().join(", ")
 }
 
-fn keeping_text(keeping: &Keeping, schema: &Schema) -> Vec<String> {
-    let Some(Ttl { time, keep, admit }) = keeping.ttl else { return Vec::new() };
+fn retention_text(input_spec: &CollectionInputStep, schema: &Schema) -> Vec<String> {
+    let Some(Ttl { time, keep, admit }) = input_spec.ttl else { return Vec::new() };
     let span = |micros: Micros| humantime::format_duration(Duration::from_micros(micros.unsigned_abs())).to_string();
     let (of, keep) = (schema.field(time).name(), span(keep));
-    let mut text = match keeping.there {
+    let mut text = match input_spec.presence {
         PresentEpochs::Before | PresentEpochs::Through => format!("rows of the last {keep} by {of}"),
         PresentEpochs::Last => format!("rows whose {of} is {keep} behind"),
         PresentEpochs::Own => "rows of one epoch".into(),
     };
-    if keeping.ttl.is_some_and(|ttl| admit < ttl.keep) {
+    if input_spec.ttl.is_some_and(|ttl| admit < ttl.keep) {
         text.push_str(&format!(", but for those that come {} late", span(admit)));
     }
     vec![text]
 }
 
-fn reducing_text(reducing: &ReduceStep, schema: &Schema) -> Vec<String> {
-    let mut lines: Vec<String> = keys_text(&reducing.keys, schema).into_iter().collect();
-    match &reducing.reduction {
+fn reduce_text(reduce_spec: &ReduceStep, schema: &Schema) -> Vec<String> {
+    let mut lines: Vec<String> = keys_text(&reduce_spec.keys, schema).into_iter().collect();
+    match &reduce_spec.reduction {
         Reduction::Aggregate(spec) => {
             let calls: Vec<String> = spec.calls.iter().map(ToString::to_string).collect();
             lines.push(format!("calls {}, over all rows of a key", calls.join(", ")));
         }
         Reduction::First { order, skip, limit, .. } => {
-            return first_text(&reducing.keys, order, *skip, *limit, schema);
+            return first_text(&reduce_spec.keys, order, *skip, *limit, schema);
         }
         Reduction::Over { calls, .. } => lines.extend(calls.iter().map(ToString::to_string)),
     }
@@ -614,7 +614,7 @@ fn ranking_text(ranking: &Ranking, schema: &Schema) -> Vec<String> {
     lines
 }
 
-fn joining_text(join: &JoinStep, schemas: &[&Schema]) -> Vec<String> {
+fn join_text(join: &JoinStep, schemas: &[&Schema]) -> Vec<String> {
     let name = |side: usize, column: usize| schemas[side].field(column).name().as_str();
     let [left, right] = &join.sides;
     let keys: Vec<String> = left

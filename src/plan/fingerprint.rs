@@ -3,7 +3,10 @@
 //! Stored state is matched with its step by these texts, too. So the `Debug` text of everything that is written with `{:?}` must not
 //! change.
 
-use super::{Action, Aggregation, Plan, Reduction, Settings, Stage, Step, Transform};
+use super::{
+    Action, Aggregation, CollectionInputStep, NetChangesStep, Plan, Reduction, Settings, Stage, Step, TopStep,
+    Transform,
+};
 use crate::connector::Gives;
 use std::fmt::{self, Write};
 
@@ -51,6 +54,7 @@ pub(super) fn fields(schema: &arrow::datatypes::Schema, out: &mut impl Write) ->
         .try_for_each(|f| writeln!(out, "  column {:?} {} {}", f.name(), f.data_type(), f.is_nullable()))
 }
 
+/// Writes the canonical text of a step's operator. Its labels are part of the stored format, and need not match the names in the code.
 pub(super) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
     match &step.action {
         Action::Source(source) => {
@@ -72,15 +76,17 @@ pub(super) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
         Action::Transform(stages) => stages.iter().try_for_each(|part| stage(part, out)),
         Action::PreAggregate(spec) => aggregation("partial results", spec, out),
         Action::Aggregate(spec) => aggregation("results", spec, out),
-        Action::CollectionInput(keeping) => writeln!(out, "  {keeping:?}"),
+        Action::CollectionInput(CollectionInputStep { ttl, presence, extra_sources }) => {
+            writeln!(out, "  Keeping {{ ttl: {ttl:?}, there: {presence:?}, beside: {extra_sources:?} }}")
+        }
         Action::EmitAtEnd => writeln!(out, "  standing"),
         Action::EmitOnClose(windows) => writeln!(out, "  closing {windows:?}"),
         Action::Consolidate => writeln!(out, "  consolidate"),
         Action::Round => writeln!(out, "  round"),
         Action::Recurse { round, distinct } => writeln!(out, "  recurse {round} distinct {distinct}"),
-        Action::Reduce(reducing) => {
-            writeln!(out, "  reduce by {:?}", reducing.keys)?;
-            match &reducing.reduction {
+        Action::Reduce(reduce_spec) => {
+            writeln!(out, "  reduce by {:?}", reduce_spec.keys)?;
+            match &reduce_spec.reduction {
                 Reduction::Aggregate(spec) => aggregation("results", spec, out),
                 Reduction::First { order, skip, limit, numbered } => {
                     writeln!(out, "  first {order:?} {skip} {limit:?} {numbered}")
@@ -94,7 +100,13 @@ pub(super) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
         Action::Custom(operator) => writeln!(out, "  operator {:?}", operator.name()),
         Action::Match(spec) => writeln!(out, "  {spec:#}"),
         Action::Rank(ranking) => writeln!(out, "  {ranking:?}"),
-        Action::Top(top) => writeln!(out, "  {top:?}"),
+        Action::Top(top) => {
+            let TopStep { keys, order, skip, limit, numbered } = top.as_ref();
+            writeln!(
+                out,
+                "  Topping {{ keys: {keys:?}, order: {order:?}, skip: {skip}, limit: {limit}, numbered: {numbered} }}"
+            )
+        }
         Action::Join(join) => {
             writeln!(out, "  {:?} {:?} {:?} {}", join.kind, join.scope, join.sides, join.nulls_equal)?;
             join.condition
@@ -115,7 +127,9 @@ pub(super) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
         }
         Action::LateRows { lateness, sources } => writeln!(out, "  late rows {lateness:?} of {sources:?}"),
         Action::Upsert { key, every } => writeln!(out, "  upsert {key:?} every {every}"),
-        Action::NetChanges(settling) => writeln!(out, "  {settling:?}"),
+        Action::NetChanges(NetChangesStep { key, mode }) => {
+            writeln!(out, "  Settling {{ key: {key:?}, says: {mode:?} }}")
+        }
         Action::Union => writeln!(out, "  union"),
         Action::View(name) => writeln!(out, "  view {name:?}"),
         Action::DeadLetters => writeln!(out, "  dead letters"),

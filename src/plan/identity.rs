@@ -25,7 +25,7 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 /// Prefixes of the names of steps that retain rows. The name of the step that they read follows.
-const VERBS: [&str; 2] = ["keep ", "wait with "];
+const NAME_PREFIXES: [&str; 2] = ["keep ", "wait with "];
 
 /// Description of a step's state, to be compared with those in a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,8 +101,8 @@ impl Plan {
                 }
             }
             // other steps, and the watermarks that this one follows because of them, do not affect its identity
-            Action::CollectionInput(keeping) => {
-                written(writeln!(text, "  keep {:?} {:?}", keeping.ttl, keeping.there));
+            Action::CollectionInput(input_spec) => {
+                written(writeln!(text, "  keep {:?} {:?}", input_spec.ttl, input_spec.presence));
                 self.columns_around(step, &mut text);
             }
             _ => {
@@ -134,7 +134,7 @@ impl Plan {
                 (action, inputs) => {
                     let mut text = match action {
                         Action::Source(source) => format!("source {}", source.table),
-                        _ => unnumbered(&step.name).to_owned(),
+                        _ => without_suffix(&step.name).to_owned(),
                     };
                     inputs.iter().for_each(|input| text.push_str(&format!(" {}", input.digest())));
                     Lineage(text)
@@ -201,7 +201,7 @@ fn read_by(spec: &Aggregation) -> Result<BTreeSet<usize>> {
 fn moved(spec: &Aggregation, to: &dyn Fn(usize) -> usize) -> Result<Aggregation> {
     let column = |place: usize, name: &str| Expr::column(name, to(place));
     let keys = spec.keys.iter().map(|(key, field)| Ok((key.replace_columns(column)?, Arc::clone(field))));
-    let calls = spec.calls.iter().map(|call| call.shown_over(column));
+    let calls = spec.calls.iter().map(|call| call.with_display_columns(column));
     let grouping = match spec.grouping {
         Grouping::Windowed { time, windows } => Grouping::Windowed { time: to(time), windows },
         Grouping::Attached { start, end } => Grouping::Attached { start: to(start), end: to(end) },
@@ -221,7 +221,7 @@ fn digest(text: &str) -> String {
 }
 
 /// `count by word` for `count by word #2`.
-fn unnumbered(name: &str) -> &str {
+fn without_suffix(name: &str) -> &str {
     match name.rsplit_once(" #") {
         Some((name, number)) if number.bytes().all(|digit| digit.is_ascii_digit()) => name,
         _ => name,
@@ -282,21 +282,22 @@ impl Identity {
         }
         let stored: Vec<(String, String)> =
             columns.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-        let there = |column: &StateColumn| stored.iter().find(|(name, _)| *name == column.name);
-        let same = |column: &StateColumn| there(column).is_none_or(|(_, data_type)| *data_type == column.data_type);
+        let find_stored = |column: &StateColumn| stored.iter().find(|(name, _)| *name == column.name);
+        let same =
+            |column: &StateColumn| find_stored(column).is_none_or(|(_, data_type)| *data_type == column.data_type);
         let takes = state == Some(self.state.as_str()) && self.columns.iter().all(same);
-        takes.then(|| self.columns.iter().filter(|column| there(column).is_none()).collect())
+        takes.then(|| self.columns.iter().filter(|column| find_stored(column).is_none()).collect())
     }
 
     /// True if a step that was called `name` may be this one, judging by names alone.
     pub fn may_be(&self, name: &str) -> bool {
-        let name = unnumbered(name);
-        name == unnumbered(&self.name) || self.direct_name.as_deref() == Some(name)
+        let name = without_suffix(name);
+        name == without_suffix(&self.name) || self.direct_name.as_deref() == Some(name)
     }
 
     /// True if both this step and the one called `name` retain rows: such steps are named after the one that they read.
     pub fn keeps_like(&self, name: &str) -> bool {
-        VERBS.iter().any(|verb| self.name.starts_with(verb) && name.starts_with(verb))
+        NAME_PREFIXES.iter().any(|verb| self.name.starts_with(verb) && name.starts_with(verb))
     }
 }
 
@@ -305,13 +306,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_of_names_say_nothing() {
-        assert_eq!(unnumbered("count by word #12"), "count by word");
-        assert_eq!(unnumbered("count by #word"), "count by #word");
+    fn name_suffixes_are_ignored() {
+        assert_eq!(without_suffix("count by word #12"), "count by word");
+        assert_eq!(without_suffix("count by #word"), "count by #word");
     }
 
     #[test]
-    fn a_column_that_nobody_read_before_is_new() {
+    fn previously_unused_column_is_new() {
         let column = |name: &str, nullable| StateColumn { name: name.into(), data_type: "Int64".into(), nullable };
         let identity = |columns: Vec<StateColumn>| Identity { columns, ..Identity::of("newest rows of t", "1-x") };
         let stored = identity(vec![column("id", false), column("a", true)]).stored();

@@ -1,8 +1,8 @@
 //! Unique keys of a step's rows, and whether they fit the PRIMARY KEY of a sink.
 
 use super::{
-    Action, ChangeMode, Emit, Input, JoinKind, JoinScope, JoinStep, OutputColumn, Plan, Reduction, Route, Settling,
-    SinkStep, Stage, Step, StepId, Transform,
+    Action, ChangeMode, Emit, Input, JoinKind, JoinScope, JoinStep, NetChangesStep, OutputColumn, Plan, Reduction,
+    Route, SinkStep, Stage, Step, StepId, Transform,
 };
 use crate::connector::{Changes, Sink};
 use crate::error::{Error, Result};
@@ -10,17 +10,17 @@ use crate::expr::Expr;
 
 /// The consolidation that the changelog of step `id` needs before `sink`, which has the PRIMARY KEY `primary`, can take it. None if it
 /// needs none.
-pub fn net_changes_for(steps: &[Step], id: StepId, sink: &dyn Sink, primary: &[usize]) -> Option<Settling> {
+pub fn net_changes_for(steps: &[Step], id: StepId, sink: &dyn Sink, primary: &[usize]) -> Option<NetChangesStep> {
     let replaced =
         || whole(unique_keys(steps, id)).iter().any(|key| same(key, primary)) && drops_keys(steps, id).is_none();
-    let says = match sink.changes() {
+    let mode = match sink.changes() {
         _ if steps[id].emit != Emit::Updating || primary.is_empty() => None,
         Changes::Paired => Some(ChangeMode::Changes),
         // if no key can lose its row, insertions that replace each other are enough
         Changes::Keyed if !replaced() => Some(ChangeMode::Newest),
         _ => None,
     };
-    says.map(|says| Settling { key: primary.to_vec(), says })
+    mode.map(|mode| NetChangesStep { key: primary.to_vec(), mode })
 }
 
 fn same(key: &[usize], primary: &[usize]) -> bool {
@@ -50,11 +50,11 @@ fn unique_keys(steps: &[Step], id: StepId) -> Vec<Key> {
         Action::NetChanges(_) | Action::CollectionInput(_) | Action::Consolidate | Action::EmitAtEnd => of_input(),
         // a row may lie in several windows
         Action::EmitOnClose(_) => Vec::new(),
-        Action::Reduce(reducing) => match reducing.reduction {
-            Reduction::Aggregate(_) => vec![(0..reducing.keys.len()).map(Some).collect()],
-            Reduction::First { limit: Some(1), skip: 0, .. } => [all(&reducing.keys), of_input()].concat(),
+        Action::Reduce(reduce_spec) => match reduce_spec.reduction {
+            Reduction::Aggregate(_) => vec![(0..reduce_spec.keys.len()).map(Some).collect()],
+            Reduction::First { limit: Some(1), skip: 0, .. } => [all(&reduce_spec.keys), of_input()].concat(),
             Reduction::First { numbered, .. } => {
-                of_input().into_iter().chain(numbered_key(step, &reducing.keys, numbered)).collect()
+                of_input().into_iter().chain(numbered_key(step, &reduce_spec.keys, numbered)).collect()
             }
             Reduction::Over { .. } => of_input(),
         },
@@ -194,7 +194,7 @@ impl Plan {
             _ => input,
         };
         let primary = match (&self.steps[*from].action, route) {
-            (Action::NetChanges(Settling { key, .. }), _) | (_, Route::Key(key)) => key,
+            (Action::NetChanges(NetChangesStep { key, .. }), _) | (_, Route::Key(key)) => key,
             _ => return Ok(()),
         };
         if self.steps[*from].emit != Emit::Updating {
@@ -246,7 +246,9 @@ impl Plan {
     fn sources_of_groups(&self, id: StepId) -> bool {
         match &self.steps[id] {
             Step { action: Action::Aggregate(_), .. } => true,
-            Step { action: Action::Reduce(reducing), .. } => matches!(reducing.reduction, Reduction::Aggregate(_)),
+            Step { action: Action::Reduce(reduce_spec), .. } => {
+                matches!(reduce_spec.reduction, Reduction::Aggregate(_))
+            }
             Step { action: Action::Transform(_) | Action::NetChanges(_) | Action::Consolidate, inputs, .. } => {
                 inputs.iter().any(|input| self.sources_of_groups(input.from))
             }

@@ -24,7 +24,7 @@ pub struct Ranking {
 ///
 /// Columns are indexes into the input, and all of them stay. Rows that are equal in `order` are ordered by all their columns.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Topping {
+pub struct TopStep {
     /// Key columns. If empty, all rows have the same key.
     pub keys: Vec<usize>,
     /// The sort order.
@@ -37,7 +37,7 @@ pub struct Topping {
     pub numbered: bool,
 }
 
-impl Topping {
+impl TopStep {
     /// Number of rows that are retained for each key.
     pub fn kept(&self) -> usize {
         self.skip.saturating_add(self.limit)
@@ -57,12 +57,12 @@ pub struct SortColumn {
 
 /// Columns by which rows of `width` columns are compared: those of `order`, then all others but those of `key`.
 pub fn compared(order: &[SortColumn], width: usize, key: &[usize]) -> Vec<(usize, SortOptions)> {
-    let asked = order
+    let explicit = order
         .iter()
         .map(|sort| (sort.column, SortOptions { descending: sort.descending, nulls_first: sort.nulls_first }));
     let mut compared: Vec<(usize, SortOptions)> = Vec::new();
-    for (column, options) in asked.chain((0..width).map(|column| (column, SortOptions::default()))) {
-        if !key.contains(&column) && compared.iter().all(|(there, _)| *there != column) {
+    for (column, options) in explicit.chain((0..width).map(|column| (column, SortOptions::default()))) {
+        if !key.contains(&column) && compared.iter().all(|(existing, _)| *existing != column) {
             compared.push((column, options));
         }
     }

@@ -23,7 +23,7 @@ use crate::operator::transform::with_weight;
 use crate::operator::updating::UpdatingAggregate;
 use crate::operator::upsert::Upsert;
 use crate::operator::{MultiInputOperator, OneInput, Operator};
-use crate::plan::{Action, Emit, Grouping, JoinScope, Keeping, Plan, PresentEpochs, Route, Step, StepId};
+use crate::plan::{Action, CollectionInputStep, Emit, Grouping, JoinScope, Plan, PresentEpochs, Route, Step, StepId};
 use arrow::datatypes::SchemaRef;
 use std::sync::Arc;
 
@@ -104,10 +104,10 @@ pub fn operator_of(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Re
             let from = &plan.steps[step.inputs[0].from];
             let (updating, by) = (from.emit == Emit::Updating, routed_by(step));
             let operator: Box<dyn Operator> = match keeping {
-                Keeping { there: PresentEpochs::Last, ttl: Some(ttl), .. } => {
+                CollectionInputStep { presence: PresentEpochs::Last, ttl: Some(ttl), .. } => {
                     Box::new(Expire::new(&from.schema, by, *ttl))
                 }
-                Keeping { there: PresentEpochs::Own, .. } => Box::new(Passing::new(&step.schema, by)),
+                CollectionInputStep { presence: PresentEpochs::Own, .. } => Box::new(Passing::new(&step.schema, by)),
                 keeping => Box::new(CollectionInput::new(&from.schema, updating, by, keeping)),
             };
             one(operator, input(0))

@@ -36,7 +36,7 @@ mod windows;
 
 use crate::connector::{self, CONNECTOR, Connectors};
 use crate::error::{Error, Result};
-use crate::plan::{Action, Emit, Input, Keeping, Plan, Settings, Step, StepId};
+use crate::plan::{Action, CollectionInputStep, Emit, Input, Plan, Settings, Step, StepId};
 use crate::sql::names::custom::CustomCall;
 use crate::sql::names::hints::StateTtl;
 use crate::sql::names::match_recognize::MatchRows;
@@ -169,7 +169,7 @@ pub(super) struct Planner<'a> {
     /// Parts that are lowered already, by whether their aggregates emit only at the end of the input, and by their window options.
     lowered: HashMap<(LogicalPlan, bool, WindowOptions), Stream>,
     /// The steps that keep rows for collections, by input step, retention and watermark lag.
-    collection_inputs: HashMap<(StepId, Keeping, Micros), StepId>,
+    collection_inputs: HashMap<(StepId, CollectionInputStep, Micros), StepId>,
     /// The recursions that are being lowered, innermost last: name, and the rows of the previous round.
     rounds: Vec<(String, Stream)>,
     /// The window options of the query that is being lowered.
@@ -301,7 +301,7 @@ impl<'a> Planner<'a> {
         let shared = self.uses.get(plan).is_some_and(|uses| *uses > 1);
         let mut stream = self.lower_node(plan, emit_final)?;
         if shared {
-            self.materialise(&mut stream)?;
+            self.materialize(&mut stream)?;
             stream.exclusive = false;
             self.lowered.insert(known, stream.clone());
         }

@@ -66,23 +66,24 @@ impl<'a> Queries<'a> {
 
     /// Plans a query, without optimising it.
     ///
-    /// # Errors Every error that does not follow from another one, as far as they can be told apart: at most [`MISTAKES_MAX`].
+    /// # Errors
+    /// Every error that does not follow from another one, as far as they can be told apart: at most [`ERRORS_MAX`].
     pub fn plan(&self, query: &ast::Query, start: Location) -> Result<LogicalPlan> {
         let mut query = *self.with_rewritten_syntax(query);
         hints::rewrite(&mut query, self.text)?;
-        let mut mistake = match self.planned(&query, start) {
+        let mut failure = match self.planned(&query, start) {
             Ok(plan) => return Ok(plan),
-            Err(mistake) => mistake,
+            Err(failure) => failure,
         };
         let mut found: Vec<Error> = Vec::new();
-        let mut forgotten: Vec<Span> = Vec::new();
+        let mut replaced: Vec<Span> = Vec::new();
         // the query is planned again, with NULL in place of the expression that is wrong
-        for _ in 0..MISTAKES_MAX {
-            let Mistake { error, place, follows } = *mistake;
-            let around = place.and_then(|place| failing_expr::around(&query, place, &forgotten));
+        for _ in 0..ERRORS_MAX {
+            let QueryError { error, place, follows } = *failure;
+            let around = place.and_then(|place| failing_expr::around(&query, place, &replaced));
             let follows = || {
                 follows
-                    || around.is_none_or(|(_, around)| forgotten.iter().any(|gone| failing_expr::holds(around, *gone)))
+                    || around.is_none_or(|(_, around)| replaced.iter().any(|span| failing_expr::holds(around, *span)))
                     || found.iter().any(|other| other.excerpt() == error.excerpt() || other.has_same_message(&error))
             };
             if found.is_empty() || !follows() {
@@ -90,10 +91,10 @@ impl<'a> Queries<'a> {
             }
             let Some((part, place)) = around else { break };
             failing_expr::replace_with_null(&mut query, part);
-            forgotten.push(place);
-            mistake = match self.planned(&query, start) {
+            replaced.push(place);
+            failure = match self.planned(&query, start) {
                 Ok(_) => break,
-                Err(mistake) => mistake,
+                Err(failure) => failure,
             };
         }
         Err(Error::join(found).expect("the first mistake is among them"))
@@ -113,19 +114,19 @@ impl<'a> Queries<'a> {
     }
 
     /// Plans `query`, up to the first error.
-    fn planned(&self, query: &ast::Query, start: Location) -> Result<LogicalPlan, Box<Mistake>> {
+    fn planned(&self, query: &ast::Query, start: Location) -> Result<LogicalPlan, Box<QueryError>> {
         if let Some((error, span)) = refuse::refuse(query, self.catalog, self.text) {
             let error = self.text.error_over(error, span);
-            return Err(Box::new(Mistake { error, place: Some(span), follows: false }));
+            return Err(Box::new(QueryError { error, place: Some(span), follows: false }));
         }
         let plan = self.logical(query);
         // the optimiser checks types: an error in them belongs to this query, not to one that reads it
-        let plan = plan.and_then(|plan| self.optimise(plan.clone()).map(|_| plan));
+        let plan = plan.and_then(|plan| self.optimize(plan.clone()).map(|_| plan));
         plan.map_err(|error| {
             let place = self.place_of(&error, query);
             let follows = follows_from_null(&error);
             let error = self.text.datafusion_error(error, place.unwrap_or(Span::new(start, start)));
-            Box::new(Mistake { error, place, follows })
+            Box::new(QueryError { error, place, follows })
         })
     }
 
@@ -177,42 +178,42 @@ impl<'a> Queries<'a> {
     /// The place that DataFusion names for an error in `query`, else that of the expression that causes it.
     fn place_of(&self, error: &DataFusionError, query: &ast::Query) -> Option<Span> {
         let fails = |query: &ast::Query| {
-            let plan = self.logical(query).and_then(|plan| self.optimise(plan));
+            let plan = self.logical(query).and_then(|plan| self.optimize(plan));
             plan.is_err_and(|other| other.to_string() == error.to_string())
         };
         rephrase::known_span(error).or_else(|| failing_expr::find_failing(query, fails))
     }
 
     /// Coerces types in `plan` and optimises it.
-    pub fn optimise(&self, plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
-        optimizer::optimised(plan, self.catalog.options())
+    pub fn optimize(&self, plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
+        optimizer::optimized(plan, self.catalog.options())
     }
 }
 
 /// Limit of errors that are reported for one query.
-const MISTAKES_MAX: usize = 10;
+const ERRORS_MAX: usize = 10;
 
 /// An error in a query.
-struct Mistake {
+struct QueryError {
     error: Error,
     place: Option<Span>,
-    /// True if it may only follow from the NULL that has replaced an earlier error.
+    /// True if it may only follow from the NULL that has replaced an invalid expression.
     follows: bool,
 }
 
-/// True if DataFusion's error may be due to a NULL that has replaced an earlier error.
+/// True if DataFusion's error may be due to a NULL that has replaced an invalid expression.
 fn follows_from_null(error: &DataFusionError) -> bool {
     match error.find_root() {
         DataFusionError::SchemaError(error, _) => match error.as_ref() {
             // a query in FROM may have lost this column to a NULL; a name that is like a known one is a misspelling
             SchemaError::FieldNotFound { field, valid_fields } => {
-                let nameless = |other: &&Column| other.name() == "NULL";
-                let mut nameless = valid_fields.iter().filter(nameless);
+                let unnamed = |other: &&Column| other.name() == "NULL";
+                let mut unnamed = valid_fields.iter().filter(unnamed);
                 match &field.relation {
-                    Some(_) => nameless.any(|other| other.relation == field.relation),
+                    Some(_) => unnamed.any(|other| other.relation == field.relation),
                     None => {
                         let known = valid_fields.iter().map(|other| other.name()).filter(|name| *name != "NULL");
-                        nameless.next().is_some() && nearest(field.name(), known).is_none()
+                        unnamed.next().is_some() && nearest(field.name(), known).is_none()
                     }
                 }
             }

@@ -4,7 +4,7 @@
 //! plan is that of the same statements in SQL.
 
 use super::describe::tables::{Facts, Relation, RelationKind, note_uses, view_relation};
-use super::phrase::{Phrase, Sentence};
+use super::fragment::{Fragment, QueryBuilder};
 use super::planner::Query;
 use super::session::Session;
 use super::text::create_table::{ColumnKind, ColumnText, CreateTable, parse_element};
@@ -13,7 +13,7 @@ use super::text::nesting::{parser, with_stack};
 use super::text::parts::Failure;
 use super::text::place::Text;
 use super::text::tokens::rewrite;
-use super::text::{CreateView, EmitClause, Ending, Insert, settings};
+use super::text::{CreateView, EmitClause, Insert, TrailingClauses, settings};
 use crate::connector::{Connectors, OptionText};
 use crate::error::{Error, Result, nearest};
 use crate::format::declared::DeclaredField;
@@ -24,7 +24,7 @@ use sqlparser::ast::Ident;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The values of `emit` in [`EndingWords`].
+/// The values of `emit` in [`TrailingClauseText`].
 const EMITS: [(&str, EmitClause); 3] =
     [("final", EmitClause::Final), ("changes", EmitClause::Changes), ("on_window_close", EmitClause::OnWindowClose)];
 
@@ -32,7 +32,7 @@ const EMITS: [(&str, EmitClause); 3] =
 #[derive(Debug, Clone)]
 pub enum Columns {
     /// Declared columns, by name and in order.
-    Declared(Vec<(Phrase, Column)>),
+    Declared(Vec<(Fragment, Column)>),
     /// The columns of an Arrow schema, for rows that exist already.
     Like(SchemaRef),
 }
@@ -41,24 +41,24 @@ pub enum Columns {
 #[derive(Debug, Clone)]
 pub enum Column {
     /// A column of the records: its type, perhaps followed by `NOT NULL` and the like.
-    Typed(Phrase),
+    Typed(Fragment),
     /// An expression over the other columns of the row.
-    Computed(Phrase),
+    Computed(Fragment),
 }
 
 /// The parts of a table's declaration.
 #[derive(Debug, Clone)]
 pub struct Table {
     /// Name of the table.
-    pub name: Phrase,
+    pub name: Fragment,
     /// Columns of the table.
     pub columns: Columns,
     /// The event-time column and the expression of its watermark.
-    pub watermark: Option<(Phrase, Phrase)>,
+    pub watermark: Option<(Fragment, Fragment)>,
     /// The columns of its primary key.
-    pub primary_key: Vec<Phrase>,
+    pub primary_key: Vec<Fragment>,
     /// Options of the table, `connector` included.
-    pub options: Vec<(Phrase, Phrase)>,
+    pub options: Vec<(Fragment, Fragment)>,
 }
 
 /// The relations of a pipeline that have been declared so far.
@@ -84,7 +84,7 @@ impl<'a> Relations<'a> {
     }
 
     /// Changes setting `setting`, as `SET` does. `name` is its name in the definition, for errors.
-    pub fn set(&mut self, setting: &str, name: &Phrase, value: &Phrase) -> Result<()> {
+    pub fn set(&mut self, setting: &str, name: &Fragment, value: &Fragment) -> Result<()> {
         let option = option(self.session.text, name, value);
         let mut dialect = self.session.catalog.dialect();
         settings::set(&mut self.session.settings, &mut dialect, setting, option)?;
@@ -100,7 +100,7 @@ impl<'a> Relations<'a> {
     }
 
     /// Refuses an operator that the embedding program has not registered.
-    pub fn operator(&self, call: &Phrase) -> Result<()> {
+    pub fn operator(&self, call: &Fragment) -> Result<()> {
         let name = call.name(self.session.text)?;
         let names = || self.connectors.operators().iter().map(|operator| operator.name());
         if names().any(|known| known.eq_ignore_ascii_case(&name)) {
@@ -117,7 +117,8 @@ impl<'a> Relations<'a> {
 
     /// Declares a table.
     ///
-    /// # Errors All errors that can be told apart.
+    /// # Errors
+    /// All errors that can be told apart.
     pub fn table(&mut self, parts: &Table) -> Result<(), Vec<Error>> {
         let text = self.session.text;
         let mut wrong = Vec::new();
@@ -142,8 +143,8 @@ impl<'a> Relations<'a> {
             Columns::Declared(columns) => {
                 for (name, kind) in columns {
                     keep(element(text, column_words(text, name, kind), &mut table));
-                    if let (Some(column), Ok(spelled)) = (table.columns.last_mut(), name.spelled(text)) {
-                        column.declared.name = spelled;
+                    if let (Some(column), Ok(original_name)) = (table.columns.last_mut(), name.original_name(text)) {
+                        column.declared.name = original_name;
                     }
                 }
             }
@@ -171,7 +172,7 @@ impl<'a> Relations<'a> {
     }
 
     /// Declares a view: a query with a name.
-    pub fn view(&mut self, name: &Phrase, query: Sentence) -> Result<(), Vec<Error>> {
+    pub fn view(&mut self, name: &Fragment, query: QueryBuilder) -> Result<(), Vec<Error>> {
         let query = with_stack(|| query.query())?;
         let one = |error| vec![error];
         let view = CreateView {
@@ -192,10 +193,10 @@ impl<'a> Relations<'a> {
     /// docs/graph.md.
     pub fn insert(
         &mut self,
-        table: &Phrase,
-        columns: &[Phrase],
-        query: Sentence,
-        ending: &EndingWords,
+        table: &Fragment,
+        columns: &[Fragment],
+        query: QueryBuilder,
+        ending: &TrailingClauseText,
     ) -> Result<(), Vec<Error>> {
         let text = self.session.text;
         let one = |error| vec![error];
@@ -230,7 +231,7 @@ impl<'a> Relations<'a> {
     }
 }
 
-fn option(text: Text, name: &Phrase, value: &Phrase) -> OptionText {
+fn option(text: Text, name: &Fragment, value: &Fragment) -> OptionText {
     OptionText { text: value.text().to_owned(), places: Some((text.excerpt(name.span()), text.excerpt(value.span()))) }
 }
 
@@ -253,39 +254,39 @@ fn element(text: Text, words: Result<Vec<TokenWithSpan>>, table: &mut CreateTabl
     }
 }
 
-fn column_words(text: Text, name: &Phrase, kind: &Column) -> Result<Vec<TokenWithSpan>> {
+fn column_words(text: Text, name: &Fragment, kind: &Column) -> Result<Vec<TokenWithSpan>> {
     let mut words = vec![name.word(text)?];
     match kind {
         Column::Typed(data_type) => words.extend(data_type.tokens(text)?),
         Column::Computed(value) => {
-            words.extend(Phrase::at("AS", value.start()).tokens(text)?);
+            words.extend(Fragment::at("AS", value.start()).tokens(text)?);
             words.extend(value.expression_words(text)?);
         }
     }
     Ok(words)
 }
 
-fn watermark_words(text: Text, column: &Phrase, value: &Phrase) -> Result<Vec<TokenWithSpan>> {
-    let mut words = Phrase::at("WATERMARK FOR", column.start()).tokens(text)?;
+fn watermark_words(text: Text, column: &Fragment, value: &Fragment) -> Result<Vec<TokenWithSpan>> {
+    let mut words = Fragment::at("WATERMARK FOR", column.start()).tokens(text)?;
     words.push(column.word(text)?);
-    words.extend(Phrase::at("AS", value.start()).tokens(text)?);
+    words.extend(Fragment::at("AS", value.start()).tokens(text)?);
     words.extend(value.expression_words(text)?);
     Ok(words)
 }
 
 /// The clauses after a query, as text.
 #[derive(Debug, Clone, Default)]
-pub struct EndingWords {
+pub struct TrailingClauseText {
     /// When results are emitted: `final`, `changes` or `on_window_close`.
-    pub emit: Option<Phrase>,
+    pub emit: Option<Fragment>,
     /// Allowed lateness: the time that windows stay open after the watermark has reached their end, such as `10 min`.
-    pub lateness: Option<Phrase>,
+    pub lateness: Option<Fragment>,
     /// The table for rows that come too late for their windows.
-    pub late: Option<Phrase>,
+    pub late: Option<Fragment>,
 }
 
-impl EndingWords {
-    fn read(&self, text: Text) -> Result<Ending> {
+impl TrailingClauseText {
+    fn read(&self, text: Text) -> Result<TrailingClauses> {
         let emit = self.emit.as_ref().map(|emit| Ok((emit_clause(text, emit)?, emit.start().into())));
         let lateness = self.lateness.as_ref().map(|words| {
             let micros = humantime::parse_duration(words.text()).ok().map(|time| time.as_micros());
@@ -296,11 +297,11 @@ impl EndingWords {
             Ok((micros?, words.start().into()))
         });
         let late = self.late.as_ref().map(|late| late.ident(text));
-        Ok(Ending { emit: emit.transpose()?, lateness: lateness.transpose()?, late: late.transpose()? })
+        Ok(TrailingClauses { emit: emit.transpose()?, lateness: lateness.transpose()?, late: late.transpose()? })
     }
 }
 
-fn emit_clause(text: Text, emit: &Phrase) -> Result<EmitClause> {
+fn emit_clause(text: Text, emit: &Fragment) -> Result<EmitClause> {
     let known = EMITS.iter().find(|(name, _)| *name == emit.text());
     known.map(|(_, clause)| *clause).ok_or_else(|| {
         let error =

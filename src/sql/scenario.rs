@@ -104,10 +104,10 @@ pub enum StatementKind {
         /// The source table; None for all of them.
         table: Option<Named>,
         /// The new watermark.
-        to: Moment,
+        to: TimeSpec,
     },
     /// ADVANCE TIME: ends the epoch at a new time of the clock.
-    Time(Moment),
+    Time(TimeSpec),
     /// END: ends the epoch and the input, of one source table or of all.
     End(Option<Named>),
     /// ASSERT CHANGELOG: compares the changes written since the last such assertion.
@@ -120,7 +120,7 @@ pub enum StatementKind {
 
 /// A point in time, absolute or relative to the current one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moment {
+pub enum TimeSpec {
     /// Microseconds since 1970.
     At(Micros),
     /// Microseconds after the current one; above 0.
@@ -206,7 +206,7 @@ fn read(text: Text) -> Result<Scenario> {
     if let Some(error) = Error::join(wrong) {
         return Err(error);
     }
-    if !cases.iter().any(|case| case.statements.iter().any(|deed| deed.kind.asserts())) {
+    if !cases.iter().any(|case| case.statements.iter().any(|statement| statement.kind.asserts())) {
         let error = Error::invalid("nothing is asserted").within(text.name);
         return Err(error.help("add ASSERT TABLE t IS VALUES …, ASSERT CHANGELOG OF t IS VALUES … or ASSERT ERROR"));
     }
@@ -264,7 +264,7 @@ fn settings(text: Text, wrong: &mut Vec<Error>) -> Vec<(String, String)> {
     for statement in statements::parse(text) {
         match statement.kind {
             Kind::Set { key, value } => settings.push((key, value.text)),
-            Kind::Noted(_) => {}
+            Kind::Ignored(_) => {}
             Kind::Wrong(error, _) => wrong.push(error),
             _ => {
                 let error = Error::invalid("the pipeline is in a file of its own, so no part of it stands here");
@@ -350,24 +350,24 @@ impl Found<'_> {
             self.cases.push(Case { name: Some(name), statements: Vec::new() });
             return Ok(());
         }
-        let act = act(text, parser)?;
+        let kind = statement_kind(text, parser)?;
         if self.cases.is_empty() {
             self.cases.push(Case { name: None, statements: Vec::new() });
         }
         let case = self.cases.last_mut().expect("one is there now");
-        case.statements.push(TestStatement { place: text.excerpt(span), kind: act });
+        case.statements.push(TestStatement { place: text.excerpt(span), kind });
         Ok(())
     }
 }
 
-fn act(text: Text, parser: &mut Parser) -> Result<StatementKind, Failure> {
-    let gone = parse_word(parser, "DELETE");
-    if gone || parse_word(parser, "INSERT") {
-        parser.expect_keyword_is(if gone { Keyword::FROM } else { Keyword::INTO })?;
+fn statement_kind(text: Text, parser: &mut Parser) -> Result<StatementKind, Failure> {
+    let is_delete = parse_word(parser, "DELETE");
+    if is_delete || parse_word(parser, "INSERT") {
+        parser.expect_keyword_is(if is_delete { Keyword::FROM } else { Keyword::INTO })?;
         let _ = parser.parse_keyword(Keyword::TABLE);
         let table = named(text, parse_name(text, parser)?);
         let columns = parse_column_names(parser)?.into_iter().map(|column| named(text, column)).collect();
-        return Ok(StatementKind::Insert { table, columns, rows: rows(parser)?, retracted: gone });
+        return Ok(StatementKind::Insert { table, columns, rows: rows(parser)?, retracted: is_delete });
     }
     if parse_word(parser, "TICK") {
         return Ok(StatementKind::Tick);
@@ -378,10 +378,10 @@ fn act(text: Text, parser: &mut Parser) -> Result<StatementKind, Failure> {
     if parse_word(parser, "ADVANCE") {
         if parse_word(parser, "WATERMARK") {
             let table = of_table(text, parser)?;
-            return Ok(StatementKind::Watermark { table, to: moment(text, parser)? });
+            return Ok(StatementKind::Watermark { table, to: time_spec(text, parser)? });
         }
         if parse_word(parser, "TIME") {
-            return Ok(StatementKind::Time(moment(text, parser)?));
+            return Ok(StatementKind::Time(time_spec(text, parser)?));
         }
         return Ok(parser.expected("WATERMARK or TIME", parser.peek_token())?);
     }
@@ -435,7 +435,7 @@ fn written(text: Text, parser: &mut Parser) -> Result<Expected, Failure> {
 }
 
 /// Reads `TO TIMESTAMP '…'` or `BY INTERVAL '…'`.
-fn moment(text: Text, parser: &mut Parser) -> Result<Moment, Failure> {
+fn time_spec(text: Text, parser: &mut Parser) -> Result<TimeSpec, Failure> {
     let to = parse_word(parser, "TO");
     if !to {
         expect(parser, "BY")?;
@@ -447,18 +447,18 @@ fn moment(text: Text, parser: &mut Parser) -> Result<Moment, Failure> {
     let session = Session::with_reads(text, BTreeMap::new(), &connectors);
     let value = session.queries().value(&value, &DFSchema::empty(), at).map_err(Failure::Located)?;
     if to {
-        let moment = match &value {
+        let time_spec = match &value {
             Expr::Literal(value, _) => value.cast_to(&event_time_type()).ok(),
             _ => None,
         };
-        return match moment {
-            Some(ScalarValue::TimestampMicrosecond(Some(micros), _)) => Ok(Moment::At(micros)),
+        return match time_spec {
+            Some(ScalarValue::TimestampMicrosecond(Some(micros), _)) => Ok(TimeSpec::At(micros)),
             _ => Err(wrong("this is not a moment".into(), "write a constant such as TIMESTAMP '2026-01-01 12:00:00'")),
         };
     }
     let help = "write a constant such as INTERVAL '1' MINUTE";
     match interval_micros(&value) {
-        Ok(micros) if micros > 0 => Ok(Moment::After(micros)),
+        Ok(micros) if micros > 0 => Ok(TimeSpec::After(micros)),
         Ok(_) => Err(wrong("time does not go back".into(), help)),
         Err(reason) => Err(wrong(format!("this {reason}"), help)),
     }
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_the_pipeline_stays_in_its_place() {
+    fn inline_pipeline_keeps_its_positions() {
         let sql =
             "SET 'a' = 'b';\nINSERT INTO t SELECT 1;\nINSERT INTO s (x)\n  VALUES (1); TICK; ASSERT TABLE t EMPTY;";
         let found = read(sql).unwrap();
@@ -481,22 +481,25 @@ mod tests {
         assert_eq!(rest.trim_end(), "SET 'a' = 'b';\nINSERT INTO t SELECT 1;");
         assert_eq!(rest.lines().count(), sql.lines().count());
         assert_eq!(found.cases.len(), 1);
-        assert_eq!(found.cases[0].statements.iter().map(|deed| deed.place.line).collect::<Vec<_>>(), [3, 4, 4]);
+        assert_eq!(
+            found.cases[0].statements.iter().map(|statement| statement.place.line).collect::<Vec<_>>(),
+            [3, 4, 4]
+        );
     }
 
     #[test]
-    fn moments_are_constants() {
+    fn times_must_be_constants() {
         let found = read(
             "USE PIPELINE 'p.sql'; ADVANCE WATERMARK OF \"T\" TO TIMESTAMP '1970-01-01 00:00:01';
              ADVANCE TIME BY INTERVAL '2' MINUTES; END; ASSERT ERROR LIKE '%x';",
         );
         let statements = &found.unwrap().cases[0].statements;
-        let StatementKind::Watermark { table: Some(table), to: Moment::At(1_000_000) } = &statements[0].kind else {
+        let StatementKind::Watermark { table: Some(table), to: TimeSpec::At(1_000_000) } = &statements[0].kind else {
             panic!("{statements:?}")
         };
         assert_eq!(table.name, "T");
-        assert!(matches!(statements[1].kind, StatementKind::Time(Moment::After(120_000_000))), "{statements:?}");
-        for (wrong, said) in [
+        assert!(matches!(statements[1].kind, StatementKind::Time(TimeSpec::After(120_000_000))), "{statements:?}");
+        for (wrong, message) in [
             ("ADVANCE TIME BY INTERVAL '1' MONTH", "this counts months, which are not of one length"),
             ("ADVANCE TIME BY INTERVAL '-1' SECOND", "time does not go back"),
             ("ADVANCE TIME TO 'noon'", "this is not a moment"),
@@ -508,7 +511,7 @@ mod tests {
             ("TICK", "nothing is asserted"),
         ] {
             let error = read(&format!("USE PIPELINE 'p.sql';\n{wrong};")).unwrap_err().to_string();
-            assert!(error.ends_with(said), "{wrong}: {error}");
+            assert!(error.ends_with(message), "{wrong}: {error}");
         }
         let error = read("CREATE VIEW v AS SELECT 1; TICK; TIK;").unwrap_err();
         assert_eq!(error.advice(), Some("did you mean TICK?"), "{error}");

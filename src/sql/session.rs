@@ -1,9 +1,9 @@
 //! Processes statements in order: declarations, settings and queries, and then the steps of the whole pipeline.
 
+pub(super) mod casing;
 pub(super) mod functions;
 pub(super) mod inserts;
 pub(super) mod schema_inference;
-pub(super) mod spelling;
 pub(super) mod steps;
 pub(super) mod tables;
 pub(super) mod views;
@@ -22,8 +22,8 @@ use crate::sql::text::reads::Reads;
 use crate::sql::text::settings::{self, Dialect};
 use crate::sql::text::walk::walk;
 use crate::sql::text::{Kind, Statement, create_function};
+use casing::NameCasing;
 use functions::{CompiledFunctions, FunctionDef};
-use spelling::Spelling;
 use sqlparser::ast::Ident;
 use sqlparser::tokenizer::Location;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,10 +48,10 @@ pub(super) struct Session<'a> {
     /// Number of readers of each name in all queries.
     pub reads: BTreeMap<String, usize>,
     /// The names of columns with the capitals that the text gives them.
-    pub spelling: Spelling,
+    pub casing: NameCasing,
     /// Notes for EXPLAIN on how statements and options of other systems were translated.
     pub notes: Vec<String>,
-    /// Tables, views and functions whose statements have errors, by the names that [`Kind::declares`] gives them.
+    /// Tables, views and functions whose statements have errors, by the names that [`Kind::declared_name`] gives them.
     pub broken: BTreeSet<String>,
 }
 
@@ -88,7 +88,7 @@ impl<'a> Session<'a> {
             functions: Vec::new(),
             loaded: CompiledFunctions::default(),
             reads,
-            spelling: Spelling::default(),
+            casing: NameCasing::default(),
             notes: Vec::new(),
             broken: BTreeSet::new(),
         }
@@ -134,7 +134,7 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// True if a table, a view or a function has this name, as [`Kind::declares`] gives it.
+    /// True if a table, a view or a function has this name, as [`Kind::declared_name`] gives it.
     pub fn is_declared(&self, name: &str) -> bool {
         self.catalog.tables.contains_key(name)
             || self.catalog.views.contains_key(name)

@@ -9,7 +9,6 @@ pub(super) mod configuration;
 pub(super) mod create_function;
 pub(super) mod create_table;
 pub(super) mod dialect;
-pub(super) mod endings;
 pub(super) mod include;
 pub(super) mod json_syntax;
 pub(super) mod namespace;
@@ -22,6 +21,7 @@ pub(super) mod reads;
 pub(super) mod settings;
 pub(super) mod statements;
 pub(super) mod tokens;
+pub(super) mod trailing_clauses;
 pub(super) mod types;
 pub(super) mod walk;
 pub(super) mod written;
@@ -58,7 +58,7 @@ pub(super) enum Kind {
     /// `SET 'key' = 'value'`.
     Set { key: String, value: OptionText },
     /// A statement of Flink that has no effect here, with a note for EXPLAIN.
-    Noted(String),
+    Ignored(String),
     /// `EXPLAIN` of an INSERT or a SELECT.
     Explain(Insert),
     /// A statement with an error, and the name that it would have declared.
@@ -67,13 +67,13 @@ pub(super) enum Kind {
 
 impl Kind {
     /// The name of the table or view that the statement declares. A function's name has `()` after it, as a table may have the same name.
-    pub fn declares(&self) -> Option<String> {
+    pub fn declared_name(&self) -> Option<String> {
         match self {
             Kind::CreateTable(table) => Some(normal(&table.name)),
             Kind::CreateView(view) => Some(normal(&view.name)),
             Kind::CreateFunction(function) => Some(catalog_key(&normal(&function.name))),
             Kind::Wrong(_, name) => name.clone(),
-            Kind::Insert(_) | Kind::Set { .. } | Kind::Noted(_) | Kind::Explain(_) => None,
+            Kind::Insert(_) | Kind::Set { .. } | Kind::Ignored(_) | Kind::Explain(_) => None,
         }
     }
 }
@@ -96,12 +96,12 @@ pub(super) struct Insert {
     pub table: Option<Ident>,
     pub columns: Vec<Ident>,
     pub query: Box<Query>,
-    pub ending: Ending,
+    pub ending: TrailingClauses,
 }
 
 /// The clauses after a query.
 #[derive(Debug, Default)]
-pub(super) struct Ending {
+pub(super) struct TrailingClauses {
     pub emit: Option<(EmitClause, Location)>,
     /// `ALLOWED LATENESS INTERVAL '1' MINUTE`, in microseconds: how long windows stay open after the watermark has reached their end.
     pub lateness: Option<(Micros, Location)>,

@@ -9,8 +9,8 @@ use super::names::tables::{ColumnDef, TableDef};
 use super::planner::Query;
 use super::queries::{columns_of, project};
 use super::session::Session;
+use super::session::casing::NameCasing;
 use super::session::inserts::printed;
-use super::session::spelling::Spelling;
 use super::text::place::Text;
 use super::text::{Kind, nesting, statements};
 use crate::connector::{self, CONNECTOR, Connectors, OptionText, Options};
@@ -73,14 +73,14 @@ pub(crate) fn view_query_parameters(text: Text, views: &[(String, SchemaRef)], c
 fn placeholders(plan: &LogicalPlan) -> datafusion_common::Result<Vec<Field>> {
     let mut types = plan.get_parameter_types()?;
     plan.apply_with_subqueries(|node| {
-        let implied = match node {
+        let inferred = match node {
             LogicalPlan::Limit(_) => DataType::Int64,
             LogicalPlan::Filter(_) => DataType::Boolean,
             _ => return Ok(TreeNodeRecursion::Continue),
         };
         for expr in node.expressions() {
             if let Expr::Placeholder(placeholder) = expr {
-                types.insert(placeholder.id, Some(implied.clone()));
+                types.insert(placeholder.id, Some(inferred.clone()));
             }
         }
         Ok(TreeNodeRecursion::Continue)
@@ -217,21 +217,21 @@ impl Session<'_> {
             let query = self.queries().with_rewritten_syntax(query);
             let whole = self.queries().logical(&query);
             let whole = whole.map_err(|error| self.queries().located(error, &query, start))?;
-            let apart = SortAndLimit::split_off(whole).map_err(|error| self.queries().located(error, &query, start))?;
-            (plan, arrangement) = apart;
+            let split = SortAndLimit::split_off(whole).map_err(|error| self.queries().located(error, &query, start))?;
+            (plan, arrangement) = split;
         }
         let width = plan.schema().fields().len() - arrangement.sorted.len();
-        let mut spelling = self.spelling.clone();
-        spelling.note_query(query);
-        let spelled = |field| DeclaredField::of(&spelling.on(field)).name;
-        let columns = plan.schema().fields().iter().take(width).map(spelled).collect();
+        let mut casing = self.casing.clone();
+        casing.note_query(query);
+        let original_name = |field| DeclaredField::of(&casing.on(field)).name;
+        let columns = plan.schema().fields().iter().take(width).map(original_name).collect();
         // a sink's columns need distinct names
         let numbered = columns_of(&plan).enumerate().map(|(n, column)| Expr::Column(column).alias(format!("c{n}")));
         let numbered = numbered.collect();
-        let plan = project(plan, numbered).and_then(|plan| self.queries().optimise(plan)).and_then(with_empty_values);
+        let plan = project(plan, numbered).and_then(|plan| self.queries().optimize(plan)).and_then(with_empty_values);
         let plan =
             plan.map_err(|error| self.queries().located(error, &self.queries().with_rewritten_syntax(query), start))?;
-        let table = printed(&plan, 0, &Spelling::default());
+        let table = printed(&plan, 0, &NameCasing::default());
         let plan = self.steps(&[Query::at_end(plan, table, start)], connectors)?;
         let SortAndLimit { sorted, skip, limit } = arrangement;
         let sorted = sorted.iter().enumerate().map(|(n, sort)| SortColumn {
@@ -258,7 +258,7 @@ impl SortAndLimit {
     /// Removes ORDER BY and LIMIT from a plan. The expressions to sort by become further columns at its end.
     fn split_off(plan: LogicalPlan) -> datafusion_common::Result<(LogicalPlan, Self)> {
         let mut found = SortAndLimit::default();
-        let (mut plan, mut shown) = (plan, None);
+        let (mut plan, mut visible) = (plan, None);
         if let LogicalPlan::Limit(limit) = &plan {
             found.skip = row_count(limit.skip.as_deref(), "OFFSET")?.unwrap_or(0);
             found.limit = row_count(limit.fetch.as_deref(), "LIMIT")?;
@@ -268,12 +268,12 @@ impl SortAndLimit {
         if let LogicalPlan::Projection(projection) = &plan
             && matches!(projection.input.as_ref(), LogicalPlan::Sort(_))
         {
-            shown = Some(projection.expr.clone());
+            visible = Some(projection.expr.clone());
             plan = projection.input.as_ref().clone();
         }
         let LogicalPlan::Sort(sort) = plan else { return Ok((plan, found)) };
         let plan = sort.input.as_ref().clone();
-        let mut exprs = shown.unwrap_or_else(|| columns_of(&plan).map(Expr::Column).collect());
+        let mut exprs = visible.unwrap_or_else(|| columns_of(&plan).map(Expr::Column).collect());
         exprs.extend(sort.expr.iter().enumerate().map(|(n, sort)| sort.expr.clone().alias(format!("order {n}"))));
         found.sorted = sort.expr;
         Ok((project(plan, exprs)?, found))

@@ -131,12 +131,12 @@ impl Records {
         let mut order: Vec<(Token, usize)> = self.tokens.iter().copied().zip(0..).collect();
         // the stable sort is linear for a few sorted runs: restored keys, then new ones
         order.sort_by_key(|(token, _)| *token);
-        let mut sorted = Records::with_room_for(std::slice::from_ref(&self));
+        let mut sorted = Records::with_capacity_for(std::slice::from_ref(&self));
         order.into_iter().for_each(|(token, n)| sorted.push(token, self.record(n)));
         sorted
     }
 
-    fn with_room_for(others: &[Records]) -> Records {
+    fn with_capacity_for(others: &[Records]) -> Records {
         let count = others.iter().map(|records| records.tokens.len()).sum();
         let bytes = Vec::with_capacity(others.iter().map(|records| records.bytes.len()).sum());
         Records { tokens: Vec::with_capacity(count), ends: Vec::with_capacity(count), bytes }
@@ -156,7 +156,7 @@ impl Records {
         if runs.len() <= 1 {
             return runs.pop().unwrap_or_default();
         }
-        let mut merged = Records::with_room_for(&runs);
+        let mut merged = Records::with_capacity_for(&runs);
         // the next token of each run, followed by its age, so that one comparison without a branch orders both
         let head = |run: usize, next: usize| {
             runs[run].tokens.get(next).map_or(u128::MAX, |token| u128::from(*token) << 64 | run as u128)

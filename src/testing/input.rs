@@ -5,7 +5,7 @@
 //! it can be reopened at any checkpoint.
 
 use super::rows::rows_of;
-use super::script::{Script, found, loose};
+use super::script::{Script, all_nullable, found};
 use super::subject::{Read, Subject};
 use crate::batch::{Batch, batch_of, take_rows};
 use crate::connector::{Context, Gives, Polled, Source, Split, SplitStart};
@@ -61,14 +61,9 @@ struct SplitProgress {
 }
 
 impl TestInput {
-    /// The rows of `script` for `subject`, each table's distributed over `splits` splits. With `chance` the rows of an epoch are shuffled
+    /// The rows of `script` for `subject`, each table's distributed over `splits` splits. With `rng` the rows of an epoch are shuffled
     /// within each split. Of a table with a PRIMARY KEY, the rows with the same key stay in one split and in their order.
-    pub fn new(
-        subject: &Subject,
-        script: &Script,
-        splits: usize,
-        mut chance: Option<&mut StdRng>,
-    ) -> Result<TestInput> {
+    pub fn new(subject: &Subject, script: &Script, splits: usize, mut rng: Option<&mut StdRng>) -> Result<TestInput> {
         let released = Arc::new(AtomicUsize::new(0));
         let mut tables = BTreeMap::new();
         for (name, read) in &subject.sources {
@@ -98,7 +93,7 @@ impl TestInput {
                     _ => with_weights(&rows, &schema, stage.weights.get(name))?,
                 };
                 let keys = records.map(|rows| keys(rows, read)).transpose()?.unwrap_or_default();
-                for (split, share) in distribute(&keys, splits, chance.as_deref_mut()).into_iter().enumerate() {
+                for (split, share) in distribute(&keys, splits, rng.as_deref_mut()).into_iter().enumerate() {
                     let numbers = share.iter().map(|row| before + u64::from(*row) + 1).collect();
                     let end =
                         table.splits[split].last().map_or(0, |portion: &EpochRows| portion.end) + share.len() as u64;
@@ -113,34 +108,38 @@ impl TestInput {
 
     /// The source that replaces table `name`.
     pub fn source(&self, name: &str) -> Option<Arc<dyn Source>> {
-        let fed = Arc::clone(self.tables.get(name)?);
-        Some(Arc::new(TableSource(fed)))
+        let table_input = Arc::clone(self.tables.get(name)?);
+        Some(Arc::new(TableSource(table_input)))
     }
 
     /// Resets all splits for a run that begins after `complete` epochs.
     pub fn begin(&self, complete: usize) {
         self.released.store(complete, Ordering::SeqCst);
-        for fed in self.tables.values() {
+        for table_input in self.tables.values() {
             // a split that has ended is not opened again
-            let ended = fed.ends.is_some_and(|ends| ends < complete);
-            fed.progress().fill(SplitProgress { rows: if ended { u64::MAX } else { 0 }, exhausted: ended, ended });
+            let ended = table_input.ends.is_some_and(|ends| ends < complete);
+            table_input.progress().fill(SplitProgress {
+                rows: if ended { u64::MAX } else { 0 },
+                exhausted: ended,
+                ended,
+            });
         }
     }
 
     /// Releases the rows of the next epoch; `epochs` are released in all.
     pub fn release(&self, epochs: usize) {
         self.released.store(epochs, Ordering::SeqCst);
-        for fed in self.tables.values() {
-            fed.progress().iter_mut().for_each(|given| given.exhausted = given.ended);
+        for table_input in self.tables.values() {
+            table_input.progress().iter_mut().for_each(|given| given.exhausted = given.ended);
         }
     }
 
     /// True if every split has given all released rows and was polled again.
     pub fn all_consumed(&self) -> bool {
         let released = self.released.load(Ordering::SeqCst);
-        self.tables.values().all(|fed| {
-            let ends = fed.ends.is_some_and(|ends| ends < released);
-            fed.progress().iter().all(|given| given.exhausted && (given.ended || !ends))
+        self.tables.values().all(|table_input| {
+            let ends = table_input.ends.is_some_and(|ends| ends < released);
+            table_input.progress().iter().all(|given| given.exhausted && (given.ended || !ends))
         })
     }
 }
@@ -149,7 +148,7 @@ impl TestInput {
 fn with_weights(rows: &Batch, schema: &SchemaRef, weights: Option<&Vec<i64>>) -> Result<Batch> {
     let weights: ArrayRef = Arc::new(Int64Array::from(weights.cloned().unwrap_or_default()));
     let columns = rows.columns().iter().cloned().chain([weights]).collect();
-    batch_of(loose(&with_weight(schema)), columns, rows.num_rows())
+    batch_of(all_nullable(&with_weight(schema)), columns, rows.num_rows())
 }
 
 /// Key of a row in a table with a PRIMARY KEY. Rows with the same key must stay in order.
@@ -176,23 +175,23 @@ fn keys(rows: &Batch, read: &Read) -> Result<Vec<Option<Key>>> {
 }
 
 /// Assigns rows to splits round-robin, but rows with the same key always to the same split.
-fn distribute(keys: &[Option<Key>], splits: usize, chance: Option<&mut StdRng>) -> Vec<Vec<u32>> {
+fn distribute(keys: &[Option<Key>], splits: usize, rng: Option<&mut StdRng>) -> Vec<Vec<u32>> {
     let mut shares: Vec<Vec<u32>> = vec![Vec::new(); splits];
     for (row, key) in (0_u32..).zip(keys) {
         let turn = key.map_or(u64::from(row), |key| key.hash);
         shares[(turn % splits as u64) as usize].push(row);
     }
-    if let Some(chance) = chance {
+    if let Some(rng) = rng {
         for share in &mut shares {
-            shuffle(share, keys, chance);
+            shuffle(share, keys, rng);
         }
     }
     shares
 }
 
 /// Shuffles `rows`, but keeps those with the same key in order.
-fn shuffle(rows: &mut [u32], keys: &[Option<Key>], chance: &mut StdRng) {
-    rows.shuffle(chance);
+fn shuffle(rows: &mut [u32], keys: &[Option<Key>], rng: &mut StdRng) {
+    rows.shuffle(rng);
     let mut places: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
     for (place, row) in rows.iter().enumerate() {
         if let Some(key) = keys.get(*row as usize).copied().flatten() {
@@ -260,8 +259,8 @@ struct TableSplit {
 impl TableSplit {
     /// Number of released epochs whose rows have all been given.
     fn behind(&self) -> usize {
-        let portions = self.table.splits[self.split].iter().take(self.table.released());
-        portions.take_while(|portion| portion.end <= self.position).count()
+        let released_epochs = self.table.splits[self.split].iter().take(self.table.released());
+        released_epochs.take_while(|portion| portion.end <= self.position).count()
     }
 }
 

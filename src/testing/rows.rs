@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_in_another_order_are_the_same() {
+    fn float_sums_are_equal_in_any_order() {
         let one_way = [0.1, 0.2, 0.3].iter().sum::<f64>();
         let other_way = [0.3, 0.2, 0.1].iter().sum::<f64>();
         assert_ne!(one_way, other_way);

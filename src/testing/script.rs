@@ -14,7 +14,7 @@ use crate::expr::ScalarFunction;
 use crate::operator::CustomOperator;
 use crate::operator::panes::event_times;
 use crate::sql::Text;
-use crate::sql::scenario::{self, Case, Moment, Named, Rows, StatementKind, TestStatement};
+use crate::sql::scenario::{self, Case, Named, Rows, StatementKind, TestStatement, TimeSpec};
 use crate::time::{Micros, Watermark, format_micros};
 use arrow::array::{Array, new_null_array};
 use arrow::compute::{cast, concat_batches};
@@ -163,8 +163,8 @@ fn wall(case: &Case) -> Option<Micros> {
     let mut passed: Micros = 0;
     for deed in &case.statements {
         match deed.kind {
-            StatementKind::Time(Moment::At(moment)) => return Some(moment.saturating_sub(passed)),
-            StatementKind::Time(Moment::After(time)) => passed = passed.saturating_add(time),
+            StatementKind::Time(TimeSpec::At(moment)) => return Some(moment.saturating_sub(passed)),
+            StatementKind::Time(TimeSpec::After(time)) => passed = passed.saturating_add(time),
             _ => {}
         }
     }
@@ -175,19 +175,19 @@ impl Compiler<'_> {
     /// Compiles one statement. `is_clock_set` is true once the test has set the wall-clock time.
     fn take(&mut self, deed: &TestStatement, is_clock_set: &mut bool) -> Result<()> {
         match &deed.kind {
-            StatementKind::Insert { table, columns, rows, retracted: gone } => {
-                self.insert(table, columns, rows, *gone, &deed.place)
+            StatementKind::Insert { table, columns, rows, retracted: is_delete } => {
+                self.insert(table, columns, rows, *is_delete, &deed.place)
             }
             StatementKind::Tick => {
                 self.close(&deed.place);
                 Ok(())
             }
             StatementKind::Watermark { table, to } => self.advance(table.as_ref(), *to, &deed.place),
-            StatementKind::Time(Moment::After(time)) => {
+            StatementKind::Time(TimeSpec::After(time)) => {
                 self.pass(*time, &deed.place);
                 Ok(())
             }
-            StatementKind::Time(Moment::At(moment)) => {
+            StatementKind::Time(TimeSpec::At(moment)) => {
                 let passes = match (std::mem::replace(is_clock_set, true), self.now) {
                     (true, Some(now)) => moment.saturating_sub(now),
                     _ => 0,
@@ -282,7 +282,7 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    fn advance(&mut self, table: Option<&Named>, to: Moment, place: &Excerpt) -> Result<()> {
+    fn advance(&mut self, table: Option<&Named>, to: TimeSpec, place: &Excerpt) -> Result<()> {
         let tables: Vec<String> = match table {
             Some(table) => {
                 let read = self.subject.source(table)?;
@@ -299,7 +299,7 @@ impl Compiler<'_> {
             return Err(error.help("declare a WATERMARK FOR a column").at(place.clone()));
         }
         let before = |name: &String| self.marks.get(name).copied().unwrap_or(Watermark::NONE);
-        if let Moment::At(micros) = to
+        if let TimeSpec::At(micros) = to
             && let Some(first) = tables.iter().min_by_key(|name| before(name))
             && before(first) > Watermark::at(micros)
         {
@@ -309,12 +309,12 @@ impl Compiler<'_> {
         for name in tables {
             let before = self.marks.get(&name).copied().unwrap_or(Watermark::NONE);
             let mark = match to {
-                Moment::At(micros) => Watermark::at(micros),
-                Moment::After(_) if before == Watermark::NONE => {
+                TimeSpec::At(micros) => Watermark::at(micros),
+                TimeSpec::After(_) if before == Watermark::NONE => {
                     let error = Error::invalid(format!("table '{name}' has no watermark yet"));
                     return Err(error.help("say ADVANCE WATERMARK TO TIMESTAMP '…' first").at(place.clone()));
                 }
-                Moment::After(micros) => Watermark::at(before.micros().saturating_add(micros)),
+                TimeSpec::After(micros) => Watermark::at(before.micros().saturating_add(micros)),
             };
             self.marks.insert(name, before.max(mark));
         }
@@ -322,10 +322,17 @@ impl Compiler<'_> {
         Ok(())
     }
 
-    fn insert(&mut self, table: &Named, columns: &[Named], rows: &Rows, gone: bool, place: &Excerpt) -> Result<()> {
+    fn insert(
+        &mut self,
+        table: &Named,
+        columns: &[Named],
+        rows: &Rows,
+        is_delete: bool,
+        place: &Excerpt,
+    ) -> Result<()> {
         let read = self.subject.source(table)?;
         let gives = read.step.source.gives();
-        if gone && gives == Gives::Rows {
+        if is_delete && gives == Gives::Rows {
             let error = Error::invalid(format!("rows of table '{}' are not taken back", table.name));
             return Err(error.help("those of a stream of changes are: one in 'format' = 'debezium-json', or with 'scan.changelog' = 'upsert'").at(table.place.clone()));
         }
@@ -349,25 +356,25 @@ impl Compiler<'_> {
         let all: Vec<_> = (0..schema.fields().len()).map(column).collect();
         let mut columns = schema.fields().iter().zip(&all);
         // a retraction of a key's newest row needs its key only
-        let whole = !(gone && read.newest());
+        let whole = !(is_delete && read.newest());
         if let Some((field, _)) =
             columns.find(|(field, column)| whole && !field.is_nullable() && column.null_count() > 0)
         {
             let error = format!("column '{}' of '{}' is NOT NULL, but a row has NULL in it", field.name(), table.name);
             return Err(Error::invalid(error).at(place.clone()));
         }
-        let schema = if whole { Arc::clone(schema) } else { loose(schema) };
+        let schema = if whole { Arc::clone(schema) } else { all_nullable(schema) };
         let batch = batch_of(Arc::clone(&schema), all, batch.num_rows())?;
         if let Some(mark) = mark(read, &batch, self.now)? {
             let before = self.marks.entry(table.name.clone()).or_insert(Watermark::NONE);
             *before = mark.max(*before);
         }
         let given = self.given.entry(table.name.clone()).or_default();
-        hold(given, &batch, read, gone).map_err(|error| error.at(place.clone()))?;
-        let weight = if gone { -1 } else { 1 };
+        hold(given, &batch, read, is_delete).map_err(|error| error.at(place.clone()))?;
+        let weight = if is_delete { -1 } else { 1 };
         self.open.weights.entry(table.name.clone()).or_default().extend(std::iter::repeat_n(weight, batch.num_rows()));
         let whole = match self.open.rows.remove(&table.name) {
-            Some(before) => concat_batches(&loose(&schema), [&before, &batch]).map_err(from_arrow)?,
+            Some(before) => concat_batches(&all_nullable(&schema), [&before, &batch]).map_err(from_arrow)?,
             None => batch,
         };
         self.open.rows.insert(table.name.clone(), whole);
@@ -403,14 +410,14 @@ impl Compiler<'_> {
 }
 
 /// The columns of `schema`, any of which may be NULL.
-pub(super) fn loose(schema: &Schema) -> SchemaRef {
+pub(super) fn all_nullable(schema: &Schema) -> SchemaRef {
     let nullable = |field: &FieldRef| Arc::new(field.as_ref().clone().with_nullable(true));
     Arc::new(Schema::new(schema.fields().iter().map(nullable).collect::<Vec<_>>()))
 }
 
-/// Updates `given`, the content of table `read`: the rows of `batch` are inserted, or retracted if `gone`. A table without retractions
+/// Updates `given`, the content of table `read`: the rows of `batch` are inserted, or retracted if `is_delete`. A table without retractions
 /// holds all of its rows, others the newest row of each key or the rows that were not retracted.
-fn hold(given: &mut Vec<Batch>, batch: &Batch, read: &Read, gone: bool) -> Result<()> {
+fn hold(given: &mut Vec<Batch>, batch: &Batch, read: &Read, is_delete: bool) -> Result<()> {
     let all: Vec<usize> = (0..batch.num_columns()).collect();
     let columns = match read.step.source.gives() {
         Gives::Rows => Vec::new(),
@@ -418,7 +425,7 @@ fn hold(given: &mut Vec<Batch>, batch: &Batch, read: &Read, gone: bool) -> Resul
         _ => all,
     };
     for (row, values) in rows_of(batch, &columns)?.into_iter().enumerate() {
-        if !columns.is_empty() && (gone || read.newest()) {
+        if !columns.is_empty() && (is_delete || read.newest()) {
             let mut found = None;
             for (place, other) in given.iter().enumerate() {
                 if let Some(at) = rows_of(other, &columns)?.iter().position(|known| *known == values) {
@@ -430,14 +437,14 @@ fn hold(given: &mut Vec<Batch>, batch: &Batch, read: &Read, gone: bool) -> Resul
                     let others = (0..given[place].num_rows() as u32).filter(|row| *row as usize != at);
                     given[place] = take_rows(&given[place], others.collect::<Vec<_>>())?;
                 }
-                None if gone && !read.newest() => {
+                None if is_delete && !read.newest() => {
                     let error = format!("table '{}' holds no row ({})", read.table.name, values.0.join(", "));
                     return Err(Error::invalid(error).help("a row that is taken back is told by all of its columns"));
                 }
                 None => {}
             }
         }
-        if !gone {
+        if !is_delete {
             given.push(batch.slice(row, 1));
         }
     }
@@ -494,7 +501,7 @@ pub fn found(batch: &Batch, read: &Read) -> Result<Batch> {
     };
     let columns = wanted.fields().iter().map(column).collect::<Result<Vec<_>>>()?;
     // a retraction by key has no values in the other columns
-    let wanted = if read.newest() { loose(&wanted) } else { wanted };
+    let wanted = if read.newest() { all_nullable(&wanted) } else { wanted };
     batch_of(wanted, columns, batch.num_rows())
 }
 

@@ -19,15 +19,15 @@ pub fn evaluate(mut plan: Plan) -> Result<()> {
     plan.settings.inflight_bytes = usize::MAX / 2;
     let clock = Arc::new(ManualClock { wall: 0, passed: AtomicU64::new(0) });
     let environment = Environment { offload: Offload::Inline(Arc::new(|| 0)), ..Environment::new(clock) };
-    let mut sim = Simulated::new(plan, 1, environment)?;
+    let mut simulation = Simulated::new(plan, 1, environment)?;
     let mut steps = 0;
-    while sim.step(0) {
+    while simulation.step(0) {
         steps += 1;
         if steps > STEPS_MAX {
             return Err(Error::internal("a query over rows that end comes to no end"));
         }
     }
-    sim.control().error().map_or(Ok(()), Err)
+    simulation.control().error().map_or(Ok(()), Err)
 }
 
 /// Removes the limit on event times in the future, which means nothing if the test does not set the clock.

@@ -92,14 +92,15 @@ impl Subject {
                 (file.display().to_string(), read.map_err(|error| error.at(place.clone()))?)
             }
         };
-        let mut watched = RecordingConnectors {
+        let mut recording = RecordingConnectors {
             inner: connectors,
             all: false,
             read: RefCell::default(),
             written: RefCell::default(),
         };
         let graph = graph::is_graph(&name);
-        let views = if graph { Vec::new() } else { views(scenario, Text { name: &name, sql: &definition }, &watched) };
+        let views =
+            if graph { Vec::new() } else { views(scenario, Text { name: &name, sql: &definition }, &recording) };
         definition.truncate(definition.trim_end().len());
         let lines = definition.lines().count();
         for view in &views {
@@ -114,11 +115,11 @@ impl Subject {
             };
             plan.and_then(|plan| plan.check().map(|()| plan)).map_err(|error| of_views(error, lines, &views))
         };
-        plan(&watched)?;
-        watched.all = true;
-        let plan = plan(&watched)?;
+        plan(&recording)?;
+        recording.all = true;
+        let plan = plan(&recording)?;
         let definition = (!graph).then_some((name, definition));
-        let (read, taken) = (watched.read.into_inner(), watched.written.into_inner());
+        let (read, taken) = (recording.read.into_inner(), recording.written.into_inner());
         let source = |(id, step): (StepId, &SourceStep)| {
             let table = read.get(&step.table)?.clone();
             let schema = Arc::clone(&plan.steps[id].schema);
@@ -269,7 +270,7 @@ impl Connectors for RecordingConnectors<'_> {
             Err(_) if in_memory(table) => Arc::new(MemorySink::new()),
             answer => answer?,
         };
-        Ok(if self.all && sink.changes() != Changes::AppendOnly { Arc::new(TakesAll(sink)) } else { sink })
+        Ok(if self.all && sink.changes() != Changes::AppendOnly { Arc::new(ChangelogSink(sink)) } else { sink })
     }
 
     fn functions(&self) -> &[ScalarFunction] {
@@ -282,9 +283,9 @@ impl Connectors for RecordingConnectors<'_> {
 }
 
 /// A sink that takes every change.
-struct TakesAll(Arc<dyn Sink>);
+struct ChangelogSink(Arc<dyn Sink>);
 
-impl Sink for TakesAll {
+impl Sink for ChangelogSink {
     fn single(&self) -> bool {
         self.0.single()
     }

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn round_trip() {
         let seed: u64 = rand::rng().random();
         println!("seed {seed}");
         let mut random = StdRng::seed_from_u64(seed);
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_any_bytes_are_columns_or_errors() {
+    fn random_bytes_give_columns_or_errors() {
         let seed: u64 = rand::rng().random();
         println!("seed {seed}");
         let mut random = StdRng::seed_from_u64(seed);

@@ -17,7 +17,7 @@ use std::sync::Arc;
 const GROUPS_AT_ONCE: usize = 8192;
 
 /// Maximum number of appended chunks, because reading states has to go through all of them.
-const PIECES_MAX: usize = 64;
+const CHUNKS_MAX: usize = 64;
 
 /// The guest and the types that all accumulators of a function share.
 pub(super) struct Shape {
@@ -34,7 +34,7 @@ pub(super) struct Groups {
     /// For each group the chunk that has its state, and the row in it. New groups point to row 0 of chunk 0, which is NULL in all columns,
     /// over zeros.
     places: Vec<(usize, usize)>,
-    pieces: Vec<Vec<ArrayRef>>,
+    chunks: Vec<Vec<ArrayRef>>,
     /// The number of rows in all chunks.
     rows: usize,
 }
@@ -42,14 +42,14 @@ pub(super) struct Groups {
 impl Groups {
     pub fn new(shape: Arc<Shape>) -> Self {
         let nothing = shape.states.iter().map(|data_type| new_null_array(data_type, 1)).collect();
-        Groups { shape, places: Vec::new(), pieces: vec![nothing], rows: 1 }
+        Groups { shape, places: Vec::new(), chunks: vec![nothing], rows: 1 }
     }
 
     /// Copies the states at `places`.
     fn gather(&self, places: &[(usize, usize)]) -> Result<Vec<ArrayRef>> {
         let column = |number: usize| {
-            let pieces: Vec<&dyn Array> = self.pieces.iter().map(|piece| piece[number].as_ref()).collect();
-            interleave(&pieces, places).map_err(internal)
+            let chunks: Vec<&dyn Array> = self.chunks.iter().map(|chunk| chunk[number].as_ref()).collect();
+            interleave(&chunks, places).map_err(internal)
         };
         (0..self.shape.states.len()).map(column).collect()
     }
@@ -82,14 +82,14 @@ impl Groups {
             let answer = instance.call(entry, &[given.rows(touched.len())?, given.rows(rows)?, given.address()])?;
             instance.copy_out(answer, &states)
         })?;
-        let piece = self.pieces.len();
-        self.pieces.push(states);
+        let chunk = self.chunks.len();
+        self.chunks.push(states);
         self.rows += touched.len();
-        touched.iter().enumerate().for_each(|(row, number)| self.places[*number] = (piece, row));
-        if self.pieces.len() > PIECES_MAX || self.rows > 2 * self.places.len() + GROUPS_AT_ONCE {
+        touched.iter().enumerate().for_each(|(row, number)| self.places[*number] = (chunk, row));
+        if self.chunks.len() > CHUNKS_MAX || self.rows > 2 * self.places.len() + GROUPS_AT_ONCE {
             let states = self.gather(&self.places)?;
-            self.pieces.truncate(1);
-            self.pieces.push(states);
+            self.chunks.truncate(1);
+            self.chunks.push(states);
             self.rows = 1 + self.places.len();
             self.places.iter_mut().enumerate().for_each(|(row, place)| *place = (1, row));
         }
@@ -171,7 +171,7 @@ impl Accumulate for Groups {
     }
 
     fn bytes(&self) -> usize {
-        let pieces = self.pieces.iter().flatten().map(|column| column.get_array_memory_size());
-        pieces.sum::<usize>() + self.places.capacity() * size_of::<(usize, usize)>()
+        let chunks = self.chunks.iter().flatten().map(|column| column.get_array_memory_size());
+        chunks.sum::<usize>() + self.places.capacity() * size_of::<(usize, usize)>()
     }
 }

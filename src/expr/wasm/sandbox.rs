@@ -74,12 +74,12 @@ pub(super) struct Guest {
 /// Limits an instance's memory, and remembers whether it has refused any.
 struct MemoryLimiter {
     bytes: usize,
-    refused: bool,
+    denied: bool,
 }
 
 impl ResourceLimiter for MemoryLimiter {
     fn memory_growing(&mut self, _now: usize, wanted: usize, _most: Option<usize>) -> wasmtime::Result<bool> {
-        self.refused |= wanted > self.bytes;
+        self.denied |= wanted > self.bytes;
         Ok(wanted <= self.bytes)
     }
 
@@ -109,12 +109,12 @@ pub(super) enum Failure {
     /// The guest trapped, or reported a failure.
     Guest(wasmtime::Error),
     /// The guest returned something invalid, or the host failed.
-    Ours(Error),
+    Host(Error),
 }
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        Failure::Ours(error)
+        Failure::Host(error)
     }
 }
 
@@ -124,8 +124,8 @@ impl From<wasmtime::Error> for Failure {
     }
 }
 
-fn gave(wrong: impl std::fmt::Display) -> Failure {
-    Failure::Ours(Error::data(format!("it gave {wrong}")))
+fn invalid_result(wrong: impl std::fmt::Display) -> Failure {
+    Failure::Host(Error::data(format!("it gave {wrong}")))
 }
 
 /// Columns that were copied into a guest's memory, by the address of their records.
@@ -209,13 +209,12 @@ impl Guest {
         };
         match module.get_export("memory") {
             Some(ExternType::Memory(memory)) => {
-                let wants = memory.minimum().saturating_mul(memory.page_size());
+                let initial_bytes = memory.minimum().saturating_mul(memory.page_size());
                 let may = declared.limits.memory;
-                if wants > may {
-                    let error = declared.wrong(format!("it wants {wants} bytes of memory, and may have {may}"));
-                    return Err(
-                        error.help(format!("allow it more: WITH ('memory' = '{} MiB')", wants.div_ceil(1 << 20)))
-                    );
+                if initial_bytes > may {
+                    let error = declared.wrong(format!("it wants {initial_bytes} bytes of memory, and may have {may}"));
+                    return Err(error
+                        .help(format!("allow it more: WITH ('memory' = '{} MiB')", initial_bytes.div_ceil(1 << 20))));
                 }
             }
             _ => {
@@ -243,7 +242,7 @@ impl Guest {
 
     fn instance(&self) -> Result<Instance> {
         let bytes = usize::try_from(self.limits.memory).unwrap_or(usize::MAX);
-        let mut store = Store::new(self.module.engine(), MemoryLimiter { bytes, refused: false });
+        let mut store = Store::new(self.module.engine(), MemoryLimiter { bytes, denied: false });
         store.limiter(|ceiling| ceiling);
         store.set_fuel(FUEL_OF_BATCH).map_err(|error| Error::internal(error.to_string()))?;
         let loaded = Loaded::new(&mut store, &self.module, &[]);
@@ -280,7 +279,7 @@ impl Guest {
                 let reason = instance.reason();
                 Err(self.failed(&cause, &instance.store, fuel, reason))
             }
-            Err(Failure::Ours(error)) => Err(error.about(&self.called)),
+            Err(Failure::Host(error)) => Err(error.about(&self.called)),
         }
     }
 
@@ -301,7 +300,7 @@ impl Guest {
                     self.limits.fuel.saturating_mul(10)
                 ))
             }
-            (_, _) if store.data().refused => {
+            (_, _) if store.data().denied => {
                 Error::data(format!("{called} needs more than the {bytes} bytes of memory that it may have"))
                     .help(format!("allow it more: WITH ('memory' = '{} MiB')", (bytes >> 20).max(1) * 4))
             }
@@ -371,20 +370,20 @@ impl Instance {
 
     /// Makes the guest allocate `size` bytes, and returns their address.
     fn allocate(&mut self, size: usize) -> Result<u32, Failure> {
-        let asked =
+        let length =
             u32::try_from(size).map_err(|_| Error::data(format!("a batch has {size} bytes, too many for it")))?;
-        let address = self.alloc.call(&mut self.store, asked)?;
+        let address = self.alloc.call(&mut self.store, length)?;
         if address == 0 {
             return Err(Failure::Guest(wasmtime::Error::msg(format!("its alloc has no {size} bytes"))));
         }
         if !(address as usize).is_multiple_of(ALIGNMENT) {
-            return Err(Failure::Ours(Error::data(format!(
+            return Err(Failure::Host(Error::data(format!(
                 "its alloc gave {address}, which is not a multiple of {ALIGNMENT}"
             ))));
         }
         buffers::bytes(self.memory.data(&self.store), address as usize, size, "room")
             .map_err(|wrong| Error::data(format!("its alloc gave {wrong}")))?;
-        self.given = Some((address, asked));
+        self.given = Some((address, length));
         Ok(address)
     }
 
@@ -407,7 +406,7 @@ impl Instance {
     /// Copies columns out of the guest's memory. Their records are at `address`; `columns` has the type and number of rows of each.
     pub fn copy_out(&mut self, address: u64, columns: &[(&DataType, usize)]) -> Result<Vec<ArrayRef>, Failure> {
         let address = u32::try_from(address).map_err(|_| Error::internal("an address of more than 32 bits"))?;
-        buffers::read(self.memory.data(&self.store), address, columns).map_err(gave)
+        buffers::read(self.memory.data(&self.store), address, columns).map_err(invalid_result)
     }
 
     /// Sends columns as an Arrow IPC stream with one batch, and receives one with a single column.
@@ -422,14 +421,14 @@ impl Instance {
         self.memory.data_mut(&mut self.store)[address as usize..][..message.len()].copy_from_slice(&message);
         let length = i32::try_from(message.len()).map_err(|_| Error::data("a batch has too many bytes for it"))?;
         let answer = self.call(Entry::Call, &[Val::I32(address.cast_signed()), Val::I32(length)])?;
-        let answer = self.text(answer, "a message").map_err(gave)?;
-        let none = |error: arrow::error::ArrowError| gave(format!("what is no Arrow IPC stream: {error}"));
+        let answer = self.text(answer, "a message").map_err(invalid_result)?;
+        let none = |error: arrow::error::ArrowError| invalid_result(format!("what is no Arrow IPC stream: {error}"));
         let batches =
             StreamReader::try_new(answer, None).and_then(Iterator::collect::<Result<Vec<_>, _>>).map_err(none)?;
         match batches.as_slice() {
             [batch] if batch.num_columns() == 1 => Ok(Arc::clone(batch.column(0))),
-            [batch] => Err(gave(format!("{} columns, not one", batch.num_columns()))),
-            other => Err(gave(format!("{} batches, not one", other.len()))),
+            [batch] => Err(invalid_result(format!("{} columns, not one", batch.num_columns()))),
+            other => Err(invalid_result(format!("{} batches, not one", other.len()))),
         }
     }
 

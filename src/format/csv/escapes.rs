@@ -7,13 +7,13 @@ use std::borrow::Cow;
 
 /// The special characters of a CSV dialect.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Marks {
+pub(super) struct SpecialBytes {
     pub delimiter: u8,
     pub quote: u8,
     pub escape: u8,
 }
 
-impl Marks {
+impl SpecialBytes {
     /// Replaces escaped quotes in `record` by doubled ones.
     pub fn doubled<'a>(&self, record: &'a [u8]) -> Cow<'a, [u8]> {
         match record.contains(&self.escape) {
@@ -62,7 +62,7 @@ impl Marks {
 mod tests {
     use super::*;
 
-    const MARKS: Marks = Marks { delimiter: b',', quote: b'"', escape: b'\\' };
+    const MARKS: SpecialBytes = SpecialBytes { delimiter: b',', quote: b'"', escape: b'\\' };
 
     fn check(escaped: &str, doubled: &str) {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn what_needs_no_escape_may_come_with_one_or_without() {
+    fn optional_escapes_are_accepted() {
         assert_eq!(&*MARKS.doubled(br#""C:\temp, \n""#), br#""C:\temp, \n""#);
         assert_eq!(&*MARKS.doubled(br#""a ""b"" \\""#), br#""a ""b"" \""#);
     }

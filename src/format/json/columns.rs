@@ -165,8 +165,8 @@ impl ColumnReader {
             T::Timestamp(_, zone) => {
                 let offset = Tz::from_str(zone.as_deref().unwrap_or("+00:00"));
                 let offset = offset.map_err(|error| Mismatch::at(0, error.to_string()))?;
-                let read = |text: &str| scalars::moment(text, &offset);
-                let column = self.times::<TimestampMicrosecondType>(given, read, scalars::moment_of_number)?;
+                let read = |text: &str| scalars::timestamp(text, &offset);
+                let column = self.times::<TimestampMicrosecondType>(given, read, scalars::timestamp_of_number)?;
                 self.warn_about_unit(values, column.as_primitive());
                 Ok(column)
             }
@@ -177,7 +177,7 @@ impl ColumnReader {
             }
             T::Utf8 => Ok(Arc::new(each(values, lenient, text).collect::<Result<StringArray, _>>()?)),
             T::Binary => {
-                let bytes = if self.base64 { of_base64 } else { of_hexadecimal };
+                let bytes = if self.base64 { from_base64 } else { from_hex };
                 let read = |value: &str| bytes(value).ok_or_else(|| unreadable(value, kind));
                 Ok(Arc::new(each(values, lenient, read).collect::<Result<BinaryArray, _>>()?))
             }
@@ -241,11 +241,11 @@ impl ColumnReader {
     }
 
     /// Warns if a number is a time in 1970, but not at its very start: most likely it has another unit.
-    fn warn_about_unit(&self, values: &[Option<&str>], moments: &TimestampMicrosecondArray) {
+    fn warn_about_unit(&self, values: &[Option<&str>], timestamps: &TimestampMicrosecondArray) {
         const HOUR: i64 = 3_600_000_000;
         let Some(first) = values.iter().position(Option::is_some) else { return };
         let number = values[first].is_some_and(|value| value.starts_with(|c: char| c.is_ascii_digit()));
-        if number && moments.is_valid(first) && (HOUR / 4..365 * 24 * HOUR).contains(&moments.value(first)) {
+        if number && timestamps.is_valid(first) && (HOUR / 4..365 * 24 * HOUR).contains(&timestamps.value(first)) {
             warn_once(format!(
                 "the numbers in column \"{}\" are times in 1970: declare the precision that they have, TIMESTAMP(3) for milliseconds",
                 self.name
@@ -477,13 +477,13 @@ fn unreadable(value: &str, kind: &DataType) -> String {
 }
 
 /// Reads a string in base64.
-fn of_base64(value: &str) -> Option<Vec<u8>> {
+fn from_base64(value: &str) -> Option<Vec<u8>> {
     let text = is_string(value).then(|| unquoted(value).ok()).flatten()?;
     BASE64_STANDARD.decode(text.as_bytes()).ok()
 }
 
 /// Reads a string of hexadecimal digits.
-fn of_hexadecimal(value: &str) -> Option<Vec<u8>> {
+fn from_hex(value: &str) -> Option<Vec<u8>> {
     let text = is_string(value).then(|| unquoted(value).ok()).flatten()?;
     let pair = |pair: &[u8]| match pair {
         [high, low] => Some((char::from(*high).to_digit(16)? * 16 + char::from(*low).to_digit(16)?) as u8),

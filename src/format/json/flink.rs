@@ -26,7 +26,7 @@ impl EncoderFactory for FlinkEncoders {
     ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
         let encoder: Box<dyn Encoder + 'a> = match array.data_type() {
             DataType::Binary => Box::new(Base64(array.as_binary())),
-            DataType::Timestamp(TimeUnit::Microsecond, zone) => Box::new(Moments {
+            DataType::Timestamp(TimeUnit::Microsecond, zone) => Box::new(TimestampEncoder {
                 values: array.as_primitive(),
                 between: if self.iso_timestamps { 'T' } else { ' ' },
                 end: if zone.is_some() { "Z" } else { "" },
@@ -47,14 +47,14 @@ impl Encoder for Base64<'_> {
     }
 }
 
-struct Moments<'a> {
+struct TimestampEncoder<'a> {
     values: &'a PrimitiveArray<TimestampMicrosecondType>,
     /// The character between date and time.
     between: char,
     end: &'static str,
 }
 
-impl Encoder for Moments<'_> {
+impl Encoder for TimestampEncoder<'_> {
     fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
         let moment = DateTime::from_timestamp_micros(self.values.value(row));
         let moment = moment.expect("`out_of_range` has refused times that cannot be written");

@@ -54,9 +54,9 @@ impl<'a> Scanner<'a> {
 
     /// Consumes `byte` if it comes next.
     pub fn take(&mut self, byte: u8) -> bool {
-        let comes = self.next() == Some(byte);
-        self.at += usize::from(comes);
-        comes
+        let is_next = self.next() == Some(byte);
+        self.at += usize::from(is_next);
+        is_next
     }
 
     /// The error message if something other than `wanted` comes next.
@@ -275,18 +275,18 @@ mod tests {
             None => Ok(value),
             Some(_) => Err("more".into()),
         });
-        let theirs = serde_json::from_str::<serde_json::Value>(text);
-        assert_eq!(own.is_ok(), theirs.is_ok(), "{text:?}: {own:?} {theirs:?}");
-        if let (Ok(own), Ok(theirs)) = (own, theirs) {
-            assert_eq!(compact(own).parse::<serde_json::Value>().unwrap(), theirs);
-            if let serde_json::Value::String(text) = theirs {
+        let expected = serde_json::from_str::<serde_json::Value>(text);
+        assert_eq!(own.is_ok(), expected.is_ok(), "{text:?}: {own:?} {expected:?}");
+        if let (Ok(own), Ok(expected)) = (own, expected) {
+            assert_eq!(compact(own).parse::<serde_json::Value>().unwrap(), expected);
+            if let serde_json::Value::String(text) = expected {
                 assert_eq!(unquoted(own).unwrap(), text);
             }
         }
     }
 
     #[test]
-    fn values_have_the_form_that_json_says() {
+    fn scanner_matches_serde_json() {
         for text in [
             "1",
             "-1.5e+3",
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_may_be_none_and_without_end() {
+    fn nan_and_infinity_are_accepted() {
         for text in ["NaN", "Infinity", "-Infinity"] {
             assert_eq!(Scanner::new(text).value(), Ok(text));
         }
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_surrogate_pair_is_refused() {
+    fn lone_surrogate_is_rejected() {
         for text in [
             "\"\\ud842\"",
             "\"\\ud842x\"",
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn white_space_is_left_out_but_in_strings() {
+    fn compact_keeps_whitespace_in_strings() {
         assert_eq!(compact("{ \"a b\" :\n [ 1 , \"c \\\" d\" ] }"), "{\"a b\":[1,\"c \\\" d\"]}");
         assert_eq!(compact("{\"a\":1}"), "{\"a\":1}");
     }

@@ -111,10 +111,10 @@ pub(super) fn is_built_in(name: &str) -> bool {
 /// Compiles `text`. Returns all that it and its imports declare, and its own file name there. `others` finds imports that are not built in.
 pub(super) fn compiled(text: &str, others: impl FileResolver + 'static) -> Result<(DescriptorPool, &'static str)> {
     let mut resolver = ChainFileResolver::new();
-    resolver.add(Root(text.to_owned()));
+    resolver.add(RootResolver(text.to_owned()));
     resolver.add(others);
     resolver.add(GoogleFileResolver::new());
-    resolver.add(BuiltIn);
+    resolver.add(BuiltInResolver);
     let mut compiler = Compiler::with_file_resolver(resolver);
     let compiler = compiler.include_imports(true);
     compiler.open_file(FILE).map_err(|error| Error::invalid(format!("it cannot be compiled: {error}")))?;
@@ -135,9 +135,9 @@ fn file(name: &str, text: &str) -> Result<File, protox::Error> {
 }
 
 /// Resolves the file that is compiled, from its text.
-struct Root(String);
+struct RootResolver(String);
 
-impl FileResolver for Root {
+impl FileResolver for RootResolver {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         match name {
             FILE => file(name, &self.0),
@@ -147,9 +147,9 @@ impl FileResolver for Root {
 }
 
 /// Resolves imports from a list of names and texts.
-pub(super) struct Texts(pub(super) Vec<(String, String)>);
+pub(super) struct MemoryResolver(pub(super) Vec<(String, String)>);
 
-impl FileResolver for Texts {
+impl FileResolver for MemoryResolver {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         match self.0.iter().find(|(own, _)| own == name) {
             Some((_, text)) => file(name, text),
@@ -160,9 +160,9 @@ impl FileResolver for Texts {
 
 /// Resolves imports from the folders around a file on disk. Imports are relative to the folder that a compiler is started with,
 /// `protoc -I`: the nearest folder that has the import, from that of the file itself upwards.
-pub(super) struct Around(pub(super) PathBuf);
+pub(super) struct DirectoryResolver(pub(super) PathBuf);
 
-impl FileResolver for Around {
+impl FileResolver for DirectoryResolver {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         let inside = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
         // the compiled file may have the same name as its import, and must not import itself
@@ -176,9 +176,9 @@ impl FileResolver for Around {
 }
 
 /// Resolves the files in [`BUILT_IN`].
-struct BuiltIn;
+struct BuiltInResolver;
 
-impl FileResolver for BuiltIn {
+impl FileResolver for BuiltInResolver {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         let found = BUILT_IN.iter().find(|(own, ..)| *own == name);
         let Some((_, imports, declarations)) = found else { return Err(protox::Error::file_not_found(name)) };
@@ -196,12 +196,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_that_is_built_in_can_be_imported_together() {
+    fn all_builtin_files_can_be_imported_together() {
         let imports: String = BUILT_IN.iter().map(|(name, ..)| format!("import \"{name}\";\n")).collect();
         let text = format!(
             "syntax = \"proto3\";\n{imports}message Row {{ confluent.type.Decimal d = 1; google.type.Decimal e = 2; }}"
         );
-        let (pool, _) = compiled(&text, Texts(Vec::new())).unwrap();
+        let (pool, _) = compiled(&text, MemoryResolver(Vec::new())).unwrap();
         for name in ["google.type.PhoneNumber.ShortCode", "google.type.TimeZone", "confluent.Meta", "Row"] {
             assert!(pool.get_message_by_name(name).is_some(), "{name}");
         }
@@ -211,6 +211,6 @@ mod tests {
     #[test]
     fn options_of_confluent_need_no_import() {
         let text = "\u{feff}syntax = \"proto3\"; message Row { int32 n = 1 [(confluent.field_meta) = { params: [{ key: \"a\", value: \"b\" }] }]; }";
-        assert!(compiled(text, Texts(Vec::new())).unwrap().0.get_message_by_name("Row").is_some());
+        assert!(compiled(text, MemoryResolver(Vec::new())).unwrap().0.get_message_by_name("Row").is_some());
     }
 }

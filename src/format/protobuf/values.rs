@@ -37,7 +37,7 @@ pub(super) fn array_of(values: &[Option<&Value>], to: &DataType) -> Result<Array
             let one = |message: &DynamicMessage| {
                 let digits = message.get_field_by_number(1);
                 let digits = digits.as_ref().and_then(|value| value.as_bytes()).map_or(&[][..], |bytes| bytes);
-                rescaled(digits, number(message, 3), i64::from(*scale), u32::from(*precision))
+                rescale(digits, number(message, 3), i64::from(*scale), u32::from(*precision))
             };
             let all = messages().map(|message| message.map(one).transpose()).collect::<Result<Decimal128Array, _>>()?;
             Arc::new(all.with_precision_and_scale(*precision, *scale).map_err(|error| error.to_string())?)
@@ -67,7 +67,7 @@ pub(super) fn array_of(values: &[Option<&Value>], to: &DataType) -> Result<Array
 
 /// Rescales a decimal number exactly. `digits` is its unscaled value, a signed big-endian integer, and `from` its scale. `to` and
 /// `precision` are those of the column.
-fn rescaled(digits: &[u8], from: i64, to: i64, precision: u32) -> Result<i128, String> {
+fn rescale(digits: &[u8], from: i64, to: i64, precision: u32) -> Result<i128, String> {
     let sign = if digits.first().is_some_and(|first| first & 0x80 != 0) { 0xff } else { 0 };
     let extra = digits.len().saturating_sub(16);
     let fits = digits[..extra].iter().all(|byte| *byte == sign);
@@ -94,8 +94,8 @@ pub(super) fn message_of(message: &MessageDescriptor, column: &ArrayRef, row: us
             let bytes = column.as_primitive::<Decimal128Type>().value(row).to_be_bytes();
             // as few bytes as keep the sign, like Java's BigInteger
             let sign = if bytes[0] & 0x80 == 0 { 0 } else { 0xff };
-            let needless = bytes.windows(2).take_while(|pair| pair[0] == sign && (pair[1] ^ sign) & 0x80 == 0).count();
-            let digits = bytes::Bytes::copy_from_slice(&bytes[needless..]);
+            let redundant = bytes.windows(2).take_while(|pair| pair[0] == sign && (pair[1] ^ sign) & 0x80 == 0).count();
+            let digits = bytes::Bytes::copy_from_slice(&bytes[redundant..]);
             vec![Value::Bytes(digits), Value::U32(u32::from(*precision)), Value::I32(i32::from(*scale))]
         }
         DataType::Date32 => {
@@ -120,8 +120,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_decimal_is_taken_exactly_or_not_at_all() {
-        let read = |digits: &[u8], from, to| rescaled(digits, from, to, 5).ok();
+    fn decimals_are_exact_or_rejected() {
+        let read = |digits: &[u8], from, to| rescale(digits, from, to, 5).ok();
         assert_eq!(read(&[0x30, 0x39], 2, 2), Some(12345));
         assert_eq!(read(&[0xff, 0xff, 0x85], 1, 2), Some(-1230));
         assert_eq!(read(&[0x04, 0xce], 2, 1), Some(123), "a zero at the end says nothing");

@@ -109,15 +109,15 @@ impl Navigator {
 
     /// The value of `value` in each of `rows`; NULL where there is no row.
     fn row_values(&self, store: &Segments, value: &Expr, rows: &[Option<u32>]) -> Result<ArrayRef> {
-        let there: Vec<usize> = rows.iter().flatten().map(|row| *row as usize).collect();
-        if there.is_empty() {
+        let present: Vec<usize> = rows.iter().flatten().map(|row| *row as usize).collect();
+        if present.is_empty() {
             return Ok(new_null_array(&value.data_type(&self.input)?, rows.len()));
         }
         let values = match value.as_column() {
-            Some(column) => store.column(column, there.iter().copied())?,
-            None => value.evaluate(&self.rows(store, &there)?)?,
+            Some(column) => store.column(column, present.iter().copied())?,
+            None => value.evaluate(&self.rows(store, &present)?)?,
         };
-        if there.len() == rows.len() {
+        if present.len() == rows.len() {
             return Ok(values);
         }
         spread(&values, rows.iter().map(Option::is_some))
@@ -167,9 +167,9 @@ impl Navigator {
     }
 }
 
-/// Puts `values` where `there` is true, and NULL elsewhere.
-fn spread(values: &ArrayRef, there: impl Iterator<Item = bool>) -> Result<ArrayRef> {
+/// Puts `values` where `present` is true, and NULL elsewhere.
+fn spread(values: &ArrayRef, present: impl Iterator<Item = bool>) -> Result<ArrayRef> {
     let mut next = 0..values.len() as u32;
-    let places: UInt32Array = there.map(|there| if there { next.next() } else { None }).collect();
+    let places: UInt32Array = present.map(|present| if present { next.next() } else { None }).collect();
     take(values, &places, None).map_err(from_arrow)
 }

@@ -31,20 +31,20 @@ impl Thread {
 
     /// The variables whose conditions must be evaluated for the next row. Those in `known` are evaluated already, and `met` are those that
     /// held.
-    pub fn asks(&self, pattern: &[Variable], known: Variables, met: Variables) -> Variables {
-        let mut asked = 0;
+    pub fn required(&self, pattern: &[Variable], known: Variables, met: Variables) -> Variables {
+        let mut variables = 0;
         let (mut at, mut count) = (self.at, self.counts[self.at]);
         while let Some(variable) = pattern.get(at) {
             let bit = 1 << at;
             if known & bit == 0 && (variable.greedy || variable.max.is_none_or(|max| count < max)) {
-                asked |= bit;
+                variables |= bit;
             }
             if count < variable.min || (variable.greedy && known & met & bit != 0) {
                 break;
             }
             (at, count) = (at + 1, 0);
         }
-        asked
+        variables
     }
 
     /// The threads that follow from this one with a further row, which meets the conditions of `met`, and whether each is complete. A row

@@ -99,8 +99,8 @@ fn random(rng: &mut StdRng) -> (Matching, Vec<Holds>) {
     let mut measures = vec![id(None, End::First), (Reading::Rowtime, crate::plan::event_time_type())];
     measures.extend((0..count).flat_map(|n| [id(Some(n), End::First), id(Some(n), End::Last)]));
     // a variable that always has a row, but never the first one
-    let certain = (0..count).filter(|n| pattern[*n].min > 0).nth(1);
-    let skip = match (rng.random_range(0..4), certain) {
+    let mandatory = (0..count).filter(|n| pattern[*n].min > 0).nth(1);
+    let skip = match (rng.random_range(0..4), mandatory) {
         (0, Some(variable)) => Skip::To(if rng.random() { End::First } else { End::Last }, variable),
         (1 | 2, _) => Skip::ToNextRow,
         _ => Skip::PastLastRow,
@@ -248,9 +248,9 @@ fn check(seed: u64) {
     }
     expected.sort();
 
-    let measured = spec.measures.schema.fields()[WIDTH..].iter().cloned();
+    let measure_fields = spec.measures.schema.fields()[WIDTH..].iter().cloned();
     let keys = spec.keys.iter().map(|key| Arc::clone(&input().fields()[*key]));
-    let schema: SchemaRef = Arc::new(Schema::new(keys.chain(measured).collect::<Vec<_>>()));
+    let schema: SchemaRef = Arc::new(Schema::new(keys.chain(measure_fields).collect::<Vec<_>>()));
     let spec = Arc::new(spec);
     let made = || {
         let mut operator = MatchRecognize::new(Arc::clone(&spec), input(), Arc::clone(&schema)).unwrap();
@@ -269,8 +269,8 @@ fn check(seed: u64) {
         rows = later;
         now.shuffle(&mut rng);
         let workers = operators.len();
-        for piece in now.chunks(rng.random_range(1..6)) {
-            for (worker, batch) in crate::batch::keys::split_by_key(&batch(piece), &spec.keys, workers).unwrap() {
+        for chunk in now.chunks(rng.random_range(1..6)) {
+            for (worker, batch) in crate::batch::keys::split_by_key(&batch(chunk), &spec.keys, workers).unwrap() {
                 operators[worker].on_batch(batch, &mut out).unwrap();
             }
         }
@@ -305,7 +305,7 @@ fn check(seed: u64) {
 }
 
 #[test]
-fn matches_are_those_of_an_exhaustive_search() {
+fn matches_equal_exhaustive_search() {
     let first: u64 = rand::rng().random::<u32>().into();
     (first..first + 300).for_each(check);
 }

@@ -66,7 +66,7 @@ pub struct OpenSessions {
     /// By key number: the key's first open session, or [`NONE`].
     heads: Vec<u32>,
     /// The number of keys that have an open session.
-    busy_keys: usize,
+    active_keys: usize,
     sessions: Vec<Session>,
     /// Session numbers that can be used again.
     free: Vec<u32>,
@@ -81,7 +81,7 @@ pub struct Restored {
     /// Session numbers, by [`Item::row`].
     pub numbers: Vec<u32>,
     /// Numbers of replaced sessions that no restored one uses.
-    pub gone: Vec<u32>,
+    pub removed: Vec<u32>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -99,7 +99,7 @@ impl OpenSessions {
         Ok(OpenSessions {
             keys: Groups::new(schema)?,
             heads: Vec::new(),
-            busy_keys: 0,
+            active_keys: 0,
             sessions: Vec::new(),
             free: Vec::new(),
             timers: BinaryHeap::new(),
@@ -128,7 +128,7 @@ impl OpenSessions {
 
     /// Makes the sessions in `chain` the open ones of `key`, in this order, and empties `chain`.
     fn link(&mut self, key: u32, chain: &mut Vec<u32>) {
-        self.busy_keys += usize::from(self.heads[key as usize] == NONE && !chain.is_empty());
+        self.active_keys += usize::from(self.heads[key as usize] == NONE && !chain.is_empty());
         let first = chain.drain(..).rev().fold(NONE, |next, session| {
             self.sessions[session as usize].next = next;
             session
@@ -142,12 +142,12 @@ impl OpenSessions {
     /// `Corrupt` if two sessions of a key overlap, or a span is empty: such sessions cannot have been open together.
     pub fn restore(&mut self, mut items: Vec<Item>) -> Result<Restored> {
         self.heads.resize(self.keys.len(), NONE);
-        let mut restored = Restored { numbers: vec![NONE; items.len()], gone: Vec::new() };
+        let mut restored = Restored { numbers: vec![NONE; items.len()], removed: Vec::new() };
         let mut chain = Vec::new();
         items.sort_unstable_by_key(|item| (item.key, item.span.start));
         let empty = |item: &Item| item.span.end <= item.span.start;
-        let meet = |two: &[Item]| two[0].key == two[1].key && two[1].span.start < two[0].span.end;
-        if items.iter().any(empty) || items.windows(2).any(meet) {
+        let overlap = |two: &[Item]| two[0].key == two[1].key && two[1].span.start < two[0].span.end;
+        if items.iter().any(empty) || items.windows(2).any(overlap) {
             return Err(Error::corrupt("the saved state has sessions that cannot be open together"));
         }
         for items in items.chunk_by(|a, b| a.key == b.key) {
@@ -164,7 +164,7 @@ impl OpenSessions {
                         session.span = span;
                     } else {
                         session.key = NONE;
-                        restored.gone.push(open);
+                        restored.removed.push(open);
                     }
                     open = session.next;
                 }
@@ -273,11 +273,11 @@ impl OpenSessions {
             let Session { key, next, .. } = self.sessions[number as usize];
             debug_assert_eq!(self.heads[key as usize], number, "a key's sessions close in order");
             self.heads[key as usize] = next;
-            self.busy_keys -= usize::from(next == NONE);
+            self.active_keys -= usize::from(next == NONE);
             self.sessions[number as usize].key = NONE;
             self.free.push(number);
         }
-        if self.keys.len() > 2 * self.busy_keys + IDLE_KEYS_MIN {
+        if self.keys.len() > 2 * self.active_keys + IDLE_KEYS_MIN {
             self.forget_idle_keys()?;
         }
         Ok(closed)
@@ -285,16 +285,16 @@ impl OpenSessions {
 
     /// Removes keys without a session, and numbers the others anew.
     fn forget_idle_keys(&mut self) -> Result<()> {
-        let busy: Vec<u32> = (0..self.heads.len() as u32).filter(|key| self.heads[*key as usize] != NONE).collect();
-        let rows = UInt32Array::from(busy.clone());
+        let active: Vec<u32> = (0..self.heads.len() as u32).filter(|key| self.heads[*key as usize] != NONE).collect();
+        let rows = UInt32Array::from(active.clone());
         let keys = self.keys.drain()?;
         let keys = keys.iter().map(|column| take(column, &rows, None).map_err(crate::batch::from_arrow));
         let keys = keys.collect::<Result<Vec<_>>>()?;
         self.keys = Groups::new(Arc::clone(self.keys.schema()))?;
         let mut numbers = Vec::new();
-        self.keys.intern(&keys, busy.len(), &mut numbers)?;
-        let mut heads = vec![NONE; busy.len()];
-        for (old, new) in busy.into_iter().zip(numbers) {
+        self.keys.intern(&keys, active.len(), &mut numbers)?;
+        let mut heads = vec![NONE; active.len()];
+        for (old, new) in active.into_iter().zip(numbers) {
             heads[new] = self.heads[old as usize];
             let mut session = heads[new];
             while session != NONE {

@@ -4,7 +4,7 @@ use crate::batch::coder::{Coder, EncodedRows};
 use crate::batch::{BATCH_ROWS, Batch};
 use crate::error::Result;
 use crate::operator::row_store::RowStore;
-use crate::plan::{Topping, compared};
+use crate::plan::{TopStep, compared};
 use arrow::compute::SortOptions;
 use arrow::datatypes::Schema;
 
@@ -24,7 +24,7 @@ pub struct SortKeys(Vec<EncodedRows>);
 
 impl RowOrder {
     /// The order of `spec` over rows of `input`.
-    pub fn new(spec: &Topping, input: &Schema) -> Result<Self> {
+    pub fn new(spec: &TopStep, input: &Schema) -> Result<Self> {
         let mut columns = compared(&spec.order, input.fields().len(), &spec.keys);
         let mut bytes = 0;
         let in_prefix = |(column, _): &(usize, SortOptions)| {

@@ -5,7 +5,7 @@
 
 use super::super::fingerprint::{Hasher, aggregation, fields};
 use super::super::{Action, Aggregation, OutputColumn, Plan, Step, StepId, Transform};
-use super::{VERBS, computed, digest, moved, read_by, unnumbered, written};
+use super::{NAME_PREFIXES, computed, digest, moved, read_by, without_suffix, written};
 use crate::error::Result;
 use crate::expr::Expr;
 use arrow::datatypes::SchemaRef;
@@ -15,7 +15,7 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 /// Limit of the combinations of indexes that are tried for each state.
-const TRIES_MAX: usize = 20_000;
+const ATTEMPTS_MAX: usize = 20_000;
 
 /// Numbers from here on are placeholders for unknown column indexes.
 const OPEN: usize = 4_000_000_000;
@@ -58,7 +58,7 @@ impl Plan {
                 };
                 let own = (spec.output.clone(), Arc::clone(&step.schema));
                 return Ok(FirstReleaseState::Numbers(
-                    [own].into_iter().chain(self.given_to_one(id, &spec)).map(text).collect(),
+                    [own].into_iter().chain(self.single_reader_outputs(id, &spec)).map(text).collect(),
                 ));
             }
             Action::LateRows { lateness, sources } => {
@@ -78,7 +78,7 @@ impl Plan {
 
     /// For each step that reads aggregate `id`, the aggregate's output if that step were its only reader: the columns that the step reads,
     /// with or without its names for them.
-    fn given_to_one(&self, id: StepId, spec: &Aggregation) -> Vec<(Vec<OutputColumn>, SchemaRef)> {
+    fn single_reader_outputs(&self, id: StepId, spec: &Aggregation) -> Vec<(Vec<OutputColumn>, SchemaRef)> {
         let schema = &self.steps[id].schema;
         let mut given = Vec::new();
         for reader in self.steps.iter().filter(|reader| reader.inputs.iter().any(|input| input.from == id)) {
@@ -114,8 +114,8 @@ impl Plan {
         let below = &self.steps[input.from];
         let (Action::Transform(stages), [table]) = (&below.action, below.inputs.as_slice()) else { return None };
         let first = stages.first().filter(|stage| computed(&stage.transform).is_empty());
-        let verb = VERBS.into_iter().find(|verb| first.is_some() && step.name.starts_with(verb))?;
-        match unnumbered(&below.name).strip_prefix("project, ") {
+        let verb = NAME_PREFIXES.into_iter().find(|verb| first.is_some() && step.name.starts_with(verb))?;
+        match without_suffix(&below.name).strip_prefix("project, ") {
             Some(rest) => Some(format!("{verb}{rest}")),
             None => Some(format!("{verb}{}", self.steps[table.from].name)),
         }
@@ -127,11 +127,11 @@ impl FirstReleaseState {
     pub(super) fn absent(&self, identity: &str) -> Option<Vec<usize>> {
         match self {
             FirstReleaseState::Same => None,
-            FirstReleaseState::Numbers(texts) => texts.iter().any(|text| text.gave(identity)).then(Vec::new),
+            FirstReleaseState::Numbers(texts) => texts.iter().any(|text| text.matches_digest(identity)).then(Vec::new),
             FirstReleaseState::Columns { key, rows, changes } => {
                 let free: Vec<usize> = (0..rows.fields().len()).filter(|column| !key.contains(column)).collect();
                 let found = RefCell::new(None);
-                let gave = |absent: &[usize]| {
+                let matches_digest = |absent: &[usize]| {
                     let absent: Vec<usize> = absent.iter().map(|place| free[*place]).collect();
                     let left: Vec<usize> = (0..rows.fields().len()).filter(|column| !absent.contains(column)).collect();
                     let key: Vec<usize> =
@@ -148,10 +148,10 @@ impl FirstReleaseState {
                     same
                 };
                 // few new columns are more likely than many
-                let mut tries = 0_usize;
+                let mut attempts = 0_usize;
                 for absent in 0..=free.len() {
-                    tries = tries.saturating_add(rows_of(free.len(), absent));
-                    if tries > TRIES_MAX || any_rising(&mut Vec::new(), absent, free.len(), &gave) {
+                    attempts = attempts.saturating_add(rows_of(free.len(), absent));
+                    if attempts > ATTEMPTS_MAX || any_ascending(&mut Vec::new(), absent, free.len(), &matches_digest) {
                         break;
                     }
                 }
@@ -179,12 +179,12 @@ impl Template {
     }
 
     /// True if some ascending numbers complete the template to the text whose digest is `identity`.
-    fn gave(&self, identity: &str) -> bool {
+    fn matches_digest(&self, identity: &str) -> bool {
         let mut least = self.count;
-        while least < 64 && rows_of(least + 1, self.count) <= TRIES_MAX {
+        while least < 64 && rows_of(least + 1, self.count) <= ATTEMPTS_MAX {
             least += 1;
         }
-        any_rising(&mut Vec::new(), self.count, least, &|numbers| self.digest(numbers) == identity)
+        any_ascending(&mut Vec::new(), self.count, least, &|numbers| self.digest(numbers) == identity)
     }
 
     fn digest(&self, numbers: &[usize]) -> String {
@@ -204,7 +204,7 @@ fn rows_of(below: usize, count: usize) -> usize {
 }
 
 /// True if `right` accepts a ascending sequence of `count` numbers below `below` that begins with `first`.
-fn any_rising(first: &mut Vec<usize>, count: usize, below: usize, right: &dyn Fn(&[usize]) -> bool) -> bool {
+fn any_ascending(first: &mut Vec<usize>, count: usize, below: usize, right: &dyn Fn(&[usize]) -> bool) -> bool {
     if first.len() == count {
         return right(first);
     }
@@ -212,7 +212,7 @@ fn any_rising(first: &mut Vec<usize>, count: usize, below: usize, right: &dyn Fn
     let next = first.last().map_or(0, |last| last + 1);
     (next..=below.saturating_sub(left)).any(|number| {
         first.push(number);
-        let found = any_rising(first, count, below, right);
+        let found = any_ascending(first, count, below, right);
         first.pop();
         found
     })
@@ -223,12 +223,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_that_are_not_known_are_found() {
+    fn unknown_column_indexes_are_found() {
         let template = Template::of(&format!("a@{} b@{} a@{}", OPEN, OPEN + 1, OPEN), 2);
-        assert!(template.gave(&digest("a@3 b@7 a@3")));
-        assert!(!template.gave(&digest("a@7 b@3 a@7")), "they rise");
-        assert!(!template.gave(&digest("a@3 b@7 a@4")), "one column has one place");
+        assert!(template.matches_digest(&digest("a@3 b@7 a@3")));
+        assert!(!template.matches_digest(&digest("a@7 b@3 a@7")), "they rise");
+        assert!(!template.matches_digest(&digest("a@3 b@7 a@4")), "one column has one place");
         assert_eq!((rows_of(5, 2), rows_of(200, 100)), (10, usize::MAX));
-        assert!(Template::of("nothing", 0).gave(&digest("nothing")));
+        assert!(Template::of("nothing", 0).matches_digest(&digest("nothing")));
     }
 }

@@ -6,7 +6,9 @@ use crate::batch::keys::hash_keys;
 use crate::error::{Error, Result};
 use crate::operator::panes::event_times;
 use crate::operator::{MultiInputOperator, as_of, bounded_join, join, session};
-use crate::plan::{Action, Aggregation, Grouping, JoinScope, Keeping, Plan, PresentEpochs, Route, StepId, Ttl};
+use crate::plan::{
+    Action, Aggregation, CollectionInputStep, Grouping, JoinScope, Plan, PresentEpochs, Route, StepId, Ttl,
+};
 use crate::runtime::operators::{merges_rows_directly, operator_of};
 use crate::state::Table;
 use crate::state::records::{GROUP_BITS, Token, token_of};
@@ -168,7 +170,7 @@ fn access(action: &Action) -> Option<Access> {
         Action::Rank(spec) => windows(spec.end),
         Action::EmitOnClose(bounds) => windows(bounds.end),
         Action::EmitAtEnd => Access::Windows { ends: None },
-        Action::CollectionInput(Keeping { there, ttl, .. }) if *there != PresentEpochs::Own => {
+        Action::CollectionInput(CollectionInputStep { presence, ttl, .. }) if *presence != PresentEpochs::Own => {
             Access::Changelog { ttl: *ttl }
         }
         _ => return None,

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_statement_is_told_by_its_first_words() {
+    fn statements_are_classified_by_first_words() {
         let check = |text: &str, expected: Request| assert_eq!(request(text).unwrap(), expected, "{text}");
         check(" -- nothing\n;", Request::Nothing);
         check("create temporary table if not exists \"T\" (a INT);", Request::Declare(Some("T".into())));

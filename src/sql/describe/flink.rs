@@ -8,7 +8,7 @@ use sqlparser::tokenizer::{Token, Tokenizer};
 use std::collections::BTreeSet;
 
 /// Options and connectors that Flink's users write and others do not.
-const SIGNS: [&str; 12] = [
+const MARKERS: [&str; 12] = [
     "filesystem",
     "upsert-kafka",
     "avro-confluent",
@@ -31,16 +31,17 @@ pub fn other_in_flink(text: Text) -> Vec<String> {
         let quoted = |token: &Token| matches!(token, Token::SingleQuotedString(text) if words.contains(&text.as_str()));
         tokens.iter().any(quoted)
     };
-    if has(&["dialect"]) || !has(&SIGNS) {
+    if has(&["dialect"]) || !has(&MARKERS) {
         return Vec::new();
     }
     let (standard, flink) = (new_catalog(), functions::of_flink());
     let aggregates = functions::aggregates_of_flink();
-    let theirs = flink.iter().map(|function| function.name()).chain(aggregates.iter().map(|function| function.name()));
-    let theirs: BTreeSet<&str> = theirs.filter(|name| standard.has_function(name)).collect();
+    let flink_names =
+        flink.iter().map(|function| function.name()).chain(aggregates.iter().map(|function| function.name()));
+    let flink_names: BTreeSet<&str> = flink_names.filter(|name| standard.has_function(name)).collect();
     let called = tokens.windows(2).filter_map(|pair| match pair {
         [Token::Word(word), Token::LParen] => Some(word.value.to_lowercase()),
         _ => None,
     });
-    called.filter(|name| theirs.contains(name.as_str())).collect::<BTreeSet<_>>().into_iter().collect()
+    called.filter(|name| flink_names.contains(name.as_str())).collect::<BTreeSet<_>>().into_iter().collect()
 }

@@ -1,6 +1,6 @@
 //! Descriptions of all functions.
 
-mod described;
+mod descriptions;
 
 use crate::connector::Connectors;
 use crate::error::Result;
@@ -16,7 +16,7 @@ use crate::sql::text::{Kind, include, nesting, statements};
 use arrow::datatypes::DataType;
 use datafusion_expr::Documentation;
 use datafusion_expr::planner::ContextProvider;
-use described::{DESCRIBED, EXAMPLES};
+use descriptions::{DESCRIPTIONS, EXAMPLES};
 use regex::Regex;
 use sqlparser::ast::Ident;
 
@@ -90,7 +90,7 @@ pub fn functions(connectors: &dyn Connectors) -> Vec<FunctionInfo> {
         let call = format!("TABLE({name}(TABLE t [PARTITION BY key, …]))");
         functions.push(own(FunctionKind::Operator, name, call, OF_THE_PROGRAM));
     }
-    let listed = DESCRIBED
+    let listed = DESCRIPTIONS
         .iter()
         .filter(|(_, name, ..)| functions.iter().all(|function| function.name != *name))
         .map(|(kind, name, signature, about, example)| FunctionInfo {
@@ -218,7 +218,7 @@ mod tests {
     use crate::sql::names::windows::Function;
 
     #[test]
-    fn tables_say_what_they_hold_and_what_is_done_with_them() {
+    fn relations_list_columns_and_uses() {
         let sql = "
             CREATE TABLE t (a BIGINT NOT NULL, ms BIGINT, ts AS to_timestamp_millis(ms),
                 WATERMARK FOR ts AS ts - INTERVAL '5' SECOND) WITH ('connector' = 'file', 'path' = 'x', 'format' = 'json');
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn functions_are_those_that_can_be_called() {
+    fn listed_functions_can_be_called() {
         let functions = functions(&Builtin::default());
         let find = |name: &str| functions.iter().find(|function| function.name == name);
         let upper = find("upper").unwrap();

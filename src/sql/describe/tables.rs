@@ -78,7 +78,8 @@ pub struct ColumnInfo {
 
 /// Describes the tables and views of `text`, in the order of their declarations.
 ///
-/// # Errors As [`plan`](crate::sql::plan) for a text with errors. Options are checked one by one only, not by the connectors.
+/// # Errors
+/// As [`plan`](crate::sql::plan) for a text with errors. Options are checked one by one only, not by the connectors.
 pub fn relations(text: Text, connectors: &dyn Connectors) -> Result<Vec<Relation>> {
     nesting::with_stack(|| declared(text, connectors))
 }
@@ -95,7 +96,7 @@ fn declared(text: Text, connectors: &dyn Connectors) -> Result<Vec<Relation>> {
     let mut inserts = 0;
     for statement in statements {
         match statement.kind {
-            Kind::Set { .. } | Kind::Noted(_) | Kind::Explain(_) => {}
+            Kind::Set { .. } | Kind::Ignored(_) | Kind::Explain(_) => {}
             Kind::Wrong(error, _) => return Err(error),
             Kind::CreateTable(mut table) => {
                 session.infer_columns(&mut table, connectors)?;

@@ -35,7 +35,7 @@ impl ExprPlanner for Arithmetic {
             return Ok(PlannerResult::Original(raw));
         }
         let Ok(left) = raw.left.get_type(schema) else { return Ok(PlannerResult::Original(raw)) };
-        Ok(match Wanted::of(&raw, op, &left, &right, self.0) {
+        Ok(match Replacement::of(&raw, op, &left, &right, self.0) {
             Some(wanted) => PlannerResult::Planned(wanted.planned(raw, op)),
             None => PlannerResult::Original(raw),
         })
@@ -43,7 +43,7 @@ impl ExprPlanner for Arithmetic {
 }
 
 /// The replacement for an operator.
-enum Wanted {
+enum Replacement {
     /// The date on this side is cast to the timestamp of its midnight.
     Midnight { left: bool },
     /// The interval on this side is multiplied by the number on the other.
@@ -54,21 +54,25 @@ enum Wanted {
     Call(Arc<ScalarUDF>),
 }
 
-impl Wanted {
+impl Replacement {
     fn of(raw: &RawBinaryExpr, op: Operator, left: &DataType, right: &DataType, dialect: Dialect) -> Option<Self> {
         let date = |t: &DataType| matches!(t, DataType::Date32);
         let additive = matches!(op, Operator::Plus | Operator::Minus);
         Some(match (op, is_length(left), is_length(right)) {
-            (_, _, true) if additive && date(left) && !has_days_only(&raw.right) => Wanted::Midnight { left: true },
-            (Operator::Plus, true, _) if date(right) && !has_days_only(&raw.left) => Wanted::Midnight { left: false },
-            (Operator::Multiply, true, _) if right.is_numeric() => Wanted::Times { left: true },
-            (Operator::Multiply, _, true) if left.is_numeric() => Wanted::Times { left: false },
-            (Operator::Divide, true, _) if right.is_numeric() => Wanted::Part,
+            (_, _, true) if additive && date(left) && !has_days_only(&raw.right) => {
+                Replacement::Midnight { left: true }
+            }
+            (Operator::Plus, true, _) if date(right) && !has_days_only(&raw.left) => {
+                Replacement::Midnight { left: false }
+            }
+            (Operator::Multiply, true, _) if right.is_numeric() => Replacement::Times { left: true },
+            (Operator::Multiply, _, true) if left.is_numeric() => Replacement::Times { left: false },
+            (Operator::Divide, true, _) if right.is_numeric() => Replacement::Part,
             _ => {
                 let (left, right) = (type_in_text(&raw.left, left), type_in_text(&raw.right, right));
                 let literal = || has_decimal_literal(&raw.left) || has_decimal_literal(&raw.right);
                 let exactly = op == Operator::Divide && (dialect == Dialect::Flink || literal());
-                Wanted::Call(decimals::instead_of(op, &left, &right, exactly)?)
+                Replacement::Call(decimals::instead_of(op, &left, &right, exactly)?)
             }
         })
     }
@@ -78,15 +82,15 @@ impl Wanted {
         let binary = |left, op, right| Expr::BinaryExpr(BinaryExpr::new(Box::new(left), op, Box::new(right)));
         let call = |function, args| Expr::ScalarFunction(ScalarFunction::new_udf(function, args));
         match self {
-            Wanted::Midnight { left: true } => binary(midnight(left), op, right),
-            Wanted::Midnight { left: false } => binary(left, op, midnight(right)),
-            Wanted::Times { left: true } => call(times::interval_times(), vec![left, right]),
-            Wanted::Times { left: false } => call(times::interval_times(), vec![right, left]),
-            Wanted::Part => {
+            Replacement::Midnight { left: true } => binary(midnight(left), op, right),
+            Replacement::Midnight { left: false } => binary(left, op, midnight(right)),
+            Replacement::Times { left: true } => call(times::interval_times(), vec![left, right]),
+            Replacement::Times { left: false } => call(times::interval_times(), vec![right, left]),
+            Replacement::Part => {
                 let divisor = Expr::Cast(Cast::new(Box::new(right), DataType::Float64));
                 call(times::interval_times(), vec![left, binary(lit(1.0_f64), op, divisor)])
             }
-            Wanted::Call(function) => call(function, vec![short(left), short(right)]),
+            Replacement::Call(function) => call(function, vec![short(left), short(right)]),
         }
     }
 }

@@ -137,10 +137,10 @@ impl Catalog {
         catalog.add_scalars(functions::all());
         catalog.add_aggregates(functions::all_aggregates());
         // additional names, as in PostgreSQL and Flink
-        for (name, theirs) in
+        for (name, original) in
             [("sign", "signum"), ("truncate", "trunc"), ("rand", "random"), ("gen_random_uuid", "uuid")]
         {
-            if let Some(function) = catalog.scalars.get(theirs).cloned() {
+            if let Some(function) = catalog.scalars.get(original).cloned() {
                 catalog.scalars.insert(name.to_owned(), function);
             }
         }

@@ -8,7 +8,7 @@ use super::errors::to_datafusion;
 use super::tables::{ColumnDef, TableDef, TableRead, ViewRead};
 use crate::error::Error;
 use crate::sql::text::calls::{call, function_call, hidden};
-use crate::sql::text::types::moment_type;
+use crate::sql::text::types::timestamp_ltz_type;
 use crate::sql::text::walk::walk_mut;
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
 use datafusion_common::tree_node::{Transformed, TreeNode};
@@ -113,7 +113,7 @@ impl ScalarUDFImpl for Clock {
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(moment_type())
+        Ok(timestamp_ltz_type())
     }
 
     fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
@@ -126,7 +126,7 @@ fn is_clock(expr: &Expr) -> bool {
 }
 
 fn field() -> FieldRef {
-    Arc::new(Field::new(CLOCK, moment_type(), false))
+    Arc::new(Field::new(CLOCK, timestamp_ltz_type(), false))
 }
 
 /// `columns`, followed by the processing-time column.

@@ -1,6 +1,6 @@
 //! Compiles expressions of a logical plan.
 
-use super::functions::volatile::{misplaced, random_function, reads_watermark};
+use super::functions::volatile::{random_function, reads_watermark, unsupported_context};
 use crate::error::Result;
 use crate::expr::{AggregateCall, Expr, from_datafusion};
 use arrow::datatypes::{DataType, Schema};
@@ -22,7 +22,7 @@ pub(in crate::sql) fn compile(expr: &Logical, schema: &DFSchema, rows: &Schema) 
 /// As [`compile`], for an expression that is evaluated only once for each row, and so may call random functions.
 pub(in crate::sql) fn compile_with_random(expr: &Logical, schema: &DFSchema, rows: &Schema) -> Result<Expr> {
     if reads_watermark(expr) {
-        return Err(misplaced("current_watermark"));
+        return Err(unsupported_context("current_watermark"));
     }
     let compiled = create_physical_expr(expr, schema, &ExecutionProps::new(), &PhysicalPlanningContext::default());
     let renamed = compiled.and_then(|compiled| {
@@ -46,7 +46,7 @@ pub(in crate::sql) fn compile_call(expr: &Logical, schema: &DFSchema) -> Result<
 /// Refuses calls of random functions and of `current_watermark`.
 pub(in crate::sql) fn refuse_volatile(expr: &Logical) -> Result<()> {
     let function = random_function(expr).or_else(|| reads_watermark(expr).then_some("current_watermark"));
-    function.map_or(Ok(()), |function| Err(misplaced(function)))
+    function.map_or(Ok(()), |function| Err(unsupported_context(function)))
 }
 
 /// A typed NULL, for a column that an INSERT leaves out.

@@ -161,7 +161,7 @@ impl RelationPlanner for CustomFunctions {
         }
         let node = CustomCall::new(input, key, Arc::clone(operator)).map_err(|error| match error.find_root() {
             datafusion_common::DataFusionError::External(inner) => match inner.downcast_ref::<Error>() {
-                Some(ours) => at(&name, ours.clone().about(operator.name())),
+                Some(own_error) => at(&name, own_error.clone().about(operator.name())),
                 None => error,
             },
             _ => error,

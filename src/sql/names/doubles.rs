@@ -13,11 +13,11 @@ use std::sync::Arc;
 /// Adds these casts to `plan`, which comes from DataFusion's planner.
 pub(in crate::sql) fn with_double_casts(plan: LogicalPlan) -> Result<LogicalPlan> {
     let plan = map_expressions(plan, value_with_double_casts)?;
-    let united = plan.transform_up_with_subqueries(|node| match node {
-        LogicalPlan::Union(union) => united(union),
+    let coerced = plan.transform_up_with_subqueries(|node| match node {
+        LogicalPlan::Union(union) => coerce_union(union),
         other => Ok(Transformed::no(other)),
     });
-    united.map(|united| united.data)
+    coerced.map(|coerced| coerced.data)
 }
 
 /// Adds these casts to an expression over `schema`.
@@ -103,7 +103,7 @@ fn branches(case: Case, schema: &DFSchema) -> Case {
 }
 
 /// Casts the DECIMAL columns of a UNION to DOUBLE where another input has a DOUBLE.
-fn united(union: Union) -> Result<Transformed<LogicalPlan>> {
+fn coerce_union(union: Union) -> Result<Transformed<LogicalPlan>> {
     let kind = |input: &Arc<LogicalPlan>, column: usize| input.schema().field(column).data_type().clone();
     let width = union.schema.fields().len();
     let mixed = |column: &usize| {
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_literal_is_the_number_that_its_text_says() {
+    fn literals_are_parsed_from_their_text() {
         let number = ScalarValue::Decimal128(Some(12_345_678_901_234_567), 17, 17);
         assert_eq!(double(lit(number)), lit(0.12345678901234567_f64));
     }

@@ -106,7 +106,7 @@ pub(super) fn rewritten(expr: Expr, precisions: &Precisions, span: Span) -> Expr
                 None => text,
             }
         }
-        // a time of day has whole seconds, unless its type says otherwise
+        // a time of day has whole seconds, unless its type has a precision
         Expr::Cast { kind, expr, data_type: DataType::Time(None, zone), array, format } => {
             Expr::Cast { kind, expr, data_type: DataType::Time(Some(0), zone), array, format }
         }

@@ -15,6 +15,7 @@ mod encodings;
 mod extract;
 mod flink_calls;
 mod hashes;
+mod integers;
 mod json;
 mod lists;
 mod maps;
@@ -36,7 +37,6 @@ mod urls;
 mod value_texts;
 mod variances;
 pub(in crate::sql) mod volatile;
-mod whole_numbers;
 mod written;
 pub(super) mod zones;
 
@@ -114,8 +114,7 @@ pub(in crate::sql) fn of_flink() -> Vec<Arc<ScalarUDF>> {
 
 /// Aggregate functions that replace those with the same name in Flink's dialect.
 pub(in crate::sql) fn aggregates_of_flink() -> Vec<Arc<AggregateUDF>> {
-    [whole_numbers::aggregates_of_flink(), variances::aggregates_of_flink(), flink_calls::aggregates_of_flink()]
-        .concat()
+    [integers::aggregates_of_flink(), variances::aggregates_of_flink(), flink_calls::aggregates_of_flink()].concat()
 }
 
 /// The hidden function `name`, to which [`super::syntax`] rewrites an expression.
@@ -210,9 +209,10 @@ impl ScalarUDFImpl for StringToArray {
         }
         let views = Arc::clone(&call.return_field);
         let rows = call.number_rows;
-        let theirs = Arc::new(Field::new(views.name(), self.inner.return_type(&types_of(&call))?, views.is_nullable()));
+        let upstream =
+            Arc::new(Field::new(views.name(), self.inner.return_type(&types_of(&call))?, views.is_nullable()));
         let lists =
-            self.inner.invoke_with_args(ScalarFunctionArgs { return_field: theirs, ..call })?.into_array(rows)?;
+            self.inner.invoke_with_args(ScalarFunctionArgs { return_field: upstream, ..call })?.into_array(rows)?;
         Ok(ColumnarValue::Array(arrow::compute::cast(&lists, views.data_type())?))
     }
 }
@@ -339,12 +339,12 @@ const KEPT: [(u64, u64); INLINE_MAX + 1] = {
 
 impl Words {
     fn new(texts: &StringArray) -> Self {
-        const USUAL_BYTES_A_WORD: usize = 6;
+        const AVERAGE_WORD_BYTES: usize = 6;
         let offsets = texts.value_offsets();
         let bytes = offset(offsets[texts.len()]) - offset(offsets[0]);
         let mut rows = Vec::with_capacity(texts.len() + 1);
         rows.push(0);
-        Words { views: Vec::with_capacity(bytes / USUAL_BYTES_A_WORD + texts.len()), rows }
+        Words { views: Vec::with_capacity(bytes / AVERAGE_WORD_BYTES + texts.len()), rows }
     }
 
     /// Adds the word `bytes[start..end]`.
@@ -441,11 +441,11 @@ mod tests {
     }
 
     #[test]
-    fn string_to_array_gives_what_datafusion_gives() {
+    fn string_to_array_matches_datafusion() {
         let seed: u64 = rand::rng().random();
         println!("seed {seed}");
         let mut random = StdRng::seed_from_u64(seed);
-        let theirs = datafusion_functions_nested::string::string_to_array_udf();
+        let upstream = datafusion_functions_nested::string::string_to_array_udf();
         for _ in 0..500 {
             let texts = random_texts(&mut random);
             for delimiter in [" ", ",", "", "ab", "\t"] {
@@ -453,13 +453,13 @@ mod tests {
                     let texts: ArrayRef = Arc::new(texts.clone());
                     vec![ColumnarValue::Array(texts), ColumnarValue::Scalar(ScalarValue::from(delimiter))]
                 };
-                let (ours, rows) = (named("string_to_array"), texts.len());
-                let ours = call(&ours, arguments(), rows);
-                check(&ours);
-                let theirs = call(&theirs, arguments(), rows);
+                let (actual, rows) = (named("string_to_array"), texts.len());
+                let actual = call(&actual, arguments(), rows);
+                check(&actual);
+                let upstream = call(&upstream, arguments(), rows);
                 assert_eq!(
-                    &arrow::compute::cast(&ours, theirs.data_type()).unwrap(),
-                    &theirs,
+                    &arrow::compute::cast(&actual, upstream.data_type()).unwrap(),
+                    &upstream,
                     "seed {seed}: {texts:?} at {delimiter:?}"
                 );
             }
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_those_that_the_standard_library_and_captures_give() {
+    fn substrings_match_std_and_regex() {
         let seed: u64 = rand::rng().random();
         println!("seed {seed}");
         let mut random = StdRng::seed_from_u64(seed);
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn split_words_gives_what_the_standard_library_gives() {
+    fn split_words_matches_std() {
         let seed: u64 = rand::rng().random();
         println!("seed {seed}");
         let mut random = StdRng::seed_from_u64(seed);

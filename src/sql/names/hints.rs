@@ -154,17 +154,17 @@ impl Hints<'_> {
     /// Parses a hint: names of relations, each with its retention.
     fn read(&self, hint: &str, start: Location) -> ControlFlow<Error, Vec<(String, String)>> {
         let wrong = |error: Error| ControlFlow::Break(self.text.error_at(error, start));
-        let unread = || {
+        let malformed = || {
             Error::invalid(format!("this hint cannot be read: {}", hint.trim()))
                 .help(format!("write /*+ {STATE_TTL}('table' = '1 day', 'other' = 'off') */"))
         };
-        let Ok(mut parser) = Parser::new(&DIALECT).try_with_sql(hint) else { return wrong(unread()) };
+        let Ok(mut parser) = Parser::new(&DIALECT).try_with_sql(hint) else { return wrong(malformed()) };
         let mut named = Vec::new();
         while parser.peek_token().token != Token::EOF {
             let Ok(ast::Expr::Function(Function { name, args: FunctionArguments::List(list), .. })) =
                 parser.parse_expr()
             else {
-                return wrong(unread());
+                return wrong(malformed());
             };
             let name = name.to_string();
             if OF_JOINS.iter().any(|known| name.eq_ignore_ascii_case(known)) {
@@ -185,9 +185,9 @@ impl Hints<'_> {
                     right,
                 })) = argument
                 else {
-                    return wrong(unread());
+                    return wrong(malformed());
                 };
-                let (Some(relation), Some(ttl)) = (quoted(&left), quoted(&right)) else { return wrong(unread()) };
+                let (Some(relation), Some(ttl)) = (quoted(&left), quoted(&right)) else { return wrong(malformed()) };
                 if settings::state_ttl(&ttl).is_err() {
                     let error = Error::invalid(format!("the hint {STATE_TTL}: '{ttl}' is not a duration"));
                     return wrong(error.help("write one such as '1 day', or 'off'"));
@@ -264,9 +264,10 @@ impl RelationPlanner for HintFunction {
         let TableFactor::TableFunction { expr: ast::Expr::Function(function), alias } = table else {
             return Ok(RelationPlanning::Original(Box::new(table)));
         };
-        let hinted = function.name.0.last().and_then(|part| part.as_ident()).is_some_and(|name| name.value == FUNCTION);
+        let is_hint =
+            function.name.0.last().and_then(|part| part.as_ident()).is_some_and(|name| name.value == FUNCTION);
         let FunctionArguments::List(list) = function.args.clone() else { return internal_err!("a hint without rows") };
-        if !hinted {
+        if !is_hint {
             let expr = ast::Expr::Function(function);
             return Ok(RelationPlanning::Original(Box::new(TableFactor::TableFunction { expr, alias })));
         }

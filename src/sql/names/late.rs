@@ -33,11 +33,11 @@ pub(in crate::sql) fn with_own_views(plan: LogicalPlan) -> datafusion_common::Re
 /// True if `plan` has windows, so that rows can come too late.
 pub(in crate::sql) fn has_windows(plan: &LogicalPlan) -> bool {
     let mut found = false;
-    let walked = plan.apply(|part| {
+    let result = plan.apply(|part| {
         found |= window(part).is_some();
         Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     });
-    walked.is_ok() && found
+    result.is_ok() && found
 }
 
 /// `plan` with its windows set to write their late rows to `table`.

@@ -15,13 +15,13 @@ use std::ops::ControlFlow;
 
 /// The first thing in a query or an expression that is not supported.
 pub(in crate::sql) fn refuse(query: &impl Visit, catalog: &Catalog, text: Text) -> Option<(Error, Span)> {
-    match walk(query, &mut Refusal { catalog, text, tables: Vec::new(), patterns: 0 }) {
+    match walk(query, &mut SupportCheck { catalog, text, tables: Vec::new(), patterns: 0 }) {
         ControlFlow::Break(found) => Some(found),
         ControlFlow::Continue(()) => None,
     }
 }
 
-struct Refusal<'a> {
+struct SupportCheck<'a> {
     catalog: &'a Catalog,
     text: Text<'a>,
     /// The places of functions in FROM that are written as `TABLE(function(…))`. The planner of FROM checks them.
@@ -41,16 +41,16 @@ fn unsupported_at(span: Span, what: &str, help: &str) -> Found {
     ControlFlow::Break((if help.is_empty() { error } else { error.help(help) }, span))
 }
 
-impl Visitor for Refusal<'_> {
+impl Visitor for SupportCheck<'_> {
     type Break = (Error, Span);
 
     fn pre_visit_query(&mut self, query: &Query) -> Found {
-        let why = "say which rows come first: ORDER BY … LIMIT n";
+        let help = "say which rows come first: ORDER BY … LIMIT n";
         if let Some(limit) = query.limit_clause.as_ref().filter(|_| query.order_by.is_none()) {
-            return unsupported_at(self.clause("LIMIT", limit), "LIMIT without ORDER BY is", why);
+            return unsupported_at(self.clause("LIMIT", limit), "LIMIT without ORDER BY is", help);
         }
         if let Some(fetch) = query.fetch.as_ref().filter(|_| query.order_by.is_none()) {
-            return unsupported_at(self.clause("FETCH", fetch), "FETCH without ORDER BY is", why);
+            return unsupported_at(self.clause("FETCH", fetch), "FETCH without ORDER BY is", help);
         }
         if !query.locks.is_empty() || query.for_clause.is_some() {
             return unsupported(query, "FOR after a query is", "");
@@ -219,7 +219,7 @@ fn has_no_unit(value: &Expr) -> bool {
     }
 }
 
-impl Refusal<'_> {
+impl SupportCheck<'_> {
     /// The place of a clause with its first word. The parser's tree has only the `rest` after it.
     fn clause(&self, word: &str, rest: &impl Spanned) -> Span {
         let rest = rest.span();
@@ -292,9 +292,9 @@ impl Refusal<'_> {
             name if self.catalog.has_function(name) => return ControlFlow::Continue(()),
             name => {
                 let error = Error::invalid(format!("unknown function '{name}'"));
-                let replaced = OF_FLINK.iter().find(|(theirs, _)| *theirs == name);
+                let replaced = OF_FLINK.iter().find(|(flink_name, _)| *flink_name == name);
                 let error = match self.catalog.nearest_function(name) {
-                    _ if let Some((_, ours)) = replaced => error.help(*ours),
+                    _ if let Some((_, replacement)) = replaced => error.help(*replacement),
                     Some(near) => error.help(format!("did you mean '{near}'?")),
                     None => error.help("`highwater functions` lists those that there are"),
                 };

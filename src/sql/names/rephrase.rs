@@ -14,7 +14,7 @@ impl Text<'_> {
     /// Rephrases DataFusion's error about a statement and puts it at the place that it names, else at `otherwise`.
     pub(in crate::sql) fn datafusion_error(&self, error: DataFusionError, otherwise: Span) -> Error {
         let span = known_span(&error).unwrap_or(otherwise);
-        let ours = find_error(&error).unwrap_or_else(|| {
+        let own_error = find_error(&error).unwrap_or_else(|| {
             let (text, help) = rephrase(&error);
             let quoted = self.excerpt(Span::new(span.start, span.start)).quoted();
             let help = match (quoted, help) {
@@ -28,7 +28,7 @@ impl Text<'_> {
                 None => Error::invalid(text),
             }
         });
-        self.error_over(ours, span)
+        self.error_over(own_error, span)
     }
 }
 
@@ -179,9 +179,9 @@ fn in_our_words(text: &str) -> Rephrased {
         format!("possible: {}", list.join(", "))
     });
     let candidates = candidates.filter(|list| !list.contains("UserDefined"));
-    for ((_, ours), rule) in RULES.iter().zip(COMPILED.iter()) {
+    for ((_, rewrite), rule) in RULES.iter().zip(COMPILED.iter()) {
         if let Some(found) = rule.captures(text) {
-            let (message, help) = ours(&found);
+            let (message, help) = rewrite(&found);
             return (message, candidates.or_else(|| (!help.is_empty()).then(|| help.to_owned())));
         }
     }

@@ -98,7 +98,7 @@ pub(in crate::sql) fn guarded_value(expr: Expr, schema: &DFSchema) -> Result<Tra
                 }
             }
             Expr::BinaryExpr(binary @ BinaryExpr { op: Operator::And | Operator::Or, .. }) => {
-                protect_lists(binary, schema)?
+                guard_lists(binary, schema)?
             }
             // DataFusion cannot compare intervals in `min` and `max`
             Expr::AggregateFunction(mut call)
@@ -223,7 +223,7 @@ fn loses_precision(expr: &Expr, schema: &DFSchema) -> bool {
 }
 
 /// Protects AND or OR of two lists that are searched for the same expression, if merging the lists would lose a NULL.
-fn protect_lists(binary: BinaryExpr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+fn guard_lists(binary: BinaryExpr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let op = binary.op;
     let may_be_null = |(value, _): &(&Expr, bool)| value.nullable(schema).unwrap_or(true);
     let merges = match (listed(&binary.left).filter(may_be_null), listed(&binary.right).filter(may_be_null)) {

@@ -39,7 +39,7 @@ impl VisitorMut for Syntax<'_> {
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
         if let SetExpr::Values(values) = query.body.as_mut() {
-            settle_doubles(values);
+            coerce_doubles(values);
         }
         ControlFlow::Continue(())
     }
@@ -127,7 +127,7 @@ impl Syntax<'_> {
             Expr::Interval(interval) => {
                 // `DAY(3)` only allows the value three digits
                 let interval = Interval { leading_precision: None, fractional_seconds_precision: None, ..interval };
-                Expr::Interval(spelled_out(&interval).unwrap_or(interval))
+                Expr::Interval(with_explicit_units(&interval).unwrap_or(interval))
             }
             Expr::Floor { expr, field: CeilFloorKind::DateTimeField(unit) } if unit != DateTimeField::NoDateTime => {
                 call("floor_time", vec![*expr, text(unit.to_string(), span)], span)
@@ -199,7 +199,7 @@ impl Syntax<'_> {
 
 /// Makes numbers with a point DOUBLE in the columns of VALUES that also have a DOUBLE, or a text such as 'NaN'. DataFusion would make
 /// them DECIMAL.
-fn settle_doubles(values: &mut Values) {
+fn coerce_doubles(values: &mut Values) {
     let width = values.rows.first().map_or(0, |row| row.content.len());
     for column in 0..width {
         if values.rows.iter().filter_map(|row| row.content.get(column)).any(is_no_decimal) {
@@ -235,7 +235,7 @@ fn make_double(expr: &mut Expr) {
 }
 
 /// Rewrites `INTERVAL '1:30' HOUR TO MINUTE` as `INTERVAL '1 hour 30 minute'`.
-fn spelled_out(interval: &Interval) -> Option<Interval> {
+fn with_explicit_units(interval: &Interval) -> Option<Interval> {
     const UNITS: [&str; 6] = ["year", "month", "day", "hour", "minute", "second"];
     let place = |field: &Option<DateTimeField>| {
         let name = field.as_ref()?.to_string().to_lowercase();
@@ -288,9 +288,9 @@ fn read_by_letters(function: &mut Function) {
     for argument in list.args.iter_mut().skip(1) {
         if let FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Value(value))) = argument
             && let Value::SingleQuotedString(pattern) = &mut value.value
-            && let Some(ours) = reader(pattern)
+            && let Some(translated) = reader(pattern)
         {
-            *pattern = ours;
+            *pattern = translated;
         }
     }
 }
@@ -398,8 +398,9 @@ impl VisitorMut for DistinctNames {
     type Break = ();
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-        let wild = |item: &SelectItem| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..));
-        let wild = select.projection.iter().any(wild);
+        let is_wildcard =
+            |item: &SelectItem| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..));
+        let has_wildcard = select.projection.iter().any(is_wildcard);
         let names: Vec<Option<Name>> = select.projection.iter().map(Name::of).collect();
         // a new name must not be that of any other column, also a later one
         let mut taken: BTreeSet<String> = names.iter().flatten().map(|name| name.text.clone()).collect();
@@ -407,7 +408,7 @@ impl VisitorMut for DistinctNames {
         for (position, (item, name)) in select.projection.iter_mut().zip(names).enumerate() {
             let Some(Name { text, kind, of_column }) = name else { continue };
             // `*` has every column already
-            let first = !(wild && of_column) && seen.insert(text.clone());
+            let first = !(has_wildcard && of_column) && seen.insert(text.clone());
             let free = |name: &String| taken.insert(name.clone());
             let own = match kind {
                 NameKind::Computed if first && self.all && !of_column => Some(text.replace(HIDDEN, "")),

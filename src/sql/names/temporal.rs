@@ -125,9 +125,9 @@ impl UserDefinedLogicalNodeCore for TemporalJoin {
         let mut right: Vec<usize> = right.into_iter().map(|column| column - width).collect();
         // one of these is the event time of the right side, if it has one
         let timed = !matches!(self.newest, Newest::Lookup);
-        let moments = self.right.schema().fields().iter().enumerate();
+        let timestamps = self.right.schema().fields().iter().enumerate();
         right.extend(
-            moments
+            timestamps
                 .filter(|(_, field)| timed && matches!(field.data_type(), DataType::Timestamp(..)))
                 .map(|(place, _)| place),
         );
@@ -269,9 +269,9 @@ impl VisitorMut for Joins<'_> {
                         *on = also(
                             on.clone(),
                             if is_now(&time, self.catalog, &self.clocks) {
-                                marked(NOW, true_at(&time))
+                                marker_call(NOW, true_at(&time))
                             } else {
-                                marked(SYSTEM_TIME, time)
+                                marker_call(SYSTEM_TIME, time)
                             },
                         );
                     }
@@ -290,7 +290,7 @@ impl VisitorMut for Joins<'_> {
                         },
                         _ => (condition, constraint.clone()),
                     };
-                    let mark = marked(MATCH, condition);
+                    let mark = marker_call(MATCH, condition);
                     let on = match constraint {
                         JoinConstraint::On(on) => also(on, mark),
                         JoinConstraint::None => mark,
@@ -382,7 +382,7 @@ fn also(condition: ast::Expr, mark: ast::Expr) -> ast::Expr {
     ast::Expr::BinaryOp { left: condition, op: BinaryOperator::And, right: Box::new(mark) }
 }
 
-fn marked(name: &str, value: ast::Expr) -> ast::Expr {
+fn marker_call(name: &str, value: ast::Expr) -> ast::Expr {
     let name = Ident { value: name.to_owned(), quote_style: Some('"'), span: value.span() };
     function_call(name, vec![value])
 }

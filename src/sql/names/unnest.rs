@@ -330,7 +330,7 @@ fn named(rows: LogicalPlan, parts: Vec<Part>, fields: bool, alias: Option<TableA
         None => ("unnest".to_owned(), [].as_slice()),
     };
     // the value and the name of each column, with the fields of ROWs flattened or not
-    let values = |apart: bool| -> Result<Vec<(Logical, String)>> {
+    let values = |flatten: bool| -> Result<Vec<(Logical, String)>> {
         let mut values: Vec<(Logical, String)> = Vec::new();
         for Part { field, kind } in &parts {
             let value = match field {
@@ -338,7 +338,7 @@ fn named(rows: LogicalPlan, parts: Vec<Part>, fields: bool, alias: Option<TableA
                 None => element.clone(),
             };
             match value.get_type(rows.schema())? {
-                DataType::Struct(inner) if apart || *kind == PartKind::Entry => {
+                DataType::Struct(inner) if flatten || *kind == PartKind::Entry => {
                     let field =
                         |field: &Arc<Field>| (get_field(value.clone(), field.name().as_str()), field.name().clone());
                     values.extend(inner.iter().map(field));

@@ -334,8 +334,8 @@ struct Call {
 
 impl Call {
     fn new(name: &ObjectName, mut arguments: Vec<FunctionArg>) -> Result<Self> {
-        let spelled = name.to_string();
-        let function = Function::ALL.into_iter().find(|f| f.to_string().eq_ignore_ascii_case(&spelled));
+        let original_name = name.to_string();
+        let function = Function::ALL.into_iter().find(|f| f.to_string().eq_ignore_ascii_case(&original_name));
         let function = function.ok_or_else(|| unknown(name))?;
         let names = function.arguments();
         let wrong = |reason: String| {

@@ -43,7 +43,7 @@ impl Planner<'_> {
         if windowed && !calls.iter().any(AggregateCall::counts_rows) {
             calls.push(compile_call(&datafusion_functions_aggregate::expr_fn::count(lit(1_i64)), &bound)?);
         }
-        self.materialise(&mut stream)?;
+        self.materialize(&mut stream)?;
         if windowed {
             self.add_branches(std::slice::from_mut(&mut stream));
         }

@@ -43,8 +43,8 @@ impl Planner<'_> {
         let field = |(column, field): (usize, &Arc<arrow::datatypes::Field>)| {
             field.as_ref().clone().with_nullable(field.is_nullable() || !key.contains(&column))
         };
-        let loose = Arc::new(Schema::new(schema.fields().iter().enumerate().map(field).collect::<Vec<_>>()));
-        let base = self.step(format!("source {name}"), action, Vec::new(), loose, emit);
+        let all_nullable = Arc::new(Schema::new(schema.fields().iter().enumerate().map(field).collect::<Vec<_>>()));
+        let base = self.step(format!("source {name}"), action, Vec::new(), all_nullable, emit);
         let input = Input { from: base, route: Route::Key(key.clone()) };
         self.step(
             format!("newest rows of {name}"),
@@ -73,7 +73,7 @@ impl Planner<'_> {
     /// Turns a changelog with windows of event time into rows that are never retracted: those that remain when their window closes.
     pub(super) fn emit_on_close(&mut self, stream: &mut Stream) -> Result<()> {
         assign_windows(self, stream)?;
-        self.materialise(stream)?;
+        self.materialize(stream)?;
         let known = "windows have been assigned";
         let [start, end] = stream.bounds_of(self.windows);
         let windows = WindowBounds { start: start.expect(known), end: end.expect(known) };

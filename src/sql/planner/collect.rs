@@ -11,8 +11,8 @@ use crate::error::{Error, Result};
 use crate::expr::from_datafusion;
 use crate::operator::transform::with_weight;
 use crate::plan::{
-    Action, Aggregation, Emit, Grouping, Input, Keeping, OutputColumn, PresentEpochs, ReduceStep, Reduction, Route,
-    StepId, Topping, Ttl, WEIGHT, is_fully_recomputed, is_in_recursion,
+    Action, Aggregation, CollectionInputStep, Emit, Grouping, Input, OutputColumn, PresentEpochs, ReduceStep,
+    Reduction, Route, StepId, TopStep, Ttl, WEIGHT, is_fully_recomputed, is_in_recursion,
 };
 use crate::sql::names::compile::{compile, compile_call};
 use crate::sql::names::hints::{Retention, StateTtl};
@@ -32,20 +32,20 @@ impl Planner<'_> {
         self.collection_edge_with(stream, keys, what, None)
     }
 
-    /// As `collection_edge`, but rows are kept as `keeping` specifies, by a watermark that lags that of the sources by so many
+    /// As `collection_edge`, but rows are kept as `input_spec` specifies, by a watermark that lags that of the sources by so many
     /// microseconds.
     pub(super) fn collection_edge_with(
         &mut self,
         stream: &Stream,
         keys: &[usize],
         what: &str,
-        keeping: Option<(Keeping, Micros)>,
+        input_spec: Option<(CollectionInputStep, Micros)>,
     ) -> Result<Input> {
         let route = if keys.is_empty() { Route::Single } else { Route::Key(keys.to_vec()) };
-        if keeping.is_none() && is_fully_recomputed(&self.steps, stream.base) {
+        if input_spec.is_none() && is_fully_recomputed(&self.steps, stream.base) {
             return Ok(Input { from: stream.base, route });
         }
-        let from = self.collection_input(stream, route.clone(), what, keeping)?;
+        let from = self.collection_input(stream, route.clone(), what, input_spec)?;
         // the CollectionInput step may route its input by these keys already
         let route = if self.steps[from].inputs[0].route == route { Route::Forward } else { route };
         Ok(Input { from, route })
@@ -56,7 +56,7 @@ impl Planner<'_> {
         let fields = query.schema.fields().clone();
         let mut seed = self.lower(&query.static_term, emit_final)?;
         self.project_to(&mut seed, &fields)?;
-        self.materialise(&mut seed)?;
+        self.materialize(&mut seed)?;
         let all: Vec<usize> = (0..fields.len()).collect();
         let from = self.collection_edge(&seed, &all, "WITH RECURSIVE")?.from;
         // a column may be NULL in a later round though not in the first
@@ -64,8 +64,8 @@ impl Planner<'_> {
             fields
                 .iter()
                 .zip(self.steps[from].schema.fields())
-                .map(|(field, there)| {
-                    Arc::new(field.as_ref().clone().with_nullable(field.is_nullable() || there.is_nullable()))
+                .map(|(field, other)| {
+                    Arc::new(field.as_ref().clone().with_nullable(field.is_nullable() || other.is_nullable()))
                 })
                 .collect::<Fields>(),
         ));
@@ -87,7 +87,7 @@ impl Planner<'_> {
         self.rounds.pop();
         let mut body = body?;
         self.project_to(&mut body, rows.fields())?;
-        self.materialise(&mut body)?;
+        self.materialize(&mut body)?;
         if !is_in_recursion(&self.steps, body.base) {
             return Err(Error::invalid(format!(
                 "the second query of '{}' does not read it, so it is no recursion",
@@ -140,19 +140,22 @@ impl Planner<'_> {
         stream: &Stream,
         route: Route,
         what: &str,
-        keeping: Option<(Keeping, Micros)>,
+        input_spec: Option<(CollectionInputStep, Micros)>,
     ) -> Result<StepId> {
-        let (keeping, behind) = match keeping {
-            Some(keeping) => keeping,
-            None => (Keeping { ttl: Self::ttl(stream), ..Keeping::default() }, self.watermark_lag(stream.base)),
+        let (input_spec, behind) = match input_spec {
+            Some(input_spec) => input_spec,
+            None => (
+                CollectionInputStep { ttl: Self::ttl(stream), ..CollectionInputStep::default() },
+                self.watermark_lag(stream.base),
+            ),
         };
-        let known = (stream.base, keeping, behind);
+        let known = (stream.base, input_spec, behind);
         if let Some(input_step) = self.collection_inputs.get(&known) {
             return Ok(*input_step);
         }
-        let keeping = known.1.clone();
-        let endless = crate::plan::unbounded_source(&self.steps, stream.base).filter(|_| keeping.ttl.is_none());
-        if let Some(source) = endless.filter(|_| !self.settings.unbounded_state) {
+        let input_spec = known.1.clone();
+        let unbounded = crate::plan::unbounded_source(&self.steps, stream.base).filter(|_| input_spec.ttl.is_none());
+        if let Some(source) = unbounded.filter(|_| !self.settings.unbounded_state) {
             let table = match &self.steps[source].action {
                 Action::Source(source) => format!(" of table '{}', which does not end", source.table),
                 _ => String::new(),
@@ -162,11 +165,12 @@ impl Planner<'_> {
                  to how long rows count, by event time; or allow it: SET 'unbounded_state' = 'true'",
             ));
         }
-        let emit = if keeping.ttl.is_some() { Emit::Updating } else { stream.emit };
-        let verb = if keeping.there == PresentEpochs::Last { "wait with" } else { "keep" };
+        let emit = if input_spec.ttl.is_some() { Emit::Updating } else { stream.emit };
+        let verb = if input_spec.presence == PresentEpochs::Last { "wait with" } else { "keep" };
         let name = format!("{verb} {}", self.steps[stream.base].name);
         let input = Input { from: stream.base, route };
-        let input_step = self.step(name, Action::CollectionInput(keeping), vec![input], Arc::clone(&stream.rows), emit);
+        let input_step =
+            self.step(name, Action::CollectionInput(input_spec), vec![input], Arc::clone(&stream.rows), emit);
         self.steps[input_step].lateness = behind;
         self.collection_inputs.insert(known, input_step);
         Ok(input_step)
@@ -209,39 +213,39 @@ impl Planner<'_> {
     pub(super) fn reduce(
         &mut self,
         stream: &Stream,
-        reducing: ReduceStep,
+        reduce_spec: ReduceStep,
         name: String,
         what: &str,
         schema: &Arc<Schema>,
     ) -> Result<Stream> {
-        let (input, action) = match self.topping(stream, &reducing)? {
+        let (input, action) = match self.top_step(stream, &reduce_spec)? {
             Some(top) => {
                 let route = if top.keys.is_empty() { Route::Single } else { Route::Key(top.keys.clone()) };
                 (Input { from: stream.base, route }, Action::Top(Arc::new(top)))
             }
-            None => (self.collection_edge(stream, &reducing.keys, what)?, Action::Reduce(Arc::new(reducing))),
+            None => (self.collection_edge(stream, &reduce_spec.keys, what)?, Action::Reduce(Arc::new(reduce_spec))),
         };
         let base = self.step(name, action, vec![input], Arc::clone(schema), Emit::Updating);
         Ok(Stream::of_step(base, Arc::clone(schema), Emit::Updating))
     }
 
-    /// `reducing` as a step that keeps only the first rows of each key. None unless rows are never retracted: only then are the others
+    /// `reduce_spec` as a step that keeps only the first rows of each key. None unless rows are never retracted: only then are the others
     /// not needed again.
-    fn topping(&self, stream: &Stream, reducing: &ReduceStep) -> Result<Option<Topping>> {
-        let Reduction::First { order, skip, limit: Some(limit), numbered } = &reducing.reduction else {
+    fn top_step(&self, stream: &Stream, reduce_spec: &ReduceStep) -> Result<Option<TopStep>> {
+        let Reduction::First { order, skip, limit: Some(limit), numbered } = &reduce_spec.reduction else {
             return Ok(None);
         };
         let append_only = stream.emit != Emit::Updating
             && Planner::ttl(stream).is_none()
             && !is_in_recursion(&self.steps, stream.base);
-        let topping = || Topping {
-            keys: reducing.keys.clone(),
+        let top_step = || TopStep {
+            keys: reduce_spec.keys.clone(),
             order: order.clone(),
             skip: *skip,
             limit: *limit,
             numbered: *numbered,
         };
-        Ok(append_only.then(topping))
+        Ok(append_only.then(top_step))
     }
 
     /// An aggregate over a changelog.
@@ -288,7 +292,7 @@ impl Planner<'_> {
         let calls = sums.exprs.iter().zip(&sums.labels);
         let calls = calls.map(|(expr, label)| Ok(compile_call(expr, &weighted)?.with_label(label)));
         let calls = calls.collect::<Result<Vec<_>>>()?;
-        self.materialise(&mut stream)?;
+        self.materialize(&mut stream)?;
         let output: Vec<OutputColumn> =
             (0..keys.len()).map(OutputColumn::Key).chain((0..calls.len()).map(OutputColumn::Call)).collect();
         let grouping = Grouping::Updating;
@@ -343,7 +347,7 @@ impl Planner<'_> {
         for expr in &aggregate.aggr_expr {
             calls.push(compile_call(&self.ordered(expr, schema)?, &bound)?);
         }
-        self.materialise(&mut stream)?;
+        self.materialize(&mut stream)?;
         let key = |key: &usize| {
             let field = &stream.rows.fields()[*key];
             (crate::expr::Expr::column(field.name(), *key), Arc::clone(field))
@@ -362,8 +366,8 @@ impl Planner<'_> {
         let rows = Arc::new(Schema::new(fields.collect::<Fields>()));
         let input = Arc::clone(&stream.rows);
         let spec = Aggregation { input, keys: key_fields, calls: calls.into(), grouping, output, present: None };
-        let reducing = ReduceStep { keys, reduction: Reduction::Aggregate(Arc::new(spec)) };
-        self.reduce(&stream, reducing, name, "this aggregate of rows that may be taken back", &rows)
+        let reduce_spec = ReduceStep { keys, reduction: Reduction::Aggregate(Arc::new(spec)) };
+        self.reduce(&stream, reduce_spec, name, "this aggregate of rows that may be taken back", &rows)
     }
 
     /// Adds the partial and the final half of an aggregate over the rows of step `from`.
@@ -416,14 +420,14 @@ impl Linear {
             }
             value => value,
         };
-        let there = match value {
+        let not_null = match value {
             Logical::Literal(literal, _) if !literal.is_null() => None,
             value if !value.nullable(schema).map_err(from_datafusion)? => None,
             value => Some(value.clone().is_not_null()),
         };
-        let over = match (filter, there) {
-            (Some(filter), Some(there)) => Some(filter.and(there)),
-            (filter, there) => filter.or(there),
+        let over = match (filter, not_null) {
+            (Some(filter), Some(not_null)) => Some(filter.and(not_null)),
+            (filter, not_null) => filter.or(not_null),
         };
         let whole = |value: &Logical| -> Result<Option<Logical>> {
             let data_type = value.get_type(schema).map_err(from_datafusion)?;
@@ -456,7 +460,7 @@ struct Sums {
 type Text<'a> = &'a dyn Fn(&Logical) -> Result<String>;
 
 /// Makes the expression of a result, given the number of columns in front of the sums.
-type Outcome = Box<dyn Fn(usize) -> Logical>;
+type ResultExpr = Box<dyn Fn(usize) -> Logical>;
 
 impl Sums {
     fn place(&mut self, expr: Logical, label: String) -> usize {
@@ -491,7 +495,7 @@ impl Sums {
         Ok(self.place(sum(signed), label))
     }
 
-    fn result(&mut self, call: &Linear, field: &FieldRef, text: Text) -> Result<Outcome> {
+    fn result(&mut self, call: &Linear, field: &FieldRef, text: Text) -> Result<ResultExpr> {
         let column = |first: usize, place: usize| Logical::Column(Column::from_name(format!("c{}", first + place)));
         let data_type = field.data_type().clone();
         Ok(match call {

@@ -22,7 +22,7 @@ impl Planner<'_> {
         }
         let schema = call.input.schema();
         self.project_to(&mut stream, schema.fields())?;
-        self.materialise(&mut stream)?;
+        self.materialize(&mut stream)?;
         let place = |column: &Column| {
             schema.maybe_index_of_column(column).ok_or_else(|| Error::internal(format!("no column {column}")))
         };

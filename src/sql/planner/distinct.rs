@@ -52,7 +52,7 @@ impl Planner<'_> {
         input: &LogicalPlan,
         plan: &LogicalPlan,
     ) -> Result<Stream> {
-        self.materialise(stream)?;
+        self.materialize(stream)?;
         stream.exclusive = false;
         let known = (input.clone(), false, self.window_options);
         let before = self.lowered.insert(known.clone(), stream.clone());
@@ -201,9 +201,9 @@ fn with_sets(prepared: &LogicalPlan, keys: &[Column], read: &[Column], sets: &[S
     let mut branches = vec![Arc::new(LogicalPlanBuilder::from(prepared.clone()).project(branch(0)?)?.build()?)];
     for (n, set) in sets.iter().enumerate() {
         let nullable = schema.field_with_unqualified_name(&set.of.name)?.is_nullable();
-        let there = nullable.then(|| column(&set.of).is_not_null());
+        let not_null = nullable.then(|| column(&set.of).is_not_null());
         let mut rows = LogicalPlanBuilder::from(prepared.clone());
-        if let Some(filter) = set.under.iter().map(column).chain(there).reduce(Logical::and) {
+        if let Some(filter) = set.under.iter().map(column).chain(not_null).reduce(Logical::and) {
             rows = rows.filter(filter)?;
         }
         // the value may itself be a key, which must not be grouped by twice

@@ -46,7 +46,7 @@ impl Planner<'_> {
 
     /// Holds all rows until the input ends.
     pub(super) fn hold_until_end(&mut self, stream: &mut Stream) -> Result<()> {
-        self.materialise(stream)?;
+        self.materialize(stream)?;
         let all: Vec<usize> = (0..stream.rows.fields().len()).collect();
         let input = Input { from: stream.base, route: Route::Key(all) };
         let columns = std::mem::take(&mut stream.columns);
@@ -64,7 +64,7 @@ impl Planner<'_> {
 
     /// Refuses EMIT FINAL over an unbounded input.
     pub(super) fn check_bounded(&self, stream: &Stream) -> Result<()> {
-        match self.endless_table(stream) {
+        match self.unbounded_table(stream) {
             None => Ok(()),
             Some(table) => {
                 let error = format!("EMIT FINAL waits for the end of the input, but table '{table}' does not end");
@@ -76,7 +76,7 @@ impl Planner<'_> {
     }
 
     /// An unbounded table upstream of `stream`.
-    pub(super) fn endless_table(&self, stream: &Stream) -> Option<&str> {
+    pub(super) fn unbounded_table(&self, stream: &Stream) -> Option<&str> {
         let mut open = vec![stream.base];
         while let Some(id) = open.pop() {
             match &self.steps[id].action {

@@ -75,8 +75,8 @@ impl<'a> Extreme<'a> {
 
     /// The plan of its row for each key: the keys and the value.
     fn plan(&self, input: &Arc<LogicalPlan>, keys: &[Logical], part: usize) -> Planned<LogicalPlan> {
-        let there = self.value.clone().is_not_null();
-        let counts = self.filter.cloned().into_iter().chain([there]).reduce(Logical::and).expect("there is one");
+        let not_null = self.value.clone().is_not_null();
+        let counts = self.filter.cloned().into_iter().chain([not_null]).reduce(Logical::and).expect("there is one");
         let mut columns: Vec<Logical> =
             keys.iter().enumerate().map(|(n, key)| key.clone().alias(format!("__e{part}k{n}"))).collect();
         columns.push(self.value.clone().alias(format!("__e{part}")));
@@ -114,10 +114,10 @@ fn split(aggregate: &Aggregate, parts: &[Option<Extreme<'_>>]) -> Planned<Logica
     let mut at = Vec::new();
     for (part, extreme) in different.iter().enumerate() {
         let rows = extreme.plan(&aggregate.input, keys, part)?;
-        let theirs: Vec<Column> =
+        let right_keys: Vec<Column> =
             (0..keys.len()).map(|place| Column::from(rows.schema().qualified_field(place))).collect();
         at.push(all.schema().fields().len() + keys.len());
-        let on = (own.clone(), theirs);
+        let on = (own.clone(), right_keys);
         all = all.join_detailed(rows, JoinType::Left, on, None, NullEquality::NullEqualsNull)?;
     }
     let mut columns = own;

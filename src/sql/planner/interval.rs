@@ -9,7 +9,7 @@ use super::stream::{Place, ProjectBuilder, Role, Stream};
 use super::{Planner, bare};
 use crate::error::Result;
 use crate::plan::{
-    Action, Emit, Input, JoinCondition, JoinKind, JoinSide, JoinStep, Keeping, PresentEpochs, Route, Ttl,
+    Action, CollectionInputStep, Emit, Input, JoinCondition, JoinKind, JoinSide, JoinStep, PresentEpochs, Route, Ttl,
 };
 use crate::sql::names::compile::{compile, null_of};
 use crate::time::Micros;
@@ -39,8 +39,8 @@ impl TimeBounds {
     /// row of the other side has had a match, they are also kept until that row is emitted.
     fn retention(self, side: usize, kind: JoinKind) -> Ttl {
         let own = self.waits(side).saturating_add(1);
-        let asked = kind.gives_unmatched(1 - side) || (kind == JoinKind::Semi && side == 1);
-        let keep = if asked { own.saturating_add(self.waits(1 - side)) } else { own };
+        let needs_match_status = kind.gives_unmatched(1 - side) || (kind == JoinKind::Semi && side == 1);
+        let keep = if needs_match_status { own.saturating_add(self.waits(1 - side)) } else { own };
         // a row that arrives after its match was emitted as unmatched could be in no result
         let admit = if kind == JoinKind::Full { 1 } else { own };
         Ttl { time: self.times[side], keep, admit }
@@ -53,39 +53,39 @@ impl TimeBounds {
 }
 
 impl Planner<'_> {
-    /// Adds the steps of a join of rows that are never retracted, and whose event times are within `apart`.
+    /// Adds the steps of a join of rows that are never retracted, and whose event times are within `distance`.
     pub(super) fn interval_join(
         &mut self,
         streams: &[Stream; 2],
-        joining: JoinStep,
-        apart: TimeBounds,
+        join_spec: JoinStep,
+        distance: TimeBounds,
     ) -> Result<Stream> {
-        let kind = joining.kind;
-        let mut beside: Vec<_> = streams.iter().flat_map(|stream| self.sources_of(stream.base)).collect();
-        beside.sort_unstable();
-        beside.dedup();
+        let kind = join_spec.kind;
+        let mut extra_sources: Vec<_> = streams.iter().flat_map(|stream| self.sources_of(stream.base)).collect();
+        extra_sources.sort_unstable();
+        extra_sources.dedup();
         let behind = self.watermark_lag(streams[0].base).max(self.watermark_lag(streams[1].base));
-        let keys = |side: usize| joining.sides[side].keys.as_slice();
-        let mut enter = |side: usize, ttl: Ttl, there: PresentEpochs| {
-            let keeping = Keeping { ttl: Some(ttl), there, beside: beside.clone() };
+        let keys = |side: usize| join_spec.sides[side].keys.as_slice();
+        let mut enter = |side: usize, ttl: Ttl, presence: PresentEpochs| {
+            let input_spec = CollectionInputStep { ttl: Some(ttl), presence, extra_sources: extra_sources.clone() };
             // both sides follow the same watermark
-            self.collection_edge_with(&streams[side], keys(side), "a join in intervals", Some((keeping, behind)))
+            self.collection_edge_with(&streams[side], keys(side), "a join in intervals", Some((input_spec, behind)))
         };
-        let retentions = [0, 1].map(|side| apart.retention(side, kind));
+        let retentions = [0, 1].map(|side| distance.retention(side, kind));
         let kept = [enter(0, retentions[0], PresentEpochs::Through)?, enter(1, retentions[1], PresentEpochs::Through)?];
-        let mut alone = [None, None];
+        let mut anti_join = [None, None];
         for side in (0..2).filter(|side| kind.gives_unmatched(*side)) {
-            alone[side] = Some(enter(side, apart.end(side, kind), PresentEpochs::Last)?);
+            anti_join[side] = Some(enter(side, distance.end(side, kind), PresentEpochs::Last)?);
         }
         let mut parts = Vec::new();
         if kind != JoinKind::Anti {
             let of_pairs = if kind.gives_pairs() { JoinKind::Inner } else { kind };
-            let pairs = JoinStep { kind: of_pairs, ..joining.clone() };
+            let pairs = JoinStep { kind: of_pairs, ..join_spec.clone() };
             parts.push(self.join_step(streams, pairs, Some((kept.to_vec(), Emit::Append)), |_, _| Role::None));
         }
-        for (side, alone) in alone.into_iter().enumerate() {
-            let Some(alone) = alone else { continue };
-            parts.push(self.without_partner(side, streams, &joining, [alone, kept[1 - side].clone()])?);
+        for (side, anti_join) in anti_join.into_iter().enumerate() {
+            let Some(anti_join) = anti_join else { continue };
+            parts.push(self.unmatched_rows(side, streams, &join_spec, [anti_join, kept[1 - side].clone()])?);
         }
         let mut stream = match parts.len() {
             1 => parts.remove(0),
@@ -93,10 +93,10 @@ impl Planner<'_> {
         };
         // a column that may be NULL is no event time
         let mut place = 0;
-        for (side, output) in joining.sides.iter().map(|side| &side.output).enumerate() {
-            let there = !kind.gives_pairs() || !kind.gives_unmatched(1 - side);
+        for (side, output) in join_spec.sides.iter().map(|side| &side.output).enumerate() {
+            let preserved = !kind.gives_pairs() || !kind.gives_unmatched(1 - side);
             for column in output {
-                if there && *column == apart.times[side] {
+                if preserved && *column == distance.times[side] {
                     stream.roles[place] = Role::Time;
                 }
                 place += 1;
@@ -108,28 +108,30 @@ impl Planner<'_> {
     }
 
     /// The rows of `side` that have no match in their last epoch. `edges` give such rows, and the rows of the other side.
-    fn without_partner(
+    fn unmatched_rows(
         &mut self,
         side: usize,
         streams: &[Stream; 2],
-        joining: &JoinStep,
+        join_spec: &JoinStep,
         edges: [Input; 2],
     ) -> Result<Stream> {
         let of = [side, 1 - side];
-        let condition = joining.condition.as_ref().map(|condition| JoinCondition {
+        let condition = join_spec.condition.as_ref().map(|condition| JoinCondition {
             reads: condition.reads.iter().map(|(from, column)| (of[*from], *column)).collect(),
             ..condition.clone()
         });
-        let sides =
-            [joining.sides[side].clone(), JoinSide { keys: joining.sides[1 - side].keys.clone(), output: Vec::new() }];
-        let alone = JoinStep { kind: JoinKind::Anti, sides, condition, ..joining.clone() };
+        let sides = [
+            join_spec.sides[side].clone(),
+            JoinSide { keys: join_spec.sides[1 - side].keys.clone(), output: Vec::new() },
+        ];
+        let anti_join = JoinStep { kind: JoinKind::Anti, sides, condition, ..join_spec.clone() };
         let reordered = of.map(|side| streams[side].clone());
         let edges = Some((edges.to_vec(), Emit::Append));
-        let mut stream = self.join_step(&reordered, alone, edges, |_, _| Role::None);
-        if joining.kind.gives_pairs() {
+        let mut stream = self.join_step(&reordered, anti_join, edges, |_, _| Role::None);
+        if join_spec.kind.gives_pairs() {
             let nothing = (DFSchema::empty(), Schema::empty());
             let mut builder = ProjectBuilder::default();
-            for (from, of_side) in joining.sides.iter().enumerate() {
+            for (from, of_side) in join_spec.sides.iter().enumerate() {
                 for (place, column) in of_side.output.iter().enumerate() {
                     let field = streams[from].rows.field(*column);
                     if from == side {
@@ -142,7 +144,7 @@ impl Planner<'_> {
             }
             builder.apply(&mut stream);
             stream.columns = (0..stream.rows.fields().len()).map(Place::Row).collect();
-            self.materialise(&mut stream)?;
+            self.materialize(&mut stream)?;
         }
         Ok(stream)
     }
@@ -175,15 +177,15 @@ pub(super) fn between(condition: &Logical, streams: &[Stream; 2], plans: &[&Logi
             Operator::LtEq | Operator::Lt => (right, left),
             _ => continue,
         };
-        let apart = less.offset.saturating_sub(greater.offset);
+        let distance = less.offset.saturating_sub(greater.offset);
         let here = match (greater.side, less.side) {
             (0, 1) => {
-                least = Some(least.map_or(apart, |least| least.max(apart)));
+                least = Some(least.map_or(distance, |least| least.max(distance)));
                 [greater.row, less.row]
             }
             (1, 0) => {
-                let apart = apart.saturating_neg();
-                most = Some(most.map_or(apart, |most| most.min(apart)));
+                let distance = distance.saturating_neg();
+                most = Some(most.map_or(distance, |most| most.min(distance)));
                 [less.row, greater.row]
             }
             _ => continue,

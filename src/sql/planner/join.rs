@@ -91,18 +91,18 @@ impl Planner<'_> {
             _ => None,
         };
         for stream in &mut streams {
-            self.materialise(stream)?;
+            self.materialize(stream)?;
         }
-        let joining = JoinStep { kind, scope: JoinScope::Always, sides, condition, nulls_equal };
+        let join_spec = JoinStep { kind, scope: JoinScope::Always, sides, condition, nulls_equal };
         match matching {
-            Matching::InWindows(ids) => Ok(self.join_in_windows(&mut streams, joining, ids)),
-            Matching::WithTable(table) => Ok(self.join_with_table(&mut streams, joining, table)),
+            Matching::InWindows(ids) => Ok(self.join_in_windows(&mut streams, join_spec, ids)),
+            Matching::WithTable(table) => Ok(self.join_with_table(&mut streams, join_spec, table)),
             Matching::Always => {
                 self.share_equal_sides(&mut streams);
-                let apart = filter.filter(|_| append_only && kind != JoinKind::Mark && !kind.is_multiset());
-                let joined = match apart.and_then(|filter| interval::between(filter, &streams, &plans)) {
-                    Some(apart) => self.interval_join(&streams, joining, apart),
-                    None => self.join_always(&mut streams, joining),
+                let time_bounds = filter.filter(|_| append_only && kind != JoinKind::Mark && !kind.is_multiset());
+                let joined = match time_bounds.and_then(|filter| interval::between(filter, &streams, &plans)) {
+                    Some(time_bounds) => self.interval_join(&streams, join_spec, time_bounds),
+                    None => self.join_always(&mut streams, join_spec),
                 };
                 let mut conditions = join.on.iter().map(|(left, _)| left).chain(filter);
                 let mut stream = joined.inspect_err(|_| self.error_location = conditions.find_map(place_of))?;
@@ -130,10 +130,10 @@ impl Planner<'_> {
         let mut streams = match table {
             // aggregates of the table emit only at its end, if the other side is not a changelog
             Some(table) => {
-                let looking = self.lower(plans[1 - table], emit_final)?;
-                let waits = looking.emit != Emit::Updating && self.can_emit_final(plans[table]);
+                let probe = self.lower(plans[1 - table], emit_final)?;
+                let waits = probe.emit != Emit::Updating && self.can_emit_final(plans[table]);
                 let looked_up = self.lower(plans[table], emit_final || waits)?;
-                if table == 1 { [looking, looked_up] } else { [looked_up, looking] }
+                if table == 1 { [probe, looked_up] } else { [looked_up, probe] }
             }
             None => [self.lower(plans[0], emit_final)?, self.lower(plans[1], emit_final)?],
         };
@@ -142,7 +142,7 @@ impl Planner<'_> {
     }
 
     /// Adds a join of rows in the same window. `ids` are the numbers of the windows of each side.
-    fn join_in_windows(&mut self, streams: &mut [Stream; 2], joining: JoinStep, ids: [usize; 2]) -> Stream {
+    fn join_in_windows(&mut self, streams: &mut [Stream; 2], join_spec: JoinStep, ids: [usize; 2]) -> Stream {
         let scope = JoinScope::InWindows([0, 1].map(|side| {
             let [start, end] = streams[side].bounds_of(ids[side]);
             let known = "the join equates both bounds";
@@ -151,26 +151,26 @@ impl Planner<'_> {
         self.add_branches(streams);
         self.windows += 1;
         let id = self.windows;
-        self.join_step(streams, JoinStep { scope, ..joining }, None, |side, role| match role {
+        self.join_step(streams, JoinStep { scope, ..join_spec }, None, |side, role| match role {
             Role::Window(of, bound) if of == ids[side] => Role::Window(id, bound),
             _ => Role::None,
         })
     }
 
     /// Adds a join of all rows of one side with those of side `table`, which is read whole first.
-    fn join_with_table(&mut self, streams: &mut [Stream; 2], mut joining: JoinStep, table: usize) -> Stream {
-        let looking = 1 - table;
-        let place = streams[looking].place;
-        joining.scope = JoinScope::WithTable { table };
-        joining.sides[looking].output.extend(place);
-        let before = joining.sides[..=looking].iter().map(|side| side.output.len()).sum::<usize>();
+    fn join_with_table(&mut self, streams: &mut [Stream; 2], mut join_spec: JoinStep, table: usize) -> Stream {
+        let probe_side = 1 - table;
+        let place = streams[probe_side].place;
+        join_spec.scope = JoinScope::WithTable { table };
+        join_spec.sides[probe_side].output.extend(place);
+        let before = join_spec.sides[..=probe_side].iter().map(|side| side.output.len()).sum::<usize>();
         let place = place.map(|_| before - 1);
-        let mut stream = self.join_step(streams, joining, None, |side, role| match side {
+        let mut stream = self.join_step(streams, join_spec, None, |side, role| match side {
             // the watermark starts only when the table has ended, so rows that waited for that are not late
             _ if side != table => role,
             _ => Role::None,
         });
-        stream.late = std::mem::take(&mut streams[looking].late);
+        stream.late = std::mem::take(&mut streams[probe_side].late);
         stream.place = place;
         stream.columns.retain(|column| Some(*column) != place.map(Place::Row));
         stream
@@ -197,8 +197,8 @@ impl Planner<'_> {
     }
 
     /// Adds a join of all rows of both sides, over collections.
-    fn join_always(&mut self, streams: &mut [Stream; 2], joining: JoinStep) -> Result<Stream> {
-        let what = match joining.kind {
+    fn join_always(&mut self, streams: &mut [Stream; 2], join_spec: JoinStep) -> Result<Stream> {
+        let what = match join_spec.kind {
             kind if kind.is_multiset() => kind.name().to_uppercase(),
             JoinKind::Mark => "IN or EXISTS with a query".to_owned(),
             JoinKind::Anti => "an anti join without windows".to_owned(),
@@ -206,14 +206,14 @@ impl Planner<'_> {
         };
         let mut inputs = Vec::new();
         for (side, stream) in streams.iter_mut().enumerate() {
-            let input = self.collection_edge(stream, &joining.sides[side].keys, &what)?;
+            let input = self.collection_edge(stream, &join_spec.sides[side].keys, &what)?;
             stream.emit = self.steps[input.from].emit;
             inputs.push(input);
         }
         let updating = streams.iter().any(|stream| stream.emit == Emit::Updating);
-        let taken_back = !matches!(joining.kind, JoinKind::Inner | JoinKind::Semi | JoinKind::Common);
-        let emit = if updating || taken_back { Emit::Updating } else { Emit::Append };
-        Ok(self.join_step(streams, joining, Some((inputs, emit)), |_, _| Role::None))
+        let retracts = !matches!(join_spec.kind, JoinKind::Inner | JoinKind::Semi | JoinKind::Common);
+        let emit = if updating || retracts { Emit::Updating } else { Emit::Append };
+        Ok(self.join_step(streams, join_spec, Some((inputs, emit)), |_, _| Role::None))
     }
 
     /// Adds the join's step. `edges` are its inputs and how it emits, if they are not the usual ones. `role` maps the role of a column,
@@ -221,19 +221,19 @@ impl Planner<'_> {
     pub(super) fn join_step(
         &mut self,
         streams: &[Stream; 2],
-        joining: JoinStep,
+        join_spec: JoinStep,
         edges: Option<(Vec<Input>, Emit)>,
         role: impl Fn(usize, Role) -> Role,
     ) -> Stream {
-        let kind = joining.kind;
+        let kind = join_spec.kind;
         let mut fields: Vec<FieldRef> = Vec::new();
         let mut roles = Vec::new();
         for (side, of_side) in streams.iter().enumerate() {
             // rows without a match on this side have NULL in its columns
             let optional = kind.gives_pairs() && kind.gives_unmatched(1 - side);
-            for &row in &joining.sides[side].output {
+            for &row in &join_spec.sides[side].output {
                 let mut field = of_side.rows.fields()[row].as_ref().clone();
-                if joining.scope == JoinScope::Always && fields.iter().any(|other| other.name() == field.name()) {
+                if join_spec.scope == JoinScope::Always && fields.iter().any(|other| other.name() == field.name()) {
                     field = field.clone().with_name(format!("right.{}", field.name()));
                 }
                 let nullable = field.is_nullable() || optional;
@@ -247,11 +247,11 @@ impl Planner<'_> {
         }
         let mut name = kind.name().to_owned();
         let keys: Vec<&str> =
-            joining.sides[0].keys.iter().map(|key| streams[0].rows.field(*key).name().as_str()).collect();
+            join_spec.sides[0].keys.iter().map(|key| streams[0].rows.field(*key).name().as_str()).collect();
         if !keys.is_empty() {
             name.push_str(&format!(" by {}", keys.join(", ")));
         }
-        name.push_str(match joining.scope {
+        name.push_str(match join_spec.scope {
             JoinScope::InWindows(_) => " in windows of its inputs",
             JoinScope::WithTable { .. } => " with a table",
             JoinScope::AsOf(_) => " as of event time",
@@ -259,11 +259,11 @@ impl Planner<'_> {
         });
         let (inputs, emit) = edges.unwrap_or_else(|| {
             let inputs = streams.iter().enumerate();
-            let inputs = inputs.map(|(side, stream)| Input { from: stream.base, route: joining.route(side) });
+            let inputs = inputs.map(|(side, stream)| Input { from: stream.base, route: join_spec.route(side) });
             (inputs.collect(), Emit::Append)
         });
         let rows = Arc::new(Schema::new(fields));
-        let base = self.step(name, Action::Join(Arc::new(joining)), inputs, Arc::clone(&rows), emit);
+        let base = self.step(name, Action::Join(Arc::new(join_spec)), inputs, Arc::clone(&rows), emit);
         let mut stream = Stream::of_step(base, rows, emit);
         stream.roles = roles;
         stream
@@ -308,11 +308,11 @@ fn is_true(expr: &Logical) -> bool {
 
 /// True if `plan` contains steps over collections.
 fn collects(plan: &LogicalPlan) -> bool {
-    let itself = matches!(
+    let is_collection = matches!(
         plan,
         LogicalPlan::Join(_) | LogicalPlan::Window(_) | LogicalPlan::Limit(_) | LogicalPlan::RecursiveQuery(_)
     );
-    itself || Multiset::of(plan).is_some() || plan.inputs().into_iter().any(collects)
+    is_collection || Multiset::of(plan).is_some() || plan.inputs().into_iter().any(collects)
 }
 
 /// Scope of a join: the rows of two inputs that can match.
@@ -340,7 +340,7 @@ fn join_sides(
     matching: Matching,
 ) -> Result<[JoinSide; 2]> {
     for (side, stream) in streams.iter_mut().enumerate() {
-        stream.compact_but(&match matching {
+        stream.compact_except(&match matching {
             Matching::InWindows(ids) => stream.bounds_of(ids[side]).into_iter().flatten().collect(),
             Matching::WithTable(_) | Matching::Always => BTreeSet::new(),
         });

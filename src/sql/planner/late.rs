@@ -33,7 +33,7 @@ impl Planner<'_> {
     /// Adds a branch for the late rows of `stream`, whose windows are pending.
     pub(super) fn branch_off(&mut self, stream: &mut Stream, assign: &WindowAssign, late: &LateInto) -> Result<()> {
         stream.compact();
-        self.materialise(stream)?;
+        self.materialize(stream)?;
         stream.exclusive = false;
         let Some(PendingWindows { time, windows }) = stream.pending.clone() else {
             return Err(Error::internal("late rows without windows"));

@@ -3,7 +3,7 @@
 use super::join::condition;
 use super::rank::place_of;
 use super::stream::{Place, Role, Stream};
-use super::temporal::{equal, uncast, unfiltered};
+use super::temporal::{equal, unfiltered, without_casts};
 use super::windows::assign_windows;
 use super::{Planner, bare, connector_name};
 use crate::connector::{self, Lookup};
@@ -96,11 +96,11 @@ impl Planner<'_> {
     pub(super) fn look_up(&mut self, join: &TemporalJoin, keep: Option<Logical>, emit_final: bool) -> Result<Stream> {
         self.error_location = join.condition.as_ref().and_then(place_of);
         let (right, kept) = unfiltered(&join.right).map_err(from_datafusion)?;
-        let asked = scanned(&right).and_then(|(scan, columns)| {
+        let lookup_scan = scanned(&right).and_then(|(scan, columns)| {
             let name = scan.table_name.table();
             Some((name, columns, self.lookup_tables.get(name).cloned()?))
         });
-        let Some((name, columns, outside)) = asked else { return self.join_present(join, keep, emit_final) };
+        let Some((name, columns, outside)) = lookup_scan else { return self.join_present(join, keep, emit_final) };
         let mut left = self.lower(&join.left, emit_final)?;
         if let Some(keep) = &keep {
             self.filter(&mut left, keep, join.left.schema())?;
@@ -116,26 +116,26 @@ impl Planner<'_> {
             .help("look up before the rows are aggregated, or count in windows"));
         }
         left.compact();
-        let mut answers = Stream::of_step(left.base, outside.lookup.schema(), Emit::Append);
+        let mut results = Stream::of_step(left.base, outside.lookup.schema(), Emit::Append);
         let known = |column: &usize| {
             let place = outside.columns[*column].map(Place::Row);
             place.ok_or_else(|| Error::internal(format!("column {column} of {name} is not asked for")))
         };
-        answers.columns = columns.iter().map(known).collect::<Result<_>>()?;
+        results.columns = columns.iter().map(known).collect::<Result<_>>()?;
 
         let (mut pairs, mut rest) = equal(join);
-        let values = key_values(&mut pairs, join, &right, &answers, name, outside.lookup.key())?;
+        let values = key_values(&mut pairs, join, &right, &results, name, outside.lookup.key())?;
         rest.extend(pairs.into_iter().map(|(_, part)| part));
         rest.extend(kept);
         let keys = left.with_values(&values.iter().collect::<Vec<_>>(), join.left.schema())?;
-        let streams = [left, answers];
+        let streams = [left, results];
         let plans: [&LogicalPlan; 2] = [&join.left, &right];
         let condition = conjunction(rest).map(|rest| condition(&rest, &streams, &plans)).transpose()?;
-        let [mut left, answers] = streams;
-        let mut output = [left.row_places(), answers.row_places()];
+        let [mut left, results] = streams;
+        let mut output = [left.row_places(), results.row_places()];
         output[0].extend(left.place);
         output[1].truncate(join.right.schema().fields().len());
-        self.materialise(&mut left)?;
+        self.materialize(&mut left)?;
         let stream = self.lookup_step(
             left,
             LookupStep {
@@ -180,25 +180,26 @@ impl Planner<'_> {
 }
 
 /// The values of the left side by which table `name` is looked up, one for each column of its `key`. Takes them out of `pairs`, which the
-/// condition of `join` equates. `answers` has the columns of `right`.
+/// condition of `join` equates. `results` has the columns of `right`.
 fn key_values(
     pairs: &mut Vec<([Logical; 2], Logical)>,
     join: &TemporalJoin,
     right: &LogicalPlan,
-    answers: &Stream,
+    results: &Stream,
     name: &str,
     key: &[usize],
 ) -> Result<Vec<Logical>> {
     let mut values = Vec::new();
     for &key in key {
-        let asks = |expr: &Logical| answers.column_place(uncast(expr), right.schema()) == Some(Place::Row(key));
-        let Some(at) = pairs.iter().position(|([_, expr], _)| asks(expr)) else {
-            let key = answers.rows.field(key).name();
+        let is_key =
+            |expr: &Logical| results.column_place(without_casts(expr), right.schema()) == Some(Place::Row(key));
+        let Some(at) = pairs.iter().position(|([_, expr], _)| is_key(expr)) else {
+            let key = results.rows.field(key).name();
             return Err(Error::invalid(format!("the condition leaves '{key}' open, by which '{name}' is looked up"))
                 .help(format!("write ON … = {key}; other conditions may follow")));
         };
         let ([value, _], _) = pairs.remove(at);
-        let wanted = answers.rows.field(key).data_type();
+        let wanted = results.rows.field(key).data_type();
         let own = value.get_type(join.left.schema()).map_err(from_datafusion)?;
         // a value that does not fit the key's type is NULL, and finds nothing
         values.push(match own == *wanted {

@@ -28,7 +28,7 @@ impl Planner<'_> {
             ))
             .help("ORDER BY the column that WATERMARK FOR names, as the table or MATCH_ROWTIME() gives it"));
         }
-        self.materialise(&mut stream)?;
+        self.materialize(&mut stream)?;
         let mut name = format!("match {spec}");
         if !spec.keys.is_empty() {
             let keys: Vec<&str> = spec.keys.iter().map(|key| columns[*key].name().as_str()).collect();

@@ -31,7 +31,7 @@ impl Planner<'_> {
             // stages may have moved the columns that it names
             _ if !stream.stages.is_empty() => Vec::new(),
             Action::Top(top) if top.keys.is_empty() => top.order.clone(),
-            Action::Reduce(reducing) if reducing.keys.is_empty() => match &reducing.reduction {
+            Action::Reduce(reduce_spec) if reduce_spec.keys.is_empty() => match &reduce_spec.reduction {
                 Reduction::First { order, .. } => order.clone(),
                 _ => Vec::new(),
             },
@@ -71,9 +71,9 @@ impl Planner<'_> {
         let values: Vec<&Logical> = sort.expr.iter().map(|sort| &sort.expr).collect();
         let places = stream.with_values(&values, sort.input.schema())?;
         let order = sort_columns(&places, &sort.expr);
-        if let Some(table) = self.endless_table(&stream).map(str::to_owned) {
-            self.materialise(&mut stream)?;
-            if stream.emit == Emit::Append && stream.goes_by_time(&order) {
+        if let Some(table) = self.unbounded_table(&stream).map(str::to_owned) {
+            self.materialize(&mut stream)?;
+            if stream.emit == Emit::Append && stream.is_ordered_by_event_time(&order) {
                 // each row is emitted when the watermark has passed it
                 let fields = stream.rows.fields().to_vec();
                 let sorting = (Vec::new(), order, Vec::new());
@@ -87,7 +87,7 @@ impl Planner<'_> {
         if stream.emit != Emit::Final {
             self.hold_until_end(&mut stream)?;
         }
-        self.materialise(&mut stream)?;
+        self.materialize(&mut stream)?;
         self.sorted(&mut stream, order);
         Ok(stream)
     }
@@ -104,9 +104,9 @@ impl Planner<'_> {
             let ordered = !call.params.order_by.is_empty();
             match call.func.name() {
                 name @ ("first_value" | "last_value") if !ordered => {
-                    refused = Some((refusal(name, value), place_of(value)));
+                    refused = Some((order_error(name, value), place_of(value)));
                 }
-                name @ "any_value" => refused = Some((refusal(name, value), place_of(value))),
+                name @ "any_value" => refused = Some((order_error(name, value), place_of(value))),
                 // values are distinct, so ORDER BY decides already
                 "array_agg" | "string_agg" if call.params.distinct && ordered => {}
                 name @ ("array_agg" | "first_value" | "last_value") if has_map(&value.get_type(schema)?) => {
@@ -143,7 +143,7 @@ fn has_map(data_type: &DataType) -> bool {
     }
 }
 
-fn refusal(function: &str, value: &Logical) -> Error {
+fn order_error(function: &str, value: &Logical) -> Error {
     let value = bare(value).map_or("x", |column| column.name.as_str());
     let error = Error::invalid(format!("{function} is refused: its result depends on which row comes first"));
     match function {

@@ -38,7 +38,7 @@ impl Planner<'_> {
             true => Vec::new(),
             false => calls.iter().map(|call| compile_over(call, &bound, &stream, &order)).collect::<Result<_>>()?,
         };
-        self.materialise(&mut stream)?;
+        self.materialize(&mut stream)?;
         let mut fields: Vec<FieldRef> = stream.rows.fields().to_vec();
         let name = match (numbered, limit) {
             (true, Some(1)) => "first row".to_owned(),
@@ -55,7 +55,7 @@ impl Planner<'_> {
             true => {
                 fields.push(Arc::new(Field::new("row_number", DataType::UInt64, false)));
                 if let Some(limit) = limit
-                    && self.comes_in_order(&stream, &order)
+                    && self.is_arrival_order(&stream, &order)
                 {
                     return Ok(self.earliest(stream, name, (keys, order), limit, &fields));
                 }
@@ -122,7 +122,7 @@ impl Planner<'_> {
         let values: Vec<&Logical> = sort.expr.iter().map(|sort| &sort.expr).collect();
         let places = stream.with_values(&values, sort.input.schema())?;
         let order = sort_columns(&places, &sort.expr);
-        self.materialise(&mut stream)?;
+        self.materialize(&mut stream)?;
         let name = match (limit, skip) {
             (Some(limit), 0) => format!("first {limit} rows"),
             (Some(limit), skip) => format!("{limit} rows after the first {skip}"),
@@ -130,8 +130,8 @@ impl Planner<'_> {
         };
         let what = Reduction::First { order, skip, limit, numbered: false };
         let rows = Arc::clone(&stream.rows);
-        let reducing = ReduceStep { keys: Vec::new(), reduction: what };
-        let mut made = self.reduce(&stream, reducing, name, "ORDER BY … LIMIT", &rows)?;
+        let reduce_spec = ReduceStep { keys: Vec::new(), reduction: what };
+        let mut made = self.reduce(&stream, reduce_spec, name, "ORDER BY … LIMIT", &rows)?;
         made.keep_time(&stream);
         made.columns = stream.columns;
         Ok(made)
@@ -254,7 +254,7 @@ fn compile_over(call: &WindowFunction, bound: &DFSchema, stream: &Stream, order:
     {
         return Err(Error::invalid(format!("{} OVER needs an ORDER BY: a set has no order", function.name())));
     }
-    let shown: Vec<String> = args.iter().map(ToString::to_string).collect();
+    let labels: Vec<String> = args.iter().map(ToString::to_string).collect();
     let sorted: Vec<String> = order
         .iter()
         .map(|sort| format!("{}{}", rows.field(sort.column).name(), if sort.descending { " DESC" } else { "" }))
@@ -266,7 +266,7 @@ fn compile_over(call: &WindowFunction, bound: &DFSchema, stream: &Stream, order:
     let text = format!(
         "{}({distinct}{}){nulls}{filtered} OVER ({ordered}{})",
         call.fun.name(),
-        shown.join(", "),
+        labels.join(", "),
         params.window_frame
     );
     let function = create_window_expr(

@@ -22,7 +22,7 @@ impl Planner<'_> {
     /// The past rows that `calls` need, if they are ordered by event time and no row that is still to come can change their results. None
     /// if the results have to be kept up to date.
     pub(super) fn past_of(&self, stream: &Stream, order: &[SortColumn], calls: &[WindowFunction]) -> Option<Past> {
-        if self.dialect != Dialect::Flink || stream.emit == Emit::Updating || !stream.goes_by_time(order) {
+        if self.dialect != Dialect::Flink || stream.emit == Emit::Updating || !stream.is_ordered_by_event_time(order) {
             return None;
         }
         let past = calls.iter().map(past_of_call).collect::<Option<Vec<_>>>()?;
@@ -46,14 +46,14 @@ impl Planner<'_> {
         fields: &[FieldRef],
     ) -> Result<Stream> {
         let width = stream.rows.fields().len();
-        let shown: Vec<String> = calls.iter().map(ToString::to_string).collect();
+        let labels: Vec<String> = calls.iter().map(ToString::to_string).collect();
         let kept = match past {
             Past::Rows(rows) => format!("{rows} past rows of each key"),
             Past::Time(span) => format!("the past {} of each key", humantime::format_duration(duration(span))),
             Past::All => "all past rows of each key".to_owned(),
         };
         let definition = OverTime {
-            name: format!("over event time, by {keys:?} {order:?}: {}; keeps {kept}", shown.join(", ")),
+            name: format!("over event time, by {keys:?} {order:?}: {}; keeps {kept}", labels.join(", ")),
             results: fields[width..].to_vec(),
             past,
             order,
@@ -76,7 +76,7 @@ impl Planner<'_> {
 
 impl Planner<'_> {
     /// True if rows arrive in `order`, epoch by epoch: it begins with processing time, and no upstream step has buffered rows.
-    pub(super) fn comes_in_order(&self, stream: &Stream, order: &[SortColumn]) -> bool {
+    pub(super) fn is_arrival_order(&self, stream: &Stream, order: &[SortColumn]) -> bool {
         let by_clock = |source: StepId| match &self.steps[source].action {
             Action::Source(source) => source.by_processing_time(),
             _ => false,
@@ -133,7 +133,7 @@ impl Planner<'_> {
 
 impl Stream {
     /// True if `order` begins with the rows' event time, ascending.
-    pub(super) fn goes_by_time(&self, order: &[SortColumn]) -> bool {
+    pub(super) fn is_ordered_by_event_time(&self, order: &[SortColumn]) -> bool {
         let is_time = |column: usize| matches!(self.roles[column], Role::Time | Role::Window(_, Bound::Time));
         order.first().is_some_and(|sort| is_time(sort.column) && !sort.descending)
     }

@@ -9,7 +9,9 @@ use super::temporal::equal;
 use super::windows::assign_windows;
 use crate::error::{Error, Result};
 use crate::expr::from_datafusion;
-use crate::plan::{Action, Emit, Input, JoinKind, JoinScope, JoinSide, JoinStep, Keeping, PresentEpochs, Route};
+use crate::plan::{
+    Action, CollectionInputStep, Emit, Input, JoinKind, JoinScope, JoinSide, JoinStep, PresentEpochs, Route,
+};
 use crate::sql::names::temporal::TemporalJoin;
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_common::{JoinConstraint, JoinType, NullEquality};
@@ -65,7 +67,7 @@ impl Planner<'_> {
         }
         let condition = rest.map(|rest| condition(&rest, &streams, &plans)).transpose()?;
         for stream in &mut streams {
-            self.materialise(stream)?;
+            self.materialize(stream)?;
         }
         let [mut left, mut right] = streams;
         let from = self.pass_on(&mut left, &keys[0]);
@@ -79,10 +81,10 @@ impl Planner<'_> {
         let sides =
             [JoinSide { keys: left_keys, output: left_output }, JoinSide { keys: right_keys, output: right_output }];
         let kind = if join.outer { JoinKind::Left } else { JoinKind::Inner };
-        let joining = JoinStep { kind, scope: JoinScope::Always, sides, condition, nulls_equal: false };
+        let join_spec = JoinStep { kind, scope: JoinScope::Always, sides, condition, nulls_equal: false };
         let edges = Some((vec![Input { from, route: Route::Forward }, held], Emit::Append));
         let of_left = |side: usize, role: Role| if side == 0 { role } else { Role::None };
-        let mut joined = self.join_step(&[left, right], joining, edges, of_left);
+        let mut joined = self.join_step(&[left, right], join_spec, edges, of_left);
         joined.columns.remove(mark);
         Ok(joined)
     }
@@ -94,8 +96,8 @@ impl Planner<'_> {
         let route = if keys.is_empty() { Route::Single } else { Route::Key(keys.to_vec()) };
         let name = format!("pass on {}", self.steps[stream.base].name);
         let input = Input { from: stream.base, route };
-        let keeping = Keeping { there: PresentEpochs::Own, ..Keeping::default() };
-        let base = self.step(name, Action::CollectionInput(keeping), vec![input], Arc::clone(&rows), Emit::Updating);
+        let input_spec = CollectionInputStep { presence: PresentEpochs::Own, ..CollectionInputStep::default() };
+        let base = self.step(name, Action::CollectionInput(input_spec), vec![input], Arc::clone(&rows), Emit::Updating);
         (stream.base, stream.rows, stream.emit) = (base, rows, Emit::Updating);
         stream.roles.push(Role::None);
         base

@@ -51,7 +51,7 @@ impl Planner<'_> {
         if stream.emit == Emit::Updating {
             return self.over(stream, window, limit);
         }
-        stream.compact_but(&stream.bounds_of(id).into_iter().flatten().collect());
+        stream.compact_except(&stream.bounds_of(id).into_iter().flatten().collect());
         let params = &call.params;
         let values: Vec<&Logical> =
             params.partition_by.iter().chain(params.order_by.iter().map(|sort| &sort.expr)).collect();
@@ -74,7 +74,7 @@ impl Planner<'_> {
             order: sort_columns(&order_places, &order_sorts),
             limit,
         };
-        self.materialise(&mut stream)?;
+        self.materialize(&mut stream)?;
 
         let mut name = match ranking.limit {
             Some(1) => "first row".to_owned(),

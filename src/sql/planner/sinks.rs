@@ -16,7 +16,7 @@ impl Planner<'_> {
             1 => streams.remove(0),
             _ => self.union(streams, Arc::clone(&table.schema))?,
         };
-        self.materialise(&mut stream)?;
+        self.materialize(&mut stream)?;
         if serves {
             return self.serve(stream, &table);
         }

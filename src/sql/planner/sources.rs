@@ -179,7 +179,7 @@ impl Planner<'_> {
         for emit_final in final_modes {
             let mut stream = self.lower(plan, *emit_final).map_err(|error| locate(error, self.error_location))?;
             assign_windows(self, &mut stream).map_err(|error| locate(error, self.error_location))?;
-            self.materialise(&mut stream)?;
+            self.materialize(&mut stream)?;
             let mut columns = vec![None; width];
             for (column, row) in needed.iter().zip(stream.row_places()) {
                 columns[*column] = Some(row);

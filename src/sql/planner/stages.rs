@@ -21,7 +21,7 @@ const UNNEST_PLACEHOLDER: &str = "__unnest_placeholder";
 
 impl Planner<'_> {
     /// Turns the pending stages of the stream into a step.
-    pub(super) fn materialise(&mut self, stream: &mut Stream) -> Result<()> {
+    pub(super) fn materialize(&mut self, stream: &mut Stream) -> Result<()> {
         let mut stages = std::mem::take(&mut stream.stages);
         if stages.is_empty() {
             return Ok(());

@@ -229,11 +229,11 @@ impl Stream {
 
     /// Drops columns of the rows that are not read any more, before a stage copies the rows.
     pub(super) fn compact(&mut self) {
-        self.compact_but(&BTreeSet::new());
+        self.compact_except(&BTreeSet::new());
     }
 
     /// As `compact`, but keeps the columns `others`, too.
-    pub(super) fn compact_but(&mut self, others: &BTreeSet<usize>) {
+    pub(super) fn compact_except(&mut self, others: &BTreeSet<usize>) {
         let mut builder = ProjectBuilder::default();
         let pending = self.pending.iter().flat_map(PendingWindows::rows);
         let needed: BTreeSet<usize> = self
@@ -288,9 +288,9 @@ impl Stream {
 
     /// The schema of the rows under the names that the query's expressions use.
     pub(super) fn bind(&mut self, schema: &DFSchema) -> Result<DFSchema> {
-        let unread =
+        let unused =
             |row: usize| (None, Arc::new(self.rows.field(row).clone().with_name(format!("unread column {row}"))));
-        let mut fields: Vec<(Option<TableReference>, FieldRef)> = (0..self.rows.fields().len()).map(unread).collect();
+        let mut fields: Vec<(Option<TableReference>, FieldRef)> = (0..self.rows.fields().len()).map(unused).collect();
         let mut named = vec![false; fields.len()];
         for (place, (qualifier, field)) in self.columns.iter().zip(schema.iter()) {
             let Place::Row(row) = *place else { continue };

@@ -82,7 +82,7 @@ impl Planner<'_> {
         let before = self.check_times(join, &streams)?;
         for (side, stream) in streams.iter_mut().enumerate() {
             let time = time_of(stream, (side == 0).then(|| left_time(join)).flatten().map(|time| (time, plans[0])));
-            stream.compact_but(&time.into_iter().collect::<BTreeSet<_>>());
+            stream.compact_except(&time.into_iter().collect::<BTreeSet<_>>());
         }
         let (on, rest) = self.equalities(join)?;
         let mut keys = [Vec::new(), Vec::new()];
@@ -111,14 +111,14 @@ impl Planner<'_> {
         sides[0].output.extend(place);
         let place = place.map(|_| sides[0].output.len() - 1);
         for stream in &mut streams {
-            self.materialise(stream)?;
+            self.materialize(stream)?;
         }
         let kind = if join.outer { JoinKind::Left } else { JoinKind::Inner };
         let scope = JoinScope::AsOf(AsOf { times: [left, right], before, changes });
-        let joining = JoinStep { kind, scope, sides, condition, nulls_equal: false };
+        let join_spec = JoinStep { kind, scope, sides, condition, nulls_equal: false };
         // rows wait until the watermark reaches their own time and are emitted then, so event time of the result does not lag
         let mut stream =
-            self.join_step(&streams, joining, None, |side, role| if side == 0 { role } else { Role::None });
+            self.join_step(&streams, join_spec, None, |side, role| if side == 0 { role } else { Role::None });
         stream.late = std::mem::take(&mut streams[0].late);
         stream.place = place;
         stream.columns.retain(|column| Some(*column) != place.map(Place::Row));
@@ -139,7 +139,7 @@ impl Planner<'_> {
         };
         match &join.newest {
             Newest::At(time) => {
-                let Some(column) = bare(uncast(time)) else {
+                let Some(column) = bare(without_casts(time)) else {
                     return Err(Error::invalid("FOR SYSTEM_TIME AS OF goes by a column, not by an expression")
                         .help("name the event-time column of the table before JOIN"));
                 };
@@ -167,13 +167,14 @@ impl Planner<'_> {
                 };
                 let Logical::BinaryExpr(BinaryExpr { left, op, right }) = comparison else { return wrong() };
                 let is_left = |expr: &Logical| {
-                    bare(uncast(expr)).is_some_and(|column| join.left.schema().maybe_index_of_column(column).is_some())
+                    bare(without_casts(expr))
+                        .is_some_and(|column| join.left.schema().maybe_index_of_column(column).is_some())
                 };
                 let (later, earlier, op) = match is_left(left) {
                     true => (left, right, Some(*op)),
                     false => (right, left, op.swap()),
                 };
-                let (Some(of_left), Some(of_right)) = (bare(uncast(later)), bare(uncast(earlier))) else {
+                let (Some(of_left), Some(of_right)) = (bare(without_casts(later)), bare(without_casts(earlier))) else {
                     return wrong();
                 };
                 let before = match op {
@@ -223,7 +224,8 @@ impl Planner<'_> {
         let mut on = Vec::new();
         for (name, place) in key {
             let is_key = |expr: &Logical| {
-                let column = bare(uncast(expr)).and_then(|column| join.right.schema().maybe_index_of_column(column));
+                let column =
+                    bare(without_casts(expr)).and_then(|column| join.right.schema().maybe_index_of_column(column));
                 column.is_some() && column == place
             };
             match pairs.iter().position(|([_, right], _)| is_key(right)) {
@@ -250,7 +252,7 @@ impl Planner<'_> {
                 Ok(stream)
             }
             LogicalPlan::Filter(filter) => match newest_rows(plan) {
-                Some(_) => self.unranked(&filter.input, emit_final),
+                Some(_) => self.without_ranking(&filter.input, emit_final),
                 None => self.lower(plan, emit_final),
             },
             _ => self.lower(plan, emit_final),
@@ -258,11 +260,11 @@ impl Planner<'_> {
     }
 
     /// Lowers the input of a ranking and numbers every row 1: each version was the newest at its time.
-    fn unranked(&mut self, plan: &LogicalPlan, emit_final: bool) -> Result<Stream> {
+    fn without_ranking(&mut self, plan: &LogicalPlan, emit_final: bool) -> Result<Stream> {
         match plan {
-            LogicalPlan::SubqueryAlias(alias) => self.unranked(&alias.input, emit_final),
+            LogicalPlan::SubqueryAlias(alias) => self.without_ranking(&alias.input, emit_final),
             LogicalPlan::Projection(projection) => {
-                let mut stream = self.unranked(&projection.input, emit_final)?;
+                let mut stream = self.without_ranking(&projection.input, emit_final)?;
                 self.project(&mut stream, &projection.expr, projection.input.schema(), plan.schema())?;
                 Ok(stream)
             }
@@ -386,7 +388,8 @@ fn left_time(join: &TemporalJoin) -> Option<&Logical> {
         Newest::At(time) => Some(time),
         Newest::Match(Logical::BinaryExpr(BinaryExpr { left, right, .. })) => {
             let of_left = |expr: &&Logical| {
-                bare(uncast(expr)).is_some_and(|column| join.left.schema().maybe_index_of_column(column).is_some())
+                bare(without_casts(expr))
+                    .is_some_and(|column| join.left.schema().maybe_index_of_column(column).is_some())
             };
             [left.as_ref(), right.as_ref()].into_iter().find(of_left)
         }
@@ -399,7 +402,7 @@ fn time_of(stream: &Stream, named: Option<(&Logical, &LogicalPlan)>) -> Option<u
     let is_time = |row: &usize| matches!(stream.roles[*row], Role::Time | Role::Window(_, Bound::Time));
     match named {
         Some((expr, plan)) => {
-            let index = plan.schema().maybe_index_of_column(bare(uncast(expr))?)?;
+            let index = plan.schema().maybe_index_of_column(bare(without_casts(expr))?)?;
             match stream.columns[index] {
                 Place::Row(row) => Some(row).filter(is_time),
                 Place::Window(_) => None,
@@ -409,9 +412,9 @@ fn time_of(stream: &Stream, named: Option<(&Logical, &LogicalPlan)>) -> Option<u
     }
 }
 
-pub(super) fn uncast(expr: &Logical) -> &Logical {
+pub(super) fn without_casts(expr: &Logical) -> &Logical {
     match expr {
-        Logical::Cast(cast) => uncast(&cast.expr),
+        Logical::Cast(cast) => without_casts(&cast.expr),
         other => other,
     }
 }

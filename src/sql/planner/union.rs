@@ -13,7 +13,7 @@ impl Planner<'_> {
     pub(super) fn union(&mut self, mut streams: Vec<Stream>, schema: SchemaRef) -> Result<Stream> {
         for stream in &mut streams {
             self.project_to(stream, schema.fields())?;
-            self.materialise(stream)?;
+            self.materialize(stream)?;
         }
         self.collect_union_inputs(&mut streams)?;
         let field =
@@ -65,14 +65,14 @@ impl Planner<'_> {
 fn any_of<'a>(field: &Field, given: impl Iterator<Item = &'a Field> + Clone) -> FieldRef {
     let nullable = field.is_nullable() || given.clone().any(Field::is_nullable);
     let same = given.clone().all(|given| given.data_type() == field.data_type());
-    let data_type = if same { field.data_type().clone() } else { loose(field.data_type()) };
+    let data_type = if same { field.data_type().clone() } else { all_nullable(field.data_type()) };
     Arc::new(field.clone().with_nullable(nullable).with_data_type(data_type))
 }
 
 /// `data_type` with all its elements and fields nullable.
-fn loose(data_type: &DataType) -> DataType {
+fn all_nullable(data_type: &DataType) -> DataType {
     let inner = |field: &FieldRef| {
-        Arc::new(field.as_ref().clone().with_nullable(true).with_data_type(loose(field.data_type())))
+        Arc::new(field.as_ref().clone().with_nullable(true).with_data_type(all_nullable(field.data_type())))
     };
     match data_type {
         DataType::List(element) => DataType::List(inner(element)),

@@ -60,7 +60,7 @@ impl Planner<'_> {
 
     /// Adds the step, and returns the schema of the column that it adds.
     fn watermark_step(&mut self, stream: &mut Stream) -> Result<DFSchema> {
-        self.materialise(stream)?;
+        self.materialize(stream)?;
         let width = stream.rows.fields().len();
         stream.rows = CurrentWatermark.schema(&stream.rows)?;
         let input = Input { from: stream.base, route: Route::Forward };

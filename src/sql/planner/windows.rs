@@ -16,12 +16,12 @@ impl Planner<'_> {
         let column = assign.input.schema().maybe_index_of_column(&assign.time);
         let column = column.ok_or_else(|| Error::internal(format!("no column {}", assign.time)))?;
         let updating = stream.emit == Emit::Updating;
-        let unable = match &assign.windows {
+        let unsupported = match &assign.windows {
             WindowKind::Sessions { .. } if updating => Some("sessions of"),
             WindowKind::Fixed(_) if updating && assign.late.is_some() => Some("LATE INTO for windows over"),
             _ => None,
         };
-        if let Some(what) = unable {
+        if let Some(what) = unsupported {
             return Err(Error::invalid(format!("{what} {} are not supported", self.changing(stream.base)))
                 .help("TUMBLE, HOP and CUMULATE go over what stands when a window closes; what comes later is dropped and counted"));
         }

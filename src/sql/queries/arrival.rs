@@ -17,7 +17,7 @@ use std::sync::Arc;
 const ORDERED: &[&str] = &["first_value", "last_value", "string_agg", "array_agg"];
 
 /// Aggregates that choose a value by the order of rows. The others can order by the values.
-const CHOOSING: &[&str] = &["first_value", "last_value"];
+const POSITIONAL: &[&str] = &["first_value", "last_value"];
 
 /// Adds an `ORDER BY` to the order-sensitive aggregates in `plan` that have none: by event time, or by processing time if the rows have no
 /// event time.
@@ -27,10 +27,10 @@ pub(super) fn in_order_of_time(plan: LogicalPlan) -> Result<LogicalPlan> {
             let column = |time| Expr::Column(Column::from(aggregate.input.schema().qualified_field(time)));
             let (time, functions) = match event_time(&aggregate.input).map(column) {
                 Some(time) => (time, ORDERED),
-                None if !aggregate.aggr_expr.iter().any(|call| has_no_order(call, CHOOSING)) => {
+                None if !aggregate.aggr_expr.iter().any(|call| has_no_order(call, POSITIONAL)) => {
                     return Ok(Transformed::no(node));
                 }
-                None if clock::is_available(&aggregate.input) => (clock::proctime(), CHOOSING),
+                None if clock::is_available(&aggregate.input) => (clock::proctime(), POSITIONAL),
                 None => return Ok(Transformed::no(node)),
             };
             let calls = aggregate.aggr_expr.iter().map(|call| with_order(call.clone(), &time, functions));

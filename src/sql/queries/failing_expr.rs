@@ -9,20 +9,20 @@ use sqlparser::tokenizer::Span;
 use std::ops::ControlFlow;
 
 /// Limit of expressions that are tried, so that reporting an error does not take long.
-const TRIALS_MAX: usize = 100;
+const ATTEMPTS_MAX: usize = 100;
 
 /// The place of the expression for which `fails` is true of `query`, if one can be found.
 pub(super) fn find_failing(query: &Query, fails: impl Fn(&Query) -> bool) -> Option<Span> {
     let mut tree = Tree::default();
     let _ = walk(query, &mut tree);
-    let mut trials = 0;
+    let mut attempts = 0;
     let mut found = None;
     loop {
         let parts = tree.parents.iter().enumerate().filter(|(_, parent)| **parent == found).map(|(part, _)| part);
         let mut failing_parts = Vec::new();
         for part in parts {
-            trials += 1;
-            if trials > TRIALS_MAX {
+            attempts += 1;
+            if attempts > ATTEMPTS_MAX {
                 break;
             }
             let mut without = query.clone();

@@ -13,7 +13,7 @@ use datafusion_optimizer::{Analyzer, Optimizer, OptimizerConfig, OptimizerContex
 use std::sync::Arc;
 
 /// Coerces types in `plan` and optimises it. Expressions whose meaning DataFusion's rules would change are protected from them.
-pub(super) fn optimised(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
+pub(super) fn optimized(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
     let plan = Analyzer::new().execute_and_check(plan, options, |_, _| {})?;
     let Transformed { data: plan, transformed: is_volatile, .. } =
         volatile_calls::as_columns(time_zone::localize(plan, options)?)?;

@@ -23,7 +23,7 @@ use std::sync::Arc;
 /// Replaces subqueries in `plan` by marks where the optimiser would leave them, or give another result.
 pub(super) fn with_marks(plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<LogicalPlan> {
     let plan = with_values(with_numbers(without_quantifiers(plan)?)?)?;
-    let marked = plan.transform_up_with_subqueries(|node| {
+    let rewritten = plan.transform_up_with_subqueries(|node| {
         if !node.expressions().iter().any(has_subquery) {
             return Ok(Transformed::no(node));
         }
@@ -38,7 +38,7 @@ pub(super) fn with_marks(plan: LogicalPlan, config: &dyn OptimizerConfig) -> Res
             _ => plan_err!("IN or EXISTS with a query is not yet supported here: make it a column of a query in FROM"),
         }
     });
-    marked.map(|marked| marked.data)
+    rewritten.map(|rewritten| rewritten.data)
 }
 
 /// Computes scalar subqueries before the nodes in which the optimiser would leave them.
@@ -97,14 +97,14 @@ fn filtered(filter: Filter, config: &dyn OptimizerConfig) -> Result<LogicalPlan>
     let mut all = Vec::new();
     for part in split_conjunction_owned(filter.predicate).into_iter().map(plain) {
         match part {
-            Expr::InSubquery(asked) if asked.negated => {
-                let (value, nulls) = (asked.expr.as_ref(), null_rows(&asked.subquery)?);
+            Expr::InSubquery(predicate) if predicate.negated => {
+                let (value, nulls) = (predicate.expr.as_ref(), null_rows(&predicate.subquery)?);
                 all.extend(nulls.map(|nulls| exists(nulls, true)));
                 if value.nullable(marks.rows.schema())? {
-                    let any = marks.mark(exists(asked.subquery.clone(), false))?;
+                    let any = marks.mark(exists(predicate.subquery.clone(), false))?;
                     all.push(value.clone().is_not_null().or(!any));
                 }
-                all.push(Expr::InSubquery(asked));
+                all.push(Expr::InSubquery(predicate));
             }
             Expr::InSubquery(_) | Expr::Exists(_) => all.push(part),
             part if has_subquery(&part) => all.push(marks.value(part, true)?),
@@ -138,8 +138,8 @@ fn valued(node: LogicalPlan, config: &dyn OptimizerConfig) -> Result<LogicalPlan
 fn plain(expr: Expr) -> Expr {
     match expr {
         Expr::Not(inner) => match *inner {
-            Expr::InSubquery(asked) => Expr::InSubquery(InSubquery { negated: !asked.negated, ..asked }),
-            Expr::Exists(asked) => Expr::Exists(Exists { negated: !asked.negated, ..asked }),
+            Expr::InSubquery(predicate) => Expr::InSubquery(InSubquery { negated: !predicate.negated, ..predicate }),
+            Expr::Exists(predicate) => Expr::Exists(Exists { negated: !predicate.negated, ..predicate }),
             other => Expr::Not(Box::new(other)),
         },
         other => other,
@@ -151,14 +151,14 @@ fn exists(subquery: Subquery, negated: bool) -> Expr {
 }
 
 /// The rows of an IN's subquery that are NULL; None if its column is not nullable.
-fn null_rows(asked: &Subquery) -> Result<Option<Subquery>> {
-    let schema = asked.subquery.schema();
+fn null_rows(query: &Subquery) -> Result<Option<Subquery>> {
+    let schema = query.subquery.schema();
     if schema.fields().first().is_none_or(|field| !field.is_nullable()) {
         return Ok(None);
     }
     let value = Expr::Column(Column::from(schema.qualified_field(0)));
-    let rows = LogicalPlanBuilder::new_from_arc(Arc::clone(&asked.subquery)).filter(value.is_null())?.build()?;
-    Ok(Some(asked.with_plan(Arc::new(rows))))
+    let rows = LogicalPlanBuilder::new_from_arc(Arc::clone(&query.subquery)).filter(value.is_null())?.build()?;
+    Ok(Some(query.with_plan(Arc::new(rows))))
 }
 
 /// A plan whose rows get marks.
@@ -168,20 +168,20 @@ struct Marks<'a> {
 }
 
 impl Marks<'_> {
-    /// Replaces the subqueries in `expr` by marks. `loose` is true if NULL and false have the same effect there.
-    fn value(&mut self, expr: Expr, loose: bool) -> Result<Expr> {
+    /// Replaces the subqueries in `expr` by marks. `null_as_false` is true if NULL and false have the same effect there.
+    fn value(&mut self, expr: Expr, null_as_false: bool) -> Result<Expr> {
         match plain(expr) {
             Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
-                let (left, right) = (self.value(*left, loose)?, self.value(*right, loose)?);
+                let (left, right) = (self.value(*left, null_as_false)?, self.value(*right, null_as_false)?);
                 Ok(Expr::BinaryExpr(BinaryExpr::new(Box::new(left), op, Box::new(right))))
             }
-            Expr::Exists(asked) => {
-                let mark = self.mark(exists(asked.subquery, false))?;
-                Ok(if asked.negated { !mark } else { mark })
+            Expr::Exists(predicate) => {
+                let mark = self.mark(exists(predicate.subquery, false))?;
+                Ok(if predicate.negated { !mark } else { mark })
             }
-            Expr::InSubquery(asked) => {
-                let negated = asked.negated;
-                let found = self.contains(InSubquery { negated: false, ..asked }, loose && !negated)?;
+            Expr::InSubquery(predicate) => {
+                let negated = predicate.negated;
+                let found = self.contains(InSubquery { negated: false, ..predicate }, null_as_false && !negated)?;
                 Ok(if negated { !found } else { found })
             }
             other => Ok(other.map_children(|part| self.value(part, false).map(Transformed::yes))?.data),
@@ -189,18 +189,18 @@ impl Marks<'_> {
     }
 
     /// The value of `x IN (query)`, from marks.
-    fn contains(&mut self, asked: InSubquery, loose: bool) -> Result<Expr> {
-        let found = self.mark(Expr::InSubquery(asked.clone()))?;
-        if loose {
+    fn contains(&mut self, predicate: InSubquery, null_as_false: bool) -> Result<Expr> {
+        let found = self.mark(Expr::InSubquery(predicate.clone()))?;
+        if null_as_false {
             return Ok(found);
         }
         let null = || Expr::Literal(ScalarValue::Boolean(None), None);
         let mut unknown = Vec::new();
-        if asked.expr.nullable(self.rows.schema())? {
-            let any = self.mark(exists(asked.subquery.clone(), false))?;
-            unknown.push(asked.expr.as_ref().clone().is_null().and(any));
+        if predicate.expr.nullable(self.rows.schema())? {
+            let any = self.mark(exists(predicate.subquery.clone(), false))?;
+            unknown.push(predicate.expr.as_ref().clone().is_null().and(any));
         }
-        if let Some(nulls) = null_rows(&asked.subquery)? {
+        if let Some(nulls) = null_rows(&predicate.subquery)? {
             unknown.push(self.mark(exists(nulls, false))?);
         }
         match unknown.into_iter().reduce(Expr::or) {
@@ -209,11 +209,11 @@ impl Marks<'_> {
         }
     }
 
-    /// Adds a mark: a column that is true for rows for which `asked`, an IN or EXISTS that is not negated, holds. Returns the column.
-    fn mark(&mut self, asked: Expr) -> Result<Expr> {
+    /// Adds a mark: a column that is true for rows for which `predicate`, an IN or EXISTS that is not negated, holds. Returns the column.
+    fn mark(&mut self, predicate: Expr) -> Result<Expr> {
         let rows = std::mem::replace(&mut self.rows, LogicalPlanBuilder::empty(false).build()?);
         // the optimiser's rule turns a subquery into a mark if it is inside of another condition
-        let filter = LogicalPlan::Filter(Filter::try_new(asked.is_not_null(), Arc::new(rows))?);
+        let filter = LogicalPlan::Filter(Filter::try_new(predicate.is_not_null(), Arc::new(rows))?);
         let made = DecorrelatePredicateSubquery::new().rewrite(filter, self.config)?.data;
         if let LogicalPlan::Projection(projection) = &made
             && let LogicalPlan::Filter(filter) = projection.input.as_ref()

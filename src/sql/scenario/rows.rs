@@ -59,7 +59,7 @@ pub fn plan_rows(
         exprs.push(expr.alias(field.name()));
     }
     let at_start = |error| text.datafusion_error(error, Span::new(start, start));
-    let plan = project(plan, exprs).and_then(|plan| session.queries().optimise(plan)).map_err(at_start)?;
+    let plan = project(plan, exprs).and_then(|plan| session.queries().optimize(plan)).map_err(at_start)?;
     let table = connector::Table {
         name: ROWS_TABLE.into(),
         schema: SchemaRef::clone(schema),

@@ -103,8 +103,8 @@ impl Session<'_> {
         }
         let limits = Limits { fuel: options.whole(&FUEL)?, memory };
         let (file, file_at) = &function.file;
-        let beside = Path::new(self.text.name).parent().unwrap_or(Path::new(""));
-        let path = connectors.folder().unwrap_or(beside).join(file);
+        let directory = Path::new(self.text.name).parent().unwrap_or(Path::new(""));
+        let path = connectors.folder().unwrap_or(directory).join(file);
         access::check_file(&path).map_err(|error| self.text.error_at(error, *file_at))?;
         let code = std::fs::read(&path).map_err(|error| {
             let error = Error::invalid(format!("'{}' cannot be read: {error}", path.display()));

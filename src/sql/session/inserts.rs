@@ -1,7 +1,7 @@
 //! `INSERT INTO`: plans the query and casts its columns to those of the table.
 
 use super::Session;
-use super::spelling::Spelling;
+use super::casing::NameCasing;
 use super::tables::unknown_column;
 use crate::connector::{self, CONNECTOR, OptionText, Options};
 use crate::error::{Error, Result};
@@ -14,7 +14,7 @@ use crate::sql::planner::Query;
 use crate::sql::queries::{columns_of, project};
 use crate::sql::text::dialect::normal;
 use crate::sql::text::types::assignable;
-use crate::sql::text::{EmitClause, Ending, Insert};
+use crate::sql::text::{EmitClause, Insert, TrailingClauses};
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_common::Column;
 use datafusion_expr::Expr;
@@ -43,15 +43,15 @@ impl Session<'_> {
             Some(name) => self.cast_to_table(plan, name, &insert)?,
             None => {
                 let plan = by_type::printable(plan).map_err(from_datafusion)?;
-                let mut spelling = self.spelling.clone();
-                spelling.note_query(&insert.query);
-                let table = Rc::new(printed(&plan, number, &spelling));
+                let mut casing = self.casing.clone();
+                casing.note_query(&insert.query);
+                let table = Rc::new(printed(&plan, number, &casing));
                 (plan, table)
             }
         };
         let plan = time_zone::localize_results(plan, self.catalog.options()).map_err(from_datafusion)?;
         let plan = self.with_lateness(plan, &insert.ending, start)?;
-        let plan = self.queries().optimise(plan).map_err(|error| {
+        let plan = self.queries().optimize(plan).map_err(|error| {
             self.queries().located(error, &self.queries().with_rewritten_syntax(&insert.query), start)
         })?;
         let emit = insert.ending.emit.map(|(clause, _)| clause);
@@ -81,7 +81,7 @@ impl Session<'_> {
     }
 
     /// Applies ALLOWED LATENESS and LATE INTO to the plan of a query.
-    fn with_lateness(&self, plan: LogicalPlan, ending: &Ending, start: Location) -> Result<LogicalPlan> {
+    fn with_lateness(&self, plan: LogicalPlan, ending: &TrailingClauses, start: Location) -> Result<LogicalPlan> {
         let late = ending.late.as_ref().map(|table| ("LATE INTO", table.span.start));
         let Some((clause, at)) = ending.lateness.map(|(_, at)| ("ALLOWED LATENESS", at)).or(late) else {
             return Ok(plan);
@@ -204,9 +204,9 @@ fn cast_to_column(column: &Column, given: &DataType, field: &Field, table: &str)
 }
 
 /// The table of a SELECT without an INSERT: it prints to the terminal.
-pub(in crate::sql) fn printed(plan: &LogicalPlan, number: usize, spelling: &Spelling) -> connector::Table {
+pub(in crate::sql) fn printed(plan: &LogicalPlan, number: usize, casing: &NameCasing) -> connector::Table {
     let name = if number == 0 { "print".to_owned() } else { format!("print {}", number + 1) };
-    let fields = plan.schema().fields().iter().map(|field| spelling.on(field).as_ref().clone()).collect();
+    let fields = plan.schema().fields().iter().map(|field| casing.on(field).as_ref().clone()).collect();
     connector::Table {
         name,
         schema: Arc::new(Schema::new(with_distinct_names(fields))),
@@ -224,8 +224,8 @@ pub(in crate::sql) fn item_place(query: &ast::Query, position: usize) -> Option<
         SetExpr::Values(values) => return Some(values.rows.first()?.content.get(position)?.span().start),
         _ => return None,
     };
-    let wild = |item: &SelectItem| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..));
-    match select.projection.iter().any(wild) {
+    let is_wildcard = |item: &SelectItem| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..));
+    match select.projection.iter().any(is_wildcard) {
         true => None,
         false => select.projection.get(position).map(|item| item.span().start),
     }

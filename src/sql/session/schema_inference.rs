@@ -111,10 +111,10 @@ impl Session<'_> {
     /// The columns that `query`, which fills a table at `start`, gives.
     fn columns_of_query(&self, query: &Query, start: Location) -> Result<Columns> {
         let plan = self.queries().plan(query, start)?;
-        let mut spelling = self.spelling.clone();
-        spelling.note_query(query);
+        let mut casing = self.casing.clone();
+        casing.note_query(query);
         let column = |field: &FieldRef| {
-            let field = spelling.as_typed(field);
+            let field = casing.as_typed(field);
             (field.name().clone(), column_type(field.data_type()))
         };
         Ok(plan.schema().fields().iter().map(column).collect())
@@ -139,11 +139,12 @@ impl Session<'_> {
             let twice = all.iter().filter(|(other, _)| other.eq_ignore_ascii_case(name)).count() > 1;
             let name = if twice { written_name(name) } else { loose_name(name) };
             let element = format!("{name} {data_type}");
-            let unfit = || Error::internal(format!("the column {element} cannot be declared"));
-            let mut tokens = Tokenizer::new(&DIALECT, &element).tokenize_with_location().map_err(|_| unfit())?;
+            let invalid_column = || Error::internal(format!("the column {element} cannot be declared"));
+            let mut tokens =
+                Tokenizer::new(&DIALECT, &element).tokenize_with_location().map_err(|_| invalid_column())?;
             tokens.retain(|token| !matches!(token.token, Token::Whitespace(_) | Token::EOF));
             let mut parser = parser().with_tokens_with_locations(rewrite(tokens));
-            parse_element(self.text, &mut parser, table).map_err(|_| unfit())?;
+            parse_element(self.text, &mut parser, table).map_err(|_| invalid_column())?;
         }
         self.inferred.insert(normal(&table.name), table.columns.clone());
         table.columns.extend(computed);

@@ -24,7 +24,7 @@ impl Session<'_> {
     /// Plans the steps of `queries`.
     ///
     /// # Errors
-    /// Those of all tables, views and queries. What reads one with an error is not planned, so that each is reported once.
+    /// The errors of all tables, views and queries. Readers of an invalid one are not planned, so that each error is reported once.
     pub fn steps(&self, queries: &[Query], connectors: &dyn Connectors) -> Result<Plan> {
         if queries.is_empty() {
             return Err(nothing_written(self.text));
@@ -58,7 +58,7 @@ impl Session<'_> {
             }
             let columns: Vec<Column> = columns_of(&view.plan).collect();
             let wanted = needed.iter().map(|index| Expr::Column(columns[*index].clone())).collect();
-            let plan = project(view.plan.clone(), wanted).and_then(|plan| self.queries().optimise(plan));
+            let plan = project(view.plan.clone(), wanted).and_then(|plan| self.queries().optimize(plan));
             let plan = plan.map_err(from_datafusion)?;
             let final_modes = read.final_modes.get(name).cloned().unwrap_or_default();
             read.note(&plan, &final_modes);
@@ -251,15 +251,17 @@ impl<'a> Steps<'a> {
         if spec.is_some_and(|spec| spec.answers && (!spec.reads || is_lookup(definition, joined))) {
             return self.planner.lookup_table(table, definition, needed);
         }
-        let letters = self.planner.read_table(table, definition, needed, places)?;
+        let dead_letters = self.planner.read_table(table, definition, needed, places)?;
         // an error in the declaration of the table that takes them is reported already
-        let Some(DeadLetters { from, into }) = letters.filter(|letters| !session.broken.contains(&letters.into)) else {
+        let Some(DeadLetters { from, into }) =
+            dead_letters.filter(|dead_letters| !session.broken.contains(&dead_letters.into))
+        else {
             return Ok(());
         };
         let unknown = || definition.options.misvalued(&ON_ERROR, session.catalog.unknown_table(&into));
-        let taker = Rc::new(session.definitions.get(&into).ok_or_else(unknown)?.written()?);
-        let letters = self.planner.dead_letters(from, &taker)?;
-        self.target(&taker, session.catalog.tables[&taker.name].at, false).streams.push(letters);
+        let target_table = Rc::new(session.definitions.get(&into).ok_or_else(unknown)?.written()?);
+        let dead_letters = self.planner.dead_letters(from, &target_table)?;
+        self.target(&target_table, session.catalog.tables[&target_table.name].at, false).streams.push(dead_letters);
         Ok(())
     }
 

@@ -44,7 +44,8 @@ struct Records {
 impl Session<'_> {
     /// Declares a table.
     ///
-    /// # Errors All errors that can be told apart.
+    /// # Errors
+    /// All errors that can be told apart.
     pub fn create_table(&mut self, mut table: CreateTable, connectors: &dyn Connectors) -> Result<()> {
         if self.refuse_taken(&table.name, table.name.span.start, table.if_not_exists)? {
             return Ok(());
@@ -77,7 +78,7 @@ impl Session<'_> {
         }
         let (schema, columns, time) = columns.ok_or_else(|| Error::internal("a table without columns"))?;
         for column in &table.columns {
-            self.spelling.note_column(column);
+            self.casing.note_column(column);
             if let Some(digits) = column.declared.precision {
                 self.catalog.precisions.note(&normal(&column.name), digits);
             }

@@ -1,8 +1,8 @@
 //! `CREATE VIEW`, and the query that serves a materialized view.
 
 use super::Session;
+use super::casing::NameCasing;
 use super::inserts::printed;
-use super::spelling::Spelling;
 use crate::connector;
 use crate::error::{Error, Result};
 use crate::sql::names::tables::ViewDef;
@@ -46,9 +46,9 @@ impl Session<'_> {
             plan =
                 project(plan, renamed).map_err(|error| self.text.datafusion_error(error, Span::new(start, start)))?;
         }
-        self.spelling.note_query(&view.query);
+        self.casing.note_query(&view.query);
         let _ = walk(&view.query, &mut self.catalog.precisions);
-        view.columns.iter().for_each(|name| self.spelling.note(name));
+        view.columns.iter().for_each(|name| self.casing.note(name));
         let schema = Arc::new(plan.schema().as_arrow().clone());
         let name = normal(&view.name);
         let shared = self.reads.get(&name).is_some_and(|reads| *reads > 1) && !has_open_windows(&plan);
@@ -75,9 +75,9 @@ impl Session<'_> {
             .sql()
             .sql_statement_to_plan(ast::Statement::Query(query))
             .and_then(|plan| time_zone::localize_results(plan, self.catalog.options()))
-            .and_then(|plan| self.queries().optimise(plan));
+            .and_then(|plan| self.queries().optimize(plan));
         let plan = plan.map_err(|error| self.text.datafusion_error(error, Span::new(start, start)))?;
-        let table = connector::Table { name, ..printed(&plan, 0, &Spelling::default()) };
+        let table = connector::Table { name, ..printed(&plan, 0, &NameCasing::default()) };
         Ok(Some(Query { serves: true, printed: false, emit_final: false, ..Query::at_end(plan, table, start) }))
     }
 }

@@ -37,8 +37,10 @@ fn alter(text: Text, parser: &mut Parser, before: &mut [Statement]) -> Result<()
     let if_exists = parser.parse_keywords(&[Keyword::IF, Keyword::EXISTS]);
     let ident = parse_name(text, parser)?;
     let (name, is_used) = (normal(&ident), is_used(normal(&ident), before));
-    let declaration =
-        before.iter_mut().map(|statement| &mut statement.kind).find(|kind| kind.declares().as_ref() == Some(&name));
+    let declaration = before
+        .iter_mut()
+        .map(|statement| &mut statement.kind)
+        .find(|kind| kind.declared_name().as_ref() == Some(&name));
     let error = match declaration {
         Some(Kind::CreateTable(_)) if is_used => {
             Error::invalid(format!("table '{name}' is altered after a query has used it"))

@@ -3,19 +3,19 @@
 use super::Kind;
 use crate::connector::OptionText;
 use crate::error::{Error, Result};
-use Key::{Is, Lasts, Needless, Only};
+use Key::{DurationSetting, Restricted, Setting, Unused};
 
 /// The meaning of a key of Flink.
 #[derive(Debug, Clone, Copy)]
 enum Key {
     /// The setting of this name, with the value as it is.
-    Is(&'static str),
+    Setting(&'static str),
     /// The setting of this name. The value is a duration; 0 is `off`.
-    Lasts(&'static str),
+    DurationSetting(&'static str),
     /// Has no effect; the text is the reason.
-    Needless(&'static str),
+    Unused(&'static str),
     /// Has no effect with one of these values. Any other is refused with the advice.
-    Only(&'static [&'static str], &'static str),
+    Restricted(&'static [&'static str], &'static str),
 }
 
 /// The key of the local time zone, which only Flink's dialect has.
@@ -31,99 +31,99 @@ const WORKERS: &str = "`highwater run --workers` says on how many workers a pipe
 
 /// The keys. A trailing `*` matches any suffix; the first match counts.
 const KEYS: &[(&str, Key)] = &[
-    ("table.exec.state.ttl", Lasts("state_ttl")),
-    ("table.exec.source.idle-timeout", Lasts("idle_timeout")),
-    ("table.exec.mini-batch.allow-latency", Lasts("tick")),
-    ("execution.checkpointing.interval", Lasts("checkpoint_interval")),
-    ("execution.checkpointing.dir", Is("checkpoint_store")),
-    ("state.checkpoints.dir", Is("checkpoint_store")),
-    ("execution.checkpointing.num-retained", Is("checkpoint_retain")),
-    ("state.checkpoints.num-retained", Is("checkpoint_retain")),
-    ("execution.checkpointing.mode", Needless(EXACTLY_ONCE)),
-    ("execution.checkpointing.*", Needless("one checkpoint is under way at a time, and none holds rows up")),
-    ("parallelism.default", Needless(WORKERS)),
-    ("table.exec.resource.default-parallelism", Needless(WORKERS)),
-    (TIME_ZONE, Is(TIME_ZONE)),
+    ("table.exec.state.ttl", DurationSetting("state_ttl")),
+    ("table.exec.source.idle-timeout", DurationSetting("idle_timeout")),
+    ("table.exec.mini-batch.allow-latency", DurationSetting("tick")),
+    ("execution.checkpointing.interval", DurationSetting("checkpoint_interval")),
+    ("execution.checkpointing.dir", Setting("checkpoint_store")),
+    ("state.checkpoints.dir", Setting("checkpoint_store")),
+    ("execution.checkpointing.num-retained", Setting("checkpoint_retain")),
+    ("state.checkpoints.num-retained", Setting("checkpoint_retain")),
+    ("execution.checkpointing.mode", Unused(EXACTLY_ONCE)),
+    ("execution.checkpointing.*", Unused("one checkpoint is under way at a time, and none holds rows up")),
+    ("parallelism.default", Unused(WORKERS)),
+    ("table.exec.resource.default-parallelism", Unused(WORKERS)),
+    (TIME_ZONE, Setting(TIME_ZONE)),
     (
         "execution.runtime-mode",
-        Only(
+        Restricted(
             &["streaming", "automatic"],
             "write EMIT FINAL at the end of each INSERT: results leave at the end of the input",
         ),
     ),
     (
         "table.exec.sink.not-null-enforcer",
-        Only(
+        Restricted(
             &["error"],
             "a row with NULL in a NOT NULL column ends the pipeline: leave such rows out with WHERE … IS NOT NULL",
         ),
     ),
-    ("table.sql-dialect", Only(&["default"], "queries are in the SQL of Flink; Hive's has to be rewritten")),
-    ("execution.savepoint.*", Only(&[], STATE)),
-    ("execution.state-recovery.*", Only(&[], STATE)),
-    ("sql-client.*", Needless(SHELL)),
-    ("table.display.*", Needless(SHELL)),
-    ("table.dml-sync", Needless("`highwater run` returns when the pipeline has ended")),
-    ("table.exec.*", Needless(PLANNING)),
-    ("table.optimizer.*", Needless(PLANNING)),
-    ("table.plan.*", Needless(PLANNING)),
-    ("pipeline.name", Is("pipeline.name")),
-    ("pipeline.auto-watermark-interval", Needless("the watermark goes on with each epoch")),
-    ("pipeline.max-parallelism", Needless(PLANNING)),
-    ("pipeline.object-reuse", Needless(PLANNING)),
-    ("pipeline.operator-chaining*", Needless(PLANNING)),
-    ("pipeline.global-job-parameters", Needless(PLANNING)),
-    ("pipeline.jars", Needless("connectors and formats are built in")),
-    ("pipeline.classpaths", Needless("connectors and formats are built in")),
-    ("execution.*", Needless(PLANNING)),
-    ("state.*", Needless("state is in memory, and in the checkpoints of `checkpoint_store`")),
-    ("restart-strategy*", Needless("a pipeline with a `checkpoint_store` starts again by itself")),
-    ("taskmanager.*", Needless(CLUSTER)),
-    ("jobmanager.*", Needless(CLUSTER)),
-    ("cluster.*", Needless(CLUSTER)),
-    ("rest.*", Needless(CLUSTER)),
-    ("web.*", Needless(CLUSTER)),
-    ("env.*", Needless(CLUSTER)),
-    ("high-availability*", Needless(CLUSTER)),
-    ("kubernetes.*", Needless(CLUSTER)),
-    ("yarn.*", Needless(CLUSTER)),
-    ("classloader.*", Needless(CLUSTER)),
-    ("metrics.*", Needless("`highwater run --metrics-port` serves metrics")),
+    ("table.sql-dialect", Restricted(&["default"], "queries are in the SQL of Flink; Hive's has to be rewritten")),
+    ("execution.savepoint.*", Restricted(&[], STATE)),
+    ("execution.state-recovery.*", Restricted(&[], STATE)),
+    ("sql-client.*", Unused(SHELL)),
+    ("table.display.*", Unused(SHELL)),
+    ("table.dml-sync", Unused("`highwater run` returns when the pipeline has ended")),
+    ("table.exec.*", Unused(PLANNING)),
+    ("table.optimizer.*", Unused(PLANNING)),
+    ("table.plan.*", Unused(PLANNING)),
+    ("pipeline.name", Setting("pipeline.name")),
+    ("pipeline.auto-watermark-interval", Unused("the watermark goes on with each epoch")),
+    ("pipeline.max-parallelism", Unused(PLANNING)),
+    ("pipeline.object-reuse", Unused(PLANNING)),
+    ("pipeline.operator-chaining*", Unused(PLANNING)),
+    ("pipeline.global-job-parameters", Unused(PLANNING)),
+    ("pipeline.jars", Unused("connectors and formats are built in")),
+    ("pipeline.classpaths", Unused("connectors and formats are built in")),
+    ("execution.*", Unused(PLANNING)),
+    ("state.*", Unused("state is in memory, and in the checkpoints of `checkpoint_store`")),
+    ("restart-strategy*", Unused("a pipeline with a `checkpoint_store` starts again by itself")),
+    ("taskmanager.*", Unused(CLUSTER)),
+    ("jobmanager.*", Unused(CLUSTER)),
+    ("cluster.*", Unused(CLUSTER)),
+    ("rest.*", Unused(CLUSTER)),
+    ("web.*", Unused(CLUSTER)),
+    ("env.*", Unused(CLUSTER)),
+    ("high-availability*", Unused(CLUSTER)),
+    ("kubernetes.*", Unused(CLUSTER)),
+    ("yarn.*", Unused(CLUSTER)),
+    ("classloader.*", Unused(CLUSTER)),
+    ("metrics.*", Unused("`highwater run --metrics-port` serves metrics")),
 ];
 
 /// Translates `SET 'key' = 'value'` to a statement.
 ///
 /// # Errors
-/// What to write instead, for a value of a key of Flink that has no equal. The error has no place yet.
+/// With advice, if the value of a key of Flink has no equivalent. The error has no place yet.
 pub(super) fn setting(key: String, mut value: OptionText) -> Result<Kind> {
     let named = key.to_lowercase();
     let fits = |pattern: &str| match pattern.strip_suffix('*') {
         Some(start) => named.starts_with(start),
         None => named == pattern,
     };
-    let Some((_, meaning)) = KEYS.iter().find(|(pattern, _)| fits(pattern)) else {
+    let Some((_, mapping)) = KEYS.iter().find(|(pattern, _)| fits(pattern)) else {
         return Ok(Kind::Set { key, value });
     };
     let set = |key: &str, value| Ok(Kind::Set { key: key.to_owned(), value });
-    match *meaning {
-        Is("pipeline.name") => {
+    match *mapping {
+        Setting("pipeline.name") => {
             value.text = pipeline_name(&value.text);
             set(&key, value)
         }
-        Is(ours) => {
+        Setting(own_name) => {
             let local = value.text.strip_prefix("file://").or_else(|| value.text.strip_prefix("file:"));
             value.text = local.unwrap_or(&value.text).to_owned();
-            set(ours, value)
+            set(own_name, value)
         }
-        Lasts(ours) => {
+        DurationSetting(own_name) => {
             value.text = duration(&value.text);
-            set(ours, value)
+            set(own_name, value)
         }
-        Needless(why) => Ok(Kind::Noted(format!("setting '{key}' is not needed: {why}"))),
-        Only(values, _) if values.iter().any(|only| only.eq_ignore_ascii_case(&value.text)) => {
-            Ok(Kind::Noted(format!("setting '{key}' says what holds in any case")))
+        Unused(reason) => Ok(Kind::Ignored(format!("setting '{key}' is not needed: {reason}"))),
+        Restricted(values, _) if values.iter().any(|only| only.eq_ignore_ascii_case(&value.text)) => {
+            Ok(Kind::Ignored(format!("setting '{key}' says what holds in any case")))
         }
-        Only(_, advice) => {
+        Restricted(_, advice) => {
             let error = Error::invalid(format!("'{}' of setting '{key}' has no equal", value.text)).help(advice);
             Err(match value.places {
                 Some((_, place)) => error.at(place),
@@ -162,7 +162,7 @@ mod tests {
     fn check(key: &str, value: &str, expected: &str) {
         let found = match setting(key.to_owned(), OptionText::from(value)) {
             Ok(Kind::Set { key, value }) => format!("{key} = {}", value.text),
-            Ok(Kind::Noted(note)) => note,
+            Ok(Kind::Ignored(note)) => note,
             Ok(other) => panic!("{other:?}"),
             Err(error) => error.advice().unwrap_or_default().to_owned(),
         };
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_steers_flink_is_left_out_and_what_has_no_equal_is_answered() {
+    fn flink_only_keys_are_ignored_or_rejected() {
         check("parallelism.default", "4", "setting 'parallelism.default' is not needed: `highwater run --workers`");
         check(
             "table.optimizer.agg-phase-strategy",

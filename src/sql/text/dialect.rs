@@ -45,15 +45,15 @@ impl Dialect for Highwater {
 
     /// `a = b IN (…)` compares `a` with the result of `b IN (…)`. sqlparser groups it the other way round, and LIKE, too.
     fn prec_value(&self, precedence: Precedence) -> u8 {
-        let theirs = GenericDialect.prec_value(precedence);
+        let generic = GenericDialect.prec_value(precedence);
         let comparison = GenericDialect.prec_value(Precedence::Eq);
         match precedence {
             Precedence::Like | Precedence::Between => comparison + 1,
             // keeps the order of the operators above these
             Precedence::Pipe | Precedence::Colon | Precedence::Caret | Precedence::Ampersand | Precedence::Xor => {
-                theirs + 1
+                generic + 1
             }
-            _ => theirs,
+            _ => generic,
         }
     }
 
@@ -68,18 +68,18 @@ impl Dialect for Highwater {
             Token::Word(word) => word.keyword,
             _ => Keyword::NoKeyword,
         };
-        let opens = parser.peek_nth_token_ref(1).token == Token::LParen;
+        let is_call = parser.peek_nth_token_ref(1).token == Token::LParen;
         let read: fn(&mut Parser) -> Result<Expr, ParserError> = match keyword(0) {
             Keyword::NOT => |parser| parser.parse_not(),
             Keyword::CASE if keyword(1) == Keyword::WHEN => |parser| parser.parse_case_expr(),
             Keyword::CASE => parse_simple_case,
             Keyword::MAP if parser.peek_nth_token_ref(1).token == Token::LBracket => parse_map,
-            Keyword::CAST if opens => |parser| parser.parse_cast_expr(CastKind::Cast),
-            Keyword::TRY_CAST if opens => |parser| parser.parse_cast_expr(CastKind::TryCast),
-            Keyword::EXTRACT if opens => |parser| parser.parse_extract_expr(),
-            Keyword::CEIL if opens => |parser| parser.parse_ceil_floor_expr(true),
-            Keyword::FLOOR if opens => |parser| parser.parse_ceil_floor_expr(false),
-            Keyword::USER if !opens => return Some(parser.parse_identifier().map(Expr::Identifier)),
+            Keyword::CAST if is_call => |parser| parser.parse_cast_expr(CastKind::Cast),
+            Keyword::TRY_CAST if is_call => |parser| parser.parse_cast_expr(CastKind::TryCast),
+            Keyword::EXTRACT if is_call => |parser| parser.parse_extract_expr(),
+            Keyword::CEIL if is_call => |parser| parser.parse_ceil_floor_expr(true),
+            Keyword::FLOOR if is_call => |parser| parser.parse_ceil_floor_expr(false),
+            Keyword::USER if !is_call => return Some(parser.parse_identifier().map(Expr::Identifier)),
             _ => return None,
         };
         parser.next_token();
@@ -186,13 +186,13 @@ impl Dialect for Highwater {
 impl Highwater {
     /// Reads `x [NOT] BETWEEN [A]SYMMETRIC a AND b`.
     fn parse_symmetric(&self, parser: &mut Parser, left: &Expr) -> Option<Result<Expr, ParserError>> {
-        const FORMS: [(&[Keyword], bool, bool); 4] = [
+        const VARIANTS: [(&[Keyword], bool, bool); 4] = [
             (&[Keyword::BETWEEN, Keyword::SYMMETRIC], false, true),
             (&[Keyword::NOT, Keyword::BETWEEN, Keyword::SYMMETRIC], true, true),
             (&[Keyword::BETWEEN, Keyword::ASYMMETRIC], false, false),
             (&[Keyword::NOT, Keyword::BETWEEN, Keyword::ASYMMETRIC], true, false),
         ];
-        let (_, negated, symmetric) = FORMS.into_iter().find(|(words, ..)| parser.parse_keywords(words))?;
+        let (_, negated, symmetric) = VARIANTS.into_iter().find(|(words, ..)| parser.parse_keywords(words))?;
         let bound = |parser: &mut Parser| parser.parse_subexpr(self.prec_value(Precedence::Between));
         let read = |parser: &mut Parser| {
             let low = bound(parser)?;
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_distinction_ends_before_and() {
+    fn is_distinct_from_ends_before_and() {
         for sql in ["a IS DISTINCT FROM b + 1 AND c", "a IS NOT DISTINCT FROM b + 1 OR c"] {
             assert!(matches!(parsed(&DIALECT, sql), Expr::BinaryOp { .. }), "{sql}");
             let generic = parsed(&GenericDialect, sql);
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_read_once() {
+    fn invalid_arguments_are_parsed_once() {
         let wrong = format!("{}a{}", "CAST(".repeat(60), " AS BIGINT)".repeat(59));
         assert!(Parser::new(&DIALECT).try_with_sql(&wrong).unwrap().parse_expr().is_err());
         let again = parsed(&GenericDialect, "CAST(a, b)");
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comparison_takes_what_a_list_says() {
+    fn in_list_has_precedence_over_comparison() {
         for sql in ["a = b IN (1, 2)", "a = b LIKE 'x' || 'y'", "a <> b NOT BETWEEN c | 1 AND d ^ 2"] {
             assert!(matches!(parsed(&DIALECT, sql), Expr::BinaryOp { .. }), "{sql}");
             let generic = parsed(&GenericDialect, sql);

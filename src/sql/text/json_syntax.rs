@@ -48,14 +48,14 @@ pub(super) fn parse_is_json(parser: &mut Parser, left: &Expr) -> Option<Parsed> 
 
 /// Consumes `words` if all of them come next, in any case.
 fn take(parser: &mut Parser, words: &[&str]) -> bool {
-    let comes = words.iter().enumerate().all(|(place, wanted)| match &parser.peek_nth_token_ref(place).token {
+    let is_next = words.iter().enumerate().all(|(place, wanted)| match &parser.peek_nth_token_ref(place).token {
         Token::Word(word) => word.quote_style.is_none() && word.value.eq_ignore_ascii_case(wanted),
         _ => false,
     });
-    if comes {
+    if is_next {
         words.iter().for_each(|_| drop(parser.next_token()));
     }
-    comes
+    is_next
 }
 
 fn text(text: &str) -> Expr {
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn options_become_arguments() {
+    fn options_are_rewritten_to_arguments() {
         check("JSON_VALUE(a, '$.b')", "json_value(a, '$.b')");
         check(
             "json_value(a, '$.b' RETURNING INT DEFAULT -1 ON EMPTY ERROR ON ERROR) + 1",
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_say_what_was_expected() {
+    fn errors_name_the_expected_token() {
         check(
             "JSON_VALUE(a, '$' NULL ON NULL)",
             "sql parser error: Expected: EMPTY or ERROR after ON, found: NULL at Line: 1, Column: 27",

@@ -78,7 +78,7 @@ impl VisitorMut for Balancer {
             let quantifier = *set_quantifier;
             if unions(&query.body, Some(quantifier)) >= LONG_CHAIN {
                 let rows = std::mem::replace(query.body.as_mut(), nothing());
-                let mut parts = united(rows, quantifier).into_iter();
+                let mut parts = union_operands(rows, quantifier).into_iter();
                 *query.body = balanced(parts.len(), &mut parts, &|left, right| SetExpr::SetOperation {
                     op: SetOperator::Union,
                     set_quantifier: quantifier,
@@ -184,7 +184,7 @@ fn unions(rows: &SetExpr, quantifier: Option<SetQuantifier>) -> usize {
 }
 
 /// The operands of a chain of UNION, in order.
-fn united(rows: SetExpr, quantifier: SetQuantifier) -> Vec<SetExpr> {
+fn union_operands(rows: SetExpr, quantifier: SetQuantifier) -> Vec<SetExpr> {
     let (mut open, mut parts) = (vec![rows], Vec::new());
     while let Some(next) = open.pop() {
         match next {
@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     /// The text of `sql` after [`level`].
-    fn leveled(sql: &str) -> Result<String, ParserError> {
+    fn balanced_text(sql: &str) -> Result<String, ParserError> {
         with_stack(|| {
             let mut expr = parser().try_with_sql(sql)?.parse_expr()?;
             level(&mut expr)?;
@@ -237,21 +237,24 @@ mod tests {
     fn a_long_chain_keeps_its_operands_in_order() {
         for op in ["OR", "AND", "+", "||"] {
             let chain = (0..20_000).map(|n| format!("a{n}")).collect::<Vec<_>>().join(&format!(" {op} "));
-            assert_eq!(leveled(&chain).unwrap(), chain);
+            assert_eq!(balanced_text(&chain).unwrap(), chain);
             let nested = format!("{}a{}", "(".repeat(300), format!(" {op} b)").repeat(300));
-            assert_eq!(leveled(&nested).unwrap(), format!("(a{})", format!(" {op} b").repeat(300)));
+            assert_eq!(balanced_text(&nested).unwrap(), format!("(a{})", format!(" {op} b").repeat(300)));
         }
         let differences = "a - b".to_owned() + &" - c".repeat(300);
-        assert_eq!(leveled(&differences).unwrap(), differences);
+        assert_eq!(balanced_text(&differences).unwrap(), differences);
     }
 
     #[test]
     fn too_many_levels_are_refused() {
         for (before, after) in [("abs(", ")"), ("NOT ", ""), ("1 - (", ")"), ("CASE WHEN a THEN ", " END")] {
             let of = |levels: usize| format!("{}a{}", before.repeat(levels), after.repeat(levels));
-            leveled(&of(100)).unwrap();
-            assert_eq!(leveled(&of(5_000)).unwrap_err(), ParserError::RecursionLimitExceeded, "{before}");
+            balanced_text(&of(100)).unwrap();
+            assert_eq!(balanced_text(&of(5_000)).unwrap_err(), ParserError::RecursionLimitExceeded, "{before}");
         }
-        assert_eq!(leveled(&format!("a{}", " - b".repeat(5_000))).unwrap_err(), ParserError::RecursionLimitExceeded);
+        assert_eq!(
+            balanced_text(&format!("a{}", " - b".repeat(5_000))).unwrap_err(),
+            ParserError::RecursionLimitExceeded
+        );
     }
 }

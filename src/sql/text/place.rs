@@ -99,7 +99,7 @@ impl Text<'_> {
 
     /// Rephrases a tokenizer's error and puts it at its place.
     pub(in crate::sql) fn tokenizer_error(&self, error: &TokenizerError) -> Error {
-        let ours = match error.message.as_str() {
+        let rewritten = match error.message.as_str() {
             "Unterminated string literal" => Error::invalid("this text has no end")
                 .help("add the ' that ends it; a ' inside of a text is written twice"),
             "Unexpected EOF while in a multi-line comment" => {
@@ -107,7 +107,7 @@ impl Text<'_> {
             }
             message => Error::invalid(lower_first(message)),
         };
-        self.error_at(ours, error.location)
+        self.error_at(rewritten, error.location)
     }
 }
 

@@ -285,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_declared_as_preset_is_what_holds() {
+    fn declared_defaults_match_settings() {
         let zero = Duration::ZERO;
         let mut settings = Settings {
             name: String::new(),

@@ -7,7 +7,6 @@
 use super::create_function::{catalog_key, parse_create_function};
 use super::create_table::{like, parse_create_table};
 use super::dialect::{DIALECT, normal};
-use super::endings::{cut_ending, refuse_ending};
 use super::namespace::Namespaces;
 use super::nesting::{parse_query, parser};
 use super::option_hints::OptionHints;
@@ -15,8 +14,9 @@ use super::parts::{
     Failure, parse_column_names, parse_dotted, parse_name, parse_option_value, parse_word, skip_comment,
 };
 use super::place::Text;
-use super::tokens::{angled_rows, is_words, loosen_names, rewrite, sets_flink_dialect};
-use super::{CreateView, Ending, Insert, Kind, Statement, alter_table, bare_values, configuration};
+use super::tokens::{is_words, rewrite, rewrite_row_types, sets_flink_dialect, unquote_backtick_names};
+use super::trailing_clauses::{refuse_trailing_clauses, take_trailing_clauses};
+use super::{CreateView, Insert, Kind, Statement, TrailingClauses, alter_table, bare_values, configuration};
 use crate::error::{Error, Result, nearest};
 use sqlparser::ast::Ident;
 use sqlparser::keywords::Keyword;
@@ -29,9 +29,9 @@ pub(in crate::sql) fn parse(text: Text) -> Vec<Statement> {
     let unreadable = Tokenizer::new(&DIALECT, text.sql).tokenize_with_location_into_buf(&mut tokens).err();
     let of_flink = sets_flink_dialect(&tokens);
     if of_flink {
-        loosen_names(&mut tokens);
+        unquote_backtick_names(&mut tokens);
     }
-    let mut tokens = tokens.into_iter().filter(meant()).peekable();
+    let mut tokens = tokens.into_iter().filter(significant_tokens()).peekable();
     let mut statements = Vec::new();
     let mut open_set: Option<Location> = None;
     let mut namespaces = Namespaces::default();
@@ -55,16 +55,16 @@ pub(in crate::sql) fn parse(text: Text) -> Vec<Statement> {
         if statement.is_empty() {
             continue;
         }
-        if of_flink && SHOWING.iter().any(|words| is_words(&statement, words)) {
+        if of_flink && INFORMATIONAL.iter().any(|words| is_words(&statement, words)) {
             let note = format!(
                 "{} shows nothing in a pipeline: `highwater tables` and `highwater sql` do",
                 statement[0].token
             );
-            statements.push(Statement { start, kind: Kind::Noted(note) });
+            statements.push(Statement { start, kind: Kind::Ignored(note) });
             continue;
         }
         let is_declared = |name: &str| {
-            statements.iter().any(|known: &Statement| known.kind.declares().is_some_and(|known| known == name))
+            statements.iter().any(|known: &Statement| known.kind.declared_name().is_some_and(|known| known == name))
         };
         match namespaces.read(text, &statement, is_declared) {
             Some(Ok(())) => continue,
@@ -85,18 +85,18 @@ pub(in crate::sql) fn parse(text: Text) -> Vec<Statement> {
             continue;
         }
         for table in hints.extract(&mut statement) {
-            let declares = declared_name(&table);
-            let wrong = |error| Statement { start, kind: Kind::Wrong(error, declares) };
+            let declared = declared_name(&table);
+            let wrong = |error| Statement { start, kind: Kind::Wrong(error, declared) };
             statements.push(parse_statement(text, table).unwrap_or_else(wrong));
         }
-        let declares = declared_name(&statement);
+        let declared = declared_name(&statement);
         // tokenizing stopped in the last statement
         let cut = unreadable.as_ref().filter(|_| tokens.peek().is_none());
         let parsed = match cut {
             Some(error) => Err(text.tokenizer_error(error)),
             None => parse_statement(text, statement),
         };
-        let statement = parsed.unwrap_or_else(|error| Statement { start, kind: Kind::Wrong(error, declares) });
+        let statement = parsed.unwrap_or_else(|error| Statement { start, kind: Kind::Wrong(error, declared) });
         let insert = filled(&statement);
         statements.push(statement);
         statements.extend(insert);
@@ -118,7 +118,7 @@ pub(in crate::sql) fn parse(text: Text) -> Vec<Statement> {
 }
 
 /// The first words of statements that only show something, or choose functions. Scripts for Flink have them between others.
-const SHOWING: [&[&str]; 7] = [
+const INFORMATIONAL: [&[&str]; 7] = [
     &["SHOW"],
     &["DESCRIBE"],
     &["DESC"],
@@ -136,13 +136,13 @@ fn filled(statement: &Statement) -> Option<Statement> {
         table: Some(table.name.clone()),
         columns: Vec::new(),
         query: table.query.clone()?,
-        ending: Ending::default(),
+        ending: TrailingClauses::default(),
     };
     Some(Statement { start: statement.start, kind: Kind::Insert(insert) })
 }
 
 /// A filter for tokens that matter: no white space, and no comments except hints.
-fn meant() -> impl FnMut(&TokenWithSpan) -> bool {
+fn significant_tokens() -> impl FnMut(&TokenWithSpan) -> bool {
     let mut select = false;
     move |token| match &token.token {
         Token::Whitespace(Whitespace::MultiLineComment(text)) => {
@@ -184,7 +184,7 @@ fn refuse_hints(text: Text, tokens: &[TokenWithSpan]) -> Result<()> {
     Ok(())
 }
 
-/// The name that a statement declares, as in [`Kind::declares`], found from its first words alone.
+/// The name that a statement declares, as in [`Kind::declared_name`], found from its first words alone.
 fn declared_name(tokens: &[TokenWithSpan]) -> Option<String> {
     let mut words = tokens.iter().filter(|token| !matches!(token.token, Token::Whitespace(_)));
     let mut next =
@@ -247,11 +247,11 @@ fn read_statement(text: Text, mut tokens: Vec<TokenWithSpan>) -> Result<Statemen
             return Err(text.error_at(Error::invalid("EXPLAIN needs an INSERT or a SELECT after it"), start));
         }
     }
-    let ending = cut_ending(text, &mut tokens)?;
+    let ending = take_trailing_clauses(text, &mut tokens)?;
     if is_words(&tokens, &["CREATE"])
         && tokens.iter().take(3).any(|token| is_words(std::slice::from_ref(token), &["TABLE"]))
     {
-        angled_rows(&mut tokens);
+        rewrite_row_types(&mut tokens);
     }
     let mut parser = parser().with_tokens_with_locations(rewrite(tokens));
     let kind = parse_kind(text, &mut parser, start, ending).map_err(|error| match error {
@@ -273,12 +273,12 @@ fn read_statement(text: Text, mut tokens: Vec<TokenWithSpan>) -> Result<Statemen
     }
 }
 
-fn parse_kind(text: Text, parser: &mut Parser, start: Location, ending: Ending) -> Result<Kind, Failure> {
+fn parse_kind(text: Text, parser: &mut Parser, start: Location, ending: TrailingClauses) -> Result<Kind, Failure> {
     if parser.parse_keyword(Keyword::CREATE) {
         return parse_create(text, parser, &ending);
     }
     if parser.parse_keyword(Keyword::SET) {
-        refuse_ending(text, &ending, "SET")?;
+        refuse_trailing_clauses(text, &ending, "SET")?;
         return parse_set(text, parser);
     }
     if parser.parse_keyword(Keyword::INSERT) {
@@ -289,7 +289,7 @@ fn parse_kind(text: Text, parser: &mut Parser, start: Location, ending: Ending) 
     let first = parser.peek_token();
     if parse_word(parser, "ADD") && parse_word(parser, "JAR") {
         parser.parse_literal_string()?;
-        return Ok(Kind::Noted("ADD JAR is not needed: connectors and formats are built in".to_owned()));
+        return Ok(Kind::Ignored("ADD JAR is not needed: connectors and formats are built in".to_owned()));
     }
     match &first.token {
         Token::Word(Word { keyword: Keyword::SELECT | Keyword::WITH | Keyword::VALUES, .. }) | Token::LParen => {
@@ -304,15 +304,15 @@ fn parse_kind(text: Text, parser: &mut Parser, start: Location, ending: Ending) 
 }
 
 /// Parses what follows CREATE.
-fn parse_create(text: Text, parser: &mut Parser, ending: &Ending) -> Result<Kind, Failure> {
+fn parse_create(text: Text, parser: &mut Parser, ending: &TrailingClauses) -> Result<Kind, Failure> {
     let _ = parser.parse_keyword(Keyword::TEMPORARY) || parser.parse_keyword(Keyword::TEMP);
     if parser.parse_keyword(Keyword::TABLE) {
-        refuse_ending(text, ending, "CREATE TABLE")?;
+        refuse_trailing_clauses(text, ending, "CREATE TABLE")?;
         return Ok(Kind::CreateTable(Box::new(parse_create_table(text, parser)?)));
     }
     let materialized = parser.parse_keyword(Keyword::MATERIALIZED);
     if materialized {
-        refuse_ending(text, ending, "CREATE MATERIALIZED VIEW")?;
+        refuse_trailing_clauses(text, ending, "CREATE MATERIALIZED VIEW")?;
         let found = parser.peek_token();
         if matches!(&found.token, Token::Word(word) if word.keyword == Keyword::TABLE) {
             let error = Error::invalid("CREATE MATERIALIZED TABLE is not supported");
@@ -322,7 +322,7 @@ fn parse_create(text: Text, parser: &mut Parser, ending: &Ending) -> Result<Kind
         parser.expect_keyword_is(Keyword::VIEW)?;
     }
     if materialized || parser.parse_keyword(Keyword::VIEW) {
-        refuse_ending(text, ending, "CREATE VIEW")?;
+        refuse_trailing_clauses(text, ending, "CREATE VIEW")?;
         let if_not_exists = parser.parse_keywords(&[Keyword::IF, Keyword::NOT, Keyword::EXISTS]);
         let name = parse_name(text, parser)?;
         let columns = parse_column_names(parser)?;
@@ -334,7 +334,7 @@ fn parse_create(text: Text, parser: &mut Parser, ending: &Ending) -> Result<Kind
     let _ = parse_word(parser, "SYSTEM");
     let aggregate = parser.parse_keyword(Keyword::AGGREGATE);
     if parser.parse_keyword(Keyword::FUNCTION) {
-        refuse_ending(text, ending, "CREATE FUNCTION")?;
+        refuse_trailing_clauses(text, ending, "CREATE FUNCTION")?;
         return Ok(Kind::CreateFunction(Box::new(parse_create_function(text, parser, aggregate)?)));
     }
     let found = parser.peek_token();
@@ -357,20 +357,20 @@ fn parse_set(text: Text, parser: &mut Parser) -> Result<Kind, Failure> {
 
 /// Parses the part between INSERT and the query: a table, and perhaps some of its columns.
 fn parse_target(text: Text, parser: &mut Parser) -> Result<(Ident, Vec<Ident>), Failure> {
-    let refused = |parser: &Parser, what: &str, help: &str| {
+    let unsupported = |parser: &Parser, what: &str, help: &str| {
         let error = Error::invalid(format!("{what} is not supported")).help(help);
         Err(Failure::Located(text.error_at(error, parser.get_current_token().span.start)))
     };
     if parser.parse_keyword(Keyword::OVERWRITE) {
         let help = "write INSERT INTO, and 'sink.overwrite' = 'true' among the table's options: then what is there is replaced";
-        return refused(parser, "INSERT OVERWRITE", help);
+        return unsupported(parser, "INSERT OVERWRITE", help);
     }
     parser.expect_keyword_is(Keyword::INTO)?;
     let _ = parser.parse_keyword(Keyword::TABLE);
     let table = parse_name(text, parser)?;
     if parser.parse_keyword(Keyword::PARTITION) {
         let help = "let the query give the column: INSERT INTO t (a, day) SELECT a, '2026-01-01' FROM …";
-        return refused(parser, "PARTITION (…) of an INSERT", help);
+        return unsupported(parser, "PARTITION (…) of an INSERT", help);
     }
     Ok((table, parse_column_names(parser)?))
 }
@@ -429,13 +429,13 @@ fn advice(tokens: &[TokenWithSpan], at: Location) -> Option<String> {
     let here = tokens.iter().position(|token| token.span.start >= at).unwrap_or(tokens.len());
     let near = |token: &TokenWithSpan| match &token.token {
         Token::Word(found) if found.quote_style.is_none() && found.keyword == Keyword::NoKeyword => {
-            let meant = nearest(&found.value, WORDS).filter(|meant| !meant.eq_ignore_ascii_case(&found.value))?;
-            Some(format!("did you mean {meant} instead of {}?", found.value))
+            let keyword = nearest(&found.value, WORDS).filter(|keyword| !keyword.eq_ignore_ascii_case(&found.value))?;
+            Some(format!("did you mean {keyword} instead of {}?", found.value))
         }
         _ => None,
     };
     let around = [here.checked_sub(1), Some(here), here.checked_sub(2), Some(here + 1)];
-    let misspelt = around.into_iter().flatten().filter_map(|index| tokens.get(index)).find_map(near);
+    let suggestion = around.into_iter().flatten().filter_map(|index| tokens.get(index)).find_map(near);
     let starts = |token: &TokenWithSpan| {
         let Token::Word(word) = &token.token else { return false };
         matches!(word.keyword, Keyword::SELECT | Keyword::INSERT | Keyword::CREATE | Keyword::SET | Keyword::EXPLAIN)
@@ -444,5 +444,5 @@ fn advice(tokens: &[TokenWithSpan], at: Location) -> Option<String> {
         let new_line = here > 0 && tokens.get(here)?.span.start.line > tokens[here - 1].span.start.line;
         (new_line && starts(&tokens[here])).then(|| "end the statement before it with ;".to_owned())
     };
-    misspelt.or_else(semicolon)
+    suggestion.or_else(semicolon)
 }

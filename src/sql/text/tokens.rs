@@ -29,7 +29,7 @@ pub(in crate::sql) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> 
     let tokens = within_defined(tokens);
     let mut out: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
     // For each open angle bracket of a type: the token that closes it after the rewrite.
-    let mut angles: Vec<Token> = Vec::new();
+    let mut closing_brackets: Vec<Token> = Vec::new();
     let mut tokens = with_match_conditions(tokens).into_iter().peekable();
     let mut asof_left = false;
     // The number of open parentheses in the condition of an ASOF LEFT JOIN.
@@ -83,11 +83,11 @@ pub(in crate::sql) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> 
                 continue;
             }
             // `STRUCTURED<'class', a INT>` is a ROW
-            Token::Word(word) if word.value.eq_ignore_ascii_case("STRUCTURED") && opens_class(tokens.clone()) => {
+            Token::Word(word) if word.value.eq_ignore_ascii_case("STRUCTURED") && starts_class(tokens.clone()) => {
                 out.push(TokenWithSpan::new(Token::make_keyword("STRUCT"), token.span));
                 out.extend(tokens.next());
                 tokens.nth(1);
-                angles.push(Token::Gt);
+                closing_brackets.push(Token::Gt);
                 continue;
             }
             Token::Word(word) if next == Some(Token::Lt) && is_type_word(word) => {
@@ -101,19 +101,21 @@ pub(in crate::sql) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> 
                     bracket.token = Token::LParen;
                 }
                 out.push(bracket);
-                angles.push(if map { Token::RParen } else { Token::Gt });
+                closing_brackets.push(if map { Token::RParen } else { Token::Gt });
                 continue;
             }
             // nested types are nullable, whatever is declared
-            Token::Word(word) if !angles.is_empty() && word.quote_style.is_none() && is_remark(word, &next) => {
+            Token::Word(word)
+                if !closing_brackets.is_empty() && word.quote_style.is_none() && is_type_modifier(word, &next) =>
+            {
                 tokens.next();
                 continue;
             }
-            Token::Gt if !angles.is_empty() => token.token = angles.pop().expect("not empty"),
-            Token::ShiftRight if !angles.is_empty() => {
+            Token::Gt if !closing_brackets.is_empty() => token.token = closing_brackets.pop().expect("not empty"),
+            Token::ShiftRight if !closing_brackets.is_empty() => {
                 let Span { start, end } = token.span;
                 for span in [Span::new(start, start), Span::new(end, end)] {
-                    out.push(TokenWithSpan::new(angles.pop().unwrap_or(Token::Gt), span));
+                    out.push(TokenWithSpan::new(closing_brackets.pop().unwrap_or(Token::Gt), span));
                 }
                 continue;
             }
@@ -188,7 +190,7 @@ fn with_match_conditions(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
 }
 
 /// True if `<'class', name TYPE` comes next, which no comparison with a text looks like.
-fn opens_class(tokens: impl Iterator<Item = TokenWithSpan>) -> bool {
+fn starts_class(tokens: impl Iterator<Item = TokenWithSpan>) -> bool {
     let next: Vec<Token> = tokens.take(5).map(|token| token.token).collect();
     matches!(&next[..], [Token::Lt, Token::SingleQuotedString(_), Token::Comma, Token::Word(_), Token::Word(word)] if is_type_name(&word.value))
 }
@@ -232,7 +234,7 @@ fn ends_time(token: &Token, operand: bool) -> bool {
 }
 
 /// Turns the types `ROW(a INT, …)` of a table's columns into `ROW<a INT, …>`.
-pub(super) fn angled_rows(tokens: &mut [TokenWithSpan]) {
+pub(super) fn rewrite_row_types(tokens: &mut [TokenWithSpan]) {
     for start in 3..tokens.len().saturating_sub(1) {
         // a type follows the name of a column or a field, or opens the brackets of another type
         let typed = match (&tokens[start - 2].token, &tokens[start - 1].token) {
@@ -260,7 +262,7 @@ pub(super) fn angled_rows(tokens: &mut [TokenWithSpan]) {
 }
 
 /// True for `NOT NULL` and `COMMENT 'text'`.
-fn is_remark(word: &Word, next: &Option<Token>) -> bool {
+fn is_type_modifier(word: &Word, next: &Option<Token>) -> bool {
     match next {
         Some(Token::Word(next)) => word.keyword == Keyword::NOT && next.keyword == Keyword::NULL,
         Some(Token::SingleQuotedString(_)) => word.keyword == Keyword::COMMENT,
@@ -284,7 +286,7 @@ pub(super) fn sets_flink_dialect(tokens: &[TokenWithSpan]) -> bool {
 }
 
 /// Makes names in backquotes case-insensitive, like others: Flink's SQL quotes them only to escape keywords.
-pub(super) fn loosen_names(tokens: &mut [TokenWithSpan]) {
+pub(super) fn unquote_backtick_names(tokens: &mut [TokenWithSpan]) {
     for token in tokens {
         if let Token::Word(word) = &mut token.token
             && word.quote_style == Some('`')

@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub(in crate::sql) const UTC: &str = "+00:00";
 
 /// The type of `TIMESTAMP_LTZ`.
-pub(in crate::sql) fn moment_type() -> DataType {
+pub(in crate::sql) fn timestamp_ltz_type() -> DataType {
     DataType::Timestamp(TimeUnit::Microsecond, Some(UTC.into()))
 }
 

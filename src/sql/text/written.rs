@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_written_so_that_they_are_read_as_such() {
+    fn names_are_quoted_where_needed() {
         let names = ["user", "page", "userId", "order", "current_date", "primary", "a b", "2nd", "", "q\"r"];
         let expected = r#"user page "userId" "order" "current_date" "primary" "a b" "2nd" "" "q""r""#;
         assert_eq!(names.map(written_name).join(" "), expected);

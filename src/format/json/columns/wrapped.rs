@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_found_in_their_objects() {
+    fn wrapped_numbers_are_parsed() {
         let check = |object: &str, expected: Option<&str>| assert_eq!(number(object).as_deref(), expected, "{object}");
         check(r#"{"$numberLong": "5"}"#, Some("5"));
         check(r#"{"$numberDouble": "-Infinity"}"#, Some("-Infinity"));
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_found_in_their_objects() {
+    fn wrapped_times_are_parsed() {
         let check = |value: &str, expected: Option<&str>| assert_eq!(date(value).as_deref(), expected, "{value}");
         check(r#"{"$date": "2026-12-18T05:06:07Z"}"#, Some(r#""2026-12-18T05:06:07Z""#));
         check(r#"{"$date": {"$numberLong": "1766034367000"}}"#, Some("1766034367000"));

@@ -44,10 +44,10 @@ impl AggregateUDFImpl for Corrected {
         let returned = self.inner.return_type(arguments)?;
         Ok(match (&arguments[0], returned) {
             (DataType::Decimal128(precision, scale), DataType::Decimal128(digits, behind)) => {
-                let room = (DECIMAL128_MAX_PRECISION - precision) as i8 + scale;
-                DataType::Decimal128(digits, behind.min(room))
+                let scale_max = (DECIMAL128_MAX_PRECISION - precision) as i8 + scale;
+                DataType::Decimal128(digits, behind.min(scale_max))
             }
-            (_, theirs) => theirs,
+            (_, original) => original,
         })
     }
 
@@ -114,15 +114,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn digits_before_the_point_have_room() {
-        let theirs = datafusion_functions_aggregate::average::avg_udaf();
-        let ours = corrected(Arc::clone(&theirs));
+    fn integer_digits_are_preserved() {
+        let original = datafusion_functions_aggregate::average::avg_udaf();
+        let wrapper = corrected(Arc::clone(&original));
         let wide = DataType::Decimal128(38, 0);
         let given = |function: &AggregateUDF, data_type: &DataType| {
             function.return_type(std::slice::from_ref(data_type)).unwrap()
         };
-        assert_eq!(given(&ours, &wide), wide);
-        assert_eq!(given(&ours, &DataType::Decimal128(11, 2)), DataType::Decimal128(15, 6));
-        assert_ne!(given(&theirs, &wide), wide, "theirs has room now: `return_type` can go");
+        assert_eq!(given(&wrapper, &wide), wide);
+        assert_eq!(given(&wrapper, &DataType::Decimal128(11, 2)), DataType::Decimal128(15, 6));
+        assert_ne!(given(&original, &wide), wide, "theirs has room now: `return_type` can go");
     }
 }

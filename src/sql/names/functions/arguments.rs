@@ -1,6 +1,6 @@
 //! Types of arguments and iteration over their rows, for functions that [`super::Rowwise`] defines.
 
-use super::rowwise::unfit;
+use super::rowwise::type_mismatch;
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::buffer::NullBuffer;
 use arrow::datatypes::{DataType, Int64Type};
@@ -8,7 +8,7 @@ use datafusion_common::Result;
 
 /// The types to cast `arguments` to, with the type `result` of the function: those of `wanted`, of which the last `optional`
 /// may be missing.
-pub(super) fn fitted(
+pub(super) fn coerce_arguments(
     function: &str,
     arguments: &[DataType],
     wanted: &[DataType],
@@ -18,7 +18,7 @@ pub(super) fn fitted(
     let count = arguments.len();
     let fits = (wanted.len() - optional..=wanted.len()).contains(&count)
         && arguments.iter().zip(wanted).all(|(given, wanted)| fits(given, wanted));
-    if fits { Ok((wanted[..count].to_vec(), result)) } else { unfit(function, arguments) }
+    if fits { Ok((wanted[..count].to_vec(), result)) } else { type_mismatch(function, arguments) }
 }
 
 fn fits(given: &DataType, wanted: &DataType) -> bool {

@@ -4,8 +4,8 @@ mod aggregates;
 
 pub(super) use aggregates::all_aggregates;
 
-use super::arguments::fitted;
-use super::rowwise::{Rowwise, unfit};
+use super::arguments::coerce_arguments;
+use super::rowwise::{Rowwise, type_mismatch};
 use crate::sql::text::opaque::Opaque::{self, Bitmap};
 use arrow::array::{ArrayRef, AsArray, BinaryArray, Int64Array, ListArray, StringArray};
 use arrow::datatypes::{DataType, Int32Type};
@@ -21,15 +21,15 @@ type Bitmaps = Vec<Option<RoaringBitmap>>;
 
 /// Defines a scalar function for a binary set operation on bitmaps, such as union.
 macro_rules! set_operation {
-    ($name:literal, $operation:expr, $meaning:literal, $result:literal) => {
+    ($name:literal, $operation:expr, $description:literal, $result:literal) => {
         Rowwise::new(
             $name,
-            |given| fitted($name, given, &[Bitmap.data_type(), Bitmap.data_type()], 0, Bitmap.data_type()),
+            |given| coerce_arguments($name, given, &[Bitmap.data_type(), Bitmap.data_type()], 0, Bitmap.data_type()),
             |columns, _| combined(columns, $operation),
         )
         .documented(
             concat!($name, "(bitmap, bitmap)"),
-            $meaning,
+            $description,
             concat!($name, "(bitmap_build(ARRAY[1, 2]), bitmap_build(ARRAY[2, 3])) -- ", $result),
         )
     };
@@ -88,7 +88,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
         ),
         Rowwise::new(
             "bitmap_from_bytes",
-            |given| fitted("bitmap_from_bytes", given, &[DataType::Binary], 0, Bitmap.data_type()),
+            |given| coerce_arguments("bitmap_from_bytes", given, &[DataType::Binary], 0, Bitmap.data_type()),
             |columns, _| Ok(column_of(decode(columns[0].as_binary())?)),
         )
         .documented(
@@ -101,14 +101,14 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
 }
 
 fn unary(function: &str, given: &[DataType], result: DataType) -> Result<(Vec<DataType>, DataType)> {
-    fitted(function, given, &[Bitmap.data_type()], 0, result)
+    coerce_arguments(function, given, &[Bitmap.data_type()], 0, result)
 }
 
 fn build_types(given: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     match given {
         [DataType::List(element)] if element.data_type().is_integer() || element.data_type().is_null() => {}
         [DataType::Null] => {}
-        _ => return unfit("bitmap_build", given),
+        _ => return type_mismatch("bitmap_build", given),
     }
     Ok((vec![DataType::new_list(DataType::Int32, true)], Bitmap.data_type()))
 }

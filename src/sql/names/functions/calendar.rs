@@ -1,6 +1,6 @@
 //! Parts of times, and their rounding to units, with the names and meaning of Flink.
 
-use super::rowwise::{Rowwise, unfit};
+use super::rowwise::{Rowwise, type_mismatch};
 use super::units::{
     ByUnit, DAY, HOUR, Length, MILLISECOND, MINUTE, SECOND, Unit, date_of, micros_of, moment, start_of_month, times_of,
 };
@@ -15,9 +15,9 @@ const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
 
 /// A call that takes one part out of a time.
 macro_rules! part {
-    ($name:literal, $unit:ident, $meaning:literal, $example:literal) => {
+    ($name:literal, $unit:ident, $description:literal, $example:literal) => {
         Rowwise::new($name, |arguments| timed($name, arguments), |columns, _| parts(Unit::$unit, &columns[0]))
-            .documented(concat!($name, "(time)"), $meaning, $example)
+            .documented(concat!($name, "(time)"), $description, $example)
             .planned()
     };
 }
@@ -59,7 +59,7 @@ pub(super) fn hidden(name: &str) -> Option<Arc<ScalarUDF>> {
         arguments: 2,
         types: |arguments| match moment(&arguments[0]) {
             Some(time) => Ok(vec![time, DataType::Utf8]),
-            None => unfit("floor", arguments),
+            None => type_mismatch("floor", arguments),
         },
         returns: |_, arguments| Ok(arguments[0].clone()),
         values,
@@ -77,7 +77,7 @@ fn timed(name: &str, arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)
     match arguments {
         [DataType::Interval(_) | DataType::Duration(_)] => Ok((vec![INTERVAL], DataType::Int64)),
         [time] if moment(time).is_some() => Ok((moment(time).into_iter().collect(), DataType::Int64)),
-        _ => unfit(name, arguments),
+        _ => type_mismatch(name, arguments),
     }
 }
 

@@ -1,8 +1,8 @@
 //! Times to and from texts and numbers, as Flink has it. A text that holds no time gives NULL.
 
-use super::arguments::fitted;
+use super::arguments::coerce_arguments;
 use super::patterns::{ParseMode, Reader, Style, plain_time};
-use super::rowwise::{Rowwise, unfit};
+use super::rowwise::{Rowwise, type_mismatch};
 use super::times::{formatted, offset_of_local};
 use super::units::{SECOND, moment};
 use arrow::array::timezone::Tz;
@@ -17,7 +17,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 /// The default pattern.
-pub(super) const USUAL: &str = "yyyy-MM-dd HH:mm:ss";
+pub(super) const DEFAULT_PATTERN: &str = "yyyy-MM-dd HH:mm:ss";
 
 const TIMESTAMP: DataType = DataType::Timestamp(TimeUnit::Microsecond, None);
 
@@ -25,7 +25,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         Rowwise::new(
             "unix_timestamp",
-            |arguments| fitted("unix_timestamp", arguments, &[Utf8, Utf8], 1, DataType::Int64),
+            |arguments| coerce_arguments("unix_timestamp", arguments, &[Utf8, Utf8], 1, DataType::Int64),
             |columns, _| unix_timestamp(columns),
         )
         .documented(
@@ -44,7 +44,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
             .planned(),
         Rowwise::new(
             "convert_tz",
-            |arguments| fitted("convert_tz", arguments, &[Utf8, Utf8, Utf8], 0, Utf8),
+            |arguments| coerce_arguments("convert_tz", arguments, &[Utf8, Utf8, Utf8], 0, Utf8),
             |columns, _| convert_tz(columns),
         )
         .partial()
@@ -69,7 +69,7 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
             .planned(),
         Rowwise::new(
             "to_date",
-            |arguments| fitted("to_date", arguments, &[Utf8, Utf8], 1, DataType::Date32),
+            |arguments| coerce_arguments("to_date", arguments, &[Utf8, Utf8], 1, DataType::Date32),
             |columns, given| Ok(cast(&to_date(columns)?, given)?),
         )
         .partial()
@@ -81,7 +81,7 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "to_timestamp",
-            |arguments| fitted("to_timestamp", arguments, &[Utf8, Utf8], 1, TIMESTAMP),
+            |arguments| coerce_arguments("to_timestamp", arguments, &[Utf8, Utf8], 1, TIMESTAMP),
             |columns, _| Ok(Arc::new(to_timestamp(columns)?)),
         )
         .partial()
@@ -105,20 +105,20 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
 fn number_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     match arguments {
         [number, rest @ ..] if (number.is_numeric() || number.is_null()) && rest.len() < 2 => {
-            let (pattern, text) = fitted("from_unixtime", rest, &[Utf8], 1, Utf8)?;
+            let (pattern, text) = coerce_arguments("from_unixtime", rest, &[Utf8], 1, Utf8)?;
             Ok(([DataType::Int64].into_iter().chain(pattern).collect(), text))
         }
-        _ => unfit("from_unixtime", arguments),
+        _ => type_mismatch("from_unixtime", arguments),
     }
 }
 
 fn format_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     match arguments {
-        [text, _] if text.is_string() => fitted("date_format", arguments, &[Utf8, Utf8], 0, Utf8),
+        [text, _] if text.is_string() => coerce_arguments("date_format", arguments, &[Utf8, Utf8], 0, Utf8),
         [time, pattern] if moment(time).is_some() && (pattern.is_string() || pattern.is_null()) => {
             Ok((moment(time).into_iter().chain([DataType::Utf8]).collect(), DataType::Utf8))
         }
-        _ => unfit("date_format", arguments),
+        _ => type_mismatch("date_format", arguments),
     }
 }
 
@@ -133,7 +133,7 @@ fn moment_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
             let number = if number.is_floating() { DataType::Float64 } else { DataType::Int64 };
             [number].into_iter().chain(rest.iter().map(|_| DataType::Int64)).collect()
         }
-        _ => return fitted("to_timestamp_ltz", arguments, &[Utf8, Utf8, Utf8], 2, given),
+        _ => return coerce_arguments("to_timestamp_ltz", arguments, &[Utf8, Utf8, Utf8], 2, given),
     };
     Ok((types, given))
 }
@@ -151,7 +151,7 @@ fn read(
     for (row, text) in texts.iter().enumerate() {
         let pattern = match patterns {
             Some(patterns) => patterns.is_valid(row).then(|| patterns.value(row)),
-            None => Some(USUAL),
+            None => Some(DEFAULT_PATTERN),
         };
         let (Some(text), Some(pattern)) = (text, pattern) else {
             times.push(None);
@@ -173,11 +173,11 @@ fn micros(time: NaiveDateTime) -> i64 {
 fn unix_timestamp(columns: &[ArrayRef]) -> Result<ArrayRef> {
     let texts = columns[0].as_string::<i32>();
     let times = read(texts, columns.get(1), ParseMode::Lenient, |_| None)?;
-    let there = |row| columns.iter().all(|column| column.is_valid(row));
+    let all_valid = |row| columns.iter().all(|column| column.is_valid(row));
     let seconds = times
         .into_iter()
         .enumerate()
-        .map(|(row, time)| there(row).then(|| time.map_or(i64::MIN, |time| time.and_utc().timestamp())));
+        .map(|(row, time)| all_valid(row).then(|| time.map_or(i64::MIN, |time| time.and_utc().timestamp())));
     Ok(Arc::new(seconds.collect::<Int64Array>()))
 }
 
@@ -200,8 +200,8 @@ fn date_format(columns: &[ArrayRef]) -> Result<ArrayRef> {
 }
 
 fn written(times: ArrayRef, patterns: Option<&ArrayRef>) -> Result<ArrayRef> {
-    let usual = || Arc::new(StringArray::from(vec![USUAL; times.len()])) as ArrayRef;
-    formatted(&times, &patterns.cloned().unwrap_or_else(usual), Style::Letters)
+    let default_patterns = || Arc::new(StringArray::from(vec![DEFAULT_PATTERN; times.len()])) as ArrayRef;
+    formatted(&times, &patterns.cloned().unwrap_or_else(default_patterns), Style::Letters)
 }
 
 fn to_date(columns: &[ArrayRef]) -> Result<ArrayRef> {
@@ -240,7 +240,7 @@ fn plain_date(text: &str) -> Option<NaiveDate> {
 }
 
 fn to_timestamp_ltz(columns: &[ArrayRef]) -> Result<ArrayRef> {
-    let moments: TimestampMicrosecondArray = match columns[0].data_type() {
+    let timestamps: TimestampMicrosecondArray = match columns[0].data_type() {
         DataType::Utf8 => {
             let local = to_timestamp(&columns[..columns.len().min(2)])?;
             match columns.get(2) {
@@ -250,7 +250,7 @@ fn to_timestamp_ltz(columns: &[ArrayRef]) -> Result<ArrayRef> {
         }
         _ => scaled(columns)?,
     };
-    Ok(Arc::new(moments.with_timezone("+00:00")))
+    Ok(Arc::new(timestamps.with_timezone("+00:00")))
 }
 
 /// Instants from numbers since 1970. Their precision is the digits of a second in the unit: 0 for seconds, 3 for milliseconds.
@@ -261,10 +261,10 @@ fn scaled(columns: &[ArrayRef]) -> Result<TimestampMicrosecondArray> {
     let numbers = cast(&columns[0], &DataType::Int64)?;
     let numbers = numbers.as_primitive::<Int64Type>();
     let precisions = columns.get(1).map(|precisions| precisions.as_primitive::<Int64Type>());
-    let mut moments = Vec::with_capacity(numbers.len());
+    let mut timestamps = Vec::with_capacity(numbers.len());
     for row in 0..numbers.len() {
         if numbers.is_null(row) || precisions.is_some_and(|precisions| precisions.is_null(row)) {
-            moments.push(None);
+            timestamps.push(None);
             continue;
         }
         let precision = precisions.map_or(3, |precisions| precisions.value(row));
@@ -284,15 +284,15 @@ fn scaled(columns: &[ArrayRef]) -> Result<TimestampMicrosecondArray> {
                 );
             }
         };
-        moments.push(Some(moment).filter(|moment| WRITABLE.contains(moment)));
+        timestamps.push(Some(moment).filter(|moment| WRITABLE.contains(moment)));
     }
-    Ok(moments.into())
+    Ok(timestamps.into())
 }
 
 /// Converts local times to instants, each by the zone in its row. A name that is no zone gives NULL.
 fn in_zones(local: &TimestampMicrosecondArray, zones: &StringArray) -> Result<TimestampMicrosecondArray> {
-    let mut known = Known::default();
-    let moments = local.iter().zip(zones).map(|(micros, zone)| {
+    let mut known = ZoneCache::default();
+    let timestamps = local.iter().zip(zones).map(|(micros, zone)| {
         let (micros, zone) = (micros?, known.zone(zone?)?);
         let time = DateTime::from_timestamp_micros(micros)?.naive_utc();
         let offset = match zone.offset_from_local_datetime(&time) {
@@ -301,13 +301,13 @@ fn in_zones(local: &TimestampMicrosecondArray, zones: &StringArray) -> Result<Ti
         };
         Some(micros - i64::from(offset.local_minus_utc()) * SECOND)
     });
-    Ok(moments.collect())
+    Ok(timestamps.collect())
 }
 
 fn convert_tz(columns: &[ArrayRef]) -> Result<ArrayRef> {
     let times = read(columns[0].as_string(), None, ParseMode::Lenient, |_| None)?;
     let (from, to) = (columns[1].as_string::<i32>(), columns[2].as_string::<i32>());
-    let (mut known_from, mut known_to) = (Known::default(), Known::default());
+    let (mut known_from, mut known_to) = (ZoneCache::default(), ZoneCache::default());
     let utc = Tz::from_str("+00:00")?;
     let moved = times.into_iter().zip(from).zip(to).map(|((time, from), to)| {
         let (time, from, to) = (time?, from?, to?);
@@ -321,9 +321,9 @@ fn convert_tz(columns: &[ArrayRef]) -> Result<ArrayRef> {
 
 /// Caches the zone of the previous row, so that a constant is parsed once.
 #[derive(Default)]
-struct Known<'a>(Option<(&'a str, Option<Tz>)>);
+struct ZoneCache<'a>(Option<(&'a str, Option<Tz>)>);
 
-impl<'a> Known<'a> {
+impl<'a> ZoneCache<'a> {
     fn zone(&mut self, name: &'a str) -> Option<Tz> {
         match self.0 {
             Some((last, zone)) if last == name => zone,
@@ -394,9 +394,9 @@ mod tests {
             unix_timestamp(&[Arc::clone(&texts), Arc::clone(&patterns)]).unwrap().as_primitive::<Int64Type>(),
             &Int64Array::from(vec![Some(day), Some(day), None, Some(i64::MIN)])
         );
-        let moments = to_timestamp_ltz(&[texts, patterns, zones]).unwrap();
+        let timestamps = to_timestamp_ltz(&[texts, patterns, zones]).unwrap();
         assert_eq!(
-            cast(&moments, &DataType::Int64).unwrap().as_primitive::<Int64Type>(),
+            cast(&timestamps, &DataType::Int64).unwrap().as_primitive::<Int64Type>(),
             &Int64Array::from(vec![Some((day - 3600) * SECOND), Some((day + 3600) * SECOND), None, None])
         );
     }

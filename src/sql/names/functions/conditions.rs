@@ -1,8 +1,8 @@
 //! Flink's conditional functions and tests of texts.
 
 use super::Rowwise;
-use super::arguments::{fitted, texts};
-use super::rowwise::unfit;
+use super::arguments::{coerce_arguments, texts};
+use super::rowwise::type_mismatch;
 use arrow::array::{ArrayRef, BooleanArray, Datum};
 use arrow::compute::kernels::{cmp, zip::zip};
 use arrow::compute::{is_null, nullif, or};
@@ -22,21 +22,21 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
         Arc::new(ScalarUDF::from(If { signature: Signature::user_defined(Volatility::Immutable) })),
         Rowwise::new(
             "is_alpha",
-            |a| fitted("is_alpha", a, &[Utf8], 0, Boolean),
+            |a| coerce_arguments("is_alpha", a, &[Utf8], 0, Boolean),
             |columns, _| Ok(each(columns, |text| !text.is_empty() && text.chars().all(char::is_alphabetic))),
         )
         .documented("is_alpha(text)", "True if all characters of the text are letters.", "is_alpha('abc') = TRUE")
         .planned(),
         Rowwise::new(
             "is_digit",
-            |a| fitted("is_digit", a, &[Utf8], 0, Boolean),
+            |a| coerce_arguments("is_digit", a, &[Utf8], 0, Boolean),
             |columns, _| Ok(each(columns, |text| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()))),
         )
         .documented("is_digit(text)", "True if all characters of the text are digits.", "is_digit('12a') = FALSE")
         .planned(),
         Rowwise::new(
             "is_decimal",
-            |a| fitted("is_decimal", a, &[Utf8], 0, Boolean),
+            |a| coerce_arguments("is_decimal", a, &[Utf8], 0, Boolean),
             |columns, _| Ok(each(columns, is_decimal)),
         )
         .documented("is_decimal(text)", "True if the text is a number.", "is_decimal('-12.5') = TRUE")
@@ -47,14 +47,18 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
 /// Functions that skip NULLs in DataFusion.
 pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
     vec![
-        Rowwise::new("greatest", |a| alike("greatest", a), |columns, _| extreme(columns, |a, b| cmp::gt_eq(a, b)))
-            .documented(
-                "greatest(value, …)",
-                "The greatest of the values; NULL if one of them is NULL.",
-                "greatest(1, 5, 3) = 5",
-            )
-            .planned(),
-        Rowwise::new("least", |a| alike("least", a), |columns, _| extreme(columns, |a, b| cmp::lt_eq(a, b)))
+        Rowwise::new(
+            "greatest",
+            |a| common_types("greatest", a),
+            |columns, _| extreme(columns, |a, b| cmp::gt_eq(a, b)),
+        )
+        .documented(
+            "greatest(value, …)",
+            "The greatest of the values; NULL if one of them is NULL.",
+            "greatest(1, 5, 3) = 5",
+        )
+        .planned(),
+        Rowwise::new("least", |a| common_types("least", a), |columns, _| extreme(columns, |a, b| cmp::lt_eq(a, b)))
             .documented(
                 "least(value, …)",
                 "The least of the values; NULL if one of them is NULL.",
@@ -82,15 +86,15 @@ impl ScalarUDFImpl for If {
     fn coerce_types(&self, arguments: &[DataType]) -> Result<Vec<DataType>> {
         match arguments {
             [condition, value, other] if *condition == Boolean || condition.is_null() => {
-                let value = alike("if", &[value.clone(), other.clone()])?.1;
+                let value = common_types("if", &[value.clone(), other.clone()])?.1;
                 Ok(vec![Boolean, value.clone(), value])
             }
-            _ => unfit("if", arguments),
+            _ => type_mismatch("if", arguments),
         }
     }
 
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
-        arguments.get(1).cloned().map_or_else(|| unfit("if", arguments), Ok)
+        arguments.get(1).cloned().map_or_else(|| type_mismatch("if", arguments), Ok)
     }
 
     fn simplify(&self, arguments: Vec<Expr>, _: &SimplifyContext) -> Result<ExprSimplifyResult> {
@@ -117,8 +121,8 @@ impl ScalarUDFImpl for If {
 
     fn documentation(&self) -> Option<&Documentation> {
         static DOCUMENTATION: LazyLock<Documentation> = LazyLock::new(|| {
-            let meaning = "The first value if the condition is true, otherwise the second.";
-            Documentation::builder(DocSection::default(), meaning, "if(condition, value, other)")
+            let description = "The first value if the condition is true, otherwise the second.";
+            Documentation::builder(DocSection::default(), description, "if(condition, value, other)")
                 .with_sql_example("if(5 > 3, 'a', 'b') = 'a'")
                 .build()
         });
@@ -143,10 +147,10 @@ fn is_decimal(text: &str) -> bool {
 }
 
 /// The common type of all arguments, for each of them and for the result.
-fn alike(function: &str, arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
+fn common_types(function: &str, arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     match type_union_resolution(arguments) {
         Some(common) => Ok((vec![common.clone(); arguments.len()], common)),
-        None => unfit(function, arguments),
+        None => type_mismatch(function, arguments),
     }
 }
 

@@ -1,8 +1,8 @@
 //! Products, quotients and sums of decimals whose exact type would have more than 38 digits. Digits after the point are dropped in favour
 //! of those before it, as in Flink. Arrow's operators keep the digits after the point, and fail for rows that then do not fit.
 
-use super::rowwise::{Rowwise, unfit};
-use crate::expr::decimal::{combined, divided, fitted, scaled};
+use super::rowwise::{Rowwise, type_mismatch};
+use crate::expr::decimal::{combined, divide, narrow, scaled};
 use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, Decimal128Type, i256};
 use datafusion_common::Result;
@@ -40,7 +40,7 @@ impl Digits {
     }
 
     /// Reduces the precision to the possible maximum. Digits before the point are kept first.
-    fn fitted(self) -> Self {
+    fn narrow(self) -> Self {
         match self.all <= MOST {
             true => self,
             false => Digits { all: MOST, behind: (MOST - self.before()).max(self.behind.min(LEAST_SCALE)) },
@@ -118,20 +118,22 @@ fn types(name: &str, op: Operator, arguments: &[DataType]) -> Result<(Vec<DataTy
     let digits: Option<Vec<Digits>> = arguments.iter().map(Digits::of).collect();
     match digits.as_deref() {
         Some([left, right]) => {
-            let given = exact(op, *left, *right).fitted().data_type();
+            let given = exact(op, *left, *right).narrow().data_type();
             Ok((vec![left.data_type(), right.data_type()], given))
         }
-        _ => unfit(name, arguments),
+        _ => type_mismatch(name, arguments),
     }
 }
 
 fn computed(columns: &[ArrayRef], given: &DataType, op: Operator) -> Result<ArrayRef> {
     if op == Operator::Divide {
-        return divided(&columns[0], &columns[1], given);
+        return divide(&columns[0], &columns[1], given);
     }
     let (left, right) = (columns[0].as_primitive::<Decimal128Type>(), columns[1].as_primitive::<Decimal128Type>());
     let (behind_left, behind_right) = (i32::from(left.scale()), i32::from(right.scale()));
-    let DataType::Decimal128(precision, scale) = *given else { return unfit("decimals", std::slice::from_ref(given)) };
+    let DataType::Decimal128(precision, scale) = *given else {
+        return type_mismatch("decimals", std::slice::from_ref(given));
+    };
     let behind = i32::from(scale);
     let value = |a: i256, b: i256| match op {
         Operator::Multiply => scaled(a.checked_mul(b)?, behind_left + behind_right, behind),
@@ -143,7 +145,7 @@ fn computed(columns: &[ArrayRef], given: &DataType, op: Operator) -> Result<Arra
         }
     };
     combined([left, right], (precision, scale), op, |a, b| {
-        Ok(value(i256::from_i128(a), i256::from_i128(b)).and_then(fitted))
+        Ok(value(i256::from_i128(a), i256::from_i128(b)).and_then(narrow))
     })
 }
 
@@ -158,19 +160,19 @@ mod tests {
     }
 
     #[test]
-    fn arrow_still_has_no_room_for_them() {
+    fn arrow_still_overflows() {
         let one = decimal(10_i128.pow(18), 38, 18);
-        let hundreds = decimal(1_000 * 10_i128.pow(18), 38, 18);
+        let large = decimal(1_000 * 10_i128.pow(18), 38, 18);
         let words = "Arrow gives up digits now: `decimals` can go";
-        assert!(numeric::mul(&hundreds.clone(), &hundreds.clone()).is_err(), "{words}");
-        assert!(numeric::div(&hundreds, &one).is_err(), "{words}");
+        assert!(numeric::mul(&large.clone(), &large.clone()).is_err(), "{words}");
+        assert!(numeric::div(&large, &one).is_err(), "{words}");
     }
 
     #[test]
-    fn digits_behind_the_point_give_way() {
+    fn scale_is_reduced_first() {
         let (wide, price) = (DataType::Decimal128(38, 18), DataType::Decimal128(10, 2));
         let given = |op, a: &DataType, b: &DataType| {
-            exact(op, Digits::of(a).unwrap(), Digits::of(b).unwrap()).fitted().data_type()
+            exact(op, Digits::of(a).unwrap(), Digits::of(b).unwrap()).narrow().data_type()
         };
         assert_eq!(given(Operator::Multiply, &wide, &wide), DataType::Decimal128(38, 6));
         assert_eq!(given(Operator::Divide, &wide, &DataType::Int32), DataType::Decimal128(38, 18));

@@ -1,7 +1,7 @@
 //! Flink's functions that write texts as bytes or digits and read them again.
 
 use super::Rowwise;
-use super::arguments::{by_row, fitted, numbers, texts};
+use super::arguments::{by_row, coerce_arguments, numbers, texts};
 use arrow::array::{AsArray, BinaryArray, StringArray};
 use arrow::datatypes::DataType::{Binary, Int64, Utf8};
 use base64::Engine;
@@ -16,7 +16,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         Rowwise::new(
             "from_base64",
-            |a| fitted("from_base64", a, &[Utf8], 0, Utf8),
+            |a| coerce_arguments("from_base64", a, &[Utf8], 0, Utf8),
             |columns, _| {
                 let text = |row| Some(text_of(&BASE64.decode(texts(columns, 0).value(row)).ok()?).into_owned());
                 Ok(Arc::new(by_row(columns, text).collect::<StringArray>()))
@@ -31,7 +31,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "to_base64",
-            |a| fitted("to_base64", a, &[Utf8], 0, Utf8),
+            |a| coerce_arguments("to_base64", a, &[Utf8], 0, Utf8),
             |columns, _| {
                 let written = |row| Some(BASE64.encode(texts(columns, 0).value(row)));
                 Ok(Arc::new(by_row(columns, written).collect::<StringArray>()))
@@ -42,8 +42,8 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
         Rowwise::new(
             "hex",
             |a| match a {
-                [text] if text.is_string() => fitted("hex", a, &[Utf8], 0, Utf8),
-                _ => fitted("hex", a, &[Int64], 0, Utf8),
+                [text] if text.is_string() => coerce_arguments("hex", a, &[Utf8], 0, Utf8),
+                _ => coerce_arguments("hex", a, &[Int64], 0, Utf8),
             },
             |columns, _| {
                 Ok(match columns[0].as_string_opt::<i32>() {
@@ -65,7 +65,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "unhex",
-            |a| fitted("unhex", a, &[Utf8], 0, Binary),
+            |a| coerce_arguments("unhex", a, &[Utf8], 0, Binary),
             |columns, _| {
                 Ok(Arc::new(by_row(columns, |row| unhex(texts(columns, 0).value(row))).collect::<BinaryArray>()))
             },
@@ -79,7 +79,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "bin",
-            |a| fitted("bin", a, &[Int64], 0, Utf8),
+            |a| coerce_arguments("bin", a, &[Int64], 0, Utf8),
             |columns, _| {
                 let numbers = numbers(columns, 0).unwrap_or_default();
                 Ok(Arc::new(by_row(columns, |row| Some(format!("{:b}", numbers[row]))).collect::<StringArray>()))
@@ -95,7 +95,7 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
     vec![
         Rowwise::new(
             "encode",
-            |a| fitted("encode", a, &[Utf8, Utf8], 0, Binary),
+            |a| coerce_arguments("encode", a, &[Utf8, Utf8], 0, Binary),
             |columns, _| {
                 let (texts, names) = (texts(columns, 0), texts(columns, 1));
                 let encoded = by_row(columns, |row| {
@@ -112,7 +112,7 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "decode",
-            |a| fitted("decode", a, &[Binary, Utf8], 0, Utf8),
+            |a| coerce_arguments("decode", a, &[Binary, Utf8], 0, Utf8),
             |columns, _| {
                 let (bytes, names) = (columns[0].as_binary::<i32>(), texts(columns, 1));
                 let decoded = by_row(columns, |row| {
@@ -129,7 +129,7 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "chr",
-            |a| fitted("chr", a, &[Int64], 0, Utf8),
+            |a| coerce_arguments("chr", a, &[Int64], 0, Utf8),
             |columns, _| {
                 let numbers = numbers(columns, 0).unwrap_or_default();
                 let character = |row: usize| Some(chr(numbers[row]));

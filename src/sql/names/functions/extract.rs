@@ -223,16 +223,17 @@ fn each_text(
     match &call.args[0] {
         ColumnarValue::Scalar(text) => {
             let text = text.try_as_str().flatten();
-            let piece = text.and_then(|text| of(text, text.as_bytes()).map(|piece| text[piece].to_owned()));
-            Ok(ColumnarValue::Scalar(ScalarValue::Utf8(piece)))
+            let substring = text.and_then(|text| of(text, text.as_bytes()).map(|substring| text[substring].to_owned()));
+            Ok(ColumnarValue::Scalar(ScalarValue::Utf8(substring)))
         }
         ColumnarValue::Array(texts) => {
             let texts: &StringArray = texts.as_string();
             let (bytes, starts) = (texts.value_data(), texts.value_offsets());
             let mut pieces = StringBuilder::with_capacity(call.number_rows, bytes.len() / 4);
             for (text, start) in texts.iter().zip(starts) {
-                let piece = text.and_then(|text| of(text, &bytes[offset(*start)..]).map(|piece| &text[piece]));
-                pieces.append_option(piece);
+                let substring =
+                    text.and_then(|text| of(text, &bytes[offset(*start)..]).map(|substring| &text[substring]));
+                pieces.append_option(substring);
             }
             Ok(ColumnarValue::Array(Arc::new(pieces.finish()) as ArrayRef))
         }

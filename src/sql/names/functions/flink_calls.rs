@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// Additional names of DataFusion's aggregates.
 pub(super) fn aggregates_of_flink() -> Vec<Arc<AggregateUDF>> {
-    let named = |theirs: Arc<AggregateUDF>, name| Arc::new(theirs.as_ref().clone().with_aliases([name]));
+    let named = |inner: Arc<AggregateUDF>, name| Arc::new(inner.as_ref().clone().with_aliases([name]));
     vec![
         named(datafusion_functions_aggregate::string_agg::string_agg_udaf(), "listagg"),
         named(datafusion_functions_aggregate::approx_distinct::approx_distinct_udaf(), "approx_count_distinct"),

@@ -1,7 +1,7 @@
 //! Flink's hashes, as hexadecimal text.
 
 use super::Rowwise;
-use super::arguments::{by_row, fitted, numbers};
+use super::arguments::{by_row, coerce_arguments, numbers};
 use arrow::array::{ArrayRef, AsArray, StringArray};
 use arrow::datatypes::DataType::{self, Binary, Int64, Utf8};
 use datafusion_common::{Result, exec_err};
@@ -26,7 +26,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
                 Some((bits, [_])) if bits.is_integer() || bits.is_null() => {
                     Ok((vec![bytes("sha2", &a[..1])?.0.remove(0), Int64], Utf8))
                 }
-                _ => fitted("sha2", a, &[Utf8, Int64], 0, Utf8),
+                _ => coerce_arguments("sha2", a, &[Utf8, Int64], 0, Utf8),
             },
             |columns, _| sha2(columns),
         )
@@ -43,8 +43,8 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
 pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
     let documented = |function: Rowwise, bits: usize| {
         let name = format!("sha{bits}(text)");
-        let meaning = format!("The SHA-2 hash of a text or of bytes, as {} hexadecimal digits.", bits / 4);
-        function.documented(&name, &meaning, &format!("sha{bits}('a') = sha2('a', {bits})")).planned()
+        let description = format!("The SHA-2 hash of a text or of bytes, as {} hexadecimal digits.", bits / 4);
+        function.documented(&name, &description, &format!("sha{bits}('a') = sha2('a', {bits})")).planned()
     };
     vec![
         documented(Rowwise::new("sha224", |a| bytes("sha224", a), |columns, _| Ok(hashed::<Sha224>(columns))), 224),
@@ -58,7 +58,7 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
 fn bytes(function: &str, arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     match arguments {
         [text] if text.is_string() => Ok((vec![Binary], Utf8)),
-        _ => fitted(function, arguments, &[Binary], 0, Utf8),
+        _ => coerce_arguments(function, arguments, &[Binary], 0, Utf8),
     }
 }
 

@@ -11,7 +11,7 @@ pub(super) mod variant;
 
 pub(in crate::sql) use gather::all_aggregates;
 
-use super::rowwise::{Rowwise, unfit};
+use super::rowwise::{Rowwise, type_mismatch};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int32Array, ListBuilder, StringArray, StringBuilder};
 use arrow::compute::{cast, interleave};
 use arrow::datatypes::{DataType, Field};
@@ -119,13 +119,13 @@ fn documents(name: &str, arguments: &[DataType], count: std::ops::RangeInclusive
     let plain = |t: &DataType| t.is_null() || t.is_string() || t.is_numeric() || *t == DataType::Boolean;
     match count.contains(&arguments.len()) && arguments.iter().all(plain) {
         true => Ok(vec![DataType::Utf8; arguments.len()]),
-        false => unfit(name, arguments),
+        false => type_mismatch(name, arguments),
     }
 }
 
 /// Document, path, a NULL of the type to return, the values on empty and on error, and whether these two raise errors instead.
 fn value_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
-    let [document, path, given, _, _, _, _] = arguments else { return unfit("json_value", arguments) };
+    let [document, path, given, _, _, _, _] = arguments else { return type_mismatch("json_value", arguments) };
     let given = if given.is_null() || given.is_string() { DataType::Utf8 } else { given.clone() };
     if given.is_nested() {
         return exec_err!("JSON_VALUE returns no {given}: use JSON_QUERY for arrays and objects");
@@ -137,7 +137,9 @@ fn value_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
 
 /// Document, path, a NULL of the type to return, the wrapper, and what to return on empty and on error.
 fn query_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
-    let [document, path, given, wrapper, empty, error] = arguments else { return unfit("json_query", arguments) };
+    let [document, path, given, wrapper, empty, error] = arguments else {
+        return type_mismatch("json_query", arguments);
+    };
     let texts = [document, path, wrapper, empty, error].map(Clone::clone);
     let mut types = documents("json_query", &texts, 5..=5)?;
     let given = match given {
@@ -213,13 +215,13 @@ fn rows(columns: &[ArrayRef]) -> Vec<Option<Row<'_>>> {
 
 /// The error of a function whose options specify `ERROR`.
 fn raised<T>(function: &str, columns: &[ArrayRef], row: usize, miss: Miss) -> Result<T> {
-    const SHOWN: usize = 200;
+    const EXCERPT_CHARS_MAX: usize = 200;
     let reason = match miss {
         Miss::Empty => "there is no value, and ERROR ON EMPTY asks for one",
         Miss::Error(reason) => reason,
     };
-    let mut document: String = columns[0].as_string::<i32>().value(row).chars().take(SHOWN + 1).collect();
-    if let Some((end, _)) = document.char_indices().nth(SHOWN) {
+    let mut document: String = columns[0].as_string::<i32>().value(row).chars().take(EXCERPT_CHARS_MAX + 1).collect();
+    if let Some((end, _)) = document.char_indices().nth(EXCERPT_CHARS_MAX) {
         document.truncate(end);
         document.push('…');
     }

@@ -3,7 +3,7 @@
 //! A function that returns arrays only selects the elements of each: [`Lists::build`] copies these at once, whatever their type. Elements
 //! are compared in Arrow's row format, so arrays may hold arrays, rows and maps. In it NULL equals NULL.
 
-use super::rowwise::{Rowwise, unfit};
+use super::rowwise::{Rowwise, type_mismatch};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int32Array, ListArray, StringBuilder, UInt32Array};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::{concat, take};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// Functions that are the same in both dialects.
 pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
-        Rowwise::new("element", |a| Ok((lists("element", a, 1..=1)?, element_of("element", a)?)), sole_element)
+        Rowwise::new("element", |a| Ok((lists("element", a, 1..=1)?, element_of("element", a)?)), single_element)
             .partial()
             .documented(
                 "element(array)",
@@ -31,39 +31,40 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
 
 /// Functions that DataFusion has with other arguments, or with other results for NULL, odd positions and types.
 pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
-    let described = |function: Rowwise, call, meaning, example| function.documented(call, meaning, example).planned();
+    let documented =
+        |function: Rowwise, call, description, example| function.documented(call, description, example).planned();
     vec![
-        described(
+        documented(
             Rowwise::new("array_append", |a| with_element("array_append", a), |c, t| extended(c, t, false)),
             "array_append(array, element)",
             "The array with an element, which may be NULL, added at its end.",
             "array_append(ARRAY[1], 2) = ARRAY[1, 2]",
         ),
-        described(
+        documented(
             Rowwise::new("array_prepend", |a| with_element("array_prepend", a), |c, t| extended(c, t, true)),
             "array_prepend(array, element)",
             "The array with an element, which may be NULL, added at its beginning.",
             "array_prepend(ARRAY[1], 2) = ARRAY[2, 1]",
         ),
-        described(
+        documented(
             Rowwise::new("array_remove", |a| with_element("array_remove", a), removed),
             "array_remove(array, element)",
             "The array without all elements that equal the given one.",
             "array_remove(ARRAY[1, 2, 1], 1) = ARRAY[2]",
         ),
-        described(
+        documented(
             Rowwise::new("array_concat", |a| same_list("array_concat", a, 1..=usize::MAX), concatenated),
             "array_concat(array, …)",
             "The elements of all arrays, one array after the other.",
             "array_concat(ARRAY[1], ARRAY[2]) = ARRAY[1, 2]",
         ),
-        described(
+        documented(
             Rowwise::new("array_slice", |a| with_options("array_slice", a, &DataType::Int64, 2), sliced),
             "array_slice(array, start [, end])",
             "The elements from position start to position end, both included; negative positions count from the end.",
             "array_slice(ARRAY['a', 'b', 'c'], 2, 3) = ARRAY['b', 'c']",
         ),
-        described(
+        documented(
             Rowwise::new("array_sort", |a| with_options("array_sort", a, &DataType::Boolean, 1), sorted),
             "array_sort(array [, ascending [, nulls_first]])",
             "The elements of the array in order. NULLs come first, or last in a descending order, unless nulls_first says otherwise.",
@@ -126,8 +127,8 @@ impl<'a> Lists<'a> {
     /// The places of a row's elements in `values`; None if the row is NULL.
     pub fn row(&self, row: usize) -> Option<Range<usize>> {
         let place = |offset: i32| (offset - self.offsets[0]) as usize;
-        let there = self.nulls.is_none_or(|nulls| nulls.is_valid(row));
-        there.then(|| place(self.offsets[row])..place(self.offsets[row + 1]))
+        let non_null = self.nulls.is_none_or(|nulls| nulls.is_valid(row));
+        non_null.then(|| place(self.offsets[row])..place(self.offsets[row + 1]))
     }
 
     /// Makes a column of `rows` arrays. `choose` adds the places in `values` of a row's elements, or returns None if the row is NULL.
@@ -138,9 +139,9 @@ impl<'a> Lists<'a> {
         mut choose: impl FnMut(usize, &mut Vec<u32>) -> Option<()>,
     ) -> Result<ArrayRef> {
         let DataType::List(element) = given else { return exec_err!("{given} is not an array") };
-        let (mut chosen, mut ends, mut there) = (Vec::new(), vec![0], Vec::with_capacity(rows));
+        let (mut chosen, mut ends, mut non_null) = (Vec::new(), vec![0], Vec::with_capacity(rows));
         for row in 0..rows {
-            there.push(choose(row, &mut chosen).is_some());
+            non_null.push(choose(row, &mut chosen).is_some());
             let end = i32::try_from(chosen.len());
             ends.push(
                 end.map_err(|_| exec_datafusion_err!("the arrays of a batch have more than {} elements", i32::MAX))?,
@@ -148,7 +149,7 @@ impl<'a> Lists<'a> {
         }
         let elements = take(values, &UInt32Array::from(chosen), None)?;
         let offsets = OffsetBuffer::new(ends.into());
-        Ok(Arc::new(ListArray::try_new(Arc::clone(element), offsets, elements, Some(NullBuffer::from(there)))?))
+        Ok(Arc::new(ListArray::try_new(Arc::clone(element), offsets, elements, Some(NullBuffer::from(non_null)))?))
     }
 }
 
@@ -178,7 +179,7 @@ fn element_of(function: &str, arguments: &[DataType]) -> Result<DataType> {
             Ok(of.data_type().clone())
         }
         Some(DataType::Null) => Ok(DataType::Null),
-        _ => unfit(function, arguments),
+        _ => type_mismatch(function, arguments),
     }
 }
 
@@ -200,11 +201,11 @@ fn lists(function: &str, arguments: &[DataType], count: RangeInclusive<usize>) -
     let mut element = element_of(function, arguments)?;
     for other in arguments {
         let other = element_of(function, std::slice::from_ref(other))?;
-        element = common_element_type(&element, &other).map_or_else(|| unfit(function, arguments), Ok)?;
+        element = common_element_type(&element, &other).map_or_else(|| type_mismatch(function, arguments), Ok)?;
     }
     match count.contains(&arguments.len()) {
         true => Ok(vec![DataType::new_list(element, true); arguments.len()]),
-        false => unfit(function, arguments),
+        false => type_mismatch(function, arguments),
     }
 }
 
@@ -227,9 +228,9 @@ fn with_element(function: &str, arguments: &[DataType]) -> Result<(Vec<DataType>
                 vec![DataType::new_list(element.clone(), true), element.clone()],
                 DataType::new_list(element, true),
             )),
-            None => unfit(function, arguments),
+            None => type_mismatch(function, arguments),
         },
-        _ => unfit(function, arguments),
+        _ => type_mismatch(function, arguments),
     }
 }
 
@@ -244,7 +245,7 @@ fn with_options(
     let fits = |given: &DataType| given.is_null() || given == option || (given.is_integer() && option.is_integer());
     match (least..=3).contains(&arguments.len()) && arguments[1..].iter().all(fits) {
         true => Ok((std::iter::once(&list).chain(vec![option; arguments.len() - 1]).cloned().collect(), list)),
-        false => unfit(function, arguments),
+        false => type_mismatch(function, arguments),
     }
 }
 
@@ -260,11 +261,11 @@ fn join_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
             let types = std::iter::once(list).chain(vec![DataType::Utf8; options.len()]);
             Ok((types.collect(), DataType::Utf8))
         }
-        _ => unfit("array_join", arguments),
+        _ => type_mismatch("array_join", arguments),
     }
 }
 
-fn sole_element(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
+fn single_element(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     let lists = Lists::new(&columns[0]);
     let mut found = Vec::with_capacity(columns[0].len());
     for row in 0..columns[0].len() {
@@ -291,10 +292,10 @@ fn extended(columns: &[ArrayRef], given: &DataType, in_front: bool) -> Result<Ar
 
 fn removed(columns: &[ArrayRef], given: &DataType) -> Result<ArrayRef> {
     let lists = Lists::new(&columns[0]);
-    let (elements, unwanted) = (comparable(&lists.values)?, comparable(&columns[1])?);
+    let (elements, to_remove) = (comparable(&lists.values)?, comparable(&columns[1])?);
     Lists::build(&lists.values, columns[0].len(), given, |row, chosen| {
-        let unwanted = unwanted.row(row);
-        chosen.extend(places(lists.row(row)?).filter(|place| elements.row(*place as usize) != unwanted));
+        let to_remove = to_remove.row(row);
+        chosen.extend(places(lists.row(row)?).filter(|place| elements.row(*place as usize) != to_remove));
         Some(())
     })
 }
@@ -345,13 +346,13 @@ fn sorted(columns: &[ArrayRef], given: &DataType) -> Result<ArrayRef> {
         let option = |options: &BooleanArray| options.is_valid(row).then(|| options.value(row));
         let ascending = options.first().map_or(Some(true), |ascending| option(ascending))?;
         let nulls_first = options.get(1).map_or(Some(ascending), |first| option(first))?;
-        let (mut there, nulls): (Vec<u32>, Vec<u32>) =
+        let (mut non_null, nulls): (Vec<u32>, Vec<u32>) =
             places(range).partition(|place| lists.values.is_valid(*place as usize));
-        there.sort_by(|a, b| {
+        non_null.sort_by(|a, b| {
             let order = elements.row(*a as usize).cmp(&elements.row(*b as usize));
             if ascending { order } else { order.reverse() }
         });
-        let (first, last) = if nulls_first { (nulls, there) } else { (there, nulls) };
+        let (first, last) = if nulls_first { (nulls, non_null) } else { (non_null, nulls) };
         chosen.extend(first.into_iter().chain(last));
         Some(())
     })
@@ -372,15 +373,15 @@ fn joined(columns: &[ArrayRef]) -> Result<ArrayRef> {
     let lists = Lists::new(&columns[0]);
     let elements = lists.values.as_string::<i32>();
     let delimiters = columns[1].as_string::<i32>();
-    let substitutes = columns.get(2).map(|column| column.as_string::<i32>());
+    let null_replacements = columns.get(2).map(|column| column.as_string::<i32>());
     let mut texts = StringBuilder::new();
     for row in 0..columns[0].len() {
-        let known = delimiters.is_valid(row) && substitutes.is_none_or(|substitutes| substitutes.is_valid(row));
+        let known = delimiters.is_valid(row) && null_replacements.is_none_or(|texts| texts.is_valid(row));
         let Some(range) = lists.row(row).filter(|_| known) else {
             texts.append_null();
             continue;
         };
-        let substitute = substitutes.map(|substitutes| substitutes.value(row));
+        let substitute = null_replacements.map(|texts| texts.value(row));
         let parts = range.filter_map(|place| elements.is_valid(place).then(|| elements.value(place)).or(substitute));
         texts.append_value(parts.collect::<Vec<_>>().join(delimiters.value(row)));
     }
@@ -406,7 +407,7 @@ mod tests {
         let lists: ArrayRef = Arc::new(lists.slice(1, 4));
         let other: ArrayRef = Arc::new(Int32Array::from(vec![9, 2, 2, 2, 2, 9]).slice(1, 4));
         let given = lists.data_type().clone();
-        let shown = |result: Result<ArrayRef>| {
+        let display = |result: Result<ArrayRef>| {
             let result = result.unwrap();
             let rows = result
                 .as_list::<i32>()
@@ -415,13 +416,13 @@ mod tests {
             format!("{:?}", rows.collect::<Vec<_>>()).replace("Some", "")
         };
         let pair = [Arc::clone(&lists), other];
-        assert_eq!(shown(removed(&pair, &given)), "[([(1), None]), None, ([]), ([(1)])]");
+        assert_eq!(display(removed(&pair, &given)), "[([(1), None]), None, ([]), ([(1)])]");
         assert_eq!(
-            shown(extended(&pair, &given, true)),
+            display(extended(&pair, &given, true)),
             "[([(2), (1), None, (2)]), None, ([(2)]), ([(2), (2), (1), (2)])]"
         );
         assert_eq!(positions(&pair).unwrap().collect::<Vec<_>>(), [Some(3), None, Some(0), Some(1)]);
         let starts: ArrayRef = Arc::new(Int64Array::from(vec![i64::MIN, 1, 1, i64::MAX]));
-        assert_eq!(shown(sliced(&[lists, starts], &given)), "[([(1), None, (2)]), None, ([]), ([])]");
+        assert_eq!(display(sliced(&[lists, starts], &given)), "[([(1), None, (2)]), None, ([]), ([])]");
     }
 }

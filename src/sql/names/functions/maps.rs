@@ -2,7 +2,7 @@
 
 use super::json::variant;
 use super::lists::{Lists, common_element_type, comparable};
-use super::rowwise::{Rowwise, unfit};
+use super::rowwise::{Rowwise, type_mismatch};
 use crate::sql::text::opaque::Opaque;
 use arrow::array::{Array, ArrayRef, AsArray, Int32Array, MapArray, StructArray, UInt32Array};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
@@ -42,7 +42,7 @@ fn map_from_arrays() -> Arc<ScalarUDF> {
 pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
     let types = |arguments: &[DataType]| match arguments {
         [DataType::List(_) | DataType::Map(..) | DataType::Null] => Ok((arguments.to_vec(), DataType::Int32)),
-        _ => unfit("cardinality", arguments),
+        _ => type_mismatch("cardinality", arguments),
     };
     vec![
         Rowwise::new("cardinality", types, |columns, _| Ok(lengths(&columns[0])))
@@ -89,7 +89,7 @@ fn arrays(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
                 map_of(key, value),
             ))
         }
-        _ => unfit("map_from_arrays", arguments),
+        _ => type_mismatch("map_from_arrays", arguments),
     }
 }
 
@@ -100,9 +100,9 @@ fn same_map(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
             Some(others) => Some((common_element_type(&others.0, &key)?, common_element_type(&others.1, &value)?)),
             None => Some((key, value)),
         });
-        known = Some(types.map_or_else(|| unfit("map_union", arguments), Ok)?);
+        known = Some(types.map_or_else(|| type_mismatch("map_union", arguments), Ok)?);
     }
-    let Some((key, value)) = known else { return unfit("map_union", arguments) };
+    let Some((key, value)) = known else { return type_mismatch("map_union", arguments) };
     let map = map_of(key, value);
     Ok((vec![map.clone(); arguments.len()], map))
 }
@@ -200,9 +200,9 @@ fn item_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
             Some(common_element_type) => {
                 Ok((vec![map_of(common_element_type.clone(), value.clone()), common_element_type], value))
             }
-            None => unfit("item", arguments),
+            None => type_mismatch("item", arguments),
         },
-        _ => unfit("item", arguments),
+        _ => type_mismatch("item", arguments),
     }
 }
 

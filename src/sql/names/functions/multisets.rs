@@ -4,7 +4,7 @@
 //! rows, and a row can be taken out of a frame again.
 
 use super::maps::map_of;
-use super::rowwise::unfit;
+use super::rowwise::type_mismatch;
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int32Array, Int64Array, ListArray, MapArray, RecordBatch,
     RecordBatchOptions, StructArray,
@@ -27,7 +27,8 @@ use std::sync::Arc;
 
 /// All functions of this module. They are the same in both dialects.
 pub(super) fn all_aggregates() -> Vec<Arc<AggregateUDF>> {
-    let documentation = |call: &str, meaning: &str| Documentation::builder(DocSection::default(), meaning, call);
+    let documentation =
+        |call: &str, description: &str| Documentation::builder(DocSection::default(), description, call);
     let collect = documentation("collect(value)", "A map of the distinct values to how often each of them occurs.")
         .with_sql_example("collect(word)");
     let percentile = documentation(
@@ -119,11 +120,11 @@ impl AggregateUDFImpl for OfMultiset {
                 let share = match share {
                     DataType::List(of) if number(of.data_type()) => DataType::new_list(DataType::Float64, true),
                     share if number(share) => DataType::Float64,
-                    _ => return unfit(self.name(), given),
+                    _ => return type_mismatch(self.name(), given),
                 };
                 Ok([DataType::Float64, share].into_iter().chain(frequency.iter().map(|_| DataType::Int64)).collect())
             }
-            _ => unfit(self.name(), given),
+            _ => type_mismatch(self.name(), given),
         }
     }
 
@@ -189,14 +190,14 @@ impl Multisets {
             }
             let value = rows.row(row);
             let known = &mut self.groups[*group];
-            if let Some(there) = known.get_mut(value.as_ref()).filter(|there| **there + count != 0) {
-                *there += count;
+            if let Some(present) = known.get_mut(value.as_ref()).filter(|present| **present + count != 0) {
+                *present += count;
                 continue;
             }
             match known.entry(value.as_ref().into()) {
-                Entry::Occupied(gone) => {
-                    self.bytes -= gone.key().len();
-                    gone.remove();
+                Entry::Occupied(occupied) => {
+                    self.bytes -= occupied.key().len();
+                    occupied.remove();
                 }
                 Entry::Vacant(new) => {
                     self.bytes += new.key().len();
@@ -242,10 +243,11 @@ impl Multisets {
                 let found: Float64Array = (0..groups)
                     .flat_map(|group| self.shares.iter().map(|share| flat.at(group, *share)).collect::<Vec<_>>())
                     .collect();
-                let there = (0..groups).map(|group| !self.shares.is_empty() && flat.ends[group] < flat.ends[group + 1]);
+                let present =
+                    (0..groups).map(|group| !self.shares.is_empty() && flat.ends[group] < flat.ends[group + 1]);
                 let offsets = OffsetBuffer::from_lengths(std::iter::repeat_n(self.shares.len(), groups));
-                let there = NullBuffer::from_iter(there);
-                Ok(Arc::new(ListArray::try_new(Arc::clone(element), offsets, Arc::new(found), Some(there))?))
+                let present = NullBuffer::from_iter(present);
+                Ok(Arc::new(ListArray::try_new(Arc::clone(element), offsets, Arc::new(found), Some(present))?))
             }
             _ => {
                 let share = self.shares.first();
@@ -421,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_left_a_frame_does_not_count() {
+    fn retracted_values_leave_the_frame() {
         let mut frame = SingleGroup(multisets(DataType::Float64, DataType::Float64));
         let column = |values: &[f64]| -> ArrayRef { Arc::new(Float64Array::from(values.to_vec())) };
         frame.update_batch(&[column(&[1.0, 2.0, 9.0])]).unwrap();

@@ -1,8 +1,8 @@
 //! Flink's functions of numbers. Integers and decimals stay exact, and results have no more digits than needed.
 
 use super::Rowwise;
-use super::arguments::{by_row, fitted, numbers};
-use super::rowwise::unfit;
+use super::arguments::{by_row, coerce_arguments, numbers};
+use super::rowwise::type_mismatch;
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array, Float64Array, Int64Array};
 use arrow::compute::{CastOptions, binary, cast, cast_with_options};
 use arrow::datatypes::DataType::{self, Decimal128, Float64, Int64};
@@ -18,13 +18,13 @@ use std::sync::Arc;
 
 /// A function of one floating-point number.
 macro_rules! of_float {
-    ($name:literal, $function:expr, $meaning:literal, $example:literal) => {
+    ($name:literal, $function:expr, $description:literal, $example:literal) => {
         Rowwise::new(
             $name,
-            |arguments| fitted($name, arguments, &[Float64], 0, Float64),
+            |arguments| coerce_arguments($name, arguments, &[Float64], 0, Float64),
             |columns, _| Ok(Arc::new(columns[0].as_primitive::<Float64Type>().unary::<_, Float64Type>($function))),
         )
-        .documented(concat!($name, "(number)"), $meaning, $example)
+        .documented(concat!($name, "(number)"), $description, $example)
         .planned()
     };
 }
@@ -34,7 +34,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         Rowwise::new(
             "e",
-            |a| fitted("e", a, &[], 0, Float64),
+            |a| coerce_arguments("e", a, &[], 0, Float64),
             |_, _| Ok(Arc::new(Float64Array::from(vec![std::f64::consts::E]))),
         )
         .documented("e()", "The base of natural logarithms.", "e() = 2.718281828459045")
@@ -45,13 +45,17 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
 /// Functions that return DOUBLE, or another number, in DataFusion.
 pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
     vec![
-        Rowwise::new("log", |a| fitted("log", a, &[Float64, Float64][..a.len().clamp(1, 2)], 0, Float64), log)
-            .documented(
-                "log([base, ] number)",
-                "The logarithm of a number; the natural one if there is no base.",
-                "log(2, 8) = 3.0",
-            )
-            .planned(),
+        Rowwise::new(
+            "log",
+            |a| coerce_arguments("log", a, &[Float64, Float64][..a.len().clamp(1, 2)], 0, Float64),
+            log,
+        )
+        .documented(
+            "log([base, ] number)",
+            "The logarithm of a number; the natural one if there is no base.",
+            "log(2, 8) = 3.0",
+        )
+        .planned(),
         // the algorithms that Java has, so that the last digit is the same
         of_float!("sin", libm::sin, "The sine.", "sin(1) = 0.8414709848078965"),
         of_float!("cos", libm::cos, "The cosine.", "cos(1) = 0.5403023058681398"),
@@ -68,7 +72,7 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
         of_float!("log2", |number: f64| number.ln() / 2_f64.ln(), "The logarithm of base 2.", "log2(8) = 3.0"),
         Rowwise::new(
             "power",
-            |arguments| fitted("power", arguments, &[Float64, Float64], 0, Float64),
+            |arguments| coerce_arguments("power", arguments, &[Float64, Float64], 0, Float64),
             |columns, _| {
                 let [bases, exponents] = [0, 1].map(|column| columns[column].as_primitive::<Float64Type>());
                 Ok(Arc::new(binary::<_, _, _, Float64Type>(bases, exponents, f64::powf)?))
@@ -116,7 +120,7 @@ fn log(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
 fn same(function: &str, arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     match arguments {
         [number] if number.is_numeric() => Ok((arguments.to_vec(), number.clone())),
-        _ => fitted(function, arguments, &[Float64], 0, Float64),
+        _ => coerce_arguments(function, arguments, &[Float64], 0, Float64),
     }
 }
 
@@ -172,7 +176,7 @@ fn whole_number(numbers: &ArrayRef, given: &DataType, up: bool) -> Result<ArrayR
 fn cast_digits(numbers: Decimal128Array, given: &DataType) -> Result<ArrayRef> {
     match given {
         Decimal128(precision, scale) => Ok(Arc::new(numbers.with_precision_and_scale(*precision, *scale)?)),
-        _ => unfit("decimals", std::slice::from_ref(given)),
+        _ => type_mismatch("decimals", std::slice::from_ref(given)),
     }
 }
 
@@ -200,9 +204,9 @@ impl Hash for Rounding {
 }
 
 impl Rounding {
-    fn planned(name: &'static str, meaning: &str, example: &str) -> Arc<ScalarUDF> {
+    fn planned(name: &'static str, description: &str, example: &str) -> Arc<ScalarUDF> {
         let documentation =
-            Documentation::builder(DocSection::default(), meaning, format!("{name}(number [, places])"))
+            Documentation::builder(DocSection::default(), description, format!("{name}(number [, places])"))
                 .with_sql_example(example)
                 .build();
         let signature = Signature::user_defined(Volatility::Immutable);
@@ -226,7 +230,7 @@ impl ScalarUDFImpl for Rounding {
 
     fn coerce_types(&self, arguments: &[DataType]) -> Result<Vec<DataType>> {
         let number = same(self.name, &arguments[..arguments.len().min(1)])?.1;
-        Ok(fitted(self.name, arguments, &[number.clone(), Int64], 1, number)?.0)
+        Ok(coerce_arguments(self.name, arguments, &[number.clone(), Int64], 1, number)?.0)
     }
 
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {

@@ -452,7 +452,7 @@ pub(in crate::sql) fn reader(pattern: &str) -> Option<String> {
     let Pattern(parts) = Pattern::read(pattern, Style::Letters).ok()?;
     let mut text = String::new();
     for part in &parts {
-        let piece = match part {
+        let specifier = match part {
             Part::Text(plain) => plain.as_str(),
             Part::Optional(_) => "",
             Part::Number(Number::Year, _) => "%Y",
@@ -481,7 +481,7 @@ pub(in crate::sql) fn reader(pattern: &str) -> Option<String> {
             Part::Offset { .. } => "%z",
             _ => return None,
         };
-        text.push_str(piece);
+        text.push_str(specifier);
     }
     Some(text)
 }
@@ -499,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn letters_write_what_java_writes() {
+    fn letter_patterns_match_java() {
         for (pattern, expected) in [
             ("yyyy-MM-dd HH:mm:ss.SSS", "2026-12-08 04:04:05.123"),
             ("d.M.yy h:m a", "8.12.26 4:4 AM"),
@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn templates_write_what_postgresql_writes() {
+    fn template_patterns_match_postgresql() {
         for (pattern, expected) in [
             ("YYYY-MM-DD HH24:MI:SS.MS", "2026-12-08 04:04:05.123"),
             ("yyyy/mm/dd", "2026/12/08"),
@@ -536,7 +536,7 @@ mod tests {
     }
 
     #[test]
-    fn what_letters_write_can_be_read() {
+    fn letter_patterns_round_trip() {
         assert_eq!(reader("dd.MM.yy HH:mm").as_deref(), Some("%d.%m.%y %H:%M"));
         assert_eq!(reader("yyyy-MM-dd'T'HH:mm:ss.SSSXXX").as_deref(), Some("%Y-%m-%dT%H:%M:%S%.f%#z"));
         assert_eq!(reader("%Y"), None);

@@ -2,7 +2,7 @@
 
 use super::Rowwise;
 use super::arguments::texts;
-use super::rowwise::unfit;
+use super::rowwise::type_mismatch;
 use super::written::java_text;
 use arrow::array::{Array, ArrayRef, AsArray, StringArray};
 use arrow::datatypes::DataType::{self, Boolean, Decimal128, Float64, Int32, Int64, Utf8};
@@ -40,14 +40,14 @@ fn types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
             };
             Ok(([Utf8].into_iter().chain(values.iter().map(value)).collect(), Utf8))
         }
-        _ => unfit("printf", arguments),
+        _ => type_mismatch("printf", arguments),
     }
 }
 
 fn printf(columns: &[ArrayRef]) -> Result<ArrayRef> {
     let formats = texts(columns, 0);
     // kept from row to row, as formats are usually constants
-    let mut known: Option<(&str, Option<Vec<Piece>>)> = None;
+    let mut known: Option<(&str, Option<Vec<Segment>>)> = None;
     let mut written = Vec::with_capacity(formats.len());
     for row in 0..formats.len() {
         if formats.is_null(row) {
@@ -55,17 +55,17 @@ fn printf(columns: &[ArrayRef]) -> Result<ArrayRef> {
             continue;
         }
         let format = formats.value(row);
-        let pieces = match &known {
-            Some((last, pieces)) if *last == format => pieces,
+        let segments = match &known {
+            Some((last, segments)) if *last == format => segments,
             _ => &known.insert((format, read(format)?)).1,
         };
-        written.push(pieces.as_ref().and_then(|pieces| filled(pieces, &columns[1..], row)));
+        written.push(segments.as_ref().and_then(|segments| filled(segments, &columns[1..], row)));
     }
     Ok(Arc::new(StringArray::from(written)))
 }
 
 /// A part of a format.
-enum Piece {
+enum Segment {
     Text(String),
     Value(Place, Conversion),
 }
@@ -90,36 +90,36 @@ struct Conversion {
 }
 
 /// The parts of `format`. None if Java refuses it.
-fn read(format: &str) -> Result<Option<Vec<Piece>>> {
-    let mut pieces = Vec::new();
+fn read(format: &str) -> Result<Option<Vec<Segment>>> {
+    let mut segments = Vec::new();
     let mut rest = format;
     while let Some((text, behind)) = rest.split_once('%') {
-        pieces.push(Piece::Text(text.to_owned()));
+        segments.push(Segment::Text(text.to_owned()));
         let mut characters = behind.chars();
         let Some((place, conversion)) = Conversion::read(&mut characters) else { return Ok(None) };
         rest = characters.as_str();
         if matches!(conversion.letter, 'a' | 'h' | 't') {
             return exec_err!("printf: %{} is not supported; format the value by another function", conversion.letter);
         }
-        pieces.push(match conversion.letter {
-            'n' if conversion.width.is_none() => Piece::Text("\n".into()),
-            '%' => Piece::Text(conversion.fitted("%".into())),
-            _ if conversion.is_valid() => Piece::Value(place, conversion),
+        segments.push(match conversion.letter {
+            'n' if conversion.width.is_none() => Segment::Text("\n".into()),
+            '%' => Segment::Text(conversion.pad("%".into())),
+            _ if conversion.is_valid() => Segment::Value(place, conversion),
             _ => return Ok(None),
         });
     }
-    pieces.push(Piece::Text(rest.to_owned()));
-    Ok(Some(pieces))
+    segments.push(Segment::Text(rest.to_owned()));
+    Ok(Some(segments))
 }
 
 /// The format's text for a row. None if a value is missing or does not fit its conversion.
-fn filled(pieces: &[Piece], columns: &[ArrayRef], row: usize) -> Option<String> {
+fn filled(segments: &[Segment], columns: &[ArrayRef], row: usize) -> Option<String> {
     let mut text = String::new();
     let (mut next, mut last) = (0, None);
-    for piece in pieces {
-        match piece {
-            Piece::Text(plain) => text.push_str(plain),
-            Piece::Value(place, conversion) => {
+    for segment in segments {
+        match segment {
+            Segment::Text(plain) => text.push_str(plain),
+            Segment::Value(place, conversion) => {
                 let index = match place {
                     Place::Next => {
                         next += 1;
@@ -267,11 +267,11 @@ impl Conversion {
             }
             _ => return None,
         };
-        Some(self.fitted(if self.upper { text.to_uppercase() } else { text }))
+        Some(self.pad(if self.upper { text.to_uppercase() } else { text }))
     }
 
     /// `text` with spaces up to the width.
-    fn fitted(&self, text: String) -> String {
+    fn pad(&self, text: String) -> String {
         match self.width {
             Some(width) if self.has('-') => format!("{text:<width$}"),
             Some(width) => format!("{text:>width$}"),

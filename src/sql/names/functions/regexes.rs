@@ -1,7 +1,7 @@
 //! Flink's functions of regular expressions, in Java's notation. An invalid expression gives NULL; for `regexp` it matches nothing.
 
 use super::Rowwise;
-use super::arguments::{by_row, fitted, numbers, texts};
+use super::arguments::{by_row, coerce_arguments, numbers, texts};
 use arrow::array::{ArrayRef, BooleanArray, Int32Array, ListBuilder, StringArray, StringBuilder};
 use arrow::datatypes::DataType::{self, Boolean, Int32, Int64, Utf8};
 use datafusion_common::{Result, exec_err};
@@ -16,7 +16,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         Rowwise::new(
             "regexp",
-            |a| fitted("regexp", a, &[Utf8, Utf8], 0, Boolean),
+            |a| coerce_arguments("regexp", a, &[Utf8, Utf8], 0, Boolean),
             |columns, _| {
                 let found = matched(columns, |regex, text, _| Some(regex.is_match(text)));
                 let known = by_row(columns, |_| Some(false));
@@ -33,7 +33,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "regexp_extract_all",
-            |a| fitted("regexp_extract_all", a, &[Utf8, Utf8, Int64], 1, DataType::new_list(Utf8, true)),
+            |a| coerce_arguments("regexp_extract_all", a, &[Utf8, Utf8, Int64], 1, DataType::new_list(Utf8, true)),
             |columns, _| extract_all(columns),
         )
         .partial()
@@ -45,7 +45,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "regexp_substr",
-            |a| fitted("regexp_substr", a, &[Utf8, Utf8], 0, Utf8),
+            |a| coerce_arguments("regexp_substr", a, &[Utf8, Utf8], 0, Utf8),
             |columns, _| {
                 let found = matched(columns, |regex, text, _| regex.find(text).map(|found| found.as_str()));
                 Ok(Arc::new(found.collect::<Result<StringArray>>()?))
@@ -66,7 +66,7 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
     vec![
         Rowwise::new(
             "regexp_replace",
-            |a| fitted("regexp_replace", a, &[Utf8, Utf8, Utf8], 0, Utf8),
+            |a| coerce_arguments("regexp_replace", a, &[Utf8, Utf8, Utf8], 0, Utf8),
             |columns, _| {
                 let by = texts(columns, 2);
                 let replaced = matched(columns, |regex, text, row| {
@@ -84,13 +84,13 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "regexp_extract",
-            |a| fitted("regexp_extract", a, &[Utf8, Utf8, Int64], 1, Utf8),
+            |a| coerce_arguments("regexp_extract", a, &[Utf8, Utf8, Int64], 1, Utf8),
             |columns, _| {
                 let groups = numbers(columns, 2);
                 let found = matched(columns, |regex, text, row| {
                     let group = groups.map_or(Some(0), |groups| usize::try_from(groups[row]).ok());
                     let group = group.filter(|group| *group < regex.captures_len())?;
-                    regex.captures(text).and_then(|found| piece(&found, group))
+                    regex.captures(text).and_then(|found| group_text(&found, group))
                 });
                 Ok(Arc::new(found.collect::<Result<StringArray>>()?))
             },
@@ -104,7 +104,7 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "regexp_count",
-            |a| fitted("regexp_count", a, &[Utf8, Utf8], 0, Int32),
+            |a| coerce_arguments("regexp_count", a, &[Utf8, Utf8], 0, Int32),
             |columns, _| {
                 let counted = matched(columns, |regex, text, _| Some(regex.find_iter(text).count() as i32));
                 Ok(Arc::new(counted.collect::<Result<Int32Array>>()?))
@@ -119,7 +119,7 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "regexp_instr",
-            |a| fitted("regexp_instr", a, &[Utf8, Utf8], 0, Int32),
+            |a| coerce_arguments("regexp_instr", a, &[Utf8, Utf8], 0, Int32),
             |columns, _| {
                 let places = matched(columns, |regex, text, _| {
                     let before = regex.find(text).map(|found| text[..found.start()].chars().count());
@@ -138,8 +138,8 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
     ]
 }
 
-fn piece<'a>(found: &Captures<'a>, group: usize) -> Option<&'a str> {
-    found.get(group).map(|piece| piece.as_str())
+fn group_text<'a>(found: &Captures<'a>, group: usize) -> Option<&'a str> {
+    found.get(group).map(|group_text| group_text.as_str())
 }
 
 fn extract_all(columns: &[ArrayRef]) -> Result<ArrayRef> {
@@ -147,7 +147,7 @@ fn extract_all(columns: &[ArrayRef]) -> Result<ArrayRef> {
     let found = matched(columns, |regex, text, row| {
         let group = usize::try_from(groups.map_or(1, |groups| groups[row])).ok();
         let group = group.filter(|group| *group < regex.captures_len())?;
-        Some(regex.captures_iter(text).map(|found| piece(&found, group)).collect::<Vec<_>>())
+        Some(regex.captures_iter(text).map(|found| group_text(&found, group)).collect::<Vec<_>>())
     });
     let mut lists = ListBuilder::new(StringBuilder::new());
     for pieces in found {
@@ -307,7 +307,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn java_notation_keeps_its_meaning() {
+    fn java_syntax_is_translated() {
         for (pattern, text, expected) in [
             ("\\w+", "grüße", Some("gr")),
             ("[\\w-]+", "a-b c", Some("a-b")),

@@ -27,7 +27,7 @@ pub(in crate::sql) struct Rowwise {
     /// True if a column that it computes keeps the name of its first argument.
     transparent: bool,
     /// True if its constant arguments, which are texts, are checked while planning.
-    refuses: bool,
+    checks_constants: bool,
     /// True if it returns NULL for some arguments that are not NULL.
     partial: bool,
     documentation: Option<Documentation>,
@@ -42,7 +42,7 @@ impl Rowwise {
             types,
             values,
             transparent: false,
-            refuses: false,
+            checks_constants: false,
             partial: false,
             documentation: None,
         }
@@ -54,8 +54,8 @@ impl Rowwise {
     }
 
     /// Checks constant arguments while planning, by a trial call.
-    pub fn refusing(self) -> Self {
-        Rowwise { refuses: true, ..self }
+    pub fn with_constant_check(self) -> Self {
+        Rowwise { checks_constants: true, ..self }
     }
 
     /// Allows NULL for arguments that are not NULL, such as texts that cannot be read.
@@ -69,8 +69,8 @@ impl Rowwise {
     }
 
     /// Describes the function: its call with the names of arguments, its meaning in a sentence, and an example with its result.
-    pub fn documented(self, call: &str, meaning: &str, example: &str) -> Self {
-        let documentation = Documentation::builder(DocSection::default(), meaning, call).with_sql_example(example);
+    pub fn documented(self, call: &str, description: &str, example: &str) -> Self {
+        let documentation = Documentation::builder(DocSection::default(), description, call).with_sql_example(example);
         Rowwise { documentation: Some(documentation.build()), ..self }
     }
 
@@ -129,7 +129,7 @@ impl ScalarUDFImpl for Rowwise {
         let types: Vec<DataType> = args.arg_fields.iter().map(|field| field.data_type().clone()).collect();
         let nullable = self.partial || args.arg_fields.iter().any(|field| field.is_nullable());
         let given = self.return_type(&types)?;
-        if self.refuses {
+        if self.checks_constants {
             let known = args.scalar_arguments.iter().map(|constant| match constant {
                 Some(constant) => constant.cast_to(&DataType::Utf8)?.to_array(),
                 None => ScalarValue::from("").to_array(),
@@ -145,7 +145,7 @@ impl ScalarUDFImpl for Rowwise {
 }
 
 /// The error for arguments of types that a function does not take.
-pub(super) fn unfit<T>(function: &str, arguments: &[DataType]) -> Result<T> {
+pub(super) fn type_mismatch<T>(function: &str, arguments: &[DataType]) -> Result<T> {
     let types: Vec<String> = arguments.iter().map(ToString::to_string).collect();
     plan_err!("argument types '{function}({})'. You might", types.join(", "))
 }

@@ -1,6 +1,6 @@
 //! Flink's arithmetic on time spans: TIMESTAMPADD, TIMESTAMPDIFF, OVERLAPS.
 
-use super::rowwise::{Rowwise, unfit};
+use super::rowwise::{Rowwise, type_mismatch};
 use super::times::is_length;
 use super::units::{ByUnit, DAY, Length, Unit, micros_of, moment, times_of};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array};
@@ -24,7 +24,7 @@ pub(super) fn hidden(name: &str) -> Option<Arc<ScalarUDF>> {
                 Some(time) if arguments[1].is_integer() || arguments[1].is_null() => {
                     Ok(vec![DataType::Utf8, DataType::Int64, time])
                 }
-                _ => unfit("timestampadd", arguments),
+                _ => type_mismatch("timestampadd", arguments),
             },
             returns: sum_type,
             values: added,
@@ -35,7 +35,7 @@ pub(super) fn hidden(name: &str) -> Option<Arc<ScalarUDF>> {
             arguments: 3,
             types: |arguments| match (moment(&arguments[1]), moment(&arguments[2])) {
                 (Some(from), Some(to)) => Ok(vec![DataType::Utf8, from, to]),
-                _ => unfit("timestampdiff", arguments),
+                _ => type_mismatch("timestampdiff", arguments),
             },
             returns: |unit, _| unit.length().map(|_| DataType::Int32),
             values: |unit, columns, given| counted(unit, columns, given),
@@ -108,12 +108,12 @@ fn months_between(from: i64, to: i64) -> Option<i64> {
 }
 
 fn periods(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
-    let [start, end, other_start, other_end] = arguments else { return unfit("overlaps", arguments) };
+    let [start, end, other_start, other_end] = arguments else { return type_mismatch("overlaps", arguments) };
     let length = DataType::Interval(IntervalUnit::MonthDayNano);
     let end_of = |end: &DataType| if is_length(end) { Some(length.clone()) } else { moment(end) };
     match (moment(start), end_of(end), moment(other_start), end_of(other_end)) {
         (Some(a), Some(b), Some(c), Some(d)) => Ok((vec![a, b, c, d], DataType::Boolean)),
-        _ => unfit("overlaps", arguments),
+        _ => type_mismatch("overlaps", arguments),
     }
 }
 

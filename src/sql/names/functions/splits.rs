@@ -1,7 +1,7 @@
 //! Flink's functions that split a text.
 
 use super::Rowwise;
-use super::arguments::{by_row, fitted, texts};
+use super::arguments::{by_row, coerce_arguments, texts};
 use super::maps::map_of;
 use super::regexes::compiled;
 use arrow::array::{ArrayRef, ListBuilder, MapBuilder, MapFieldNames, StringArray, StringBuilder};
@@ -16,7 +16,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         Rowwise::new(
             "split",
-            |a| fitted("split", a, &[Utf8, Utf8], 0, DataType::new_list(Utf8, true)),
+            |a| coerce_arguments("split", a, &[Utf8, Utf8], 0, DataType::new_list(Utf8, true)),
             |columns, _| Ok(split(columns)),
         )
         .documented(
@@ -27,7 +27,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "str_to_map",
-            |a| fitted("str_to_map", a, &[Utf8, Utf8, Utf8], 2, map_of(Utf8, Utf8)),
+            |a| coerce_arguments("str_to_map", a, &[Utf8, Utf8, Utf8], 2, map_of(Utf8, Utf8)),
             |columns, _| str_to_map(columns),
         )
         .partial()

@@ -1,7 +1,7 @@
 //! Flink's functions that search texts, and take, replace or join substrings. Positions count characters from 1.
 
 use super::Rowwise;
-use super::arguments::{by_row, fitted, numbers, texts};
+use super::arguments::{by_row, coerce_arguments, numbers, texts};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int32Array, StringArray, new_null_array};
 use arrow::compute::interleave;
 use arrow::datatypes::DataType::{self, Binary, Boolean, Int32, Int64, Utf8};
@@ -16,7 +16,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         Rowwise::new(
             "locate",
-            |a| fitted("locate", a, &[Utf8, Utf8, Int64], 1, Int32),
+            |a| coerce_arguments("locate", a, &[Utf8, Utf8, Int64], 1, Int32),
             |columns, _| {
                 let (wanted, texts, from) = (texts(columns, 0), texts(columns, 1), numbers(columns, 2));
                 let places = |row| Some(locate(wanted.value(row), texts.value(row), from.map_or(1, |from| from[row])));
@@ -64,21 +64,24 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
 
 /// Functions that read odd positions and lengths, or NULL, in another way than DataFusion's.
 pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
-    let piece = |function: Rowwise, name: &str| {
+    let substring = |function: Rowwise, name: &str| {
         let call = format!("{name}(text, start [, length])");
         let example = format!("{name}('hello', -3, 2) = 'll'");
-        let meaning = "The part of a text from a position on, which counts from the end if it is negative.";
-        function.partial().documented(&call, meaning, &example).planned()
+        let description = "The part of a text from a position on, which counts from the end if it is negative.";
+        function.partial().documented(&call, description, &example).planned()
     };
     vec![
-        piece(Rowwise::new("substr", |a| fitted("substr", a, &[Utf8, Int64, Int64], 1, Utf8), substr), "substr"),
-        piece(
-            Rowwise::new("substring", |a| fitted("substring", a, &[Utf8, Int64, Int64], 1, Utf8), substr),
+        substring(
+            Rowwise::new("substr", |a| coerce_arguments("substr", a, &[Utf8, Int64, Int64], 1, Utf8), substr),
+            "substr",
+        ),
+        substring(
+            Rowwise::new("substring", |a| coerce_arguments("substring", a, &[Utf8, Int64, Int64], 1, Utf8), substr),
             "substring",
         ),
         Rowwise::new(
             "left",
-            |a| fitted("left", a, &[Utf8, Int64], 0, Utf8),
+            |a| coerce_arguments("left", a, &[Utf8, Int64], 0, Utf8),
             |columns, _| {
                 let (texts, lengths) = (texts(columns, 0), numbers(columns, 1).unwrap_or_default());
                 let left = |row| Some(characters(texts.value(row), 0, length(lengths[row])));
@@ -93,7 +96,7 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "right",
-            |a| fitted("right", a, &[Utf8, Int64], 0, Utf8),
+            |a| coerce_arguments("right", a, &[Utf8, Int64], 0, Utf8),
             |columns, _| {
                 let (texts, lengths) = (texts(columns, 0), numbers(columns, 1).unwrap_or_default());
                 let right = |row| {
@@ -111,8 +114,8 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "lpad",
-            |a| fitted("lpad", a, &[Utf8, Int64, Utf8], 0, Utf8),
-            |columns, _| Ok(padded(columns, |text, filling| filling + text)),
+            |a| coerce_arguments("lpad", a, &[Utf8, Int64, Utf8], 0, Utf8),
+            |columns, _| Ok(padded(columns, |text, padding| padding + text)),
         )
         .partial()
         .documented(
@@ -123,8 +126,8 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "rpad",
-            |a| fitted("rpad", a, &[Utf8, Int64, Utf8], 0, Utf8),
-            |columns, _| Ok(padded(columns, |text, filling| text.to_owned() + &filling)),
+            |a| coerce_arguments("rpad", a, &[Utf8, Int64, Utf8], 0, Utf8),
+            |columns, _| Ok(padded(columns, |text, padding| text.to_owned() + &padding)),
         )
         .partial()
         .documented(
@@ -135,7 +138,7 @@ pub(super) fn of_flink() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "overlay",
-            |a| fitted("overlay", a, &[Utf8, Utf8, Int64, Int64], 1, Utf8),
+            |a| coerce_arguments("overlay", a, &[Utf8, Utf8, Int64, Int64], 1, Utf8),
             |columns, _| {
                 let (texts, others) = (texts(columns, 0), texts(columns, 1));
                 let (starts, lengths) = (numbers(columns, 2).unwrap_or_default(), numbers(columns, 3));
@@ -194,7 +197,7 @@ fn locate(wanted: &str, text: &str, from: i64) -> i32 {
 
 fn substr(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     let (texts, starts, lengths) = (texts(columns, 0), numbers(columns, 1).unwrap_or_default(), numbers(columns, 2));
-    let piece = |row| {
+    let substring = |row| {
         let (text, start): (&str, i64) = (texts.value(row), starts[row]);
         let length = usize::try_from(lengths.map_or(i64::MAX, |lengths| lengths[row])).ok()?;
         let before = match start {
@@ -206,7 +209,7 @@ fn substr(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
         };
         Some(characters(text, before, length))
     };
-    Ok(Arc::new(by_row(columns, piece).collect::<StringArray>()))
+    Ok(Arc::new(by_row(columns, substring).collect::<StringArray>()))
 }
 
 /// The number of characters before a position. Those below 1 mean the first character, too.
@@ -216,18 +219,18 @@ fn length_before(position: i64) -> usize {
 
 /// Truncates or pads the texts of the first column to the lengths in the second. `fill` joins a text and its padding.
 fn padded(columns: &[ArrayRef], fill: impl Fn(&str, String) -> String) -> ArrayRef {
-    let (texts, lengths, fillings) = (texts(columns, 0), numbers(columns, 1).unwrap_or_default(), texts(columns, 2));
+    let (texts, lengths, paddings) = (texts(columns, 0), numbers(columns, 1).unwrap_or_default(), texts(columns, 2));
     let padded = |row| -> Option<Cow<str>> {
         let (text, length): (&str, usize) = (texts.value(row), usize::try_from(lengths[row]).ok()?);
-        let filling = fillings.value(row);
-        if filling.is_empty() {
+        let padding = paddings.value(row);
+        if padding.is_empty() {
             return None;
         }
-        let lacking = length.saturating_sub(text.chars().count());
-        if lacking == 0 {
+        let missing = length.saturating_sub(text.chars().count());
+        if missing == 0 {
             return Some(characters(text, 0, length).into());
         }
-        Some(fill(text, filling.chars().cycle().take(lacking).collect()).into())
+        Some(fill(text, padding.chars().cycle().take(missing).collect()).into())
     };
     Arc::new(by_row(columns, padded).collect::<StringArray>())
 }
@@ -246,8 +249,8 @@ fn overlay<'a>(text: &'a str, other: &str, start: i64, length: Option<i64>) -> C
 /// The types of a function of two texts, which are cast to their bytes, or of two values of bytes.
 fn pair(function: &str, arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     match arguments.iter().any(DataType::is_binary) {
-        true => fitted(function, arguments, &[Binary, Binary], 0, Boolean),
-        false => Ok((vec![Binary; 2], fitted(function, arguments, &[Utf8, Utf8], 0, Boolean)?.1)),
+        true => coerce_arguments(function, arguments, &[Binary, Binary], 0, Boolean),
+        false => Ok((vec![Binary; 2], coerce_arguments(function, arguments, &[Utf8, Utf8], 0, Boolean)?.1)),
     }
 }
 
@@ -259,7 +262,7 @@ fn compared(columns: &[ArrayRef], holds: impl Fn(&[u8], &[u8]) -> bool) -> Array
 fn elt_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     let kind = if arguments.iter().any(DataType::is_binary) { Binary } else { Utf8 };
     let wanted: Vec<DataType> = [Int64].into_iter().chain(vec![kind.clone(); arguments.len().max(2) - 1]).collect();
-    fitted("elt", arguments, &wanted, 0, kind)
+    coerce_arguments("elt", arguments, &wanted, 0, kind)
 }
 
 fn elt(columns: &[ArrayRef]) -> Result<ArrayRef> {

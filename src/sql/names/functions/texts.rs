@@ -1,7 +1,7 @@
 //! The SQL standard's functions of texts and patterns: `SIMILAR TO`, `LIKE … ESCAPE`, `VARCHAR(n)` and `CHAR(n)`.
 
-use super::arguments::fitted;
-use super::rowwise::{Rowwise, unfit};
+use super::arguments::coerce_arguments;
+use super::rowwise::{Rowwise, type_mismatch};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, StringArray};
 use arrow::datatypes::DataType::{self, Utf8};
 use arrow::datatypes::Int64Type;
@@ -16,16 +16,16 @@ pub(super) fn hidden(name: &str) -> Option<Arc<ScalarUDF>> {
     let function = match name {
         "similar_to" => Rowwise::new(
             "similar_to",
-            |arguments| fitted("similar_to", arguments, &[Utf8, Utf8, Utf8], 1, DataType::Boolean),
+            |arguments| coerce_arguments("similar_to", arguments, &[Utf8, Utf8, Utf8], 1, DataType::Boolean),
             |columns, _| similar_to(columns),
         )
-        .refusing(),
+        .with_constant_check(),
         "like_pattern" => Rowwise::new(
             "like_pattern",
-            |arguments| fitted("like_pattern", arguments, &[Utf8, Utf8], 0, Utf8),
+            |arguments| coerce_arguments("like_pattern", arguments, &[Utf8, Utf8], 0, Utf8),
             |columns, _| like_pattern(columns),
         )
-        .refusing(),
+        .with_constant_check(),
         "varchar" => Rowwise::new("varchar", sized, |columns, _| Ok(of_length(columns, false))).transparent(),
         "char" => Rowwise::new("char", sized, |columns, _| Ok(of_length(columns, true))).transparent(),
         _ => return None,
@@ -36,7 +36,7 @@ pub(super) fn hidden(name: &str) -> Option<Arc<ScalarUDF>> {
 fn sized(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     match arguments {
         [_, length] if length.is_integer() => Ok((vec![DataType::Utf8, DataType::Int64], DataType::Utf8)),
-        _ => unfit("varchar", arguments),
+        _ => type_mismatch("varchar", arguments),
     }
 }
 
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sets_of_characters_are_those_of_the_standard() {
+    fn character_classes_follow_the_standard() {
         for (pattern, text, expected) in [
             ("[[:digit:]]+x", "42x", true),
             ("[^[:digit:]b]", "b", false),

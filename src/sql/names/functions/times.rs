@@ -1,7 +1,7 @@
 //! Functions of times and intervals that DataFusion lacks, or whose results lose a part.
 
 use super::patterns::{Pattern, Style};
-use super::rowwise::{Rowwise, unfit};
+use super::rowwise::{Rowwise, type_mismatch};
 use arrow::array::timezone::Tz;
 use arrow::array::{
     Array, ArrayRef, AsArray, Int32Array, Int64Array, IntervalMonthDayNanoArray, StringBuilder,
@@ -51,7 +51,7 @@ pub(in crate::sql) fn date_part() -> Arc<ScalarUDF> {
 /// The hidden function `name`, to which an expression that is no call is rewritten.
 pub(super) fn hidden(name: &str) -> Option<Arc<ScalarUDF>> {
     match name {
-        "at_time_zone" => Some(Rowwise::new("at_time_zone", zoned, at_time_zone).planned()),
+        "at_time_zone" => Some(Rowwise::new("at_time_zone", at_time_zone_types, at_time_zone).planned()),
         "time_digits" => Some(
             Rowwise::new("time_digits", time_digits_types, |columns, _| fraction_cut(columns)).transparent().planned(),
         ),
@@ -66,7 +66,7 @@ fn time_digits_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)
         {
             Ok((vec![time.clone(), DataType::Int64], time.clone()))
         }
-        _ => unfit("time_digits", arguments),
+        _ => type_mismatch("time_digits", arguments),
     }
 }
 
@@ -88,7 +88,7 @@ pub(in crate::sql) fn interval_times() -> Arc<ScalarUDF> {
         [length, number] if is_length(length) && number.is_numeric() => {
             Ok((vec![INTERVAL, DataType::Float64], INTERVAL))
         }
-        _ => unfit("interval_times", arguments),
+        _ => type_mismatch("interval_times", arguments),
     };
     Rowwise::new("interval_times", types, |columns, _| times(columns)).planned()
 }
@@ -97,7 +97,7 @@ pub(in crate::sql) fn interval_times() -> Arc<ScalarUDF> {
 pub(in crate::sql) fn justified() -> Arc<ScalarUDF> {
     let types = |arguments: &[DataType]| match arguments {
         [length] if is_length(length) => Ok((vec![INTERVAL], INTERVAL)),
-        _ => unfit("justified", arguments),
+        _ => type_mismatch("justified", arguments),
     };
     let values = |columns: &[ArrayRef], _: &DataType| -> Result<ArrayRef> {
         let intervals = columns[0].as_primitive::<IntervalMonthDayNanoType>();
@@ -153,13 +153,13 @@ fn times(columns: &[ArrayRef]) -> Result<ArrayRef> {
     };
     let mut products = Vec::with_capacity(intervals.len());
     for row in 0..intervals.len() {
-        let there = intervals.is_valid(row) && columns[1].is_valid(row);
-        products.push(if there { Some(product(row)?) } else { None });
+        let valid = intervals.is_valid(row) && columns[1].is_valid(row);
+        products.push(if valid { Some(product(row)?) } else { None });
     }
     Ok(Arc::new(IntervalMonthDayNanoArray::from(products)))
 }
 
-fn zoned(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
+fn at_time_zone_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     let micros = |zone: Option<Arc<str>>| DataType::Timestamp(TimeUnit::Microsecond, zone);
     let utc: Arc<str> = "+00:00".into();
     match arguments {
@@ -167,7 +167,7 @@ fn zoned(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
         [time, _] if time.is_temporal() && !is_length(time) || time.is_string() || time.is_null() => {
             Ok((vec![micros(None), DataType::Utf8], micros(Some(utc))))
         }
-        _ => unfit("at_time_zone", arguments),
+        _ => type_mismatch("at_time_zone", arguments),
     }
 }
 
@@ -292,13 +292,13 @@ pub(super) fn formatted(times: &ArrayRef, patterns: &ArrayRef, style: Style) -> 
         DataType::Timestamp(unit, _) => arrow::compute::cast(times, &DataType::Timestamp(*unit, None))?,
         _ => Arc::clone(times),
     };
-    let moments = arrow::compute::cast(&plain, &DataType::Timestamp(TimeUnit::Microsecond, None))?;
-    let moments = moments.as_primitive::<TimestampMicrosecondType>();
+    let timestamps = arrow::compute::cast(&plain, &DataType::Timestamp(TimeUnit::Microsecond, None))?;
+    let timestamps = timestamps.as_primitive::<TimestampMicrosecondType>();
     let patterns = patterns.as_string::<i32>();
-    let mut texts = StringBuilder::with_capacity(moments.len(), moments.len() * 16);
+    let mut texts = StringBuilder::with_capacity(timestamps.len(), timestamps.len() * 16);
     let mut known: Option<(&str, Pattern)> = None;
-    for row in 0..moments.len() {
-        if moments.is_null(row) || patterns.is_null(row) {
+    for row in 0..timestamps.len() {
+        if timestamps.is_null(row) || patterns.is_null(row) {
             texts.append_null();
             continue;
         }
@@ -307,7 +307,7 @@ pub(super) fn formatted(times: &ArrayRef, patterns: &ArrayRef, style: Style) -> 
             Some((last, pattern)) if *last == text => pattern,
             _ => &known.insert((text, Pattern::read(text, style)?)).1,
         };
-        let Some(time) = DateTime::from_timestamp_micros(moments.value(row)) else {
+        let Some(time) = DateTime::from_timestamp_micros(timestamps.value(row)) else {
             return exec_err!("a time is out of range");
         };
         let utc = time.naive_utc();
@@ -363,7 +363,7 @@ impl ScalarUDFImpl for DatePart {
                 }
             };
         }
-        if let Some(unit) = fraction_asked(&call.args[0])
+        if let Some(unit) = subsecond_unit(&call.args[0])
             && matches!(call.args[1].data_type(), DataType::Interval(_))
         {
             let constant = matches!(call.args[1], ColumnarValue::Scalar(_));
@@ -381,7 +381,7 @@ impl ScalarUDFImpl for DatePart {
 }
 
 /// The nanoseconds in the requested unit, if that is less than a second. DataFusion loses the fraction for these.
-fn fraction_asked(part: &ColumnarValue) -> Option<i64> {
+fn subsecond_unit(part: &ColumnarValue) -> Option<i64> {
     let ColumnarValue::Scalar(part) = part else { return None };
     match part.try_as_str().flatten()?.parse::<Part>().ok()? {
         Part::Millisecond => Some(1_000_000),
@@ -409,7 +409,7 @@ mod tests {
     use datafusion_common::config::ConfigOptions;
 
     #[test]
-    fn datafusion_still_drops_fractions_of_durations() {
+    fn datafusion_still_truncates_durations() {
         let length: ArrayRef = Arc::new(DurationMicrosecondArray::from(vec![3_900_000]));
         let field = |data_type| Arc::new(Field::new("x", data_type, true));
         let call = || ScalarFunctionArgs {
@@ -419,12 +419,12 @@ mod tests {
             return_field: field(DataType::Float64),
             config_options: Arc::new(ConfigOptions::default()),
         };
-        let theirs = datafusion_functions::datetime::date_part();
+        let upstream = datafusion_functions::datetime::date_part();
         let seconds = |function: &ScalarUDF| {
             let seconds = function.invoke_with_args(call()).unwrap().into_array(1).unwrap();
             arrow::compute::cast(&seconds, &DataType::Float64).unwrap().as_primitive::<Float64Type>().value(0)
         };
-        assert_eq!(seconds(&ScalarUDF::from(DatePart { inner: Arc::clone(&theirs) })), 3.9);
-        assert_eq!(seconds(&theirs), 3.0, "it keeps them now: `DatePart` can go");
+        assert_eq!(seconds(&ScalarUDF::from(DatePart { inner: Arc::clone(&upstream) })), 3.9);
+        assert_eq!(seconds(&upstream), 3.0, "it keeps them now: `DatePart` can go");
     }
 }

@@ -1,7 +1,7 @@
 //! Flink's functions of URLs and internet addresses.
 
 use super::Rowwise;
-use super::arguments::{by_row, fitted, numbers, texts};
+use super::arguments::{by_row, coerce_arguments, numbers, texts};
 use arrow::array::{Int64Array, StringArray};
 use arrow::datatypes::DataType::{Int64, Utf8};
 use datafusion_expr::ScalarUDF;
@@ -14,7 +14,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         Rowwise::new(
             "url_encode",
-            |a| fitted("url_encode", a, &[Utf8], 0, Utf8),
+            |a| coerce_arguments("url_encode", a, &[Utf8], 0, Utf8),
             |columns, _| {
                 let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
                 Ok(Arc::new(by_row(columns, |row| Some(encoded(texts(columns, 0).value(row)))).collect::<StringArray>()))
@@ -28,7 +28,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "url_decode",
-            |a| fitted("url_decode", a, &[Utf8], 0, Utf8),
+            |a| coerce_arguments("url_decode", a, &[Utf8], 0, Utf8),
             |columns, _| Ok(Arc::new(by_row(columns, |row| decoded(texts(columns, 0).value(row))).collect::<StringArray>())),
         )
         .partial()
@@ -40,10 +40,10 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "url_decode_recursive",
-            |a| fitted("url_decode_recursive", a, &[Utf8, Int64], 1, Utf8),
+            |a| coerce_arguments("url_decode_recursive", a, &[Utf8, Int64], 1, Utf8),
             |columns, _| {
                 let (texts, most) = (texts(columns, 0), numbers(columns, 1));
-                let decoded = |row| decoded_often(texts.value(row), most.map_or(DECODED_MAX, |most| most[row]));
+                let decoded = |row| decode_recursive(texts.value(row), most.map_or(DECODED_MAX, |most| most[row]));
                 Ok(Arc::new(by_row(columns, decoded).collect::<StringArray>()))
             },
         )
@@ -56,7 +56,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "parse_url",
-            |a| fitted("parse_url", a, &[Utf8, Utf8, Utf8], 1, Utf8),
+            |a| coerce_arguments("parse_url", a, &[Utf8, Utf8, Utf8], 1, Utf8),
             |columns, _| {
                 let (urls, parts) = (texts(columns, 0), texts(columns, 1));
                 let keys = (columns.len() > 2).then(|| texts(columns, 2));
@@ -80,7 +80,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "inet_aton",
-            |a| fitted("inet_aton", a, &[Utf8], 0, Int64),
+            |a| coerce_arguments("inet_aton", a, &[Utf8], 0, Int64),
             |columns, _| Ok(Arc::new(by_row(columns, |row| address(texts(columns, 0).value(row))).collect::<Int64Array>())),
         )
         .partial()
@@ -92,7 +92,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
         .planned(),
         Rowwise::new(
             "inet_ntoa",
-            |a| fitted("inet_ntoa", a, &[Int64], 0, Utf8),
+            |a| coerce_arguments("inet_ntoa", a, &[Int64], 0, Utf8),
             |columns, _| {
                 let numbers = numbers(columns, 0).unwrap_or_default();
                 let address = |row: usize| Some(Ipv4Addr::from(u32::try_from(numbers[row]).ok()?).to_string());
@@ -138,7 +138,7 @@ fn decoded(text: &str) -> Option<Cow<'_, str>> {
 
 /// Decodes `text` until it stays the same, at most `most` times. What cannot be decoded any further is the result, unless it is the text
 /// itself.
-fn decoded_often(text: &str, most: i64) -> Option<String> {
+fn decode_recursive(text: &str, most: i64) -> Option<String> {
     let mut last = decoded(text)?.into_owned();
     for _ in 1..most {
         match decoded(&last) {
@@ -178,10 +178,11 @@ impl<'a> Url<'a> {
         }
         let (rest, reference) = cut(rest, '#');
         let (rest, query) = cut(rest, '?');
-        let Some(located) = rest.strip_prefix("//").filter(|located| !located.starts_with("//")) else {
+        let Some(after_slashes) = rest.strip_prefix("//").filter(|after_slashes| !after_slashes.starts_with("//"))
+        else {
             return Some(Url { protocol, authority: None, user: None, host: "", path: rest, query, reference });
         };
-        let (authority, path) = located.split_at(located.find('/').unwrap_or(located.len()));
+        let (authority, path) = after_slashes.split_at(after_slashes.find('/').unwrap_or(after_slashes.len()));
         let (user, host) = match authority.split_once('@') {
             // a second @ leaves neither user nor host
             Some((_, host)) if host.contains('@') => (None, ""),

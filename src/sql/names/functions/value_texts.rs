@@ -2,7 +2,7 @@
 
 use super::bitmaps;
 use super::objects::attribute_names;
-use super::rowwise::{Rowwise, unfit};
+use super::rowwise::{Rowwise, type_mismatch};
 use super::written::{float_texts, time_texts};
 use crate::sql::text::opaque::Opaque;
 use arrow::array::{Array, ArrayRef, AsArray, StringArray, StringBuilder};
@@ -21,7 +21,7 @@ pub(super) fn hidden(name: &str) -> Option<Arc<ScalarUDF>> {
     let types = |arguments: &[DataType]| match arguments {
         [_] => Ok((arguments.to_vec(), DataType::Utf8)),
         [value, digits] if digits.is_integer() => Ok((vec![value.clone(), DataType::Int64], DataType::Utf8)),
-        _ => unfit("text_of_value", arguments),
+        _ => type_mismatch("text_of_value", arguments),
     };
     let values = |columns: &[ArrayRef], _: &DataType| -> Result<ArrayRef> {
         let digits = columns.get(1).filter(|digits| !digits.is_empty() && digits.is_valid(0));
@@ -37,13 +37,14 @@ fn texts_of(values: &ArrayRef, digits: Option<usize>) -> Result<StringArray> {
         DataType::List(_) => {
             let lists = values.as_list::<i32>();
             let elements = texts_of(lists.values(), digits)?;
-            let element = |text: &mut String, place| text.push_str(shown(&elements, place));
+            let element = |text: &mut String, place| text.push_str(text_or_null(&elements, place));
             written(values, '[', ']', |row| range(lists.value_offsets(), row), element)
         }
         DataType::Map(..) => {
             let maps = values.as_map();
             let (keys, of) = (texts_of(maps.keys(), digits)?, texts_of(maps.values(), digits)?);
-            let entry = |text: &mut String, place| text.extend([shown(&keys, place), "=", shown(&of, place)]);
+            let entry =
+                |text: &mut String, place| text.extend([text_or_null(&keys, place), "=", text_or_null(&of, place)]);
             written(values, '{', '}', |row| range(maps.value_offsets(), row), entry)
         }
         other if let Some(opaque) = Opaque::of(other) => match opaque {
@@ -57,12 +58,12 @@ fn texts_of(values: &ArrayRef, digits: Option<usize>) -> Result<StringArray> {
             let field = |text: &mut String, place: usize| {
                 let (row, index) = (place / fields.len(), place % fields.len());
                 text.extend(names.iter().flat_map(|names| [names[index], "="]));
-                text.push_str(shown(&fields[index], row));
+                text.push_str(text_or_null(&fields[index], row));
             };
             written(values, '(', ')', |row| row * fields.len()..(row + 1) * fields.len(), field)
         }
         DataType::Boolean => {
-            values.as_boolean().iter().map(|yes| yes.map(|yes| if yes { "TRUE" } else { "FALSE" })).collect()
+            values.as_boolean().iter().map(|value| value.map(|value| if value { "TRUE" } else { "FALSE" })).collect()
         }
         DataType::Float32 => float_texts(values.as_primitive::<Float32Type>().iter()),
         DataType::Float64 => float_texts(values.as_primitive::<Float64Type>().iter()),
@@ -76,7 +77,7 @@ fn texts_of(values: &ArrayRef, digits: Option<usize>) -> Result<StringArray> {
     })
 }
 
-fn shown(texts: &StringArray, place: usize) -> &str {
+fn text_or_null(texts: &StringArray, place: usize) -> &str {
     if texts.is_valid(place) { texts.value(place) } else { "NULL" }
 }
 

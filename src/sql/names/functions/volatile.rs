@@ -2,7 +2,7 @@
 //!
 //! They are volatile, so the optimiser does not fold them. Only filters, projections and computed columns can call them.
 
-use super::arguments::fitted;
+use super::arguments::coerce_arguments;
 use super::rowwise::Rowwise;
 use crate::error::Error;
 use arrow::array::{ArrayRef, AsArray, Int32Array};
@@ -33,8 +33,9 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
 
 /// The hidden function `rand_integer(bound, fraction)`, which scales the result of `random()`.
 pub(super) fn hidden(name: &str) -> Option<Arc<ScalarUDF>> {
-    let types =
-        |given: &[DataType]| fitted("rand_integer", given, &[DataType::Int64, DataType::Float64], 0, DataType::Int32);
+    let types = |given: &[DataType]| {
+        coerce_arguments("rand_integer", given, &[DataType::Int64, DataType::Float64], 0, DataType::Int32)
+    };
     (name == "rand_integer").then(|| Rowwise::new("rand_integer", types, scaled).planned())
 }
 
@@ -81,7 +82,7 @@ pub(in crate::sql) fn watermark_argument(expr: &Expr) -> Option<&Expr> {
 }
 
 /// The error for a call of `function` outside of filters and projections.
-pub(in crate::sql) fn misplaced(function: &str) -> Error {
+pub(in crate::sql) fn unsupported_context(function: &str) -> Error {
     Error::invalid(format!("{function}() cannot be called here: it is not a function of the rows")).help(
         "call it in the SELECT list or the WHERE of a pipeline's query, such as one in FROM, and use that column here",
     )

@@ -141,13 +141,13 @@ mod tests {
             let texts = time_texts(&times, precision).unwrap();
             texts.iter().map(|text| text.unwrap_or("null").to_owned()).collect::<Vec<_>>()
         };
-        let moments: ArrayRef =
+        let timestamps: ArrayRef =
             Arc::new(TimestampMicrosecondArray::from(vec![Some(0), Some(-1_880_000), Some(1), None]));
         assert_eq!(
-            texts(Arc::clone(&moments), 0),
+            texts(Arc::clone(&timestamps), 0),
             ["1970-01-01 00:00:00", "1969-12-31 23:59:58.12", "1970-01-01 00:00:00.000001", "null"]
         );
-        assert_eq!(texts(moments, 3)[..2], ["1970-01-01 00:00:00.000", "1969-12-31 23:59:58.120"]);
+        assert_eq!(texts(timestamps, 3)[..2], ["1970-01-01 00:00:00.000", "1969-12-31 23:59:58.120"]);
         let of_day: ArrayRef = Arc::new(Time64MicrosecondArray::from(vec![47_655_000_000, 47_655_120_000, 1000]));
         assert_eq!(texts(Arc::clone(&of_day), 0), ["13:14:15", "13:14:15.12", "00:00:00.001"]);
         assert_eq!(texts(of_day, 3)[..2], ["13:14:15.0", "13:14:15.12"]);

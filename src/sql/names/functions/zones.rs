@@ -2,7 +2,7 @@
 //!
 //! A conversion shifts values and keeps their type. Casts and functions work in UTC, so they read a shifted instant as its local time.
 
-use super::clock_texts::USUAL;
+use super::clock_texts::DEFAULT_PATTERN;
 use super::patterns::Style;
 use super::rowwise::Rowwise;
 use super::times::{formatted, offset_of_local};
@@ -42,7 +42,7 @@ pub(in crate::sql) fn from_unixtime(mut args: Vec<Expr>, zone: Tz) -> Expr {
         let times: ArrayRef = Arc::new(times.with_timezone(zone_of(&columns[2])?.to_string()));
         formatted(&times, &columns[1], Style::Letters)
     };
-    args.resize(2, lit(USUAL));
+    args.resize(2, lit(DEFAULT_PATTERN));
     args.push(lit(zone.to_string()));
     Rowwise::new("local from_unixtime", |given| Ok((given.to_vec(), DataType::Utf8)), values)
         .partial()

@@ -142,13 +142,13 @@ impl Reader<'_> {
 
     /// Plans `values`, which share their readings.
     pub fn draft(&mut self, mut values: Vec<ast::Expr>) -> Result<Draft> {
-        let mut lifted = Lifted { reader: self, reads: Vec::new(), fields: Vec::new() };
+        let mut rewriter = NavigationRewriter { reader: self, reads: Vec::new(), fields: Vec::new() };
         for value in &mut values {
-            if let ControlFlow::Break(error) = walk_mut(value, &mut lifted) {
+            if let ControlFlow::Break(error) = walk_mut(value, &mut rewriter) {
                 return Err(error);
             }
         }
-        let Lifted { reads, fields, .. } = lifted;
+        let NavigationRewriter { reads, fields, .. } = rewriter;
         let schema = extended(self.input, fields.into_iter())?;
         let values = values.into_iter().map(|value| self.plan(value, &schema)).collect::<Result<Vec<_>>>()?;
         if let (Some(_), Some(value)) = (self.current, values.first())
@@ -179,7 +179,7 @@ impl Reader<'_> {
 
     /// Takes the variable off the columns in `value`, all of which must name the same one. None if they name none.
     fn without_variable(&self, value: &mut ast::Expr) -> Result<Option<usize>> {
-        let mut named = Named { names: self.names, context: &*self.context, found: BTreeSet::new() };
+        let mut named = VariableRemover { names: self.names, context: &*self.context, found: BTreeSet::new() };
         let _ = walk_mut(value, &mut named);
         let mut found = named.found.into_iter();
         match (found.next(), found.next()) {
@@ -191,13 +191,13 @@ impl Reader<'_> {
 }
 
 /// Removes variables before columns, and notes them. None stands for a column without one.
-struct Named<'a> {
+struct VariableRemover<'a> {
     names: &'a [String],
     context: &'a dyn RelationPlannerContext,
     found: BTreeSet<Option<usize>>,
 }
 
-impl VisitorMut for Named<'_> {
+impl VisitorMut for VariableRemover<'_> {
     type Break = ();
 
     fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
@@ -221,13 +221,13 @@ impl VisitorMut for Named<'_> {
 }
 
 /// Replaces values of other rows than the current one by columns.
-struct Lifted<'a, 'b> {
+struct NavigationRewriter<'a, 'b> {
     reader: &'a mut Reader<'b>,
     reads: Vec<Read>,
     fields: Vec<FieldRef>,
 }
 
-impl Lifted<'_, '_> {
+impl NavigationRewriter<'_, '_> {
     /// Adds a reading and returns its column.
     fn read(&mut self, read: Read, data_type: DataType) -> ast::Expr {
         let name = format!("#{}", self.reads.len());
@@ -263,14 +263,15 @@ impl Lifted<'_, '_> {
                     [_, ast::Expr::Value(offset)] => offset.to_string().parse().ok(),
                     _ => None,
                 };
-                let shown = name.to_uppercase();
+                let upper_name = name.to_uppercase();
                 let Some(offset) = offset else {
-                    let error = Error::invalid(format!("{shown} takes a value and an offset"));
-                    let usage = format!("write {shown}(A.price), or {shown}(A.price, 1) with a whole number");
+                    let error = Error::invalid(format!("{upper_name} takes a value and an offset"));
+                    let usage = format!("write {upper_name}(A.price), or {upper_name}(A.price, 1) with a whole number");
                     return Err(at(call, error.help(usage)));
                 };
                 if physical && offset != 0 {
-                    let error = Error::invalid(format!("{shown} is not supported: only rows of the match can be read"));
+                    let error =
+                        Error::invalid(format!("{upper_name} is not supported: only rows of the match can be read"));
                     return Err(at(
                         call,
                         error.help("LAST(price, 1) is the price of the row before, if that is in the match"),
@@ -306,11 +307,11 @@ impl Lifted<'_, '_> {
     }
 }
 
-impl VisitorMut for Lifted<'_, '_> {
+impl VisitorMut for NavigationRewriter<'_, '_> {
     type Break = DataFusionError;
 
     fn pre_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<DataFusionError> {
-        let lifted = match expr {
+        let rewritten = match expr {
             ast::Expr::Function(call) => self.call(call),
             ast::Expr::CompoundIdentifier(_) => self.row(expr.clone(), End::Last, 0).map(|value| match value {
                 // a column of the current row must not be visited again
@@ -319,8 +320,8 @@ impl VisitorMut for Lifted<'_, '_> {
             }),
             _ => Ok(None),
         };
-        match lifted {
-            Ok(Some(lifted)) => *expr = lifted,
+        match rewritten {
+            Ok(Some(rewritten)) => *expr = rewritten,
             Ok(None) => {}
             Err(error) => return ControlFlow::Break(error),
         }

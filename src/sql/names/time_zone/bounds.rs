@@ -76,7 +76,9 @@ pub(super) fn localize_node(node: LogicalPlan, zone: Tz) -> Result<LogicalPlan> 
             if (inner.as_any().is::<MatchRows>() || inner.as_any().is::<CustomCall>())
                 && !of_inputs(&node).is_empty() =>
         {
-            Err(refusal(format!("MATCH_RECOGNIZE and operators cannot read the bounds of windows in time zone {zone}")))
+            Err(unsupported(format!(
+                "MATCH_RECOGNIZE and operators cannot read the bounds of windows in time zone {zone}"
+            )))
         }
         _ => Ok(node),
     }
@@ -89,11 +91,11 @@ fn aligned(windows: Windows, zone: Tz) -> Result<Windows> {
     let offsets: BTreeSet<i64> = ahead.map(|ahead| (windows.offset - ahead).rem_euclid(period)).collect();
     match offsets.first() {
         Some(&offset) if offsets.len() == 1 => Ok(Windows { offset, ..windows }),
-        _ => Err(refusal(format!("these windows would change their length when the clocks of {zone} change"))),
+        _ => Err(unsupported(format!("these windows would change their length when the clocks of {zone} change"))),
     }
 }
 
-fn refusal(reason: String) -> datafusion_common::DataFusionError {
+fn unsupported(reason: String) -> datafusion_common::DataFusionError {
     let help = "let the windows go by local time: declare local_ts AS CAST(ts AS TIMESTAMP(3)) and the WATERMARK FOR it, \
                 with an hour more of delay if clocks are set back there";
     to_datafusion(Error::invalid(reason).help(help))

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_those_of_all_records() {
+    fn columns_are_merged_across_records() {
         check(
             &[r#"{"user": "ann", "n": 1}"#, r#"{"user": null, "n": 1.5, "ok": true}"#],
             "json: user STRING, n DOUBLE, ok BOOLEAN",

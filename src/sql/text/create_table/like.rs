@@ -106,7 +106,7 @@ pub(in crate::sql::text) fn resolve(text: Text, statements: &mut [Statement]) {
             Kind::CreateTable(base) if normal(&base.name) == name => Some(base),
             _ => None,
         });
-        let declared = |statement: &Statement| statement.kind.declares().is_some_and(|declared| declared == name);
+        let declared = |statement: &Statement| statement.kind.declared_name().is_some_and(|declared| declared == name);
         match base {
             Some(base) => merge(text, table, base, &like),
             None => {
@@ -119,8 +119,8 @@ pub(in crate::sql::text) fn resolve(text: Text, statements: &mut [Statement]) {
                         Error::invalid(format!("there is no table '{name}' before this one")).help("declare it first")
                     }
                 };
-                let declares = Some(normal(&table.name));
-                rest[0].kind = Kind::Wrong(text.error_at(error, like.base.span.start), declares);
+                let declared_name = Some(normal(&table.name));
+                rest[0].kind = Kind::Wrong(text.error_at(error, like.base.span.start), declared_name);
             }
         }
     }

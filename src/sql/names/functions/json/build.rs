@@ -1,7 +1,7 @@
 //! Functions that make JSON of SQL values: `JSON_STRING`, `JSON_OBJECT` and `JSON_ARRAY`.
 
 use super::super::objects::attribute_names;
-use super::super::rowwise::{Rowwise, unfit};
+use super::super::rowwise::{Rowwise, type_mismatch};
 use super::text::{canonical, is_valid, quoted};
 use crate::sql::text::opaque::Opaque;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, StringArray, StringBuilder};
@@ -20,7 +20,7 @@ pub(super) fn all() -> [Rowwise; 3] {
             "json_string",
             |arguments| match arguments {
                 [value] => Ok((vec![value.clone()], DataType::Utf8)),
-                _ => unfit("json_string", arguments),
+                _ => type_mismatch("json_string", arguments),
             },
             |columns, _| Ok(Arc::new(written(&columns[0])?)),
         )

@@ -147,8 +147,8 @@ fn gather<'a>(value: &'a str, steps: &[Step], depth: usize, found: &mut Vec<&'a 
         }
         Step::Elements(numbers) => {
             let elements = elements(value)?;
-            let numbered = |number: &i64| Some(elements[place(*number, elements.len())?]);
-            each(numbers.iter().filter_map(numbered).collect(), found);
+            let element_at = |number: &i64| Some(elements[place(*number, elements.len())?]);
+            each(numbers.iter().filter_map(element_at).collect(), found);
         }
         Step::Slice(from, to) => {
             let elements = elements(value)?;

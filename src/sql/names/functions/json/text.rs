@@ -31,12 +31,12 @@ pub(super) fn quoted(text: &str) -> String {
 /// the same name, the last one is kept. None if it is nested more than [`DEPTH_MAX`] deep.
 pub(super) fn canonical(value: &str) -> Option<String> {
     let mut out = String::with_capacity(value.len());
-    Copy { value, at: 0 }.value(&mut out, 0)?;
+    Canonicalizer { value, at: 0 }.value(&mut out, 0)?;
     Some(out)
 }
 
 /// A place in the value that is copied.
-struct Copy<'a> {
+struct Canonicalizer<'a> {
     value: &'a str,
     at: usize,
 }
@@ -47,7 +47,7 @@ struct Member {
     all: Range<usize>,
 }
 
-impl Copy<'_> {
+impl Canonicalizer<'_> {
     /// The next byte that is no white space; 0 at the end.
     fn next(&mut self) -> u8 {
         let rest = &self.value.as_bytes()[self.at..];
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_written_in_one_form() {
+    fn output_is_canonical() {
         for (value, expected) in [
             (" { \"b\" : [ 1 , 2.50 , { } , [ ] ] , \"a\" : null } ", "{\"a\":null,\"b\":[1,2.50,{},[]]}"),
             ("{\"a\":1,\"a\":2,\"ab\":3,\"a\":4}", "{\"a\":4,\"ab\":3}"),

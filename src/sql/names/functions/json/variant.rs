@@ -1,6 +1,6 @@
 //! `VARIANT`: JSON that has been checked and written in one form, so that equal values have equal texts.
 
-use super::super::arguments::{by_row, fitted};
+use super::super::arguments::{by_row, coerce_arguments};
 use super::super::rowwise::Rowwise;
 use super::super::written::java_text;
 use super::path::{elements, members};
@@ -41,7 +41,7 @@ pub(super) fn all() -> [Rowwise; 2] {
 }
 
 fn types(function: &str, given: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
-    fitted(function, given, &[DataType::Utf8, DataType::Boolean], 1, Variant.data_type())
+    coerce_arguments(function, given, &[DataType::Utf8, DataType::Boolean], 1, Variant.data_type())
 }
 
 fn parsed(columns: &[ArrayRef]) -> impl Iterator<Item = Option<Result<String>>> {

@@ -24,7 +24,7 @@ pub(in super::super) struct Reader {
 
 /// The parts of a time that a text has.
 #[derive(Debug, Clone, Copy, Default)]
-struct Found {
+struct ParsedFields {
     year: Option<i64>,
     month: Option<i64>,
     day: Option<i64>,
@@ -33,7 +33,7 @@ struct Found {
     weekday: Option<usize>,
     hour: Option<i64>,
     hour_of_12: Option<i64>,
-    afternoon: Option<bool>,
+    is_pm: Option<bool>,
     minute: Option<i64>,
     second: Option<i64>,
     nanos: Option<i64>,
@@ -52,7 +52,7 @@ impl Reader {
     pub fn new(pattern: &str, parse_mode: ParseMode) -> Result<Self> {
         let Pattern(parts) = Pattern::read(pattern, Style::Letters)?;
         let unreadable = |part: &&Part| match part {
-            Part::Number(number, _) => number.place(&mut Found::default()).is_none(),
+            Part::Number(number, _) => number.place(&mut ParsedFields::default()).is_none(),
             Part::Quarter | Part::Name(Name { letters: Some(1), .. }) => true,
             _ => false,
         };
@@ -66,21 +66,26 @@ impl Reader {
 
     /// The time in `text`. None if the text does not follow the pattern. Parts that the pattern lacks are those of 1970-01-01 00:00:00.
     pub fn read(&self, text: &str) -> Option<NaiveDateTime> {
-        let (rest, found) = self.section(0, text, Found::default())?;
+        let (rest, found) = self.section(0, text, ParsedFields::default())?;
         match self.parse_mode {
-            ParseMode::Lenient => found.rolled(),
+            ParseMode::Lenient => found.normalized(),
             ParseMode::Exact if rest.is_empty() => found.checked(),
             ParseMode::Exact => None,
         }
     }
 
     /// Reads the parts from number `at` on, up to the end of the section that they are in. Returns the remaining text.
-    fn section<'t>(&self, mut at: usize, mut text: &'t str, mut found: Found) -> Option<(&'t str, Found)> {
+    fn section<'t>(
+        &self,
+        mut at: usize,
+        mut text: &'t str,
+        mut found: ParsedFields,
+    ) -> Option<(&'t str, ParsedFields)> {
         while let Some(part) = self.parts.get(at) {
             match part {
                 Part::Optional(true) if self.parse_mode == ParseMode::Exact => {
-                    if let Some(there) = self.section(at + 1, text, found) {
-                        (text, found) = there;
+                    if let Some(parsed) = self.section(at + 1, text, found) {
+                        (text, found) = parsed;
                     }
                     at = self.end_of_section(at);
                 }
@@ -107,12 +112,12 @@ impl Reader {
     }
 
     /// Reads part `at` from the start of `text` into `found`. Returns the text after it.
-    fn part<'t>(&self, at: usize, text: &'t str, found: &mut Found) -> Option<&'t str> {
+    fn part<'t>(&self, at: usize, text: &'t str, found: &mut ParsedFields) -> Option<&'t str> {
         let lenient = self.parse_mode == ParseMode::Lenient;
         match &self.parts[at] {
             Part::Text(plain) => text.strip_prefix(plain.as_str()),
             // a lenient pattern has no optional sections: brackets are characters
-            Part::Optional(begins) => text.strip_prefix(if *begins { '[' } else { ']' }),
+            Part::Optional(starts) => text.strip_prefix(if *starts { '[' } else { ']' }),
             Part::Number(number, digits) => {
                 let (value, rest) = self.number(at, *digits, text)?;
                 let value = match number {
@@ -150,7 +155,7 @@ impl Reader {
             }
             Part::Half(..) => {
                 let half = text.get(..2)?;
-                found.afternoon = Some(match half {
+                found.is_pm = Some(match half {
                     "AM" => false,
                     "PM" => true,
                     _ if lenient && half.eq_ignore_ascii_case("AM") => false,
@@ -181,8 +186,8 @@ impl Reader {
                 let next = self.parts[at + 1..].iter().take_while(numeric);
                 let taken: usize =
                     next.map(|part| if let Part::Number(_, n) | Part::Fraction(n) = part { *n } else { 0 }).sum();
-                let there = text.bytes().take_while(u8::is_ascii_digit).count();
-                number(text, 1, there.saturating_sub(taken).clamp(1, DIGITS_MAX))
+                let available = text.bytes().take_while(u8::is_ascii_digit).count();
+                number(text, 1, available.saturating_sub(taken).clamp(1, DIGITS_MAX))
             }
             ParseMode::Exact => number(text, digits, digits),
         }
@@ -202,13 +207,13 @@ fn number(text: &str, least: usize, most: usize) -> Option<(i64, &str)> {
 
 /// Finds which of `names` the text begins with, whole or cut to `letters`.
 fn name<'t>(text: &'t str, names: &[&str], letters: Option<usize>, lenient: bool) -> Option<(usize, &'t str)> {
-    let begins = |name: &str| {
+    let starts = |name: &str| {
         let start = text.get(..name.len())?;
         (start == name || lenient && start.eq_ignore_ascii_case(name)).then(|| &text[name.len()..])
     };
     let find = |letters: Option<usize>| {
         let each = names.iter().enumerate();
-        each.filter_map(|(index, name)| Some((index, begins(&name[..letters.unwrap_or(name.len())])?))).next()
+        each.filter_map(|(index, name)| Some((index, starts(&name[..letters.unwrap_or(name.len())])?))).next()
     };
     match lenient {
         true => find(None).or_else(|| find(Some(3))),
@@ -233,7 +238,7 @@ fn offset(text: &str, z: bool) -> Option<(i64, &str)> {
 
 impl Number {
     /// The field of `found` that holds a number of this kind. None if times cannot be parsed from such numbers.
-    fn place(self, found: &mut Found) -> Option<&mut Option<i64>> {
+    fn place(self, found: &mut ParsedFields) -> Option<&mut Option<i64>> {
         Some(match self {
             Number::Year | Number::YearEnd(_) => &mut found.year,
             Number::Month => &mut found.month,
@@ -249,15 +254,15 @@ impl Number {
     }
 }
 
-impl Found {
+impl ParsedFields {
     /// The hour of the day. `otherwise` is the half of the day that an hour of twelve belongs to without AM and PM.
     fn hour(&self, otherwise: Option<bool>) -> i64 {
-        let of_12 = || Some(self.hour_of_12? + if self.afternoon.or(otherwise)? { 12 } else { 0 });
+        let of_12 = || Some(self.hour_of_12? + if self.is_pm.or(otherwise)? { 12 } else { 0 });
         self.hour.or_else(of_12).unwrap_or_default()
     }
 
     /// The instant in UTC. Parts that are too large are carried over: 30 February is 2 March.
-    fn rolled(self) -> Option<NaiveDateTime> {
+    fn normalized(self) -> Option<NaiveDateTime> {
         let months = self.month.unwrap_or(1).checked_sub(1)?;
         let year = self.year.unwrap_or(1970).checked_add(months.div_euclid(12))?;
         let first = match self.day_of_year {
@@ -309,7 +314,7 @@ pub(in super::super) fn plain_time(text: &str) -> Option<NaiveDateTime> {
     let (year, rest) = number(text, 4, 4)?;
     let (month, rest) = short(rest, '-')?;
     let (day, rest) = short(rest, '-')?;
-    let mut found = Found { year: Some(year), month: Some(month), day: Some(day), ..Found::default() };
+    let mut found = ParsedFields { year: Some(year), month: Some(month), day: Some(day), ..ParsedFields::default() };
     if !rest.is_empty() {
         let (hour, rest) = short(rest, ' ')?;
         let (minute, rest) = short(rest, ':')?;

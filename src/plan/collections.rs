@@ -10,13 +10,13 @@ use std::sync::Arc;
 /// Entry of rows into collections. The input's rows are retained in checkpoints; what collections compute from them is computed again
 /// after a restore.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub struct Keeping {
+pub struct CollectionInputStep {
     /// Retention of a row, by event time. None: for ever.
     pub ttl: Option<Ttl>,
     /// The epochs around its expiry in which a row is present.
-    pub there: PresentEpochs,
+    pub presence: PresentEpochs,
     /// Sources whose watermarks count in addition to the input's, because matching rows come from them.
-    pub beside: Vec<StepId>,
+    pub extra_sources: Vec<StepId>,
 }
 
 /// The epochs in which a row is present, relative to the one whose watermark ends its retention.
@@ -123,7 +123,7 @@ fn is_volatile(stage: &Stage) -> bool {
 pub fn is_fully_recomputed(steps: &[Step], id: StepId) -> bool {
     let step = &steps[id];
     match &step.action {
-        Action::CollectionInput(keeping) => keeping.there == PresentEpochs::Before,
+        Action::CollectionInput(input_spec) => input_spec.presence == PresentEpochs::Before,
         Action::Round => true,
         _ => is_recomputed(steps, id) && step.inputs.iter().all(|input| is_fully_recomputed(steps, input.from)),
     }

@@ -4,7 +4,7 @@
 use super::FunctionKind::{self, Aggregate, Over, Scalar, Window};
 
 /// Kind, name, signature, meaning and example of each.
-pub(super) const DESCRIBED: &[(FunctionKind, &str, &str, &str, &str)] = &[
+pub(super) const DESCRIPTIONS: &[(FunctionKind, &str, &str, &str, &str)] = &[
     (
         Window,
         "tumble",

@@ -1,6 +1,6 @@
 //! Comparison of a run's result with the assertions of the test.
 
-use super::play::RunResult;
+use super::execute::RunResult;
 use super::rows::Row;
 use super::script::{Check, Claim, Kinds, Script, View};
 use super::subject::{Subject, Written};
@@ -30,13 +30,13 @@ pub struct Difference {
     /// Asserted rows that are missing.
     pub missing: Vec<Row>,
     /// Actual rows that are not asserted.
-    pub surplus: Vec<Row>,
+    pub unexpected: Vec<Row>,
     /// Number of rows that are as asserted.
     pub same: usize,
 }
 
 /// The assertions of `script` that do not hold in `result`.
-pub fn judge(subject: &Subject, script: &Script, result: &RunResult) -> Vec<Failure> {
+pub fn check_assertions(subject: &Subject, script: &Script, result: &RunResult) -> Vec<Failure> {
     let complete = result.epochs.len();
     let mut failures = Vec::new();
     let (reached, others): (Vec<&Check>, Vec<&Check>) = script.checks.iter().partition(|check| check.after <= complete);
@@ -119,9 +119,9 @@ fn changes_of(changes: &[(Row, i64)], written: &Written, view: &View, kinds: Kin
         *net.entry(row).or_default() += weight;
     }
     let each = |row: &Row, weight: i64, kind: Option<&str>| {
-        let mut shown = project(row, view);
-        kind.into_iter().for_each(|kind| shown.0.insert(0, kind.to_owned()));
-        std::iter::repeat_n(shown, usize::try_from(weight.unsigned_abs()).unwrap_or(usize::MAX))
+        let mut displayed = project(row, view);
+        kind.into_iter().for_each(|kind| displayed.0.insert(0, kind.to_owned()));
+        std::iter::repeat_n(displayed, usize::try_from(weight.unsigned_abs()).unwrap_or(usize::MAX))
     };
     match kinds {
         Kinds::None => net.into_iter().flat_map(|(row, weight)| each(row, weight, None)).collect(),
@@ -144,8 +144,8 @@ fn changes_of(changes: &[(Row, i64)], written: &Written, view: &View, kinds: Kin
                     (false, true) => "-U",
                     (false, false) => "-D",
                 };
-                let shown = |(row, weight): (&Row, i64)| each(row, weight, Some(kind(weight))).collect::<Vec<_>>();
-                rows.into_iter().flat_map(shown).collect::<Vec<_>>()
+                let displayed = |(row, weight): (&Row, i64)| each(row, weight, Some(kind(weight))).collect::<Vec<_>>();
+                rows.into_iter().flat_map(displayed).collect::<Vec<_>>()
             };
             keys.into_values().flat_map(of_key).collect()
         }
@@ -182,9 +182,9 @@ fn differences(expected: &[Row], found: Vec<Row>, columns: Vec<String>) -> Optio
         let rows = counts.iter().map(|(row, count)| (*row, usize::try_from(of(*count)).unwrap_or(0)));
         rows.flat_map(|(row, count)| std::iter::repeat_n(row.clone(), count)).collect()
     };
-    let (missing, surplus) = (side(|count| count), side(|count| -count));
+    let (missing, unexpected) = (side(|count| count), side(|count| -count));
     let same = expected.len() - missing.len();
-    (!missing.is_empty() || !surplus.is_empty()).then_some(Difference { columns, missing, surplus, same })
+    (!missing.is_empty() || !unexpected.is_empty()).then_some(Difference { columns, missing, unexpected, same })
 }
 
 /// SQL's LIKE: `%` stands for any text, `_` for a character.
@@ -218,18 +218,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_are_those_of_like() {
+    fn patterns_follow_like() {
         assert!(is_like("table \"t\": NULL (really)", "%NULL (_eally)"));
         assert!(!is_like("NULL here", "NULL"));
         assert!(is_like("two\nlines", "two%"));
     }
 
     #[test]
-    fn rows_are_compared_as_often_as_they_are_there() {
+    fn rows_are_compared_as_multisets() {
         let row = |text: &str| Row(vec![text.to_owned()]);
         let found = differences(&[row("a"), row("a"), row("b")], vec![row("b"), row("a"), row("c")], vec!["x".into()]);
         let expected =
-            Difference { columns: vec!["x".into()], missing: vec![row("a")], surplus: vec![row("c")], same: 2 };
+            Difference { columns: vec!["x".into()], missing: vec![row("a")], unexpected: vec![row("c")], same: 2 };
         assert_eq!(found, Some(expected));
         assert_eq!(differences(&[row("a")], vec![row("a")], Vec::new()), None);
     }

@@ -20,17 +20,17 @@ const SUM: DataType = DataType::Decimal128(DECIMAL128_MAX_PRECISION, 0);
 /// Functions that replace those of DataFusion.
 pub(super) fn aggregates_of_flink() -> Vec<Arc<AggregateUDF>> {
     [datafusion_functions_aggregate::sum::sum_udaf(), datafusion_functions_aggregate::average::avg_udaf()]
-        .map(|theirs| {
+        .map(|inner| {
             let signature = Signature::user_defined(Volatility::Immutable);
-            Arc::new(AggregateUDF::from(IntegerFunction { theirs: corrected(theirs), signature }))
+            Arc::new(AggregateUDF::from(IntegerFunction { inner: corrected(inner), signature }))
         })
         .into()
 }
 
-/// `sum` or `avg`: computed here for integers, by `theirs` for others.
+/// `sum` or `avg`: computed here for integers, by `inner` for others.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct IntegerFunction {
-    theirs: Arc<AggregateUDF>,
+    inner: Arc<AggregateUDF>,
     signature: Signature,
 }
 
@@ -41,7 +41,7 @@ impl IntegerFunction {
     }
 
     fn is_mean(&self) -> bool {
-        self.theirs.name() == "avg"
+        self.inner.name() == "avg"
     }
 
     fn finish(&self, call: &AccumulatorArgs) -> Finish {
@@ -51,11 +51,11 @@ impl IntegerFunction {
 
 impl AggregateUDFImpl for IntegerFunction {
     fn name(&self) -> &str {
-        self.theirs.name()
+        self.inner.name()
     }
 
     fn aliases(&self) -> &[String] {
-        self.theirs.aliases()
+        self.inner.aliases()
     }
 
     fn signature(&self) -> &Signature {
@@ -68,19 +68,19 @@ impl AggregateUDFImpl for IntegerFunction {
             _ => {
                 let fields: Vec<FieldRef> =
                     given.iter().map(|given| Arc::new(Field::new("x", given.clone(), true))).collect();
-                let fields = datafusion_expr::type_coercion::functions::fields_with_udf(&fields, self.theirs.as_ref())?;
+                let fields = datafusion_expr::type_coercion::functions::fields_with_udf(&fields, self.inner.as_ref())?;
                 Ok(fields.iter().map(|field| field.data_type().clone()).collect())
             }
         }
     }
 
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
-        if self.own(&arguments[0]) { Ok(arguments[0].clone()) } else { self.theirs.return_type(arguments) }
+        if self.own(&arguments[0]) { Ok(arguments[0].clone()) } else { self.inner.return_type(arguments) }
     }
 
     fn state_fields(&self, call: StateFieldsArgs) -> Result<Vec<FieldRef>> {
         if !self.own(call.input_fields[0].data_type()) {
-            return self.theirs.state_fields(call);
+            return self.inner.state_fields(call);
         }
         let field = |part, of| Arc::new(Field::new(format_state_name(call.name, part), of, true));
         Ok(match call.is_distinct {
@@ -91,7 +91,7 @@ impl AggregateUDFImpl for IntegerFunction {
 
     fn accumulator(&self, call: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         if !self.own(call.expr_fields[0].data_type()) {
-            return self.theirs.accumulator(call);
+            return self.inner.accumulator(call);
         }
         let seen = call.is_distinct.then(HashMap::new);
         Ok(Box::new(Total { count: 0, sum: 0, seen, finish: self.finish(&call) }))
@@ -100,21 +100,21 @@ impl AggregateUDFImpl for IntegerFunction {
     fn create_sliding_accumulator(&self, call: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         match self.own(call.expr_fields[0].data_type()) {
             true => self.accumulator(call),
-            false => self.theirs.create_sliding_accumulator(call),
+            false => self.inner.create_sliding_accumulator(call),
         }
     }
 
     fn groups_accumulator_supported(&self, call: AccumulatorArgs) -> bool {
         match self.own(call.expr_fields[0].data_type()) {
             true => !call.is_distinct,
-            false => self.theirs.groups_accumulator_supported(call),
+            false => self.inner.groups_accumulator_supported(call),
         }
     }
 
     fn create_groups_accumulator(&self, call: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
         match self.own(call.expr_fields[0].data_type()) {
             true => Ok(Box::new(Totals { counts: Vec::new(), sums: Vec::new(), finish: self.finish(&call) })),
-            false => self.theirs.create_groups_accumulator(call),
+            false => self.inner.create_groups_accumulator(call),
         }
     }
 
@@ -123,7 +123,7 @@ impl AggregateUDFImpl for IntegerFunction {
     }
 
     fn documentation(&self) -> Option<&Documentation> {
-        self.theirs.documentation()
+        self.inner.documentation()
     }
 }
 

@@ -3,15 +3,15 @@
 use super::parts::Failure;
 use super::place::Text;
 use super::tokens::is_words;
-use super::{EmitClause, Ending};
+use super::{EmitClause, TrailingClauses};
 use crate::error::{Error, Result};
 use crate::time::Micros;
 use sqlparser::ast::Ident;
 use sqlparser::tokenizer::{Location, Token, TokenWithSpan};
 
 /// Cuts the clauses after the query off the statement, in any order. sqlparser would read them as an alias.
-pub(super) fn cut_ending(text: Text, tokens: &mut Vec<TokenWithSpan>) -> Result<Ending> {
-    let mut ending = Ending::default();
+pub(super) fn take_trailing_clauses(text: Text, tokens: &mut Vec<TokenWithSpan>) -> Result<TrailingClauses> {
+    let mut ending = TrailingClauses::default();
     loop {
         let length = tokens.len();
         if let Some(emit) = cut_emit(tokens) {
@@ -70,12 +70,12 @@ fn cut_lateness(text: Text, tokens: &mut Vec<TokenWithSpan>) -> Result<Option<(M
 
 /// Cuts a trailing `EMIT …` off the statement.
 fn cut_emit(tokens: &mut Vec<TokenWithSpan>) -> Option<(EmitClause, Location)> {
-    let endings: [(&[&str], EmitClause); 3] = [
+    let clauses: [(&[&str], EmitClause); 3] = [
         (&["EMIT", "FINAL"], EmitClause::Final),
         (&["EMIT", "CHANGES"], EmitClause::Changes),
         (&["EMIT", "ON", "WINDOW", "CLOSE"], EmitClause::OnWindowClose),
     ];
-    let (start, clause) = endings.into_iter().find_map(|(words, clause)| {
+    let (start, clause) = clauses.into_iter().find_map(|(words, clause)| {
         let start = tokens.len().checked_sub(words.len())?;
         is_words(&tokens[start..], words).then_some((start, clause))
     })?;
@@ -85,7 +85,7 @@ fn cut_emit(tokens: &mut Vec<TokenWithSpan>) -> Option<(EmitClause, Location)> {
 }
 
 /// Refuses these clauses after `what`, a statement without an INSERT.
-pub(super) fn refuse_ending(text: Text, ending: &Ending, what: &str) -> Result<(), Failure> {
+pub(super) fn refuse_trailing_clauses(text: Text, ending: &TrailingClauses, what: &str) -> Result<(), Failure> {
     let emit = ending.emit.map(|(_, at)| ("EMIT", at));
     let lateness = ending.lateness.map(|(_, at)| ("ALLOWED LATENESS", at));
     let late = ending.late.as_ref().map(|table| ("LATE INTO", table.span.start));

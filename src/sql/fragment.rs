@@ -1,8 +1,8 @@
 //! Builds SQL from pieces, for definitions that are not SQL text themselves.
 //!
-//! A [`Phrase`] is text from the definition with the place of each of its characters. So an error inside an expression is shown inside
-//! the YAML string that holds it. A [`Sentence`] is a query: the front end gives its fixed words, and phrases its names and expressions.
-//! Each phrase is parsed on its own before it is added, so it cannot change the rest of the query.
+//! A [`Fragment`] is text from the definition with the place of each of its characters. So an error inside an expression is shown inside
+//! the YAML string that holds it. A [`QueryBuilder`] is a query: the front end gives its fixed words, and fragments its names and
+//! expressions. Each fragment is parsed on its own before it is added, so it cannot change the rest of the query.
 
 use super::text::dialect::DIALECT;
 use super::text::nesting::{parse_query, parser};
@@ -31,18 +31,18 @@ impl From<At> for Location {
 
 /// Text from a definition: a name, a type, an expression, the value of an option.
 #[derive(Debug, Clone)]
-pub struct Phrase {
+pub struct Fragment {
     text: String,
     /// The place of each character, and of the end.
     places: Vec<At>,
 }
 
-impl Phrase {
+impl Fragment {
     /// `text`, whose characters are at `places`. The last of these is the place of its end.
     pub fn new(text: impl Into<String>, places: Vec<At>) -> Self {
         let text = text.into();
         debug_assert_eq!(text.chars().count() + 1, places.len(), "{text}");
-        Phrase { text, places }
+        Fragment { text, places }
     }
 
     /// `text` that is not in the definition: all its characters get the place `at`, that of the part of the definition for which the front
@@ -50,7 +50,7 @@ impl Phrase {
     pub fn at(text: impl Into<String>, at: At) -> Self {
         let text = text.into();
         let places = vec![at; text.chars().count() + 1];
-        Phrase { text, places }
+        Fragment { text, places }
     }
 
     /// The text itself.
@@ -68,7 +68,7 @@ impl Phrase {
         &self.places
     }
 
-    /// The place of the whole phrase in the definition.
+    /// The place of the whole fragment in the definition.
     pub(super) fn span(&self) -> Span {
         Span::new(self.start().into(), self.end())
     }
@@ -77,20 +77,20 @@ impl Phrase {
         self.places[self.places.len() - 1].into()
     }
 
-    /// Converts `at`, a place in the phrase, to one in the definition.
+    /// Converts `at`, a place in the fragment, to one in the definition.
     fn outside(&self, at: Location) -> Location {
         let before: usize = self.text.lines().take((at.line.max(1) - 1) as usize).map(|l| l.chars().count() + 1).sum();
         let index = before + (at.column.max(1) - 1) as usize;
         self.places[index.min(self.places.len() - 1)].into()
     }
 
-    /// Reads the phrase as a name: letters, digits and underscores, or anything in double quotes. In lower case unless it is quoted.
+    /// Reads the fragment as a name: letters, digits and underscores, or anything in double quotes. In lower case unless it is quoted.
     pub fn name(&self, text: Text) -> Result<String> {
         self.ident(text).map(|name| name.value)
     }
 
-    /// Reads the phrase as a name, in the case in which it is written.
-    pub(super) fn spelled(&self, text: Text) -> Result<String> {
+    /// Reads the fragment as a name, in the case in which it is written.
+    pub(super) fn original_name(&self, text: Text) -> Result<String> {
         self.written(text).map(|(word, _)| word.value)
     }
 
@@ -113,13 +113,13 @@ impl Phrase {
         Ok((word.clone(), *span))
     }
 
-    /// Reads the phrase as a name, and returns it as a token of SQL.
+    /// Reads the fragment as a name, and returns it as a token of SQL.
     pub(super) fn word(&self, text: Text) -> Result<TokenWithSpan> {
         let Ident { value, quote_style, span } = self.ident(text)?;
         Ok(TokenWithSpan::new(Token::Word(Word { value, quote_style, keyword: Keyword::NoKeyword }), span))
     }
 
-    /// Tokens of the phrase, with their places in the definition.
+    /// Tokens of the fragment, with their places in the definition.
     pub(super) fn tokens(&self, text: Text) -> Result<Vec<TokenWithSpan>> {
         let tokens = Tokenizer::new(&DIALECT, &self.text).tokenize_with_location().map_err(|error| {
             text.tokenizer_error(&TokenizerError { location: self.outside(error.location), ..error })
@@ -132,17 +132,17 @@ impl Phrase {
         Ok(moved.collect())
     }
 
-    /// Tokens of the phrase, if all of it is one expression.
+    /// Tokens of the fragment, if all of it is one expression.
     pub(super) fn expression_words(&self, text: Text) -> Result<Vec<TokenWithSpan>> {
         self.words(text, |parser| parser.parse_expr().map(drop))
     }
 
-    /// Tokens of the phrase, if all of it can follow ORDER BY.
+    /// Tokens of the fragment, if all of it can follow ORDER BY.
     fn order_words(&self, text: Text) -> Result<Vec<TokenWithSpan>> {
         self.words(text, |parser| parser.parse_comma_separated(Parser::parse_order_by_expr).map(drop))
     }
 
-    /// Tokens of the phrase, if `read` parses all of them.
+    /// Tokens of the fragment, if `read` parses all of them.
     fn words(
         &self,
         text: Text,
@@ -154,9 +154,9 @@ impl Phrase {
         }
         let mut parser = parser().with_tokens_with_locations(tokens.clone());
         read(&mut parser).map_err(|error| match error {
-            // The parser takes the phrase's end for that of a statement.
-            ParserError::ParserError(said) if said.ends_with("found: EOF") => {
-                text.parser_error(ParserError::ParserError(said.replace("found: EOF", "found: the end")), self.end())
+            // The parser takes the fragment's end for that of a statement.
+            ParserError::ParserError(message) if message.ends_with("found: EOF") => {
+                text.parser_error(ParserError::ParserError(message.replace("found: EOF", "found: the end")), self.end())
             }
             error => text.parser_error(error, self.end()),
         })?;
@@ -172,7 +172,7 @@ impl Phrase {
 }
 
 /// Builds a query.
-pub struct Sentence<'a> {
+pub struct QueryBuilder<'a> {
     text: Text<'a>,
     /// The place of the fixed words: that of the part of the definition that the query is about.
     at: At,
@@ -180,15 +180,15 @@ pub struct Sentence<'a> {
     wrong: Vec<Error>,
 }
 
-impl<'a> Sentence<'a> {
+impl<'a> QueryBuilder<'a> {
     /// An empty query. Its fixed words get the place `at` in `text`.
     pub fn new(text: Text<'a>, at: At) -> Self {
-        Sentence { text, at, tokens: Vec::new(), wrong: Vec::new() }
+        QueryBuilder { text, at, tokens: Vec::new(), wrong: Vec::new() }
     }
 
     /// Adds fixed words of SQL.
-    pub fn say(mut self, words: &str) -> Self {
-        match Phrase::at(words, self.at).tokens(self.text) {
+    pub fn sql(mut self, words: &str) -> Self {
+        match Fragment::at(words, self.at).tokens(self.text) {
             Ok(tokens) => self.tokens.extend(tokens),
             Err(error) => self.wrong.push(error),
         }
@@ -196,7 +196,7 @@ impl<'a> Sentence<'a> {
     }
 
     /// Adds a name.
-    pub fn name(mut self, name: &Phrase) -> Self {
+    pub fn name(mut self, name: &Fragment) -> Self {
         match name.word(self.text) {
             Ok(word) => self.tokens.push(word),
             Err(error) => self.wrong.push(error),
@@ -205,7 +205,7 @@ impl<'a> Sentence<'a> {
     }
 
     /// Adds an expression, which must be all of `expression`.
-    pub fn expression(mut self, expression: &Phrase) -> Self {
+    pub fn expression(mut self, expression: &Fragment) -> Self {
         match expression.expression_words(self.text) {
             Ok(tokens) => self.tokens.extend(tokens),
             Err(error) => self.wrong.push(error),
@@ -214,7 +214,7 @@ impl<'a> Sentence<'a> {
     }
 
     /// Adds an expression list for ORDER BY.
-    pub fn order(mut self, order: &Phrase) -> Self {
+    pub fn order(mut self, order: &Fragment) -> Self {
         match order.order_words(self.text) {
             Ok(tokens) => self.tokens.extend(tokens),
             Err(error) => self.wrong.push(error),
@@ -226,7 +226,7 @@ impl<'a> Sentence<'a> {
     pub fn list<T>(mut self, items: impl IntoIterator<Item = T>, mut add: impl FnMut(Self, T) -> Self) -> Self {
         for (position, item) in items.into_iter().enumerate() {
             if position > 0 {
-                self = self.say(",");
+                self = self.sql(",");
             }
             self = add(self, item);
         }
@@ -235,9 +235,10 @@ impl<'a> Sentence<'a> {
 
     /// Parses the query.
     ///
-    /// # Errors All errors in the phrases, each at its place.
+    /// # Errors
+    /// All errors in the fragments, each at its place.
     pub(super) fn query(self) -> Result<Box<Query>, Vec<Error>> {
-        let Sentence { text, at, tokens, mut wrong } = self;
+        let QueryBuilder { text, at, tokens, mut wrong } = self;
         if wrong.is_empty() {
             let mut parser = parser().with_tokens_with_locations(rewrite(tokens));
             let query = parse_query(&mut parser).map_err(|error| text.parser_error(error, at.into()));
@@ -261,9 +262,9 @@ impl Text<'_> {
         self.error_at(error, at.into())
     }
 
-    /// Puts `error` at `phrase`, for a front end whose text is not SQL.
-    pub fn wrong(&self, error: Error, phrase: &Phrase) -> Error {
-        error.at(self.excerpt(phrase.span()))
+    /// Puts `error` at `fragment`, for a front end whose text is not SQL.
+    pub fn wrong(&self, error: Error, fragment: &Fragment) -> Error {
+        error.at(self.excerpt(fragment.span()))
     }
 }
 
@@ -273,25 +274,25 @@ mod tests {
 
     const TEXT: Text = Text { name: "p.yaml", sql: "where: 'it''s > price'" };
 
-    /// A phrase from inside the quotes, where a doubled quote is one character.
-    fn phrase() -> Phrase {
+    /// A fragment from inside the quotes, where a doubled quote is one character.
+    fn fragment() -> Fragment {
         let at = |column| At { line: 1, column };
-        Phrase::new("it's > price", [9, 10, 11, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22].map(at).to_vec())
+        Fragment::new("it's > price", [9, 10, 11, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22].map(at).to_vec())
     }
 
     #[test]
-    fn words_stand_where_the_definition_has_them() {
-        let phrase = Phrase { text: "its  > price".into(), ..phrase() };
-        let starts: Vec<u64> = phrase.tokens(TEXT).unwrap().iter().map(|token| token.span.start.column).collect();
+    fn tokens_keep_their_source_positions() {
+        let fragment = Fragment { text: "its  > price".into(), ..fragment() };
+        let starts: Vec<u64> = fragment.tokens(TEXT).unwrap().iter().map(|token| token.span.start.column).collect();
         assert_eq!(starts, [9, 15, 17]);
     }
 
     #[test]
-    fn an_expression_ends_where_its_phrase_ends() {
-        let phrase = Phrase::at("a = 1 GROUP BY b", At { line: 1, column: 1 });
-        let error = phrase.expression_words(TEXT).unwrap_err();
+    fn expression_cannot_escape_its_fragment() {
+        let fragment = Fragment::at("a = 1 GROUP BY b", At { line: 1, column: 1 });
+        let error = fragment.expression_words(TEXT).unwrap_err();
         assert_eq!(error.to_string(), "p.yaml:1:1: expected the end of the expression, found GROUP");
-        assert!(phrase.name(TEXT).is_err());
-        assert_eq!(Phrase::at("Order", At { line: 1, column: 1 }).name(TEXT).unwrap(), "order");
+        assert!(fragment.name(TEXT).is_err());
+        assert_eq!(Fragment::at("Order", At { line: 1, column: 1 }).name(TEXT).unwrap(), "order");
     }
 }

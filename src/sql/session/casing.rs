@@ -13,13 +13,13 @@ use std::sync::Arc;
 
 /// The names of columns as typed, by their names in plans.
 #[derive(Debug, Clone, Default)]
-pub(in crate::sql) struct Spelling {
+pub(in crate::sql) struct NameCasing {
     columns: BTreeMap<String, DeclaredField>,
     /// The names of the fields of all ROW types, for rows that have lost their column's declaration.
     fields: BTreeMap<String, String>,
 }
 
-impl Spelling {
+impl NameCasing {
     /// Records the name of a table's column.
     pub fn note_column(&mut self, column: &ColumnText) {
         self.columns.entry(normal(&column.name)).or_insert_with(|| column.declared.clone());
@@ -37,18 +37,18 @@ impl Spelling {
     pub fn as_typed(&self, field: &FieldRef) -> Field {
         let known = self.columns.get(field.name());
         let mut declared = DeclaredField::of(field);
-        self.respell(&mut declared, known);
+        self.restore_case(&mut declared, known);
         declared.rename(field)
     }
 
     /// Takes the names in `plain` from the declaration `known`, and else from any field that has them.
-    fn respell(&self, plain: &mut DeclaredField, known: Option<&DeclaredField>) {
+    fn restore_case(&self, plain: &mut DeclaredField, known: Option<&DeclaredField>) {
         let known = known.filter(|known| same_name(&known.name, &plain.name));
         if let Some(typed) = known.map(|known| &known.name).or(self.fields.get(&plain.name)) {
             plain.name.clone_from(typed);
         }
         for (index, part) in plain.parts.iter_mut().enumerate() {
-            self.respell(part, known.and_then(|known| known.parts.get(index)));
+            self.restore_case(part, known.and_then(|known| known.parts.get(index)));
         }
     }
 
@@ -74,7 +74,7 @@ impl Spelling {
     }
 }
 
-impl Visitor for Spelling {
+impl Visitor for NameCasing {
     type Break = ();
 
     fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {

@@ -69,7 +69,7 @@ enum KillPoint {
 ///
 /// # Errors
 /// Only if the test cannot be run at all. An error that ends the pipeline is in [`RunResult::failed`].
-pub fn play(subject: &Subject, script: &Script, variant: &Variant) -> Result<RunResult> {
+pub fn execute(subject: &Subject, script: &Script, variant: &Variant) -> Result<RunResult> {
     let mut rng = StdRng::seed_from_u64(variant.seed);
     let mut order = StdRng::seed_from_u64(rng.random());
     let input = TestInput::new(subject, script, variant.workers, variant.shuffled.then_some(&mut order))?;
@@ -82,7 +82,7 @@ pub fn play(subject: &Subject, script: &Script, variant: &Variant) -> Result<Run
     let store = variant.killed.then(|| Store::in_memory_by("test", Arc::clone(&clock) as Arc<dyn Clock>));
     let interval = rng.random_range(1..=2);
     plan.settings.checkpoint_interval = Some(Interval::Epochs(interval));
-    let mut deaths = if variant.killed { kill_points(script.epochs.len(), interval, &mut rng) } else { Vec::new() };
+    let mut kills = if variant.killed { kill_points(script.epochs.len(), interval, &mut rng) } else { Vec::new() };
     let mut restores = 0;
     let mut epochs: Vec<BTreeMap<String, Vec<(Row, i64)>>> = Vec::new();
     let mut workers = variant.workers;
@@ -94,13 +94,16 @@ pub fn play(subject: &Subject, script: &Script, variant: &Variant) -> Result<Run
         };
         input.begin(epochs.len());
         clock.set(script.epochs[..epochs.len()].iter().map(passes).sum());
-        let mut generation =
-            Generation { sim: Simulated::new(plan.clone(), workers, environment)?, rng: &mut rng, steps_left: None };
+        let mut generation = Generation {
+            simulation: Simulated::new(plan.clone(), workers, environment)?,
+            rng: &mut rng,
+            steps_left: None,
+        };
         while epochs.len() < script.epochs.len() {
             let epoch = epochs.len();
             input.release(epoch + 1);
-            let death = deaths.iter().position(|(at, _)| *at == epoch).map(|index| deaths.swap_remove(index));
-            generation.steps_left = match death {
+            let kill = kills.iter().position(|(at, _)| *at == epoch).map(|index| kills.swap_remove(index));
+            generation.steps_left = match kill {
                 Some((_, KillPoint::WithinEpoch(steps))) => Some(steps),
                 _ => None,
             };
@@ -109,7 +112,7 @@ pub fn play(subject: &Subject, script: &Script, variant: &Variant) -> Result<Run
                 Ok(false) => break,
                 Err(error) => return Ok(RunResult { epochs, failed: Some(error), restores }),
             }
-            if let (Some((_, KillPoint::AfterEpoch(checkpoint))), Some(store)) = (death, &store) {
+            if let (Some((_, KillPoint::AfterEpoch(checkpoint))), Some(store)) = (kill, &store) {
                 generation.commit(store, checkpoint)?;
                 break;
             }
@@ -137,22 +140,22 @@ fn passes(stage: &Stage) -> Duration {
 /// Moments at which a run of `epochs` epochs is killed: once after a checkpoint if there is one before the end, and once or twice
 /// anywhere.
 fn kill_points(epochs: usize, interval: u64, rng: &mut StdRng) -> Vec<(usize, KillPoint)> {
-    let mut deaths = Vec::new();
+    let mut kills = Vec::new();
     if epochs > 1 {
         let first = usize::try_from(interval - 1).unwrap_or(0).min(epochs - 2);
         let at = rng.random_range(first..epochs - 1);
-        deaths.push((at, KillPoint::AfterEpoch(((at as u64 + 1) / interval * interval).checked_sub(1))));
+        kills.push((at, KillPoint::AfterEpoch(((at as u64 + 1) / interval * interval).checked_sub(1))));
     }
     for _ in 0..rng.random_range(1..=2) {
         let steps = 2_u64.pow(rng.random_range(0..KILL_STEPS_LOG_MAX)) + rng.random_range(0..8);
-        deaths.push((rng.random_range(0..epochs.max(1)), KillPoint::WithinEpoch(steps)));
+        kills.push((rng.random_range(0..epochs.max(1)), KillPoint::WithinEpoch(steps)));
     }
-    deaths
+    kills
 }
 
 /// One generation of the run.
 struct Generation<'a> {
-    sim: Simulated,
+    simulation: Simulated,
     rng: &'a mut StdRng,
     /// Steps until it is killed; None if it is not.
     steps_left: Option<u64>,
@@ -165,7 +168,7 @@ impl Generation<'_> {
             return Ok(false);
         }
         pass();
-        self.step_until(|sim| sim.complete() > epoch)
+        self.step_until(|simulation| simulation.complete() > epoch)
     }
 
     /// Steps workers until `checkpoint` is committed.
@@ -181,18 +184,18 @@ impl Generation<'_> {
 
     fn step_until(&mut self, done: impl Fn(&Simulated) -> bool) -> Result<bool> {
         for _ in 0..STEPS_MAX {
-            if let Some(error) = self.sim.control().error() {
+            if let Some(error) = self.simulation.control().error() {
                 return Err(error);
             }
-            if done(&self.sim) || self.sim.finished() {
+            if done(&self.simulation) || self.simulation.finished() {
                 return Ok(true);
             }
             if self.steps_left == Some(0) {
                 return Ok(false);
             }
             self.steps_left = self.steps_left.map(|left| left - 1);
-            let worker = self.rng.random_range(0..self.sim.workers());
-            self.sim.step(worker);
+            let worker = self.rng.random_range(0..self.simulation.workers());
+            self.simulation.step(worker);
         }
         Err(Error::internal("an epoch of a test comes to no end"))
     }
