@@ -147,8 +147,8 @@ impl Script {
         };
         let mut is_clock_set = false;
         let mut wrong = Vec::new();
-        for deed in &case.statements {
-            wrong.extend(reading.take(deed, &mut is_clock_set).err());
+        for statement in &case.statements {
+            wrong.extend(reading.take(statement, &mut is_clock_set).err());
         }
         reading.settle();
         match Error::join(wrong) {
@@ -161,8 +161,8 @@ impl Script {
 /// Wall-clock time at the beginning: the first time that the test sets, less the durations that pass before.
 fn wall(case: &Case) -> Option<Micros> {
     let mut passed: Micros = 0;
-    for deed in &case.statements {
-        match deed.kind {
+    for statement in &case.statements {
+        match statement.kind {
             StatementKind::Time(TimeSpec::At(moment)) => return Some(moment.saturating_sub(passed)),
             StatementKind::Time(TimeSpec::After(time)) => passed = passed.saturating_add(time),
             _ => {}
@@ -173,18 +173,18 @@ fn wall(case: &Case) -> Option<Micros> {
 
 impl Compiler<'_> {
     /// Compiles one statement. `is_clock_set` is true once the test has set the wall-clock time.
-    fn take(&mut self, deed: &TestStatement, is_clock_set: &mut bool) -> Result<()> {
-        match &deed.kind {
+    fn take(&mut self, statement: &TestStatement, is_clock_set: &mut bool) -> Result<()> {
+        match &statement.kind {
             StatementKind::Insert { table, columns, rows, retracted: is_delete } => {
-                self.insert(table, columns, rows, *is_delete, &deed.place)
+                self.insert(table, columns, rows, *is_delete, &statement.place)
             }
             StatementKind::Tick => {
-                self.close(&deed.place);
+                self.close(&statement.place);
                 Ok(())
             }
-            StatementKind::Watermark { table, to } => self.advance(table.as_ref(), *to, &deed.place),
+            StatementKind::Watermark { table, to } => self.advance(table.as_ref(), *to, &statement.place),
             StatementKind::Time(TimeSpec::After(time)) => {
-                self.pass(*time, &deed.place);
+                self.pass(*time, &statement.place);
                 Ok(())
             }
             StatementKind::Time(TimeSpec::At(moment)) => {
@@ -194,12 +194,12 @@ impl Compiler<'_> {
                 };
                 if passes < 0 {
                     let now = self.now.map(format_micros).unwrap_or_default();
-                    return Err(Error::invalid(format!("it is {now} already")).at(deed.place.clone()));
+                    return Err(Error::invalid(format!("it is {now} already")).at(statement.place.clone()));
                 }
-                self.pass(passes, &deed.place);
+                self.pass(passes, &statement.place);
                 Ok(())
             }
-            StatementKind::End(table) => self.end(table.as_ref(), &deed.place),
+            StatementKind::End(table) => self.end(table.as_ref(), &statement.place),
             StatementKind::Changelog(written) => {
                 self.settle();
                 let (since, after) = (self.asserted.get(&written.table.name).copied(), self.script.epochs.len());
@@ -210,12 +210,12 @@ impl Compiler<'_> {
                 }
                 let mut expected = self.expected(written.rows.as_ref(), fields)?;
                 let kinds = match sink.updating {
-                    true => kinds(&mut expected, !sink.key.is_empty(), &written.table, &deed.place)?,
+                    true => kinds(&mut expected, !sink.key.is_empty(), &written.table, &statement.place)?,
                     false => Kinds::None,
                 };
                 self.asserted.insert(written.table.name.clone(), after);
                 let claim = Claim::Changelog { view, since: since.unwrap_or(0), kinds, expected };
-                self.check(claim, &deed.place);
+                self.check(claim, &statement.place);
                 Ok(())
             }
             StatementKind::Content(written) => {
@@ -223,12 +223,12 @@ impl Compiler<'_> {
                 let sink = self.subject.sink(&written.table)?;
                 let (view, fields) = view(&written.table, &written.columns, &sink.schema)?;
                 let expected = self.expected(written.rows.as_ref(), fields)?;
-                self.check(Claim::Content { view, expected }, &deed.place);
+                self.check(Claim::Content { view, expected }, &statement.place);
                 Ok(())
             }
             StatementKind::Error(like) => {
                 self.settle();
-                self.check(Claim::Failed(like.clone()), &deed.place);
+                self.check(Claim::Failed(like.clone()), &statement.place);
                 Ok(())
             }
         }

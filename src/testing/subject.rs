@@ -202,8 +202,8 @@ fn views<'a>(scenario: &'a Scenario, definition: Text, connectors: &dyn Connecto
     // errors in the definition are reported when it is planned
     let Ok(relations) = sql::relations(definition, connectors) else { return Vec::new() };
     let mut views: Vec<&Named> = Vec::new();
-    for deed in scenario.cases.iter().flat_map(|case| &case.statements) {
-        let (StatementKind::Changelog(written) | StatementKind::Content(written)) = &deed.kind else { continue };
+    for statement in scenario.cases.iter().flat_map(|case| &case.statements) {
+        let (StatementKind::Changelog(written) | StatementKind::Content(written)) = &statement.kind else { continue };
         let table = &written.table;
         let view = |known: &Relation| matches!(known.kind, RelationKind::View | RelationKind::Served);
         let is_view = relations.iter().any(|known| known.name == table.name && view(known));

@@ -56,12 +56,12 @@ fn renamed(given: &DataType, wanted: &DataType) -> DataType {
             if own.len() == others.len() && Opaque::of(given).or(Opaque::of(wanted)).is_none() =>
         {
             let by_name = others.iter().all(|other| own.iter().any(|field| field.name() == other.name()));
-            let partner = |place: usize, field: &Field| match by_name {
+            let matched = |place: usize, field: &Field| match by_name {
                 true => others.iter().find(|other| other.name() == field.name()).unwrap_or(&others[place]),
                 false => &others[place],
             };
             let fields = own.iter().enumerate().map(|(place, field)| {
-                let other = partner(place, field);
+                let other = matched(place, field);
                 Arc::new(Field::new(other.name(), renamed(field.data_type(), other.data_type()), field.is_nullable()))
             });
             DataType::Struct(fields.collect::<Fields>())
