@@ -26,13 +26,13 @@ pub struct Policy {
     pub secrets: Vec<PathBuf>,
     /// The server's own directories, which no definition may use.
     pub private: Vec<PathBuf>,
-    /// Names of variables for `${env:…}`. A `*` at the end matches any rest.
+    /// Names of variables for `${env:…}`. A `*` at the end matches any suffix.
     pub variables: Vec<String>,
     /// True while a definition is checked or previewed: reading must have no side effects.
     pub read_only: bool,
 }
 
-/// Kind of a directory. If one is given twice, the later kind counts.
+/// Kind of a directory. If one is given twice, the later kind wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Zone {
     Files,
@@ -112,7 +112,7 @@ pub fn resolve(path: &Path) -> std::io::Result<PathBuf> {
     Ok(resolved)
 }
 
-/// The policy of this process. One that cannot be parsed allows no file and no variable.
+/// The policy of this process. A policy that cannot be parsed allows no file and no variable.
 fn policy() -> Option<&'static Policy> {
     static POLICY: OnceLock<Option<Policy>> = OnceLock::new();
     let read =

@@ -9,19 +9,20 @@
 //! ```text
 //!   connection ─▶ records ──────▶ topics ─▶ log (one lock each) ─▶ segments      the records
 //!        │                          ▲
-//!        ├─▶ transactions, offsets ─┼─▶ coordinator (one lock) ─▶ fact ─▶ journal  everything else that lasts
-//!        ├─▶ membership ────────────┼─▶ group                                     what a restart forgets
+//!        ├─▶ transactions, offsets ─┼─▶ coordinator (one lock) ─▶ entry ─▶ journal durable metadata
+//!        ├─▶ membership ────────────┼─▶ group                                     in memory only
 //!        └─▶ admin ─────────────────┘
 //! ```
 //!
-//! Each connection has a thread that answers its requests in order. One more thread handles timeouts. There are no static members, ACLs,
-//! quotas, compaction, per-topic settings, or requests in Kafka's flexible encoding (clients that need those versions cannot connect).
+//! Each connection has a thread that handles its requests in order. One more thread handles timeouts. There are no
+//! static members, ACLs, quotas, compaction, per-topic settings, or requests in Kafka's flexible encoding (clients that
+//! need those versions cannot connect).
 
 mod admin;
 pub(crate) mod batch;
 mod connection;
 mod coordinator;
-pub(crate) mod fact;
+pub(crate) mod entry;
 mod group;
 pub(crate) mod journal;
 mod log;
@@ -67,7 +68,7 @@ pub struct Config {
     pub connections_max: usize,
     /// Limit of a request, in bytes. A connection that announces a larger one is closed.
     pub request_bytes_max: usize,
-    /// Sync to disk before each answer. Without it, a power cut may lose acknowledged records; a killed process does not.
+    /// Sync to disk before each response. Without it, a power cut may lose acknowledged records; a killed process does not.
     pub fsync: bool,
 }
 
@@ -175,7 +176,7 @@ impl Drop for Broker {
             let _ = thread.join();
         }
         if let Some(thread) = self.listening.take() {
-            // The listener blocks in `accept`: a connection wakes it, and then it sees that the broker stops.
+            // The listener blocks in `accept`: a connection wakes it, so that it checks the stop flag.
             let _ = TcpStream::connect(self.server.address);
             let _ = thread.join();
         }
@@ -198,7 +199,7 @@ fn unavailable(address: &str, error: std::io::Error) -> Error {
     Error::unavailable(format!("cannot listen on {address}: {error}")).caused_by(error)
 }
 
-/// A connection, and the thread that answers it.
+/// A connection, and the thread that serves it.
 struct Open {
     stream: Arc<TcpStream>,
     thread: JoinHandle<()>,

@@ -1,4 +1,4 @@
-//! Durable state of a pipeline: objects in a store, and one log that says which of them count.
+//! Durable state of a pipeline: objects in a store, and one log that records which of them are committed.
 //!
 //! ```text
 //! <store>/<pipeline>/log/00000000000000000042.json        the pipeline's log: numbered records, each created once
@@ -8,9 +8,9 @@
 //! <store>/<pipeline>/savepoints/<name>/…                  a savepoint: a checkpoint with all of its objects
 //! <store>/<pipeline>/control/…                            requests to a running generation
 //! ```
-//! The store needs only four operations: create if absent, read, list, delete. So the log is the only thing that two processes can contend
-//! for, and its order settles everything. A checkpoint has happened when its record is in the log. Whoever has written a `Start` of a newer
-//! generation has fenced the older ones.
+//! The store needs only four operations: create if absent, read, list, delete. So the log is the only thing that two
+//! processes can contend for, and its order resolves all races. A checkpoint is committed when its record is in the
+//! log. The `Start` record of a newer generation fences the older ones.
 //!
 //! Stored bytes are not trusted: their size is limited, their checksum is compared before they are parsed, and paths in them cannot leave
 //! the pipeline's folder. A damaged or missing object is [`ErrorKind::Corrupt`](crate::error::ErrorKind::Corrupt), with the object's name.

@@ -176,8 +176,8 @@ pub fn main() -> ExitCode {
 pub fn main_with(extensions: &Extensions) -> ExitCode {
     let cli = Cli::parse();
     let telemetry = start_logging(&cli);
-    let placed = child::folder().map(|folder| extensions.clone().in_folder(folder));
-    let extensions = placed.as_ref().unwrap_or(extensions);
+    let with_folder = child::folder().map(|folder| extensions.clone().in_folder(folder));
+    let extensions = with_folder.as_ref().unwrap_or(extensions);
     let result = match cli.command {
         Command::Init(arguments) => init::run(&arguments),
         Command::Sql(arguments) => return shell::run(&arguments, extensions),
@@ -277,7 +277,7 @@ fn colour() -> bool {
     std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// Writes `text` and a line break to standard output. A closed pipe is no error: its reader has seen enough.
+/// Writes `text` and a line break to standard output. A closed pipe is no error: its reader needs no more output.
 fn print_line(text: impl std::fmt::Display) -> Result<()> {
     match writeln!(std::io::stdout().lock(), "{text}") {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {

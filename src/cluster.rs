@@ -1,4 +1,4 @@
-//! The server: it keeps pipelines running that people have submitted, and answers for them over HTTP.
+//! The server: keeps submitted pipelines running, and serves an HTTP API for them.
 //!
 //! ```text
 //! highwater submit ─▶ api ─▶ log: Define, SetSpec ─▶ state ─▶ decide, as leader ─▶ log: Place
@@ -7,33 +7,36 @@
 //!                                                      │                 │
 //!                                                      └─ log: Ended ◀─ a process: `highwater run`
 //! ```
-//! Whatever lasts is in the cluster's log, a [`Journal`](crate::checkpoint::journal::Journal) in the checkpoint store:
+//! All durable state is in the cluster's log, a [`Journal`](crate::checkpoint::journal::Journal) in the checkpoint store:
 //!
 //! ```text
-//! <store>/_cluster/log/…                           what people want, and what was tried
+//! <store>/_cluster/log/…                           desired states and attempts
 //! <store>/_cluster/definitions/<pipeline>/<n>      version n of a definition
 //! <store>/<pipeline>/…                             the pipeline's checkpoints
 //! ```
-//! [`state`] folds the log into what is true now. [`decide`] compares that with the processes that run here, and says what to do next;
-//! it asks no clock and does nothing itself. [`supervisor`] does it. So a server that dies loses nothing: the next one reads the log and goes
-//! on.
+//! [`state`] folds the log into the current state. [`decide`] compares that with the processes that run here, and
+//! returns the next actions; it reads no clock and has no side effects. [`supervisor`] executes the actions. So a
+//! server that dies loses nothing: the next one reads the log and continues.
 //!
-//! Several servers in one store are a cluster. [`contacts`] has what one has heard of the others, and says who leads; [`placement`]
+//! Several servers in one store are a cluster. [`contacts`] does failure detection and leader election; [`placement`]
 //! chooses the nodes of an attempt. [`upgrade`] guards changes of a running pipeline.
 //!
-//! What a process knows of its run it tells the server through a [`door`], a socket of its own. [`live`] shows it, [`why`] explains it.
+//! A pipeline's process reports its statistics to the server through its [`admin_socket`]. [`live`] serves them, and
+//! [`why`] diagnoses stalls from them.
 //!
-//! Each attempt to run a pipeline has a number, which is in the log before a process starts. The process writes it into the pipeline's own
-//! log, which refuses an older attempt that starts late. So two processes never both commit, whatever the server believes.
+//! Each attempt to run a pipeline has a number, which is in the log before a process starts. The process writes it into
+//! the pipeline's own log, which refuses an older attempt that starts late. So two processes never both commit, even if
+//! the server's state is stale.
 
+pub mod admin_socket;
 pub mod api;
 pub mod audit;
+mod blockers;
 mod cause;
 pub mod child;
 mod connections;
 pub mod contacts;
 pub mod decide;
-pub mod door;
 mod ending;
 mod guard;
 mod http;
@@ -43,7 +46,6 @@ pub mod live;
 pub mod log;
 pub mod members;
 mod metrics;
-mod obstacles;
 mod output;
 mod page;
 mod peers;

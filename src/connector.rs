@@ -1,14 +1,14 @@
-//! Connectors: how tables are read from and written to outside systems.
+//! Connectors: how tables are read from and written to external systems.
 //!
 //! A [`Source`] or [`Sink`] is a table's definition, checked and immutable, the same in every process. What it opens is
 //! local to one worker: a [`Split`] is a part of a source that is read in order, a [`Shard`] is one worker's part of a sink.
 //!
 //! ```text
-//! Source ── splits(), later discover() on worker 0 ──▶ names, dealt to workers ── open() ──▶ Split ── poll() ──▶ batches
+//! Source ── splits(), later discover() on worker 0 ──▶ names, assigned to workers ── open() ──▶ Split ── poll() ──▶ batches
 //! Sink   ── open() on each worker ─▶ Shard ── write() … flush() ──▶ epoch written
 //! ```
-//! A [`Lookup`] is a third kind of table: it is queried by key while the pipeline runs, on threads of its own.
-//! No call may block the worker for longer than a few milliseconds, except `splits`, `open` and `finish`.
+//! A [`Lookup`] is a third kind of table: it is queried by key while the pipeline runs, on dedicated threads. No call
+//! may block the worker for longer than a few milliseconds, except `splits`, `open` and `finish`.
 
 pub mod bad;
 pub mod blackhole;
@@ -65,7 +65,7 @@ use std::time::Duration;
 
 /// A table that is read.
 pub trait Source: Send + Sync {
-    /// The columns that are read from the outside system, without computed ones.
+    /// The columns that are read from the external system, without computed ones.
     fn schema(&self) -> SchemaRef;
     /// True if the input ends by itself.
     fn bounded(&self) -> bool;
@@ -77,8 +77,8 @@ pub trait Source: Send + Sync {
     fn embedded(&self) -> bool {
         false
     }
-    /// A hash of the rows, if they stand in the definition itself. It is a part of the plan's identity: two tables with the
-    /// same columns and other rows differ by it.
+    /// A hash of the rows, if they are in the definition itself. It is a part of the plan's identity: two tables with
+    /// the same columns and other rows differ by it.
     fn digest(&self) -> Option<[u8; 32]> {
         None
     }
@@ -91,14 +91,14 @@ pub trait Source: Send + Sync {
     fn rewound_splits(&self, _rewind: crate::time::Rewind, _context: &Context) -> Result<Option<Vec<String>>> {
         Ok(None)
     }
-    /// As [`Source::splits`], and called instead of it, for a pipeline that will go on from checkpoints. The source may reserve
-    /// something for `owner` in the outside system, such as a replication slot. Called again if the run dies before its first
-    /// checkpoint.
+    /// As [`Source::splits`], and called instead of it, for a pipeline that will resume from checkpoints. The source
+    /// may reserve something for `owner` in the external system, such as a replication slot. Called again if the run
+    /// dies before its first checkpoint.
     fn reserve(&self, _owner: &Owner, context: &Context) -> Result<Vec<String>> {
         self.splits(context)
     }
-    /// Undoes [`Source::reserve`] when the pipeline's state is removed. `splits` are those of the last checkpoint, if there is
-    /// one. Returns what it has removed, in words.
+    /// Undoes [`Source::reserve`] when the pipeline's state is removed. `splits` are those of the last checkpoint, if
+    /// there is one. Returns a description of what was removed.
     fn release(&self, _owner: &Owner, _splits: &[SplitStart], _context: &Context) -> Result<Vec<String>> {
         Ok(Vec::new())
     }
@@ -114,8 +114,8 @@ pub trait Source: Send + Sync {
     fn discovery_interval(&self) -> Option<Duration> {
         None
     }
-    /// Lists the splits that were added since `known` were listed, named as by [`Source::splits`]. Called for worker 0 on a
-    /// thread of its own, so it may wait for an answer. The new splits are opened while the others are read.
+    /// Lists the splits that were added since `known` were listed, named as by [`Source::splits`]. Called for worker 0
+    /// on a dedicated thread, so it may block. The new splits are opened while the others are read.
     ///
     /// # Errors
     /// [`ErrorKind::Unavailable`](crate::error::ErrorKind::Unavailable) to be called again later; any other error ends the
@@ -123,22 +123,22 @@ pub trait Source: Send + Sync {
     fn discover(&self, _known: &[String], _context: &Context) -> Result<Vec<String>> {
         Ok(Vec::new())
     }
-    /// Checks after a restart that each split can be read on from its recorded position, and returns the splits to open.
-    /// Called on worker 0 before anything is opened.
+    /// Checks after a restart that each split can be resumed from its recorded position, and returns the splits to
+    /// open. Called on worker 0 before anything is opened.
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) if the next rows are gone, or if the split was replaced by
-    /// another of the same name: waiting does not help. The error says how much is missing. With `accept_gap`, reading
-    /// goes on after the gap instead.
+    /// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) if the next rows are gone, or if the split was replaced
+    /// by another of the same name: waiting does not help. The error says how much is missing. With `accept_gap`,
+    /// reading continues after the gap instead.
     fn resume(&self, splits: Vec<SplitStart>, _accept_gap: bool, _context: &Context) -> Result<Vec<SplitStart>> {
         Ok(splits)
     }
     /// Opens the splits that one worker reads, at the start or when new ones are found. Returns them in the order of
     /// `splits`.
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>>;
-    /// Reports the progress of `pipeline` to the outside system, for people and tools that look there: a consumer group's
-    /// offsets, for example. None if there is no such place, or if the table's options turn it off. The pipeline never reads
-    /// it back.
+    /// Reports the progress of `pipeline` to the external system, for monitoring tools: a consumer group's offsets, for
+    /// example. None if there is no such place, or if the table's options turn it off. The pipeline never reads it
+    /// back.
     fn follower(&self, _pipeline: &str) -> Option<Box<dyn Follower>> {
         None
     }
@@ -176,10 +176,10 @@ pub enum Phase {
     AfterSnapshot,
 }
 
-/// Tells the outside system that rows are safe. It must not wait. See [`Split::acknowledgement`].
+/// Confirms to the external system that rows are durable. It must not block. See [`Split::acknowledgement`].
 pub type Acknowledgement = Box<dyn FnOnce()>;
 
-/// Reports to the outside system how far committed checkpoints have read. See [`Source::follower`].
+/// Reports to the external system how far committed checkpoints have read. See [`Source::follower`].
 pub trait Follower: Send {
     /// Called after each commit of a checkpoint. `splits` are all splits that were ever read, each with the position of its
     /// next row. Runs on a thread that may wait for some seconds; the next call makes up for one that was missed.
@@ -205,8 +205,7 @@ pub enum Gives {
 }
 
 impl Gives {
-    /// True if only the newest row of each `key` (the PRIMARY KEY) counts, whatever the changelog says about the rows before
-    /// it.
+    /// True if only the newest row of each `key` (the PRIMARY KEY) is kept, regardless of the changelog's earlier rows.
     pub fn newest(self, key: &[usize]) -> bool {
         match self {
             Gives::Rows => false,
@@ -222,7 +221,7 @@ pub struct SplitStart {
     /// The name that [`Source::splits`] or [`Source::discover`] gave it, followed by its [cursor](SplitStart::cursor) if it
     /// has one.
     pub name: String,
-    /// The value of [`Split::position`] after the last row that was processed. None: start where the name says.
+    /// The value of [`Split::position`] after the last row that was processed. None: start at the position in the name.
     pub position: Option<u64>,
 }
 
@@ -232,7 +231,7 @@ impl SplitStart {
         SplitStart { name: name.into(), position: None }
     }
 
-    /// Stands between name and cursor: ASCII's unit separator.
+    /// Separates name and cursor: ASCII's unit separator.
     const SEPARATOR: &str = " \u{1f}";
 
     /// The name without the cursor, which is the same in every checkpoint.
@@ -251,20 +250,20 @@ impl SplitStart {
     }
 }
 
-/// A part of a source, read in order by one worker: a partition, or a piece of a file.
+/// A part of a source, read in order by one worker: a partition, or a range of a file.
 pub trait Split {
     /// Reads at most `rows_max` rows. Never waits for rows to arrive.
     ///
     /// # Errors
-    /// [`ErrorKind::Data`](crate::error::ErrorKind::Data) for a bad record, with its place (topic, partition and offset, or
-    /// file and line) and the reason; [`ErrorKind::Unavailable`](crate::error::ErrorKind::Unavailable) when the source is
-    /// gone for good.
+    /// [`ErrorKind::Data`](crate::error::ErrorKind::Data) for a bad record, with its place (topic, partition and
+    /// offset, or file and line) and the reason; [`ErrorKind::Unavailable`](crate::error::ErrorKind::Unavailable) when
+    /// the source is gone permanently.
     fn poll(&mut self, rows_max: usize) -> Result<Polled>;
     /// The position of the next row: an offset, a line. A split that is opened with it as [`SplitStart::position`] continues
     /// with that row.
     fn position(&self) -> u64;
-    /// The place of the next row in the outside system, where one number cannot hold it: a transaction and a row in it.
-    /// Checkpoints keep it beside the position; see [`SplitStart::cursor`].
+    /// The place of the next row in the external system, where one number cannot hold it: a transaction and a row in
+    /// it. Checkpoints keep it beside the position; see [`SplitStart::cursor`].
     fn cursor(&self) -> Option<String> {
         None
     }
@@ -305,12 +304,12 @@ pub trait Split {
     fn watermark(&self) -> Watermark {
         Watermark::NONE
     }
-    /// True if positions may have gaps, so that the next row may come later than [`Split::position`]: offsets of records that a
-    /// reader is not shown.
+    /// True if positions may have gaps, so that the next row may come later than [`Split::position`]: offsets of
+    /// records that are invisible to readers.
     fn skips(&self) -> bool {
         false
     }
-    /// The number of rows that wait to be read, if the outside system tells it.
+    /// The number of rows that wait to be read, if the external system reports it.
     fn lag_rows(&self) -> Option<u64> {
         None
     }
@@ -352,16 +351,17 @@ pub trait Sink: Send + Sync {
     fn staging(&self) -> Option<&dyn Staging> {
         None
     }
-    /// The places at which open transactions, of any writer, keep readers from seeing later rows: `topic "counts", partition 2,
-    /// offset 17`. Called only while somebody looks at the pipeline, on a thread that may wait for some seconds.
+    /// The places at which open transactions, of any writer, keep readers from seeing later rows:
+    /// `topic "counts", partition 2, offset 17`. Called only while the pipeline is being inspected, on a thread that
+    /// may wait for some seconds.
     fn open_transactions(&self, _context: &Context) -> Result<Vec<String>> {
         Ok(Vec::new())
     }
 }
 
-/// Writes a sink exactly once, in two phases. First rows are staged: they become final *records*, which the checkpoint of
-/// their epoch keeps. After its commit the records are published, with a marker in the outside system that says how far.
-/// After a restart the next publisher continues after the marker.
+/// Writes a sink exactly once, in two phases. First rows are staged: they become final *records*, which the checkpoint
+/// of their epoch keeps. After its commit the records are published, with a marker in the external system that records
+/// the progress. After a restart the next publisher continues after the marker.
 ///
 /// ```text
 /// rows ── Stager::stage ─▶ records ── checkpoint committed ─▶ Publisher::publish ─▶ outside, with a marker
@@ -369,15 +369,15 @@ pub trait Sink: Send + Sync {
 pub trait Staging: Send + Sync {
     /// The mechanism, for messages: `transactions`, `files that appear whole`.
     fn how(&self) -> &'static str;
-    /// True if the outside system keeps no marker. A new publisher then reports nothing as [published](Publisher::published),
-    /// and gets all records again whose publication no checkpoint has recorded. Repeating a record must be harmless, or
-    /// recognisable outside.
+    /// True if the external system keeps no marker. A new publisher then reports nothing as
+    /// [published](Publisher::published), and gets all records again whose publication no checkpoint has recorded.
+    /// Repeating a record must be harmless, or recognisable outside.
     fn repeats(&self) -> bool {
         false
     }
     /// The columns of the staged records. They hold everything that is written outside.
     fn records(&self) -> SchemaRef;
-    /// Opens the stager of worker `shard` of `shards`. It must refuse rows that the outside system would refuse.
+    /// Opens the stager of worker `shard` of `shards`. It must refuse rows that the external system would refuse.
     fn stager(&self, shard: usize, shards: usize, context: &Context) -> Result<Box<dyn Stager>>;
     /// Opens the publisher of one shard. It fences earlier publishers of that shard, which can publish no more, and undoes
     /// what they left unfinished. Called on a thread that may wait.
@@ -389,7 +389,7 @@ pub trait Staging: Send + Sync {
 pub struct ShardName {
     /// Name of the pipeline, `[A-Za-z0-9_-]{1,64}`.
     pub pipeline: String,
-    /// Tells the pipeline from an earlier one of the same name: 16 hex digits, made with its first checkpoint.
+    /// Distinguishes the pipeline from an earlier one of the same name: 16 hex digits, made with its first checkpoint.
     pub incarnation: String,
     /// Name of the table.
     pub table: String,
@@ -405,16 +405,16 @@ pub trait Stager: Send {
 
 /// Publishes the records of committed checkpoints, in their order, each once.
 pub trait Publisher: Send {
-    /// The last checkpoint whose records are all published, by the marker in the outside system; none before the first.
+    /// The last checkpoint whose records are all published, by the marker in the external system; none before the first.
     fn published(&self) -> Option<Epoch>;
     /// Publishes all records of checkpoint `epoch`, of which there may be none. `epoch` is later than
-    /// [`Publisher::published`] and than that of any call before. May wait for an answer, and may hold records back until
-    /// more have come.
+    /// [`Publisher::published`] and than that of any call before. May block, and may hold records back until more have
+    /// come.
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`](crate::error::ErrorKind::Unavailable) if it is unknown whether the records arrived, or
-    /// [`ErrorKind::Fenced`](crate::error::ErrorKind::Fenced) if someone else publishes. Then a new publisher is opened and
-    /// finds out. Any other error ends the run.
+    /// [`ErrorKind::Unavailable`](crate::error::ErrorKind::Unavailable) if it is unknown whether the records arrived,
+    /// or [`ErrorKind::Fenced`](crate::error::ErrorKind::Fenced) if another publisher has taken over. Then a new
+    /// publisher is opened and recovers the progress. Any other error ends the run.
     fn publish(&mut self, epoch: Epoch, records: &mut dyn Iterator<Item = Result<Batch>>) -> Result<()>;
     /// True while [`Publisher::publish`] holds records back, because their file is not complete.
     fn has_open_file(&self) -> bool {
@@ -424,8 +424,8 @@ pub trait Publisher: Send {
     fn finish(&mut self, _ended: bool) -> Result<()> {
         Ok(())
     }
-    /// The records for which [`Publisher::publish`] failed because the outside system will never accept them; none if it
-    /// does not tell which.
+    /// The records for which [`Publisher::publish`] failed because the external system will never accept them; none if
+    /// they cannot be identified.
     fn refused(&self) -> Option<RefusedRecords> {
         None
     }
@@ -434,7 +434,7 @@ pub trait Publisher: Send {
     fn leave_out(&mut self, _records: &RefusedRecords) {}
 }
 
-/// Records of a checkpoint that the outside system will never accept.
+/// Records of a checkpoint that the external system will never accept.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RefusedRecords {
     /// Epoch of the checkpoint.
@@ -478,7 +478,7 @@ pub trait Shard {
     /// Sends the rows that were written and returns true once all of them are acknowledged. Called until it returns true,
     /// and at the end of each epoch even if there were no rows. Never waits.
     fn flush(&mut self) -> Result<bool>;
-    /// The last error of the outside system, while the shard tries again to write what [`Shard::flush`] waits for.
+    /// The last error of the external system, while the shard retries the write that [`Shard::flush`] waits for.
     fn retried_error(&self) -> Option<String> {
         None
     }
@@ -492,10 +492,10 @@ pub trait Shard {
     }
 }
 
-/// A table that is queried by key while a pipeline runs. Its answers may change from one query to the next.
+/// A table that is queried by key while a pipeline runs. Its rows may change from one query to the next.
 ///
 /// ```text
-/// keys of a batch ── those that the cache does not know ─▶ Asker::ask, on threads that may wait ─▶ rows, and into the cache
+/// keys of a batch ── cache misses ─▶ Asker::ask, on threads that may wait ─▶ rows, and into the cache
 /// ```
 pub trait Lookup: Send + Sync {
     /// The columns of the table's rows.
@@ -524,19 +524,19 @@ pub struct Asking {
 
 /// Sends lookup requests, on a thread that may wait.
 pub trait Asker {
-    /// Fetches the rows of `keys`. Returns one batch for each key, in the order of `keys`; it is empty if the key has no
-    /// rows. Waits for the answer, and retries where that may help.
+    /// Fetches the rows of `keys`. Returns one batch for each key, in the order of `keys`; it is empty if the key has
+    /// no rows. Waits for the response, and retries where that may help.
     ///
     /// # Errors
     /// They end the run: [`ErrorKind::Unavailable`](crate::error::ErrorKind::Unavailable) if all retries fail,
-    /// [`ErrorKind::Data`](crate::error::ErrorKind::Data) if an answer cannot be read. Both name the key.
+    /// [`ErrorKind::Data`](crate::error::ErrorKind::Data) if a response cannot be read. Both name the key.
     fn ask(&mut self, keys: &Batch) -> Result<Vec<Batch>>;
 }
 
 /// The parts of a running process that connectors use.
 #[derive(Clone)]
 pub struct Context {
-    /// Address of the development broker that stands in for `embedded`, if the pipeline has one.
+    /// Address of the development broker that is used for `embedded`, if the pipeline has one.
     pub embedded_broker: Option<String>,
     /// The process's clock. Connectors must use no other.
     pub clock: Arc<dyn Clock>,
@@ -586,7 +586,7 @@ pub struct ConnectorSpec {
     pub reads: bool,
     /// True if its tables can be written.
     pub writes: bool,
-    /// True if its tables can be looked up in: see [`Lookup`].
+    /// True if its tables can be used for lookups: see [`Lookup`].
     pub answers: bool,
     /// The METADATA columns that its tables may declare.
     pub metadata: &'static [MetadataSpec],
@@ -675,7 +675,7 @@ impl ConnectorSpec {
 pub fn unknown_connector(options: &Options, name: &str, known: &[&str]) -> Error {
     let error = Error::invalid(format!("unknown connector '{name}'"));
     let error = match nearest(name, known.iter().copied()) {
-        _ if let Some(advice) = flink::instead_of_connector(name) => error.help(advice),
+        _ if let Some(hint) = flink::instead_of_connector(name) => error.help(hint),
         Some(near) => error.help(format!("did you mean '{near}'?")),
         None => error.help(format!("the connectors are {}", known.join(", "))),
     };
@@ -693,9 +693,9 @@ pub trait Connectors {
     fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>>;
     /// Checks the definition of a table that is written, and returns its sink.
     fn sink(&self, table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>>;
-    /// Checks the definition of a table that is looked up in, and returns its [`Lookup`]. `columns` are the columns of
-    /// `table.schema` that the pipeline needs, by index and in order. The columns of its [`Lookup::schema`], which must
-    /// include those of the key, are matched by name.
+    /// Checks the definition of a lookup table, and returns its [`Lookup`]. `columns` are the columns of `table.schema`
+    /// that the pipeline needs, by index and in order. The columns of its [`Lookup::schema`], which must include those
+    /// of the key, are matched by name.
     fn lookup(&self, table: &Table, _columns: &[usize]) -> Result<Arc<dyn Lookup>> {
         Err(table.options.wrong(&CONNECTOR, "nothing can be looked up there"))
     }
@@ -726,8 +726,7 @@ pub trait Connector: Send + Sync {
     fn source(&self, table: &Table, _columns: &[usize]) -> Result<Arc<dyn Source>> {
         Err(Error::internal(format!("connector of table \"{}\" says that it reads, but does not", table.name)))
     }
-    /// Checks the definition of a table that is looked up in, as [`Connectors::lookup`] does. Called only if the spec has
-    /// `answers`.
+    /// Checks the definition of a lookup table, as [`Connectors::lookup`] does. Called only if the spec has `answers`.
     fn lookup(&self, table: &Table, _columns: &[usize]) -> Result<Arc<dyn Lookup>> {
         Err(Error::internal(format!("connector of table \"{}\" says that it answers, but does not", table.name)))
     }

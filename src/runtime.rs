@@ -1,13 +1,13 @@
-//! The only room that names timely: workers, the passage of epochs, exchange, and the adapters that run operators on timely.
+//! The only module that uses timely: workers, epoch progress, exchange, and the adapters that run operators on timely.
 //!
 //! ```text
 //! metronome ─orders─▶ sources ─batches─▶ stateless ─▶ exchange by key ─▶ staged operators ─▶ sinks ─▶ probe
 //!                        └─ reports of each epoch ─▶ every worker's staged operators
 //! ```
-//! Every worker of every process builds the same dataflow. No queue has a bound of its own. The sources bound them all: they
-//! stop reading while too many bytes are in epochs that the probe has not passed. A run ends in one of three ways, which
-//! [`control::RunControl`] tells apart: its input ended, someone asked it to stop, or something failed. The first failure ends all
-//! workers of all processes.
+//! Every worker of every process builds the same dataflow. No queue has a bound of its own. The sources bound them all:
+//! they stop reading while too many bytes are in epochs that the probe has not passed. A run ends in one of three ways,
+//! which [`control::RunControl`] distinguishes: its input ended, a stop was requested, or something failed. The first
+//! failure ends all workers of all processes.
 
 mod acknowledgements;
 mod async_lookup;
@@ -103,12 +103,12 @@ pub struct Running {
     view_store: Arc<ViewStore>,
     clock: Arc<dyn Clock>,
     workers: WorkerGuards<()>,
-    others: Option<Others>,
+    others: Option<RemoteProcesses>,
     _watchdog: Option<Watchdog>,
 }
 
 /// The connections to the other processes of a run, and the thread that watches them.
-struct Others {
+struct RemoteProcesses {
     process: usize,
     peers: Peers,
     guard: Guard,
@@ -116,7 +116,7 @@ struct Others {
     watcher: JoinHandle<()>,
 }
 
-/// Starts `plan`. `embedded_broker` is the address that stands in for the broker called `embedded`.
+/// Starts `plan`. `embedded_broker` is the address of the broker called `embedded`.
 ///
 /// # Errors
 /// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) for a plan that cannot run. Later failures are returned by
@@ -127,9 +127,9 @@ pub fn start(plan: Plan, workers: Workers, embedded_broker: Option<String>, cloc
 
 /// The environment of a run: clock, checkpoint store, threads for background work.
 pub struct Environment {
-    /// The address that stands in for the broker called `embedded`.
+    /// The address of the broker called `embedded`.
     pub embedded_broker: Option<String>,
-    /// The clock of the whole run; nothing else asks for the time.
+    /// The clock of the whole run; there is no other source of time.
     pub clock: Arc<dyn Clock>,
     /// The checkpoint store to use instead of the one that the plan names.
     pub store: Option<Store>,
@@ -152,7 +152,7 @@ impl Environment {
     }
 
     /// Opens the checkpoint store of `plan`. A replay has none.
-    fn past(self, plan: &Plan) -> Result<Past> {
+    fn recovery(self, plan: &Plan) -> Result<Recovery> {
         let Environment { store, start_options, offload, maintenance, replay, .. } = self;
         let store = match (store, &plan.settings.checkpoint_store) {
             _ if replay.is_some() => None,
@@ -160,7 +160,7 @@ impl Environment {
             (None, Some(location)) => Some(Store::open(location, &plan.settings.name)?),
             (None, None) => None,
         };
-        Ok(Past {
+        Ok(Recovery {
             checkpoints: store.map(|store| CheckpointOptions { store, start_options, offload, maintenance }),
             replay,
         })
@@ -183,7 +183,7 @@ pub fn start_with(plan: Plan, workers: Workers, environment: Environment) -> Res
         }
     };
     let budget = Budget::of(&plan.settings, count, &environment.offload)?;
-    let past = environment.past(&plan)?;
+    let recovery = environment.recovery(&plan)?;
     let metrics = Arc::new(Metrics::new(&plan, first, count, Arc::clone(&clock)));
     let watch = |limit| Watchdog::start(limit, count.max(1), Arc::clone(&control), Arc::clone(&metrics));
     let watchdog = plan.settings.memory_limit.map(watch).transpose()?;
@@ -199,7 +199,7 @@ pub fn start_with(plan: Plan, workers: Workers, environment: Environment) -> Res
         Workers::Mesh(mesh) => {
             let (process, processes, threads) = mesh.place();
             let (builders, guard, peers) = mesh.into_parts()?;
-            let others = Others::watch(process, peers, guard, &control, &metrics)?;
+            let others = RemoteProcesses::watch(process, peers, guard, &control, &metrics)?;
             (builders, process * threads..(process + 1) * threads, processes * threads, Some(others))
         }
     };
@@ -214,7 +214,7 @@ pub fn start_with(plan: Plan, workers: Workers, environment: Environment) -> Res
         metrics: metrics_of_all,
         budget,
         view_store: shared_view_store,
-        past,
+        recovery,
     };
     let work = move |worker: &mut timely::worker::Worker| {
         let step = |worker: &mut timely::worker::Worker| {
@@ -229,7 +229,7 @@ pub fn start_with(plan: Plan, workers: Workers, environment: Environment) -> Res
 
 /// Earlier data that a run builds on: checkpoints or recorded epochs.
 #[derive(Clone)]
-struct Past {
+struct Recovery {
     /// The checkpoint store, to restore from and to add to.
     checkpoints: Option<CheckpointOptions>,
     /// Recorded epochs to replay.
@@ -246,7 +246,7 @@ struct ProcessContext {
     metrics: Arc<Metrics>,
     budget: Arc<Budget>,
     view_store: Arc<ViewStore>,
-    past: Past,
+    recovery: Recovery,
 }
 
 /// Runs one worker to its end. `step` gives each of its operators one turn.
@@ -259,7 +259,7 @@ fn work(worker: &mut timely::worker::Worker, shared: &ProcessContext, step: &imp
         metrics,
         budget,
         view_store,
-        past: Past { checkpoints: kept, replay },
+        recovery: Recovery { checkpoints: kept, replay },
     } = shared;
     let last_read = LastRead::default();
     let local = Local {
@@ -281,7 +281,7 @@ fn work(worker: &mut timely::worker::Worker, shared: &ProcessContext, step: &imp
         last_read: Arc::clone(&last_read),
         ended: Rc::default(),
     };
-    // a panic is a bug; the other workers must hear of it instead of waiting for this one
+    // a panic is a bug; the other workers must be notified instead of waiting for this one
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| worker::run(worker, local, kept.clone(), step))) {
         let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
         let text = text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
@@ -294,7 +294,7 @@ fn work(worker: &mut timely::worker::Worker, shared: &ProcessContext, step: &imp
         if let Some(suspect) = suspect {
             control.set_suspect(suspect);
         }
-        // timely goes on stepping dataflows that are left until they end by themselves, which these would not
+        // timely continues stepping dataflows that are left until they end by themselves, which these would not
         if catch_unwind(AssertUnwindSafe(|| worker::drop_all(worker))).is_err() {
             tracing::debug!("a dataflow that had panicked could not be dropped");
         }
@@ -304,7 +304,7 @@ fn work(worker: &mut timely::worker::Worker, shared: &ProcessContext, step: &imp
     }
 }
 
-impl Others {
+impl RemoteProcesses {
     /// Starts the thread that passes on failures and stop requests in both directions, and sends this process's counters to the
     /// others.
     fn watch(
@@ -319,7 +319,7 @@ impl Others {
             (Arc::clone(&watching), Arc::clone(control), Arc::clone(metrics), peers.clone());
         let watch = move || {
             watched_peers.unpark_on_change(std::thread::current());
-            let mut asked = false;
+            let mut stop_sent = false;
             while on.load(Ordering::Acquire) {
                 watched_peers.share(metrics.share());
                 if let Some(failure) = watched_peers.failure() {
@@ -329,8 +329,8 @@ impl Others {
                 }
                 if watched_peers.stop_requested() {
                     control.stop();
-                } else if control.stopping() && !asked {
-                    asked = true;
+                } else if control.stopping() && !stop_sent {
+                    stop_sent = true;
                     watched_peers.request_stop();
                 }
                 std::thread::park_timeout(CHECK_INTERVAL);
@@ -339,7 +339,7 @@ impl Others {
         let watcher = std::thread::Builder::new().name("peers".into()).spawn(watch);
         let watcher = watcher
             .map_err(|error| Error::unavailable("no thread is left to watch the other processes").caused_by(error))?;
-        Ok(Others { process, peers, guard, watching, watcher })
+        Ok(RemoteProcesses { process, peers, guard, watching, watcher })
     }
 }
 
@@ -358,7 +358,7 @@ impl Running {
         Arc::clone(&self.metrics)
     }
 
-    /// A handle by which another thread can stop it.
+    /// A handle by which another thread can stop the run.
     pub fn control(&self) -> Arc<RunControl> {
         Arc::clone(&self.control)
     }
@@ -379,8 +379,8 @@ impl Running {
         self.abandoned() || self.workers.guards().iter().all(JoinHandle::is_finished)
     }
 
-    /// True if the workers are not waited for: beyond the memory limit one may allocate on until the kernel kills the process, and the
-    /// error has to be out before. Where there are other processes, those report it.
+    /// True if the workers are not waited for: beyond the memory limit one may keep allocating until the kernel kills
+    /// the process, and the error has to be reported first. Where there are other processes, those report it.
     fn abandoned(&self) -> bool {
         self.control.out_of_memory() && self.others.is_none()
     }

@@ -36,7 +36,7 @@ pub struct Configs {
     pub public: Arc<ServerConfig>,
     /// Accepts only clients with a certificate of the authority.
     pub mutual: Arc<ServerConfig>,
-    /// Shows this machine's certificate to servers.
+    /// Presents this machine's certificate to servers.
     pub client: Arc<ClientConfig>,
     certificate: CertificateDer<'static>,
 }
@@ -70,7 +70,7 @@ impl Tls {
     pub fn expect_host(&self, host: &str) -> Result<()> {
         match is_valid_for(&self.configs().certificate, host) {
             true => Ok(()),
-            false => Err(unusable(&self.folder.join(CERTIFICATE_FILE), format!("it is not valid for '{host}'"))),
+            false => Err(file_error(&self.folder.join(CERTIFICATE_FILE), format!("it is not valid for '{host}'"))),
         }
     }
 }
@@ -79,18 +79,18 @@ impl Configs {
     fn read([ca_file, certificate_file, key_file]: &[PathBuf; 3]) -> Result<Configs> {
         let mut roots = RootCertStore::empty();
         for authority in certificates(ca_file)? {
-            roots.add(authority).map_err(|error| unusable(ca_file, error))?;
+            roots.add(authority).map_err(|error| file_error(ca_file, error))?;
         }
         let (roots, chain) = (Arc::new(roots), certificates(certificate_file)?);
         let key = PrivateKeyDer::from_pem_slice(&pem(key_file)?)
-            .map_err(|_| unusable(key_file, "it has no private key in PEM, or one with a password"))?;
+            .map_err(|_| file_error(key_file, "it has no private key in PEM, or one with a password"))?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
-        let lenient = verifier.clone().allow_unauthenticated().build().map_err(|error| unusable(ca_file, error))?;
-        let strict = verifier.build().map_err(|error| unusable(ca_file, error))?;
+        let lenient = verifier.clone().allow_unauthenticated().build().map_err(|error| file_error(ca_file, error))?;
+        let strict = verifier.build().map_err(|error| file_error(ca_file, error))?;
         // otherwise an expired or foreign certificate would show only in the logs of other machines
         strict.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map_err(|error| {
-            unusable(certificate_file, format!("machines that trust {CA_FILE} would refuse it: {error}"))
+            file_error(certificate_file, format!("machines that trust {CA_FILE} would refuse it: {error}"))
         })?;
         let server = |verifier: Arc<dyn ClientCertVerifier>| {
             let builder =
@@ -103,7 +103,7 @@ impl Configs {
             builder.with_root_certificates(roots).with_client_auth_cert(chain.clone(), key.clone_key()).map(Arc::new)
         };
         let mismatch =
-            |error: rustls::Error| unusable(key_file, format!("it does not fit {CERTIFICATE_FILE}: {error}"));
+            |error: rustls::Error| file_error(key_file, format!("it does not fit {CERTIFICATE_FILE}: {error}"));
         Ok(Configs {
             public: server(lenient).map_err(mismatch)?,
             mutual: server(strict).map_err(mismatch)?,
@@ -114,18 +114,18 @@ impl Configs {
 }
 
 fn pem(file: &Path) -> Result<Vec<u8>> {
-    let bytes = std::fs::read(file).map_err(|error| unusable(file, error))?;
+    let bytes = std::fs::read(file).map_err(|error| file_error(file, error))?;
     Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
 }
 
 /// The certificates in a PEM file: at least one.
 pub fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem(file)?).collect();
-    found.ok().filter(|found| !found.is_empty()).ok_or_else(|| unusable(file, "it has no certificate in PEM"))
+    found.ok().filter(|found| !found.is_empty()).ok_or_else(|| file_error(file, "it has no certificate in PEM"))
 }
 
-fn unusable(file: &Path, why: impl ToString) -> Error {
-    Error::invalid(why.to_string()).within(file.display().to_string())
+fn file_error(file: &Path, reason: impl ToString) -> Error {
+    Error::invalid(reason.to_string()).within(file.display().to_string())
 }
 
 /// The name to expect in the certificate of `host`, which is a DNS name or an IP address as in a URL.

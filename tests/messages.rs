@@ -581,7 +581,7 @@ fn a_registry_is_asked_until_it_gives_a_schema_with_all_its_references() {
         _ => (404, None, String::new()),
     });
     let start = Instant::now();
-    let found = highwater::connector::kafka::look::registered(&web.address, 7).unwrap();
+    let found = highwater::connector::kafka::sample::registered(&web.address, 7).unwrap();
     assert!(start.elapsed() >= Duration::from_secs(1));
     assert_eq!((found.text.as_str(), found.references.len()), ("\"Kind\"", 1));
     assert_eq!(found.references[0], ("Kind".to_owned(), "\"int\"".to_owned()));

@@ -18,7 +18,7 @@ mod upgrades;
 mod why;
 
 use highwater::broker::{Broker, Config};
-use highwater::runtime::spawn::{began, descendants};
+use highwater::runtime::spawn::{descendants, start_ticks};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -133,7 +133,7 @@ impl Machine {
         let processes = descendants(server.id());
         kill(Pid::from_raw(server.id() as i32), signal).unwrap();
         server.wait().unwrap();
-        wait_for("end", || processes.iter().all(|process| began(*process).is_none()).then_some(()));
+        wait_for("end", || processes.iter().all(|process| start_ticks(*process).is_none()).then_some(()));
     }
 
     /// Runs a command to its end: exit code, standard output and standard error.

@@ -13,8 +13,8 @@ const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 const FROM_DEFAULT: i8 = 5;
 const UNKNOWN_TYPE: i8 = 0;
-/// Answer for "allowed operations" if the client has not asked for them.
-const NOT_ASKED: i32 = i32::MIN;
+/// Value of "authorized operations" if the client has not requested them.
+const NOT_REQUESTED: i32 = i32::MIN;
 
 impl Server {
     pub fn on_api_versions(&self, request: &Request, out: &mut Writer) {
@@ -23,7 +23,7 @@ impl Server {
 
     pub fn on_metadata(&self, request: &Request, input: &mut Reader, out: &mut Writer) -> WireResult<()> {
         let version = request.version;
-        let asked = input.list_or_null(|input| {
+        let requested = input.list_or_null(|input| {
             if version >= 10 {
                 input.uuid()?; // topic id: zero, because clients ask by name before version 12
             }
@@ -33,7 +33,7 @@ impl Server {
         })?;
         let may_create = version < 4 || input.bool()?;
         // Version 0 has no null: there an empty list asks for all topics.
-        let names = match asked.filter(|names| version > 0 || !names.is_empty()) {
+        let names = match requested.filter(|names| version > 0 || !names.is_empty()) {
             None => self.topics.names(),
             Some(names) => names,
         };
@@ -90,12 +90,12 @@ impl Server {
                 out.tags();
             });
             if version >= 8 {
-                out.i32(NOT_ASKED);
+                out.i32(NOT_REQUESTED);
             }
             out.tags();
         });
         if version >= 8 {
-            out.i32(NOT_ASKED);
+            out.i32(NOT_REQUESTED);
         }
         out.tags();
         Ok(())
@@ -141,12 +141,12 @@ impl Server {
         }
         let mut coordinator = self.coordinator();
         out.list(&topics, |out, (name, partitions)| {
-            let answer = match only_check {
+            let result = match only_check {
                 true => coordinator.check_new_topic(&self.topics, name, *partitions),
                 false => coordinator.create_topic(&self.topics, name, *partitions),
             };
             out.text(name);
-            out.i16(code(&answer));
+            out.i16(code(&result));
             if request.version >= 1 {
                 out.text_or_null(None);
             }
@@ -161,9 +161,9 @@ impl Server {
         }
         let mut coordinator = self.coordinator();
         out.list(&names, |out, name| {
-            let answer = coordinator.delete_topic(&self.topics, name);
+            let result = coordinator.delete_topic(&self.topics, name);
             out.text(name);
-            out.i16(code(&answer));
+            out.i16(code(&result));
         });
         Ok(())
     }
@@ -179,12 +179,12 @@ impl Server {
         out.i32(0);
         let mut coordinator = self.coordinator();
         out.list(&topics, |out, (name, partitions)| {
-            let answer = match only_check {
+            let result = match only_check {
                 true => coordinator.check_new_partitions(&self.topics, name, *partitions).map(|_| ()),
                 false => coordinator.create_partitions(&self.topics, name, *partitions),
             };
             out.text(name);
-            out.i16(code(&answer));
+            out.i16(code(&result));
             out.text_or_null(None);
         });
         Ok(())
@@ -192,19 +192,19 @@ impl Server {
 
     pub fn on_describe_configs(&self, request: &Request, input: &mut Reader, out: &mut Writer) -> WireResult<()> {
         let version = request.version;
-        let asked = input.list(|input| {
+        let requested = input.list(|input| {
             let (kind, name) = (input.i8()?, input.text()?);
             Ok((kind, name, input.list_or_null(Reader::text)?))
         })?;
         out.i32(0);
-        out.list(&asked, |out, (kind, name, keys)| {
+        out.list(&requested, |out, (kind, name, keys)| {
             let settings = self.settings_of(*kind, name);
             out.i16(code(&settings));
             out.text_or_null(None);
             out.i8(*kind);
             out.text(name);
             let mut settings = settings.unwrap_or_default();
-            settings.retain(|(key, _)| keys.as_ref().is_none_or(|keys| keys.iter().any(|asked| asked == key)));
+            settings.retain(|(key, _)| keys.as_ref().is_none_or(|keys| keys.iter().any(|requested| requested == key)));
             out.list(&settings, |out, (key, value)| {
                 out.text(key);
                 out.text(value);

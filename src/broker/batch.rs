@@ -89,14 +89,14 @@ const SNAPPY_MAGIC: &[u8] = b"\x82SNAPPY\0";
 const SNAPPY_HEAD_BYTES: usize = 16;
 
 /// Size limit of a batch's records after decompression.
-const UNPACKED_BYTES_MAX: u64 = 1 << 30;
+const DECOMPRESSED_BYTES_MAX: u64 = 1 << 30;
 
-/// Finds the first record of a placed `batch` that is not older than `timestamp`; returns its offset and timestamp. None if there is no
-/// such record, or if the records cannot be read.
+/// Finds the first record of a stored `batch` that is not older than `timestamp`; returns its offset and timestamp.
+/// None if there is no such record, or if the records cannot be read.
 pub fn first_from(batch: &[u8], timestamp: i64) -> Option<(i64, i64)> {
     let base_offset = i64::from_be_bytes(field(batch, 0));
     let base_timestamp = i64::from_be_bytes(field(batch, 27));
-    let mut records = BufReader::new(unpacked(batch)?.take(UNPACKED_BYTES_MAX));
+    let mut records = BufReader::new(decompress(batch)?.take(DECOMPRESSED_BYTES_MAX));
     for _ in 0..i32::from_be_bytes(field(batch, 57)) {
         let length = u64::try_from(varint(&mut records)?).ok()?;
         // the attributes, an unused byte, come before the timestamp
@@ -113,7 +113,7 @@ pub fn first_from(batch: &[u8], timestamp: i64) -> Option<(i64, i64)> {
 }
 
 /// Decompresses the records of `batch`.
-fn unpacked(batch: &[u8]) -> Option<Box<dyn Read + '_>> {
+fn decompress(batch: &[u8]) -> Option<Box<dyn Read + '_>> {
     let records = &batch[HEADER_BYTES..];
     Some(match i16::from_be_bytes(field(batch, 21)) & COMPRESSION {
         0 => Box::new(records),
@@ -128,7 +128,7 @@ fn unpacked(batch: &[u8]) -> Option<Box<dyn Read + '_>> {
 fn without_snappy(records: &[u8]) -> Option<Vec<u8>> {
     let block = |bytes: &[u8]| {
         let length = snap::raw::decompress_len(bytes).ok()?;
-        if length as u64 > UNPACKED_BYTES_MAX {
+        if length as u64 > DECOMPRESSED_BYTES_MAX {
             return None;
         }
         snap::raw::Decoder::new().decompress_vec(bytes).ok()
@@ -160,11 +160,11 @@ fn varint(bytes: &mut impl Read) -> Option<i64> {
 }
 
 /// Copies `batch` and sets its base offset.
-pub fn placed_at(batch: &[u8], base_offset: i64) -> Box<[u8]> {
-    let mut placed: Box<[u8]> = batch.into();
-    placed[..8].copy_from_slice(&base_offset.to_be_bytes());
-    placed[12..16].fill(0);
-    placed
+pub fn with_base_offset(batch: &[u8], base_offset: i64) -> Box<[u8]> {
+    let mut stored: Box<[u8]> = batch.into();
+    stored[..8].copy_from_slice(&base_offset.to_be_bytes());
+    stored[12..16].fill(0);
+    stored
 }
 
 /// True if a control batch marks an abort. A log remembers only these markers.
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_marker_is_a_batch_that_says_how_it_ended() {
+    fn marker_batch_records_commit_or_abort() {
         for commit in [false, true] {
             let bytes = marker(7, 3, commit, 1_000);
             let (header, batch, rest) = split_first(&bytes).expect("a whole batch");
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_or_changed_batch_is_refused() {
+    fn truncated_or_corrupt_batch_is_rejected() {
         let whole = marker(7, 3, true, 1_000);
         for length in 0..whole.len() {
             assert!(split_first(&whole[..length]).is_err(), "cut at {length}");

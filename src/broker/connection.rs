@@ -13,22 +13,22 @@ const REQUEST_BYTES_MIN: usize = 8;
 const BUFFER_BYTES: usize = 2 << 20;
 
 impl Server {
-    /// Answers requests until the peer closes the connection or sends something malformed, or the broker stops.
+    /// Handles requests until the peer closes the connection or sends something malformed, or the broker stops.
     pub fn serve(&self, mut stream: &TcpStream) {
         let host = stream.peer_addr().map_or_else(|_| String::new(), |peer| peer.ip().to_string());
-        // Nagle's algorithm would delay the end of an answer.
+        // Nagle's algorithm would delay the end of a response.
         let _ = stream.set_nodelay(true);
         let mut frame = Vec::new();
         while let Ok(true) = self.read_frame(stream, &mut frame) {
-            let answered = self.answer(&frame, &host);
+            let handled = self.handle_request(&frame, &host);
             if frame.capacity() > BUFFER_BYTES {
                 frame = Vec::new();
             }
-            let written = match answered {
+            let written = match handled {
                 Ok(Some(response)) => stream.write_all(&response),
                 Ok(None) => Ok(()),
-                Err(Disconnect(why)) => {
-                    tracing::debug!("connection from {host} closed: {why}");
+                Err(Disconnect(reason)) => {
+                    tracing::debug!("connection from {host} closed: {reason}");
                     return;
                 }
             };
@@ -53,8 +53,8 @@ impl Server {
         Ok(frame.len() == length && !self.is_stopping())
     }
 
-    /// Answers a request with a frame; none if the peer wants no answer.
-    pub(crate) fn answer(&self, frame: &[u8], client_host: &str) -> WireResult<Option<Vec<u8>>> {
+    /// Handles a request and returns the response frame; none if the client expects no response.
+    pub(crate) fn handle_request(&self, frame: &[u8], client_host: &str) -> WireResult<Option<Vec<u8>>> {
         let input = &mut Reader::new(frame);
         let (key, version, correlation) = (input.i16()?, input.i16()?, input.i32()?);
         let client_id = input.text_or_null()?.unwrap_or_default();

@@ -2,7 +2,7 @@
 //!
 //! It has one lock. A thread that needs a log's lock as well takes that second, so there is no deadlock.
 
-use super::fact::{BrokerState, Committed, Fact, TopicPartition};
+use super::entry::{BrokerState, Committed, JournalEntry, TopicPartition};
 use super::group::Group;
 use super::journal::Journal;
 use super::protocol::{ApiResult, ErrorCode};
@@ -37,28 +37,28 @@ impl Coordinator {
         &self.state
     }
 
-    /// Writes `fact` to the journal and then applies it.
-    pub fn record(&mut self, fact: Fact) -> ApiResult<()> {
+    /// Writes `entry` to the journal and then applies it.
+    pub fn record(&mut self, entry: JournalEntry) -> ApiResult<()> {
         let Some(journal) = &mut self.journal else {
-            self.state.apply(fact);
+            self.state.apply(entry);
             return Ok(());
         };
-        let written = journal.append(&fact);
+        let written = journal.append(&entry);
         if written.is_ok() {
-            self.state.apply(fact);
+            self.state.apply(entry);
         }
-        // The fact is stored, even if the summary cannot be written.
-        let shortened = if written.is_ok() { journal.compact(&self.state) } else { Ok(()) };
-        if let Err(error) = written.as_ref().and(shortened.as_ref()) {
+        // The entry is durable even if compaction fails.
+        let compacted = if written.is_ok() { journal.compact(&self.state) } else { Ok(()) };
+        if let Err(error) = written.as_ref().and(compacted.as_ref()) {
             tracing::warn!("cannot write the ledger: {error}");
         }
         written.map_err(|_| ErrorCode::StorageError)
     }
 
-    /// Chooses the random number of this broker, if it has none: see [`Fact::Instance`].
+    /// Chooses the random number of this broker, if it has none: see [`JournalEntry::Instance`].
     pub fn ensure_instance(&mut self) -> ApiResult<()> {
         match self.state.instance {
-            0 => self.record(Fact::Instance { number: StdRng::from_os_rng().random_range(1..=i64::MAX) }),
+            0 => self.record(JournalEntry::Instance { number: StdRng::from_os_rng().random_range(1..=i64::MAX) }),
             _ => Ok(()),
         }
     }
@@ -73,7 +73,7 @@ impl Coordinator {
     pub fn create_topic(&mut self, topics: &Topics, name: &str, partitions: i32) -> ApiResult<()> {
         self.check_new_topic(topics, name, partitions)?;
         let id = self.state.next_topic_id;
-        self.record(Fact::Topic { name: name.to_owned(), id, partitions })?;
+        self.record(JournalEntry::Topic { name: name.to_owned(), id, partitions })?;
         self.open_topic(topics, name, id, partitions)
     }
 
@@ -89,7 +89,7 @@ impl Coordinator {
 
     pub fn create_partitions(&mut self, topics: &Topics, name: &str, partitions: i32) -> ApiResult<()> {
         let id = self.check_new_partitions(topics, name, partitions)?;
-        self.record(Fact::Topic { name: name.to_owned(), id, partitions })?;
+        self.record(JournalEntry::Topic { name: name.to_owned(), id, partitions })?;
         self.open_topic(topics, name, id, partitions)
     }
 
@@ -111,7 +111,7 @@ impl Coordinator {
         if !self.state.topics.contains_key(name) {
             return Err(ErrorCode::UnknownTopicOrPartition);
         }
-        self.record(Fact::TopicDeleted { name: name.to_owned() })?;
+        self.record(JournalEntry::TopicDeleted { name: name.to_owned() })?;
         topics.remove(name);
         Ok(())
     }

@@ -1,9 +1,9 @@
-//! A consumer group: its members, and the rebalance in which they share out the partitions.
+//! A consumer group: its members, and the rebalance in which partitions are assigned to them.
 //!
 //! ```text
 //!   Joining ──all members joined, or the time is up──▶ Syncing ──the leader's assignment──▶ Stable
 //!      ▲                                                  │                                   │
-//!      └──────────────── a member comes, goes or falls silent ◀───────────────────────────────┘
+//!      └──────────────── a member joins, leaves or times out ◀────────────────────────────────┘
 //! ```
 //!
 //! The generation is increased each time that `Joining` ends; requests of a member with another generation are refused. A group is a plain
@@ -123,7 +123,7 @@ impl Group {
         true
     }
 
-    /// Records a sign of life from a member. An error if the member is unknown or names another generation.
+    /// Records a heartbeat from a member. An error if the member is unknown or names another generation.
     pub fn heartbeat(&mut self, id: &str, generation: i32, now: Instant) -> ApiResult<()> {
         let member = self.members.get_mut(id).ok_or(ErrorCode::UnknownMemberId)?;
         member.last_heartbeat = now;
@@ -145,7 +145,7 @@ impl Group {
 
     pub fn leave(&mut self, id: &str, now: Instant) -> ApiResult<()> {
         self.members.remove(id).ok_or(ErrorCode::UnknownMemberId)?;
-        self.on_gone(now);
+        self.on_member_removed(now);
         Ok(())
     }
 
@@ -157,13 +157,13 @@ impl Group {
         self.members
             .retain(|_, member| (is_joining && member.has_joined) || now - member.last_heartbeat <= member.session);
         if self.members.len() < before {
-            self.on_gone(now);
+            self.on_member_removed(now);
             return true;
         }
         self.try_complete_join(now)
     }
 
-    fn on_gone(&mut self, now: Instant) {
+    fn on_member_removed(&mut self, now: Instant) {
         if self.phase != Phase::Joining && !self.members.is_empty() {
             self.start_rebalance(now);
         }
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_member_makes_the_first_join_again() {
+    fn second_member_triggers_a_rebalance() {
         let now = Instant::now();
         let mut group = Group::new("consumer".into(), now);
         group.join("a", member(&["range", "sticky"], now), now).expect("joins");
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_members_are_removed_and_late_ones_are_not_waited_for() {
+    fn members_are_removed_after_session_or_rebalance_timeout() {
         let now = Instant::now();
         let mut group = Group::new("consumer".into(), now);
         group.join("a", member(&["range"], now), now).expect("joins");

@@ -1,14 +1,14 @@
-//! The journal: the file of facts. A fact is written before it takes effect; the file is read when the broker starts.
+//! The journal: the write-ahead log of the broker's metadata. It is replayed when the broker starts.
 //!
 //! ```text
-//!   "hwbroker1"  then for each fact: its length (u32), its CRC-32C (u32), its bytes   (big endian)
+//!   "hwbroker1"  then for each entry: its length (u32), its CRC-32C (u32), its bytes   (big endian)
 //! ```
 //!
-//! A write that was cut short by a kill is cut off when the file is opened. A fact that is whole but invalid is damage, or of a newer
-//! version, and is refused: cutting it off would lose all later facts. When the file has become much longer than a summary of the state, it
-//! is replaced by that summary. So it grows with the state and not with time.
+//! A torn write is truncated when the file is opened. An entry that is complete but invalid is corrupt or of a newer
+//! version, and is an error: truncating it would lose all later entries. When the file has become much longer than a
+//! snapshot of the state, it is replaced by that snapshot. So it grows with the state and not with time.
 
-use super::fact::{BrokerState, Fact};
+use super::entry::{BrokerState, JournalEntry};
 use super::sync_dir;
 use super::wire::{Disconnect, WireResult};
 use crate::error::{Error, Result};
@@ -20,7 +20,7 @@ const MAGIC: &[u8] = b"hwbroker1";
 const FILE: &str = "ledger";
 /// Files below this size are not replaced.
 const REPLACE_BYTES_MIN: u64 = 1 << 20;
-/// Growth since the last summary, as a factor, at which a file is replaced.
+/// Growth since the last compaction, as a factor, at which a file is replaced.
 const REPLACE_GROWTH: u64 = 4;
 
 pub struct Journal {
@@ -32,7 +32,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Opens the journal in `dir`, or creates it, and returns the state that its facts add up to.
+    /// Opens or creates the journal in `dir`, and returns the replayed state.
     pub fn open(dir: &Path, fsync: bool) -> Result<(Journal, BrokerState)> {
         let path = dir.join(FILE);
         let place = format!("file {:?}", path.display());
@@ -41,15 +41,15 @@ impl Journal {
             replace(&path, &BrokerState::default()).map_err(failed)?;
         }
         let stored = fs::read(&path).map_err(failed)?;
-        let Some(facts) = stored.strip_prefix(MAGIC) else {
+        let Some(entries) = stored.strip_prefix(MAGIC) else {
             return Err(Error::data("this is not a development broker's ledger").within(place));
         };
         let mut state = BrokerState::default();
-        let mut rest = facts;
-        while let Some((fact, after)) = split_first(rest) {
-            state.apply(fact.map_err(|Disconnect(why)| {
+        let mut rest = entries;
+        while let Some((entry, after)) = split_first(rest) {
+            state.apply(entry.map_err(|Disconnect(reason)| {
                 let at = stored.len() - rest.len();
-                Error::data(format!("the fact at byte {at} cannot be read: {why}"))
+                Error::data(format!("the fact at byte {at} cannot be read: {reason}"))
                     .help("start the development broker with another directory, or remove this one")
                     .within(place.clone())
             })?);
@@ -64,19 +64,19 @@ impl Journal {
         Ok((Journal { path, file, bytes, summary_bytes: bytes, fsync }, state))
     }
 
-    pub fn append(&mut self, fact: &Fact) -> io::Result<()> {
-        let entry = entry(fact);
+    pub fn append(&mut self, entry: &JournalEntry) -> io::Result<()> {
+        let frame = frame(entry);
         let written =
-            self.file.write_all(&entry).and_then(|()| if self.fsync { self.file.sync_data() } else { Ok(()) });
+            self.file.write_all(&frame).and_then(|()| if self.fsync { self.file.sync_data() } else { Ok(()) });
         match written {
-            Ok(()) => self.bytes += entry.len() as u64,
-            // A part of the fact may be in the file: cut it off, so that the next fact follows the last whole one.
+            Ok(()) => self.bytes += frame.len() as u64,
+            // A part of the entry may be in the file: cut it off, so that the next entry follows the last whole one.
             Err(_) => self.file.set_len(self.bytes)?,
         }
         written
     }
 
-    /// Replaces the file by a summary of `state` if it has become much longer than that.
+    /// Replaces the file by a snapshot of `state` if it has become much longer than that.
     pub fn compact(&mut self, state: &BrokerState) -> io::Result<()> {
         if self.bytes < REPLACE_BYTES_MIN.max(REPLACE_GROWTH * self.summary_bytes) {
             return Ok(());
@@ -87,11 +87,11 @@ impl Journal {
     }
 }
 
-/// Writes a summary of `state` beside `path` and renames it, so that a kill leaves either the old file or the new one, whole.
+/// Writes a snapshot of `state` beside `path` and renames it, so that a kill leaves either the old file or the new one, whole.
 fn replace(path: &Path, state: &BrokerState) -> io::Result<(File, u64)> {
     let fresh = path.with_extension("new");
     let mut bytes = MAGIC.to_vec();
-    state.facts().iter().for_each(|fact| bytes.extend(entry(fact)));
+    state.entries().iter().for_each(|entry| bytes.extend(frame(entry)));
     fs::write(&fresh, &bytes)?;
     let file = File::options().append(true).open(&fresh)?;
     file.sync_all()?;
@@ -100,18 +100,18 @@ fn replace(path: &Path, state: &BrokerState) -> io::Result<(File, u64)> {
     Ok((file, bytes.len() as u64))
 }
 
-fn entry(fact: &Fact) -> Vec<u8> {
-    let bytes = fact.to_bytes();
+fn frame(entry: &JournalEntry) -> Vec<u8> {
+    let bytes = entry.to_bytes();
     [&(bytes.len() as u32).to_be_bytes()[..], &crc32c::crc32c(&bytes).to_be_bytes(), &bytes].concat()
 }
 
-/// Splits off the first fact; none if it is incomplete or its checksum differs.
-fn split_first(bytes: &[u8]) -> Option<(WireResult<Fact>, &[u8])> {
+/// Splits off the first entry; none if it is incomplete or its checksum differs.
+fn split_first(bytes: &[u8]) -> Option<(WireResult<JournalEntry>, &[u8])> {
     let (length, rest) = bytes.split_first_chunk()?;
     let (checksum, rest) = rest.split_first_chunk()?;
-    let (fact, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-    let is_whole = !fact.is_empty() && crc32c::crc32c(fact) == u32::from_be_bytes(*checksum);
-    is_whole.then(|| (Fact::from_bytes(fact), rest))
+    let (entry, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+    let is_intact = !entry.is_empty() && crc32c::crc32c(entry) == u32::from_be_bytes(*checksum);
+    is_intact.then(|| (JournalEntry::from_bytes(entry), rest))
 }
 
 #[cfg(test)]
@@ -119,11 +119,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_whole_fact_that_cannot_be_is_refused_and_not_cut_off() {
+    fn invalid_complete_entry_is_an_error_and_not_truncated() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join(FILE);
         for partitions in [-1, i32::MAX] {
-            let stored = [MAGIC, &entry(&Fact::Topic { name: "t".into(), id: 1, partitions })].concat();
+            let stored = [MAGIC, &frame(&JournalEntry::Topic { name: "t".into(), id: 1, partitions })].concat();
             fs::write(&path, &stored).expect("writable");
             let error = Journal::open(dir.path(), false).err().expect("it is refused").to_string();
             assert!(error.contains("the fact at byte 9 cannot be read: no topic has so many partitions"), "{error}");
@@ -132,10 +132,10 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_tail_is_cut_at_any_byte_and_the_file_stays_short() {
+    fn torn_tail_is_truncated_and_the_file_is_compacted() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join(FILE);
-        let topic = |id| Fact::Topic { name: format!("t{id}"), id, partitions: 1 };
+        let topic = |id| JournalEntry::Topic { name: format!("t{id}"), id, partitions: 1 };
         let (mut journal, _) = Journal::open(dir.path(), false).expect("a new ledger");
         journal.append(&topic(1)).expect("written");
         let whole = fs::read(&path).expect("readable").len();

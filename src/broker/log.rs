@@ -5,9 +5,10 @@
 //!           │ every reader    │ read_uncommitted only     │ the next batch goes here
 //! ```
 //!
-//! `start` moves when memory is short. The last stable offset is the first offset of the oldest open transaction, or `end`. Beside the
-//! batches a log keeps the last sequence numbers of each producer, so that a batch sent twice is stored once; the open transactions; and
-//! the aborted ones, which readers must be told of. All of it is rebuilt from the batches when the broker starts.
+//! `start` moves when memory is short. The last stable offset is the first offset of the oldest open transaction, or
+//! `end`. Beside the batches a log keeps the last sequence numbers of each producer, so that a batch sent twice is
+//! stored once; the open transactions; and the aborted ones, which fetch responses must list. All of it is rebuilt from
+//! the batches when the broker starts.
 
 use super::batch::{self, Header};
 use super::protocol::{ApiResult, ErrorCode};
@@ -18,7 +19,7 @@ use std::path::PathBuf;
 
 /// Number of batches remembered for each producer. Kafka's producers have at most five requests in flight, so these batches may be sent
 /// again.
-const BATCHES_REMEMBERED: usize = 5;
+const RECENT_BATCHES_MAX: usize = 5;
 
 struct Batch {
     base: i64,
@@ -168,7 +169,7 @@ impl Log {
         self.open.keys().copied()
     }
 
-    /// Empties the log for good. Returns the weight that was freed.
+    /// Empties the log permanently. Returns the weight that was freed.
     pub fn close(&mut self) -> usize {
         let weight = self.weight;
         *self = Log { closed: true, ..Log::default() };
@@ -180,23 +181,23 @@ impl Log {
             return Err(ErrorCode::UnknownTopicOrPartition);
         }
         let base = self.end;
-        let placed = batch::placed_at(batch, base);
+        let stored = batch::with_base_offset(batch, base);
         if let Some(files) = &mut self.files
-            && let Err(error) = files.append(base, &placed, roll_bytes)
+            && let Err(error) = files.append(base, &stored, roll_bytes)
         {
             tracing::warn!("cannot store records: {error}");
             return Err(ErrorCode::StorageError);
         }
-        self.remember(header, placed);
+        self.push_batch(header, stored);
         Ok(base)
     }
 
     fn restore(&mut self, header: &Header, batch: &[u8]) {
-        self.remember(header, batch.into());
+        self.push_batch(header, batch.into());
     }
 
     /// Adds a batch at the end, and updates the state of its producer and transaction.
-    fn remember(&mut self, header: &Header, batch: Box<[u8]>) {
+    fn push_batch(&mut self, header: &Header, batch: Box<[u8]>) {
         let base = self.end;
         self.end += header.offsets;
         if header.producer_id >= 0 {
@@ -225,18 +226,18 @@ impl Log {
         if header.is_control() {
             return;
         }
-        if producer.recent.len() == BATCHES_REMEMBERED {
+        if producer.recent.len() == RECENT_BATCHES_MAX {
             producer.recent.pop_front();
         }
         let (first_sequence, last_sequence) = (header.base_sequence, header.last_sequence());
         producer.recent.push_back(Sent { first_sequence, last_sequence, base });
     }
 
-    /// Number of bytes that a reader at `from` could get now, up to offset `limit`. Counting stops at `enough`.
-    pub fn available(&self, from: i64, limit: i64, enough: usize) -> usize {
+    /// Number of bytes that a reader at `from` could get now, up to offset `limit`. Counting stops at `bytes_min`.
+    pub fn available(&self, from: i64, limit: i64, bytes_min: usize) -> usize {
         let mut bytes = 0;
         for batch in self.batches.range(self.index_of(from)..) {
-            if batch.base >= limit || bytes >= enough {
+            if batch.base >= limit || bytes >= bytes_min {
                 break;
             }
             bytes += batch.bytes.len();
@@ -266,8 +267,9 @@ impl Log {
     /// The aborted transactions that overlap `[from, until)`, as producer id and first offset. A reader of `read_committed` drops the
     /// producer's records from that offset to its next marker.
     pub fn aborted_in(&self, from: i64, until: i64) -> Vec<(i64, i64)> {
-        let touching = self.aborted.range(from..).map(|(_, aborted)| aborted).filter(|aborted| aborted.first < until);
-        touching.map(|aborted| (aborted.producer_id, aborted.first)).collect()
+        let overlapping =
+            self.aborted.range(from..).map(|(_, aborted)| aborted).filter(|aborted| aborted.first < until);
+        overlapping.map(|aborted| (aborted.producer_id, aborted.first)).collect()
     }
 
     /// Finds the first record that is not older than `timestamp`; returns its offset and timestamp.
@@ -290,7 +292,7 @@ impl Log {
             self.aborted = self.aborted.split_off(&start);
             self.producers.retain(|_, producer| producer.seen_until > start);
             if let Some(files) = &mut self.files {
-                files.forget_before(start);
+                files.delete_before(start);
             }
         }
         before - self.weight
@@ -319,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_sent_twice_is_stored_once_and_a_gap_is_refused() {
+    fn duplicate_batch_is_stored_once_and_a_gap_is_rejected() {
         let mut log = Log::default();
         assert_eq!(append(&mut log, &batch(1, 0, 0, false)), Ok(0));
         assert_eq!(append(&mut log, &batch(1, 0, 1, false)), Ok(1));
@@ -331,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_holds_back_readers_until_its_marker_and_nothing_comes_after() {
+    fn open_transaction_blocks_readers_until_its_marker() {
         let mut log = Log::default();
         assert_eq!(append(&mut log, &batch(1, 0, 0, true)), Err(ErrorCode::InvalidTransactionState));
         log.admit(1, 0);
@@ -345,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_trimmed_can_no_longer_be_read_and_the_end_stays() {
+    fn trimming_drops_old_batches_and_keeps_the_end_offset() {
         let mut log = Log::default();
         for sequence in 0..10 {
             append(&mut log, &batch(1, 0, sequence, false)).expect("in order");

@@ -1,6 +1,6 @@
 //! Requests of consumer group members, and requests that list, describe or delete groups.
 
-use super::fact::Fact;
+use super::entry::JournalEntry;
 use super::group::{Group, Member, Phase, Protocol};
 use super::protocol::{ApiResult, ErrorCode, Request, code};
 use super::server::Server;
@@ -38,7 +38,7 @@ impl Server {
             last_heartbeat: Instant::now(),
             has_joined: true,
         };
-        let answer = if group.is_empty() {
+        let result = if group.is_empty() {
             Err(ErrorCode::InvalidGroupId)
         } else if !(SESSION_MS_MIN..=SESSION_MS_MAX).contains(&session_ms) {
             Err(ErrorCode::InvalidSessionTimeout)
@@ -48,10 +48,10 @@ impl Server {
         if request.version >= 2 {
             out.i32(0);
         }
-        out.i16(code(&answer));
+        out.i16(code(&result));
         let empty_response =
             || Joined { generation: -1, protocol: String::new(), leader: String::new(), id, members: vec![] };
-        let joined = answer.unwrap_or_else(|_| empty_response());
+        let joined = result.unwrap_or_else(|_| empty_response());
         out.i32(joined.generation);
         out.text(&joined.protocol);
         out.text(&joined.leader);
@@ -80,7 +80,7 @@ impl Server {
             coordinator.groups.retain(|_, group| !group.members.is_empty());
             return Ok(Err(refused));
         }
-        self.announce_coordinator();
+        self.notify_coordinator();
         loop {
             let Some(group) = coordinator.groups.get_mut(group_id) else { return Ok(Err(ErrorCode::UnknownMemberId)) };
             if !group.members.contains_key(&id) {
@@ -112,12 +112,12 @@ impl Server {
     pub fn on_sync_group(&self, request: &Request, input: &mut Reader, out: &mut Writer) -> WireResult<()> {
         let (group, generation, id) = (input.text()?, input.i32()?, input.text()?);
         let assignments = input.list(|input| Ok((input.text()?, input.bytes()?.to_vec())))?;
-        let answer = self.sync(&group, generation, &id, assignments)?;
+        let result = self.sync(&group, generation, &id, assignments)?;
         if request.version >= 1 {
             out.i32(0);
         }
-        out.i16(code(&answer));
-        out.bytes(&answer.unwrap_or_default());
+        out.i16(code(&result));
+        out.bytes(&result.unwrap_or_default());
         Ok(())
     }
 
@@ -134,7 +134,7 @@ impl Server {
             && group.heartbeat(id, generation, Instant::now()).is_ok()
         {
             group.assign(id, assignments);
-            self.announce_coordinator();
+            self.notify_coordinator();
         }
         loop {
             let now = Instant::now();
@@ -154,17 +154,17 @@ impl Server {
     pub fn on_heartbeat(&self, request: &Request, input: &mut Reader, out: &mut Writer) -> WireResult<()> {
         let (group, generation, id) = (input.text()?, input.i32()?, input.text()?);
         let mut coordinator = self.coordinator();
-        let answer = match coordinator.groups.get_mut(&group) {
+        let result = match coordinator.groups.get_mut(&group) {
             None => Err(ErrorCode::UnknownMemberId),
             Some(group) => match group.heartbeat(&id, generation, Instant::now()) {
                 Ok(()) if group.phase == Phase::Joining => Err(ErrorCode::RebalanceInProgress),
-                answer => answer,
+                result => result,
             },
         };
         if request.version >= 1 {
             out.i32(0);
         }
-        out.i16(code(&answer));
+        out.i16(code(&result));
         Ok(())
     }
 
@@ -172,14 +172,14 @@ impl Server {
         let (group, id) = (input.text()?, input.text()?);
         let mut coordinator = self.coordinator();
         let found = coordinator.groups.get_mut(&group).ok_or(ErrorCode::UnknownMemberId);
-        let answer = found.and_then(|group| group.leave(&id, Instant::now()));
+        let result = found.and_then(|group| group.leave(&id, Instant::now()));
         coordinator.groups.retain(|_, group| !group.members.is_empty());
         drop(coordinator);
-        self.announce_coordinator();
+        self.notify_coordinator();
         if request.version >= 1 {
             out.i32(0);
         }
-        out.i16(code(&answer));
+        out.i16(code(&result));
         Ok(())
     }
 
@@ -201,12 +201,12 @@ impl Server {
     }
 
     pub fn on_describe_groups(&self, request: &Request, input: &mut Reader, out: &mut Writer) -> WireResult<()> {
-        let asked = input.list(Reader::text)?;
+        let requested = input.list(Reader::text)?;
         let coordinator = self.coordinator();
         if request.version >= 1 {
             out.i32(0);
         }
-        out.list(&asked, |out, id| {
+        out.list(&requested, |out, id| {
             let group = coordinator.groups.get(id);
             out.i16(0);
             out.text(id);
@@ -231,19 +231,19 @@ impl Server {
     }
 
     pub fn on_delete_groups(&self, _: &Request, input: &mut Reader, out: &mut Writer) -> WireResult<()> {
-        let asked = input.list(Reader::text)?;
+        let requested = input.list(Reader::text)?;
         let mut coordinator = self.coordinator();
         out.i32(0);
-        out.list(asked, |out, group| {
-            let answer = if coordinator.groups.contains_key(&group) {
+        out.list(requested, |out, group| {
+            let result = if coordinator.groups.contains_key(&group) {
                 Err(ErrorCode::NonEmptyGroup)
             } else if !coordinator.state().offsets.contains_key(&group) {
                 Err(ErrorCode::GroupIdNotFound)
             } else {
-                coordinator.record(Fact::GroupDeleted { group: group.clone() })
+                coordinator.record(JournalEntry::GroupDeleted { group: group.clone() })
             };
             out.text(&group);
-            out.i16(code(&answer));
+            out.i16(code(&result));
         });
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Requests that commit and fetch the offsets of consumer groups.
 
 use super::coordinator::Coordinator;
-use super::fact::{Committed, Fact, TopicPartition};
+use super::entry::{Committed, JournalEntry, TopicPartition};
 use super::protocol::{ApiResult, ErrorCode, Request, code};
 use super::server::Server;
 use super::wire::{Reader, WireResult, Writer};
@@ -28,39 +28,40 @@ pub fn read_offsets(input: &mut Reader, has_leader_epoch: bool) -> WireResult<Of
 }
 
 impl Offsets {
-    /// Writes the error codes in `answers`, which are in the order of the offsets.
-    pub fn write_answers(&self, out: &mut Writer, answers: &[ApiResult<()>]) {
-        let mut answers = answers.iter();
+    /// Writes the error codes in `results`, which are in the order of the offsets.
+    pub fn write_error_codes(&self, out: &mut Writer, results: &[ApiResult<()>]) {
+        let mut results = results.iter();
         out.list(&self.0, |out, (topic, offsets)| {
             out.text(topic);
             out.list(offsets, |out, (place, _)| {
                 out.i32(place.partition);
-                out.i16(answers.next().map_or(0, code));
+                out.i16(results.next().map_or(0, code));
             });
         });
     }
 }
 
 impl Coordinator {
-    /// Stores the valid offsets as one fact, and returns an answer for each offset. If `checked` is an error, it is the answer for all.
+    /// Stores the valid offsets as one journal entry, and returns a result for each offset. If `checked` is an error,
+    /// it is the result for all.
     pub fn take_offsets(
         &mut self,
         offsets: &Offsets,
         checked: ApiResult<()>,
-        fact: impl FnOnce(Vec<(TopicPartition, Committed)>) -> Fact,
+        entry: impl FnOnce(Vec<(TopicPartition, Committed)>) -> JournalEntry,
     ) -> Vec<ApiResult<()>> {
         let all = || offsets.0.iter().flat_map(|(_, offsets)| offsets);
         let check = |(place, committed): &(TopicPartition, Committed)| {
             checked.and_then(|()| self.check_offset(place, committed))
         };
-        let answers: Vec<_> = all().map(check).collect();
+        let results: Vec<_> = all().map(check).collect();
         let accepted: Vec<_> =
-            all().zip(&answers).filter(|(_, answer)| answer.is_ok()).map(|(offset, _)| offset.clone()).collect();
+            all().zip(&results).filter(|(_, result)| result.is_ok()).map(|(offset, _)| offset.clone()).collect();
         if accepted.is_empty() {
-            return answers;
+            return results;
         }
-        let noted = self.record(fact(accepted));
-        answers.into_iter().map(|answer| answer.and(noted)).collect()
+        let recorded = self.record(entry(accepted));
+        results.into_iter().map(|result| result.and(recorded)).collect()
     }
 }
 
@@ -78,26 +79,26 @@ impl Server {
             None if generation < 0 => Ok(()),
             None => Err(ErrorCode::UnknownMemberId),
         };
-        let answers = coordinator.take_offsets(&offsets, checked, |offsets| Fact::Offsets { group, offsets });
+        let results = coordinator.take_offsets(&offsets, checked, |offsets| JournalEntry::Offsets { group, offsets });
         if request.version >= 3 {
             out.i32(0);
         }
-        offsets.write_answers(out, &answers);
+        offsets.write_error_codes(out, &results);
         Ok(())
     }
 
     pub fn on_offset_fetch(&self, request: &Request, input: &mut Reader, out: &mut Writer) -> WireResult<()> {
         let group = input.text()?;
-        let asked = input.list_or_null(|input| {
-            let asked = (input.text()?, input.list(Reader::i32)?);
+        let requested = input.list_or_null(|input| {
+            let requested = (input.text()?, input.list(Reader::i32)?);
             input.tags()?;
-            Ok(asked)
+            Ok(requested)
         })?;
         let require_stable = request.version >= 7 && input.bool()?;
         input.tags()?;
         let coordinator = self.coordinator();
         let committed = coordinator.state().offsets.get(&group);
-        let asked = asked.unwrap_or_else(|| {
+        let requested = requested.unwrap_or_else(|| {
             let mut all: BTreeMap<String, Vec<i32>> = BTreeMap::new();
             for place in committed.into_iter().flat_map(BTreeMap::keys) {
                 all.entry(place.topic.clone()).or_default().push(place.partition);
@@ -107,7 +108,7 @@ impl Server {
         if request.version >= 3 {
             out.i32(0);
         }
-        out.list(&asked, |out, (topic, partitions)| {
+        out.list(&requested, |out, (topic, partitions)| {
             out.text(topic);
             out.list(partitions, |out, partition| {
                 let place = TopicPartition { topic: topic.clone(), partition: *partition };

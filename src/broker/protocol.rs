@@ -1,4 +1,4 @@
-//! The requests of Kafka's protocol that the broker answers, and the error codes that it answers with.
+//! The supported requests of Kafka's protocol, and the error codes of responses.
 
 use std::ops::RangeInclusive;
 
@@ -33,7 +33,7 @@ pub enum Api {
     DeleteGroups = 42,
 }
 
-/// The requests that the broker answers, with their versions.
+/// The supported requests, with their versions.
 ///
 /// Versions end where Kafka's flexible encoding begins, with two exceptions. Only OffsetFetch 7 can ask to wait for open transactions. Only
 /// Metadata 10 tells a topic from a deleted one of the same name. The group requests end before static members (`group.instance.id`), which
@@ -80,7 +80,7 @@ impl Api {
     }
 }
 
-/// Error codes of the broker's answers, with Kafka's numbers.
+/// Error codes of the broker's responses, with Kafka's numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(i16)]
 pub enum ErrorCode {
@@ -120,8 +120,8 @@ pub enum ErrorCode {
 pub type ApiResult<T> = Result<T, ErrorCode>;
 
 /// The error code in a response: 0 for success.
-pub fn code<T>(answer: &ApiResult<T>) -> i16 {
-    answer.as_ref().err().map_or(0, |code| *code as i16)
+pub fn code<T>(result: &ApiResult<T>) -> i16 {
+    result.as_ref().err().map_or(0, |code| *code as i16)
 }
 
 /// Header of a request, and its sender.

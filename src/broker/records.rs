@@ -16,14 +16,14 @@ const READ_COMMITTED: i8 = 1;
 const EARLIEST: i64 = -2;
 
 /// A partition that a Fetch asks for.
-struct Wanted {
+struct FetchPartition {
     partition: i32,
     from: i64,
     bytes_max: usize,
 }
 
 impl Server {
-    /// Stores batches. Returns false if the producer wants no answer.
+    /// Stores batches. Returns false if the producer expects no response.
     pub fn on_produce(&self, request: &Request, input: &mut Reader, out: &mut Writer) -> WireResult<bool> {
         input.text_or_null()?; // transactional id: logs check the producer id instead
         let acks = input.i16()?;
@@ -95,14 +95,14 @@ impl Server {
                 if version >= 5 {
                     input.i64()?; // log start offset, sent by replicas only
                 }
-                Ok(Wanted { partition, from, bytes_max: input.i32()?.max(0) as usize })
+                Ok(FetchPartition { partition, from, bytes_max: input.i32()?.max(0) as usize })
             })?;
             Ok((topic, wanted))
         })?;
 
         let bytes_min = bytes_min.max(0) as usize;
         let deadline = Instant::now() + Duration::from_millis(wait_ms.clamp(0, FETCH_WAIT_MS_MAX) as u64);
-        self.topics.arrivals.wait_until(deadline, || {
+        self.topics.notifier.wait_until(deadline, || {
             let mut bytes = 0;
             let all = topics.iter().flat_map(|(topic, wanted)| wanted.iter().map(move |wanted| (topic, wanted)));
             for (topic, wanted) in all {
@@ -125,8 +125,8 @@ impl Server {
             out.text(topic);
             out.list(wanted, |out, wanted| {
                 // The first batch is returned even if it is larger than allowed: otherwise the reader could never get past it.
-                let allowance = if left > 0 || is_empty { Some(left.min(wanted.bytes_max)) } else { None };
-                let given = self.give(version, topic, wanted, committed_only, allowance, out);
+                let bytes_limit = if left > 0 || is_empty { Some(left.min(wanted.bytes_max)) } else { None };
+                let given = self.write_partition(version, topic, wanted, committed_only, bytes_limit, out);
                 left = left.saturating_sub(given);
                 is_empty &= given == 0;
             });
@@ -134,21 +134,27 @@ impl Server {
         Ok(())
     }
 
-    fn available(&self, topic: &str, wanted: &Wanted, committed_only: bool, enough: usize) -> ApiResult<usize> {
+    fn available(
+        &self,
+        topic: &str,
+        wanted: &FetchPartition,
+        committed_only: bool,
+        bytes_min: usize,
+    ) -> ApiResult<usize> {
         let log = self.topics.partition(topic, wanted.partition)?;
         let log = unpoisoned(log.lock());
         check_offset(&log, wanted.from)?;
-        Ok(log.available(wanted.from, limit(&log, committed_only), enough))
+        Ok(log.available(wanted.from, limit(&log, committed_only), bytes_min))
     }
 
-    /// Writes one partition of a Fetch response, and returns the size of its records. If `allowance` is none, the response is full.
-    fn give(
+    /// Writes one partition of a Fetch response, and returns the size of its records. If `bytes_limit` is none, the response is full.
+    fn write_partition(
         &self,
         version: i16,
         topic: &str,
-        wanted: &Wanted,
+        wanted: &FetchPartition,
         committed_only: bool,
-        allowance: Option<usize>,
+        bytes_limit: Option<usize>,
         out: &mut Writer,
     ) -> usize {
         out.i32(wanted.partition);
@@ -163,7 +169,7 @@ impl Server {
         if version >= 5 {
             out.i64(start);
         }
-        let slice = match (readable, allowance) {
+        let slice = match (readable, bytes_limit) {
             (Ok(log), Some(bytes)) => Some((log, log.read(wanted.from, limit(log, committed_only), bytes))),
             _ => None,
         };
@@ -191,21 +197,21 @@ impl Server {
         let committed_only = request.version >= 2 && input.i8()? == READ_COMMITTED;
         let topics = input.list(|input| {
             let topic = input.text()?;
-            let asked = input.list(|input| {
+            let requested = input.list(|input| {
                 let partition = input.i32()?;
                 if request.version >= 4 {
                     input.i32()?; // leader epoch
                 }
                 Ok((partition, input.i64()?))
             })?;
-            Ok((topic, asked))
+            Ok((topic, requested))
         })?;
         if request.version >= 2 {
             out.i32(0);
         }
-        out.list(&topics, |out, (topic, asked)| {
+        out.list(&topics, |out, (topic, requested)| {
             out.text(topic);
-            out.list(asked, |out, (partition, timestamp)| {
+            out.list(requested, |out, (partition, timestamp)| {
                 let found = self.find_offset(topic, *partition, *timestamp, committed_only);
                 out.i32(*partition);
                 out.i16(code(&found));

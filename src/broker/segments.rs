@@ -1,7 +1,7 @@
 //! The files of one partition, with its batches one after another.
 //!
-//! A directory holds files named by their first offset. Only the newest is written. A file is deleted when the log has dropped all of its
-//! batches. The newest always stays, even empty, because its name says where the log ends.
+//! A directory holds files named by their first offset. Only the newest is written. A file is deleted when the log has
+//! dropped all of its batches. The newest always stays, even empty, because its name records the log's end offset.
 //!
 //! A write that was cut short by a kill leaves a torn batch at the end of the newest file. It was never acknowledged, and opening cuts it
 //! off. Anything else that is not a batch with the expected offset is damage, and is refused.
@@ -93,7 +93,7 @@ impl Segments {
     }
 
     /// Deletes the files whose batches all lie before `start`.
-    pub fn forget_before(&mut self, start: i64) {
+    pub fn delete_before(&mut self, start: i64) {
         while self.bases.get(1).is_some_and(|next| *next <= start) {
             let base = self.bases.pop_front().expect("there are two");
             let path = path(&self.dir, base);

@@ -43,7 +43,7 @@ impl Server {
         };
         let dir_lock = lock(dir)?;
         let storage = Storage { dir: dir.join(PARTITIONS_DIR), fsync: config.fsync };
-        fs::create_dir_all(&storage.dir).map_err(|error| unusable(dir, error))?;
+        fs::create_dir_all(&storage.dir).map_err(|error| storage_error(dir, error))?;
         let (journal, state) = Journal::open(dir, config.fsync)?;
         let topics = Topics::new(Some(storage), config.memory_limit);
         let partitions: usize = state.topics.values().map(|(_, partitions)| *partitions as usize).sum();
@@ -54,10 +54,10 @@ impl Server {
         for (name, (id, partitions)) in &state.topics {
             topics.extend(name, *id, *partitions as usize)?;
         }
-        topics.remove_strays()?;
+        topics.remove_orphans()?;
         let mut coordinator = Coordinator::new(state, Some(journal));
-        let unusable = |code| Error::unavailable(format!("cannot write the ledger: {code:?}"));
-        coordinator.ensure_instance().map_err(unusable)?;
+        let storage_error = |code| Error::unavailable(format!("cannot write the ledger: {code:?}"));
+        coordinator.ensure_instance().map_err(storage_error)?;
         transactions::resume(&mut coordinator, &topics)
             .map_err(|code| Error::unavailable(format!("cannot end the transactions of the last run: {code:?}")))?;
         Ok(Server::new(config, address, topics, coordinator, Some(dir_lock)))
@@ -87,7 +87,7 @@ impl Server {
     }
 
     /// Wakes the requests that wait for a change of the coordinator.
-    pub fn announce_coordinator(&self) {
+    pub fn notify_coordinator(&self) {
         self.coordinator_changed.notify_all();
     }
 
@@ -114,9 +114,9 @@ impl Server {
         self.stopping.store(true, Ordering::SeqCst);
         // Under the lock, so that no thread can miss this between its check of `stopping` and its wait.
         let coordinator = self.coordinator();
-        self.announce_coordinator();
+        self.notify_coordinator();
         drop(coordinator);
-        self.topics.arrivals.announce();
+        self.topics.notifier.notify();
     }
 
     /// Handles timeouts until the broker stops. To stop it, the thread must also be unparked.
@@ -131,7 +131,7 @@ impl Server {
             transactions::abort_overdue(&mut coordinator, &self.topics, now);
             drop(coordinator);
             if has_changed {
-                self.announce_coordinator();
+                self.notify_coordinator();
             }
         }
     }
@@ -141,10 +141,10 @@ impl Server {
 fn lock(dir: &Path) -> Result<File> {
     let file = fs::create_dir_all(dir)
         .and_then(|()| File::create(dir.join(LOCK_FILE)))
-        .map_err(|error| unusable(dir, error))?;
+        .map_err(|error| storage_error(dir, error))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::Error(error)) => Err(unusable(dir, error)),
+        Err(TryLockError::Error(error)) => Err(storage_error(dir, error)),
         Err(TryLockError::WouldBlock) => {
             Err(Error::invalid(format!("another development broker uses the directory {:?}", dir.display()))
                 .help("stop it first, or start this one with another directory"))
@@ -152,6 +152,6 @@ fn lock(dir: &Path) -> Result<File> {
     }
 }
 
-fn unusable(dir: &Path, error: std::io::Error) -> Error {
+fn storage_error(dir: &Path, error: std::io::Error) -> Error {
     Error::unavailable(format!("cannot use the directory {:?}: {error}", dir.display())).caused_by(error)
 }

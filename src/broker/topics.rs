@@ -55,7 +55,7 @@ pub struct Topics {
     /// Held by the thread that trims logs.
     trimming: Mutex<()>,
     has_trimmed: AtomicBool,
-    pub arrivals: Arrivals,
+    pub notifier: Notifier,
 }
 
 impl Topics {
@@ -68,7 +68,7 @@ impl Topics {
             partition_count: AtomicUsize::new(0),
             trimming: Mutex::default(),
             has_trimmed: AtomicBool::new(false),
-            arrivals: Arrivals::default(),
+            notifier: Notifier::default(),
         }
     }
 
@@ -88,7 +88,7 @@ impl Topics {
         }
         by_name.insert(name.to_owned(), Arc::new(Topic { id, partitions: logs }));
         drop(by_name);
-        self.make_room();
+        self.enforce_memory_limit();
         Ok(())
     }
 
@@ -103,11 +103,11 @@ impl Topics {
                 remove_dir(storage.partition_dir(topic.id, index));
             }
         }
-        self.arrivals.announce();
+        self.notifier.notify();
     }
 
     /// Removes directories of deleted topics, which a kill may have left behind.
-    pub fn remove_strays(&self) -> Result<()> {
+    pub fn remove_orphans(&self) -> Result<()> {
         let Some(storage) = &self.storage else { return Ok(()) };
         let mut known = HashSet::new();
         for topic in unpoisoned(self.by_name.read()).values() {
@@ -115,13 +115,13 @@ impl Topics {
         }
         let entries =
             fs::read_dir(&storage.dir).map_err(|error| Error::unavailable(format!("cannot read: {error}")))?;
-        // Only names that the broker itself makes: a person has chosen the directory, and it may have other files.
+        // Only names that the broker itself makes: a user has chosen the directory, and it may have other files.
         let is_numbers = |name: &str| name.split('-').all(|part| part.parse::<u64>().is_ok());
-        let is_ours = |path: &PathBuf| path.file_name().and_then(|name| name.to_str()).is_some_and(is_numbers);
+        let is_partition_dir = |path: &PathBuf| path.file_name().and_then(|name| name.to_str()).is_some_and(is_numbers);
         entries
             .flatten()
             .map(|entry| entry.path())
-            .filter(|path| is_ours(path) && !known.contains(path))
+            .filter(|path| is_partition_dir(path) && !known.contains(path))
             .for_each(remove_dir);
         Ok(())
     }
@@ -183,16 +183,16 @@ impl Topics {
 
     /// Wakes waiting readers, and trims the logs if they exceed the memory limit.
     pub fn settle(&self) {
-        self.arrivals.announce();
-        self.make_room();
+        self.notifier.notify();
+        self.enforce_memory_limit();
     }
 
-    fn make_room(&self) {
+    fn enforce_memory_limit(&self) {
         let is_over = || self.memory_used.load(Ordering::Relaxed) > self.memory_limit;
         if !is_over() {
             return;
         }
-        let _alone = unpoisoned(self.trimming.lock());
+        let _guard = unpoisoned(self.trimming.lock());
         if !is_over() {
             return;
         }
@@ -242,34 +242,34 @@ pub fn is_valid_name(name: &str) -> bool {
 
 /// Wakes readers when something has changed. It costs nothing if no reader waits.
 #[derive(Default)]
-pub struct Arrivals {
-    announced: Mutex<u64>,
+pub struct Notifier {
+    notified: Mutex<u64>,
     changed: Condvar,
     waiting: AtomicUsize,
 }
 
-impl Arrivals {
-    pub fn announce(&self) {
+impl Notifier {
+    pub fn notify(&self) {
         if self.waiting.load(Ordering::SeqCst) > 0 {
-            *unpoisoned(self.announced.lock()) += 1;
+            *unpoisoned(self.notified.lock()) += 1;
             self.changed.notify_all();
         }
     }
 
-    /// Waits until `is_ready` returns true, but not beyond `deadline`. It is called now and after each announcement.
+    /// Waits until `is_ready` returns true, but not beyond `deadline`. It is called now and after each notification.
     pub fn wait_until(&self, deadline: Instant, mut is_ready: impl FnMut() -> bool) {
-        // Counted before the first check: whoever changes something after it sees the count, and announces the change.
+        // Incremented before the first check, so that any later writer sees the waiter and notifies it.
         self.waiting.fetch_add(1, Ordering::SeqCst);
         loop {
-            let before = *unpoisoned(self.announced.lock());
+            let before = *unpoisoned(self.notified.lock());
             if is_ready() {
                 break;
             }
             let left = deadline.saturating_duration_since(Instant::now());
-            let unchanged = |announced: &mut u64| *announced == before;
-            let announced = unpoisoned(self.announced.lock());
-            let (announced, waited) = unpoisoned(self.changed.wait_timeout_while(announced, left, unchanged));
-            drop(announced);
+            let unchanged = |notified: &mut u64| *notified == before;
+            let notified = unpoisoned(self.notified.lock());
+            let (notified, waited) = unpoisoned(self.changed.wait_timeout_while(notified, left, unchanged));
+            drop(notified);
             if waited.timed_out() {
                 break;
             }
@@ -283,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_largest_are_cut_to_one_level() {
+    fn largest_logs_are_trimmed_to_one_size() {
         assert_eq!(level_for(vec![10, 50, 100], 1000), usize::MAX);
         assert_eq!(level_for(vec![10, 50, 100], 110), 50);
         assert_eq!(level_for(vec![10, 50, 100], 70), 30);

@@ -1,6 +1,6 @@
 //! The requests of transactional producers. [`transactions`](super::transactions) has their rules.
 
-use super::fact::{Fact, TopicPartition};
+use super::entry::{JournalEntry, TopicPartition};
 use super::offsets::read_offsets;
 use super::protocol::{ErrorCode, Request, code};
 use super::server::Server;
@@ -17,7 +17,7 @@ impl Server {
             None => new_producer_id(&mut coordinator).map(|producer_id| (producer_id, 0)),
         };
         drop(coordinator);
-        self.announce_coordinator();
+        self.notify_coordinator();
         out.i32(0);
         out.i16(code(&given));
         let (producer_id, epoch) = given.unwrap_or((-1, -1));
@@ -32,7 +32,7 @@ impl Server {
         let mut coordinator = self.coordinator();
         let place = |topic: &String, partition: &i32| TopicPartition { topic: topic.clone(), partition: *partition };
         let places =
-            topics.iter().flat_map(|(topic, asked)| asked.iter().map(move |each| place(topic, each))).collect();
+            topics.iter().flat_map(|(topic, requested)| requested.iter().map(move |each| place(topic, each))).collect();
         let checked = check(&coordinator, &id, producer_id, epoch).map(|_| ());
         let added = checked.and_then(|()| add_partitions(&mut coordinator, &self.topics, &id, places));
         out.i32(0);
@@ -40,14 +40,14 @@ impl Server {
             out.text(topic);
             out.list(partitions, |out, partition| {
                 // All or none: if one partition is unknown, the others are answered with "not attempted".
-                let answer = match added {
+                let result = match added {
                     Err(ErrorCode::UnknownTopicOrPartition) => {
                         self.topics.partition(topic, *partition).and(Err(ErrorCode::OperationNotAttempted))
                     }
-                    answer => answer,
+                    result => result,
                 };
                 out.i32(*partition);
-                out.i16(code(&answer));
+                out.i16(code(&result));
             });
         });
         Ok(())
@@ -56,13 +56,13 @@ impl Server {
     pub fn on_add_offsets_to_txn(&self, _: &Request, input: &mut Reader, out: &mut Writer) -> WireResult<()> {
         let (id, producer_id, epoch, group) = (input.text()?, input.i64()?, input.i16()?, input.text()?);
         let mut coordinator = self.coordinator();
-        let answer = check(&coordinator, &id, producer_id, epoch).map(|_| ()).and_then(|()| {
-            coordinator.record(Fact::GroupAdded { transactional_id: id.clone(), group })?;
+        let result = check(&coordinator, &id, producer_id, epoch).map(|_| ()).and_then(|()| {
+            coordinator.record(JournalEntry::GroupAdded { transactional_id: id.clone(), group })?;
             start_clock(&mut coordinator, &id);
             Ok(())
         });
         out.i32(0);
-        out.i16(code(&answer));
+        out.i16(code(&result));
         Ok(())
     }
 
@@ -74,12 +74,12 @@ impl Server {
             Ok(transaction) if !transaction.groups.contains(&group) => Err(ErrorCode::InvalidTransactionState),
             checked => checked.map(|_| ()),
         };
-        let answers = coordinator.take_offsets(&offsets, checked, |offsets| {
+        let results = coordinator.take_offsets(&offsets, checked, |offsets| {
             let (transactional_id, group) = (id.clone(), group.clone());
-            Fact::OffsetsPending { transactional_id, group, offsets }
+            JournalEntry::OffsetsPending { transactional_id, group, offsets }
         });
         out.i32(0);
-        offsets.write_answers(out, &answers);
+        offsets.write_error_codes(out, &results);
         Ok(())
     }
 
@@ -87,17 +87,17 @@ impl Server {
         let (id, producer_id, epoch, commit) = (input.text()?, input.i64()?, input.i16()?, input.bool()?);
         let mut coordinator = self.coordinator();
         let state = check(&coordinator, &id, producer_id, epoch).map(|known| (known.is_open(), known.last_commit));
-        let answer = match state {
+        let result = match state {
             Err(refused) => Err(refused),
             Ok((true, _)) => end(&mut coordinator, &self.topics, &id, epoch, commit),
-            // The request was repeated, because its answer was lost or a marker could not be stored.
+            // The request was repeated, because its response was lost or a marker could not be stored.
             Ok((false, Some(last))) if last == commit => write_markers(&self.topics, producer_id, epoch, commit),
             Ok((false, _)) => Err(ErrorCode::InvalidTransactionState),
         };
         drop(coordinator);
-        self.announce_coordinator();
+        self.notify_coordinator();
         out.i32(0);
-        out.i16(code(&answer));
+        out.i16(code(&result));
         Ok(())
     }
 }

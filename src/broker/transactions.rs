@@ -5,12 +5,12 @@
 //!   a new epoch       the transaction is open                                           markers in every partition
 //! ```
 //!
-//! [`Fact::TransactionEnded`] is the commit point: once it is in the journal, markers that are missing after a kill are written at the next
+//! [`JournalEntry::TransactionEnded`] is the commit point: once it is in the journal, markers that are missing after a kill are written at the next
 //! start. A new producer with the same transactional id gets a higher epoch, and aborts the transaction that the old one left open. A
 //! transaction that is open for longer than `transaction.timeout.ms` is aborted, too. Producers with an older epoch are fenced.
 
 use super::coordinator::Coordinator;
-use super::fact::{Fact, TopicPartition, Transaction};
+use super::entry::{JournalEntry, TopicPartition, Transaction};
 use super::protocol::{ApiResult, ErrorCode};
 use super::topics::Topics;
 use super::unpoisoned;
@@ -33,7 +33,7 @@ pub fn check<'a>(coordinator: &'a Coordinator, id: &str, producer_id: i64, epoch
 
 pub fn new_producer_id(coordinator: &mut Coordinator) -> ApiResult<i64> {
     let (next_topic_id, producer_id) = (coordinator.state().next_topic_id, coordinator.state().next_producer_id);
-    coordinator.record(Fact::Numbers { next_topic_id, next_producer_id: producer_id + 1 })?;
+    coordinator.record(JournalEntry::Numbers { next_topic_id, next_producer_id: producer_id + 1 })?;
     Ok(producer_id)
 }
 
@@ -56,7 +56,7 @@ pub fn begin_epoch(
         }
         None => (new_producer_id(coordinator)?, 0),
     };
-    coordinator.record(Fact::Producer { transactional_id: id, producer_id, epoch, timeout_ms })?;
+    coordinator.record(JournalEntry::Producer { transactional_id: id, producer_id, epoch, timeout_ms })?;
     Ok((producer_id, epoch))
 }
 
@@ -70,7 +70,7 @@ pub fn add_partitions(
         places.iter().map(|place| topics.partition(&place.topic, place.partition)).collect::<ApiResult<_>>()?;
     let Some(known) = coordinator.state().transactions.get(id) else { return Ok(()) };
     let (producer_id, epoch) = (known.producer_id, known.epoch);
-    coordinator.record(Fact::PartitionsAdded { transactional_id: id.to_owned(), places })?;
+    coordinator.record(JournalEntry::PartitionsAdded { transactional_id: id.to_owned(), places })?;
     for log in logs {
         unpoisoned(log.lock()).admit(producer_id, epoch);
     }
@@ -94,18 +94,18 @@ fn abort(coordinator: &mut Coordinator, topics: &Topics, id: &str, epoch: i16) -
 pub fn end(coordinator: &mut Coordinator, topics: &Topics, id: &str, epoch: i16, commit: bool) -> ApiResult<()> {
     let Some(known) = coordinator.state().transactions.get(id) else { return Ok(()) };
     let (producer_id, places) = (known.producer_id, known.places.clone());
-    coordinator.record(Fact::TransactionEnded { transactional_id: id.to_owned(), epoch, commit })?;
+    coordinator.record(JournalEntry::TransactionEnded { transactional_id: id.to_owned(), epoch, commit })?;
     coordinator.open_until.remove(id);
     let at_ms = now_ms();
-    let mut answer = Ok(());
+    let mut result = Ok(());
     for place in places {
         // A topic that was deleted meanwhile needs no marker.
         if let Ok(log) = topics.partition(&place.topic, place.partition) {
-            answer = answer.and(topics.end_transaction(&log, producer_id, epoch, commit, at_ms));
+            result = result.and(topics.end_transaction(&log, producer_id, epoch, commit, at_ms));
         }
     }
     topics.settle();
-    answer
+    result
 }
 
 /// Writes the markers that are still missing from some logs.
@@ -120,7 +120,7 @@ pub fn write_markers(topics: &Topics, producer_id: i64, epoch: i16, commit: bool
     Ok(())
 }
 
-/// Called at a start. Open transactions go on, with a full timeout; those that have ended get their missing markers.
+/// Called at a start. Open transactions continue, with a full timeout; those that have ended get their missing markers.
 pub fn resume(coordinator: &mut Coordinator, topics: &Topics) -> ApiResult<()> {
     let known = coordinator.state();
     for (topic, partition, log) in topics.partitions() {

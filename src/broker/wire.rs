@@ -14,7 +14,7 @@ pub type WireResult<T> = Result<T, Disconnect>;
 /// Size limit of a string in bytes; also the limit of the inflexible encoding.
 const TEXT_BYTES_MAX: usize = i16::MAX as usize;
 
-/// The unread rest of a request.
+/// Reads the fields of a request.
 pub struct Reader<'a> {
     rest: &'a [u8],
     pub flexible: bool,
@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_encodings_read_what_they_wrote() {
+    fn both_encodings_round_trip() {
         for flexible in [false, true] {
             let mut writer = Writer { flexible, ..Writer::default() };
             writer.text_or_null(None);
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_length_reserves_nothing() {
+    fn untrusted_length_allocates_nothing() {
         let claims_two_billion = i32::MAX.to_be_bytes();
         assert!(Reader::new(&claims_two_billion).list(|reader| reader.i8()).is_err());
         assert!(Reader::new(&claims_two_billion).bytes().is_err());

@@ -1,6 +1,6 @@
-//! Requests to a running generation, by way of its checkpoint store: they need no open port.
+//! Requests to a running generation, via its checkpoint store: they need no open port.
 //!
-//! A request is an object that the generation polls for. The answer is the `Stop` record in the log.
+//! A request is an object that the generation polls for. The response is the `Stop` record in the log.
 
 use super::store::Store;
 use crate::error::{Error, Result};
@@ -19,7 +19,7 @@ fn path(generation: u64) -> String {
 }
 
 impl StopRequest {
-    /// Asks `generation` to stop. The first request counts.
+    /// Asks `generation` to stop. The first request wins.
     pub fn send(self, store: &Store, generation: u64) -> Result<()> {
         let request = serde_json::to_vec(&self).map_err(|error| Error::internal(error.to_string()))?;
         store.create(&path(generation), Bytes::from(request)).map(drop)
@@ -27,7 +27,7 @@ impl StopRequest {
 
     /// Reads the request to stop `generation`, if there is one.
     pub fn find(store: &Store, generation: u64) -> Result<Option<StopRequest>> {
-        // whatever stands there was meant as a request
+        // an object that cannot be parsed is still a stop request
         let read = |bytes: Bytes| serde_json::from_slice(&bytes).unwrap_or(StopRequest { drain: false });
         Ok(store.get(&path(generation))?.map(read))
     }

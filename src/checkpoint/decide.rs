@@ -11,11 +11,11 @@ use std::ops::Range;
 /// An object with key groups R and epoch x is superseded when bases of an epoch of at least x, other than itself, cover R. If two bases of
 /// the same epoch cover each other, only the first is superseded.
 pub fn superseded(state: &[ObjectRef]) -> Vec<bool> {
-    let mut gone = vec![false; state.len()];
+    let mut obsolete = vec![false; state.len()];
     for (at, object) in state.iter().enumerate() {
         // a superseded base is itself covered by others, so it need not count
         let covers = |(other, base): &(usize, &ObjectRef)| {
-            *other != at && base.base && base.epoch >= object.epoch && !gone[*other]
+            *other != at && base.base && base.epoch >= object.epoch && !obsolete[*other]
         };
         let mut bases: Vec<(usize, usize)> =
             state.iter().enumerate().filter(covers).map(|(_, base)| base.groups).collect();
@@ -25,9 +25,9 @@ pub fn superseded(state: &[ObjectRef]) -> Vec<bool> {
             true => reached.max(*behind),
             false => reached,
         });
-        gone[at] = reached >= end && !bases.is_empty();
+        obsolete[at] = reached >= end && !bases.is_empty();
     }
-    gone
+    obsolete
 }
 
 /// The objects with state of the key groups `own`, each with the groups to read from it. A base replaces all earlier objects
@@ -132,23 +132,23 @@ pub fn match_steps(old: &[StepState], new: &[Identity]) -> Vec<Match> {
             takes[*place] = Some(*of);
         }
     }
-    let gone = |of: &usize| !takes.contains(&Some(*of));
+    let obsolete = |of: &usize| !takes.contains(&Some(*of));
     let kept = new.iter().zip(&takes).map(|(step, takes)| {
         let verdict = match takes {
             Some(_) => Verdict::Kept,
-            None if (0..old.len()).any(|of| gone(&of) && old[of].name == step.name) => Verdict::Changed,
+            None if (0..old.len()).any(|of| obsolete(&of) && old[of].name == step.name) => Verdict::Changed,
             None => Verdict::New,
         };
         Match { step: step.name.clone(), takes: takes.map(|of| old[of].name.clone()), verdict }
     });
     let kept: Vec<Match> = kept.collect();
     let changed = |name: &str| kept.iter().any(|of| of.verdict == Verdict::Changed && of.step == name);
-    // two steps may have kept the same rows, which one step keeps now; identities of the first release do not tell the rows
-    let doubled = |of: &usize| {
-        let same = |other: usize| !gone(&other) && old[other].identity == old[*of].identity;
+    // two steps may have kept the same rows, which one step keeps now; identities of the first release do not identify the rows
+    let is_duplicate = |of: &usize| {
+        let same = |other: usize| !obsolete(&other) && old[other].identity == old[*of].identity;
         old[*of].identity.contains('-') && (0..old.len()).any(same)
     };
-    let dropped = (0..old.len()).filter(gone).filter(|of| !changed(&old[*of].name) && !doubled(of));
+    let dropped = (0..old.len()).filter(obsolete).filter(|of| !changed(&old[*of].name) && !is_duplicate(of));
     let dropped = dropped.map(|of| Match { step: old[of].name.clone(), takes: None, verdict: Verdict::Dropped });
     let dropped: Vec<Match> = dropped.collect();
     kept.into_iter().chain(dropped).collect()
@@ -175,14 +175,18 @@ mod tests {
             }
         };
         let objects: Vec<ObjectRef> = state.split_whitespace().map(parse).collect();
-        let gone = superseded(&objects);
-        let kept: Vec<&str> =
-            objects.iter().zip(gone).filter(|(_, gone)| !gone).map(|(object, _)| object.path.as_str()).collect();
+        let obsolete = superseded(&objects);
+        let kept: Vec<&str> = objects
+            .iter()
+            .zip(obsolete)
+            .filter(|(_, obsolete)| !obsolete)
+            .map(|(object, _)| object.path.as_str())
+            .collect();
         assert_eq!(kept.join(" "), left);
     }
 
     #[test]
-    fn a_base_supersedes_what_it_covers_up_to_its_epoch() {
+    fn base_supersedes_covered_objects_up_to_its_epoch() {
         check("delta:1:0..8 delta:2:0..8 base:2:0..8 delta:3:0..8", "base:2:0..8 delta:3:0..8");
         check("delta:1:0..8 base:1:0..4", "delta:1:0..8 base:1:0..4");
     }
@@ -194,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_base_replaces_an_older_one_and_of_two_equal_ones_one_stays() {
+    fn newer_or_duplicate_base_supersedes_the_other() {
         check("base:1:0..8 base:2:0..8", "base:2:0..8");
         check("base:2:0..8 base:2:0..8", "base:2:0..8");
         check("base:2:0..8", "base:2:0..8");
@@ -223,12 +227,12 @@ mod tests {
         let marks = |step: &str| (step == "windows").then_some(Watermark::at(10));
         let closed = section("windows", SectionKind::State, Some(10));
         let open = section("windows", SectionKind::State, Some(11));
-        let lasting = section("windows", SectionKind::State, None);
+        let unexpired = section("windows", SectionKind::State, None);
         let unknown = section("others", SectionKind::State, Some(10));
         let output = section("sink", SectionKind::Output, None);
         assert!(expired(&object(false, vec![closed.clone(), closed.clone(), output]), marks));
         assert!(!expired(&object(true, vec![closed.clone()]), marks));
-        for other in [open, lasting, unknown] {
+        for other in [open, unexpired, unknown] {
             assert!(!expired(&object(false, vec![closed.clone(), other]), marks));
         }
     }
@@ -252,27 +256,27 @@ mod tests {
     }
 
     #[test]
-    fn steps_are_found_by_name_and_taken_if_they_are_the_same() {
+    fn steps_match_by_name_and_identity() {
         matched("a=1, b=2, d=1", "a=1-x, b=3-x, c=1-x", "a takes a, b Changed, c New, d Dropped");
         matched("a=1-x, b=2-x", "a=1-y, b=2-x", "a takes a, b takes b");
     }
 
     #[test]
-    fn a_step_that_comes_before_others_of_its_name_does_not_take_their_state() {
+    fn inserted_step_does_not_take_state_by_name() {
         matched("a=1-x, a #2=1-y", "a=1-z, a #2=1-x, a #3=1-y", "a New, a #2 takes a, a #3 takes a #2");
-        // checkpoints that do not know the rows: the state alone may tell
+        // checkpoints without row identities: the state identity alone may be enough
         matched("a=1, a #2=2", "a=3-z, a #2=1-x, a #3=2-y", "a New, a #2 takes a, a #3 takes a #2");
         matched("a=1-x, b=1-x", "b=1-x, a=1-x", "b takes b, a takes a");
     }
 
     #[test]
-    fn rows_that_two_steps_have_kept_may_be_kept_by_one() {
+    fn duplicate_row_state_can_merge_into_one_step() {
         matched("keep a=1-x, keep a #2=1-x", "keep a=1-x", "keep a takes keep a");
         matched("keep a=1, keep a #2=1", "keep a=1-x", "keep a takes keep a, keep a #2 Dropped");
     }
 
     #[test]
-    fn what_keeps_rows_is_found_under_another_name_if_nothing_else_can_be_meant() {
+    fn renamed_row_state_matches_if_unambiguous() {
         matched(
             "keep source a=1, keep b=2",
             "keep project=1-x, keep b=2-y",

@@ -1,7 +1,8 @@
 //! Recorded epochs that can be replayed, and the checkpoint from which a replay begins.
 //!
-//! The log of a pipeline may branch, because a person can go back to an earlier checkpoint. A range of epochs follows one branch: from its last
-//! record back, through the checkpoint that each generation restored, as far as records and manifests are kept.
+//! The log of a pipeline may branch, because a user can go back to an earlier checkpoint. A range of epochs follows one
+//! branch: from its last record back, through the checkpoint that each generation restored, as far as records and
+//! manifests are kept.
 
 use super::log::{Binding, Committed, Log, Record};
 use super::manifest::Manifest;
@@ -51,7 +52,7 @@ impl RecordedEpochs {
         let (checkpoint, records) = match begin {
             ReplayStart::Checkpoint(epoch) => {
                 let at = chain.iter().position(|committed| committed.epoch == epoch);
-                let at = at.ok_or_else(|| place(no_such(&log, &chain, epoch)))?;
+                let at = at.ok_or_else(|| place(checkpoint_not_found(&log, &chain, epoch)))?;
                 (Some(Manifest::read(store, &chain[at].manifest_ref())?), &chain[at + 1..])
             }
             ReplayStart::Start | ReplayStart::Oldest if whole => (None, &chain[..]),
@@ -65,12 +66,14 @@ impl RecordedEpochs {
             return Err(place(Error::corrupt("the log binds epochs that do not follow each other")));
         }
         if bindings.is_empty() {
-            let begins = checkpoint.as_ref().map_or(0, |manifest| manifest.epoch);
+            let first_epoch = checkpoint.as_ref().map_or(0, |manifest| manifest.epoch);
             let help = match oldest(&chain[..chain.len() - 1]) {
                 Some(oldest) => format!("begin with an earlier checkpoint; the oldest that is kept is {oldest}"),
                 None => "run the pipeline on: what comes after its next checkpoint can be seen again".to_owned(),
             };
-            return Err(place(Error::invalid(format!("nothing is recorded after checkpoint {begins}")).help(help)));
+            return Err(place(
+                Error::invalid(format!("nothing is recorded after checkpoint {first_epoch}")).help(help),
+            ));
         }
         let mut names: BTreeMap<String, BTreeMap<u32, String>> = BTreeMap::new();
         // splits are added and never removed, and a later manifest may know more of their names
@@ -175,9 +178,9 @@ fn before<'a>(store: &Store, log: &'a Log, committed: Committed<'a>) -> Before<'
 
 /// Plan fingerprints of the generations that wrote `records`, as far as their starts are kept.
 fn generations(log: &Log, records: &[Committed<'_>]) -> Vec<String> {
-    let ran = |generation: u64| records.iter().any(|committed| committed.generation == generation);
+    let has_records = |generation: u64| records.iter().any(|committed| committed.generation == generation);
     let starts = log.records().iter().filter_map(|(_, record)| match record {
-        Record::Start { generation, fingerprint, .. } if ran(*generation) => Some(fingerprint.clone()),
+        Record::Start { generation, fingerprint, .. } if has_records(*generation) => Some(fingerprint.clone()),
         _ => None,
     });
     starts.collect()
@@ -187,7 +190,7 @@ fn oldest(chain: &[Committed<'_>]) -> Option<Epoch> {
     chain.first().map(|committed| committed.epoch)
 }
 
-fn no_such(log: &Log, chain: &[Committed<'_>], epoch: Epoch) -> Error {
+fn checkpoint_not_found(log: &Log, chain: &[Committed<'_>], epoch: Epoch) -> Error {
     let known: Vec<String> = chain.iter().map(|committed| committed.epoch.to_string()).collect();
     let error = match log.checkpoint(epoch) {
         Some(_) => Error::invalid(format!("checkpoint {epoch} does not lead to the last epoch that is asked for")),

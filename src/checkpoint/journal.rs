@@ -1,14 +1,14 @@
-//! A journal: numbered records in a store, each created once. All who append to it agree on their order.
+//! A journal: numbered records in a store, each created once. All writers agree on their order.
 //!
-//! An append reads to the end of the journal and creates the record with the next number. If another process has taken that number, the
-//! append reads its record and the caller decides anew: see [`Journal::append_next`].
+//! An append reads to the end of the journal and creates the record with the next number. If another process has taken
+//! that number, the append reads its record and the caller decides again: see [`Journal::append_next`].
 //!
-//! Old records are deleted in two steps. First the *boundary* is written, which says which numbers may be missing: a record up to the
-//! boundary counts only if the boundary lists it. Then the others are deleted. A process that was suspended may create a deleted number
-//! again; that record is below the boundary and does not count.
+//! Old records are deleted in two steps. First the *boundary* is written, which records which numbers may be missing: a
+//! record up to the boundary is valid only if the boundary lists it. Then the others are deleted. A process that was
+//! suspended may create a deleted number again; that record is below the boundary and is ignored.
 //!
-//! A record is sealed JSON (see [`seal`](super::seal)) with its number and a nonce. By the nonce a process recognizes its own record after
-//! the store's answer to an append was lost.
+//! A record is sealed JSON (see [`seal`](super::seal)) with its number and a nonce. By the nonce a process recognizes
+//! its own record after the store's response to an append was lost.
 
 use super::seal::{checksum, seal, unseal};
 use super::store::{Created, Store, nonce};
@@ -34,7 +34,7 @@ struct Stored<R> {
 pub struct Boundary {
     /// The last number that may be deleted; 0 if none.
     pub number: u64,
-    /// The records up to `number` that still count, each with the checksum of its bytes.
+    /// The records up to `number` that are still valid, each with the checksum of its bytes.
     pub kept: Vec<(u64, String)>,
 }
 
@@ -44,14 +44,14 @@ impl Boundary {
     }
 }
 
-/// An append that got no answer: its record may be in the journal.
+/// An append that got no response: its record may be in the journal.
 #[derive(Debug)]
 struct PendingAppend<R> {
     nonce: String,
     record: R,
 }
 
-/// A journal as this process has read it; [`Journal::refresh`] reads on.
+/// A journal as this process has read it; [`Journal::refresh`] reads newer records.
 #[derive(Debug)]
 pub struct Journal<R> {
     store: Store,
@@ -115,11 +115,12 @@ impl<R: Clone + PartialEq + Serialize + DeserializeOwned> Journal<R> {
     /// and the caller decides whether its own is still right.
     ///
     /// # Errors
-    /// `Unavailable` if the store does not answer: the record may be in the journal nevertheless. [`Journal::settle`] tells.
+    /// `Unavailable` if the store does not respond: the record may be in the journal nevertheless. [`Journal::settle`]
+    /// resolves that.
     pub fn append_next(&mut self, record: R) -> Result<Option<u64>> {
         // the same nonce as before: if the lost request still arrives, it finds its own bytes
         let nonce = match self.pending_append.take() {
-            Some(unsure) if unsure.record == record => unsure.nonce,
+            Some(pending) if pending.record == record => pending.nonce,
             _ => nonce()?,
         };
         let number = self.next;
@@ -129,8 +130,8 @@ impl<R: Clone + PartialEq + Serialize + DeserializeOwned> Journal<R> {
             return Err(Error::internal(format!("a record of the log would have {} bytes", bytes.len())));
         }
         self.pending_append = Some(PendingAppend { nonce, record });
-        if let Created::Existed(theirs) = self.store.create(&path(number), bytes.clone())? {
-            self.take(number, &theirs)?;
+        if let Created::Existed(existing) = self.store.create(&path(number), bytes.clone())? {
+            self.take(number, &existing)?;
             return Ok(None);
         }
         self.pending_append = None;
@@ -144,10 +145,11 @@ impl<R: Clone + PartialEq + Serialize + DeserializeOwned> Journal<R> {
         Ok(None)
     }
 
-    /// The number of `record` if an earlier append of it succeeded and only the answer was lost. Call [`Journal::refresh`] before.
+    /// The number of `record` if an earlier append of it succeeded and only the response was lost. Call
+    /// [`Journal::refresh`] before.
     pub fn settle(&mut self, record: &R) -> Option<u64> {
-        let unsure = self.pending_append.as_ref().filter(|unsure| unsure.record == *record)?;
-        let at = self.marks.iter().rposition(|(nonce, _)| *nonce == unsure.nonce)?;
+        let pending = self.pending_append.as_ref().filter(|pending| pending.record == *record)?;
+        let at = self.marks.iter().rposition(|(nonce, _)| *nonce == pending.nonce)?;
         self.pending_append = None;
         Some(self.records[at].0)
     }
@@ -226,8 +228,8 @@ impl<R: Clone + PartialEq + Serialize + DeserializeOwned> Journal<R> {
     pub fn advance(&mut self, boundary: Boundary) -> Result<()> {
         let bytes = seal(&boundary)?;
         let concurrent_sweep = || Error::new(ErrorKind::Fenced, "the log is swept by someone else, too");
-        if let Created::Existed(there) = self.store.create(&boundary_path(boundary.number), bytes)?
-            && unseal::<Boundary>(&there)? != boundary
+        if let Created::Existed(existing) = self.store.create(&boundary_path(boundary.number), bytes)?
+            && unseal::<Boundary>(&existing)? != boundary
         {
             return Err(concurrent_sweep());
         }
@@ -246,11 +248,11 @@ impl<R: Clone + PartialEq + Serialize + DeserializeOwned> Journal<R> {
         let mut marks = std::mem::take(&mut self.marks).into_iter();
         self.records.retain(|(number, _)| {
             let mark = marks.next().expect("each record has a mark");
-            let stays = !boundary.drops(*number);
-            if stays {
+            let is_retained = !boundary.drops(*number);
+            if is_retained {
                 self.marks.push(mark);
             }
-            stays
+            is_retained
         });
         self.boundary = boundary;
     }

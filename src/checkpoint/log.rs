@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 pub enum Record {
     /// A generation has begun. The earlier ones are fenced, even if they still run.
     Start {
-        /// 16 hex digits, made at the pipeline's first start. They tell it from another pipeline of the same name.
+        /// 16 hex digits, made at the pipeline's first start. They distinguish it from another pipeline of the same name.
         incarnation: String,
         /// The generation's number: one more than the last.
         generation: u64,
@@ -73,10 +73,10 @@ pub enum Record {
     Stop {
         /// The generation.
         generation: u64,
-        /// `finished` or `stopped`, for people.
+        /// `finished` or `stopped`, for display.
         how: String,
     },
-    /// A row is left out: one of the input that crashes the process each time, or one that a sink refuses for good.
+    /// A row is left out: one of the input that crashes the process each time, or one that a sink refuses permanently.
     SkipRow {
         /// Table of the source or sink.
         table: String,
@@ -84,7 +84,7 @@ pub enum Record {
         split: String,
         /// Position of the row in the split; for a sink, the number of the first refused record.
         position: u64,
-        /// The reason, for people.
+        /// Human-readable reason.
         reason: String,
     },
 }
@@ -96,10 +96,11 @@ pub struct Starter {
     pub definition: Origin,
     /// The host's name.
     pub host: String,
-    /// Id of the process that a person or a service manager has started.
+    /// Id of the process that a user or a service manager has started.
     pub process: u32,
     /// Start time of that process, in its system's own unit: a later process may have the same id.
-    pub began: u64,
+    #[serde(rename = "began")]
+    pub start_ticks: u64,
     /// Time at which it began to run the pipeline, by the host's clock.
     pub at: Micros,
     /// Number of generations in a row, including this one, that have started while the one before still ran.
@@ -113,21 +114,21 @@ pub struct Attempt {
     pub cluster: String,
     /// Number of the attempt, from 1.
     pub number: u64,
-    /// True if the generation is not of this attempt: since then a person has started the pipeline without the server.
+    /// True if the generation is not of this attempt: since then a user has started the pipeline without the server.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub over: bool,
 }
 
-/// The initiator of a generation: a server, with the number of its attempt, or else a person.
+/// The initiator of a generation: a server, with the number of its attempt, or else a user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Order {
     /// The server's attempt.
     pub attempt: Option<Attempt>,
-    /// Allows to take the pipeline over from a server that runs it.
+    /// Allows taking the pipeline over from a server that runs it.
     pub take_over: bool,
 }
 
-/// Location of a pipeline's definition. It tells apart pipelines that have no name of their own.
+/// Location of a pipeline's definition. It distinguishes pipelines that have no name of their own.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     /// Name of the file.
@@ -223,7 +224,7 @@ impl<'a> Committed<'a> {
     }
 }
 
-/// The log as this process has read it; [`Log::refresh`] reads on.
+/// The log as this process has read it; [`Log::refresh`] reads newer records.
 #[derive(Debug)]
 pub struct Log {
     journal: Journal<Record>,
@@ -281,12 +282,12 @@ impl Log {
         self.starter = Some(starter);
     }
 
-    /// Sets who orders the next [`Record::Start`].
+    /// Sets the initiator of the next [`Record::Start`].
     pub fn ordered_by(&mut self, order: Order) {
         self.order = order;
     }
 
-    /// Refuses what [`Log::start`] would refuse because of who orders it.
+    /// Fails if [`Log::start`] would reject the initiator.
     ///
     /// # Errors
     /// [`ErrorKind::Fenced`].
@@ -294,12 +295,13 @@ impl Log {
         self.admit().map(drop)
     }
 
-    /// The attempt that the next `Start` records, if it may be appended at all. A process may be late: it was ordered, stood still, and was
-    /// replaced before it began. Its attempt then has a smaller number than its successor's, which goes on undisturbed.
+    /// The attempt that the next `Start` records, if it may be appended at all. A process may be late: it was
+    /// scheduled, stalled, and was replaced before it started. Its attempt then has a smaller number than its
+    /// successor's, which continues undisturbed.
     ///
     /// # Errors
-    /// [`ErrorKind::Fenced`] for an attempt that is not newer than the last one, and for anybody else while a server runs the pipeline,
-    /// unless the order is to take over.
+    /// [`ErrorKind::Fenced`] for an attempt that is not newer than the last one, and for any other initiator while a
+    /// server runs the pipeline, unless a takeover is requested.
     fn admit(&self) -> Result<Option<Attempt>> {
         let own = self.order.attempt.as_ref();
         let Some(Record::Start { attempt: Some(newest), .. }) = self.newest_start() else { return Ok(own.cloned()) };
@@ -329,7 +331,7 @@ impl Log {
     /// default name, and so one log.
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`], with what to do.
+    /// [`ErrorKind::Invalid`], with a hint.
     pub fn expect_definition(&self, definition: &Origin) -> Result<()> {
         let Some(Record::Start { by: Some(by), .. }) = self.newest_start() else { return Ok(()) };
         let known = &by.definition;
@@ -340,8 +342,8 @@ impl Log {
         let known = if known.file == *file { known.path().display().to_string() } else { known.file.clone() };
         let name = self.journal.store().location().rsplit('/').next().unwrap_or_default();
         let error = format!("{file} gives its pipeline no name, and what is kept here is that of {known}");
-        let advice = format!("SET 'pipeline.name' to a name of its own; with '{name}' it goes on where {known} was");
-        Err(Error::invalid(error).help(advice))
+        let hint = format!("SET 'pipeline.name' to a name of its own; with '{name}' it goes on where {known} was");
+        Err(Error::invalid(error).help(hint))
     }
 
     /// Refuses `generation` once a newer one has begun.
@@ -417,7 +419,7 @@ impl Log {
         self.begin(workers, fingerprint, version, |log| log.latest_checkpoint().map(|committed| committed.epoch))
     }
 
-    /// Begins a new generation that restores the checkpoint a person has chosen, or begins with empty state.
+    /// Begins a new generation that restores the checkpoint a user has chosen, or begins with empty state.
     ///
     /// # Errors
     /// `Invalid` if the checkpoint is not kept.
@@ -447,13 +449,13 @@ impl Log {
         version: &str,
         restores: impl Fn(&Log) -> Option<Epoch>,
     ) -> Result<u64> {
-        let minted = nonce()?;
+        let new_id = nonce()?;
         let number = self.append_with(|log| {
             // another pipeline may have started under this name a moment ago
             log.starter.iter().try_for_each(|starter| log.expect_definition(&starter.definition))?;
             let attempt = log.admit()?;
             Ok(Record::Start {
-                incarnation: log.incarnation().unwrap_or(&minted).to_owned(),
+                incarnation: log.incarnation().unwrap_or(&new_id).to_owned(),
                 generation: log.generation().checked_add(1).ok_or_else(|| {
                     log.journal.store().about("log", Error::corrupt("it has a generation after which there is none"))
                 })?,
@@ -475,8 +477,8 @@ impl Log {
     /// Appends a record of `generation` and returns its number.
     ///
     /// # Errors
-    /// `Fenced` if a newer generation has begun. `Unavailable` if the store does not answer: the record may be in the log nevertheless. To
-    /// append the same record again is safe: it is in the log once.
+    /// `Fenced` if a newer generation has begun. `Unavailable` if the store does not respond: the record may be in the
+    /// log nevertheless. To append the same record again is safe: it is in the log once.
     pub fn append(&mut self, generation: u64, record: Record) -> Result<u64> {
         self.refresh()?;
         if let Some(number) = self.journal.settle(&record) {
@@ -524,8 +526,8 @@ impl Log {
 mod tests {
     use super::*;
 
-    /// Starts in their order: `c7` is attempt 7 of cluster c, `by hand` a person, `!` takes over; `stop` ends the newest generation.
-    /// Returns the refused ones.
+    /// Starts in their order: `c7` is attempt 7 of cluster c, `by hand` a user, `!` takes over; `stop` ends the newest
+    /// generation. Returns the refused ones.
     fn refused(starts: &str) -> String {
         let store = Store::in_memory("p");
         let start = |text: &str| {
@@ -551,13 +553,13 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_that_starts_late_does_not_take_over_from_its_successor() {
+    fn late_attempt_cannot_fence_its_successor() {
         assert_eq!(refused("a1, a3, a2, a3, a4"), "a2, a3");
         assert_eq!(refused("a1, a2, stop, a1, a3"), "a1");
     }
 
     #[test]
-    fn a_pipeline_of_a_server_is_taken_over_only_if_a_person_says_so() {
+    fn takeover_from_a_server_must_be_explicit() {
         assert_eq!(refused("by hand, a1, by hand, b1, a2"), "by hand, b1");
         assert_eq!(refused("a1, by hand!, by hand, a1, a2, b1!, a3"), "a1, a3");
         assert_eq!(refused("a1, stop, by hand, by hand, a1, a2"), "a1");

@@ -124,7 +124,7 @@ impl Manifest {
             .chain(&mut self.outputs)
     }
 
-    /// Writes the manifest. It counts once a record of the log refers to it.
+    /// Writes the manifest. It is committed once a record of the log refers to it.
     pub fn write(&self, store: &Store) -> Result<ManifestRef> {
         let bytes = seal(self)?;
         let blake3 = checksum(&bytes);

@@ -38,7 +38,7 @@ const TAIL: usize = 4 + blake3::OUT_LEN;
 const SECTION_BYTES_MAX: u64 = OBJECT_BYTES_MAX;
 /// Sections above this size in bytes are compressed on local disks, too.
 const RAW_BYTES_MAX: usize = 256 << 20;
-/// The greatest zstd window that a section may ask for, as a power of two: that of level 1, with some room.
+/// The greatest zstd window that a section may ask for, as a power of two: that of level 1, with some headroom.
 const WINDOW_LOG_MAX: u32 = 27;
 
 /// Reference to an object, with a summary of its sections.
@@ -314,7 +314,7 @@ fn batches(stored: &[u8], about: &Stored) -> Result<Vec<Batch>> {
         // a copy: a section that is kept must not keep the whole object in memory
         Buffer::from(stored)
     } else {
-        unpacked(stored, about.plain)?.into()
+        decompress(stored, about.plain)?.into()
     };
     // arrow's decoder reports most damage as an error, and panics at the rest
     match catch_unwind(AssertUnwindSafe(|| read_ipc(bytes))) {
@@ -323,7 +323,7 @@ fn batches(stored: &[u8], about: &Stored) -> Result<Vec<Batch>> {
     }
 }
 
-fn unpacked(packed: &[u8], plain: u64) -> Result<Vec<u8>> {
+fn decompress(packed: &[u8], plain: u64) -> Result<Vec<u8>> {
     if plain > SECTION_BYTES_MAX {
         return Err(Error::corrupt(format!("it would have {plain} bytes, more than any section")));
     }
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn sections_come_back_in_order_with_their_schemas() {
+    fn sections_round_trip_with_their_schemas() {
         let back = decode(&encode(&sections()).unwrap()).unwrap();
         assert_eq!(back.len(), 5);
         for (one, other) in sections().iter().zip(&back) {
@@ -463,7 +463,7 @@ mod tests {
 
     /// A damaged object is an error, even if its checksum was made to fit.
     #[test]
-    fn hostile_bytes_are_an_error_and_never_a_panic() {
+    fn corrupt_bytes_fail_without_a_panic() {
         let seed = StdRng::from_os_rng().random::<u64>();
         println!("seed {seed}");
         let mut random = StdRng::seed_from_u64(seed);
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn a_section_that_unpacks_to_more_than_it_says_is_refused() {
+    fn section_larger_than_its_declared_size_is_rejected() {
         let packed = zstd::encode_all([0; 1 << 20].as_slice(), 1).unwrap();
         for plain in [1000, u64::MAX] {
             assert!(batches(&packed, &Stored { plain, ..stored() }).is_err());

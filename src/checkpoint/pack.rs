@@ -12,13 +12,13 @@ use arrow::datatypes::{DataType, Field, Int32Type, Int64Type, Schema, UInt64Type
 use std::sync::Arc;
 
 /// Metadata key of a packed field: its value is the original type of the column.
-const WAS: &str = "highwater.was";
+const ORIGINAL_TYPE_KEY: &str = "highwater.was";
 const CONSTANT: &str = "constant";
 
 /// Columns with fewer rows are not narrowed or run-end encoded.
 const ROWS_MIN: usize = 64;
 
-/// Row limit of a column that is stored as one value: a few damaged bytes must not ask for any amount of memory.
+/// Row limit of a column that is stored as one value: a few damaged bytes must not cause an unbounded allocation.
 const ROWS_MAX: usize = 1 << 27;
 
 /// Packs the columns of `batch`. The result holds only the visible rows, even if `batch` is a slice of a large one.
@@ -27,9 +27,9 @@ pub fn pack(batch: &Batch) -> Result<Batch> {
     let (mut fields, mut columns) = (Vec::new(), Vec::new());
     for (field, column) in schema.fields().iter().zip(batch.columns()) {
         match packed(column)? {
-            Some((was, column)) => {
+            Some((original, column)) => {
                 let mut metadata = field.metadata().clone();
-                metadata.insert(WAS.into(), was.into());
+                metadata.insert(ORIGINAL_TYPE_KEY.into(), original.into());
                 let field = Field::new(field.name(), column.data_type().clone(), field.is_nullable());
                 fields.push(Arc::new(field.with_metadata(metadata)));
                 columns.push(column);
@@ -95,19 +95,19 @@ fn is_constant(column: &ArrayRef) -> bool {
 /// `Corrupt` for columns that [`pack`] has not made.
 pub fn unpack(batch: &Batch) -> Result<Batch> {
     let schema = batch.schema();
-    if schema.fields().iter().all(|field| !field.metadata().contains_key(WAS)) {
+    if schema.fields().iter().all(|field| !field.metadata().contains_key(ORIGINAL_TYPE_KEY)) {
         return Ok(batch.clone());
     }
     let (mut fields, mut columns) = (Vec::new(), Vec::new());
     for (field, column) in schema.fields().iter().zip(batch.columns()) {
         let mut metadata = field.metadata().clone();
-        let Some(was) = metadata.remove(WAS) else {
+        let Some(original) = metadata.remove(ORIGINAL_TYPE_KEY) else {
             fields.push(Arc::clone(field));
             columns.push(Arc::clone(column));
             continue;
         };
-        let column = unpacked(&was, column).ok_or_else(|| {
-            Error::corrupt(format!("its column \"{}\" is not packed as it says: {was:?}", field.name()))
+        let column = unpacked(&original, column).ok_or_else(|| {
+            Error::corrupt(format!("its column \"{}\" is not packed as it says: {original:?}", field.name()))
         })?;
         let field = Field::new(field.name(), column.data_type().clone(), field.is_nullable());
         fields.push(Arc::new(field.with_metadata(metadata)));
@@ -118,10 +118,10 @@ pub fn unpack(batch: &Batch) -> Result<Batch> {
         .map_err(|error| Error::corrupt("its columns do not fit").caused_by(error))
 }
 
-/// None if no column of type `was` is packed like this.
-fn unpacked(was: &str, column: &ArrayRef) -> Option<ArrayRef> {
+/// None if no column of type `original` is packed like this.
+fn unpacked(original: &str, column: &ArrayRef) -> Option<ArrayRef> {
     let narrow = matches!(column.data_type(), DataType::UInt8 | DataType::UInt16 | DataType::UInt32);
-    match (was, column.data_type()) {
+    match (original, column.data_type()) {
         (CONSTANT, DataType::RunEndEncoded(..)) => {
             let runs = column.as_run_opt::<Int32Type>()?;
             let one = runs.values().len() == 1 && runs.offset() == 0 && column.len() <= ROWS_MAX;
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_come_back_as_they_were() {
+    fn packed_columns_round_trip() {
         let int = |values: Vec<Option<i64>>| -> ArrayRef { Arc::new(Int64Array::from(values)) };
         let numbers = |greatest: i64| int((0..100).map(|n| (n % 7 > 0).then_some(n * greatest / 99)).collect());
         check(numbers(255), &DataType::UInt8);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_column_of_one_value_is_that_value() {
+    fn constant_column_is_stored_as_one_value() {
         let times: ArrayRef = Arc::new(TimestampMicrosecondArray::from_value(17, 1000).with_timezone("UTC"));
         let batch = Batch::try_from_iter([("t", Arc::clone(&times))]).unwrap();
         let small = pack(&batch).unwrap();
@@ -182,11 +182,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_packed_as_it_says_is_corrupt() {
+    fn packing_that_mismatches_its_metadata_is_corrupt() {
         let column: ArrayRef = Arc::new(Int64Array::from_iter_values(0..100));
-        for was in [CONSTANT, "Utf8View", "BinaryView", "Int64", "UInt64", "something"] {
-            let field =
-                Field::new("c", DataType::Int64, false).with_metadata([(WAS.to_owned(), was.to_owned())].into());
+        for original in [CONSTANT, "Utf8View", "BinaryView", "Int64", "UInt64", "something"] {
+            let field = Field::new("c", DataType::Int64, false)
+                .with_metadata([(ORIGINAL_TYPE_KEY.to_owned(), original.to_owned())].into());
             let batch = Batch::try_new(Arc::new(Schema::new(vec![field])), vec![Arc::clone(&column)]).unwrap();
             assert_eq!(unpack(&batch).unwrap_err().kind(), crate::error::ErrorKind::Corrupt);
         }

@@ -77,7 +77,8 @@ pub fn save_before_change(store: &Store, log: &mut Log, generation: u64, restore
         .try_for_each(|name| remove(store, log, name))
 }
 
-/// Removes the savepoint `name` of `store`. It is removed once the log says so; objects that a crash leaves behind are swept later.
+/// Removes the savepoint `name` of `store`. It is removed once the log records that; objects that a crash leaves behind
+/// are swept later.
 ///
 /// # Errors
 /// `Invalid` if there is no savepoint of this name.

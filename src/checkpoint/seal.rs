@@ -52,26 +52,26 @@ mod tests {
     use serde::Deserialize;
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct Thing {
+    struct Example {
         name: String,
     }
 
     #[test]
-    fn what_was_sealed_comes_back_and_is_json() {
-        let thing = Thing { name: "a".into() };
-        let bytes = seal(&thing).unwrap();
-        assert_eq!(unseal::<Thing>(&bytes).unwrap(), thing);
+    fn sealed_json_round_trips() {
+        let example = Example { name: "a".into() };
+        let bytes = seal(&example).unwrap();
+        assert_eq!(unseal::<Example>(&bytes).unwrap(), example);
         assert!(serde_json::from_slice::<serde_json::Value>(&bytes).unwrap()["blake3"].is_string());
     }
 
     #[test]
-    fn a_changed_or_missing_byte_is_seen() {
-        let bytes = seal(&Thing { name: "a".into() }).unwrap();
+    fn changed_or_missing_byte_is_detected() {
+        let bytes = seal(&Example { name: "a".into() }).unwrap();
         for at in 0..bytes.len() {
             let mut changed = bytes.to_vec();
             changed[at] ^= 1;
-            assert!(unseal::<Thing>(&changed).is_err(), "byte {at}");
-            assert!(unseal::<Thing>(&bytes[..at]).is_err(), "{at} bytes");
+            assert!(unseal::<Example>(&changed).is_err(), "byte {at}");
+            assert!(unseal::<Example>(&bytes[..at]).is_err(), "{at} bytes");
         }
     }
 }

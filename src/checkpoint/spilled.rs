@@ -45,7 +45,7 @@ pub struct SpilledTable<S = SsTableRef> {
 pub struct Fragment<S = Arc<SsTable>> {
     /// The SSTable.
     pub sstable: S,
-    /// The tokens that count.
+    /// The range of live tokens.
     pub range: TokenRange,
 }
 
@@ -80,17 +80,17 @@ impl SpilledState {
         self.tables.iter_mut().flat_map(|table| &mut table.runs).flatten().map(|fragment| &mut fragment.sstable.object)
     }
 
-    /// True if it is state of `step` in one of `groups`.
+    /// True if this is state of `step` in one of `groups`.
     pub fn overlaps(&self, step: &str, groups: &Range<usize>) -> bool {
         self.step == step && self.groups.start < groups.end && groups.start < self.groups.end
     }
 
-    /// True if it hides the rows that `object` has of `step` in its key groups.
+    /// True if this state shadows the rows of `step` that `object` has in the same key groups.
     pub fn hides(&self, object: &ObjectRef, step: &str) -> bool {
         object.epoch < self.since && self.overlaps(step, &(object.groups.0..object.groups.1))
     }
 
-    /// Puts it among `states`, in the place of the runs that they have of its step and groups.
+    /// Inserts this state into `states`, replacing their runs for the same step and key groups.
     ///
     /// Groups may overlap in part only after the number of workers has changed. Then all workers that have restored runs report theirs in
     /// the same checkpoint.
@@ -102,7 +102,7 @@ impl SpilledState {
         }
     }
 
-    /// True if it has no runs, and hides nothing in `objects`.
+    /// True if this state has no runs, and shadows nothing in `objects`.
     pub fn is_obsolete(&self, objects: &[ObjectRef]) -> bool {
         let is_hidden = |object: &ObjectRef| object.sections.iter().any(|section| self.hides(object, &section.step));
         self.tables.is_empty() && !objects.iter().any(is_hidden)

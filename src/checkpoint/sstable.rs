@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_in_any_part_is_an_error_that_names_the_object() {
+    fn corruption_errors_name_the_object() {
         let folder = tempfile::tempdir().unwrap();
         let store = Store::open(folder.path().to_str().unwrap(), "p").unwrap();
         let all = records(0..700);

@@ -1,7 +1,8 @@
 //! The checkpoint store: a directory, a bucket, or memory.
 //!
-//! Objects are immutable: a path is created once, or not at all. If the answer to a create was lost, reading the object back tells whether
-//! it is this process's or another's. All calls block. Errors that may be transient are retried, for about half a minute.
+//! Objects are immutable: a path is created once, or not at all. If the response to a create was lost, reading the
+//! object back tells whether it is this process's or another's. All calls block. Errors that may be transient are
+//! retried, for about half a minute.
 
 mod faults;
 mod memory;
@@ -64,16 +65,16 @@ impl RetryPolicy {
     /// About half a minute.
     const REMOTE: RetryPolicy =
         RetryPolicy { tries: 12, first: Duration::from_millis(50), longest: Duration::from_millis(5000) };
-    /// A file system that refuses something refuses it a moment later, too.
+    /// Few retries: errors of a local file system are rarely transient.
     const LOCAL: RetryPolicy =
         RetryPolicy { tries: 3, first: Duration::from_millis(20), longest: Duration::from_millis(100) };
     /// Without pauses: there is nothing to wait for.
     const MEMORY: RetryPolicy = RetryPolicy { tries: 30, first: Duration::ZERO, longest: Duration::ZERO };
 
-    /// Sleeps after try number `tried`: exponential backoff, with a random part.
-    fn pause(&self, tried: u32) {
+    /// Sleeps after `attempts` attempts: exponential backoff with jitter.
+    fn pause(&self, attempts: u32) {
         if !self.first.is_zero() {
-            let wait = (self.first * 2_u32.pow(tried.min(16))).min(self.longest);
+            let wait = (self.first * 2_u32.pow(attempts.min(16))).min(self.longest);
             std::thread::sleep(wait.mul_f64(StdRng::from_os_rng().random_range(0.5..1.0)));
         }
     }
@@ -146,7 +147,7 @@ impl Store {
         all.below(pipeline)
     }
 
-    /// Wraps `inner` so that its operations fail as `faults` says.
+    /// Wraps `inner` so that its operations fail according to `faults`.
     pub fn faulty(inner: Store, faults: Arc<dyn Faults>) -> Store {
         let backend = Arc::new(faults::Faulty { inner: Arc::clone(&inner.backend), faults, root: inner.root.clone() });
         Store { backend, ..inner }
@@ -155,7 +156,7 @@ impl Store {
     /// Opens the root of `location`, above all pipelines. A missing directory is created or refused.
     pub(super) fn at(location: &str, create: bool) -> Result<Store> {
         let place = || format!("checkpoint store '{location}'");
-        let (backend, patience): (Arc<dyn Backend>, _) = match parse(location).map_err(|e| e.within(place()))? {
+        let (backend, retries): (Arc<dyn Backend>, _) = match parse(location).map_err(|e| e.within(place()))? {
             Location::Directory(path) => {
                 (Arc::new(objects::local(&path, create).map_err(|e| e.within(place()))?), RetryPolicy::LOCAL)
             }
@@ -167,7 +168,7 @@ impl Store {
             backend,
             root: String::new(),
             location: location.trim_end_matches('/').into(),
-            retry_policy: patience,
+            retry_policy: retries,
         })
     }
 
@@ -193,13 +194,13 @@ impl Store {
     /// Creates `path` with `bytes`, or returns the bytes that another process has put there.
     ///
     /// # Errors
-    /// `Unavailable` if the store does not answer: the object may exist nevertheless.
+    /// `Unavailable` if the store does not respond: the object may exist nevertheless.
     pub fn create(&self, path: &str, bytes: Bytes) -> Result<Created> {
-        self.retry_at("create", path, |whole| match self.backend.create(whole, bytes.clone()) {
+        self.retry_at("create", path, |full_path| match self.backend.create(full_path, bytes.clone()) {
             Ok(()) => Ok(Created::New),
-            Err(BackendError::Exists) => match self.backend.get(whole, OBJECT_BYTES_MAX)? {
-                Some(there) if there == bytes => Ok(Created::New),
-                Some(there) => Ok(Created::Existed(there)),
+            Err(BackendError::Exists) => match self.backend.get(full_path, OBJECT_BYTES_MAX)? {
+                Some(existing) if existing == bytes => Ok(Created::New),
+                Some(existing) => Ok(Created::Existed(existing)),
                 // the store could not decide between two creates, or the object was deleted at once
                 None => Err(BackendError::Transient(Error::unavailable(
                     "the store says that it is there, and that it is not",
@@ -230,7 +231,7 @@ impl Store {
     /// # Errors
     /// `Corrupt` if it is larger.
     pub fn get_within(&self, path: &str, bytes_max: u64) -> Result<Option<Bytes>> {
-        self.retry_at("read", path, |whole| self.backend.get(whole, bytes_max))
+        self.retry_at("read", path, |full_path| self.backend.get(full_path, bytes_max))
     }
 
     /// Opens `path` to read parts of it, if it is a file of this machine and has `bytes` bytes. Otherwise it has to be read whole.
@@ -247,7 +248,7 @@ impl Store {
             let root = self.root.trim_end_matches('/');
             self.retry("list", "", || self.backend.list(root))?
         } else {
-            self.retry_at("list", folder, |whole| self.backend.list(whole))?
+            self.retry_at("list", folder, |full_path| self.backend.list(full_path))?
         };
         for entry in &mut entries {
             entry.path = entry.path.strip_prefix(&self.root).unwrap_or(&entry.path).to_owned();
@@ -260,25 +261,25 @@ impl Store {
 
     /// Deletes `path`; a missing object is no error.
     pub fn delete(&self, path: &str) -> Result<()> {
-        self.retry_at("delete", path, |whole| self.backend.delete(whole))
+        self.retry_at("delete", path, |full_path| self.backend.delete(full_path))
     }
 
     /// The names of the folders in the folder `path`, sorted.
     pub(super) fn folders(&self, path: &str) -> Result<Vec<String>> {
-        let whole = format!("{}{path}", self.root);
-        let mut names = self.retry("list", path, || self.backend.folders(whole.trim_end_matches('/')))?;
+        let full_path = format!("{}{path}", self.root);
+        let mut names = self.retry("list", path, || self.backend.folders(full_path.trim_end_matches('/')))?;
         names.sort_unstable();
         Ok(names)
     }
 
     fn retry_at<T>(&self, what: &str, path: &str, call: impl Fn(&str) -> Result<T, BackendError>) -> Result<T> {
         check_path(path).map_err(|error| self.about(path, error))?;
-        let whole = format!("{}{path}", self.root);
-        self.retry(what, path, || call(&whole))
+        let full_path = format!("{}{path}", self.root);
+        self.retry(what, path, || call(&full_path))
     }
 
     fn retry<T>(&self, what: &str, path: &str, call: impl Fn() -> Result<T, BackendError>) -> Result<T> {
-        let mut tried = 0;
+        let mut attempts = 0;
         loop {
             let error = match call() {
                 Ok(done) => return Ok(done),
@@ -286,15 +287,15 @@ impl Store {
                 Err(BackendError::Permanent(error)) => return Err(self.about(path, error)),
                 Err(BackendError::Exists) => Error::internal(format!("to {what} answered that something exists")),
             };
-            tried += 1;
-            if tried >= self.retry_policy.tries {
+            attempts += 1;
+            if attempts >= self.retry_policy.tries {
                 return Err(self.about(path, error));
             }
-            self.retry_policy.pause(tried - 1);
+            self.retry_policy.pause(attempts - 1);
         }
     }
 
-    /// Adds the store and the object to `error`, as its place.
+    /// Adds the store and the object to `error` as context.
     pub(super) fn about(&self, path: &str, error: Error) -> Error {
         let place = match path {
             "" => format!("checkpoint store '{}'", self.location),
@@ -360,7 +361,7 @@ fn parse(location: &str) -> Result<Location<'_>> {
     if let Some(text) = bucket
         .contains(['?', '#', '@'])
         .then_some(bucket)
-        .or_else(|| prefix.split('/').find(|part| !part.is_empty() && !good_segment(part)))
+        .or_else(|| prefix.split('/').find(|part| !part.is_empty() && !is_valid_segment(part)))
     {
         return Err(Error::invalid(format!("'{text}' cannot stand in it"))
             .help("use letters, digits, '-', '_', '.' and '=' only; credentials come from the environment"));
@@ -368,14 +369,14 @@ fn parse(location: &str) -> Result<Location<'_>> {
     Ok(Location::Bucket { scheme, bucket, prefix })
 }
 
-fn good_segment(segment: &str) -> bool {
-    let good = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '=' | '-');
-    !matches!(segment, "" | "." | "..") && segment.len() <= 200 && segment.chars().all(good)
+fn is_valid_segment(segment: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '=' | '-');
+    !matches!(segment, "" | "." | "..") && segment.len() <= 200 && segment.chars().all(is_allowed)
 }
 
 /// Checks that `path` stays below the pipeline's folder: segments of `[A-Za-z0-9_.=-]`, none of them `.` or `..`.
 pub(super) fn check_path(path: &str) -> Result<()> {
-    match path.len() <= 1000 && path.split('/').all(good_segment) {
+    match path.len() <= 1000 && path.split('/').all(is_valid_segment) {
         true => Ok(()),
         false => Err(Error::corrupt("this is not a path in a checkpoint store")),
     }
@@ -392,8 +393,8 @@ pub(super) fn check_name(what: &str, name: &str) -> Result<()> {
 
 /// True if `name` matches `[A-Za-z0-9_-]{1,64}`.
 pub(super) fn is_name(name: &str) -> bool {
-    let good = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
-    (1..=64).contains(&name.len()) && name.chars().all(good)
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
+    (1..=64).contains(&name.len()) && name.chars().all(is_allowed)
 }
 
 /// 16 random hex digits, unique in practice.
@@ -413,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_location_is_told_what_is_meant() {
+    fn invalid_location_gets_a_hint() {
         assert!(refused("s4://bucket/here").contains("did you mean 's3://bucket/here'?"));
         assert!(refused("s3:/bucket/here").contains("did you mean 's3://bucket/here'?"));
         assert!(refused("file://host/here").contains("'file:///host/here'"));
@@ -425,14 +426,14 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_is_opened_without_asking_it() {
+    fn opening_a_bucket_sends_no_request() {
         let store = Store::open("s3://bucket/some/prefix", "orders").unwrap();
         assert_eq!(store.location(), "s3://bucket/some/prefix/orders");
         assert!(!store.is_local());
     }
 
     #[test]
-    fn only_paths_below_the_pipeline_are_taken() {
+    fn paths_outside_the_pipeline_are_rejected() {
         let store = Store::in_memory("orders");
         for path in ["../other/log", "/etc/passwd", "a//b", "", "a/./b", "a b", "a/\u{e9}", "a\\b", "a/b/"] {
             assert_eq!(store.get(path).expect_err(path).kind(), crate::error::ErrorKind::Corrupt);

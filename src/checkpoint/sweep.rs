@@ -1,7 +1,8 @@
 //! Garbage collection: deletes the records and objects that no kept checkpoint needs.
 //!
-//! The order makes a crash between any two steps harmless. First the boundary of the log says which records may be missing; then those
-//! records are deleted, then manifests, then other objects. The next sweep deletes what a crash has left.
+//! The order makes a crash between any two steps harmless. First the boundary of the log records which records may be
+//! missing; then those records are deleted, then manifests, then other objects. The next sweep deletes what a crash has
+//! left.
 //!
 //! Objects are listed before the log is read to its end, and only objects that are older than a checkpoint takes are deleted: an object
 //! that a later record may refer to is younger, or belongs to a kept checkpoint. Clocks may jump, so age is not the only guard. The objects
@@ -17,7 +18,7 @@ use crate::time::Micros;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Count of what a sweep has deleted.
+/// Statistics of a sweep.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Swept {
     /// Number of manifests and other objects.
@@ -59,8 +60,8 @@ pub fn sweep(store: &Store, log: &mut Log, retain: usize, now: Micros, age_min: 
             !entry.path.starts_with("log/") && !entry.path.starts_with("gc/") && !needed.paths.contains(&entry.path)
         }
     };
-    let under_way = under_way(log, &objects);
-    let unneeded = |entry: &&Entry| unneeded(entry) && !under_way.contains(&entry.path);
+    let in_progress = in_progress(log, &objects);
+    let unneeded = |entry: &&Entry| unneeded(entry) && !in_progress.contains(&entry.path);
     let is_manifest = |entry: &Entry| entry.path.rsplit('/').next().is_some_and(|name| name.starts_with("manifest"));
     let mut garbage: Vec<&Entry> = objects.iter().filter(|entry| old(entry)).filter(unneeded).collect();
     garbage.sort_by_key(|entry| !is_manifest(entry));
@@ -74,7 +75,7 @@ pub fn sweep(store: &Store, log: &mut Log, retain: usize, now: Micros, age_min: 
 }
 
 /// Paths of the objects that a checkpoint in progress may refer to, whatever their age.
-fn under_way(log: &Log, objects: &[Entry]) -> BTreeSet<String> {
+fn in_progress(log: &Log, objects: &[Entry]) -> BTreeSet<String> {
     let (generation, committed) = (log.generation(), log.last_epoch());
     let mut paths = BTreeSet::new();
     let mut bases: BTreeMap<&str, (u64, &str)> = BTreeMap::new();
@@ -117,7 +118,7 @@ fn mark(store: &Store, log: &Log, retain: usize) -> Result<Needed> {
     Ok(needed)
 }
 
-/// The boundary before record `oldest`, if it is further than the present one.
+/// The boundary before record `oldest`, if it is further than the current one.
 fn boundary(log: &Log, oldest: Option<u64>) -> Option<Boundary> {
     let number = oldest?.checked_sub(1).filter(|number| *number > log.journal().boundary().number)?;
     let newest_start = log
@@ -127,9 +128,10 @@ fn boundary(log: &Log, oldest: Option<u64>) -> Option<Boundary> {
         .find(|(_, record)| matches!(record, Record::Start { .. }))
         .map(|(number, _)| *number);
     let savepoints: BTreeSet<u64> = log.savepoints().map(|(number, ..)| number).collect();
-    let stays = |number: u64, record: &Record| {
+    let is_retained = |number: u64, record: &Record| {
         matches!(record, Record::SkipRow { .. }) || savepoints.contains(&number) || Some(number) == newest_start
     };
-    let kept = log.journal().with_checksums().filter(|(known, record, _)| *known <= number && stays(*known, record));
+    let kept =
+        log.journal().with_checksums().filter(|(known, record, _)| *known <= number && is_retained(*known, record));
     Some(Boundary { number, kept: kept.map(|(known, _, sum)| (known, sum.to_owned())).collect() })
 }

@@ -5,7 +5,7 @@
 
 use super::shell::prompt::Prompt;
 use super::stdin_lines::Lines;
-use super::tables::{describe, fitting, function_table, table};
+use super::tables::{describe, function_table, matching, table};
 use super::{print_error, print_line};
 use crate::connector::extensions::Extensions;
 use crate::connector::print::text_of;
@@ -40,19 +40,19 @@ Statements end with a semicolon and may have several lines.
   \\?                              this
   \\q                              stop the pipeline and leave (or Ctrl-D)";
 
-/// The thread that reads statements and answers them.
+/// The thread that reads statements and runs them.
 pub struct SessionThread {
     interactive: bool,
     control: SessionControl,
     thread: JoinHandle<Result<()>>,
 }
 
-/// State of the conversation that signal handling needs; clones share it.
+/// State of the session that signal handling needs; clones share it.
 #[derive(Clone, Default)]
 pub struct SessionControl {
-    /// True while a person watches the output of a statement.
+    /// True while a user watches the output of a statement.
     watching: Arc<AtomicBool>,
-    /// True once they have interrupted that output.
+    /// True once the user has interrupted that output.
     interrupted: Arc<AtomicBool>,
     /// True once no more statements are read.
     closed: Arc<AtomicBool>,
@@ -66,7 +66,7 @@ impl SessionControl {
         watching
     }
 
-    /// Ends the conversation: no more statements are read.
+    /// Ends the session: no more statements are read.
     pub fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);
     }
@@ -83,10 +83,10 @@ impl SessionThread {
         let views = views.knowing(Arc::new(extensions.clone()));
         let run_control = Arc::clone(run_control);
         let interactive = std::io::stdin().is_terminal();
-        let mut conversation =
+        let mut session =
             Session { views, extensions, interactive, json: false, pending: String::new(), control: control.clone() };
         let serve_session = move || {
-            let result = conversation.run();
+            let result = session.run();
             run_control.stop();
             result
         };
@@ -95,12 +95,12 @@ impl SessionThread {
         Ok(SessionThread { interactive, control, thread })
     }
 
-    /// The state of the conversation, for signal handling.
+    /// The state of the session, for signal handling.
     pub fn control(&self) -> SessionControl {
         self.control.clone()
     }
 
-    /// Waits for the last statement, unless the conversation was ended. The pipeline has ended with `result`.
+    /// Waits for the last statement, unless the session was ended. The pipeline has ended with `result`.
     ///
     /// # Errors
     /// The error that has ended a script.
@@ -109,7 +109,7 @@ impl SessionThread {
             return Ok(());
         }
         if let (Err(error), true) = (result, self.interactive) {
-            // report it now, not when the person leaves
+            // report it now, not when the user exits
             print_error(error);
         }
         self.thread.join().unwrap_or_else(|_| Err(Error::internal("the thread that reads statements panicked")))
@@ -204,7 +204,7 @@ impl Session {
     fn wait(&self, time: Duration) {
         let mut waited = Duration::ZERO;
         self.watch(true);
-        while waited < time && !self.views.ended() && !self.over() {
+        while waited < time && !self.views.ended() && !self.is_interrupted() {
             let pause = POLL_INTERVAL.min(time - waited);
             std::thread::sleep(pause);
             waited += pause;
@@ -212,14 +212,14 @@ impl Session {
         self.watch(false);
     }
 
-    /// Marks the begin or end of output that a person watches. In a script Ctrl-C always ends the whole script.
+    /// Marks the begin or end of output that a user watches. In a script Ctrl-C always ends the whole script.
     fn watch(&self, watching: bool) {
         self.control.interrupted.store(false, Ordering::SeqCst);
         self.control.watching.store(watching && self.interactive, Ordering::SeqCst);
     }
 
-    /// True once the output was interrupted or the conversation was ended.
-    fn over(&self) -> bool {
+    /// True once the output was interrupted or the session was ended.
+    fn is_interrupted(&self) -> bool {
         self.control.interrupted.load(Ordering::SeqCst) || self.control.is_closed()
     }
 
@@ -233,15 +233,15 @@ impl Session {
             Request::Select(_) => {
                 // Ctrl-C ends this statement, not the pipeline
                 self.watch(true);
-                let shown = self.select(statement);
+                let printed = self.select(statement);
                 self.watch(false);
-                shown
+                printed
             }
             Request::Subscribe(from) => {
                 self.watch(true);
-                let shown = self.subscribe(&statement[from..]);
+                let printed = self.subscribe(&statement[from..]);
                 self.watch(false);
-                shown
+                printed
             }
             Request::ShowViews | Request::ShowTables => {
                 let mut list = table(["view", "columns"]);
@@ -264,7 +264,7 @@ impl Session {
                 print_line(describe(found?))
             }
             Request::ShowFunctions(pattern) => {
-                print_line(function_table(&fitting(pattern.as_deref(), Vec::new(), &self.extensions)?))
+                print_line(function_table(&matching(pattern.as_deref(), Vec::new(), &self.extensions)?))
             }
             Request::Declare(_) | Request::Insert | Request::Explain | Request::Drop(_) => Err(Error::invalid(
                 "a pipeline that runs can be asked, but not changed",
@@ -274,10 +274,10 @@ impl Session {
     }
 
     fn select(&self, statement: &str) -> Result<()> {
-        let answer = self.views.query(statement)?;
-        let rows = answer.rows();
-        let last = format!("{rows} row{}, epoch {}, watermark {}", plural(rows), answer.epoch, answer.watermark);
-        let batch = answer.whole()?;
+        let result = self.views.query(statement)?;
+        let rows = result.rows();
+        let last = format!("{rows} row{}, epoch {}, watermark {}", plural(rows), result.epoch, result.watermark);
+        let batch = result.whole()?;
         let text = text_of(&batch, false, self.json)?;
         match self.json {
             true => {
@@ -294,24 +294,24 @@ impl Session {
         if self.interactive {
             eprintln!("Ctrl-C ends this; the pipeline goes on");
         }
-        let mut silent = Duration::ZERO;
+        let mut idle = Duration::ZERO;
         let mut changed = false;
-        while !subscription.ended() && !self.over() {
+        while !subscription.ended() && !self.is_interrupted() {
             match subscription.poll(POLL_INTERVAL)? {
-                None => silent += POLL_INTERVAL,
+                None => idle += POLL_INTERVAL,
                 Some(Event::Changes { rows, .. }) => {
                     changed = true;
                     print_text(&text_of(&rows, true, self.json)?)?;
                 }
                 Some(Event::Progress { epoch, watermark }) => {
-                    if changed || silent >= PROGRESS_EVERY || subscription.ended() {
+                    if changed || idle >= PROGRESS_EVERY || subscription.ended() {
                         let line = format!("-- epoch {epoch}, watermark {watermark}");
                         if self.json {
                             eprintln!("{line}")
                         } else {
                             print_line(line)?
                         }
-                        (changed, silent) = (false, Duration::ZERO);
+                        (changed, idle) = (false, Duration::ZERO);
                     }
                 }
             }

@@ -1,4 +1,4 @@
-//! `highwater broker`: the development broker in a process of its own.
+//! `highwater broker`: the development broker in a separate process.
 
 use crate::broker::{Broker, Config};
 use crate::error::{Error, Result};

@@ -1,4 +1,4 @@
-//! The client of `highwater server`, for the commands that ask it.
+//! The HTTP client of `highwater server`, shared by the commands that use its API.
 
 use super::context_file::{Context, Contexts, local_address};
 use super::escape::{escape_strings, escaped};
@@ -16,9 +16,9 @@ use serde_json::{Value, json};
 use std::io::{ErrorKind, Write};
 use std::time::Duration;
 
-/// Time that a server may take to accept a connection, and to answer. A definition may take a minute to be planned.
+/// Connect timeout and response timeout. Planning a definition may take a minute.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The server to ask, and the format of its answer.
 #[derive(Debug, Clone, Args)]
@@ -54,8 +54,8 @@ pub struct Client {
 
 /// Parses the address of a server.
 pub fn parse_address(address: &str) -> Result<Url> {
-    let wrong = |why: &str| {
-        Error::invalid(format!("'{address}' is not the address of a server: {why}"))
+    let wrong = |problem: &str| {
+        Error::invalid(format!("'{address}' is not the address of a server: {problem}"))
             .help(format!("it looks like {}", local_address()))
     };
     let url = Url::parse(address).map_err(|error| wrong(&error.to_string()))?;
@@ -65,9 +65,9 @@ pub fn parse_address(address: &str) -> Result<Url> {
     }
 }
 
-/// Parses an answer. If it is shown as text, its strings are escaped.
-fn parse<T: DeserializeOwned>(answer: &str, output: Output) -> serde_json::Result<T> {
-    let mut value = serde_json::from_str(answer)?;
+/// Parses a response. If it is shown as text, its strings are escaped.
+fn parse<T: DeserializeOwned>(reply: &str, output: Output) -> serde_json::Result<T> {
+    let mut value = serde_json::from_str(reply)?;
     if output == Output::Text {
         escape_strings(&mut value);
     }
@@ -103,7 +103,7 @@ impl ServerArguments {
                 .help("use what `highwater token` has printed, not the server's file"));
         }
         let cannot = |error: &dyn std::fmt::Display| Error::unavailable(format!("no client: {error}"));
-        // a proxy is for what is far away, and would not know this machine's loopback
+        // a proxy is for remote hosts, and cannot reach this machine's loopback
         let mut http = reqwest::Client::builder().connect_timeout(CONNECT_TIMEOUT).no_proxy();
         if let Some(file) = context.ca.or_else(|| inherited("HIGHWATER_CA").map(Into::into)) {
             let roots: Result<Vec<_>, _> =
@@ -124,16 +124,17 @@ impl ServerArguments {
 }
 
 impl Client {
-    /// True if something listens at the server's address. One with TLS was named on purpose, so its errors are worth showing.
+    /// True if something listens at the server's address. A TLS address was configured explicitly, so its errors are
+    /// worth showing.
     pub fn is_reachable(&self) -> bool {
-        let answer =
+        let reply =
             self.runtime.block_on(async { self.http.get(self.address.clone()).timeout(CONNECT_TIMEOUT).send().await });
-        !answer.is_err_and(|error| error.is_connect() && self.address.scheme() == "http")
+        !reply.is_err_and(|error| error.is_connect() && self.address.scheme() == "http")
     }
 
     /// Sends a request without a body.
     pub fn get<T: DeserializeOwned>(&self, path: &[&str]) -> Result<T> {
-        self.answer(Method::GET, path, &[], None)
+        self.request_json(Method::GET, path, &[], None)
     }
 
     /// Sends a request that changes something.
@@ -150,10 +151,10 @@ impl Client {
         body: &impl Serialize,
     ) -> Result<T> {
         let body = serde_json::to_string(body).map_err(|error| Error::internal(error.to_string()))?;
-        self.answer(method, path, query, Some(body))
+        self.request_json(method, path, query, Some(body))
     }
 
-    fn answer<T: DeserializeOwned>(
+    fn request_json<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &[&str],
@@ -161,23 +162,23 @@ impl Client {
         body: Option<String>,
     ) -> Result<T> {
         self.runtime.block_on(async {
-            let response = self.respond(method, path, query, body, Some(ANSWER_TIMEOUT)).await?;
+            let response = self.respond(method, path, query, body, Some(RESPONSE_TIMEOUT)).await?;
             let text = response.text().await.map_err(|error| self.failed(&error))?;
-            parse(&text, self.output).map_err(|error| self.unclear(&error.to_string()))
+            parse(&text, self.output).map_err(|error| self.invalid_response(&error.to_string()))
         })
     }
 
-    /// Writes the lines at `path` to standard output as they come, until they end or nobody reads them any more.
+    /// Writes the lines at `path` to standard output as they come, until they end or the pipe is closed.
     pub fn copy(&self, path: &[&str], query: &[(&str, String)]) -> Result<()> {
         self.runtime.block_on(async {
             let mut response = self.respond(Method::GET, path, query, None, None).await?;
             let mut out = std::io::stdout().lock();
             let (mut pending, mut ended) = (Vec::new(), false);
             while !ended {
-                let piece = response.chunk().await.map_err(|error| self.failed(&error))?;
-                ended = piece.is_none();
-                pending.extend_from_slice(&piece.unwrap_or_default());
-                // a piece may end within a line, or within a character
+                let chunk = response.chunk().await.map_err(|error| self.failed(&error))?;
+                ended = chunk.is_none();
+                pending.extend_from_slice(&chunk.unwrap_or_default());
+                // a chunk may end within a line, or within a character
                 let whole =
                     if ended { pending.len() } else { memchr::memrchr(b'\n', &pending).map_or(0, |last| last + 1) };
                 let lines = String::from_utf8_lossy(&pending[..whole]);
@@ -228,7 +229,7 @@ impl Client {
         let text = response.text().await.map_err(|error| self.failed(&error))?;
         match parse::<Problem>(&text, Output::Text) {
             Ok(problem) => Err(problem.into_error()),
-            Err(_) => Err(self.unclear(&status.to_string())),
+            Err(_) => Err(self.invalid_response(&status.to_string())),
         }
     }
 
@@ -238,7 +239,7 @@ impl Client {
 
     fn failed(&self, error: &reqwest::Error) -> Error {
         let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
-        // OpenSSL's reason stands in brackets at the end
+        // OpenSSL's reason is in brackets at the end
         if let Some(cause) = causes.map(ToString::to_string).find(|cause| cause.contains("certificate verify failed")) {
             let reason = cause.rsplit('(').next().unwrap_or_default().trim_end_matches(')');
             return Error::invalid(format!("the certificate of {} is not trusted: {reason}", self.place())).help(
@@ -249,22 +250,22 @@ impl Client {
             return Error::unavailable(format!("no server answers at {}", self.place()))
                 .help("start one with `highwater server`, or name another with --server or --context");
         }
-        let why = if error.is_timeout() { "it does not answer in time" } else { "the connection broke" };
-        let failure = Error::unavailable(format!("{}: {why}", self.place()));
+        let problem = if error.is_timeout() { "it does not answer in time" } else { "the connection broke" };
+        let failure = Error::unavailable(format!("{}: {problem}", self.place()));
         let may_need_tls = error.is_request() && !error.is_timeout() && self.address.scheme() == "http";
         if may_need_tls { failure.help("a server with --tls is reached by https://") } else { failure }
     }
 
-    fn unclear(&self, what: &str) -> Error {
+    fn invalid_response(&self, what: &str) -> Error {
         Error::unavailable(format!("{} does not answer like a server of pipelines: {what}", self.place()))
     }
 
-    /// Shows `answer` as JSON if that is asked for, else as `text` has it.
-    pub fn show<T: Serialize>(&self, answer: &T, text: impl FnOnce(&T) -> String) -> Result<()> {
+    /// Prints `reply` as JSON if that output is selected, else formatted by `text`.
+    pub fn show<T: Serialize>(&self, reply: &T, text: impl FnOnce(&T) -> String) -> Result<()> {
         match self.output {
-            Output::Text => print_line(text(answer)),
+            Output::Text => print_line(text(reply)),
             Output::Json => {
-                let value: Value = serde_json::to_value(answer).map_err(|error| Error::internal(error.to_string()))?;
+                let value: Value = serde_json::to_value(reply).map_err(|error| Error::internal(error.to_string()))?;
                 print_line(format!("{value:#}"))
             }
         }

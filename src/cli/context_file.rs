@@ -1,4 +1,4 @@
-//! The user's context file: names for servers, and the one that commands ask by default.
+//! The user's context file: names for servers, and the one that commands use by default.
 
 use super::server::{PORT, xdg_folder};
 use crate::error::{Error, ErrorKind, Result, nearest};

@@ -1,4 +1,5 @@
-//! Escapes control characters in a server's answers. Rows, file names and errors may hold them, and a terminal would obey them.
+//! Escapes control characters in a server's responses. Rows, file names and errors may hold them, and a terminal would
+//! interpret them.
 
 use serde_json::Value;
 

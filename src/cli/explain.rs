@@ -110,8 +110,9 @@ impl Definition {
         Ok(sql::other_in_flink(sql::Text { name: &name, sql: &read(&self.file)? }))
     }
 
-    /// `plan`, or the one with DOUBLE for numbers such as `0.9` if only that one fits the state of the newest checkpoint: a pipeline that the
-    /// first release has begun goes on as it was. Whatever else is wrong with the store is reported by who uses it.
+    /// `plan`, or the one with DOUBLE for numbers such as `0.9` if only that one fits the state of the newest
+    /// checkpoint: a pipeline started by the first release keeps its types. Other errors of the store are reported
+    /// where it is used.
     fn plan_for_stored_state(&self, plan: Plan, text: sql::Text, connectors: &dyn Connectors) -> Plan {
         let newest = |location: &str| -> Result<Option<Manifest>> {
             let store = Store::existing(location, &plan.settings.name)?;
@@ -166,7 +167,7 @@ pub fn all(wrong: Vec<Error>) -> Error {
     Error::join(wrong).unwrap_or_else(|| Error::internal("a graph was refused without a reason"))
 }
 
-/// Reads a definition, or another text file that a person has written. `-` is standard input.
+/// Reads a definition, or another text file that a user has written. `-` is standard input.
 pub fn read(file: &Path) -> Result<String> {
     let bytes = if file == Path::new("-") {
         let mut bytes = Vec::new();

@@ -58,7 +58,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         return Err(error.help("end it in .sql or .yaml, or leave the ending out"));
     }
     if file.exists() {
-        return Err(there(&file));
+        return Err(already_exists(&file));
     }
     let (sql, yaml, parts) = match (&arguments.kafka, &arguments.file) {
         (Some(broker), _) if broker == EMBEDDED => {
@@ -86,7 +86,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     ];
     let text = filled(&template, &common.into_iter().chain(parts).collect::<Vec<_>>());
     let cannot = |error: std::io::Error| match error.kind() {
-        ErrorKind::AlreadyExists => there(&file),
+        ErrorKind::AlreadyExists => already_exists(&file),
         _ => Error::unavailable(format!("{}: {error}", file.display())).caused_by(error),
     };
     let mut written = OpenOptions::new().write(true).create_new(true).open(&file).map_err(cannot)?;
@@ -99,7 +99,7 @@ fn with_line_after(template: &str, line: &str, new: &str) -> String {
     template.replacen(line, &format!("{line}\n{new}"), 1)
 }
 
-fn there(file: &Path) -> Error {
+fn already_exists(file: &Path) -> Error {
     Error::invalid(format!("{} is there already", file.display()))
         .help("give the pipeline another name, or move the file away; nothing is overwritten")
 }
@@ -138,8 +138,8 @@ fn over_topic(name: &str, topic: Topic, graph: bool) -> (&'static str, &'static 
             eprintln!("there is no topic \"{name}\" yet, so the pipeline creates it; or did you mean \"{near}\"?");
         }
         Topic::Missing(None) => eprintln!("there is no topic \"{name}\" yet, so the pipeline creates it"),
-        Topic::Unknown(why) => {
-            eprintln!("the columns of topic \"{name}\" are not known, so a record is one text: {why}")
+        Topic::Unknown(reason) => {
+            eprintln!("the columns of topic \"{name}\" are not known, so a record is one text: {reason}")
         }
         Topic::Text => {}
     }

@@ -1,4 +1,4 @@
-//! The hidden commands `inspect`, `compare` and `preview`, which a server runs on definitions. They print their answer as JSON.
+//! The hidden commands `inspect`, `compare` and `preview`, which a server runs on definitions. They print their result as JSON.
 
 use super::explain::{Definition, Planned};
 use super::print_line;
@@ -55,11 +55,10 @@ impl Arguments {
     /// The plan as the server runs it: always with checkpoints.
     fn planned(&self, connectors: &dyn Connectors) -> Result<Planned> {
         watch_supervisor()?;
-        let wants_store =
-            |error: &Error| error.advice().is_some_and(|advice| advice.contains("SET 'checkpoint_store'"));
+        let needs_store = |error: &Error| error.advice().is_some_and(|hint| hint.contains("SET 'checkpoint_store'"));
         let planned = match self.definition.planned(connectors) {
             Ok(planned) if planned.plan.settings.checkpoint_store.is_some() => planned,
-            Err(error) if !error.each().all(wants_store) => return Err(error),
+            Err(error) if !error.each().all(needs_store) => return Err(error),
             _ => {
                 let mut definition = self.definition.clone();
                 definition.set.push(("checkpoint_store".to_owned(), self.default_store.clone()));
@@ -71,7 +70,7 @@ impl Arguments {
     }
 }
 
-/// Plans a definition and prints the facts that a server needs.
+/// Plans a definition and prints the metadata that a server needs.
 pub fn inspect(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
     let Planned { plan, origin } = arguments.planned(connectors)?;
     let tolerant = plan.sources().filter(|(_, source)| source.bad.on_bad.is_tolerant());
@@ -80,7 +79,7 @@ pub fn inspect(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()>
         store: plan.settings.checkpoint_store.clone(),
         tolerant: tolerant.map(|(_, source)| source.table.clone()).collect(),
         embedded_broker: plan.needs_embedded_broker(),
-        anywhere: !access::has_checked_files(),
+        portable: !access::has_checked_files(),
         explain: plan.explain_text().trim_end().to_owned(),
     })
 }
@@ -111,6 +110,6 @@ pub fn preview(arguments: &PreviewArguments, connectors: &dyn Connectors) -> Res
     print_json(&preview::run(plan, limits, std::env::var(BROKER_ENV).ok(), &clock)?)
 }
 
-fn print_json(answer: &impl Serialize) -> Result<()> {
-    print_line(serde_json::to_string(answer).map_err(|error| Error::internal(error.to_string()))?)
+fn print_json(result: &impl Serialize) -> Result<()> {
+    print_line(serde_json::to_string(result).map_err(|error| Error::internal(error.to_string()))?)
 }

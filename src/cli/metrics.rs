@@ -1,7 +1,7 @@
 //! `--metrics-port`: the metrics of this process, over HTTP.
 //!
-//! `/metrics` is for Prometheus, `/healthz` for health checks. A thread of its own serves them, so a slow reader delays nothing. It ends
-//! with the process.
+//! `/metrics` is for Prometheus, `/healthz` for health checks. A dedicated thread serves them, so a slow reader delays
+//! nothing. It ends with the process.
 
 use crate::error::{Error, Result};
 use crate::runtime::Running;
@@ -32,7 +32,7 @@ pub struct MetricsArguments {
 pub struct MetricsListener(TcpListener);
 
 impl MetricsArguments {
-    /// Binds the port for process `number` on this machine, if metrics are asked for.
+    /// Binds the port for process `number` on this machine, if metrics are requested.
     ///
     /// # Errors
     /// `Unavailable` if the port is in use.
@@ -114,12 +114,12 @@ mod tests {
         let error = at(Some(65_535)).open(1).err().expect("there is no port 65536");
         assert_eq!(error.to_string(), "process 1 has no port: 65535 + 1 is above 65535");
         // another process may have taken one of the ports
-        let doors = (20_000..60_000).step_by(2).find_map(|port| {
-            let doors = [0, 1].map(|process| at(Some(port)).open(process).ok().flatten());
-            let [Some(first), Some(second)] = doors else { return None };
-            Some((port, [first, second].map(|door| door.0.local_addr().unwrap().port())))
+        let listeners = (20_000..60_000).step_by(2).find_map(|port| {
+            let listeners = [0, 1].map(|process| at(Some(port)).open(process).ok().flatten());
+            let [Some(first), Some(second)] = listeners else { return None };
+            Some((port, [first, second].map(|listener| listener.0.local_addr().unwrap().port())))
         });
-        let (port, taken) = doors.expect("two ports are free");
+        let (port, taken) = listeners.expect("two ports are free");
         assert_eq!(taken, [port, port + 1]);
     }
 }

@@ -72,7 +72,7 @@ impl NetworkArguments {
             tls.expect_host(&host).map_err(|error| error.help("give --advertise a name that is in the certificate"))?;
         }
         if self.insecure {
-            warn_of_insecurity()?;
+            warn_if_insecure()?;
         }
         Ok(Network { listen, tls, tokens: self.tokens.as_deref().map(Tokens::open).transpose()?.map(Arc::new) })
     }
@@ -94,7 +94,7 @@ impl NetworkArguments {
     }
 }
 
-fn warn_of_insecurity() -> Result<()> {
+fn warn_if_insecure() -> Result<()> {
     let warn = || loop {
         tracing::warn!("--insecure: nothing is encrypted, and whoever can connect can run pipelines");
         std::thread::sleep(INSECURE_WARNING_INTERVAL);

@@ -10,7 +10,7 @@ use reqwest::Method;
 use serde_json::json;
 use std::time::Duration;
 
-/// Interval at which a node that is drained is looked at.
+/// Interval at which a draining node is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Arguments of `node`.
@@ -88,7 +88,7 @@ fn drain(name: &str, timeout: Duration, server: &ServerArguments) -> Result<()> 
         let nodes: Vec<NodeView> = client.get(&["nodes"])?;
         match nodes.into_iter().find(|node| node.name == name) {
             Some(found) => node = found,
-            // it has ended meanwhile
+            // the node has left meanwhile
             None => break,
         }
     }

@@ -18,7 +18,7 @@ use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
 
-/// Interval at which a pipeline that is stopping is looked at.
+/// Interval at which a stopping pipeline is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Arguments of `submit`.
@@ -172,7 +172,7 @@ fn effect_text(DryRun { name, checkpoint, kept, new, dropped, .. }: &DryRun) -> 
     )
 }
 
-/// Lists who has changed what.
+/// Prints the audit log.
 pub fn audit(arguments: &ListArguments) -> Result<()> {
     let client = arguments.server.client()?;
     client.show(&client.get(&["audit"])?, |all: &Vec<AuditEntry>| {
@@ -184,12 +184,11 @@ pub fn audit(arguments: &ListArguments) -> Result<()> {
     })
 }
 
-/// The report of a change that was taken back, if there is one.
+/// The report of a change that was rolled back, if there is one.
 fn rollback_text(summary: &Summary) -> Option<String> {
-    summary
-        .rollback
-        .as_ref()
-        .map(|rollback| said(&rollback.error, &format!("{}: {} was rolled back", summary.name, rollback.failed)))
+    summary.rollback.as_ref().map(|rollback| {
+        error_report(&rollback.error, &format!("{}: {} was rolled back", summary.name, rollback.failed))
+    })
 }
 
 /// `words: running for 3m, version 2`.
@@ -233,14 +232,14 @@ pub fn list(arguments: &ListArguments) -> Result<()> {
             table.add_row([summary.name.clone(), status, since, version, workers, attempt, node]);
         }
         let failed = all.iter().filter(|summary| summary.status == Status::Failed);
-        let failed = failed.filter_map(|of| Some(format!("\n\n{}", said(of.error.as_ref()?, &of.name))));
+        let failed = failed.filter_map(|of| Some(format!("\n\n{}", error_report(of.error.as_ref()?, &of.name))));
         let rolled_back = all.iter().filter_map(rollback_text).map(|text| format!("\n\n{text}"));
         table.trim_fmt() + failed.chain(rolled_back).collect::<String>().trim_end()
     })
 }
 
 /// The error of pipeline `name` as the command line reports it.
-fn said(problem: &Problem, name: &str) -> String {
+fn error_report(problem: &Problem, name: &str) -> String {
     report(&problem.clone().into_error().within(name), super::colour()).trim_end().to_owned()
 }
 
@@ -256,28 +255,29 @@ pub fn describe(arguments: &PipelineArguments) -> Result<()> {
         if !savepoints.is_empty() {
             parts[0].push_str(&format!("\nsavepoints: {}", savepoints.join(", ")));
         }
-        parts.extend(summary.error.as_ref().map(|error| said(error, &summary.name)));
+        parts.extend(summary.error.as_ref().map(|error| error_report(error, &summary.name)));
         parts.extend(rollback_text(summary));
-        let mut tried = table(["attempt", "version", "node", "started", "ran for", "how it ended"]);
+        let mut attempt_table = table(["attempt", "version", "node", "started", "ran for", "how it ended"]);
         for attempt in attempts.iter().take(10) {
-            let ran = attempt.ended.as_ref().and_then(|ended| between(&attempt.started, ended)).unwrap_or_default();
+            let run_time =
+                attempt.ended.as_ref().and_then(|ended| between(&attempt.started, ended)).unwrap_or_default();
             let how = match (&attempt.how, &attempt.error) {
                 (Some(how), Some(error)) if how == "failed" => format!("{how}: {}", error.detail),
                 (how, _) => how.clone().unwrap_or_default(),
             };
             let (number, version) = (attempt.attempt.to_string(), attempt.version.to_string());
             let node = attempt.node.clone().unwrap_or_default();
-            tried.add_row([number, version, node, seconds(&attempt.started), ran, how]);
+            attempt_table.add_row([number, version, node, seconds(&attempt.started), run_time, how]);
         }
-        // a time that is broken in two is hard to read; what an attempt died of may take several lines
-        if let Some(started) = tried.column_mut(3) {
+        // a wrapped timestamp is hard to read; the error of an attempt may wrap
+        if let Some(started) = attempt_table.column_mut(3) {
             started.set_constraint(ColumnConstraint::ContentWidth);
         }
         let mut defined = table(["version", "submitted", "file"]);
         for version in versions.iter().take(10) {
             defined.add_row([version.version.to_string(), seconds(&version.submitted), version.file.clone()]);
         }
-        parts.extend([tried, defined].iter().filter(|table| table.row_count() > 0).map(Table::trim_fmt));
+        parts.extend([attempt_table, defined].iter().filter(|table| table.row_count() > 0).map(Table::trim_fmt));
         parts.join("\n\n")
     })
 }
@@ -293,7 +293,7 @@ pub fn seconds(time: &str) -> String {
     time.split('.').next().unwrap_or_default().replace('T', " ")
 }
 
-/// Copies what the pipeline prints.
+/// Prints the captured output of the pipeline.
 pub fn logs(arguments: &LogArguments) -> Result<()> {
     let mut query = vec![("follow", arguments.follow.to_string())];
     query.extend(arguments.attempt.map(|attempt| ("attempt", attempt.to_string())));
@@ -317,7 +317,7 @@ pub fn restart(arguments: &PipelineArguments) -> Result<()> {
     client.show(&summary, headline)
 }
 
-/// Stops a pipeline and forgets it.
+/// Stops a pipeline and removes it from the server.
 pub fn remove(arguments: &PipelineArguments) -> Result<()> {
     let client = arguments.server.client()?;
     let details: Details = client.get(&["pipelines", &arguments.name])?;
@@ -325,8 +325,8 @@ pub fn remove(arguments: &PipelineArguments) -> Result<()> {
     client.show(&summary, |_| format!("{0} is removed; its checkpoints stay in {1}/{0}", arguments.name, details.store))
 }
 
-/// The pipeline of a server that `highwater stop` means, if its argument is no file but could be a name.
-pub fn meant(file: &Path) -> Option<String> {
+/// The argument of `highwater stop` as the name of a server's pipeline, if it is a valid name and no such file exists.
+pub fn name_from_argument(file: &Path) -> Option<String> {
     let name = file.to_str().filter(|text| Name::new(text).is_ok())?;
     (!file.is_file()).then(|| name.to_owned())
 }

@@ -53,7 +53,7 @@ pub fn relay() -> Result<PipeWriter> {
     let copy = move || {
         let (mut reader, mut line) = (BufReader::new(reader), Vec::new());
         while reader.read_until(b'\n', &mut line).is_ok_and(|bytes| bytes > 0) {
-            // if the terminal is gone, there is nobody to tell
+            // if the terminal is closed, the error cannot be reported
             let _ = LogLines.write_all(&line);
             line.clear();
         }
@@ -101,7 +101,7 @@ impl Progress {
     }
 
     /// Removes the live line and logs a summary of the run.
-    pub fn finish(self, elapsed: Duration, last: &Snapshot, how: &str) {
+    pub fn finish(self, elapsed: Duration, last: &Snapshot, outcome: &str) {
         self.clear();
         let read = last.rows(Role::Source);
         let rate = read as f64 / elapsed.as_secs_f64().max(1e-9);
@@ -114,7 +114,7 @@ impl Progress {
             bad => format!(", {} bad", count(bad)),
         };
         tracing::info!(
-            "{how} after {}: {} rows read ({}/s), {} written{late}{bad}",
+            "{outcome} after {}: {} rows read ({}/s), {} written{late}{bad}",
             duration(elapsed),
             count(read),
             short(rate),
@@ -130,8 +130,8 @@ impl Progress {
         }
     }
 
-    /// The parts of a progress line. `brief` leaves out fractions of seconds, for the live line.
-    fn parts(&self, elapsed: Duration, now: &Snapshot, brief: bool) -> Vec<String> {
+    /// The parts of a progress line. `compact` leaves out fractions of seconds, for the live line.
+    fn parts(&self, elapsed: Duration, now: &Snapshot, compact: bool) -> Vec<String> {
         let mut parts = vec![duration(elapsed)];
         for (number, step) in
             now.steps.iter().enumerate().filter(|(_, step)| matches!(step.role, Role::Source | Role::Sink))
@@ -145,7 +145,7 @@ impl Progress {
         let marks = now.steps.iter().filter(|step| step.role == Role::Source).map(|step| step.watermark);
         if let Some(mark) = marks.min().filter(|mark| *mark != Watermark::NONE && *mark != Watermark::END) {
             let mark = mark.to_string();
-            let second = mark.split('.').next().filter(|_| brief).unwrap_or(&mark);
+            let second = mark.split('.').next().filter(|_| compact).unwrap_or(&mark);
             parts.push(format!("watermark {second}"));
         }
         parts.push(format!("{} epochs in flight", now.epochs_in_flight));
@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_fit_goes_on_in_the_next_line() {
+    fn long_lines_wrap() {
         let check = |width: usize, expected: &str| {
             assert_eq!(wrapped(&["12.3s", "← in 5 rows/s", "→ out 5 rows/s"].map(str::to_owned), width), expected);
         };
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_written_for_people() {
+    fn numbers_are_human_readable() {
         assert_eq!([count(0), count(999), count(1_234_567)], ["0", "999", "1,234,567"]);
         assert_eq!([short(12.0), short(1234.0), short(12_345.0), short(1.5e6)], ["12", "1.2k", "12k", "1.50M"]);
     }

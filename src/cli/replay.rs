@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::info;
 
-/// Pause before a terminal without room is written to again.
+/// Pause before retrying a write to a blocked terminal.
 const FLUSH_PAUSE: Duration = Duration::from_millis(1);
 
 /// Arguments of `replay`.
@@ -86,8 +86,8 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
             .help("epochs can be seen again of pipelines that read a broker of their own"));
     }
     let tables = replay::written(&plan);
-    let shown = shown(&tables, arguments.table.as_deref())?;
-    let until = until(arguments.until.as_deref(), &tables, &shown, connectors)?;
+    let selected_tables = selected_tables(&tables, arguments.table.as_deref())?;
+    let until = until(arguments.until.as_deref(), &tables, &selected_tables, connectors)?;
     let last = match until {
         Until::Epoch(epoch) => Some(epoch),
         Until::Newest | Until::Row(..) => None,
@@ -95,8 +95,8 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let context = Context { embedded_broker: None, clock: Arc::clone(&clock), workers: 1 };
     let mut printers: BTreeMap<usize, Printer> = BTreeMap::new();
-    for table in &shown {
-        printers.insert(*table, Printer::new(&tables[*table], shown.len() > 1, arguments.format, &context)?);
+    for table in &selected_tables {
+        printers.insert(*table, Printer::new(&tables[*table], selected_tables.len() > 1, arguments.format, &context)?);
     }
     let recorded = RecordedEpochs::read(&store, arguments.from.unwrap_or_default(), last)?;
     let (first, last) = (recorded.first(), recorded.last());
@@ -132,7 +132,7 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
 }
 
 /// Indexes of the tables whose rows are printed.
-fn shown(tables: &[Written], only: Option<&str>) -> Result<Vec<usize>> {
+fn selected_tables(tables: &[Written], only: Option<&str>) -> Result<Vec<usize>> {
     let Some(only) = only else { return Ok((0..tables.len()).collect()) };
     let found: Vec<usize> = (0..tables.len()).filter(|at| tables[*at].table == only).collect();
     if !found.is_empty() {
@@ -146,13 +146,18 @@ fn shown(tables: &[Written], only: Option<&str>) -> Result<Vec<usize>> {
     })
 }
 
-fn until(text: Option<&str>, tables: &[Written], shown: &[usize], connectors: &dyn Connectors) -> Result<Until> {
+fn until(
+    text: Option<&str>,
+    tables: &[Written],
+    selected_tables: &[usize],
+    connectors: &dyn Connectors,
+) -> Result<Until> {
     let Some(text) = text else { return Ok(Until::Newest) };
     if let Ok(epoch) = text.parse() {
         return Ok(Until::Epoch(epoch));
     }
-    let [table] = *shown else {
-        let names: Vec<&str> = shown.iter().map(|table| tables[*table].table.as_str()).collect();
+    let [table] = *selected_tables else {
+        let names: Vec<&str> = selected_tables.iter().map(|table| tables[*table].table.as_str()).collect();
         return Err(Error::invalid(
             "the pipeline writes several tables, so a condition needs to know of which one its columns are",
         )
@@ -242,7 +247,7 @@ impl Printer {
     }
 }
 
-/// True if the reader of standard output has closed it: it has seen enough.
+/// True if the reader of standard output has closed the pipe.
 fn closed_by_reader(error: &Error) -> bool {
     let cause = std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<std::io::Error>());
     cause.is_some_and(|cause| cause.kind() == std::io::ErrorKind::BrokenPipe)

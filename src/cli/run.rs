@@ -10,8 +10,8 @@ use super::supervise::supervise;
 use crate::broker::{self, Broker};
 use crate::checkpoint::log::{Attempt, Order, Origin, Starter};
 use crate::checkpoint::store::Store;
+use crate::cluster::admin_socket;
 use crate::cluster::child::{self, BROKER_ENV, host, known_suspect, root_process, watch_supervisor, write_suspect};
-use crate::cluster::door;
 use crate::cluster::transactions::TransactionMonitor;
 use crate::connector::extensions::Extensions;
 use crate::connector::{Connectors, Context};
@@ -20,7 +20,7 @@ use crate::fail;
 use crate::plan::{Plan, Settings};
 use crate::runtime::mesh::{self, Deadlines, Identity, Membership, Rendezvous, Secret};
 use crate::runtime::metrics::Role;
-use crate::runtime::spawn::{Assignment, Children, began, spawn_with_errors};
+use crate::runtime::spawn::{Assignment, Children, spawn_with_errors, start_ticks};
 use crate::runtime::{self, Environment, Running, StartFrom, StartOptions, Workers};
 use crate::time::{Clock, Epoch, Rewind, SystemClock};
 use crate::tls::Tls;
@@ -111,7 +111,7 @@ pub struct Arguments {
 /// The role of this process in the run.
 enum ProcessRole {
     /// The only process.
-    Alone,
+    Single,
     /// Process 0 on this machine, which has started the others.
     Parent(Children),
     /// A process that process 0 has started.
@@ -129,11 +129,11 @@ pub fn run(arguments: Arguments, connectors: &dyn Connectors, extensions: &Exten
     plan.check()?;
     let stored = plan.settings.checkpoint_store.is_some();
     arguments.refuse_without(stored)?;
-    arguments.refuse_questions(&plan)?;
+    arguments.check_interactive(&plan)?;
     let supervised = assignment.is_none() && watch_supervisor()?;
     let attempt = child::attempt()?;
-    let alone = assignment.is_none() && !supervised;
-    if alone
+    let standalone = assignment.is_none() && !supervised;
+    if standalone
         && stored
         && !arguments.no_restart
         && !arguments.ask
@@ -147,7 +147,7 @@ pub fn run(arguments: Arguments, connectors: &dyn Connectors, extensions: &Exten
     fail::set_process(process.unwrap_or_default());
     let on_machine = assignment.as_ref().map_or(0, |child| child.process);
     let listener = arguments.metrics.open(on_machine)?;
-    let broker = if alone && plan.needs_embedded_broker() { Some(embedded_broker(&arguments)?) } else { None };
+    let broker = if standalone && plan.needs_embedded_broker() { Some(embedded_broker(&arguments)?) } else { None };
     let address = broker.as_ref().map(Broker::address).or_else(|| std::env::var(BROKER_ENV).ok());
     let live = !arguments.no_progress
         && assignment.is_none()
@@ -164,8 +164,8 @@ pub fn run(arguments: Arguments, connectors: &dyn Connectors, extensions: &Exten
     let context = Context { embedded_broker: address.clone(), clock: Arc::clone(&clock), workers: 1 };
     let monitor = (process.unwrap_or_default() == 0).then(|| TransactionMonitor::new(&plan, context));
     let environment = Environment { embedded_broker: address, start_options, ..Environment::new(Arc::clone(&clock)) };
-    let asks = arguments.ask && !matches!(role, ProcessRole::Child);
-    let known = asks.then(|| arguments.definition.with_functions(extensions)).transpose()?;
+    let interactive = arguments.ask && !matches!(role, ProcessRole::Child);
+    let known = interactive.then(|| arguments.definition.with_functions(extensions)).transpose()?;
     let memory_limit = plan.settings.memory_limit.or_else(runtime::memory::container_limit);
     let plan = Plan { settings: Settings { memory_limit, ..plan.settings }, ..plan };
     signals.starting();
@@ -173,16 +173,16 @@ pub fn run(arguments: Arguments, connectors: &dyn Connectors, extensions: &Exten
     if let Some(listener) = listener {
         listener.serve(&running)?;
     }
-    if let Some(first) = child::door() {
-        let processes = if matches!(role, ProcessRole::Alone) { 1 } else { usize::from(arguments.processes) };
+    if let Some(first) = child::admin_socket() {
+        let processes = if matches!(role, ProcessRole::Single) { 1 } else { usize::from(arguments.processes) };
         let mut views = running.views();
         if !views.list().is_empty() {
             let functions = arguments.definition.with_functions(extensions).unwrap_or_else(|_| extensions.clone());
             views = views.knowing(Arc::new(functions));
         }
-        // the pipeline does its work, whether its server can look into it or not
-        if let Err(error) = door::open(
-            &door::path_of(&first, on_machine),
+        // the pipeline runs even if its admin socket cannot be opened
+        if let Err(error) = admin_socket::open(
+            &admin_socket::path_of(&first, on_machine),
             &running,
             processes,
             views,
@@ -200,16 +200,16 @@ pub fn run(arguments: Arguments, connectors: &dyn Connectors, extensions: &Exten
         thread.map_err(|error| Error::unavailable("no thread is left").caused_by(error))?;
     }
     let run_control = running.control();
-    let asked = known.map(|known| SessionThread::start(running.views(), &run_control, known)).transpose()?;
-    signals.running(Arc::clone(&run_control), asked.as_ref().map(SessionThread::control));
+    let session = known.map(|known| SessionThread::start(running.views(), &run_control, known)).transpose()?;
+    signals.running(Arc::clone(&run_control), session.as_ref().map(SessionThread::control));
     let result = wait_with_progress(running, &role, live, &clock);
     signals.close();
     if let Some(suspect) = run_control.suspect() {
         write_suspect(&suspect);
     }
     over.store(true, Ordering::Release);
-    let questions = asked.map_or(Ok(()), |asked| asked.end(&result));
-    match (result.and(questions), role) {
+    let session_result = session.map_or(Ok(()), |session| session.end(&result));
+    match (result.and(session_result), role) {
         // process 0 knows of the failure and reports it for all
         (Err(_), ProcessRole::Child) => std::process::exit(0),
         (result, ProcessRole::Parent(children)) => result.and_then(|()| children.wait(CHILD_EXIT_TIMEOUT)),
@@ -237,8 +237,8 @@ impl Arguments {
         }
     }
 
-    /// Refuses `--ask` if there is no view to ask about, or no way to read statements.
-    fn refuse_questions(&self, plan: &Plan) -> Result<()> {
+    /// Refuses `--ask` if there is no view to query, or no way to read statements.
+    fn check_interactive(&self, plan: &Plan) -> Result<()> {
         if !self.ask {
             return Ok(());
         }
@@ -269,7 +269,7 @@ impl Arguments {
             definition,
             host: host(),
             process,
-            began: began(process).unwrap_or_default(),
+            start_ticks: start_ticks(process).unwrap_or_default(),
             at: 0,
             takeovers: 0,
         };
@@ -330,7 +330,7 @@ fn join(
     }
     let processes = if known_suspect().is_some() { 1 } else { usize::from(arguments.processes) };
     if processes == 1 {
-        return Ok((Workers::Threads(threads), ProcessRole::Alone));
+        return Ok((Workers::Threads(threads), ProcessRole::Single));
     }
     if arguments.definition.file == Path::new("-") {
         return Err(Error::invalid("several processes cannot all read the definition from standard input")
@@ -355,22 +355,22 @@ fn wait_with_progress(running: Running, role: &ProcessRole, live: bool, clock: &
     let start = clock.monotonic();
     let elapsed = || clock.monotonic().saturating_sub(start);
     let mut progress = Progress::new(live);
-    let mut shown = Duration::ZERO;
-    // a server has many idle pipelines, and nobody waits for the end of one that was not asked to stop
-    let longest = if child::door().is_some() { SERVED_POLL_INTERVAL } else { POLL_INTERVAL };
+    let mut last_refresh = Duration::ZERO;
+    // poll rarely under a server: it has many idle pipelines, and exit latency matters only after a stop request
+    let longest = if child::admin_socket().is_some() { SERVED_POLL_INTERVAL } else { POLL_INTERVAL };
     while !running.finished() {
         // the duration that a short run reports stays exact to 5 %
         let pause = (elapsed() / 20).clamp(Duration::from_millis(1), longest);
         std::thread::sleep(if run_control.stopping() { POLL_INTERVAL } else { pause });
-        if !quiet && elapsed().saturating_sub(shown) >= REFRESH {
-            shown = elapsed();
-            progress.show(shown, running.snapshot());
+        if !quiet && elapsed().saturating_sub(last_refresh) >= REFRESH {
+            last_refresh = elapsed();
+            progress.show(last_refresh, running.snapshot());
         }
     }
     let peers = running.peers();
     let (last, result) = running.wait();
     let result = match result {
-        // such as a broker that does not answer: a run that is being stopped does not wait for it
+        // such as a broker that does not respond: a run that is being stopped does not wait for it
         Err(error)
             if run_control.stopping() && error.kind() == ErrorKind::Unavailable && last.rows(Role::Source) == 0 =>
         {
@@ -380,12 +380,12 @@ fn wait_with_progress(running: Running, role: &ProcessRole, live: bool, clock: &
         result => result,
     };
     if !quiet {
-        let how = match (&result, run_control.stopping()) {
+        let outcome = match (&result, run_control.stopping()) {
             (Err(_), _) => "failed",
             (_, true) => "stopped",
             _ => "finished",
         };
-        progress.finish(elapsed(), &last, how);
+        progress.finish(elapsed(), &last, outcome);
     }
     match (result, role, peers) {
         (Err(error), ProcessRole::Parent(children), Some(peers)) => Err(children.explain(error, &peers)),

@@ -6,7 +6,7 @@ use crate::access::{Policy, resolve};
 use crate::cluster::api;
 use crate::cluster::postgres;
 use crate::cluster::record::Name;
-use crate::cluster::server::{Introduction, Notification, Places, Server, local_path};
+use crate::cluster::server::{NodeOptions, Notification, Places, Server, local_path};
 use crate::cluster::supervisor;
 use crate::error::{Error, Result};
 use crate::time::{Clock, SystemClock};
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The port of a server, unless it is told another.
+/// Default port of a server.
 pub const PORT: u16 = 7420;
 
 /// Arguments of `server`.
@@ -140,13 +140,13 @@ pub fn run(arguments: Arguments) -> Result<()> {
     let places = Places { policy, store, directory };
     let name = arguments.name.as_deref().map(Name::of_node).transpose()?;
     let cores = || std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
-    let introduction = Introduction {
+    let node_options = NodeOptions {
         name,
         address: address.clone(),
         slots: arguments.slots.unwrap_or_else(cores),
         mesh_ports: arguments.network.mesh_ports,
     };
-    let (server, notifications) = Server::open(places.clone(), introduction, network.clone(), Arc::clone(&clock))?;
+    let (server, notifications) = Server::open(places.clone(), node_options, network.clone(), Arc::clone(&clock))?;
     listen(&server, &clock)?;
     if let Some(listener) = sql_listener {
         postgres::serve(Arc::clone(&server), listener, postgres::Access::of(&network))?;

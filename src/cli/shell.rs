@@ -3,8 +3,9 @@
 //! All input is kept as one text. Declarations stay in it; every other statement is replaced by blanks once it is done. So the next
 //! statement is planned as the end of a definition, and line numbers in errors are those of the input or of the file.
 //!
-//! A shell is no run of the pipeline whose file it has read, so its queries ignore `pipeline.name` and `checkpoint_store`. Otherwise a look
-//! at a table would be the pipeline's next generation, and go on from its last checkpoint.
+//! A shell is no run of the pipeline whose file it has read, so its queries ignore `pipeline.name` and
+//! `checkpoint_store`. Otherwise a query of a table would be the pipeline's next generation, and resume from its last
+//! checkpoint.
 
 pub(super) mod prompt;
 mod sample;
@@ -13,7 +14,7 @@ use super::explain::read_sql;
 use super::print_line;
 use super::progress::{Progress, REFRESH, count, duration};
 use super::stdin_lines::Lines;
-use super::tables::{describe, fitting, function_table, table};
+use super::tables::{describe, function_table, matching, table};
 use crate::broker::{self, Broker};
 use crate::connector::extensions::Extensions;
 use crate::error::{Error, Result, nearest};
@@ -298,7 +299,7 @@ impl Shell {
             Ok(Request::Declare(name)) => Some(name),
             _ => None,
         };
-        let done = sql::request(&self.text[at.clone()]).and_then(|request| self.answer(request, at.clone()));
+        let done = sql::request(&self.text[at.clone()]).and_then(|request| self.execute(request, at.clone()));
         match (done, declaration) {
             (Ok(()), Some(name)) => self.declared.push(Declared { name, at }),
             (Ok(()), None) => self.blank(at),
@@ -329,7 +330,7 @@ impl Shell {
     }
 
     /// Runs the statement at `at`.
-    fn answer(&mut self, request: Request, at: Range<usize>) -> Result<()> {
+    fn execute(&mut self, request: Request, at: Range<usize>) -> Result<()> {
         match request {
             Request::Nothing => {}
             Request::Leave => self.left = true,
@@ -379,7 +380,7 @@ impl Shell {
             }
             Request::ShowFunctions(pattern) => {
                 let declared = sql::declared_functions(self.up_to(at.start), &self.connectors)?;
-                print_line(function_table(&fitting(pattern.as_deref(), declared, &self.connectors)?))?;
+                print_line(function_table(&matching(pattern.as_deref(), declared, &self.connectors)?))?;
             }
             Request::Drop(name) => self.drop_relation(&name, at.start)?,
         }
@@ -466,12 +467,12 @@ impl Shell {
         if limit == Some(0) {
             return Ok(());
         }
-        let shown = Arc::new(AtomicU64::new(0));
+        let printed = Arc::new(AtomicU64::new(0));
         let sample = Sample {
             connectors: self.connectors.clone(),
             style: self.format.style(),
             limit,
-            shown: Arc::clone(&shown),
+            printed: Arc::clone(&printed),
         };
         let plan = sql::plan(Text { name: self.name, sql: text }, &without_store(), &sample)?;
         if self.interactive && limit.is_none() && plan.sources().any(|(_, source)| !source.source.bounded()) {
@@ -483,9 +484,9 @@ impl Shell {
             eprintln!("{} bad record{} left out", count(bad), if bad == 1 { "" } else { "s" });
         }
         if self.interactive {
-            let took = duration(self.clock.monotonic().saturating_sub(start));
-            let rows = shown.load(Relaxed);
-            eprintln!("{} row{} in {took}", count(rows), if rows == 1 { "" } else { "s" });
+            let elapsed = duration(self.clock.monotonic().saturating_sub(start));
+            let rows = printed.load(Relaxed);
+            eprintln!("{} row{} in {elapsed}", count(rows), if rows == 1 { "" } else { "s" });
         }
         Ok(())
     }
@@ -510,7 +511,7 @@ impl Shell {
         let running = runtime::start_with(plan, Workers::Threads(self.workers), environment);
         let running = running.inspect_err(|_| self.idle.store(true, Relaxed))?;
         let run_control = running.control();
-        let (mut shown, mut stopped) = (Duration::ZERO, false);
+        let (mut last_refresh, mut stopped) = (Duration::ZERO, false);
         while !running.finished() {
             std::thread::sleep(POLL_INTERVAL);
             if self.interrupted.swap(false, Relaxed) {
@@ -520,9 +521,9 @@ impl Shell {
                 }
                 stopped = true;
             }
-            if let Some(progress) = progress.as_mut().filter(|_| elapsed().saturating_sub(shown) >= REFRESH) {
-                shown = elapsed();
-                progress.show(shown, running.snapshot());
+            if let Some(progress) = progress.as_mut().filter(|_| elapsed().saturating_sub(last_refresh) >= REFRESH) {
+                last_refresh = elapsed();
+                progress.show(last_refresh, running.snapshot());
             }
         }
         let (last, result) = running.wait();

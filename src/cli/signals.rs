@@ -37,7 +37,7 @@ enum Stage {
     Supervising(Arc<Supervised>),
 }
 
-/// Handles signals, on a thread of its own.
+/// Handles signals, on a dedicated thread.
 pub struct Signals {
     stage: Arc<Mutex<Stage>>,
     handle: Handle,
@@ -63,11 +63,11 @@ impl Signals {
                     continue;
                 }
                 let mut stage = lock(&known);
-                if let Stage::Running { control: Some(attention), .. } = &*stage {
-                    if signal == SIGINT && attention.interrupt() {
+                if let Stage::Running { control: Some(session), .. } = &*stage {
+                    if signal == SIGINT && session.interrupt() {
                         continue;
                     }
-                    attention.close();
+                    session.close();
                 }
                 // one request may arrive twice: from the terminal or the service manager, and from the supervisor
                 if first.is_some_and(|since| clock.monotonic().saturating_sub(since) < DEBOUNCE_INTERVAL) {
@@ -87,7 +87,7 @@ impl Signals {
                         }
                         exit(0);
                     }
-                    Stage::Starting { stop_requested: asked } => *asked = true,
+                    Stage::Starting { stop_requested: requested } => *requested = true,
                     Stage::Running { run_control, .. } => run_control.stop(),
                 }
                 if !member {
@@ -105,8 +105,8 @@ impl Signals {
         *lock(&self.stage) = Stage::Starting { stop_requested: false };
     }
 
-    /// Called when workers have started: a signal now stops the run by `run_control`. With `control`, Ctrl-C first interrupts the statement that
-    /// a person watches.
+    /// Called when workers have started: a signal now stops the run by `run_control`. With `control`, Ctrl-C first
+    /// interrupts the statement that a user watches.
     pub fn running(&self, run_control: Arc<RunControl>, control: Option<SessionControl>) {
         let mut stage = lock(&self.stage);
         if matches!(*stage, Stage::Starting { stop_requested: true }) {
@@ -123,7 +123,7 @@ impl Signals {
         *lock(&self.stage) = Stage::Supervising(Arc::clone(supervised));
     }
 
-    /// Stops to handle signals.
+    /// Stops handling signals.
     pub fn close(self) {
         self.handle.close();
         // the thread only ends; its result does not matter

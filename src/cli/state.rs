@@ -13,7 +13,7 @@ use crate::cluster::child::host;
 use crate::connector::Connectors;
 use crate::error::{Error, Result, nearest};
 use crate::runtime::release_sources;
-use crate::runtime::spawn::began;
+use crate::runtime::spawn::start_ticks;
 use crate::time::{Epoch, format_micros};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -150,13 +150,13 @@ struct Line<'a> {
 }
 
 impl Line<'_> {
-    fn remarks(&self) -> String {
-        let mut remarks: Vec<String> = Vec::new();
-        remarks.extend(self.newest.then(|| "restarts begin here".to_owned()));
-        remarks.extend(self.committed.ended.then(|| "the input has ended".to_owned()));
-        remarks.extend(self.committed.stopped.then(|| "stopped".to_owned()));
-        remarks.extend(self.manifest.as_ref().err().map(|error| format!("damaged: {error}")));
-        remarks.join(", ")
+    fn notes(&self) -> String {
+        let mut notes: Vec<String> = Vec::new();
+        notes.extend(self.newest.then(|| "restarts begin here".to_owned()));
+        notes.extend(self.committed.ended.then(|| "the input has ended".to_owned()));
+        notes.extend(self.committed.stopped.then(|| "stopped".to_owned()));
+        notes.extend(self.manifest.as_ref().err().map(|error| format!("damaged: {error}")));
+        notes.join(", ")
     }
 }
 
@@ -181,11 +181,11 @@ fn ls(place: &Place, connectors: &dyn Connectors) -> Result<()> {
     let mut savepoints = table(["savepoint", "epoch", "record"]);
     for (number, record) in log.records() {
         let Record::Start { generation, workers, fingerprint, restores, version, .. } = record else { continue };
-        let began = restores.map_or("nothing".to_owned(), |epoch| format!("checkpoint {epoch}"));
+        let restored = restores.map_or("nothing".to_owned(), |epoch| format!("checkpoint {epoch}"));
         generations.add_row([
             &generation.to_string(),
             &workers.to_string(),
-            &began,
+            &restored,
             version,
             shortened(fingerprint),
             &number.to_string(),
@@ -211,7 +211,7 @@ fn ls(place: &Place, connectors: &dyn Connectors) -> Result<()> {
             objects,
             bytes,
             committed.number.to_string(),
-            line.remarks(),
+            line.notes(),
         ]);
     }
     for table in [checkpoints, savepoints, generations].into_iter().filter(|table| table.row_count() > 0) {
@@ -281,11 +281,13 @@ fn rm_all(place: &Place, connectors: &dyn Connectors) -> Result<()> {
     let definition = Definition { file: PathBuf::from(&place.place), set: place.set.clone() };
     let planned = definition.planned(connectors)?;
     let (store, log) = definition.stored(&planned)?;
-    if let Some(run) = log.running().filter(|run| run.host != host() || began(run.process) == Some(run.began)) {
+    if let Some(run) =
+        log.running().filter(|run| run.host != host() || start_ticks(run.process) == Some(run.start_ticks))
+    {
         return Err(Error::invalid(format!("the pipeline has not stopped: process {} on {}", run.process, run.host))
             .help("stop it with `highwater stop`; if it died on another host, remove its state from there"));
     }
-    // sources first: without its state nobody would know what the pipeline has reserved
+    // sources first: only the state records what the pipeline has reserved
     let mut removed = release_sources(&planned.plan, &store)?;
     store.list("")?.iter().filter(|entry| is_state(&entry.path)).try_for_each(|entry| store.delete(&entry.path))?;
     removed.push(format!("the state in {}", store.location()));

@@ -8,7 +8,7 @@ use std::io::{BufRead, Read, stdin};
 /// The lines of standard input, with their line breaks.
 #[derive(Default)]
 pub struct Lines {
-    begun: bool,
+    started: bool,
     /// Remaining lines of a text that had to be read as a whole.
     rest: VecDeque<String>,
 }
@@ -23,7 +23,7 @@ impl Lines {
         if stdin().lock().read_until(b'\n', &mut bytes).map_err(unreadable)? == 0 {
             return Ok(None);
         }
-        let first = !std::mem::replace(&mut self.begun, true);
+        let first = !std::mem::replace(&mut self.started, true);
         // in UTF-16 the byte of a line break is not the end of the line: read all of it
         if first && bytes.iter().take(4).any(|byte| matches!(byte, 0 | 0xfe | 0xff)) {
             stdin().lock().read_to_end(&mut bytes).map_err(unreadable)?;

@@ -1,7 +1,7 @@
 //! `highwater stop` and `highwater savepoint`: control a pipeline through its checkpoint store.
 //!
-//! A request to stop is an object in the store, which the running generation polls for. The answer is the `Stop` record in the log. So it
-//! works from any machine that reaches the store, and needs no open port.
+//! A request to stop is an object in the store, which the running generation polls for. The response is the `Stop`
+//! record in the log. So it works from any machine that reaches the store, and needs no open port.
 
 use super::client::{Output, ServerArguments};
 use super::explain::Definition;
@@ -20,7 +20,7 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Interval at which requests and answers are polled.
+/// Interval at which requests and responses are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `stop`.
@@ -55,7 +55,7 @@ pub struct SavepointArguments {
 pub fn stop(arguments: &StopArguments, connectors: &dyn Connectors) -> Result<()> {
     let server = &arguments.server;
     // without a server the argument is a definition, which has to be there
-    if let Some(name) = pipelines::meant(&arguments.definition.file)
+    if let Some(name) = pipelines::name_from_argument(&arguments.definition.file)
         && (server.is_given() || server.client()?.is_reachable())
     {
         let options = StopOptions { drain: arguments.drain, savepoint: arguments.savepoint.clone() };
@@ -119,12 +119,12 @@ fn keep(store: &Store, log: &mut Log, name: &str) -> Result<()> {
     print_line(format!("savepoint {name}: checkpoint {epoch}, in {place}"))
 }
 
-/// Polls for requests and stops the run by `run_control`, until `over` returns true. Called on a thread of its own.
+/// Polls for requests and stops the run by `run_control`, until `over` returns true. Called on a dedicated thread.
 pub fn listen(store: &Store, run_control: &Arc<RunControl>, over: &dyn Fn() -> bool) {
     while !over() {
         std::thread::sleep(POLL_INTERVAL);
         let generation = run_control.generation();
-        // if the store does not answer now, the next poll may succeed
+        // if the store does not respond now, the next poll may succeed
         let found = (generation > 0).then(|| StopRequest::find(store, generation));
         let Some(Ok(Some(request))) = found else { continue };
         match request.drain {

@@ -1,16 +1,16 @@
 //! The supervisor: restarts a pipeline that has checkpoints. It runs the pipeline in a child process, and starts a new generation when that
 //! dies.
 //!
-//! Errors that a person has to mend end the run: a wrong definition, bad input, a damaged checkpoint, a newer generation elsewhere. After a
-//! crash, or if an external system does not answer, the supervisor restarts the pipeline, at first without delay and then with longer and
-//! longer pauses.
+//! Errors that a user has to fix end the run: a wrong definition, bad input, a damaged checkpoint, a newer generation
+//! elsewhere. After a crash, or if an external system does not respond, the supervisor restarts the pipeline, at first
+//! without delay and then with longer and longer pauses.
 
 use super::signals::Signals;
 use super::supervised::Supervised;
 use crate::checkpoint::log::Log;
 use crate::checkpoint::store::Store;
 use crate::cluster::child::{ChildEnvironment, ExitReport};
-use crate::cluster::restarts::{Death, End, Next, Restarts, crash_loop_error, leave_out};
+use crate::cluster::restarts::{End, Next, Restarts, Termination, crash_loop_error, leave_out};
 use crate::error::{Error, Result};
 use crate::plan::Plan;
 use crate::runtime::spawn::own_program;
@@ -22,7 +22,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 
-/// Options with a value that only the first generation gets: later ones go on from checkpoints of their own.
+/// Options with a value that only the first generation gets: later ones resume from checkpoints of their own.
 const FIRST_START_OPTIONS: [&str; 3] = ["--reprocess", "--from-savepoint", "--fall-back-to"];
 /// Options without a value that only the first generation gets.
 const FIRST_START_FLAGS: [&str; 3] = ["--save-first", "--accept-gap", "--allow-dropped-state"];
@@ -36,18 +36,18 @@ pub fn supervise(plan: &Plan, broker: Option<&str>, clock: &Arc<dyn Clock>, sign
     signals.supervising(&supervised);
     let notes = tempfile::tempdir().map_err(|error| Error::unavailable(format!("no temporary directory: {error}")))?;
     let mut restarts = Restarts::default();
-    let begun = newest(&store);
-    let mut before = begun;
+    let initial = newest(&store);
+    let mut before = initial;
     loop {
         let since = clock.monotonic();
-        let first = newest(&store) == begun;
+        let first = newest(&store) == initial;
         let environment = ChildEnvironment {
             notes: notes.path().to_owned(),
             suspect: restarts.suspect(),
             broker,
             ..ChildEnvironment::default()
         };
-        let (how, own_fault) = match generation(first, &environment, &supervised)? {
+        let (how, crashed) = match generation(first, &environment, &supervised)? {
             End::Success => break,
             End::Fatal(code) => {
                 signals.close();
@@ -62,16 +62,16 @@ pub fn supervise(plan: &Plan, broker: Option<&str>, clock: &Arc<dyn Clock>, sign
                 return Err(Error::unavailable(format!("while it was to stop {how}"))
                     .help("what is committed is safe: run it again, and it goes on from the last checkpoint"));
             }
-            End::Restartable { how, own_fault } => (how, own_fault),
+            End::Restartable { how, crashed } => (how, crashed),
             End::SignalledEarly { how } => (how, false),
         };
         let now = newest(&store);
         let read = ExitReport::take(notes.path()).suspect;
         let uptime = clock.monotonic().saturating_sub(since);
-        let death = Death { own_fault, advanced: now > before, uptime, read };
+        let termination = Termination { crashed, advanced: now > before, uptime, read };
         before = now;
-        let pause = match restarts.next(death, |table| skips_bad_rows(plan, table)) {
-            Next::Again { pause, leave_out: row } => {
+        let pause = match restarts.next(termination, |table| skips_bad_rows(plan, table)) {
+            Next::Restart { pause, leave_out: row } => {
                 row.iter().try_for_each(|row| leave_out(&store, row))?;
                 pause
             }
@@ -88,7 +88,7 @@ pub fn supervise(plan: &Plan, broker: Option<&str>, clock: &Arc<dyn Clock>, sign
     Ok(())
 }
 
-/// True if the table's `on_error` allows to leave out bad rows.
+/// True if the table's `on_error` allows skipping bad rows.
 fn skips_bad_rows(plan: &Plan, table: &str) -> bool {
     plan.sources().any(|(_, source)| source.table == table && source.bad.on_bad.is_tolerant())
 }

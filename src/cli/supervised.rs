@@ -53,7 +53,7 @@ impl Supervised {
     pub fn forward(&self, signal: c_int) {
         let repeated = self.stop_requested.swap(true, Ordering::SeqCst);
         match (*self.child(), Signal::try_from(signal)) {
-            // a child that has just ended is none to stop
+            // a child that has just exited needs no signal
             (Some(child), Ok(signal)) => kill(child, signal).unwrap_or_default(),
             _ if repeated => {}
             _ => {

@@ -76,11 +76,11 @@ pub fn tables(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> 
 pub fn describe(relation: &Relation) -> String {
     let mut columns = table(["column", "type", ""]);
     for column in &relation.columns {
-        let mut remarks: Vec<String> = Vec::new();
-        remarks.extend((!column.nullable).then(|| "NOT NULL".to_owned()));
-        remarks.extend(column.computed.as_ref().map(|value| format!("AS {value}")));
-        remarks.extend(column.metadata.as_ref().map(|name| format!("METADATA {name}")));
-        columns.add_row([&column.name, &column.data_type, &remarks.join(", ")]);
+        let mut notes: Vec<String> = Vec::new();
+        notes.extend((!column.nullable).then(|| "NOT NULL".to_owned()));
+        notes.extend(column.computed.as_ref().map(|value| format!("AS {value}")));
+        notes.extend(column.metadata.as_ref().map(|name| format!("METADATA {name}")));
+        columns.add_row([&column.name, &column.data_type, &notes.join(", ")]);
     }
     format!("{}\n{}", headline(relation), columns.trim_fmt())
 }
@@ -140,7 +140,7 @@ pub fn functions(arguments: &FunctionArguments, connectors: &dyn Connectors) -> 
             }
             declared
         }
-        None => fitting(arguments.pattern.as_deref(), Vec::new(), connectors)?,
+        None => matching(arguments.pattern.as_deref(), Vec::new(), connectors)?,
     };
     match arguments.format {
         Format::Json => {
@@ -164,25 +164,25 @@ pub fn functions(arguments: &FunctionArguments, connectors: &dyn Connectors) -> 
 ///
 /// # Errors
 /// `Invalid` if no function matches.
-pub fn fitting(
+pub fn matching(
     pattern: Option<&str>,
     declared: Vec<FunctionInfo>,
     connectors: &dyn Connectors,
 ) -> Result<Vec<FunctionInfo>> {
     let all: Vec<FunctionInfo> = declared.into_iter().chain(sql::functions(connectors)).collect();
     let Some(pattern) = pattern else { return Ok(all) };
-    let small = pattern.to_lowercase();
-    let whole = small.contains('*').then(|| glob::Pattern::new(&small));
+    let lowercase = pattern.to_lowercase();
+    let whole = lowercase.contains('*').then(|| glob::Pattern::new(&lowercase));
     let whole = whole.transpose().map_err(|error| Error::invalid(format!("'{pattern}' is not a pattern: {error}")))?;
-    let fits = |name: &str| whole.as_ref().map_or_else(|| name.contains(&small), |whole| whole.matches(name));
+    let fits = |name: &str| whole.as_ref().map_or_else(|| name.contains(&lowercase), |whole| whole.matches(name));
     let named = |function: &&FunctionInfo| fits(&function.name) || function.aliases.iter().any(|alias| fits(alias));
     let mut found: Vec<FunctionInfo> = all.iter().filter(named).cloned().collect();
     if found.is_empty() {
-        found.extend(all.iter().filter(|function| function.about.to_lowercase().contains(&small)).cloned());
+        found.extend(all.iter().filter(|function| function.about.to_lowercase().contains(&lowercase)).cloned());
     }
     if found.is_empty() {
         let error = Error::invalid(format!("no function is like '{pattern}'"));
-        return Err(match nearest(&small, all.iter().map(|function| function.name.as_str())) {
+        return Err(match nearest(&lowercase, all.iter().map(|function| function.name.as_str())) {
             Some(near) => error.help(format!("did you mean '{near}'?")),
             None => error.help("`highwater functions` lists all of them"),
         });

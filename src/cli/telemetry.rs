@@ -1,7 +1,8 @@
 //! Export of traces and log lines by OpenTelemetry's protocol (OTLP over HTTP), if the environment names a collector.
 //!
-//! Both leave in batches, on threads of their own and through bounded queues: a slow collector loses data and delays nothing. Spans have
-//! the level `debug`, so that log lines do not show them by default. Traces have them whatever `--log` says.
+//! Both leave in batches, on dedicated threads and through bounded queues: a slow collector loses data and delays
+//! nothing. Spans have the level `debug`, so that log lines do not show them by default. Traces have them regardless of
+//! `--log`.
 
 use crate::error::{Error, Result};
 use opentelemetry::logs::{LogRecord, Logger, LoggerProvider, Severity};
@@ -74,7 +75,7 @@ fn resource() -> Resource {
 }
 
 impl Telemetry {
-    /// Starts the exporters that the variables `OTEL_…` ask for.
+    /// Starts the exporters that the variables `OTEL_…` configure.
     pub fn from_env() -> Result<Telemetry> {
         let wrong =
             |error: opentelemetry_otlp::ExporterBuildError| Error::invalid(format!("OTEL_EXPORTER_OTLP_…: {error}"));
@@ -110,7 +111,7 @@ impl Telemetry {
 
     /// Sends the data that is still queued, and the `error` that ends the process.
     pub fn finish(self, error: Option<&Error>) {
-        // a collector that is away does not change the exit code
+        // a collector that is unavailable does not change the exit code
         if let Some(logs) = self.logs {
             if let Some(error) = error {
                 let logger = logs.logger(NAME);

@@ -70,12 +70,12 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> ExitCode {
         }
         tested.push(one);
     }
-    let shown = match arguments.format {
+    let output = match arguments.format {
         Format::Text => Ok(()),
         Format::Json => print_line(format!("{:#}", as_json(&tested, arguments.seed))),
         Format::Junit => print_line(as_junit(&tested)),
     };
-    if let Err(error) = shown {
+    if let Err(error) = output {
         print_error(&error);
         return exit_code(&error);
     }
@@ -131,7 +131,7 @@ fn show(one: &Tested) -> Result<()> {
 
 /// True if standard output may have colours.
 fn coloured() -> bool {
-    // whoever turns colours off for standard error, for example by NO_COLOR, does not want them here
+    // turning colours off for standard error, for example by NO_COLOR, applies here too
     std::io::stdout().is_terminal() && colour()
 }
 
@@ -254,7 +254,7 @@ fn as_junit(tested: &[Tested]) -> String {
 
 /// Escapes `text` for XML. Characters that XML does not allow are left out.
 fn escaped(text: &str) -> String {
-    let piece = |c: char| match c {
+    let escape = |c: char| match c {
         '&' => "&amp;".to_owned(),
         '<' => "&lt;".to_owned(),
         '>' => "&gt;".to_owned(),
@@ -263,5 +263,5 @@ fn escaped(text: &str) -> String {
         c if c.is_control() => String::new(),
         c => c.to_string(),
     };
-    text.chars().map(piece).collect()
+    text.chars().map(escape).collect()
 }

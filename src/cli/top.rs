@@ -32,7 +32,7 @@ pub struct Arguments {
     server: ServerArguments,
 }
 
-/// A pipeline at one moment. What is not known is null.
+/// Metrics of a pipeline at one point in time. Unknown values are null.
 #[derive(Debug, Serialize)]
 struct Sample {
     name: String,
@@ -46,14 +46,14 @@ struct Sample {
     behind: Option<f64>,
     /// Seconds since the last checkpoint.
     checkpoint_age: Option<f64>,
-    /// The nearest cause for which the pipeline waits.
+    /// The most immediate reason why the pipeline waits.
     why: Option<String>,
 }
 
 /// The previous snapshot of each pipeline, with its time.
 type Snapshots = BTreeMap<String, (Duration, Live)>;
 
-/// Shows the pipelines until it is interrupted; once if nobody watches.
+/// Shows the pipelines until interrupted; only once if the output is not interactive.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let (client, clock) = (arguments.server.client()?, SystemClock::default());
     let mut snapshots = Snapshots::new();
@@ -84,7 +84,7 @@ fn sample_all(client: &Client, clock: &SystemClock, snapshots: &mut Snapshots) -
     snapshots.retain(|name, _| all.iter().any(|summary| summary.name == *name));
     let mut samples = Vec::new();
     for Summary { name, .. } in all {
-        // one that was removed meanwhile is left out
+        // a pipeline that was removed meanwhile is left out
         let Ok(live) = client.get::<Live>(&["pipelines", &name, "live"]) else { continue };
         let now = clock.monotonic();
         samples.push(sample(
@@ -102,7 +102,7 @@ fn sample(name: &str, live: &Live, before: Option<(Duration, &Live)>) -> Sample 
         live.steps.iter().filter(|step| step.kind == kind).map(of).sum()
     };
     let rate = |kind, of: fn(&Step) -> u64| {
-        // counters begin anew with each process
+        // counters restart with each process
         let (elapsed, before) =
             before.filter(|(_, before)| before.attempt == live.attempt && !before.steps.is_empty())?;
         let more = rows(live, kind, of).saturating_sub(rows(before, kind, of));
@@ -124,14 +124,14 @@ fn sample(name: &str, live: &Live, before: Option<(Duration, &Live)>) -> Sample 
     }
 }
 
-/// The pipelines as a table, and what they wait for, in so many columns and lines.
+/// Formats the pipelines and their wait reasons as a table of the given width and height.
 fn table(samples: &[Sample], (width, height): (u16, u16)) -> String {
     if samples.is_empty() {
         return "there are no pipelines: `highwater submit FILE` runs one".to_owned();
     }
     let name = samples.iter().map(|sample| sample.name.chars().count()).max().unwrap_or_default().clamp(8, NAME_MAX);
     let number = |value: Option<f64>| value.map_or("-".to_owned(), short);
-    let time = |value: Option<f64>| value.map_or("-".to_owned(), |value| brief(value as u64));
+    let time = |value: Option<f64>| value.map_or("-".to_owned(), |value| short_duration(value as u64));
     let mut lines = vec![format!(
         "{:name$}  {:10} {:>7} {:>7} {:>7} {:>7} {:>10}",
         "pipeline", "status", "in/s", "out/s", "lag", "behind", "checkpoint"
@@ -167,7 +167,7 @@ fn truncate(text: &str, width: usize) -> String {
 }
 
 /// Formats a duration in its largest unit that gives at least two.
-fn brief(seconds: u64) -> String {
+fn short_duration(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds}s"),
         120..7200 => format!("{}m", seconds / 60),

@@ -1,4 +1,4 @@
-//! `highwater verify`: kills the processes of a pipeline again and again, and compares its output with that of an undisturbed replay.
+//! `highwater verify`: kills the processes of a pipeline repeatedly, and compares its output with that of an undisturbed replay.
 //!
 //! ```text
 //! highwater run, supervised ── processes killed and frozen at seeded moments ──▶ topics or files of the trial's own
@@ -36,7 +36,7 @@ use std::process::{Child, Command};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Environment variable that tells the processes of a trial about it.
+/// Environment variable that passes the trial's configuration to its processes.
 const TRIAL_ENV: &str = "HIGHWATER_TRIAL";
 
 /// Time between two faults, in milliseconds.
@@ -46,7 +46,7 @@ const PAUSE_MS: std::ops::Range<u64> = 300..1800;
 const SHORT_FREEZE_MS: std::ops::Range<u64> = 100..1500;
 const LONG_FREEZE: Duration = Duration::from_secs(4);
 
-/// Time without a sign of life after which a process of a trial counts as lost.
+/// Time without a heartbeat after which a process of a trial counts as lost.
 const PEER_TIMEOUT: &str = "2s";
 
 /// Arguments of `verify`.
@@ -154,23 +154,23 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
     }
     let context = Context { embedded_broker: None, clock: Arc::clone(&clock), workers: 1 };
     let expected = expected(plan, &store, &clock)?;
-    let mut shown = table(["table", "expected", "found", "lost", "doubled", "wrong"]);
+    let mut summary = table(["table", "expected", "found", "lost", "doubled", "wrong"]);
     let mut bad = 0;
     for (name, lines) in &expected {
         let found = found(name, &trial, &declared.0.borrow(), &context)?;
-        let verdict = Verdict::of(lines, &found);
-        bad += verdict.lost + verdict.doubled + verdict.wrong;
-        let Verdict { expected, found, lost, doubled, wrong } = verdict;
-        shown.add_row([
+        let comparison = Comparison::of(lines, &found);
+        bad += comparison.lost + comparison.duplicated + comparison.wrong;
+        let Comparison { expected, found, lost, duplicated, wrong } = comparison;
+        summary.add_row([
             name.clone(),
             expected.to_string(),
             found.to_string(),
             lost.to_string(),
-            doubled.to_string(),
+            duplicated.to_string(),
             wrong.to_string(),
         ]);
     }
-    print_line(shown.trim_fmt())?;
+    print_line(summary.trim_fmt())?;
     match bad {
         0 => print_line("none lost, none doubled, none wrong"),
         bad => {
@@ -297,7 +297,7 @@ fn broken(error: std::io::Error) -> Error {
 struct Running(Child);
 
 impl Running {
-    /// Waits up to `time` for a successful end; false if the run goes on.
+    /// Waits up to `time` for a successful end; false if the run continues.
     fn ends_within(&mut self, time: Duration, clock: &Arc<dyn Clock>) -> Result<bool> {
         let start = clock.monotonic();
         loop {
@@ -440,26 +440,26 @@ impl Connectors for RecordingConnectors<'_> {
 
 /// Row counts of the comparison between expected and written lines.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Verdict {
+struct Comparison {
     expected: usize,
     found: usize,
     lost: usize,
-    doubled: usize,
+    duplicated: usize,
     wrong: usize,
 }
 
-impl Verdict {
+impl Comparison {
     fn of(expected: &BTreeMap<String, usize>, found: &BTreeMap<String, usize>) -> Self {
-        let mut verdict =
-            Verdict { expected: expected.values().sum(), found: found.values().sum(), ..Verdict::default() };
+        let mut comparison =
+            Comparison { expected: expected.values().sum(), found: found.values().sum(), ..Comparison::default() };
         for (line, wanted) in expected {
-            let there = found.get(line).copied().unwrap_or_default();
-            verdict.lost += wanted.saturating_sub(there);
-            verdict.doubled += there.saturating_sub(*wanted);
+            let actual = found.get(line).copied().unwrap_or_default();
+            comparison.lost += wanted.saturating_sub(actual);
+            comparison.duplicated += actual.saturating_sub(*wanted);
         }
         let unknown = found.iter().filter(|(line, _)| !expected.contains_key(*line));
-        verdict.wrong = unknown.map(|(_, times)| times).sum();
-        verdict
+        comparison.wrong = unknown.map(|(_, times)| times).sum();
+        comparison
     }
 }
 
@@ -468,18 +468,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_lost_doubled_or_wrong() {
+    fn counts_lost_duplicated_and_wrong_rows() {
         let lines = |of: &[(&str, usize)]| of.iter().map(|(line, times)| ((*line).to_owned(), *times)).collect();
-        let verdict = Verdict::of(&lines(&[("a", 2), ("b", 1), ("c", 1)]), &lines(&[("a", 1), ("b", 3), ("d", 2)]));
-        assert_eq!(verdict, Verdict { expected: 4, found: 6, lost: 2, doubled: 2, wrong: 2 });
+        let comparison =
+            Comparison::of(&lines(&[("a", 2), ("b", 1), ("c", 1)]), &lines(&[("a", 1), ("b", 3), ("d", 2)]));
+        assert_eq!(comparison, Comparison { expected: 4, found: 6, lost: 2, duplicated: 2, wrong: 2 });
         assert_eq!(
-            Verdict::of(&lines(&[("a", 2)]), &lines(&[("a", 2)])),
-            Verdict { expected: 2, found: 2, ..Verdict::default() }
+            Comparison::of(&lines(&[("a", 2)]), &lines(&[("a", 2)])),
+            Comparison { expected: 2, found: 2, ..Comparison::default() }
         );
     }
 
     #[test]
-    fn a_process_knows_what_it_has_started() {
+    fn descendants_include_child_processes() {
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
         assert!(descendants(std::process::id()).contains(&child.id()));
         signal(child.id(), Signal::SIGKILL);

@@ -1,7 +1,7 @@
 //! The API: REST below `/api/v1`, and a description of it in OpenAPI that is made of the same code.
 //!
-//! Errors are problem details with the command line's words. A request that changes something may be repeated with the same
-//! `Idempotency-Key`: it is granted once.
+//! Errors are problem details with the command line's messages. A request that changes something may be repeated with
+//! the same `Idempotency-Key`: it is applied once.
 
 mod authorize;
 mod definitions;
@@ -15,9 +15,9 @@ pub(super) use live::forward;
 use super::audit::Caller;
 use super::connections;
 use super::guard::guard;
-use super::http::{Asked, JSON, Json, PROBLEM, blocking};
+use super::http::{JSON, Json, JsonRequest, PROBLEM, blocking};
 use super::metrics::metrics;
-use super::output::Piece;
+use super::output::Chunk;
 use super::page;
 use super::peers;
 use super::problem::Problem;
@@ -47,7 +47,7 @@ use utoipa::{IntoParams, OpenApi, openapi};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-/// Pause between two looks for new output.
+/// Interval at which new output is polled.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(200);
 
 type Shared = State<Arc<Server>>;
@@ -75,24 +75,28 @@ async fn list(State(server): Shared) -> Json<Vec<Summary>> {
 #[utoipa::path(post, path = "/pipelines", request_body = Submission, responses(
     (status = 200, description = "The pipeline", body = Summary),
     (status = 422, description = "The definition is wrong", body = Problem, content_type = "application/problem+json")))]
-async fn submit(State(server): Shared, asked: Asked<Submission>) -> Result<Json<Summary>, Failure> {
-    submitted(server, None, asked).await
+async fn submit(State(server): Shared, request: JsonRequest<Submission>) -> Result<Json<Summary>, Failure> {
+    submitted(server, None, request).await
 }
 
 /// Submit a pipeline, or a new version of it
 #[utoipa::path(put, path = "/pipelines/{name}", params(("name" = String, Path, description = "Its name")), request_body = Submission,
     responses((status = 200, description = "The pipeline", body = Summary),
     (status = 422, description = "The definition is wrong", body = Problem, content_type = "application/problem+json")))]
-async fn define(State(server): Shared, Named(name): Named, asked: Asked<Submission>) -> Result<Json<Summary>, Failure> {
-    submitted(server, Some(name), asked).await
+async fn define(
+    State(server): Shared,
+    Named(name): Named,
+    request: JsonRequest<Submission>,
+) -> Result<Json<Summary>, Failure> {
+    submitted(server, Some(name), request).await
 }
 
 async fn submitted(
     server: Arc<Server>,
     name: Option<Name>,
-    asked: Asked<Submission>,
+    request: JsonRequest<Submission>,
 ) -> Result<Json<Summary>, Failure> {
-    definitions::planning(move || server.submit(name, asked.body, &asked.caller)).await.map(Json)
+    definitions::planning(move || server.submit(name, request.body, &request.caller)).await.map(Json)
 }
 
 /// Show a pipeline with its definition, versions, attempts and checkpoints
@@ -126,9 +130,9 @@ async fn changed(
 async fn start(
     State(server): Shared,
     Named(name): Named,
-    asked: Asked<StartOptions>,
+    request: JsonRequest<StartOptions>,
 ) -> Result<(StatusCode, Json<Summary>), Failure> {
-    changed(server, name, Change::Start(asked.body), asked.caller).await
+    changed(server, name, Change::Start(request.body), request.caller).await
 }
 
 /// Nothing that can be chosen
@@ -143,9 +147,9 @@ struct Nothing {}
 async fn restart(
     State(server): Shared,
     Named(name): Named,
-    asked: Asked<Nothing>,
+    request: JsonRequest<Nothing>,
 ) -> Result<(StatusCode, Json<Summary>), Failure> {
-    changed(server, name, Change::Restart, asked.caller).await
+    changed(server, name, Change::Restart, request.caller).await
 }
 
 /// Stop a pipeline with a last checkpoint
@@ -156,9 +160,9 @@ async fn restart(
 async fn stop(
     State(server): Shared,
     Named(name): Named,
-    asked: Asked<StopOptions>,
+    request: JsonRequest<StopOptions>,
 ) -> Result<(StatusCode, Json<Summary>), Failure> {
-    changed(server, name, Change::Stop(asked.body), asked.caller).await
+    changed(server, name, Change::Stop(request.body), request.caller).await
 }
 
 /// Stop a pipeline and forget it; its checkpoints stay
@@ -168,9 +172,9 @@ async fn stop(
 async fn delete(
     State(server): Shared,
     Named(name): Named,
-    asked: Asked<Nothing>,
+    request: JsonRequest<Nothing>,
 ) -> Result<(StatusCode, Json<Summary>), Failure> {
-    changed(server, name, Change::Delete, asked.caller).await
+    changed(server, name, Change::Delete, request.caller).await
 }
 
 /// The part of an output that is asked for.
@@ -199,13 +203,13 @@ async fn logs(
     let newest = find_pipeline(&server.state(), &name)?.last().map(|last| last.number);
     let attempt = query.attempt.or(newest).unwrap_or(1);
     let node = query.node.as_deref().map(Name::of_node).transpose()?;
-    let reading = Reading { server, name, attempt, node, from: 0, follow: query.follow };
+    let reading = OutputReader { server, name, attempt, node, from: 0, follow: query.follow };
     let text = [(CONTENT_TYPE, "text/plain; charset=utf-8")];
-    Ok((text, Body::from_stream(stream::unfold(reading, Reading::next))).into_response())
+    Ok((text, Body::from_stream(stream::unfold(reading, OutputReader::next))).into_response())
 }
 
 /// A reader of a pipeline's output.
-struct Reading {
+struct OutputReader {
     server: Arc<Server>,
     name: Name,
     attempt: u64,
@@ -214,8 +218,8 @@ struct Reading {
     follow: bool,
 }
 
-impl Reading {
-    /// The next piece; none at the end, or never if the reader follows.
+impl OutputReader {
+    /// The next chunk; none at the end. A reader that follows never ends.
     async fn next(mut self) -> Option<(Result<Bytes>, Self)> {
         loop {
             let state = self.server.state();
@@ -224,7 +228,7 @@ impl Reading {
                 && let Some(index) = self.node.as_ref().map_or(Some(0), |node| attempt.index_of(node))
             {
                 match self.server.read_output(&self.name, attempt, index, self.from).await {
-                    Ok(Piece { from, bytes }) if !bytes.is_empty() => {
+                    Ok(Chunk { from, bytes }) if !bytes.is_empty() => {
                         self.from = from + bytes.len() as u64;
                         return Some((Ok(bytes.into()), self));
                     }
@@ -251,7 +255,7 @@ impl Reading {
 ))]
 struct Description;
 
-/// Adds tokens, the problem that any request may be answered with, and `Idempotency-Key` to the operations that change a pipeline.
+/// Adds token authentication, the default error response, and `Idempotency-Key` for the operations that change a pipeline.
 fn describe_common_parts(description: &mut openapi::OpenApi) {
     let content = openapi::Content::new(Some(openapi::Ref::from_schema_name("Problem")));
     let problem = openapi::ResponseBuilder::new()
@@ -264,7 +268,7 @@ fn describe_common_parts(description: &mut openapi::OpenApi) {
     let key = key.description(Some("A request that is repeated with the same key is granted once")).build();
     let bearer = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
     description.components.get_or_insert_default().add_security_scheme("token", bearer);
-    // a server on loopback needs none
+    // a server on loopback needs no token
     description.security =
         Some(vec![SecurityRequirement::default(), SecurityRequirement::new("token", Vec::<String>::new())]);
     let paths = description.paths.paths.values_mut();
@@ -321,10 +325,10 @@ fn routes(server: Arc<Server>) -> Router {
         .with_state(server)
 }
 
-/// Answers at `listener`, on up to `connections_max` connections at a time, until the process ends.
+/// Serves the API on `listener`, on up to `connections_max` connections at a time, until the process ends.
 ///
 /// # Errors
-/// [`ErrorKind::Unavailable`] if the port or a thread cannot be had.
+/// [`ErrorKind::Unavailable`] if the port or a thread is not available.
 pub fn serve(server: Arc<Server>, listener: TcpListener, connections_max: usize) -> Result<()> {
     let failed = |error: std::io::Error| {
         Error::new(ErrorKind::Unavailable, format!("the API cannot be served: {error}")).caused_by(error)

@@ -61,8 +61,8 @@ impl Server {
         self.state().changes.iter().rev().filter_map(AuditEntry::of).collect()
     }
 
-    /// Appends the change that `caller` asks for, if `event` makes one, and returns the state right after it. The change is also a log
-    /// line, for those who keep an audit for longer than the cluster does.
+    /// Appends the change that `caller` asks for, if `event` makes one, and returns the state right after it. The
+    /// change is also a log line, for external audit logs with a longer retention.
     pub(super) fn append_change(
         &self,
         caller: &Caller,

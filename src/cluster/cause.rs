@@ -1,8 +1,8 @@
 //! The causes for which a pipeline waits, as the API shows them.
 
-mod onsets;
+mod start_times;
 
-pub(super) use onsets::Onsets;
+pub(super) use start_times::StartTimes;
 
 use crate::runtime::metrics::facts::SplitFacts;
 use crate::time::{Micros, format_micros};

@@ -1,7 +1,7 @@
 //! Interface between a supervisor and the process that runs a pipeline: environment variables on the way in, an exit report on the way out.
 //!
-//! The process is `highwater run`. It writes the files of its exit report into a folder that the supervisor reads after the end. A
-//! process that nobody supervises has neither.
+//! The process is `highwater run`. It writes the files of its exit report into a folder that the supervisor reads after
+//! the end. An unsupervised process has neither.
 
 use super::problem::Problem;
 use crate::access::{POLICY_ENV, Policy};
@@ -19,26 +19,26 @@ const SUPERVISOR_ENV: &str = "HIGHWATER_SUPERVISOR";
 /// The file for the rows that a dying process read last.
 const SUSPECT_ENV: &str = "HIGHWATER_SUSPECT";
 /// The suspect rows of an earlier process, as JSON. A process that has this variable reads them row by row.
-const CAREFUL_ENV: &str = "HIGHWATER_CAREFUL";
+const ISOLATE_ENV: &str = "HIGHWATER_CAREFUL";
 /// The file for the error that ends the process.
 const ERROR_ENV: &str = "HIGHWATER_ERROR";
 /// The server's attempt: its cluster and number.
 const ATTEMPT_ENV: &str = "HIGHWATER_ATTEMPT";
-/// The folder from which a definition names its files, if that is not its own.
+/// Base folder for the definition's relative paths, if it is not the definition's own.
 const FOLDER_ENV: &str = "HIGHWATER_FOLDER";
-/// The path of the process's door, see [`door`](super::door).
-const DOOR_ENV: &str = "HIGHWATER_DOOR";
+/// Path of the process's [admin socket](super::admin_socket).
+const ADMIN_SOCKET_ENV: &str = "HIGHWATER_DOOR";
 /// The address of the supervisor's development broker.
 pub const BROKER_ENV: &str = "HIGHWATER_EMBEDDED_BROKER";
 
 /// Files of an exit report.
-const SUSPECT_NOTE: &str = "suspect.json";
-const ERROR_NOTE: &str = "error.json";
+const SUSPECT_FILE: &str = "suspect.json";
+const ERROR_FILE: &str = "error.json";
 
 /// Interval at which a child checks that its supervisor is alive.
 const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Exit code of a process that could not go on: an external system, or its supervisor, is gone.
+/// Exit code of a process that could not continue: an external system, or its supervisor, is gone.
 pub const UNAVAILABLE: i32 = 4;
 
 /// Environment variables for a supervised process.
@@ -52,10 +52,10 @@ pub struct ChildEnvironment<'a> {
     pub broker: Option<&'a str>,
     /// The server's attempt.
     pub attempt: Option<&'a Attempt>,
-    /// The folder from which the definition names its files.
+    /// Base folder for the definition's relative paths.
     pub folder: Option<&'a Path>,
-    /// Path of the process's door.
-    pub door: Option<&'a Path>,
+    /// Path of the process's admin socket.
+    pub admin_socket: Option<&'a Path>,
     /// The files and variables that the definition may name; none for those of this process.
     pub policy: Option<&'a Policy>,
 }
@@ -64,14 +64,14 @@ impl ChildEnvironment<'_> {
     /// Sets the variables for `command`.
     pub fn apply_to(&self, command: &mut Command) -> Result<()> {
         // variables that this process has from its own supervisor must not be inherited
-        for name in [CAREFUL_ENV, ATTEMPT_ENV, FOLDER_ENV, DOOR_ENV] {
+        for name in [ISOLATE_ENV, ATTEMPT_ENV, FOLDER_ENV, ADMIN_SOCKET_ENV] {
             command.env_remove(name);
         }
         command.env(SUPERVISOR_ENV, std::process::id().to_string());
-        command.env(SUSPECT_ENV, self.notes.join(SUSPECT_NOTE)).env(ERROR_ENV, self.notes.join(ERROR_NOTE));
+        command.env(SUSPECT_ENV, self.notes.join(SUSPECT_FILE)).env(ERROR_ENV, self.notes.join(ERROR_FILE));
         if let Some(suspect) = self.suspect {
             let text = serde_json::to_string(suspect).map_err(|error| Error::internal(error.to_string()))?;
-            command.env(CAREFUL_ENV, text);
+            command.env(ISOLATE_ENV, text);
         }
         if let Some(policy) = self.policy {
             let text = serde_json::to_string(policy)
@@ -87,8 +87,8 @@ impl ChildEnvironment<'_> {
         if let Some(folder) = self.folder {
             command.env(FOLDER_ENV, folder);
         }
-        if let Some(door) = self.door {
-            command.env(DOOR_ENV, door);
+        if let Some(admin_socket) = self.admin_socket {
+            command.env(ADMIN_SOCKET_ENV, admin_socket);
         }
         Ok(())
     }
@@ -106,9 +106,9 @@ pub struct ExitReport {
 impl ExitReport {
     /// Reads the report from `folder` after the end of the process, and removes it.
     pub fn take(folder: &Path) -> ExitReport {
-        let notes = ExitReport { suspect: parsed(&folder.join(SUSPECT_NOTE)), error: parsed(&folder.join(ERROR_NOTE)) };
-        for note in [SUSPECT_NOTE, ERROR_NOTE] {
-            // a process that ended well has written none
+        let notes = ExitReport { suspect: parsed(&folder.join(SUSPECT_FILE)), error: parsed(&folder.join(ERROR_FILE)) };
+        for note in [SUSPECT_FILE, ERROR_FILE] {
+            // a process that succeeded has written no report
             let _ = std::fs::remove_file(folder.join(note));
         }
         notes
@@ -144,18 +144,18 @@ pub fn write_error(error: &Error) {
 /// [`ErrorKind::Unavailable`](crate::error::ErrorKind::Unavailable) if that thread cannot be started.
 pub fn watch_supervisor() -> Result<bool> {
     let Some(parent) = supervisor() else { return Ok(false) };
-    let look = move || {
+    let watch = move || {
         while getppid().as_raw() as u32 == parent {
             thread::sleep(PARENT_POLL_INTERVAL);
         }
-        // without a supervisor nobody would know of this run; committed results are safe
+        // an orphaned run could not be managed; committed results are safe
         std::process::exit(UNAVAILABLE);
     };
-    let spawned = thread::Builder::new().name("supervisor".into()).spawn(look);
+    let spawned = thread::Builder::new().name("supervisor".into()).spawn(watch);
     spawned.map(|_| true).map_err(|error| Error::unavailable("no thread is left").caused_by(error))
 }
 
-/// Id of the process that a person or a service manager has started: this one, or its supervisor.
+/// Id of the process that a user or a service manager has started: this one, or its supervisor.
 pub fn root_process() -> u32 {
     supervisor().unwrap_or_else(std::process::id)
 }
@@ -167,10 +167,10 @@ fn supervisor() -> Option<u32> {
 
 /// The rows that earlier processes read last before they died, if this one is to read them row by row.
 pub fn known_suspect() -> Option<Suspect> {
-    serde_json::from_str(&std::env::var(CAREFUL_ENV).ok()?).ok()
+    serde_json::from_str(&std::env::var(ISOLATE_ENV).ok()?).ok()
 }
 
-/// The server's attempt that this process is.
+/// The server's attempt that this process belongs to.
 ///
 /// # Errors
 /// `Invalid` if the variable cannot be parsed.
@@ -184,18 +184,21 @@ pub fn attempt() -> Result<Option<Attempt>> {
     }
 }
 
-/// The folder from which the definition names its files, if a server has put the definition elsewhere.
+/// Base folder for the definition's relative paths, if a server has copied the definition elsewhere.
 pub fn folder() -> Option<PathBuf> {
     std::env::var_os(FOLDER_ENV).map(PathBuf::from)
 }
 
-/// The path of the door of the run's process 0, if a server has started it.
-pub fn door() -> Option<PathBuf> {
-    std::env::var_os(DOOR_ENV).map(PathBuf::from)
+/// The path of the admin socket of the run's process 0, if a server has started it.
+pub fn admin_socket() -> Option<PathBuf> {
+    std::env::var_os(ADMIN_SOCKET_ENV).map(PathBuf::from)
 }
 
 /// Name of this host, for messages.
 pub fn host() -> String {
-    let told = std::fs::read_to_string("/proc/sys/kernel/hostname").ok().or_else(|| std::env::var("HOSTNAME").ok());
-    told.map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()).unwrap_or_else(|| "this host".to_owned())
+    let hostname = std::fs::read_to_string("/proc/sys/kernel/hostname").ok().or_else(|| std::env::var("HOSTNAME").ok());
+    hostname
+        .map(|name| name.trim().to_owned())
+        .filter(|name| !name.is_empty())
+        .unwrap_or_else(|| "this host".to_owned())
 }

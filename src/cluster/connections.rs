@@ -1,7 +1,8 @@
 //! Accepts the API's connections, up to a limit.
 //!
-//! A connection beyond the limit gets one answer and is closed: a refusal, unless it asks for a health check or brings a heartbeat. So busy
-//! clients do not make the server look dead. When too many of those are open, too, further ones wait in the kernel's backlog.
+//! A connection beyond the limit gets one response and is closed: a refusal, unless it asks for a health check or
+//! brings a heartbeat. So busy clients do not make the server look dead. When too many of those are open, too, further
+//! ones wait in the kernel's backlog.
 
 use super::http::{REQUEST_TIMEOUT, failure};
 use super::peers::HEARTBEAT_PATH;
@@ -39,7 +40,7 @@ pub struct PeerCertificate(pub rustls::pki_types::CertificateDer<'static>);
 /// Serves `router` on up to `limit` connections at a time, until the process ends.
 pub async fn serve(mut listener: TcpListener, router: Router, limit: usize, tls: Option<Arc<Tls>>) {
     let (regular, all) = (Arc::new(Semaphore::new(limit)), Arc::new(Semaphore::new(limit + OVERFLOW_MAX)));
-    let refusing = router.clone().layer(middleware::from_fn_with_state(limit, refuse));
+    let overflow_router = router.clone().layer(middleware::from_fn_with_state(limit, refuse));
     while let Ok(open) = Arc::clone(&all).acquire_owned().await {
         // unlike the listener's own method, this one waits out errors such as a lack of file descriptors
         let (stream, _) = Listener::accept(&mut listener).await;
@@ -47,10 +48,10 @@ pub async fn serve(mut listener: TcpListener, router: Router, limit: usize, tls:
         let _ = stream.set_nodelay(true);
         let admitted = Arc::clone(&regular).try_acquire_owned().ok();
         let (router, lifetime) =
-            if admitted.is_some() { (&router, Duration::MAX) } else { (&refusing, OVERFLOW_TIMEOUT) };
+            if admitted.is_some() { (&router, Duration::MAX) } else { (&overflow_router, OVERFLOW_TIMEOUT) };
         let (router, keep_alive) = (router.clone(), admitted.is_some());
         let acceptor = tls.as_ref().map(|tls| TlsAcceptor::from(Arc::clone(&tls.configs().public)));
-        // the handshake is a part of the task, so that a silent client holds up nobody else
+        // the handshake is a part of the task, so that a stalled client blocks no other
         let connection = async move {
             let Some(acceptor) = acceptor else { return serve_http(Box::new(stream), router, None, keep_alive).await };
             let stream = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;

@@ -1,13 +1,14 @@
-//! What a server has heard of the others of its cluster, and when. Out of it follow who is lost and who is to lead.
+//! Failure detection and leader election, based on the time of a server's last contact with each peer.
 //!
 //! ```text
 //! leader ── Heartbeat { term, log } ──▶ each node, each second
 //!        ◀─ HeartbeatReply { joined, term, log } ──
 //! ```
-//! Silence alone replaces no leader: a node that hears nothing of it writes a doubt into the log, and a leader that can still write there
-//! answers with a new term. So a broken link between two of them changes nothing, and who leads is always somebody who can write.
+//! Missed heartbeats alone do not replace a leader. A node that receives none appends a challenge to the log, and a
+//! leader that can still write to the log responds with a new term. So a broken link between two nodes changes nothing,
+//! and the leader is always a node that can write.
 //!
-//! Times are those of this machine's monotonic clock. They say when to try something, never who is right: the order of the log does.
+//! Times are from this machine's monotonic clock. They only trigger actions: safety depends on the order of the log alone.
 
 use super::record::{Name, Node};
 use super::state::{self, State};
@@ -18,66 +19,66 @@ use std::time::Duration;
 /// Interval of the leader's heartbeats to each node.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Silence after which somebody counts as overdue: a node gets nothing new, a leader is doubted.
+/// Time without contact after which a peer is overdue: a node gets no new attempts, a leader is challenged.
 const OVERDUE: Duration = Duration::from_secs(3);
 
-/// Silence after which a node is lost, and its pipelines are placed elsewhere.
+/// Time without contact after which a node is lost, and its pipelines are placed elsewhere.
 const LOST: Duration = Duration::from_secs(10);
 
 /// Time after which a node with a closed port is lost. One that was started again has joined by then, or soon will.
 const CLOSED: Duration = Duration::from_secs(2);
 
-/// Time for a leader to answer a doubt, and the same if its port is closed.
-const ANSWER: Duration = Duration::from_secs(8);
-const CLOSED_ANSWER: Duration = Duration::from_secs(4);
+/// Time for a leader to respond to a challenge, and the same if its port is closed.
+const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(8);
+const CLOSED_CHALLENGE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Pause before the next doubt once the leader has answered one: the link to it is broken, and it leads well.
-const DOUBT_PAUSE: Duration = Duration::from_secs(20);
+/// Backoff after the leader has responded to a challenge: the leader is healthy, and only the link to it is broken.
+const CHALLENGE_BACKOFF: Duration = Duration::from_secs(20);
 
-/// Silence after which a node is forgotten.
-const FORGOTTEN: Duration = Duration::from_secs(600);
+/// Time without contact after which a node is removed from the cluster.
+const EXPIRED: Duration = Duration::from_secs(600);
 
-/// Intervals at which a server with others looks into the log though nobody has told it of a record.
+/// Intervals at which a server with peers polls the log without being notified of a record.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 const OVERDUE_READ_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time without an answer of the store after which a leader does not claim to lead any more.
-const STORE_SILENT: Duration = Duration::from_secs(10);
+/// Time without a response from the store after which a leader stops claiming leadership.
+const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A heartbeat from one server to another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
-    /// Identifies the cluster. A server of another one may have got an address that was given up.
+    /// Cluster id. A server of another cluster may have reused an address.
     pub cluster: String,
     /// The term in which the sender leads; 0 if it does not.
     pub term: u64,
-    /// Number of the last record that it has read.
+    /// Number of the last record that the sender has read.
     pub log: u64,
 }
 
-/// The answer to a [`Heartbeat`].
+/// The response to a [`Heartbeat`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeartbeatReply {
     /// Number of the record with which the server has joined.
     pub joined: u64,
-    /// The term in which it leads; 0 if it does not.
+    /// The term in which the server is leader; 0 if it is not.
     pub term: u64,
-    /// Number of the last record that it has read.
+    /// Number of the last record that the server has read.
     pub log: u64,
 }
 
 /// The outcome of a [`Heartbeat`], for its sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HeartbeatOutcome {
-    /// An answer.
-    Answered(HeartbeatReply),
+    /// The peer replied.
+    Replied(HeartbeatReply),
     /// The port is closed.
     Closed,
-    /// Nothing.
-    Silence,
+    /// The request timed out or failed.
+    NoReply,
 }
 
-/// A server, as it knows itself.
+/// Identity of this server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// The node's description in the log.
@@ -86,28 +87,28 @@ pub struct Identity {
     pub joined: u64,
 }
 
-/// Health of a node, as far as the leader knows: from good to bad.
+/// Health of a node as seen by the leader, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {
-    /// The node has answered lately.
-    Well,
-    /// The node has not answered this leader yet, or not lately.
+    /// The node has replied recently.
+    Healthy,
+    /// The node has not replied to this leader yet, or not recently.
     Overdue,
     /// The node's pipelines are placed elsewhere.
     Lost,
     /// The node is removed from the cluster.
-    Forgotten,
+    Expired,
 }
 
-/// A server's next step in the choice of a leader.
+/// A server's next step in leader election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Succession {
+pub enum ElectionStep {
     /// This server leads.
     Lead,
-    /// Another one leads. Look again then.
+    /// Another server is leader. Check again at this time.
     Follow(Duration),
-    /// Append a doubt about the present term.
-    Doubt,
+    /// Append a challenge to the current term.
+    Challenge,
     /// Append the next term.
     Take,
 }
@@ -115,13 +116,13 @@ pub enum Succession {
 #[derive(Debug, Clone, Copy)]
 struct Contact {
     joined: u64,
-    /// Since when this server expects answers.
+    /// Time since which replies are expected.
     since: Duration,
-    /// When it last answered and had read what it was told of.
-    answered: Option<Duration>,
-    /// The record that it has to have read by its next answer.
+    /// Time of the last reply in which the node had read the log up to `target`.
+    last_reply: Option<Duration>,
+    /// The record that the node must have read by its next reply.
     target: u64,
-    /// Since when its port is closed.
+    /// Time since which the node's port is closed.
     closed: Option<Duration>,
 }
 
@@ -132,16 +133,16 @@ pub struct Contacts {
     nodes: BTreeMap<Name, Contact>,
     /// Number of the newest `Lead` record that was seen, and whether it is this server's.
     lead: (u64, bool),
-    /// The leader that it names.
+    /// The leader in that record.
     leader: Option<Name>,
-    /// When the leader was last known to lead.
-    led: Duration,
-    /// The newest doubt about the present term, and when it was seen.
-    doubt: Option<(u64, Duration)>,
-    /// Earliest time of the next doubt.
-    next_doubt: Duration,
-    /// The greatest number of a record that anybody has spoken of.
-    told: u64,
+    /// Time at which the leader was last confirmed.
+    leader_seen_at: Duration,
+    /// The newest challenge to the current term, and when it was seen.
+    challenge: Option<(u64, Duration)>,
+    /// Earliest time of the next challenge.
+    next_challenge: Duration,
+    /// The highest record number that any peer has reported.
+    latest_known: u64,
     /// Number of the last record that was read, and when the log was last read.
     read: (u64, Duration),
     /// The end of the newest attempt of each pipeline, and the time at which the next one may begin.
@@ -149,19 +150,19 @@ pub struct Contacts {
 }
 
 impl Contacts {
-    /// The contacts of server `me` when it has read the log up to record `log`, and heard nobody.
+    /// The initial state of server `me`, which has read the log up to record `log`.
     pub fn new(me: Identity, state: &State, log: u64, now: Duration) -> Contacts {
-        // how long ago attempts have ended is not known, so that the next ones do not wait
+        // the time since these attempts ended is unknown, so the next ones have no backoff
         let ends = state.pipelines.iter().filter_map(|(name, pipeline)| Some((name, pipeline.last()?.end.as_ref()?.0)));
         let mut contacts = Contacts {
             me,
             nodes: BTreeMap::new(),
             lead: (0, false),
             leader: None,
-            led: now,
-            doubt: None,
-            next_doubt: now,
-            told: 0,
+            leader_seen_at: now,
+            challenge: None,
+            next_challenge: now,
+            latest_known: 0,
             read: (0, now),
             pauses: ends.map(|(name, record)| (name.clone(), (record, now))).collect(),
         };
@@ -174,37 +175,39 @@ impl Contacts {
         &self.me
     }
 
-    /// Takes note of the log as it was read up to record `log` at time `now`.
+    /// Updates the contacts from the log, read up to record `log` at time `now`.
     pub fn observe(&mut self, state: &State, log: u64, now: Duration) {
-        // what was spoken of is read by now; if not, somebody will speak of it again
-        (self.read, self.told) = ((log, now), self.told.min(log));
-        let leads = self.leads(state);
+        // all reported records are read by now; otherwise a peer reports them again
+        (self.read, self.latest_known) = ((log, now), self.latest_known.min(log));
+        let is_leader = self.is_leader(state);
         if let Some((number, leader)) = state.leader.as_ref().filter(|(number, _)| *number != self.lead.0) {
-            if self.doubt.take().is_some() {
-                self.next_doubt = now + DOUBT_PAUSE;
+            if self.challenge.take().is_some() {
+                self.next_challenge = now + CHALLENGE_BACKOFF;
             }
-            if leads && !self.lead.1 {
+            if is_leader && !self.lead.1 {
                 for (name, contact) in &mut self.nodes {
-                    // the leader before this one need not be waited for once more
-                    let since = if self.leader.as_ref() == Some(name) { self.led } else { now };
-                    (contact.since, contact.answered) = (since, None);
+                    // the timeout of the previous leader does not restart
+                    let since = if self.leader.as_ref() == Some(name) { self.leader_seen_at } else { now };
+                    (contact.since, contact.last_reply) = (since, None);
                 }
             }
-            (self.lead, self.led, self.leader) = ((*number, leads), now, leader.node.clone());
+            (self.lead, self.leader_seen_at, self.leader) = ((*number, is_leader), now, leader.node.clone());
         }
-        if let Some(doubt) = state.doubt.filter(|doubt| self.doubt.is_none_or(|(known, _)| known != *doubt)) {
-            self.doubt = Some((doubt, now));
+        if let Some(challenge) =
+            state.challenge.filter(|challenge| self.challenge.is_none_or(|(known, _)| known != *challenge))
+        {
+            self.challenge = Some((challenge, now));
         }
         self.nodes.retain(|name, contact| state.nodes.get(name).is_some_and(|node| node.joined == contact.joined));
         for (name, node) in state.nodes.iter().filter(|(name, _)| **name != self.me.node.name) {
             let joined = node.joined;
-            let contact = Contact { joined, since: now, answered: None, target: joined, closed: None };
+            let contact = Contact { joined, since: now, last_reply: None, target: joined, closed: None };
             self.nodes.entry(name.clone()).or_insert(contact);
         }
         for (name, pipeline) in &state.pipelines {
             let Some((record, _, end)) = pipeline.last().and_then(|last| last.end.as_ref()) else { continue };
             if self.pauses.get(name).is_none_or(|(known, _)| known != record) {
-                // pipelines that died together do not start together
+                // jitter, so that pipelines that failed together do not restart together
                 let spread = 0.75 + record.wrapping_mul(0x9e37_79b9_7f4a_7c15) as f64 / u64::MAX as f64 / 2.0;
                 let pause = Duration::from_millis(end.pause_ms).mul_f64(spread);
                 self.pauses.insert(name.clone(), (*record, now + pause));
@@ -213,39 +216,41 @@ impl Contacts {
     }
 
     /// True if this server leads, as far as the log was read.
-    pub fn leads(&self, state: &State) -> bool {
+    pub fn is_leader(&self, state: &State) -> bool {
         state.leading().is_some_and(|leader| leader.joined == self.me.joined)
     }
 
-    /// The time for which no leader was heard, if another server should lead and is overdue.
-    pub fn leader_silence(&self, state: &State, now: Duration) -> Option<Duration> {
-        Some(now.saturating_sub(self.led)).filter(|silence| *silence >= OVERDUE && !self.leads(state))
+    /// Time since the last contact with the leader, if that is another server and is overdue.
+    pub fn leader_overdue_for(&self, state: &State, now: Duration) -> Option<Duration> {
+        Some(now.saturating_sub(self.leader_seen_at))
+            .filter(|since_last_reply| *since_last_reply >= OVERDUE && !self.is_leader(state))
     }
 
-    /// Time from which on the log is to be read again. `now` if somebody has spoken of a newer record; none for a server that is alone.
+    /// Time at which the log is due to be read again. `now` if a peer has reported a newer record; none for a server
+    /// without peers.
     pub fn read_due(&self, state: &State, now: Duration) -> Option<Duration> {
-        if self.told > self.read.0 {
+        if self.latest_known > self.read.0 {
             return Some(now);
         }
-        let near = || self.near(state).filter_map(|node| self.nodes.get(&node.node.name));
-        let overdue = match self.leads(state) {
-            true => near().any(|contact| contact.silence(now) >= OVERDUE),
-            false => now.saturating_sub(self.led) >= OVERDUE,
+        let reachable = || self.reachable(state).filter_map(|node| self.nodes.get(&node.node.name));
+        let overdue = match self.is_leader(state) {
+            true => reachable().any(|contact| contact.since_last_reply(now) >= OVERDUE),
+            false => now.saturating_sub(self.leader_seen_at) >= OVERDUE,
         };
-        near().next().map(|_| self.read.1 + if overdue { OVERDUE_READ_INTERVAL } else { READ_INTERVAL })
+        reachable().next().map(|_| self.read.1 + if overdue { OVERDUE_READ_INTERVAL } else { READ_INTERVAL })
     }
 
     /// The nodes that this server can reach, without itself.
-    pub fn near<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a state::Node> {
+    pub fn reachable<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a state::Node> {
         let others = state.nodes.values().filter(move |node| node.node.name != self.me.node.name);
-        others.filter(move |node| self.me.node.is_near(&node.node))
+        others.filter(move |node| self.me.node.can_reach(&node.node))
     }
 
     /// The nodes to which a heartbeat is due, once a second: all of them if this server leads, the leader if that is overdue.
     pub fn heartbeat_targets<'a>(&'a self, state: &'a State, now: Duration) -> impl Iterator<Item = &'a state::Node> {
-        let (leads, overdue) = (self.leads(state), now.saturating_sub(self.led) >= OVERDUE);
+        let (is_leader, overdue) = (self.is_leader(state), now.saturating_sub(self.leader_seen_at) >= OVERDUE);
         let leader = state.leading().map(|leader| leader.joined);
-        self.near(state).filter(move |node| leads || overdue && Some(node.joined) == leader)
+        self.reachable(state).filter(move |node| is_leader || overdue && Some(node.joined) == leader)
     }
 
     /// The heartbeat that this server sends now.
@@ -253,70 +258,74 @@ impl Contacts {
         Heartbeat { cluster: state.cluster().to_owned(), term: self.term(state, now), log: self.read.0 }
     }
 
-    /// The term in which this server leads; 0 if it does not, or could not order anything.
+    /// The term in which this server leads; 0 if it does not, or cannot reach the store.
     fn term(&self, state: &State, now: Duration) -> u64 {
-        let can = self.leads(state) && now.saturating_sub(self.read.1) < STORE_SILENT;
+        let can = self.is_leader(state) && now.saturating_sub(self.read.1) < STORE_TIMEOUT;
         if can { state.term() } else { 0 }
     }
 
-    /// Records a received heartbeat, and answers it.
+    /// Records a received heartbeat, and returns the reply.
     pub fn receive(&mut self, heartbeat: &Heartbeat, state: &State, now: Duration) -> HeartbeatReply {
-        self.told = self.told.max(heartbeat.log);
+        self.latest_known = self.latest_known.max(heartbeat.log);
         // a term that this server has not read of yet is a newer one
         if heartbeat.term > 0 && heartbeat.term >= state.term() {
-            self.hears_leader(now);
+            self.on_leader_contact(now);
         }
         HeartbeatReply { joined: self.me.joined, term: self.term(state, now), log: self.read.0 }
     }
 
-    /// The leader leads, and its link to this server is well: the next silence means something.
-    fn hears_leader(&mut self, now: Duration) {
-        (self.led, self.next_doubt) = (now, now);
+    /// Records a contact with the leader. The link works, so the next timeout is challenged without backoff.
+    fn on_leader_contact(&mut self, now: Duration) {
+        (self.leader_seen_at, self.next_challenge) = (now, now);
     }
 
     /// Records the outcome of a heartbeat to `node`.
     pub fn record(&mut self, node: &Name, outcome: HeartbeatOutcome, state: &State, now: Duration) {
         let Some(contact) = self.nodes.get_mut(node) else { return };
         match outcome {
-            HeartbeatOutcome::Answered(reply) => {
-                self.told = self.told.max(reply.log);
-                // something else may answer at an address that was given up
+            HeartbeatOutcome::Replied(reply) => {
+                self.latest_known = self.latest_known.max(reply.log);
+                // another server may have reused the address
                 if reply.joined == contact.joined {
                     contact.closed = None;
                     if reply.log >= contact.target {
-                        (contact.answered, contact.target) = (Some(now), self.read.0);
+                        (contact.last_reply, contact.target) = (Some(now), self.read.0);
                     }
                     if reply.term > 0 && reply.term >= state.term() {
-                        self.hears_leader(now);
+                        self.on_leader_contact(now);
                     }
                 }
             }
             HeartbeatOutcome::Closed => contact.closed = contact.closed.or(Some(now)),
-            HeartbeatOutcome::Silence => contact.closed = None,
+            HeartbeatOutcome::NoReply => contact.closed = None,
         }
     }
 
     /// Health of `node`.
     pub fn health(&self, node: &state::Node, now: Duration) -> Health {
         if node.joined == self.me.joined {
-            return Health::Well;
+            return Health::Healthy;
         }
         let contact = self.nodes.get(&node.node.name).filter(|contact| contact.joined == node.joined);
-        let Some(contact) = contact.filter(|_| self.me.node.is_near(&node.node)) else { return Health::Forgotten };
-        match contact.silence(now) {
-            silence if silence >= FORGOTTEN => Health::Forgotten,
-            silence if silence >= LOST => Health::Lost,
+        let Some(contact) = contact.filter(|_| self.me.node.can_reach(&node.node)) else { return Health::Expired };
+        match contact.since_last_reply(now) {
+            since_last_reply if since_last_reply >= EXPIRED => Health::Expired,
+            since_last_reply if since_last_reply >= LOST => Health::Lost,
             _ if contact.closed.is_some_and(|since| now.saturating_sub(since) >= CLOSED) => Health::Lost,
-            silence if silence >= OVERDUE || contact.answered.is_none() || contact.closed.is_some() => Health::Overdue,
-            _ => Health::Well,
+            since_last_reply
+                if since_last_reply >= OVERDUE || contact.last_reply.is_none() || contact.closed.is_some() =>
+            {
+                Health::Overdue
+            }
+            _ => Health::Healthy,
         }
     }
 
-    /// True if each node has answered this leader, or is lost. Before that nobody knows how much runs where.
+    /// True if each node has replied to this leader, or is lost. Until then the load of the nodes is unknown.
     pub fn is_settled(&self, state: &State, now: Duration) -> bool {
-        let answered = |node: &state::Node| self.nodes.get(&node.node.name).is_some_and(|of| of.answered.is_some());
-        self.near(state)
-            .all(|node| answered(node) || matches!(self.health(node, now), Health::Lost | Health::Forgotten))
+        let last_reply = |node: &state::Node| self.nodes.get(&node.node.name).is_some_and(|of| of.last_reply.is_some());
+        self.reachable(state)
+            .all(|node| last_reply(node) || matches!(self.health(node, now), Health::Lost | Health::Expired))
     }
 
     /// The time at which the next attempt of `pipeline` may begin.
@@ -324,33 +333,33 @@ impl Contacts {
         self.pauses.get(pipeline).map_or(Duration::ZERO, |(_, until)| *until)
     }
 
-    /// This server's next step in the choice of a leader.
-    pub fn succession(&self, state: &State, now: Duration) -> Succession {
+    /// This server's next step in leader election.
+    pub fn election_step(&self, state: &State, now: Duration) -> ElectionStep {
         let drained = |name: &Name| state.nodes.get(name).is_none_or(|node| node.drained.is_some());
-        let Some(leader) = state.leading().filter(|leader| self.me.node.is_near(&leader.node)) else {
-            return Succession::Take;
+        let Some(leader) = state.leading().filter(|leader| self.me.node.can_reach(&leader.node)) else {
+            return ElectionStep::Take;
         };
         if leader.joined == self.me.joined {
-            return if self.doubt.is_some() { Succession::Take } else { Succession::Lead };
+            return if self.challenge.is_some() { ElectionStep::Take } else { ElectionStep::Lead };
         }
         if drained(&leader.node.name) && !drained(&self.me.node.name) {
-            return Succession::Take;
+            return ElectionStep::Take;
         }
         let closed = self.nodes.get(&leader.node.name).is_some_and(|contact| contact.closed.is_some());
-        let due = match self.doubt {
-            Some((_, since)) => since + if closed { CLOSED_ANSWER } else { ANSWER },
-            None => self.next_doubt,
+        let due = match self.challenge {
+            Some((_, since)) => since + if closed { CLOSED_CHALLENGE_TIMEOUT } else { CHALLENGE_TIMEOUT },
+            None => self.next_challenge,
         };
-        match due.max(self.led + OVERDUE) {
-            due if due > now => Succession::Follow(due),
-            _ if self.doubt.is_some() => Succession::Take,
-            _ => Succession::Doubt,
+        match due.max(self.leader_seen_at + OVERDUE) {
+            due if due > now => ElectionStep::Follow(due),
+            _ if self.challenge.is_some() => ElectionStep::Take,
+            _ => ElectionStep::Challenge,
         }
     }
 }
 
 impl Contact {
-    fn silence(&self, now: Duration) -> Duration {
-        now.saturating_sub(self.answered.unwrap_or(self.since))
+    fn since_last_reply(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.last_reply.unwrap_or(self.since))
     }
 }

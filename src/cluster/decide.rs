@@ -1,10 +1,11 @@
 //! Reconciliation: compares desired states with what runs, and returns this server's next actions. It is a pure function, without clock or
 //! I/O.
 //!
-//! Each server carries out what the log says about its own processes. One of them leads: it alone says which node runs a pipeline next, and
-//! which attempts are lost. It only writes that into the log, where the node finds it, so an order is never older than what its node knows.
+//! Each server runs the processes that the log assigns to it. The leader alone decides which node runs a pipeline next,
+//! and which attempts are lost. It communicates decisions only through the log, so a node never acts on a decision that
+//! is older than its own state.
 
-use super::contacts::{Contacts, HEARTBEAT_INTERVAL, Health, Succession};
+use super::contacts::{Contacts, ElectionStep, HEARTBEAT_INTERVAL, Health};
 use super::placement::Placement;
 use super::record::{DesiredStatus, Name};
 use super::state::{Attempt, Node, Pipeline, State};
@@ -16,19 +17,19 @@ use std::time::Duration;
 pub enum LocalState {
     /// The process runs.
     Running {
-        /// The attempt that it is.
+        /// Number of the attempt.
         attempt: u64,
         /// The kind of stop that was requested, if any.
         stop_mode: Option<StopMode>,
     },
-    /// The process has ended in good order or was not started, and the node of process 0 is to say how the attempt ends.
+    /// The process has exited cleanly or was not started. The node of process 0 records the attempt's outcome.
     Left {
-        /// The attempt that it was a part of.
+        /// Number of the attempt.
         attempt: u64,
     },
-    /// The process has ended, and the log does not say so yet.
+    /// The process has exited, and that is not in the log yet.
     Ended {
-        /// The attempt that it was.
+        /// Number of the attempt.
         attempt: u64,
     },
 }
@@ -40,7 +41,7 @@ pub enum StopMode {
     Drain,
     /// With a last checkpoint.
     Stop,
-    /// At once: the attempt was given up, and another one runs or will run.
+    /// At once: the attempt was abandoned, and another one runs or will run.
     Kill,
 }
 
@@ -51,7 +52,7 @@ pub enum Action {
     Place(Placement),
     /// As leader: append the desired state from before a change that has failed.
     RollBack,
-    /// As leader: append that the attempt has ended, because one of its servers has died or is silent.
+    /// As leader: append that the attempt has ended, because one of its servers has died or is unresponsive.
     Abandon {
         /// Number of the attempt.
         attempt: u64,
@@ -61,13 +62,13 @@ pub enum Action {
         /// Number of the attempt.
         attempt: u64,
     },
-    /// Append the end of an attempt whose process has not started: another desired state was faster.
+    /// Append the end of an attempt whose process has not started: the desired state changed first.
     Skip {
         /// Number of the attempt.
         attempt: u64,
     },
     /// Append the end of an attempt whose process has ended, unless the log has it, and forget the process.
-    Note {
+    RecordEnd {
         /// Number of the attempt.
         attempt: u64,
     },
@@ -78,12 +79,12 @@ pub enum Action {
 /// Next action for the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// End this server: another one has taken its place, as the text says.
+    /// Shut down: another server has replaced this one. The text is the reason.
     Yield(String),
-    /// Join again: the others have forgotten this server.
+    /// Rejoin: this server was removed from the cluster.
     Join,
-    /// Append a doubt about the leader of this term.
-    Doubt {
+    /// Append a challenge to the leader of this term.
+    Challenge {
         /// The term.
         term: u64,
     },
@@ -115,14 +116,14 @@ pub struct Decision {
 /// The inputs of a server's decision.
 #[derive(Clone, Copy)]
 pub struct Facts<'a> {
-    /// The log.
+    /// The state folded from the log.
     pub state: &'a State,
     /// Contacts with the other servers.
     pub contacts: &'a Contacts,
     /// This server's processes.
     pub local: &'a BTreeMap<Name, LocalState>,
-    /// True if it is about to end: its pipelines go on elsewhere.
-    pub leaving: bool,
+    /// True if this server is shutting down: its pipelines move to other nodes.
+    pub shutting_down: bool,
 }
 
 /// Compares the desired states with what runs at time `now`.
@@ -132,31 +133,32 @@ pub fn decide(facts: &Facts, now: Duration) -> Decision {
         decision.steps.push(step);
         return decision;
     }
-    let mut leads = false;
-    if !facts.leaving {
-        match facts.contacts.succession(facts.state, now) {
-            Succession::Lead => leads = true,
-            Succession::Follow(until) => decision.wait(until),
-            Succession::Doubt => decision.steps.push(Step::Doubt { term: facts.state.term() }),
-            Succession::Take => decision.steps.push(Step::Lead { term: facts.state.term() }),
+    let mut is_leader = false;
+    if !facts.shutting_down {
+        match facts.contacts.election_step(facts.state, now) {
+            ElectionStep::Lead => is_leader = true,
+            ElectionStep::Follow(until) => decision.wait(until),
+            ElectionStep::Challenge => decision.steps.push(Step::Challenge { term: facts.state.term() }),
+            ElectionStep::Take => decision.steps.push(Step::Lead { term: facts.state.term() }),
         }
     }
-    if leads {
+    if is_leader {
         let nodes = facts.state.nodes.values();
-        let forgotten = nodes.filter(|node| facts.contacts.health(node, now) == Health::Forgotten);
-        decision.steps.extend(forgotten.map(|of| Step::Forget { node: of.node.name.clone(), joined: of.joined }));
-        if facts.contacts.near(facts.state).next().is_some() {
+        let expired = nodes.filter(|node| facts.contacts.health(node, now) == Health::Expired);
+        decision.steps.extend(expired.map(|of| Step::Forget { node: of.node.name.clone(), joined: of.joined }));
+        if facts.contacts.reachable(facts.state).next().is_some() {
             decision.wait(now + HEARTBEAT_INTERVAL);
         }
     }
-    let mut placed = Vec::new();
+    let mut pending = Vec::new();
     for (name, pipeline) in &facts.state.pipelines {
         let own = facts.supervised(name, pipeline).map_or(Next::Nothing, Next::Act);
-        let next = if own == Next::Nothing && leads { facts.next_as_leader(name, pipeline, &placed, now) } else { own };
+        let next =
+            if own == Next::Nothing && is_leader { facts.next_as_leader(name, pipeline, &pending, now) } else { own };
         match next {
             Next::Act(action) => {
                 if let Action::Place(placement) = &action {
-                    placed.push(placement.clone());
+                    pending.push(placement.clone());
                 }
                 decision.actions.push((name.clone(), action));
             }
@@ -181,13 +183,13 @@ enum Next {
 }
 
 impl Facts<'_> {
-    /// This server's next step if the log does not know it any more.
+    /// This server's next step if it is no longer a member.
     fn membership(&self) -> Option<Step> {
         let me = self.contacts.me();
         let newer = |number: u64| number > me.joined;
         let place = |address: &str, process: u32, host: &str| format!("{address} (process {process} on {host})");
         if let Some((_, other)) =
-            self.state.leader.as_ref().filter(|(number, other)| newer(*number) && !other.is_near(&me.node))
+            self.state.leader.as_ref().filter(|(number, other)| newer(*number) && !other.can_reach(&me.node))
         {
             let other = place(&other.address, other.process, &other.host);
             return Some(Step::Yield(format!("another server leads now, at {other}")));
@@ -197,43 +199,47 @@ impl Facts<'_> {
                 let other = place(&known.node.address, known.node.process, &known.node.host);
                 Some(Step::Yield(format!("another server is node '{}' now, at {other}", me.node.name)))
             }
-            None if !self.leaving => Some(Step::Join),
+            None if !self.shutting_down => Some(Step::Join),
             _ => None,
         }
     }
 
-    /// The action that the log asks of this server for its own process of a pipeline.
+    /// The next action for this server's own process of a pipeline.
     fn supervised(&self, name: &Name, pipeline: &Pipeline) -> Option<Action> {
         let me = self.contacts.me();
         let own = |open: &&Attempt| self.state.holder(open, &me.node.name).is_some_and(|node| node.joined == me.joined);
         let open = pipeline.open().filter(own);
         let is_first = |open: &Attempt| open.index_of(&me.node.name) == Some(0);
         let wanted = pipeline.spec.as_ref();
-        let fulfils = |open: &Attempt| wanted.is_some_and(|wanted| wanted.record == open.spec);
+        let matches_spec = |open: &Attempt| wanted.is_some_and(|wanted| wanted.record == open.spec);
         let (attempt, stop_mode) = match self.local.get(name) {
-            Some(LocalState::Left { attempt }) if !self.leaving && self.state.is_open(name, *attempt) => return None,
+            Some(LocalState::Left { attempt }) if !self.shutting_down && self.state.is_open(name, *attempt) => {
+                return None;
+            }
             Some(LocalState::Ended { attempt } | LocalState::Left { attempt }) => {
-                return Some(Action::Note { attempt: *attempt });
+                return Some(Action::RecordEnd { attempt: *attempt });
             }
             Some(LocalState::Running { attempt, stop_mode }) => (*attempt, *stop_mode),
             None => {
-                let attempt = open.filter(|open| !self.leaving || is_first(open))?.number;
+                let attempt = open.filter(|open| !self.shutting_down || is_first(open))?.number;
                 // only a process can close its windows
                 let drains = wanted.is_some_and(|wanted| wanted.spec.state == DesiredStatus::Drained);
-                let starts = !self.leaving && (drains || fulfils(open?));
+                let starts = !self.shutting_down && (drains || matches_spec(open?));
                 return Some(if starts { Action::Start { attempt } } else { Action::Skip { attempt } });
             }
         };
         let mode = match open.filter(|open| open.number == attempt) {
             None => StopMode::Kill,
             // process 0 stops the others
-            Some(open) if !is_first(open) && !self.leaving => return None,
+            Some(open) if !is_first(open) && !self.shutting_down => return None,
             // a newer desired state means another version, other numbers of workers, or a restart
             Some(open) => match wanted.map(|wanted| wanted.spec.state) {
-                Some(DesiredStatus::Running) if fulfils(open) && !self.leaving && !self.state.is_evicted(open) => {
+                Some(DesiredStatus::Running)
+                    if matches_spec(open) && !self.shutting_down && !self.state.is_evicted(open) =>
+                {
                     return None;
                 }
-                Some(DesiredStatus::Drained) if !self.leaving => StopMode::Drain,
+                Some(DesiredStatus::Drained) if !self.shutting_down => StopMode::Drain,
                 _ => StopMode::Stop,
             },
         };
@@ -241,15 +247,15 @@ impl Facts<'_> {
     }
 
     /// The leader's next action for a pipeline.
-    fn next_as_leader(&self, name: &Name, pipeline: &Pipeline, placed: &[Placement], now: Duration) -> Next {
+    fn next_as_leader(&self, name: &Name, pipeline: &Pipeline, pending: &[Placement], now: Duration) -> Next {
         let Some(recorded) = &pipeline.spec else { return Next::Nothing };
         let last = pipeline.last();
         if let Some(open) = pipeline.open() {
-            let lives = self
+            let is_alive = self
                 .state
                 .holders(open)
                 .is_some_and(|all| all.iter().all(|node| self.contacts.health(node, now) < Health::Lost));
-            return if lives { Next::Nothing } else { Next::Act(Action::Abandon { attempt: open.number }) };
+            return if is_alive { Next::Nothing } else { Next::Act(Action::Abandon { attempt: open.number }) };
         }
         if recorded.spec.state != DesiredStatus::Running {
             return Next::Nothing;
@@ -260,16 +266,16 @@ impl Facts<'_> {
         // the first attempt for a new desired state does not wait, even if earlier attempts failed
         let end = last.filter(|last| last.spec == recorded.record).and_then(|last| last.end.as_ref());
         match end {
-            Some((_, _, end)) if !end.again => return Next::Nothing,
+            Some((_, _, end)) if !end.restart => return Next::Nothing,
             Some(_) if self.contacts.pause_of(name) > now => return Next::Wait(self.contacts.pause_of(name)),
             _ => {}
         }
         if !self.contacts.is_settled(self.state, now) {
             return Next::Nothing;
         }
-        let is_ready = |node: &&Node| node.drained.is_none() && self.contacts.health(node, now) == Health::Well;
+        let is_ready = |node: &&Node| node.drained.is_none() && self.contacts.health(node, now) == Health::Healthy;
         let ready = self.state.nodes.values().filter(is_ready).collect();
-        Placement::choose(self.state, pipeline, ready, placed)
+        Placement::choose(self.state, pipeline, ready, pending)
             .map_or(Next::Nothing, |placement| Next::Act(Action::Place(placement)))
     }
 }

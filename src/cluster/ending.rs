@@ -1,9 +1,9 @@
-//! The outcome of an attempt whose process has ended: what became of the pipeline, and whether another attempt follows.
+//! The outcome of an attempt whose process has ended: the pipeline's resulting status, and whether another attempt follows.
 
 use super::child::ExitReport;
 use super::problem::Problem;
 use super::record::{Definition, Ended, Name, Outcome};
-use super::restarts::{Death, End, Next, Restarts, crash_loop_error, leave_out};
+use super::restarts::{End, Next, Restarts, Termination, crash_loop_error, leave_out};
 use super::state::Pipeline;
 use crate::checkpoint::control::StopRequest;
 use crate::checkpoint::log::{Log, Record};
@@ -13,8 +13,8 @@ use crate::error::{Error, Result};
 use crate::time::Epoch;
 use std::time::Duration;
 
-/// The server's facts about an attempt that has ended.
-pub struct Ending<'a> {
+/// The server's view of an attempt that has ended.
+pub struct EndedAttempt<'a> {
     /// The pipeline.
     pub name: &'a Name,
     /// State of the pipeline, before the end is in the log.
@@ -27,21 +27,21 @@ pub struct Ending<'a> {
     pub uptime: Duration,
 }
 
-/// Facts from the pipeline's own log after an attempt.
+/// Summary of the pipeline's own log after an attempt.
 #[derive(Default)]
-struct Left {
+struct LogSummary {
     checkpoint: Option<Epoch>,
-    /// True if everything is done.
+    /// True if the pipeline has finished.
     finished: bool,
-    /// True if somebody has asked for the end by way of the store.
+    /// True if a stop was requested through the store.
     requested: bool,
 }
 
-impl Ending<'_> {
+impl EndedAttempt<'_> {
     /// The outcome of an attempt whose process was never started.
     pub fn skipped(&self) -> Ended {
         let store = self.store();
-        self.saved(store.as_ref(), self.stopped(left(store.as_ref()).checkpoint))
+        self.saved(store.as_ref(), self.stopped(log_summary(store.as_ref()).checkpoint))
     }
 
     /// Derives the outcome of an attempt from its exit status, exit report and log, and decides whether another one follows.
@@ -50,18 +50,18 @@ impl Ending<'_> {
         let last = pipeline.last();
         let before = last.and_then(|last| last.checkpoint);
         let (definition, store) = (self.definition(), self.store());
-        let left = left(store.as_ref());
-        let mut ended = self.stopped(left.checkpoint);
+        let log_summary = log_summary(store.as_ref());
+        let mut ended = self.stopped(log_summary.checkpoint);
         let wanted = self.stop_requested || self.interrupted;
-        let (how, own_fault) = match end {
-            End::Success if left.finished => {
+        let (how, crashed) = match end {
+            End::Success if log_summary.finished => {
                 ended.how = Outcome::Finished;
-                ended.again = false;
+                ended.restart = false;
                 return self.saved(store.as_ref(), ended);
             }
             // a signal from outside, such as a service manager's that stops everything, does not change the desired state
-            End::Success if !wanted && !left.requested => {
-                ended.again = true;
+            End::Success if !wanted && !log_summary.requested => {
+                ended.restart = true;
                 return ended;
             }
             End::Success => return self.saved(store.as_ref(), ended),
@@ -71,12 +71,12 @@ impl Ending<'_> {
                 return Ended {
                     how: Outcome::Failed,
                     error: Some(notes.error.unwrap_or_else(error)),
-                    again: false,
+                    restart: false,
                     ..ended
                 };
             }
             End::SignalledEarly { how } => (how, false),
-            End::Restartable { how, own_fault } => (how, *own_fault),
+            End::Restartable { how, crashed } => (how, *crashed),
         };
         ended.how = Outcome::Failed;
         let error = notes.error.unwrap_or_else(|| Problem::of(&Error::unavailable(how.clone())));
@@ -85,29 +85,34 @@ impl Ending<'_> {
             return ended;
         }
         let mut restarts = restarts_of(pipeline, last.map(|last| last.spec));
-        let death = Death { own_fault, advanced: left.checkpoint > before, uptime: self.uptime, read: notes.suspect };
+        let termination = Termination {
+            crashed,
+            advanced: log_summary.checkpoint > before,
+            uptime: self.uptime,
+            read: notes.suspect,
+        };
         let tolerant = |table: &str| definition.is_some_and(|known| known.tolerant.iter().any(|name| name == table));
-        match restarts.next(death, tolerant) {
-            Next::Again { pause, leave_out: row } => {
+        match restarts.next(termination, tolerant) {
+            Next::Restart { pause, leave_out: row } => {
                 if let (Some(row), Some(store)) = (row, &store)
                     && let Err(error) = leave_out(store, &row)
                 {
                     tracing::warn!(pipeline = name.as_str(), "a row cannot be left out: {error}");
                 }
-                Ended { error: Some(error), again: true, pause_ms: pause.as_millis() as u64, restarts, ..ended }
+                Ended { error: Some(error), restart: true, pause_ms: pause.as_millis() as u64, restarts, ..ended }
             }
             Next::GiveUp { row } => {
-                let error = crash_loop_error(&error.detail, left.checkpoint, row.as_ref());
-                Ended { error: Some(Problem::of(&error)), again: false, ..ended }
+                let error = crash_loop_error(&error.detail, log_summary.checkpoint, row.as_ref());
+                Ended { error: Some(Problem::of(&error)), restart: false, ..ended }
             }
         }
     }
 
     /// The outcome of an attempt that has stopped with the last `checkpoint`.
     fn stopped(&self, checkpoint: Option<Epoch>) -> Ended {
-        // if the desired state did not change, the pipeline goes on with another server
-        let again = self.interrupted && self.pipeline.is_wanted();
-        Ended { how: Outcome::Stopped, error: None, checkpoint, again, pause_ms: 0, restarts: Restarts::default() }
+        // if the desired state did not change, the pipeline continues with another server
+        let restart = self.interrupted && self.pipeline.is_wanted();
+        Ended { how: Outcome::Stopped, error: None, checkpoint, restart, pause_ms: 0, restarts: Restarts::default() }
     }
 
     fn definition(&self) -> Option<&Definition> {
@@ -118,10 +123,10 @@ impl Ending<'_> {
         store_of(self.name, self.definition()?).ok()
     }
 
-    /// Keeps the last checkpoint of a stopped pipeline as a savepoint, if that was asked for.
+    /// Keeps the last checkpoint of a stopped pipeline as a savepoint, if that was requested.
     pub fn saved(&self, store: Option<&Store>, ended: Ended) -> Ended {
         let wanted = self.pipeline.spec.as_ref().and_then(|recorded| recorded.spec.savepoint.as_deref());
-        let (Some(savepoint), Some(store), false) = (wanted, store, ended.again) else { return ended };
+        let (Some(savepoint), Some(store), false) = (wanted, store, ended.restart) else { return ended };
         let save = || {
             let mut log = Log::read(store)?;
             let epoch = ended.checkpoint.ok_or_else(|| Error::invalid("the pipeline has no checkpoint"))?;
@@ -147,19 +152,19 @@ pub fn restarts_of(pipeline: &Pipeline, spec: Option<u64>) -> Restarts {
     ended.filter_map(|attempt| attempt.end.as_ref()).next().map(|(_, _, end)| end.restarts.clone()).unwrap_or_default()
 }
 
-/// The facts from the log in `store`; none if it cannot be read.
-fn left(store: Option<&Store>) -> Left {
+/// Summarizes the log in `store`; none if it cannot be read.
+fn log_summary(store: Option<&Store>) -> LogSummary {
     store.and_then(|store| read_left(store).ok()).unwrap_or_default()
 }
 
-fn read_left(store: &Store) -> Result<Left> {
+fn read_left(store: &Store) -> Result<LogSummary> {
     let log = Log::read(store)?;
     let finished = match log.records().last() {
         Some((_, Record::Stop { how, .. })) => how == "finished",
         _ => false,
     };
     let requested = StopRequest::find(store, log.generation())?.is_some();
-    Ok(Left { checkpoint: log.last_epoch(), finished, requested })
+    Ok(LogSummary { checkpoint: log.last_epoch(), finished, requested })
 }
 
 /// The checkpoints of a pipeline.

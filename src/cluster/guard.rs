@@ -1,9 +1,9 @@
-//! Keeps pages of other sites from using the server through their visitor's browser.
+//! Protects the server against cross-site request forgery and DNS rebinding.
 //!
-//! Such a page can send requests to loopback, but it cannot read the answers, as the server names no site that may (CORS). So it is enough
-//! that no harm is done by what it may send unasked: a request that writes must be `application/json`, which browsers send to another site
-//! only if that allows it. A site may also point its own name at loopback; then the page and the server look like one site, but `Host` has
-//! the wrong name.
+//! A page of another origin can send requests to loopback, but cannot read the responses, as the server allows no
+//! origin (CORS). So requests without a preflight only have to be harmless: a request that writes must be
+//! `application/json`, which needs a preflight. A site may also point its own name at loopback (DNS rebinding); then
+//! page and server have the same origin, but `Host` has the wrong name.
 
 use super::child::host;
 use super::http::{Failure, failure};
@@ -17,7 +17,7 @@ use axum::response::{IntoResponse, Response};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Passes a request on if it is one for this server, and of a kind that pages elsewhere cannot send.
+/// Passes a request on if it is addressed to this server, and cannot be a cross-site request.
 pub async fn guard(State(server): State<Arc<Server>>, request: Request, next: Next) -> Response {
     let (network, me) = (&server.network, server.me().node);
     // under TLS the browser checks the name; and no site can make an IP address its own
@@ -50,7 +50,7 @@ fn check(method: &Method, headers: &HeaderMap, is_alias: impl Fn(&str) -> bool) 
     Ok(())
 }
 
-/// True if `authority`, a name with or without a port, means this machine and cannot be given to anybody else.
+/// True if `authority`, a name with or without a port, means this machine and cannot be rebound to another host.
 fn is_own(authority: &str) -> bool {
     let name = without_port(authority);
     let loopback = name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_of_this_machine_are_its_own() {
+    fn only_local_host_names_are_accepted() {
         for own in ["127.0.0.1:7420", "127.0.0.1", "localhost:80", "LOCALHOST", "[::1]:7420", "127.8.8.8:1"] {
             assert!(is_own(own), "{own}");
         }
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_page_elsewhere_may_send_changes_nothing() {
+    fn cross_site_requests_cannot_write() {
         let sent = |method: Method, kind: &str| {
             let headers = [(HOST, "localhost:7420"), (CONTENT_TYPE, kind)];
             let headers = headers.into_iter().map(|(name, value)| (name, value.parse().unwrap()));

@@ -1,4 +1,4 @@
-//! Bodies of requests, answers and failures, as the server's API and the doors of its processes share them.
+//! Bodies of requests, responses and failures, as the server's API and the admin sockets of its processes share them.
 
 use super::audit::Caller;
 use super::problem::Problem;
@@ -28,7 +28,7 @@ const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// Time for a client to send the head of its next request, and again for the body.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An answer as JSON.
+/// A response as JSON.
 pub(super) struct Json<T>(pub T);
 
 impl<T: Serialize> IntoResponse for Json<T> {
@@ -70,12 +70,12 @@ impl IntoResponse for Failure {
 }
 
 /// The body of a request, and its sender. An empty body is an empty object.
-pub(super) struct Asked<T> {
+pub(super) struct JsonRequest<T> {
     pub body: T,
     pub caller: Caller,
 }
 
-impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Asked<T> {
+impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonRequest<T> {
     type Rejection = Failure;
 
     async fn from_request(received: Received, _: &S) -> Result<Self, Failure> {
@@ -99,11 +99,11 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Asked<T> {
             failure(&error.help("/api/v1/openapi.json has the fields"), StatusCode::UNPROCESSABLE_ENTITY)
         })?;
         let name = parts.extensions.get::<Principal>().map(|principal| principal.name.clone());
-        Ok(Asked { body, caller: Caller { name, request } })
+        Ok(JsonRequest { body, caller: Caller { name, request } })
     }
 }
 
-/// The request with `key`, told from others by all that it asks for.
+/// The request with idempotency `key`, identified by a hash of its content.
 fn keyed(key: &str, method: &Method, path: &str, body: &Bytes) -> Result<Request, Failure> {
     if !(1..=200).contains(&key.len()) {
         return Err(Error::invalid("Idempotency-Key has 1 to 200 visible characters").into());
@@ -113,7 +113,7 @@ fn keyed(key: &str, method: &Method, path: &str, body: &Bytes) -> Result<Request
     Ok(Request { key: key.to_owned(), blake3: checksum(&content) })
 }
 
-/// Runs `work`, which may wait for a store or a process, beside the thread that answers.
+/// Runs `work`, which may block on a store or a process, outside the async runtime.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T, Failure> {

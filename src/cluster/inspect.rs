@@ -23,27 +23,28 @@ pub(super) struct Draft {
     pub text: String,
     /// Name of its file, without a folder.
     pub file: String,
-    /// The folder from which it names functions and other definitions.
+    /// Base folder for paths of functions and included definitions.
     pub folder: PathBuf,
-    /// The folder where relative paths of its tables begin.
+    /// Base folder for relative paths of tables.
     pub directory: PathBuf,
     pub settings: BTreeMap<String, String>,
 }
 
-/// Facts about a definition, from the process that planned it.
+/// Metadata of a definition, from the process that planned it.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Inspection {
     /// The name that the definition gives its pipeline.
     pub name: Option<String>,
-    /// The place of its checkpoints.
+    /// Location of the checkpoint store.
     pub store: Option<String>,
     /// Tables whose bad rows may be left out.
     pub tolerant: Vec<String>,
-    /// True if it uses the development broker.
+    /// True if the definition uses the development broker.
     pub embedded_broker: bool,
-    /// True if it names no files of a machine.
-    pub anywhere: bool,
-    /// The plan for people.
+    /// True if the definition refers to no local files.
+    #[serde(rename = "anywhere")]
+    pub portable: bool,
+    /// The plan as EXPLAIN prints it.
     pub explain: String,
 }
 
@@ -94,7 +95,7 @@ impl Server {
         };
         let notes = tempfile::tempdir().map_err(cannot)?;
         // in a folder of its own, because the definition may have any name
-        let (folder, answer) = (notes.path().join("definition"), notes.path().join("answer"));
+        let (folder, output) = (notes.path().join("definition"), notes.path().join("answer"));
         let path = folder.join(&draft.file);
         fs::create_dir(&folder).and_then(|()| fs::write(&path, &draft.text)).map_err(cannot)?;
         let mut command = program()?;
@@ -114,12 +115,12 @@ impl Server {
             ..ChildEnvironment::default()
         }
         .apply_to(&mut command)?;
-        let mut child = command.stdout(File::create(&answer).map_err(cannot)?).spawn().map_err(cannot)?;
-        let begun = self.clock.monotonic();
+        let mut child = command.stdout(File::create(&output).map_err(cannot)?).spawn().map_err(cannot)?;
+        let started = self.clock.monotonic();
         let status = loop {
             match child.try_wait().map_err(cannot)? {
                 Some(status) => break status,
-                None if self.clock.monotonic().saturating_sub(begun) > timeout => {
+                None if self.clock.monotonic().saturating_sub(started) > timeout => {
                     let _ = child.kill();
                     let _ = child.wait();
                     let waited = humantime::format_duration(timeout);
@@ -132,12 +133,13 @@ impl Server {
             }
         };
         if !status.success() {
-            let died = || Error::invalid(format!("the definition ends the process that plans it: {status}"));
+            let crashed = || Error::invalid(format!("the definition ends the process that plans it: {status}"));
             let problem = ExitReport::take(notes.path()).error;
-            return Err(problem
-                .map_or_else(died, |problem| problem.renamed(&path.display().to_string(), &draft.file).into_error()));
+            return Err(problem.map_or_else(crashed, |problem| {
+                problem.renamed(&path.display().to_string(), &draft.file).into_error()
+            }));
         }
-        serde_json::from_slice(&fs::read(&answer).map_err(cannot)?)
+        serde_json::from_slice(&fs::read(&output).map_err(cannot)?)
             .map_err(|error| Error::internal(format!("`highwater {}` gives no answer: {error}", arguments[0])))
     }
 }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 const RESOURCE_ENV: &str = "OTEL_RESOURCE_ATTRIBUTES";
 
 impl Server {
-    /// Starts the process of the open attempt of `pipeline`. Its end is told to the supervising thread.
+    /// Starts the process of the open attempt of `pipeline`. The supervising thread is notified of its exit.
     pub(super) fn launch(self: &Arc<Self>, name: &Name, pipeline: &Pipeline) -> Result<Process> {
         let (Some(open), Some(recorded)) = (pipeline.open(), &pipeline.spec) else {
             return Err(Error::internal("an attempt that is not in the log"));
@@ -51,7 +51,7 @@ impl Server {
             broker: broker.as_deref(),
             attempt: Some(&log::Attempt { cluster: self.state().cluster().to_owned(), number: attempt, over: false }),
             folder: Some(&self.folder(name, definition, &definition.folder)?),
-            door: Some(&self.door(name, attempt)),
+            admin_socket: Some(&self.admin_socket(name, attempt)),
             policy: Some(&self.places.policy),
         };
         let (server, pipeline) = (Arc::clone(self), name.clone());
@@ -73,7 +73,7 @@ impl Server {
         let mut command = program()?;
         command.arg("run").arg(&file).arg("--no-progress").args(settings(&definition.settings));
         command.current_dir(self.folder(name, definition, &definition.directory)?);
-        // the last value counts: checkpoints go where the server has checked that they may, and looks for them
+        // the last value wins: checkpoints go to the store that the server has validated and reads
         command.arg("--set").arg(format!("pipeline.name={name}"));
         command.arg("--set").arg(format!("checkpoint_store={}", definition.store));
         let inherited = std::env::var(RESOURCE_ENV).map(|given| given + ",").unwrap_or_default();
@@ -81,7 +81,7 @@ impl Server {
         Ok(command)
     }
 
-    /// Adds the options by which the process meets those on other nodes. Their addresses are written to `hosts`.
+    /// Adds the options by which the process connects to its peers on other nodes. Their addresses are written to `hosts`.
     fn add_mesh(&self, command: &mut Command, open: &Attempt, hosts: &Path) -> Result<()> {
         let index = open.index_of(&self.me().node.name).ok_or_else(|| Error::internal("an attempt of other nodes"))?;
         let own = &open.members[index];
@@ -100,7 +100,7 @@ impl Server {
         if let Some(tls) = &self.network.tls {
             command.arg("--tls").arg(tls.folder());
         }
-        // a process learns no secret that is good for another attempt
+        // each attempt gets a secret that is valid for no other
         let secret = blake3::hash(format!("{} {}", self.mesh_secret.reveal(), open.record).as_bytes());
         command.env(SECRET_ENV, secret.to_hex().as_str());
         Ok(())
@@ -112,7 +112,7 @@ impl Server {
         if known.is_dir() {
             return Ok(known.to_owned());
         }
-        if !definition.anywhere {
+        if !definition.portable {
             let error = format!("{folder} is no folder on node '{}'", self.me().node.name);
             return Err(
                 Error::unavailable(error).help("the pipeline uses files: all nodes need them at the same place")

@@ -1,6 +1,6 @@
-//! The present state of a pipeline, as the API shows it: what its process knows of its run, and why it is not further.
+//! The current state of a pipeline as the API shows it: the statistics of its run, and the reasons why it waits.
 
-use super::door::NoFacts;
+use super::admin_socket::NoFacts;
 use super::record::Name;
 use super::server::Server;
 use super::state::find_pipeline;
@@ -202,7 +202,7 @@ impl Live {
 }
 
 impl Server {
-    /// The present state of the pipeline called `name`.
+    /// The current state of the pipeline called `name`.
     ///
     /// # Errors
     /// [`ErrorKind::NotFound`](crate::error::ErrorKind::NotFound) if there is none.
@@ -216,8 +216,8 @@ impl Server {
         let state = self.state();
         let pipeline = find_pipeline(&state, name)?;
         let (summary, now) = (self.summary(&state, name, pipeline), self.clock.wall());
-        let mut causes = why(&summary, facts.as_ref().map_err(|none| *none), || self.obstacles(&state, name, pipeline));
-        lock(&self.onsets).date(name.as_str(), &mut causes, now);
+        let mut causes = why(&summary, facts.as_ref().map_err(|none| *none), || self.blockers(&state, name, pipeline));
+        lock(&self.start_times).date(name.as_str(), &mut causes, now);
         Ok(Live::of(&summary, attempt.map(|attempt| attempt.number), now, facts.as_ref().ok(), causes))
     }
 
@@ -232,7 +232,7 @@ impl Server {
         };
         let request = Request::get("/transactions").body(Body::empty()).expect("the path is valid");
         // without the search all other causes are still known
-        let _ = tokio::time::timeout(SEARCH_TIMEOUT, self.ask_process(name, attempt, request)).await;
+        let _ = tokio::time::timeout(SEARCH_TIMEOUT, self.request_process(name, attempt, request)).await;
         Ok(self.live(name).await?.why)
     }
 }

@@ -11,7 +11,7 @@ use crate::time::Micros;
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// The folder of the cluster's own objects in the checkpoint store. No pipeline of a server can be called so.
+/// The folder of the cluster's own objects in the checkpoint store. No pipeline of a server can have this name.
 const FOLDER: &str = "_cluster";
 
 /// Number of obsolete records at which they are deleted.
@@ -80,11 +80,11 @@ impl ClusterLog {
         self.applied = self.journal.records().last().map_or(self.applied, |(number, _)| self.applied.max(*number));
     }
 
-    /// Appends the event that `event` makes of the state, if it makes one, and returns its number. It is asked again whenever somebody else
-    /// was faster.
+    /// Appends the event that `event` derives from the state, if any, and returns its number. `event` is called again
+    /// after each conflict with another writer.
     ///
     /// # Errors
-    /// Those of `event`. `Unavailable` if the store does not answer: the record may be in the log nevertheless.
+    /// Those of `event`. `Unavailable` if the store does not respond: the record may be in the log nevertheless.
     pub fn append(&mut self, at: Micros, event: impl Fn(&State) -> Result<Option<Event>>) -> Result<Option<u64>> {
         self.append_by(at, None, event)
     }
@@ -128,30 +128,31 @@ impl ClusterLog {
     ///
     /// # Errors
     /// As [`ClusterLog::join`].
-    pub fn expect_room(&self, node: &Node, lives: impl Fn(&str, u32, u64) -> bool) -> Result<()> {
-        expect_room(&self.state, node, lives)
+    pub fn check_can_join(&self, node: &Node, is_alive: impl Fn(&str, u32, u64) -> bool) -> Result<()> {
+        check_can_join(&self.state, node, is_alive)
     }
 
     /// Adds a server to the cluster, and returns the number of the record.
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) if a server of this name uses the store and is alive, as far as `lives` can
+    /// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) if a server of this name uses the store and is alive, as far as `is_alive` can
     /// tell, or if the servers there could not reach this one.
-    pub fn join(&mut self, at: Micros, node: &Node, lives: impl Fn(&str, u32, u64) -> bool) -> Result<u64> {
+    pub fn join(&mut self, at: Micros, node: &Node, is_alive: impl Fn(&str, u32, u64) -> bool) -> Result<u64> {
         let joined = self.append(at, |state| {
-            expect_room(state, node, &lives)?;
+            check_can_join(state, node, &is_alive)?;
             Ok(Some(Event::Join(node.clone())))
         })?;
         joined.ok_or_else(|| Error::internal("a server has not joined its cluster"))
     }
 
-    /// Appends the term after `term` with `node` as leader, unless another one was faster.
+    /// Appends the term after `term` with `node` as leader, unless another node wins the race.
     pub fn lead(&mut self, at: Micros, node: &Node, term: u64) -> Result<()> {
-        let minted = nonce()?;
+        let new_id = nonce()?;
         let lead = |state: &State| {
-            let cluster = state.leader.as_ref().map_or(&minted, |(_, before)| &before.cluster).clone();
-            let Node { name, address, host, process, began, version, .. } = node.clone();
-            let leader = Leader { term: term + 1, cluster, node: Some(name), address, host, process, began, version };
+            let cluster = state.leader.as_ref().map_or(&new_id, |(_, before)| &before.cluster).clone();
+            let Node { name, address, host, process, start_ticks, version, .. } = node.clone();
+            let leader =
+                Leader { term: term + 1, cluster, node: Some(name), address, host, process, start_ticks, version };
             Ok((state.term() == term).then_some(Event::Lead(leader)))
         };
         self.append(at, lead).map(drop)
@@ -174,7 +175,7 @@ impl ClusterLog {
         self.journal.delete_dropped().map(drop)
     }
 
-    /// The secret by which the processes of this cluster's pipelines know each other. The first server creates it.
+    /// The secret by which the processes of this cluster's pipelines authenticate each other. The first server creates it.
     ///
     /// # Errors
     /// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) if the store lets it be created twice: no log is safe there.
@@ -209,20 +210,20 @@ impl ClusterLog {
 }
 
 /// Refuses `node` if it cannot be a part of the cluster.
-fn expect_room(state: &State, node: &Node, lives: impl Fn(&str, u32, u64) -> bool) -> Result<()> {
+fn check_can_join(state: &State, node: &Node, is_alive: impl Fn(&str, u32, u64) -> bool) -> Result<()> {
     let used = |address: &str, process: u32| format!("a server uses this store already: {address} (process {process})");
     if let Some(other) = state.nodes.get(&node.name).map(|known| &known.node)
-        && lives(&other.host, other.process, other.began)
+        && is_alive(&other.host, other.process, other.start_ticks)
     {
         let help = "submit to that one, give this one a --store of its own, or a --name of its own to have both in one cluster";
         return Err(Error::invalid(used(&other.address, other.process)).help(help));
     }
     let Some((_, leader)) = &state.leader else { return Ok(()) };
-    if leader.node.is_none() && lives(&leader.host, leader.process, leader.began) {
+    if leader.node.is_none() && is_alive(&leader.host, leader.process, leader.start_ticks) {
         let help = "submit to that one, or give this one a --store of its own";
         return Err(Error::invalid(used(&leader.address, leader.process)).help(help));
     }
-    if !leader.is_near(node) && !is_loopback(&leader.address) {
+    if !leader.can_reach(node) && !is_loopback(&leader.address) {
         let error = format!("the servers of this store could not reach this one: they are at {}", leader.address);
         return Err(Error::invalid(error).help("--listen gives it an address that they can reach"));
     }
@@ -240,10 +241,10 @@ mod tests {
 
     fn node(name: &str, address: &str) -> Node {
         let (name, address, version) = (Name::new(name).unwrap(), address.to_owned(), "0".to_owned());
-        Node { name, address, host: "here".to_owned(), process: 1, began: 1, slots: 1, version, mesh_ports: None }
+        Node { name, address, host: "here".to_owned(), process: 1, start_ticks: 1, slots: 1, version, mesh_ports: None }
     }
 
-    /// Joins, and leads if nobody does.
+    /// Joins, and becomes leader if there is none.
     fn join(log: &mut ClusterLog, name: &str, address: &str) -> Identity {
         let node = node(name, address);
         let joined = log.join(0, &node, |_, _, _| false).unwrap();
@@ -251,22 +252,22 @@ mod tests {
         Identity { node, joined }
     }
 
-    fn want(pipeline: &str, workers: u16) -> Event {
+    fn set_spec(pipeline: &str, workers: u16) -> Event {
         let spec = Spec::running(Deployment { version: 1, workers, processes: 1 });
         Event::SetSpec { pipeline: Name::new(pipeline).unwrap(), spec, request: None }
     }
 
     #[test]
-    fn of_two_servers_in_one_store_the_newer_leader_leads() {
+    fn newer_leader_fences_the_older() {
         let store = Store::in_memory(FOLDER);
         let open = || ClusterLog::in_store(store.clone()).unwrap();
         let (mut old, mut new) = (open(), open());
         let first = join(&mut old, "a", "old");
-        assert!(old.append_leading(0, &first, |_| Ok(Some(want("a", 1)))).unwrap().is_some());
+        assert!(old.append_leading(0, &first, |_| Ok(Some(set_spec("a", 1)))).unwrap().is_some());
         join(&mut new, "b", "new");
-        assert_eq!(old.append_leading(0, &first, |_| Ok(Some(want("a", 2)))).unwrap(), None);
+        assert_eq!(old.append_leading(0, &first, |_| Ok(Some(set_spec("a", 2)))).unwrap(), None);
         // a desired state may come from any server
-        assert!(old.append(0, |_| Ok(Some(want("a", 3)))).unwrap().is_some());
+        assert!(old.append(0, |_| Ok(Some(set_spec("a", 3)))).unwrap().is_some());
         // the term was taken meanwhile
         old.lead(0, &first.node, 1).unwrap();
         assert_eq!(old.state.leading().unwrap().node.address, "new");
@@ -277,30 +278,30 @@ mod tests {
     }
 
     #[test]
-    fn a_server_joins_only_where_it_can_be_one_of_the_cluster() {
+    fn join_rejects_duplicate_or_unreachable_nodes() {
         let mut log = ClusterLog::in_store(Store::in_memory(FOLDER)).unwrap();
-        let mut refused = |node: &Node, lives: bool| {
-            log.join(0, node, |_, _, _| lives).map_or_else(|error| error.to_string(), |_| String::new())
+        let mut refused = |node: &Node, is_alive: bool| {
+            log.join(0, node, |_, _, _| is_alive).map_or_else(|error| error.to_string(), |_| String::new())
         };
         assert_eq!(refused(&node("a", "http://127.0.0.1:1"), true), "");
         assert!(refused(&node("a", "http://127.0.0.1:2"), true).contains("already: http://127.0.0.1:1"));
         assert_eq!(refused(&node("a", "http://127.0.0.1:2"), false), "");
         assert_eq!(refused(&node("b", "http://127.0.0.1:3"), true), "");
         join(&mut log, "c", "https://10.0.0.1:1");
-        let elsewhere = Node { host: "there".to_owned(), ..node("d", "http://127.0.0.1:1") };
-        let error = log.join(0, &elsewhere, |_, _, _| false).unwrap_err();
+        let remote = Node { host: "there".to_owned(), ..node("d", "http://127.0.0.1:1") };
+        let error = log.join(0, &remote, |_, _, _| false).unwrap_err();
         assert!(error.to_string().contains("could not reach this one"), "{error}");
-        log.join(0, &Node { address: "https://10.0.0.2:1".to_owned(), ..elsewhere }, |_, _, _| false).unwrap();
+        log.join(0, &Node { address: "https://10.0.0.2:1".to_owned(), ..remote }, |_, _, _| false).unwrap();
     }
 
     #[test]
-    fn what_does_not_count_any_more_is_deleted_and_nothing_else() {
+    fn sweep_deletes_only_obsolete_records() {
         let store = Store::in_memory(FOLDER);
         let mut log = ClusterLog::in_store(store.clone()).unwrap();
         join(&mut log, "a", "it");
-        log.append(0, |_| Ok(Some(want("early", 7)))).unwrap();
+        log.append(0, |_| Ok(Some(set_spec("early", 7)))).unwrap();
         for workers in 0..3 * GARBAGE_MAX as u16 {
-            log.append(0, |_| Ok(Some(want(["a", "b"][usize::from(workers % 2)], workers)))).unwrap();
+            log.append(0, |_| Ok(Some(set_spec(["a", "b"][usize::from(workers % 2)], workers)))).unwrap();
         }
         assert!(store.list("log").unwrap().len() < GARBAGE_MAX + crate::cluster::state::CHANGES_MAX + 10);
         assert_eq!(*ClusterLog::in_store(store).unwrap().state(), *log.state());

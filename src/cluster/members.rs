@@ -25,7 +25,7 @@ pub enum NodeStatus {
 }
 
 impl NodeStatus {
-    /// The word for it.
+    /// Name of the status, for display.
     pub fn text(self) -> &'static str {
         match self {
             NodeStatus::Ready => "ready",
@@ -60,17 +60,17 @@ pub struct NodeView {
 }
 
 impl Server {
-    /// The nodes, by name, as this server knows them. Only the leader knows who is silent.
+    /// The nodes by name, in this server's view. Only the leader detects unresponsive nodes.
     pub fn nodes(&self) -> Vec<NodeView> {
         let (state, now) = (self.state(), self.clock.monotonic());
         let contacts = self.contacts();
-        let leads = contacts.leads(&state);
+        let is_leader = contacts.is_leader(&state);
         let leader = state.leading().map(|leader| leader.joined);
         let status = |node: &state::Node| match contacts.health(node, now) {
             _ if node.drained.is_some() => NodeStatus::Drained,
-            _ if !leads && node.joined != contacts.me().joined => NodeStatus::Unknown,
-            Health::Well => NodeStatus::Ready,
-            Health::Overdue | Health::Lost | Health::Forgotten => NodeStatus::Silent,
+            _ if !is_leader && node.joined != contacts.me().joined => NodeStatus::Unknown,
+            Health::Healthy => NodeStatus::Ready,
+            Health::Overdue | Health::Lost | Health::Expired => NodeStatus::Silent,
         };
         let view = |known: &state::Node| NodeView {
             name: known.node.name.to_string(),
@@ -86,7 +86,7 @@ impl Server {
         state.nodes.values().map(view).collect()
     }
 
-    /// Takes the pipelines of a node elsewhere, and gives it no new ones until it is started again.
+    /// Moves the pipelines of a node to other nodes, and assigns it no new ones until it is restarted.
     ///
     /// # Errors
     /// [`ErrorKind::NotFound`] if there is no such node, [`ErrorKind::Invalid`] if no other one could take its pipelines.

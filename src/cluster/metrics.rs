@@ -1,13 +1,13 @@
 //! The metrics of all pipelines that run on this server at one address, in the OpenMetrics text format. Each sample of a pipeline's process gets the labels `pipeline`
 //! and `process`.
 
-use super::door;
+use super::admin_socket;
 use super::server::Server;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use std::collections::BTreeMap;
 
-/// Samples by metric family. OpenMetrics wants those of a family together, whichever process they come from.
+/// Samples by metric family. OpenMetrics requires the samples of a family to be adjacent, whichever process they come from.
 #[derive(Default)]
 struct Families(BTreeMap<String, Family>);
 
@@ -64,7 +64,7 @@ fn with_labels(sample: &str, labels: &str) -> String {
     format!("{name}{{{labels}{comma}{own}")
 }
 
-/// Answers with the metrics of the server's processes that run pipelines, and the status of each pipeline.
+/// Serves the metrics of the server's processes that run pipelines, and the status of each pipeline.
 pub async fn metrics(server: &Server) -> Response {
     let mut families = Families::default();
     let state = server.state();
@@ -81,10 +81,10 @@ pub async fn metrics(server: &Server) -> Response {
         // each server has the metrics of its own processes
         let own = pipeline.open().and_then(|open| Some((open, open.index_of(&server.me().node.name)?)));
         let Some((attempt, index)) = own else { continue };
-        let first = server.door(name, attempt.number);
-        let doors = (0..).map(|process| door::path_of(&first, process)).take_while(|path| path.exists());
-        for (process, path) in (index..).zip(doors) {
-            let text = door::read(&path, "/metrics").await;
+        let first = server.admin_socket(name, attempt.number);
+        let sockets = (0..).map(|process| admin_socket::path_of(&first, process)).take_while(|path| path.exists());
+        for (process, path) in (index..).zip(sockets) {
+            let text = admin_socket::read(&path, "/metrics").await;
             if let Some(text) = text.as_deref().and_then(|text| std::str::from_utf8(text).ok()) {
                 families.add(text, &format!("pipeline=\"{name}\",process=\"{process}\""));
             }
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn families_of_several_processes_stand_together() {
+    fn samples_are_grouped_by_family() {
         let mut families = Families::default();
         let one = "# HELP rows Rows.\n# TYPE rows counter\nrows_total{step=\"a b\"} 1\n# TYPE up gauge\nup 1\n# EOF\n";
         families.add(one, "pipeline=\"x\"");
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_added_whatever_a_sample_has() {
+    fn labels_are_added_to_every_sample() {
         for (sample, expected) in [
             ("a 1", "a{p=\"1\"} 1"),
             ("a{} 1", "a{p=\"1\"} 1"),

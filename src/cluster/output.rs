@@ -26,8 +26,8 @@ pub struct Output {
 
 /// A part of an output.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Piece {
-    /// Position of its first byte: later than asked for if the beginning is not kept any more.
+pub struct Chunk {
+    /// Position of its first byte: later than requested if the beginning is not kept any more.
     pub from: u64,
     /// The bytes.
     pub bytes: Vec<u8>,
@@ -40,8 +40,8 @@ impl Output {
         let parts = parts(folder);
         let mut attempts: Vec<u64> = parts.iter().map(|(attempt, _)| *attempt).collect();
         attempts.dedup();
-        let gone = attempts.len().saturating_sub(ATTEMPTS_KEPT - 1);
-        for (attempt, start) in parts.iter().filter(|(attempt, _)| attempts[..gone].contains(attempt)) {
+        let expired = attempts.len().saturating_sub(ATTEMPTS_KEPT - 1);
+        for (attempt, start) in parts.iter().filter(|(attempt, _)| attempts[..expired].contains(attempt)) {
             fs::remove_file(path(folder, *attempt, *start))?;
         }
         let file = File::create(path(folder, attempt, 0))?;
@@ -67,9 +67,9 @@ impl Output {
 }
 
 /// Reads at most `bytes_max` bytes of an attempt's output, from position `from` on.
-pub fn read(folder: &Path, attempt: u64, from: u64, bytes_max: u64) -> Result<Piece> {
+pub fn read(folder: &Path, attempt: u64, from: u64, bytes_max: u64) -> Result<Chunk> {
     let starts: Vec<u64> = parts(folder).into_iter().filter(|(of, _)| *of == attempt).map(|(_, start)| start).collect();
-    let nothing = Piece { from, bytes: Vec::new() };
+    let nothing = Chunk { from, bytes: Vec::new() };
     let Some(start) = starts.iter().rev().find(|start| **start <= from).or(starts.first()) else { return Ok(nothing) };
     let from = from.max(*start);
     let mut bytes = Vec::new();
@@ -80,10 +80,10 @@ pub fn read(folder: &Path, attempt: u64, from: u64, bytes_max: u64) -> Result<Pi
     match read {
         Ok(_) if bytes.is_empty() => match starts.iter().find(|next| **next > *start && **next <= from) {
             Some(next) => self::read(folder, attempt, *next, bytes_max),
-            None => Ok(Piece { from, bytes }),
+            None => Ok(Chunk { from, bytes }),
         },
-        Ok(_) => Ok(Piece { from, bytes }),
-        // it was removed a moment ago, because there is a newer one
+        Ok(_) => Ok(Chunk { from, bytes }),
+        // the file was removed a moment ago, because there is a newer one
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(nothing),
         Err(error) => Err(Error::unavailable(format!("the output in {}: {error}", folder.display())).caused_by(error)),
     }
@@ -120,13 +120,13 @@ mod tests {
         }
         let (mut from, mut text) = (0, Vec::new());
         loop {
-            let piece = read(folder.path(), 7, from, 1 << 20).unwrap();
-            if piece.bytes.is_empty() {
+            let chunk = read(folder.path(), 7, from, 1 << 20).unwrap();
+            if chunk.bytes.is_empty() {
                 break;
             }
-            assert!(from == 0 || piece.from == from, "nothing is left out in the middle");
-            from = piece.from + piece.bytes.len() as u64;
-            text.extend(piece.bytes);
+            assert!(from == 0 || chunk.from == from, "nothing is left out in the middle");
+            from = chunk.from + chunk.bytes.len() as u64;
+            text.extend(chunk.bytes);
         }
         assert_eq!(from, lines * 64);
         let first = lines - text.len() as u64 / 64;
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn outputs_of_old_attempts_go() {
+    fn outputs_of_old_attempts_are_deleted() {
         let folder = tempfile::tempdir().unwrap();
         for attempt in 1..=ATTEMPTS_KEPT as u64 + 3 {
             Output::create(folder.path(), attempt).unwrap().write(b"x").unwrap();

@@ -1,6 +1,6 @@
-//! The page for people, at `/`. Its files are part of the program: it needs no build of its own, and asks no other host.
+//! The web UI, at `/`. Its files are embedded in the binary: it needs no build step, and contacts no other host.
 //!
-//! `page/app.js` is where it begins. Its modules are Preact components, written by hand; what others wrote is in `page/vendor/`.
+//! The entry point is `page/app.js`. The modules are Preact components; third-party code is in `page/vendor/`.
 
 use crate::checkpoint::seal::checksum;
 use axum::Router;
@@ -52,13 +52,13 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 pub fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
     FILES.iter().fold(Router::new(), |router, &(name, bytes)| {
         let path = if name == INDEX { "/".to_owned() } else { format!("/page/{name}") };
-        router.route(&path, get(move |headers: HeaderMap| std::future::ready(answer(name, bytes, &headers))))
+        router.route(&path, get(move |headers: HeaderMap| std::future::ready(respond(name, bytes, &headers))))
     })
 }
 
-fn answer(name: &str, bytes: &'static [u8], asked: &HeaderMap) -> Response {
+fn respond(name: &str, bytes: &'static [u8], request_headers: &HeaderMap) -> Response {
     let tag = format!("\"{}\"", checksum(bytes));
-    // the next version of the program may have other files, so a browser asks each time
+    // the next version of the program may have other files, so a browser revalidates each time
     let headers = [
         (CONTENT_TYPE, media_type(name)),
         (CONTENT_SECURITY_POLICY, POLICY),
@@ -66,7 +66,8 @@ fn answer(name: &str, bytes: &'static [u8], asked: &HeaderMap) -> Response {
         (CACHE_CONTROL, "no-cache"),
         (ETAG, tag.as_str()),
     ];
-    let known = asked.get(IF_NONE_MATCH).and_then(|tags| tags.to_str().ok()).is_some_and(|tags| tags.contains(&tag));
+    let known =
+        request_headers.get(IF_NONE_MATCH).and_then(|tags| tags.to_str().ok()).is_some_and(|tags| tags.contains(&tag));
     match known {
         true => (StatusCode::NOT_MODIFIED, headers).into_response(),
         false => (headers, bytes).into_response(),

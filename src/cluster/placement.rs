@@ -28,15 +28,15 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Chooses among the nodes that are `ready`. `placed` are attempts that are not in `state` yet. None if no node can take it.
+    /// Chooses among the nodes that are `ready`. `planned` are attempts that are not in `state` yet. None if no node can take it.
     pub(super) fn choose(
         state: &State,
         pipeline: &Pipeline,
         mut ready: Vec<&Node>,
-        placed: &[Placement],
+        planned: &[Placement],
     ) -> Option<Placement> {
         let (recorded, last) = (pipeline.spec.as_ref()?, pipeline.last());
-        // a server that is alone may have got another name
+        // a standalone server may have been renamed
         let only = pipeline
             .definition(recorded.spec.version)
             .and_then(|known| known.node.as_ref())
@@ -44,7 +44,7 @@ impl Placement {
         ready.retain(|node| only.is_none_or(|only| *only == node.node.name));
         let failed = last.filter(|last| last.end.as_ref().is_some_and(|(_, _, end)| end.error.is_some()));
         ready.sort_by_cached_key(|Node { node, .. }| {
-            let pending: u32 = placed
+            let pending: u32 = planned
                 .iter()
                 .filter(|other| other.nodes().any(|name| *name == node.name))
                 .map(|other| other.workers)
@@ -68,22 +68,22 @@ impl Placement {
             members: Vec::new(),
             workers: recorded.spec.slots(),
         };
-        // only on one node can the row be found that crashes a process
+        // a poison row can be isolated only on a single node
         if first.mesh_ports.is_none() || restarts_of(pipeline, Some(recorded.record)).has_crashed() {
             return Some(whole);
         }
         ready.retain(|other| other.node.version == first.version && other.node.mesh_ports.is_some());
         let count = node_count(&recorded.spec, &ready);
-        Some(whole.spread(&ready[..count as usize], state, placed).unwrap_or(whole))
+        Some(whole.spread(&ready[..count as usize], state, planned).unwrap_or(whole))
     }
 
     /// Assigns one process and mesh port to each of `nodes`. None if there is only one, or if one has no free port.
-    fn spread(&self, nodes: &[&Node], state: &State, placed: &[Placement]) -> Option<Placement> {
+    fn spread(&self, nodes: &[&Node], state: &State, planned: &[Placement]) -> Option<Placement> {
         let (workers, mut members) = (self.workers / nodes.len() as u32, Vec::<Member>::new());
         for Node { node, .. } in nodes {
             let running = state.pipelines.values().filter_map(Pipeline::open).flat_map(|open| &open.members);
             let taken: Vec<&Member> =
-                running.chain(placed.iter().flat_map(|other| &other.members)).chain(&members).collect();
+                running.chain(planned.iter().flat_map(|other| &other.members)).chain(&members).collect();
             let ports = node.mesh_ports.map(|(first, last)| first..=last)?;
             // each attempt begins elsewhere in the range, because another program or a frozen predecessor may have a port
             let start = (self.spec * 7 + self.attempt) as usize % ports.len().max(1);
@@ -99,7 +99,7 @@ impl Placement {
         nodes_of(Some(&self.node), &self.members)
     }
 
-    /// The event that orders the attempt, unless `state` has moved on meanwhile. `checkpoint` is the pipeline's newest one.
+    /// The event that schedules the attempt, unless `state` has changed meanwhile. `checkpoint` is the pipeline's newest one.
     pub fn event(&self, state: &State, name: &Name, checkpoint: Option<Epoch>) -> Option<Event> {
         let pipeline = state.pipelines.get(name).filter(|pipeline| pipeline.open().is_none())?;
         let spec = &pipeline.spec.as_ref().filter(|recorded| recorded.record == self.spec)?.spec;
@@ -151,7 +151,7 @@ mod tests {
             let (name, address, host) =
                 (Name::new(&name.to_string()).unwrap(), "https://one:1".to_owned(), String::new());
             let (version, mesh_ports) = ((*version).to_owned(), Some((10, 13)));
-            Event::Join(record::Node { name, address, host, process: 1, began: 1, slots: 4, version, mesh_ports })
+            Event::Join(record::Node { name, address, host, process: 1, start_ticks: 1, slots: 4, version, mesh_ports })
         };
         let spec = Spec::running(Deployment { version: 1, workers, processes });
         let events = versions.iter().zip('a'..).map(join).chain([Event::SetSpec {
@@ -164,41 +164,41 @@ mod tests {
         state
     }
 
-    fn choose(state: &State, placed: &[Placement]) -> Placement {
-        Placement::choose(state, state.pipelines.values().next().unwrap(), state.nodes.values().collect(), placed)
+    fn choose(state: &State, planned: &[Placement]) -> Placement {
+        Placement::choose(state, state.pipelines.values().next().unwrap(), state.nodes.values().collect(), planned)
             .unwrap()
     }
 
-    fn shown(placement: &Placement) -> String {
+    fn describe(placement: &Placement) -> String {
         placement.nodes().map(|node| format!("{node}{}", placement.workers)).collect()
     }
 
     #[test]
-    fn a_pipeline_gets_several_nodes_if_it_asks_for_them_or_needs_them() {
+    fn uses_several_nodes_if_requested_or_needed() {
         for (processes, workers, nodes) in
             [(1, 4, "a4"), (2, 1, "a1b1"), (1, 6, "a3b3"), (1, 30, "a10b10c10"), (4, 1, "a2b2"), (1, 7, "a7")]
         {
-            assert_eq!(shown(&choose(&cluster(&["1"; 3], processes, workers), &[])), nodes);
+            assert_eq!(describe(&choose(&cluster(&["1"; 3], processes, workers), &[])), nodes);
         }
     }
 
     #[test]
-    fn no_port_is_given_twice() {
-        let (state, mut placed) = (cluster(&["1"; 3], 2, 1), Vec::new());
-        (0..3).for_each(|_| placed.push(choose(&state, &placed)));
-        assert_eq!(placed.iter().map(shown).collect::<Vec<_>>(), ["a1b1", "c1a1", "b2"]);
+    fn ports_are_unique() {
+        let (state, mut planned) = (cluster(&["1"; 3], 2, 1), Vec::new());
+        (0..3).for_each(|_| planned.push(choose(&state, &planned)));
+        assert_eq!(planned.iter().map(describe).collect::<Vec<_>>(), ["a1b1", "c1a1", "b2"]);
         let mut addresses: Vec<&str> =
-            placed.iter().flat_map(|of| &of.members).map(|member| member.address.as_str()).collect();
+            planned.iter().flat_map(|of| &of.members).map(|member| member.address.as_str()).collect();
         addresses.sort_unstable();
         assert_eq!(addresses, ["one:10", "one:11", "one:12", "one:13"]);
     }
 
     #[test]
-    fn an_attempt_has_one_version_of_the_program_and_rather_fewer_nodes_than_an_older_one() {
-        assert_eq!(shown(&choose(&cluster(&["0.9.0", "0.10.0", "0.9.0"], 2, 1), &[])), "a1c1");
+    fn attempt_uses_one_program_version_and_avoids_downgrades() {
+        assert_eq!(describe(&choose(&cluster(&["0.9.0", "0.10.0", "0.9.0"], 2, 1), &[])), "a1c1");
         let mut state = cluster(&["0.10.0", "0.9.0", "0.9.0"], 2, 1);
         let event = choose(&state, &[]).event(&state, &Name::new("p").unwrap(), None).unwrap();
         state.apply(9, &Record { at: 0, by: None, event });
-        assert_eq!(shown(&choose(&state, &[])), "a2");
+        assert_eq!(describe(&choose(&state, &[])), "a2");
     }
 }

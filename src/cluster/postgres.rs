@@ -51,13 +51,13 @@ const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
 /// A session's stack: enough for the deepest query that is parsed, in a build without optimisation. Only touched pages take memory.
 const STACK_BYTES: usize = 256 << 20;
 
-/// Gives the current TLS configuration.
+/// Returns the current TLS configuration.
 pub type TlsSource = Arc<dyn Fn() -> Arc<rustls::ServerConfig> + Send + Sync>;
 
-/// Says whether a password is valid now.
+/// Checks whether a password is valid now.
 pub type PasswordCheck = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
-/// The conditions on which clients are served. By default there are none.
+/// TLS and password requirements for clients. By default there are none.
 #[derive(Clone, Default)]
 pub struct Access {
     /// Called for each connection. With it, connections without TLS are refused before they are asked for a password.
@@ -67,7 +67,7 @@ pub struct Access {
 }
 
 impl Access {
-    /// The conditions of the server's API. A token of any role may read.
+    /// The requirements of the server's API. A token of any role may read.
     pub fn of(network: &Network) -> Access {
         Access {
             tls: network.tls.clone().map(|tls| Arc::new(move || Arc::clone(&tls.configs().public)) as TlsSource),
@@ -98,10 +98,10 @@ struct Shared {
     keys: CancelKeys,
 }
 
-/// Answers PostgreSQL's clients at `listener` until the process ends.
+/// Serves PostgreSQL's clients at `listener` until the process ends.
 ///
 /// # Errors
-/// [`ErrorKind::Unavailable`](crate::error::ErrorKind::Unavailable) if the port or a thread cannot be had.
+/// [`ErrorKind::Unavailable`](crate::error::ErrorKind::Unavailable) if the port or a thread is not available.
 pub fn serve(server: Arc<Server>, listener: std::net::TcpListener, access: Access) -> Result<()> {
     let failed =
         |error: std::io::Error| Error::unavailable(format!("SQL clients cannot be served: {error}")).caused_by(error);

@@ -1,7 +1,8 @@
 //! A preview: a short run of a plan on its live input, whose results stay in memory.
 //!
-//! No sink of the plan is opened. The run has no checkpoints, so it commits no offsets either. Sources start where their options say, and
-//! lookups ask their services. When the time is over the run is drained: open windows show the rows that they have so far.
+//! No sink of the plan is opened. The run has no checkpoints, so it commits no offsets either. Sources start at their
+//! configured positions, and lookups query their services. When the time is over the run is drained: open windows show
+//! the rows that they have so far.
 
 use super::problem::Problem;
 use super::rows::{Column, columns_of};
@@ -25,7 +26,7 @@ const SECONDS_MAX: u64 = 30;
 const ROWS_MAX: usize = 1000;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Input that may be under way. All of it is processed after the time is over.
+/// Limit for input in flight. All of it is processed after the time is over.
 const INFLIGHT_BYTES_MAX: usize = 4 << 20;
 
 /// Limits of a preview.
@@ -110,9 +111,9 @@ impl PreviewTable {
 
     /// Adds `rows`, which may have a weight as a further column, until the table has `rows_max`.
     fn add(&mut self, rows: &Batch, rows_max: usize) -> Result<()> {
-        let room = rows_max - self.rows.len();
-        self.truncated |= rows.num_rows() > room;
-        for row in 0..rows.num_rows().min(room) {
+        let remaining = rows_max - self.rows.len();
+        self.truncated |= rows.num_rows() > remaining;
+        for row in 0..rows.num_rows().min(remaining) {
             self.rows.push(values_of(rows, row, self.columns.len())?);
             self.diff.push(if rows.num_columns() > self.columns.len() { weights(rows)[row] } else { 1 });
         }
@@ -189,7 +190,7 @@ pub fn run(mut plan: Plan, limits: PreviewLimits, broker: Option<String>, clock:
     })
 }
 
-/// Waits until the run ends, or tells it to end when it `is_full` or has read for `duration`.
+/// Waits until the run ends, or stops it when it `is_full` or has read for `duration`.
 fn watch(running: &Running, duration: Duration, is_full: impl Fn() -> bool, clock: &dyn Clock) -> PreviewEnd {
     let mut deadline = None;
     while !running.finished() {
@@ -209,9 +210,9 @@ fn watch(running: &Running, duration: Duration, is_full: impl Fn() -> bool, cloc
 }
 
 fn view_rows(views: &Views, view: ViewInfo, rows_max: usize) -> Result<PreviewTable> {
-    let answer =
+    let result =
         views.query(&format!("SELECT * FROM \"{}\" LIMIT {}", view.name.replace('"', "\"\""), rows_max + 1))?;
-    let mut table = PreviewTable::new(view.name, columns_of(&answer.schema));
-    table.add(&answer.whole()?, rows_max)?;
+    let mut table = PreviewTable::new(view.name, columns_of(&result.schema));
+    table.add(&result.whole()?, rows_max)?;
     Ok(table)
 }

@@ -1,4 +1,4 @@
-//! Errors as the API says them: problem details (RFC 9457) with the words of the command line.
+//! API errors: problem details (RFC 9457) with the same messages as on the command line.
 
 use crate::error::{Error, ErrorKind, Excerpt};
 use serde::{Deserialize, Serialize};
@@ -93,12 +93,12 @@ impl Mistake {
 }
 
 impl Problem {
-    /// The problem that `error` is.
+    /// Converts `error`.
     pub fn of(error: &Error) -> Self {
         let (_, title, status) = TITLES.iter().find(|(kind, ..)| *kind == error.kind()).unwrap_or(&TITLES[0]);
-        let mut mistakes = error.each().map(Mistake::of);
-        let Mistake { detail, help, place } = mistakes.next().expect("an error is one of its mistakes");
-        Problem { title: (*title).to_owned(), status: *status, detail, help, place, also: mistakes.collect() }
+        let mut diagnostics = error.each().map(Mistake::of);
+        let Mistake { detail, help, place } = diagnostics.next().expect("an error is one of its mistakes");
+        Problem { title: (*title).to_owned(), status: *status, detail, help, place, also: diagnostics.collect() }
     }
 
     /// This problem with another HTTP status.
@@ -111,11 +111,11 @@ impl Problem {
         let kind =
             TITLES.iter().find(|(_, title, _)| *title == self.title).map_or(ErrorKind::Internal, |found| found.0);
         let first = Mistake { detail: self.detail, help: self.help, place: self.place };
-        let errors = std::iter::once(first).chain(self.also).map(|mistake| mistake.into_error(kind));
+        let errors = std::iter::once(first).chain(self.also).map(|diagnostic| diagnostic.into_error(kind));
         Error::join(errors.collect()).expect("there is at least one")
     }
 
-    /// The problem with `to` wherever it says `from`: a definition is known by the name that its author gave it.
+    /// Replaces `from` by `to` in all texts, so that they show the definition's original file name.
     pub fn renamed(mut self, from: &str, to: &str) -> Self {
         let rename = |text: &mut String| *text = text.replace(from, to);
         let also = self.also.iter_mut().map(|of| (&mut of.detail, &mut of.help, &mut of.place));
@@ -134,7 +134,7 @@ mod tests {
     use crate::error::report;
 
     #[test]
-    fn a_problem_says_on_the_command_line_what_the_error_would_have_said() {
+    fn problem_converts_back_to_the_same_error() {
         let at =
             |line| Excerpt { file: "/x/p.sql".into(), line, column: 8, length: 5, text: "SELECT colour FROM t".into() };
         let first = Error::invalid("there is no column 'colour'").help("did you mean 'color'?").at(at(3));

@@ -23,7 +23,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts `highwater` with the arguments of `command`. `ended` is called with the exit status, on a thread of its own.
+    /// Starts `highwater` with the arguments of `command`. `ended` is called with the exit status, on a dedicated thread.
     ///
     /// # Errors
     /// [`ErrorKind::Unavailable`](crate::error::ErrorKind::Unavailable) if there are no more processes or threads.
@@ -40,7 +40,7 @@ impl Process {
         orders.apply_to(&mut command)?;
         let (reader, writer) = std::io::pipe().map_err(cannot)?;
         command.stdin(Stdio::null()).stdout(writer.try_clone().map_err(cannot)?).stderr(writer);
-        // in its own process group it gets no Ctrl-C from the terminal: the server asks it to stop
+        // in its own process group it gets no Ctrl-C from the terminal: the server stops it
         let child = command.process_group(0).spawn().map_err(cannot)?;
         // the command has the writing end of the pipe, which must close with the process
         drop(command);
@@ -50,13 +50,13 @@ impl Process {
         let thread = |name: &str| thread::Builder::new().name(name.into()).stack_size(STACK_BYTES);
         let copying = thread("output").spawn(move || copy(reader, output)).map_err(cannot)?;
         let wait = move || {
-            // leaves the process as it is, so that its id stays its own until the lock is held
+            // does not reap the process, so that its id cannot be reused before the lock is held
             while let Err(nix::errno::Errno::EINTR) = waitid(Id::Pid(id), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT) {
             }
             let status = lock(&child).take().map(|mut child| child.wait());
             // all output is written before `ended` is called; children of the process hold the pipe, too, and end with it
             let _ = copying.join();
-            // a process that nobody could wait for did not succeed
+            // a failed wait counts as a failed process
             ended(status.and_then(std::io::Result::ok).unwrap_or_else(|| ExitStatus::from_raw(UNAVAILABLE << 8)));
         };
         thread("process").spawn(wait).map_err(cannot)?;
@@ -66,7 +66,7 @@ impl Process {
     /// Sends `signal` if the process still runs.
     pub fn signal(&self, signal: Signal) {
         if let Some(child) = lock(&self.child).as_ref() {
-            // it has not been waited for, so the id is its own
+            // the process has not been reaped, so its id is not reused
             kill(Pid::from_raw(child.id() as i32), signal).unwrap_or_default();
         }
     }

@@ -32,17 +32,17 @@ impl Name {
     }
 
     fn of(what: &str, text: &str) -> Result<Name> {
-        match (1..=64).contains(&text.len()) && text.chars().all(is_good) && !text.starts_with('_') {
+        match (1..=64).contains(&text.len()) && text.chars().all(is_allowed) && !text.starts_with('_') {
             true => Ok(Name(text.to_owned())),
             false => Err(Error::invalid(format!("'{text}' is not a name for a {what}"))
                 .help("a name has up to 64 letters, digits, '-' and '_', and does not begin with '_'")),
         }
     }
 
-    /// The name of a node on `host`, unless it is told another: the host's, without its domain.
+    /// The default name of a node on `host`: the host name without its domain.
     pub fn of_host(host: &str) -> Name {
         let short = host.split('.').next().unwrap_or_default().trim_start_matches('_');
-        let name: String = short.chars().map(|c| if is_good(c) { c } else { '-' }).take(64).collect();
+        let name: String = short.chars().map(|c| if is_allowed(c) { c } else { '-' }).take(64).collect();
         Name(if name.is_empty() { "node".to_owned() } else { name })
     }
 
@@ -52,7 +52,7 @@ impl Name {
     }
 }
 
-fn is_good(character: char) -> bool {
+fn is_allowed(character: char) -> bool {
     character.is_ascii_alphanumeric() || matches!(character, '_' | '-')
 }
 
@@ -81,7 +81,7 @@ impl fmt::Display for Name {
 pub struct Record {
     /// Time at which it was written, by the writer's clock.
     pub at: Micros,
-    /// Name of the token with which a person asked for the event.
+    /// Name of the token with which a user asked for the event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
     /// The event.
@@ -93,27 +93,29 @@ pub struct Record {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Event {
-    /// A server is there and can run pipelines. The record's number tells it from an earlier server of the same name, whose processes are
-    /// dead or count as dead.
+    /// A server has joined and can run pipelines. The record's number distinguishes it from an earlier server of the
+    /// same name, whose processes are dead or count as dead.
     Join(Node),
-    /// A node gets no new attempts, and its pipelines go on elsewhere, until a new server of its name joins.
+    /// A node gets no new attempts, and its pipelines continue elsewhere, until a new server of its name joins.
     Drain {
         /// Name of the node.
         node: Name,
     },
-    /// A node has ended, or was silent for so long that it is forgotten.
+    /// A node has shut down, or was unresponsive for so long that it is removed.
     Leave {
         /// Name of the node.
         node: Name,
         /// Number of its [`Event::Join`] record.
         joined: u64,
     },
-    /// A node hears nothing of the leader. One that lives answers with a new [`Event::Lead`]; otherwise another node takes the lead.
-    Doubt {
+    /// A node receives no heartbeats from the leader. A live leader responds with a new [`Event::Lead`]; otherwise
+    /// another node becomes leader.
+    #[serde(rename = "doubt")]
+    Challenge {
         /// The leader's term.
         term: u64,
     },
-    /// A server leads from now on. The earlier ones may not order anything any more, even if they still run.
+    /// A server becomes leader. Earlier leaders are fenced, even if they still run.
     Lead(Leader),
     /// A new version of a pipeline's definition. Its text is beside the log.
     Define {
@@ -121,7 +123,7 @@ pub enum Event {
         pipeline: Name,
         /// Number of the version, from 1.
         version: u64,
-        /// All but the text.
+        /// The definition's metadata.
         definition: Definition,
     },
     /// A new desired state of a pipeline.
@@ -158,7 +160,7 @@ pub enum Event {
         /// Key of the [`FirstStart`] options in the desired state.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         first_start: Option<String>,
-        /// True if those options hold, because no attempt with them has committed anything before.
+        /// True if those options apply, because no attempt with them has committed anything before.
         first: bool,
     },
     /// An attempt has ended.
@@ -183,7 +185,7 @@ pub struct Member {
     pub workers: u32,
 }
 
-/// A server, as the others of its cluster know it.
+/// A server as a member of its cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     /// Name of the node.
@@ -195,12 +197,13 @@ pub struct Node {
     /// Process id of the server.
     pub process: u32,
     /// Start time of that process, in its system's own unit.
-    pub began: u64,
-    /// Number of workers for which it has room.
+    #[serde(rename = "began")]
+    pub start_ticks: u64,
+    /// Capacity in workers.
     pub slots: u32,
     /// Version of the program.
     pub version: String,
-    /// First and last port that its pipelines may use to meet. None if its program cannot run a part of a pipeline.
+    /// First and last port that its pipelines may use for the mesh. None if its program cannot run a part of a pipeline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh_ports: Option<(u16, u16)>,
 }
@@ -213,7 +216,7 @@ impl Node {
     }
 
     /// False if the two cannot reach each other, because one listens on loopback only and the other is on another host.
-    pub fn is_near(&self, other: &Node) -> bool {
+    pub fn can_reach(&self, other: &Node) -> bool {
         is_reachable((&self.host, &self.address), (&other.host, &other.address))
     }
 }
@@ -223,7 +226,7 @@ fn is_reachable(one: (&str, &str), other: (&str, &str)) -> bool {
     one.0 == other.0 || !is_loopback(one.1) && !is_loopback(other.1)
 }
 
-/// True if nobody on another host can reach `address`.
+/// True if no other host can reach `address`.
 pub fn is_loopback(address: &str) -> bool {
     let host = address.split_once("://").map_or(address, |(_, rest)| rest);
     ["127.", "localhost", "[::1]"].iter().any(|loopback| host.starts_with(loopback))
@@ -246,14 +249,15 @@ pub struct Leader {
     /// Process id of the server.
     pub process: u32,
     /// Start time of that process, in its system's own unit: a later process may have the same id.
-    pub began: u64,
+    #[serde(rename = "began")]
+    pub start_ticks: u64,
     /// Version of the program.
     pub version: String,
 }
 
 impl Leader {
-    /// False if it cannot be in one cluster with `node`: see [`Node::is_near`]. A server without a name is always alone.
-    pub fn is_near(&self, node: &Node) -> bool {
+    /// False if it cannot be in one cluster with `node`: see [`Node::can_reach`]. A server without a name is always alone.
+    pub fn can_reach(&self, node: &Node) -> bool {
         self.node.is_some() && is_reachable((&self.host, &self.address), (&node.host, &node.address))
     }
 }
@@ -261,38 +265,38 @@ impl Leader {
 /// A version of a pipeline's definition, without its text.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definition {
-    /// Name of its file, as its author knows it.
+    /// Original name of the definition's file.
     pub file: String,
     /// Checksum of its text, in hex digits.
     pub blake3: String,
-    /// The folder of the file: where it names functions and other definitions.
+    /// The folder of the file: the base for paths of functions and included definitions.
     pub folder: String,
-    /// The folder in which the pipeline runs: where paths of its tables begin.
+    /// Working directory of the pipeline: the base for paths of its tables.
     pub directory: String,
     /// Settings that replace those of the text.
     #[serde(default)]
     pub settings: BTreeMap<String, String>,
-    /// The place of its checkpoints: a directory or URL.
+    /// Location of the checkpoint store: a directory or URL.
     pub store: String,
     /// Tables whose bad rows may be left out.
     #[serde(default)]
     pub tolerant: Vec<String>,
-    /// True if it uses the development broker.
+    /// True if the definition uses the development broker.
     #[serde(default)]
     pub embedded_broker: bool,
     /// The node whose development broker it uses: no other one can run it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<Name>,
-    /// True if it names no files, so that a node without `directory` can run it, too.
-    #[serde(default)]
-    pub anywhere: bool,
+    /// True if the definition refers to no local files, so that a node without `directory` can run it, too.
+    #[serde(rename = "anywhere", default)]
+    pub portable: bool,
 }
 
 impl Definition {
-    /// True if both are the same to their author. What follows from them may be known of one only, as older programs did not record it.
+    /// True if both were submitted with the same content. Derived fields are ignored, as older programs did not record them.
     pub fn is_same(&self, other: &Definition) -> bool {
-        let Definition { node, anywhere, .. } = other.clone();
-        Definition { node, anywhere, ..self.clone() } == *other
+        let Definition { node, portable, .. } = other.clone();
+        Definition { node, portable, ..self.clone() } == *other
     }
 }
 
@@ -313,10 +317,10 @@ pub struct Spec {
     /// Name of the savepoint to make of the last checkpoint, once it has stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub savepoint: Option<String>,
-    /// Precautions that apply until the first checkpoint, if this desired state changes a pipeline that has state.
+    /// Upgrade options that apply until the first checkpoint, if this desired state changes a pipeline that has state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Upgrade>,
-    /// The change that has failed, if this desired state takes it back.
+    /// The change that has failed, if this desired state rolls it back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback: Option<Box<Rollback>>,
 }
@@ -344,7 +348,7 @@ impl fmt::Display for Deployment {
     }
 }
 
-/// Precautions for the change of a pipeline that has state.
+/// Savepoint and rollback options for the upgrade of a stateful pipeline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upgrade {
     /// True if a savepoint is taken first.
@@ -375,7 +379,7 @@ impl Spec {
     }
 
     /// Clears the fields that apply to one request only: `savepoint`, `upgrade` and `rollback`.
-    pub fn lasting(&self) -> Spec {
+    pub fn persistent(&self) -> Spec {
         Spec { savepoint: None, upgrade: None, rollback: None, ..self.clone() }
     }
 
@@ -399,10 +403,10 @@ pub enum DesiredStatus {
     Deleted,
 }
 
-/// Options of a first start. Later attempts go on from checkpoints of their own, and would publish rows again with them.
+/// Options of a first start. Later attempts resume from checkpoints of their own, and would publish rows again with them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FirstStart {
-    /// Random digits: the same options may be given again later, and hold again then.
+    /// Random digits: the same options may be given again later, and apply again then.
     pub key: String,
     /// The savepoint to begin at.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -421,10 +425,10 @@ pub struct FirstStart {
     pub take_over: bool,
 }
 
-/// A request that its sender may repeat, because it got no answer.
+/// A request that its sender may repeat, because it got no response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// The sender's key for it.
+    /// The idempotency key.
     pub key: String,
     /// Checksum of the request's content, in hex digits.
     pub blake3: String,
@@ -435,17 +439,18 @@ pub struct Request {
 pub struct Ended {
     /// Outcome of the attempt.
     pub how: Outcome,
-    /// The reason, unless it was wanted.
+    /// The error, if the attempt ended unexpectedly.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Problem>,
     /// The pipeline's newest checkpoint.
     pub checkpoint: Option<Epoch>,
-    /// True if another attempt follows by itself, after `pause_ms`.
-    pub again: bool,
-    /// The pause before it, in milliseconds.
+    /// True if another attempt follows automatically, after `pause_ms`.
+    #[serde(rename = "again")]
+    pub restart: bool,
+    /// Backoff before the next attempt, in milliseconds.
     #[serde(default)]
     pub pause_ms: u64,
-    /// Deaths in a row up to this one.
+    /// Counters of the restart policy, including this attempt.
     #[serde(default)]
     pub restarts: Restarts,
 }
@@ -460,7 +465,7 @@ pub enum Outcome {
     Stopped,
     /// The process failed.
     Failed,
-    /// The server died, and the process with it; or nobody hears of them any more.
+    /// The server died, and the process with it; or the server is unreachable.
     Abandoned,
 }
 
@@ -481,7 +486,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_can_stand_in_paths_and_leave_room_for_the_clusters_own_folder() {
+    fn names_are_path_safe_and_not_reserved() {
         for good in ["a", "word-count_2", "9"] {
             assert_eq!(Name::new(good).unwrap().as_str(), good);
         }

@@ -7,7 +7,7 @@ use super::problem::Problem;
 use super::record::{Definition, Deployment, DesiredStatus, Event, FirstStart, Name, Request, Spec};
 use super::server::{Places, Server, local_path};
 use super::state::{State, find_pipeline};
-use super::upgrade::{DryRun, precautions};
+use super::upgrade::{DryRun, upgrade_options};
 use super::view::Summary;
 use crate::access::resolve;
 use crate::checkpoint::log::Log;
@@ -148,13 +148,13 @@ pub struct Checked {
 /// A change of a pipeline that the server has.
 #[derive(Debug, Clone)]
 pub enum Change {
-    /// Run it if it does not.
+    /// Start the pipeline unless it is running.
     Start(StartOptions),
-    /// Stop it with a checkpoint, and start it again.
+    /// Stop the pipeline with a checkpoint, and start it again.
     Restart,
-    /// Stop it.
+    /// Stop the pipeline.
     Stop(StopOptions),
-    /// Stop and forget it; its checkpoints stay.
+    /// Stop and remove the pipeline; its checkpoints stay.
     Delete,
 }
 
@@ -171,7 +171,7 @@ impl CheckRequest {
 }
 
 impl StartOptions {
-    /// The options as the log has them; none if nothing is asked for.
+    /// The options in their stored form; none if no option is set.
     fn kept(&self) -> Result<Option<FirstStart>> {
         if *self == StartOptions::default() {
             return Ok(None);
@@ -180,7 +180,8 @@ impl StartOptions {
         if from_savepoint.is_some() && reprocess.is_some() {
             return Err(Error::invalid("a pipeline begins at a savepoint or reads its input again, not both"));
         }
-        let reprocess = reprocess.map(|text| text.parse()).transpose().map_err(|why: String| Error::invalid(why))?;
+        let reprocess =
+            reprocess.map(|text| text.parse()).transpose().map_err(|reason: String| Error::invalid(reason))?;
         Ok(Some(FirstStart { key: nonce()?, from_savepoint, reprocess, allow_dropped_state, accept_gap, take_over }))
     }
 }
@@ -190,14 +191,14 @@ impl Server {
     /// file. A definition that runs already is left alone. Returns the pipeline as it is then.
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`] for a definition that `highwater check` refuses, with the same words.
+    /// [`ErrorKind::Invalid`] for a definition that `highwater check` refuses, with the same message.
     pub fn submit(&self, name: Option<Name>, submission: Submission, caller: &Caller) -> Result<Summary> {
         if let Some(name) = self.repeated(caller.request.as_ref())? {
             let state = self.state();
             return Ok(self.summary(&state, &name, find_pipeline(&state, &name)?));
         }
         let (name, definition, first_start) = self.validated(name, &submission)?;
-        // if the pipeline's store is away or damaged, its attempts say so
+        // if the pipeline's store is unavailable or damaged, its attempts report that
         let checkpoint = newest_checkpoint(&name, &definition).unwrap_or_default();
         if let Ok(DryRun { refusal: Some(refusal), .. }) =
             self.effect(&name, &definition, &submission.definition, first_start.clone(), checkpoint)
@@ -205,7 +206,7 @@ impl Server {
             return Err(refusal.into_error());
         }
         let version = self.version(&name, &submission.definition, &definition)?;
-        let want = |state: &State| {
+        let set_spec = |state: &State| {
             let known = state.pipelines.get(&name).filter(|known| known.is_listed());
             let before = known.and_then(|known| known.spec.as_ref()).map(|recorded| &recorded.spec);
             let workers = submission.workers.or(before.map(|spec| spec.workers)).unwrap_or(1);
@@ -214,14 +215,14 @@ impl Server {
             let first_start = first_start.clone().or_else(|| before?.first_start.clone());
             let mut spec = Spec { first_start, ..Spec::running(Deployment { version, workers, processes }) };
             if known.is_some_and(|known| known.open().is_some())
-                && before.is_some_and(|before| before.lasting() == spec)
+                && before.is_some_and(|before| before.persistent() == spec)
             {
                 return Ok(None);
             }
-            spec.upgrade = known.and_then(|known| precautions(known, &spec, checkpoint, !submission.no_savepoint));
+            spec.upgrade = known.and_then(|known| upgrade_options(known, &spec, checkpoint, !submission.no_savepoint));
             Ok(Some(Event::SetSpec { pipeline: name.clone(), spec, request: caller.request.clone() }))
         };
-        let state = self.append_change(caller, want)?;
+        let state = self.append_change(caller, set_spec)?;
         Ok(self.summary(&state, &name, find_pipeline(&state, &name)?))
     }
 
@@ -281,10 +282,10 @@ impl Server {
             }
             _ => None,
         };
-        let want = |state: &State| {
+        let set_spec = |state: &State| {
             let known = find_pipeline(state, name)?;
             let before = &known.spec.as_ref().expect("a listed pipeline has a desired state").spec;
-            let before = before.lasting();
+            let before = before.persistent();
             let spec = match change {
                 Change::Start(_) => {
                     let first_start = first_start.clone().or(before.first_start.clone());
@@ -306,10 +307,10 @@ impl Server {
             let changes = spec != before || matches!(change, Change::Restart) || known.open().is_none();
             Ok(changes.then(|| Event::SetSpec { pipeline: name.clone(), spec, request: caller.request.clone() }))
         };
-        self.append_change(caller, want).map(drop)
+        self.append_change(caller, set_spec).map(drop)
     }
 
-    /// The pipeline of `request`, if that was granted before.
+    /// The pipeline of `request`, if that was applied before.
     fn repeated(&self, request: Option<&Request>) -> Result<Option<Name>> {
         let state = self.state();
         let Some((request, (name, known))) = request.and_then(|request| Some((request, state.request(&request.key)?)))
@@ -323,7 +324,7 @@ impl Server {
         }
     }
 
-    /// Plans the submitted definition in a process of its own, and returns the pipeline's name and all that is kept beside the text.
+    /// Plans the submitted definition in a separate process, and returns the pipeline's name and the definition's metadata.
     fn defined(&self, name: Option<Name>, submission: Submission) -> Result<(Name, Definition)> {
         let Submission {
             definition: text,
@@ -380,22 +381,22 @@ impl Server {
             tolerant: found.tolerant,
             embedded_broker: found.embedded_broker,
             node: found.embedded_broker.then(|| self.me().node.name),
-            anywhere: found.anywhere,
+            portable: found.portable,
         };
         Ok((name, definition))
     }
 
-    /// Plans a definition as [`Server::submit`] does, and says what is wrong with it.
+    /// Plans a definition as [`Server::submit`] does, and returns its errors.
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`] for a wrong request; mistakes in the definition are in the answer.
+    /// [`ErrorKind::Invalid`] for a wrong request; errors in the definition are in the response.
     pub fn check(&self, request: CheckRequest) -> Result<Checked> {
         match self.inspect(&request.into_draft()?) {
             Ok(found) => Ok(Checked { problems: Vec::new(), explain: Some(found.explain) }),
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Internal) => Err(error),
             Err(error) => {
-                let alone = |error: &Error| Problem { also: Vec::new(), ..Problem::of(error) };
-                Ok(Checked { problems: error.each().map(alone).collect(), explain: None })
+                let first_problem = |error: &Error| Problem { also: Vec::new(), ..Problem::of(error) };
+                Ok(Checked { problems: error.each().map(first_problem).collect(), explain: None })
             }
         }
     }
@@ -452,7 +453,7 @@ fn absolute(what: &str, folder: Option<String>, preset: &Path) -> Result<PathBuf
     }
 }
 
-/// Refuses a savepoint that is not there. Otherwise the pipeline would fail at each start until it is told of another.
+/// Refuses a savepoint that does not exist. Otherwise the pipeline would fail at each start until another one is given.
 fn expect_savepoint(name: &Name, definition: &Definition, options: &StartOptions, places: &Places) -> Result<()> {
     let Some(place) = &options.from_savepoint else { return Ok(()) };
     expect_argument(place)?;
@@ -467,9 +468,9 @@ fn expect_savepoint(name: &Name, definition: &Definition, options: &StartOptions
         }
     }
     // the pipeline runs in this directory, and the server elsewhere
-    let beside = Path::new(&definition.directory).join(place);
+    let resolved = Path::new(&definition.directory).join(place);
     let found = match open_savepoint(place, &store) {
-        Err(_) if beside.is_dir() => open_savepoint(&beside.display().to_string(), &store),
+        Err(_) if resolved.is_dir() => open_savepoint(&resolved.display().to_string(), &store),
         found => found,
     };
     found.map(drop)

@@ -43,7 +43,7 @@ pub fn rows_json(rows: &Batch, changes: bool) -> Result<String> {
     Ok(format!("[{}]", lines.iter().map(|line| format!("[{line}]")).collect::<Vec<_>>().join(",")))
 }
 
-/// For each row of a changelog, 1 if it came and -1 if it went.
+/// For each row of a changelog, 1 for an insertion and -1 for a retraction.
 pub fn diff_of(changes: &Batch) -> Vec<i64> {
     weights(changes).to_vec()
 }

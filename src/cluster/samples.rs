@@ -31,7 +31,7 @@ pub struct Sample {
 
 impl From<samples::Samples> for Samples {
     fn from(taken: samples::Samples) -> Samples {
-        let shown = |samples::Sample { at, table, place, reason, content }| Sample {
+        let convert = |samples::Sample { at, table, place, reason, content }| Sample {
             at: time(at),
             table,
             place,
@@ -39,8 +39,8 @@ impl From<samples::Samples> for Samples {
             content,
         };
         Samples {
-            late: taken.late.into_iter().map(shown).collect(),
-            refused: taken.refused.into_iter().map(shown).collect(),
+            late: taken.late.into_iter().map(convert).collect(),
+            refused: taken.refused.into_iter().map(convert).collect(),
         }
     }
 }

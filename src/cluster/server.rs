@@ -1,6 +1,6 @@
-//! A server, as its threads share it: the log, what it has heard of others, and its places on this machine.
+//! State that a server's threads share: the log, contacts with peers, and local paths.
 
-use super::cause::Onsets;
+use super::cause::StartTimes;
 use super::child::host;
 use super::contacts::{Contacts, Identity};
 use super::log::ClusterLog;
@@ -14,7 +14,7 @@ use crate::error::poison::lock;
 use crate::error::{Error, Result};
 use crate::runtime::mesh::Secret;
 use crate::runtime::metrics::facts::Retry;
-use crate::runtime::spawn::{began, own_program};
+use crate::runtime::spawn::{own_program, start_ticks};
 use crate::time::Clock;
 use crate::tls::Tls;
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ use tokio::sync::Notify;
 const SOCKET_PATH_MAX: usize = 100;
 const SOCKET_NAME_MAX: usize = 40;
 
-/// The server's places.
+/// The server's storage locations and access policy.
 #[derive(Debug, Clone)]
 pub struct Places {
     /// The checkpoint store: a directory or URL.
@@ -54,7 +54,7 @@ pub fn local_path(location: &str) -> Option<&Path> {
 
 /// Events that wake the supervising thread.
 pub enum Notification {
-    /// The log has a new record, or another server was heard.
+    /// The log has a new record, or a peer has made contact.
     Changed,
     /// A process has ended.
     Ended {
@@ -65,28 +65,28 @@ pub enum Notification {
         /// The exit status.
         status: ExitStatus,
     },
-    /// Shut the server down. Its pipelines go on with another server, or the next one.
+    /// Shut the server down. Its pipelines continue with another server, or the next one.
     Stop,
 }
 
-/// Errors of stores after which the supervisor tries again: by pipeline, and without a name for the cluster's own log.
+/// Errors of stores after which the supervisor retries: by pipeline, and without a name for the cluster's own log.
 type StoreErrors = BTreeMap<Option<Name>, Retry>;
 
 /// A server, as the API and the supervising thread share it.
 pub struct Server {
-    /// Folder for the doors of processes.
-    doors: Doors,
+    /// Folder for the admin sockets of processes.
+    socket_directory: SocketDirectory,
     log: Mutex<ClusterLog>,
-    /// The state after the last append, to be read while another one is under way.
+    /// The state after the last append, to be read while another one is in progress.
     state: Mutex<Arc<State>>,
     contacts: Mutex<Contacts>,
     events: Sender<Notification>,
     /// The broker called `embedded`, once a pipeline or a preview has needed it.
     broker: Mutex<Option<Broker>>,
-    /// Told when this server has appended something that others have to read, or when there are others to call.
+    /// Notified when this server has appended a record that peers have to read, or when there are peers to contact.
     pub(super) appended: Notify,
     pub(super) store_errors: Mutex<StoreErrors>,
-    pub(super) onsets: Mutex<Onsets>,
+    pub(super) start_times: Mutex<StartTimes>,
     pub(super) places: Places,
     pub(super) network: Network,
     pub(super) mesh_secret: Secret,
@@ -95,14 +95,14 @@ pub struct Server {
     _lock: File,
 }
 
-/// A server's description of itself.
+/// The options with which a server joins its cluster.
 #[derive(Debug, Clone)]
-pub struct Introduction {
+pub struct NodeOptions {
     /// Name of the node; else that of its host.
     pub name: Option<Name>,
     /// Address of the API.
     pub address: String,
-    /// Number of workers for which it has room.
+    /// Capacity in workers.
     pub slots: u32,
     /// First and last port for pipelines on several nodes.
     pub mesh_ports: (u16, u16),
@@ -115,7 +115,7 @@ pub struct Network {
     pub listen: IpAddr,
     /// The certificate; none for plain connections.
     pub tls: Option<Arc<Tls>>,
-    /// The tokens; none if everybody may do everything.
+    /// The tokens; none if authentication is off.
     pub tokens: Option<Arc<Tokens>>,
 }
 
@@ -123,37 +123,37 @@ impl Server {
     /// Joins the cluster whose log is in the store.
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) if another server of its name is there and lives, or uses its folder.
+    /// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) if another server of its name is alive, or uses its folder.
     pub fn open(
         places: Places,
-        introduction: Introduction,
+        node_options: NodeOptions,
         network: Network,
         clock: Arc<dyn Clock>,
     ) -> Result<(Arc<Server>, Receiver<Notification>)> {
-        let Introduction { name, address, slots, mesh_ports } = introduction;
+        let NodeOptions { name, address, slots, mesh_ports } = node_options;
         let (host, process) = (host(), std::process::id());
         let node = Node {
             name: name.unwrap_or_else(|| Name::of_host(&host)),
             address,
             host,
             process,
-            began: began(process).unwrap_or_default(),
+            start_ticks: start_ticks(process).unwrap_or_default(),
             slots,
             mesh_ports: Some(mesh_ports),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         };
         let mut log = ClusterLog::open(&places.store)?;
-        let lives = |host: &str, process, at| host == node.host && began(process) == Some(at);
-        log.expect_room(&node, lives)?;
+        let is_alive = |host: &str, process, at| host == node.host && start_ticks(process) == Some(at);
+        log.check_can_join(&node, is_alive)?;
         let lock = lock_folder(&places.directory)?;
-        let doors = Doors::create(&places.directory)?;
+        let socket_directory = SocketDirectory::create(&places.directory)?;
         let mesh_secret = log.mesh_secret()?;
-        let joined = log.join(clock.wall(), &node, lives)?;
+        let joined = log.join(clock.wall(), &node, is_alive)?;
         let (events, notifications) = channel();
         let state = log.state();
         let contacts = Contacts::new(Identity { node, joined }, &state, log.last(), clock.monotonic());
         let server = Server {
-            doors,
+            socket_directory,
             log: Mutex::new(log),
             state: Mutex::new(state),
             contacts: Mutex::new(contacts),
@@ -161,7 +161,7 @@ impl Server {
             broker: Mutex::default(),
             appended: Notify::new(),
             store_errors: Mutex::default(),
-            onsets: Mutex::default(),
+            start_times: Mutex::default(),
             places,
             network,
             mesh_secret,
@@ -187,8 +187,8 @@ impl Server {
         self.contacts().me().clone()
     }
 
-    /// Joins again, after the others have forgotten this server.
-    pub(super) fn join_again(&self) -> Result<()> {
+    /// Joins again after this server was removed from the cluster.
+    pub(super) fn rejoin(&self) -> Result<()> {
         let node = self.me().node;
         let joined = self.with_log(|log| log.join(self.clock.wall(), &node, |_, _, _| false))?;
         let log = lock(&self.log);
@@ -203,7 +203,7 @@ impl Server {
         let _ = self.events.send(notification);
     }
 
-    /// Works with the log. The state that others see is brought up to date, and other servers are told of new records.
+    /// Runs an operation on the log, then updates the shared state and notifies peers of new records.
     pub(super) fn with_log<T>(&self, work: impl FnOnce(&mut ClusterLog) -> Result<T>) -> Result<T> {
         let mut log = lock(&self.log);
         let before = log.progress();
@@ -239,15 +239,15 @@ impl Server {
         *lock(&self.broker) = None;
     }
 
-    /// Path of the door of `attempt`'s first process on this node.
-    pub(super) fn door(&self, pipeline: &Name, attempt: u64) -> PathBuf {
+    /// Path of the admin socket of `attempt`'s first process on this node.
+    pub(super) fn admin_socket(&self, pipeline: &Name, attempt: u64) -> PathBuf {
         // names are longer than a socket's path may be
         let name = checksum(pipeline.as_str().as_bytes());
-        self.doors.folder().join(format!("{}-{attempt}", &name[..12]))
+        self.socket_directory.folder().join(format!("{}-{attempt}", &name[..12]))
     }
 
     /// The node at `index` among those of `attempt`. None if it is this one, or not known any more.
-    pub(super) fn elsewhere(&self, attempt: &Attempt, index: usize) -> Option<Node> {
+    pub(super) fn remote_node(&self, attempt: &Attempt, index: usize) -> Option<Node> {
         let node = attempt.nodes().nth(index).filter(|node| **node != self.contacts().me().node.name)?;
         self.state().nodes.get(node).map(|node| node.node.clone())
     }
@@ -258,7 +258,7 @@ impl Server {
     }
 }
 
-/// Refuses a folder that another server uses: it would take that one's sockets away.
+/// Refuses a folder that another server uses: this server would remove the other's sockets.
 fn lock_folder(directory: &Path) -> Result<File> {
     let path = directory.join("lock");
     let cannot = |error: std::io::Error| Error::unavailable(format!("{}: {error}", path.display())).caused_by(error);
@@ -273,36 +273,40 @@ fn lock_folder(directory: &Path) -> Result<File> {
     }
 }
 
-/// The folder for the doors of processes, which nobody else may open. Where the server's own folder is too deep for sockets it is one for
-/// temporary files.
-enum Doors {
+/// The private directory for admin sockets. It is a temporary one if the path of the server's folder is too long for
+/// sockets.
+enum SocketDirectory {
     Own(PathBuf),
     Temporary(TempDir),
 }
 
-impl Doors {
-    fn create(directory: &Path) -> Result<Doors> {
+impl SocketDirectory {
+    fn create(directory: &Path) -> Result<SocketDirectory> {
         let own = directory.join("doors");
         let cannot = |error: std::io::Error| Error::unavailable(format!("no folder for sockets: {error}"));
         if own.as_os_str().len() + SOCKET_NAME_MAX > SOCKET_PATH_MAX {
-            return tempfile::Builder::new().prefix("highwater-").tempdir().map(Doors::Temporary).map_err(cannot);
+            return tempfile::Builder::new()
+                .prefix("highwater-")
+                .tempdir()
+                .map(SocketDirectory::Temporary)
+                .map_err(cannot);
         }
         match fs::remove_dir_all(&own) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(cannot(error)),
             _ => DirBuilder::new().mode(0o700).create(&own).map_err(cannot)?,
         }
-        Ok(Doors::Own(own))
+        Ok(SocketDirectory::Own(own))
     }
 
     fn folder(&self) -> &Path {
         match self {
-            Doors::Own(folder) => folder,
-            Doors::Temporary(folder) => folder.path(),
+            SocketDirectory::Own(folder) => folder,
+            SocketDirectory::Temporary(folder) => folder.path(),
         }
     }
 }
 
-/// This program, to be started again.
+/// Path of this program, to start child processes.
 pub(super) fn program() -> Result<Command> {
     let path = own_program();
     let path = path.map_err(|error| Error::unavailable(format!("this program's file is not known: {error}")))?;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// Attempts that are remembered for each pipeline.
 const ATTEMPTS_MAX: usize = 20;
 
-/// Versions that are remembered for each pipeline, the present one included.
+/// Versions that are remembered for each pipeline, the current one included.
 const VERSIONS_MAX: usize = 20;
 
 /// Requests that are remembered for each pipeline.
@@ -21,7 +21,7 @@ const REQUESTS_MAX: usize = 20;
 /// Changes of desired states and drains that are remembered for the audit.
 pub const CHANGES_MAX: usize = 200;
 
-/// Failed attempts after which a change is taken back although its error may pass.
+/// Number of failed attempts after which a change is rolled back even if its error is transient.
 const UPGRADE_FAILURES_MAX: usize = 3;
 
 /// The state of the cluster.
@@ -29,8 +29,8 @@ const UPGRADE_FAILURES_MAX: usize = 3;
 pub struct State {
     /// The newest leader, and the number of its record.
     pub leader: Option<(u64, Leader)>,
-    /// The newest record that doubts this leader.
-    pub doubt: Option<u64>,
+    /// The newest record that challenges this leader.
+    pub challenge: Option<u64>,
     /// The nodes that have joined and not left.
     pub nodes: BTreeMap<Name, Node>,
     /// The pipelines, those included that were deleted: their attempts are still counted.
@@ -72,7 +72,7 @@ pub struct Version {
     pub record: u64,
     /// Time at which it was submitted.
     pub at: Micros,
-    /// All but its text.
+    /// The definition's metadata.
     pub definition: Definition,
 }
 
@@ -94,7 +94,7 @@ pub struct Attempt {
     pub number: u64,
     /// Number of its record.
     pub record: u64,
-    /// Time at which it was ordered.
+    /// Time at which the attempt was scheduled.
     pub at: Micros,
     /// Number of the [`Event::SetSpec`] record that the attempt carries out.
     pub spec: u64,
@@ -129,7 +129,7 @@ impl Attempt {
 }
 
 impl State {
-    /// Takes record `number` into account.
+    /// Applies record `number`.
     pub fn apply(&mut self, number: u64, record: &Record) {
         let at = record.at;
         if matches!(record.event, Event::SetSpec { .. } | Event::Drain { .. }) {
@@ -147,9 +147,9 @@ impl State {
             Event::Leave { node, joined } => {
                 self.nodes.retain(|name, known| name != node || known.joined != *joined);
             }
-            Event::Doubt { term } if *term == self.term() => self.doubt = Some(number),
-            Event::Doubt { .. } => {}
-            Event::Lead(leader) => (self.leader, self.doubt) = (Some((number, leader.clone())), None),
+            Event::Challenge { term } if *term == self.term() => self.challenge = Some(number),
+            Event::Challenge { .. } => {}
+            Event::Lead(leader) => (self.leader, self.challenge) = (Some((number, leader.clone())), None),
             Event::Define { pipeline, version, definition } => {
                 let versions = &mut self.pipelines.entry(pipeline.clone()).or_default().versions;
                 versions.insert(*version, Version { record: number, at, definition: definition.clone() });
@@ -210,7 +210,7 @@ impl State {
 
     /// Numbers of the records that are needed to restore this state.
     pub fn records(&self) -> BTreeSet<u64> {
-        let mut records: BTreeSet<u64> = self.leader.iter().map(|(number, _)| *number).chain(self.doubt).collect();
+        let mut records: BTreeSet<u64> = self.leader.iter().map(|(number, _)| *number).chain(self.challenge).collect();
         records.extend(self.nodes.values().flat_map(|node| [Some(node.joined), node.drained]).flatten());
         records.extend(self.changes.iter().map(|(number, _)| *number));
         for pipeline in self.pipelines.values() {
@@ -233,18 +233,18 @@ impl State {
         self.leader.as_ref().map_or("", |(_, leader)| &leader.cluster)
     }
 
-    /// The node that leads. None if it has left, was started again since, or had no name: then nobody leads.
+    /// The node that leads. None if it has left, was started again since, or had no name: then there is no leader.
     pub fn leading(&self) -> Option<&Node> {
         let (number, leader) = self.leader.as_ref()?;
         self.nodes.get(leader.node.as_ref()?).filter(|node| node.joined < *number)
     }
 
-    /// True if the leader of `term` can be doubted: it leads, and nobody else doubts it.
-    pub fn can_doubt(&self, term: u64) -> bool {
-        self.term() == term && self.doubt.is_none()
+    /// True if the leader of `term` can be challenged: it is the current leader, and no challenge is pending.
+    pub fn can_challenge(&self, term: u64) -> bool {
+        self.term() == term && self.challenge.is_none()
     }
 
-    /// The event that takes back the failed change of pipeline `name`, if that is due.
+    /// The event that rolls back the failed change of pipeline `name`, if that is due.
     pub fn rollback(&self, name: &Name) -> Option<Event> {
         Some(Event::SetSpec { pipeline: name.clone(), spec: self.pipelines.get(name)?.rollback()?, request: None })
     }
@@ -265,7 +265,7 @@ impl State {
         attempt.node.as_ref().and(attempt.nodes().map(|node| self.holder(attempt, node)).collect())
     }
 
-    /// True if `attempt` has to make way, because one of its nodes is drained or has left.
+    /// True if `attempt` has to move, because one of its nodes is drained or has left.
     pub fn is_evicted(&self, attempt: &Attempt) -> bool {
         self.holders(attempt).is_none_or(|holders| holders.iter().any(|node| node.drained.is_some()))
     }
@@ -291,7 +291,7 @@ impl State {
         self.pipelines.iter().filter(|(_, pipeline)| pipeline.is_listed())
     }
 
-    /// The request with `key` that was granted before, and its pipeline.
+    /// The request with `key` that was applied before, and its pipeline.
     pub fn request(&self, key: &str) -> Option<(&Name, &Request)> {
         self.pipelines.iter().find_map(|(name, pipeline)| {
             let found = pipeline.requests.iter().find(|(_, request)| request.key == key);
@@ -301,7 +301,7 @@ impl State {
 }
 
 impl Pipeline {
-    /// False if it was deleted, or is not yet there.
+    /// False if the pipeline was deleted, or has no desired state yet.
     pub fn is_listed(&self) -> bool {
         self.spec.as_ref().is_some_and(|recorded| recorded.spec.state != DesiredStatus::Deleted)
     }
@@ -321,7 +321,7 @@ impl Pipeline {
         self.versions.get(&version).map(|version| &version.definition)
     }
 
-    /// True if it is to run.
+    /// True if the desired state requires the pipeline to run.
     pub fn is_wanted(&self) -> bool {
         self.spec.as_ref().is_some_and(|recorded| recorded.spec.state == DesiredStatus::Running)
     }
@@ -332,14 +332,15 @@ impl Pipeline {
             return false;
         };
         let end = self.last().filter(|last| last.spec == recorded.record).and_then(|last| last.end.as_ref());
-        end.is_none_or(|(_, _, end)| end.again) || self.rollback().is_some()
+        end.is_none_or(|(_, _, end)| end.restart) || self.rollback().is_some()
     }
 
-    /// The precautions of the desired state, as long as none of its attempts has committed a checkpoint. `checkpoint` is the newest one now.
+    /// The upgrade options of the desired state, as long as none of its attempts has committed a checkpoint.
+    /// `checkpoint` is the newest one now.
     pub fn pending_upgrade(&self, checkpoint: Option<Epoch>) -> Option<Upgrade> {
         let recorded = self.spec.as_ref()?;
         let own = || self.attempts.iter().filter(|attempt| attempt.spec == recorded.record);
-        // an attempt that is forgotten may have committed
+        // an attempt that is no longer in the history may have committed
         let is_pending = own().count() < ATTEMPTS_MAX && own().all(|attempt| attempt.checkpoint == checkpoint);
         recorded.spec.upgrade.filter(|_| is_pending)
     }
@@ -353,7 +354,7 @@ impl Pipeline {
         };
         let last = failure(self.last()?)?;
         let previous = self.pending_upgrade(last.checkpoint)?.previous?;
-        let is_given_up = !last.again || self.attempts.iter().filter_map(failure).count() >= UPGRADE_FAILURES_MAX;
+        let is_given_up = !last.restart || self.attempts.iter().filter_map(failure).count() >= UPGRADE_FAILURES_MAX;
         let rollback = Rollback { failed: recorded.spec.deployment(), error: last.error? };
         is_given_up.then(|| Spec { rollback: Some(Box::new(rollback)), ..Spec::running(previous) })
     }

@@ -1,10 +1,10 @@
 //! The thread that carries out the actions of [`decide`](super::decide): it appends to the log, and starts and stops processes.
 
+use super::admin_socket;
 use super::child::ExitReport;
 use super::contacts::Health;
 use super::decide::{Action, Facts, LocalState, Step, StopMode, decide};
-use super::door;
-use super::ending::{Ending, restarts_of, store_of};
+use super::ending::{EndedAttempt, restarts_of, store_of};
 use super::launch::definition_of;
 use super::log::ClusterLog;
 use super::placement::Placement;
@@ -25,16 +25,16 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-/// Pause after something that could not be done, such as an append to a store that does not answer.
+/// Pause after a failed action, such as an append to a store that does not respond.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// Pause until a process that has not begun yet is asked again to drain.
+/// Pause before a drain request is repeated for a process that is still starting.
 const DRAIN_PAUSE: Duration = Duration::from_millis(200);
 
 /// Timeout for pipelines to stop when the server shuts down. After it they are killed, and resume from their last checkpoint.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs the pipelines that the log gives to `server` until it is told to stop.
+/// Runs the pipelines that the log assigns to `server`, until shutdown.
 ///
 /// # Errors
 /// [`ErrorKind::Fenced`] if another server has taken its place.
@@ -55,7 +55,7 @@ struct Supervisor {
     ended: BTreeMap<Name, Ended>,
     /// If the server is to end, the time at which the remaining processes are killed.
     stopping: Option<Duration>,
-    /// False after the store has not answered.
+    /// False after the store has not responded.
     is_log_readable: bool,
 }
 
@@ -89,13 +89,13 @@ impl Supervisor {
                 Some(until) => Some(due.map_or(until, |due| due.min(until))),
                 None => due,
             };
-            // nothing is due: the next event wakes it
+            // nothing is due: the next event wakes this thread
             let pause = due.map_or(Duration::from_secs(3600), |due| due.saturating_sub(self.now()));
             match notifications.recv_timeout(pause) {
                 Ok(Notification::Ended { pipeline, attempt, status }) => self.process_ended(&pipeline, attempt, status),
                 Ok(Notification::Stop) if self.stopping.is_none() => {
                     self.stopping = Some(self.now() + STOP_TIMEOUT);
-                    // processes are asked to stop first: the store may be silent
+                    // stop processes first: the store may be unresponsive
                     self.work()?;
                     self.announce_end();
                 }
@@ -111,8 +111,8 @@ impl Supervisor {
         self.server.clock.monotonic()
     }
 
-    /// Carries out all actions that are due, and returns the time of the next one. What fails holds up nothing else, and is tried again
-    /// after a pause.
+    /// Carries out all actions that are due, and returns the time of the next one. A failed action blocks no other, and
+    /// is retried after a pause.
     fn work(&mut self) -> Result<Option<Duration>> {
         let mut retry: Option<Duration> = None;
         let (mut steps_failed, mut failed) = (false, BTreeSet::new());
@@ -121,8 +121,8 @@ impl Supervisor {
             let (state, now) = (self.server.state(), self.now());
             let mut decision = {
                 let contacts = self.server.contacts();
-                let leaving = self.stopping.is_some();
-                decide(&Facts { state: &state, contacts: &contacts, local: &self.local, leaving }, now)
+                let shutting_down = self.stopping.is_some();
+                decide(&Facts { state: &state, contacts: &contacts, local: &self.local, shutting_down }, now)
             };
             decision.actions.retain(|(name, _)| !failed.contains(name));
             if steps_failed {
@@ -133,9 +133,9 @@ impl Supervisor {
                 return Ok(decision.due.into_iter().chain(read_due).chain(retry).min());
             }
             for step in decision.steps {
-                if let Step::Yield(why) = &step {
+                if let Step::Yield(reason) = &step {
                     let help = "servers of one cluster need names of their own, see --name; two clusters need two stores, see --store";
-                    return Err(Error::new(ErrorKind::Fenced, why.clone()).help(help));
+                    return Err(Error::new(ErrorKind::Fenced, reason.clone()).help(help));
                 }
                 let taken = self.take(step);
                 self.server.record_store_error(None, taken.as_ref().err());
@@ -147,7 +147,7 @@ impl Supervisor {
             }
             for (name, action) in decision.actions {
                 let Some(pipeline) = state.pipelines.get(&name) else { continue };
-                let done = self.act(&name, pipeline, action);
+                let done = self.apply_action(&name, pipeline, action);
                 self.server.record_store_error(Some(&name), done.as_ref().err());
                 let pause = match done {
                     Ok(Done::Yes) => continue,
@@ -164,7 +164,7 @@ impl Supervisor {
         }
     }
 
-    /// Reads the log if that is due. A server whose store is silent still sees to its processes.
+    /// Reads the log if that is due. A server whose store is unresponsive still supervises its processes.
     fn read_log(&mut self) {
         let (state, now) = (self.server.state(), self.now());
         if self.server.contacts().read_due(&state, now).is_none_or(|due| due > now) {
@@ -186,16 +186,16 @@ impl Supervisor {
             Step::Yield(_) => Ok(()),
             Step::Join => {
                 tracing::info!("joins the cluster again");
-                self.server.join_again()
+                self.server.rejoin()
             }
-            Step::Doubt { term } => {
-                let doubt = |state: &State| Ok(state.can_doubt(term).then_some(Event::Doubt { term }));
-                self.server.with_log(|log| log.append(now, doubt)).map(drop)
+            Step::Challenge { term } => {
+                let challenge = |state: &State| Ok(state.can_challenge(term).then_some(Event::Challenge { term }));
+                self.server.with_log(|log| log.append(now, challenge)).map(drop)
             }
             Step::Lead { term } => {
                 self.server.with_log(|log| log.lead(now, &me.node, term))?;
                 let state = self.server.state();
-                if self.server.contacts().leads(&state) && state.nodes.len() > 1 {
+                if self.server.contacts().is_leader(&state) && state.nodes.len() > 1 {
                     tracing::info!(term = state.term(), "leads the cluster");
                 }
                 Ok(())
@@ -207,7 +207,7 @@ impl Supervisor {
         }
     }
 
-    fn act(&mut self, name: &Name, pipeline: &Pipeline, action: Action) -> Result<Done> {
+    fn apply_action(&mut self, name: &Name, pipeline: &Pipeline, action: Action) -> Result<Done> {
         match action {
             Action::Place(placement) => self.place(name, pipeline, &placement),
             Action::RollBack => self.roll_back(name),
@@ -222,7 +222,7 @@ impl Supervisor {
                 self.set_ended(name, attempt, end);
                 Ok(Done::Yes)
             }
-            Action::Note { attempt } => self.note(name, attempt),
+            Action::RecordEnd { attempt } => self.record_end(name, attempt),
             Action::Stop(mode) => self.request_stop(name, pipeline, mode),
         }
     }
@@ -232,15 +232,15 @@ impl Supervisor {
         let definition = definition_of(pipeline, pipeline.spec.as_ref().map_or(0, |recorded| recorded.spec.version))?;
         let checkpoint = match Log::read(&store_of(name, definition)?) {
             Ok(log) => log.last_epoch(),
-            // the process will say what is damaged
+            // the process will report the corruption
             Err(error) if error.kind() == ErrorKind::Corrupt => None,
             Err(error) => return Err(error),
         };
         let (me, now) = (self.server.me(), self.server.clock.wall());
-        let placed = self
+        let appended = self
             .server
             .with_log(|log| log.append_leading(now, &me, |state| Ok(placement.event(state, name, checkpoint))))?;
-        if placed.is_some() && placement.node != me.node.name {
+        if appended.is_some() && placement.node != me.node.name {
             tracing::info!(
                 pipeline = name.as_str(),
                 attempt = placement.attempt,
@@ -278,7 +278,7 @@ impl Supervisor {
         };
         tracing::warn!(pipeline = name.as_str(), attempt, "{error}");
         let (restarts, error) = (restarts_of(pipeline, Some(open.spec)), Some(Problem::of(&Error::unavailable(error))));
-        let end = Ended { how: Outcome::Abandoned, error, checkpoint: None, again: true, pause_ms: 0, restarts };
+        let end = Ended { how: Outcome::Abandoned, error, checkpoint: None, restart: true, pause_ms: 0, restarts };
         let (me, now) = (self.server.me(), self.server.clock.wall());
         self.server.with_log(|log| log.append_leading(now, &me, |state| Ok(end_of(state, name, attempt, &end))))?;
         Ok(Done::Yes)
@@ -298,7 +298,7 @@ impl Supervisor {
                 let (how, error) = (Outcome::Failed, Some(Problem::of(&error)));
                 let (pause_ms, restarts) = (RETRY_PAUSE.as_millis() as u64, Restarts::default());
                 let checkpoint = pipeline.last().and_then(|last| last.checkpoint);
-                self.set_ended(name, attempt, Ended { how, error, checkpoint, again: true, pause_ms, restarts });
+                self.set_ended(name, attempt, Ended { how, error, checkpoint, restart: true, pause_ms, restarts });
             }
         }
         Done::Yes
@@ -315,11 +315,11 @@ impl Supervisor {
                 let definition = definition_of(pipeline, pipeline.last().map_or(0, |last| last.version))?;
                 let store = store_of(name, definition)?;
                 let log = Log::read(&store)?;
-                let begun = match log.newest_start() {
+                let has_started = match log.newest_start() {
                     Some(Record::Start { attempt: Some(newest), .. }) => newest.number == *attempt && !newest.over,
                     _ => false,
                 };
-                if !begun {
+                if !has_started {
                     return Ok(Done::Later(DRAIN_PAUSE));
                 }
                 StopRequest { drain: true }.send(&store, log.generation())?;
@@ -332,18 +332,18 @@ impl Supervisor {
 
     fn process_ended(&mut self, name: &Name, attempt: u64, status: ExitStatus) {
         let Some(running) = self.running.remove(name) else { return };
-        let door = self.server.door(name, attempt);
-        let doors = (0..).map(|process| door::path_of(&door, process));
-        doors.map_while(|door| fs::remove_file(door).ok()).for_each(drop);
+        let admin_socket = self.server.admin_socket(name, attempt);
+        let sockets = (0..).map(|process| admin_socket::path_of(&admin_socket, process));
+        sockets.map_while(|admin_socket| fs::remove_file(admin_socket).ok()).for_each(drop);
         let state = self.server.state();
         let pipeline = state.pipelines.get(name);
         let notes = ExitReport::take(&self.server.notes(name));
-        // an attempt that was given up has its end in the log
+        // an attempt that was abandoned has its end in the log
         let Some(pipeline) = pipeline.filter(|of| of.open().is_some_and(|open| open.number == attempt)) else {
             self.local.remove(name);
             return;
         };
-        // any node reports a failure, since process 0 may wait for its peers; a good end is known only there
+        // any node reports a failure, since process 0 may wait for its peers; only the node of process 0 reports success
         if !self.has_first_process(pipeline) && (status.success() || self.stopping.is_some()) {
             self.local.insert(name.clone(), LocalState::Left { attempt });
             return;
@@ -352,7 +352,7 @@ impl Supervisor {
         let end = self.ending(name, pipeline, uptime).outcome(&End::of(status), notes);
         match (&end.how, &end.error) {
             (Outcome::Failed, Some(error)) => {
-                let next = match (end.again, end.pause_ms / 1000) {
+                let next = match (end.restart, end.pause_ms / 1000) {
                     (true, 0) => "starts again".to_owned(),
                     (true, seconds) => format!("starts again in {seconds} s"),
                     (false, _) => "waits for a person".to_owned(),
@@ -364,10 +364,10 @@ impl Supervisor {
         self.set_ended(name, attempt, end);
     }
 
-    fn ending<'a>(&self, name: &'a Name, pipeline: &'a Pipeline, uptime: Duration) -> Ending<'a> {
+    fn ending<'a>(&self, name: &'a Name, pipeline: &'a Pipeline, uptime: Duration) -> EndedAttempt<'a> {
         let stop_requested = matches!(self.local.get(name), Some(LocalState::Running { stop_mode: Some(_), .. }));
         let drained = pipeline.last().is_some_and(|last| self.server.state().is_evicted(last));
-        Ending { name, pipeline, stop_requested, interrupted: drained || self.stopping.is_some(), uptime }
+        EndedAttempt { name, pipeline, stop_requested, interrupted: drained || self.stopping.is_some(), uptime }
     }
 
     fn set_ended(&mut self, name: &Name, attempt: u64, end: Ended) {
@@ -375,15 +375,15 @@ impl Supervisor {
         self.local.insert(name.clone(), LocalState::Ended { attempt });
     }
 
-    /// Appends the end of an attempt of this server, unless the leader has given it up meanwhile.
-    fn note(&mut self, name: &Name, attempt: u64) -> Result<Done> {
+    /// Appends the end of an attempt of this server, unless the leader has abandoned it meanwhile.
+    fn record_end(&mut self, name: &Name, attempt: u64) -> Result<Done> {
         if let Some(end) = self.ended.get(name) {
             let now = self.server.clock.wall();
-            let noted = self.server.with_log(|log| log.append(now, |state| Ok(end_of(state, name, attempt, end))));
+            let recorded = self.server.with_log(|log| log.append(now, |state| Ok(end_of(state, name, attempt, end))));
             // a server that ends does not wait for its store: without the record the attempt counts as abandoned
             if self.stopping.is_none() {
-                noted?;
-            } else if let Err(error) = noted {
+                recorded?;
+            } else if let Err(error) = recorded {
                 tracing::warn!(pipeline = name.as_str(), "its end cannot be noted: {error}");
             }
         }
@@ -392,10 +392,10 @@ impl Supervisor {
         Ok(Done::Yes)
     }
 
-    /// Tells the others that this server gets no new attempts.
+    /// Marks this node as drained, so that it gets no new attempts.
     fn announce_end(&self) {
         let state = self.server.state();
-        if self.server.contacts().near(&state).next().is_none() {
+        if self.server.contacts().reachable(&state).next().is_none() {
             return;
         }
         self.notify_peers(&Event::Drain { node: self.server.me().node.name });
@@ -407,7 +407,7 @@ impl Supervisor {
         self.notify_peers(&Event::Leave { node: me.node.name, joined: me.joined });
     }
 
-    /// Appends an event about the end of this server. It ends without the record, too.
+    /// Appends an event about the end of this server. Shutdown continues if the append fails.
     fn notify_peers(&self, event: &Event) {
         let appended = self.server.with_log(|log| log.append(self.server.clock.wall(), |_| Ok(Some(event.clone()))));
         if let Err(error) = appended {

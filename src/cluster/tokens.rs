@@ -1,4 +1,4 @@
-//! Tokens of people and programs, in a file with one line for each: name, role, and the BLAKE3 hash of the token.
+//! API tokens, in a file with one line for each: name, role, and the BLAKE3 hash of the token.
 
 use crate::error::{Error, Result};
 use crate::format::text;
@@ -10,7 +10,7 @@ use std::path::Path;
 /// Permissions of a token. Each role includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Looks at pipelines and nodes, and queries views.
+    /// Reads pipelines and nodes, and queries views.
     Read,
     /// Checks, previews, submits, starts, stops and removes pipelines.
     Operate,
@@ -94,16 +94,16 @@ fn read(file: &Path) -> Result<Vec<(Principal, blake3::Hash)>> {
     text.and_then(|text| parse(&text)).map_err(|error| error.within(file.display().to_string()).help(help))
 }
 
-/// Errors never quote a line, into which somebody may have pasted the token itself.
+/// Errors never quote a line, into which a user may have pasted the token itself.
 fn parse(text: &str) -> Result<Vec<(Principal, blake3::Hash)>> {
     let mut tokens = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
-        let wrong = |why: &str| Error::invalid(format!("line {number}: {why}"));
+        let wrong = |reason: &str| Error::invalid(format!("line {number}: {reason}"));
         match line.split('#').next().unwrap_or_default().split_whitespace().collect::<Vec<_>>()[..] {
             [] => {}
             [name, role, hash] => {
                 let principal =
-                    Principal { name: name.to_owned(), role: role.parse().map_err(|why: String| wrong(&why))? };
+                    Principal { name: name.to_owned(), role: role.parse().map_err(|reason: String| wrong(&reason))? };
                 tokens.push((principal, hash.parse().map_err(|_| wrong("the hash of a token has 64 hex digits"))?));
             }
             _ => return Err(wrong("expected a name, a role and a hash")),

@@ -1,6 +1,6 @@
 //! Looks for transactions that stay open in the targets of a pipeline's sinks: they block `read_committed` consumers.
 //!
-//! A search costs connections to brokers, so it runs only while somebody asks for facts, and facts never wait for it.
+//! A search costs connections to brokers, so it runs only while facts are being requested, and facts never wait for it.
 
 use crate::connector::{Context, Sink};
 use crate::error::poison::lock;
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Minimum age at which an open transaction is reported.
 const REPORTED_AGE_MIN: Duration = Duration::from_secs(2);
 
-/// Interval between searches while facts are asked for. Results of twice that age are dropped.
+/// Interval between searches while facts are requested. Results of twice that age are dropped.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Finds and remembers the open transactions of one pipeline's targets.
@@ -42,7 +42,7 @@ impl TransactionMonitor {
         if age < 2 * SEARCH_INTERVAL { found } else { Vec::new() }
     }
 
-    /// Waits for a new search, or for the one that is under way.
+    /// Waits for a new search, or for the one that is in progress.
     pub(super) async fn refresh(self: Arc<Self>) {
         Arc::clone(&self).start_search();
         drop(self.searching.lock().await);
@@ -61,15 +61,15 @@ impl TransactionMonitor {
         let (mut open, seen) = (self.list(), clock.wall());
         if !open.is_empty() {
             clock.sleep(REPORTED_AGE_MIN);
-            let still = self.list();
-            open.retain(|transaction| still.contains(transaction));
+            let still_open = self.list();
+            open.retain(|transaction| still_open.contains(transaction));
         }
         let mut found = lock(&self.found);
-        let dated = |(step, place): (StepId, String)| {
+        let with_start_time = |(step, place): (StepId, String)| {
             let known = found.1.iter().find(|known| known.step == step && known.place == place);
             OpenTransaction { step, since: known.map_or(seen, |known| known.since), place }
         };
-        *found = (Some(clock.monotonic()), open.into_iter().map(dated).collect());
+        *found = (Some(clock.monotonic()), open.into_iter().map(with_start_time).collect());
     }
 
     fn list(&self) -> Vec<(StepId, String)> {
@@ -77,7 +77,7 @@ impl TransactionMonitor {
         for (step, sink) in &self.sinks {
             match sink.open_transactions(&self.context) {
                 Ok(places) => open.extend(places.into_iter().map(|place| (*step, place))),
-                // the sink itself reports a target that is out of reach
+                // the sink itself reports a target that is unreachable
                 Err(error) => tracing::debug!(%error, "cannot look for open transactions"),
             }
         }

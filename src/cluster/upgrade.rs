@@ -1,10 +1,10 @@
 //! Changes of a pipeline that has state.
 //!
 //! ```text
-//! dry run ─▶ stop with a checkpoint ─▶ savepoint ─▶ new deployment ─┬▶ first checkpoint: the change stands
+//! dry run ─▶ stop with a checkpoint ─▶ savepoint ─▶ new deployment ─┬▶ first checkpoint: the change is final
 //!    └▶ refused: the pipeline runs on                               └▶ fails before it: the previous deployment goes on
 //! ```
-//! A rollback takes nothing back from tables that are written exactly once: nothing is published before a checkpoint.
+//! A rollback has nothing to undo in tables that are written exactly once: nothing is published before a checkpoint.
 
 use super::problem::Problem;
 use super::record::{Spec, Upgrade};
@@ -52,7 +52,7 @@ impl DryRun {
         }
     }
 
-    /// The effect if all state is made anew from the input.
+    /// The effect if all state is rebuilt from the input.
     pub(super) fn reprocessed(mut self) -> DryRun {
         self.dropped.extend_from_slice(&self.kept);
         self.new.append(&mut self.kept);
@@ -60,9 +60,9 @@ impl DryRun {
     }
 }
 
-/// The precautions for replacing the desired state of `pipeline` by `spec`. `checkpoint` is its newest one. None if it has no state, or
-/// if nothing changes.
-pub(super) fn precautions(
+/// The upgrade options for replacing the desired state of `pipeline` by `spec`. `checkpoint` is its newest one. None if
+/// it has no state, or if nothing changes.
+pub(super) fn upgrade_options(
     pipeline: &Pipeline,
     spec: &Spec,
     checkpoint: Option<Epoch>,
@@ -70,7 +70,7 @@ pub(super) fn precautions(
 ) -> Option<Upgrade> {
     let before = &checkpoint.and(pipeline.spec.as_ref())?.spec;
     let previous = match pipeline.pending_upgrade(checkpoint) {
-        // a deployment without a checkpoint is nothing to go back to
+        // a deployment without a checkpoint is not a rollback target
         Some(pending) => pending.previous,
         None if before.deployment() == spec.deployment() && before.first_start == spec.first_start => return None,
         None => pipeline.is_due().then(|| before.deployment()),

@@ -33,7 +33,7 @@ pub enum Status {
 }
 
 impl Status {
-    /// The word for it.
+    /// Name of the status, for display.
     pub fn text(self) -> &'static str {
         match self {
             Status::Starting => "starting",
@@ -48,12 +48,12 @@ impl Status {
 
     fn of(state: &State, pipeline: &Pipeline) -> Status {
         let last = pipeline.last();
-        let fulfils = last.map(|last| last.spec) == pipeline.spec.as_ref().map(|recorded| recorded.record);
+        let matches_spec = last.map(|last| last.spec) == pipeline.spec.as_ref().map(|recorded| recorded.record);
         match last.map(|last| last.end.as_ref()) {
             Some(None) if !pipeline.is_wanted() => Status::Stopping,
-            Some(None) if fulfils && last.is_some_and(|last| state.holders(last).is_some()) => Status::Running,
+            Some(None) if matches_spec && last.is_some_and(|last| state.holders(last).is_some()) => Status::Running,
             Some(None) => Status::Restarting,
-            Some(Some(_)) if pipeline.is_due() && fulfils => Status::Restarting,
+            Some(Some(_)) if pipeline.is_due() && matches_spec => Status::Restarting,
             _ if pipeline.is_due() => Status::Starting,
             Some(Some((_, _, end))) if end.how == Outcome::Failed => Status::Failed,
             Some(Some((_, _, end))) if end.how == Outcome::Finished => Status::Finished,
@@ -158,7 +158,7 @@ pub struct Attempt {
     pub error: Option<Problem>,
 }
 
-/// A time for people and programs: whole milliseconds.
+/// Formats a time with millisecond precision.
 pub(super) fn time(at: Micros) -> String {
     format_micros(at - at.rem_euclid(1000)).replace("000Z", "Z")
 }
@@ -198,7 +198,7 @@ impl Server {
         let definition = pipeline.definition(summary.version);
         let log =
             definition.map(|definition| store_of(name, definition).and_then(|store| Log::read(&store))).transpose();
-        // a pipeline whose own store fails is the one that people want to look at
+        // a pipeline must stay inspectable when its own store fails
         summary.error = summary.error.or(log.as_ref().err().map(Problem::of));
         let log = log.as_ref().ok().and_then(Option::as_ref);
         Ok(Details {

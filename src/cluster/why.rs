@@ -1,17 +1,17 @@
-//! Why a pipeline is not further: a pure function of what is known about it.
+//! Diagnoses why a pipeline makes no progress: a pure function of its status and statistics.
 //!
-//! The causes come in the order in which they hold rows up, the nearest first:
+//! Causes are listed in the order in which they delay rows, the most immediate first:
 //!
-//! 1. no process runs or answers, or a person has to decide;
-//! 2. a step has finished fewer epochs than the steps that it reads: it is slow, or what it asks or writes to is;
-//! 3. the watermark stands still: because of one split, or because no rows come;
+//! 1. no process runs or responds, or a user has to decide;
+//! 2. a step has finished fewer epochs than the steps that it reads: it is slow, or its lookup table or sink is;
+//! 3. the watermark is stalled: because of one split, or because no rows come;
 //! 4. rows do not pass a condition, or come too late for their windows;
-//! 5. rows wait as the definition says: for the end of a window, of the input, or for a checkpoint;
+//! 5. rows wait by design: for the end of a window, of the input, or for a checkpoint;
 //! 6. rows are written, and readers do not see them: they are behind an open transaction, or in a file that is not complete.
 
 pub use super::cause::{Cause, Reason};
 
-use super::door::NoFacts;
+use super::admin_socket::NoFacts;
 use super::view::{Status, Summary};
 use crate::runtime::metrics::Role;
 use crate::runtime::metrics::facts::{Facts, Publishing, Release, SplitFacts, StepFacts, WorkerFacts};
@@ -19,7 +19,7 @@ use crate::time::{Micros, format_micros};
 use std::time::Duration;
 
 /// Seconds after which an unfinished epoch or a split without rows is reported.
-const PATIENCE: f64 = 2.0;
+const STALL_SECONDS: f64 = 2.0;
 
 /// Lag of a watermark behind the others, and behind the wall clock, from which it is reported.
 const BEHIND: Micros = 10_000_000;
@@ -34,21 +34,21 @@ const SATURATED: f64 = 0.9;
 /// Seconds after which a publisher's unfinished job is reported.
 const PUBLISH_AGE: f64 = 5.0;
 
-/// Seconds without a checkpoint after which rows are said to wait for one.
+/// Seconds without a checkpoint after which rows are reported as waiting for one.
 const CHECKPOINT_AGE: f64 = 10.0;
 
-/// The causes for which the pipeline of `summary` waits, the nearest first. `facts` are those of its processes. `obstacles` returns the
+/// The causes for which the pipeline of `summary` waits, the nearest first. `facts` are those of its processes. `blockers` returns the
 /// causes in the cluster, which matter only while a process is to be started or stopped.
-pub fn why(summary: &Summary, facts: Result<&Facts, NoFacts>, obstacles: impl FnOnce() -> Vec<Cause>) -> Vec<Cause> {
+pub fn why(summary: &Summary, facts: Result<&Facts, NoFacts>, blockers: impl FnOnce() -> Vec<Cause>) -> Vec<Cause> {
     let name = &summary.name;
     let detail = || summary.error.as_ref().map_or("it is not known why".to_owned(), |error| error.detail.clone());
-    let stands = match summary.status {
+    let status_cause = match summary.status {
         Status::Running => None,
         Status::Failed => {
-            let advice = summary.error.as_ref().and_then(|error| error.help.clone());
-            let advice = advice.unwrap_or_else(|| "mend the cause".to_owned());
+            let hint = summary.error.as_ref().and_then(|error| error.help.clone());
+            let hint = hint.unwrap_or_else(|| "mend the cause".to_owned());
             let cause = Cause::new(Reason::Failed, format!("it has failed: {}", detail()));
-            Some(cause.help(format!("{advice}; then `highwater start {name}`")))
+            Some(cause.help(format!("{hint}; then `highwater start {name}`")))
         }
         Status::Stopped => {
             let cause = Cause::new(Reason::Stopped, "somebody has stopped it".to_owned());
@@ -71,23 +71,23 @@ pub fn why(summary: &Summary, facts: Result<&Facts, NoFacts>, obstacles: impl Fn
             Some(Cause::new(Reason::NoAnswer, format!("it is {} now", summary.status.text())))
         }
     };
-    let dated = |cause: Cause| Cause { since: cause.since.or_else(|| Some(summary.since.clone())), ..cause };
-    let stands = match (stands, facts) {
+    let with_start_time = |cause: Cause| Cause { since: cause.since.or_else(|| Some(summary.since.clone())), ..cause };
+    let status_cause = match (status_cause, facts) {
         (Some(cause), _) if matches!(cause.cause, Reason::Failed | Reason::Stopped | Reason::Finished) => {
-            return vec![dated(cause)];
+            return vec![with_start_time(cause)];
         }
-        (_, Err(NoFacts::Silent { process, pid })) => return vec![silent_process(summary, process, pid)],
+        (_, Err(NoFacts::Unresponsive { process, pid })) => return vec![unresponsive_process(summary, process, pid)],
         (Some(cause), _) => cause,
         (None, Ok(facts)) if facts.steps.iter().any(|step| !step.workers.is_empty()) => {
-            return Look(facts, summary.since_ms as f64 / 1e3).causes(name);
+            return Analyzer(facts, summary.since_ms as f64 / 1e3).causes(name);
         }
         (None, _) => Cause::new(Reason::NoAnswer, "its process begins, or its node does not answer".to_owned())
             .help(format!("`highwater logs {name}` shows what it does")),
     };
-    obstacles().into_iter().chain([stands]).map(dated).collect()
+    blockers().into_iter().chain([status_cause]).map(with_start_time).collect()
 }
 
-fn silent_process(summary: &Summary, process: usize, pid: Option<i32>) -> Cause {
+fn unresponsive_process(summary: &Summary, process: usize, pid: Option<i32>) -> Cause {
     let node = summary.node.as_ref().map_or(String::new(), |node| format!(" on node '{node}'"));
     let text = format!("its process {process}{node} does not answer: it is suspended, or the machine is overloaded");
     let pid = pid.map_or("PID".to_owned(), |pid| pid.to_string());
@@ -97,7 +97,7 @@ fn silent_process(summary: &Summary, process: usize, pid: Option<i32>) -> Cause 
 }
 
 /// The facts of a run, and its duration in seconds.
-struct Look<'a>(&'a Facts, f64);
+struct Analyzer<'a>(&'a Facts, f64);
 
 /// A time without fractions of a second.
 fn seconds(seconds: f64) -> String {
@@ -108,7 +108,7 @@ fn sum(step: &StepFacts, of: fn(&WorkerFacts) -> u64) -> u64 {
     step.workers.iter().map(of).sum()
 }
 
-impl Look<'_> {
+impl Analyzer<'_> {
     /// The causes for which the running pipeline `name` waits.
     fn causes(&self, name: &str) -> Vec<Cause> {
         let (mut causes, slow) = (self.unwritten(), self.slow());
@@ -170,7 +170,7 @@ impl Look<'_> {
         self.0.steps[id].inputs.iter().any(|input| *input == from || self.reads(*input, from))
     }
 
-    /// Sinks whose target refuses rows, or does not answer.
+    /// Sinks whose target refuses rows, or does not respond.
     fn unwritten(&self) -> Vec<Cause> {
         let stuck = self.steps().filter_map(|(id, step)| {
             let kept =
@@ -206,8 +206,8 @@ impl Look<'_> {
     fn behind_transactions(&self) -> Vec<Cause> {
         let hidden = self.steps().filter_map(|(id, step)| {
             let open = self.0.open_transactions.iter().filter(|open| open.step == id).min_by_key(|open| open.since)?;
-            // a publisher that is at work has a transaction of its own
-            if self.publishing_since(step, |state| state.busy_since, PATIENCE).is_some() {
+            // a publisher that is busy has a transaction of its own
+            if self.publishing_since(step, |state| state.busy_since, STALL_SECONDS).is_some() {
                 return None;
             }
             let text = format!("readers of committed records do not see what {} writes behind an open transaction at {}", step.name, open.place);
@@ -220,7 +220,7 @@ impl Look<'_> {
     /// Sinks with rows in a file that is not complete.
     fn open_files(&self) -> Vec<Cause> {
         let open = self.steps().filter_map(|(id, step)| {
-            let since = self.publishing_since(step, |state| state.file_open_since, PATIENCE)?;
+            let since = self.publishing_since(step, |state| state.file_open_since, STALL_SECONDS)?;
             let text = format!("{} has rows in a file that appears only when it is complete", step.name);
             let help = "a 'path' that ends in / and 'sink.rolling.interval' = '1 min' complete a file each minute";
             Some(Cause::new(Reason::FileOpen, text).since(since).step(id).help(help))
@@ -228,7 +228,7 @@ impl Look<'_> {
         open.collect()
     }
 
-    /// The busiest step of a worker that has no time left. Steps of one worker take turns, so none of them need fall behind the others.
+    /// The busiest step of a saturated worker. Steps of one worker take turns, so none of them need fall behind the others.
     fn saturated(&self) -> Option<Cause> {
         let share = |step: &StepFacts, worker: usize| step.workers.get(worker).map_or(0.0, |of| of.share);
         let load = |worker: usize| self.steps().map(|(_, step)| share(step, worker)).sum::<f64>();
@@ -253,7 +253,7 @@ impl Look<'_> {
                 1 => age(&steps[last]).min(age(step)),
                 _ => age(step),
             };
-            (due >= PATIENCE).then(|| self.slowest(id, between, due))
+            (due >= STALL_SECONDS).then(|| self.slowest(id, between, due))
         });
         held.collect()
     }
@@ -308,16 +308,17 @@ impl Look<'_> {
         }
     }
 
-    /// Finds what holds the watermark back, or that no input arrives. Under backpressure sources pause, so silence says nothing about a split.
+    /// Finds what holds the watermark back, or that no input arrives. Under backpressure sources pause, so a split
+    /// without rows is not conclusive.
     fn watermark(&self, is_backpressured: bool) -> Option<Cause> {
-        let is_silence = |seconds: f64| seconds >= PATIENCE && !is_backpressured;
+        let is_stalled = |seconds: f64| seconds >= STALL_SECONDS && !is_backpressured;
         let by_time = |step: &StepFacts| matches!(step.release, Release::Window { .. } | Release::Session { .. });
         let timed = |source: usize| matches!(self.0.steps[source].release, Release::Source { timed: true, .. });
         let waits = |source: usize| self.steps().any(|(id, step)| by_time(step) && self.reads(id, source));
         let open: Vec<&SplitFacts> = self.0.splits.iter().filter(|split| !split.ended).collect();
         let last = open.iter().map(|split| split.silent).min_by(f64::total_cmp)?;
         let windowed = open.iter().any(|split| waits(split.source));
-        if is_silence(last) && open.iter().all(|split| split.caught_up) {
+        if is_stalled(last) && open.iter().all(|split| split.caught_up) {
             let tail = if windowed { ", and open windows close only when later ones come" } else { "" };
             let text = format!("no rows come: the last one came {} ago{tail}", seconds(last));
             let cause = Cause::new(Reason::NoRows, text).since(self.ago(last));
@@ -337,14 +338,14 @@ impl Look<'_> {
         let place = format!("split {short} of table \"{}\"", self.0.table(holder.source));
         let at = holder.watermark.map_or("where it began".to_owned(), |mark| format!("at {}", format_micros(mark)));
         let ahead = first.is_some_and(|first| holder.watermark.is_none_or(|mark| mark < first));
-        let silent = seconds(holder.silent);
-        if is_silence(holder.silent) && !holder.caught_up {
-            let text = format!("{place} has rows that cannot be read since {silent}, and holds the watermark {at}");
+        let idle_for = seconds(holder.silent);
+        if is_stalled(holder.silent) && !holder.caught_up {
+            let text = format!("{place} has rows that cannot be read since {idle_for}, and holds the watermark {at}");
             let cause = Cause::new(Reason::UnreadableSplit, text).since(self.ago(holder.silent)).split(holder);
             return Some(cause.help("is its broker out of reach, or a producer's transaction open?"));
         }
-        if is_silence(holder.silent) && ahead {
-            let text = format!("{place} has had no rows for {silent}, and holds the watermark {at}");
+        if is_stalled(holder.silent) && ahead {
+            let text = format!("{place} has had no rows for {idle_for}, and holds the watermark {at}");
             let cause = Cause::new(Reason::SilentSplit, text).since(self.ago(holder.silent)).split(holder);
             return Some(cause.help(match self.0.steps[holder.source].release {
                 Release::Source { idle_timeout: Some(timeout), .. } => {
@@ -365,7 +366,7 @@ impl Look<'_> {
             );
         }
         let age = self.0.at.saturating_sub(holder.watermark?);
-        if age >= OLD && holder.silent < PATIENCE && holder.caught_up && holder.lag.unwrap_or_default() == 0 {
+        if age >= OLD && holder.silent < STALL_SECONDS && holder.caught_up && holder.lag.unwrap_or_default() == 0 {
             let text = format!("rows of {place} come, but their times are {} old", seconds(age as f64 / 1e6));
             return Some(
                 Cause::new(Reason::OldTimes, text)

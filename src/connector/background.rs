@@ -1,4 +1,5 @@
-//! A shard that writes rows as they come, on a thread of its own, because its client blocks. A server that is away is waited for.
+//! A shard that writes rows as they come, on a dedicated thread, because its client blocks. Writes are retried while
+//! the server is unavailable.
 
 use super::{Shard, Stager};
 use crate::batch::Batch;
@@ -27,9 +28,9 @@ pub(super) struct BackgroundShard {
     to_thread: Sender<Vec<Batch>>,
     written: Receiver<Result<()>>,
     is_writing: bool,
-    /// Tells the thread not to wait any longer for a server that is away.
+    /// Makes the thread stop retrying.
     closed: Arc<AtomicBool>,
-    /// The error after which the thread tries again.
+    /// The error after which the thread retries.
     retried: Arc<Mutex<Option<String>>>,
     clock: Arc<dyn Clock>,
 }
@@ -76,20 +77,20 @@ impl BackgroundShard {
     }
 
     /// Hands waiting rows over if the thread is idle. Returns true if there are none and all others are written.
-    fn push_on(&mut self) -> Result<bool> {
-        let gone = || Error::internal("the thread that writes the table is gone");
+    fn send_pending(&mut self) -> Result<bool> {
+        let thread_ended = || Error::internal("the thread that writes the table is gone");
         if self.is_writing {
             match self.written.try_recv() {
                 Ok(written) => written?,
                 Err(TryRecvError::Empty) => return Ok(false),
-                Err(TryRecvError::Disconnected) => return Err(gone()),
+                Err(TryRecvError::Disconnected) => return Err(thread_ended()),
             }
             self.is_writing = false;
         }
         if self.waiting.is_empty() {
             return Ok(true);
         }
-        self.to_thread.send(std::mem::take(&mut self.waiting)).map_err(|_| gone())?;
+        self.to_thread.send(std::mem::take(&mut self.waiting)).map_err(|_| thread_ended())?;
         self.is_writing = true;
         Ok(false)
     }
@@ -100,11 +101,11 @@ impl Shard for BackgroundShard {
         if rows.num_rows() > 0 {
             self.waiting.push(self.stager.stage(rows)?);
         }
-        self.push_on().map(drop)
+        self.send_pending().map(drop)
     }
 
     fn flush(&mut self) -> Result<bool> {
-        self.push_on()
+        self.send_pending()
     }
 
     fn retried_error(&self) -> Option<String> {
@@ -113,7 +114,7 @@ impl Shard for BackgroundShard {
 
     fn finish(&mut self) -> Result<()> {
         let mut interval = PollInterval::default();
-        while !self.push_on()? {
+        while !self.send_pending()? {
             self.clock.sleep(interval.next(self.clock.monotonic()));
         }
         Ok(())
@@ -136,7 +137,7 @@ struct WriterThread {
 }
 
 impl WriterThread {
-    /// Writes `rows`, and tries again while the server is away.
+    /// Writes `rows`, and retries while the server is unavailable.
     fn write(&mut self, rows: &[Batch]) -> Result<()> {
         let (start, mut pause) = (self.clock.monotonic(), RETRY_PAUSE);
         loop {

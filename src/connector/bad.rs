@@ -52,7 +52,7 @@ impl OnError {
             _ => {
                 let error = Error::invalid(format!("'{text}' is not a way to treat a bad record"));
                 let policies = ["fail", "skip", "null", "null_or_skip", "dead_letter"];
-                return Err(options.misvalued(
+                return Err(options.value_error(
                     &ON_ERROR,
                     match nearest(text.split('(').next().unwrap_or(text), policies) {
                         Some("dead_letter") => error.help("write dead_letter(t), where t is a table"),
@@ -144,7 +144,7 @@ pub struct RecordMap {
 }
 
 impl RecordMap {
-    /// Splits `sifted` into the rows and the rest.
+    /// Separates the decoded rows from the bad records.
     pub fn of(decoded: DecodedRows) -> (Batch, RecordMap) {
         (decoded.rows, RecordMap { kept: decoded.kept, bad: decoded.bad })
     }

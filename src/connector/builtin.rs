@@ -184,7 +184,7 @@ impl Connectors for Builtin {
             "http" => Arc::new(http::source::Webhook::new(table, columns)?),
             "mysql" => mysql::source(table, columns)?,
             "postgres" => postgres::source(table, columns)?,
-            "memory" => handed_in(table, &self.sources)?,
+            "memory" => find_registered(table, &self.sources)?,
             name => return Err(unknown(table, name, "read", |spec| spec.reads)),
         })
     }
@@ -210,14 +210,14 @@ impl Connectors for Builtin {
             "cassandra" => cassandra::sink(table)?,
             "print" => Arc::new(PrintSink::new(table, input)?),
             "blackhole" => Arc::new(Blackhole::default()),
-            "memory" => handed_in(table, &self.sinks)?,
+            "memory" => find_registered(table, &self.sinks)?,
             name => return Err(unknown(table, name, "written", |spec| spec.writes)),
         })
     }
 }
 
-/// True if `table`, whose connector can do both, is looked up in and not read. `joined` is true if a query joins it
-/// `FOR SYSTEM_TIME AS OF PROCTIME()`.
+/// True if `table`, whose connector can do both, is a lookup table and not a source. `joined` is true if a query joins
+/// it `FOR SYSTEM_TIME AS OF PROCTIME()`.
 pub(crate) fn is_lookup(table: &Table, joined: bool) -> bool {
     match table.options.text(&CONNECTOR) {
         Some("postgres") => joined && table.options.text(&postgres::STARTUP_MODE).is_none(),
@@ -227,7 +227,7 @@ pub(crate) fn is_lookup(table: &Table, joined: bool) -> bool {
 }
 
 /// The source or sink that the program has registered under the table's option `name`.
-fn handed_in<T: ?Sized>(table: &Table, registered: &BTreeMap<String, Arc<T>>) -> Result<Arc<T>> {
+fn find_registered<T: ?Sized>(table: &Table, registered: &BTreeMap<String, Arc<T>>) -> Result<Arc<T>> {
     let name = table.options.text(&memory::NAME).unwrap_or(&table.name);
     registered.get(name).cloned().ok_or_else(|| {
         let error = table.options.wrong(&memory::NAME, format!("nothing in memory is called '{name}'"));

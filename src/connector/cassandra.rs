@@ -94,7 +94,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &lookup_options::RETRIES,
 ];
 
-/// The sink that `table` describes. The server is not asked yet.
+/// The sink that `table` describes. The server is not contacted yet.
 pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
     #[cfg(feature = "cassandra")]
     return sink::new(table);

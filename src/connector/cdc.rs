@@ -3,8 +3,8 @@
 //! ```text
 //! snapshot or log ─ a thread of the split ─▶ JSON records in a Feed ─ bounded queue ─▶ FeedSplit::poll ─▶ batches
 //! ```
-//! Rows pass through format `json`, so all types, `on_error` and dead letters work as for any other table. A split's position counts
-//! its records; its [`Cursor`] says where the next one is in the database's log.
+//! Rows pass through format `json`, so all types, `on_error` and dead letters work as for any other table. A split's
+//! position counts its records; its [`Cursor`] locates the next one in the database's log.
 
 mod feed;
 mod layout;
@@ -42,10 +42,10 @@ fn foreign(split: &SplitStart) -> Error {
         .help("give the table another name, so that it is read from its start")
 }
 
-/// A place in a database's log. Reading can begin only with a transaction, and a checkpoint may fall in the middle of one.
+/// A position in a database's log. Reading can begin only with a transaction, and a checkpoint may fall in the middle of one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Cursor {
-    /// The offset at which to ask for the log.
+    /// The offset at which to request the log.
     pub offset: u64,
     /// The number of records of the transaction at `offset` that were read already.
     pub skip: u64,
@@ -56,7 +56,7 @@ impl Cursor {
         Cursor { offset, skip: 0 }
     }
 
-    /// The cursor at which a split of changes goes on.
+    /// The cursor at which a split of changes continues.
     pub fn of(split: &SplitStart) -> Result<Self> {
         let Some(text) = split.cursor() else { return field(split, "from").map(Cursor::at) };
         let parse =

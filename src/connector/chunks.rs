@@ -53,13 +53,13 @@ impl Collected {
     }
 }
 
-/// A record that the server refuses for good.
+/// A record that the server refuses permanently.
 pub(super) struct Refused {
     pub(super) number: u64,
     pub(super) error: Error,
 }
 
-/// A publisher's account of the records that the server refuses for good.
+/// Tracks the records that the server refuses permanently.
 #[derive(Default)]
 pub(super) struct Refusals {
     /// The records for which the last checkpoint failed.
@@ -144,7 +144,7 @@ mod tests {
     use arrow::array::{Int32Array, StringArray};
 
     #[test]
-    fn the_last_row_of_each_key_is_left_in_the_order_of_keys() {
+    fn keeps_the_last_row_per_key_in_key_order() {
         let numbers: ArrayRef = Arc::new(Int32Array::from(vec![3, -1, 3, 2, -1]));
         let texts: ArrayRef = Arc::new(StringArray::from(vec!["a", "a", "a", "b", "b"]));
         let rows = Batch::try_from_iter([("n", numbers), ("t", texts)]).unwrap();

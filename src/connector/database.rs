@@ -60,7 +60,7 @@ pub const TTL: OptionSpec =
 /// Maximum time to live: 20 years, the limit of Cassandra.
 const TTL_MAX: Duration = Duration::from_secs(630_720_000);
 
-/// Maximum time that a server may be away when a pipeline starts.
+/// Maximum time that a server may be unavailable when a pipeline starts.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause between two attempts to connect.

@@ -110,7 +110,7 @@ fn check_fields(table: &Table) -> Result<()> {
         Some(near) => error.help(format!("did you mean '{near}'?")),
         None => error.help(format!("the columns are {}", columns().collect::<Vec<_>>().join(", "))),
     };
-    Err(table.options.misnamed(spec.of(name), error))
+    Err(table.options.name_error(spec.of(name), error))
 }
 
 impl Source for Datagen {
@@ -246,8 +246,8 @@ impl DatagenSplit {
             }
         };
         let columns = kinds.iter().zip(fields).enumerate().map(column).collect::<Result<Vec<_>>>()?;
-        let made = StructArray::try_new_with_length(fields.clone(), columns, None, rows);
-        Ok(Arc::new(made.map_err(|error| Error::internal(error.to_string()))?))
+        let array = StructArray::try_new_with_length(fields.clone(), columns, None, rows);
+        Ok(Arc::new(array.map_err(|error| Error::internal(error.to_string()))?))
     }
 
     fn column(&self, kind: &Kind, mut random: Pcg64Dxsm, rows: usize, field: &Field) -> Result<ArrayRef> {
@@ -354,9 +354,9 @@ mod tests {
 
     /// A clock that a test sets, in milliseconds.
     #[derive(Default)]
-    struct Hands(AtomicU64);
+    struct ManualClock(AtomicU64);
 
-    impl Clock for Hands {
+    impl Clock for ManualClock {
         fn wall(&self) -> Micros {
             self.monotonic().as_micros() as Micros
         }
@@ -402,7 +402,7 @@ mod tests {
     /// All rows of a split, polled by `rows_max`.
     fn rows(given: &[(&str, &str)], columns: &[usize], split: usize, rows_max: impl Fn() -> usize) -> Batch {
         let datagen = Datagen::new(&table(given), columns).unwrap();
-        let context = context(Arc::new(Hands::default()));
+        let context = context(Arc::new(ManualClock::default()));
         let names = datagen.splits(&context).unwrap();
         let mut split = datagen.open(&[SplitStart::whole(names[split].clone())], &context).unwrap().remove(0);
         let mut batches = Vec::new();
@@ -430,7 +430,7 @@ mod tests {
             assert_eq!(at_once.num_rows(), 250);
             let in_parts = rows(&given, &ALL, split, || rand::random_range(1..40));
             assert_eq!(at_once, in_parts, "seed {seed}, split {split}");
-            // nor on which columns are asked for
+            // nor do rows depend on the projection
             assert_eq!(
                 rows(&given, &[6, 1], split, || 7),
                 at_once.project(&[6, 1]).unwrap(),
@@ -544,7 +544,7 @@ mod tests {
         );
         let rank_32 = {
             let mut text = Vec::new();
-            vocabulary::spell(32, &mut text);
+            vocabulary::write_word(32, &mut text);
             String::from_utf8(text).unwrap()
         };
         let middle = words.as_string::<i32>().iter().flatten().filter(|word| *word == rank_32).count();
@@ -552,7 +552,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_are_null_and_the_others_stay_as_they_are() {
+    fn null_rate_does_not_change_other_values() {
         let without = column(&[], 1, 10_000);
         let with = column(&[("fields.small.null-rate", "0.3")], 1, 10_000);
         assert!((2850..3150).contains(&with.null_count()), "{}", with.null_count());
@@ -562,14 +562,14 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_is_that_of_all_splits_by_the_clock() {
-        let hands = Arc::new(Hands::default());
+    fn rate_limit_covers_all_splits() {
+        let manual_clock = Arc::new(ManualClock::default());
         let datagen = Datagen::new(&table(&[("rows-per-second", "1000"), ("splits", "2")]), &[0]).unwrap();
         assert!(!datagen.bounded());
-        let context = context(hands.clone());
+        let context = context(manual_clock.clone());
         let mut split = datagen.open(&[SplitStart::whole("1")], &context).unwrap().remove(0);
         let mut given = |millis| {
-            hands.0.store(millis, Ordering::Relaxed);
+            manual_clock.0.store(millis, Ordering::Relaxed);
             match split.poll(100).unwrap() {
                 Polled::Rows { rows, .. } => rows.num_rows(),
                 Polled::Pending => 0,
@@ -583,7 +583,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_type_does_not_hold_is_refused() {
+    fn values_outside_the_type_are_rejected() {
         let check = |given: &[(&str, &str)], expected: &str| {
             assert_eq!(Datagen::new(&table(given), &ALL).unwrap_err().to_string(), expected);
         };

@@ -108,7 +108,7 @@ impl Connectors for Extensions {
         match self.own(table)? {
             None => self.builtin.source(table, columns),
             Some((connector, spec)) if spec.reads => connector.source(table, columns),
-            Some((_, spec)) => Err(unfit(table, spec, "read")),
+            Some((_, spec)) => Err(unsupported(table, spec, "read")),
         }
     }
 
@@ -116,7 +116,7 @@ impl Connectors for Extensions {
         match self.own(table)? {
             None => self.builtin.lookup(table, columns),
             Some((connector, spec)) if spec.answers => connector.lookup(table, columns),
-            Some((_, spec)) => Err(unfit(table, spec, "looked up in")),
+            Some((_, spec)) => Err(unsupported(table, spec, "looked up in")),
         }
     }
 
@@ -124,7 +124,7 @@ impl Connectors for Extensions {
         match self.own(table)? {
             None => self.builtin.sink(table, input),
             Some((connector, spec)) if spec.writes => connector.sink(table, input),
-            Some((_, spec)) => Err(unfit(table, spec, "written")),
+            Some((_, spec)) => Err(unsupported(table, spec, "written")),
         }
     }
 
@@ -145,6 +145,6 @@ impl Connectors for Extensions {
     }
 }
 
-fn unfit(table: &Table, spec: ConnectorSpec, verb: &str) -> Error {
+fn unsupported(table: &Table, spec: ConnectorSpec, verb: &str) -> Error {
     table.options.wrong(&CONNECTOR, format!("'{}' cannot be {verb}", spec.name))
 }

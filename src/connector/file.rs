@@ -9,20 +9,20 @@
 //! With `scan.follow` a file of lines is one split without an end, and each file that is added later is a new split.
 //!
 //! ```text
-//! FileSource ── splits: files, cut ──▶ names (Piece) ── open ──▶ LinesSplit (records)  or  RowsSplit (Parquet, Avro)
+//! FileSource ── splits: files, cut ──▶ names (FileSplit) ── open ──▶ LinesSplit (records)  or  RowsSplit (Parquet, Avro)
 //! FileSink ── FileShard ──▶ Part: hidden until it is complete
 //!          └─ FileStager ──▶ rows in checkpoints ──▶ FilePublisher: files of whole checkpoints, once
 //! ```
 
 pub(crate) mod block;
+pub(crate) mod file_split;
 mod find;
 pub(crate) mod handle;
 pub(crate) mod lines;
-pub mod look;
 mod objects;
 pub(super) mod partition;
-pub(crate) mod piece;
 mod rows;
+pub mod sample;
 pub(super) mod sink;
 pub(crate) mod stream;
 mod unpack;
@@ -44,10 +44,10 @@ use crate::format::parquet::Footer;
 use crate::format::{FileCompression, FileFormat, Format, Missing, ReadAt};
 use crate::time::{Clock, Micros};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
+use file_split::{END, FileSplit, Part};
 use handle::{FileHandle, Identity, OpenFiles, PrefixHash};
 use lines::{Blocks, Input, LinesSplit};
 use partition::{Partition, PartitionedSplit};
-use piece::{END, Part, Piece};
 use rows::{Footers, RowRange, RowsSplit};
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -160,7 +160,7 @@ pub fn sink(table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
 
 /// Refuses a local `path` that the access policy forbids.
 fn check_access(options: &Options) -> Result<()> {
-    access::check_file(options.required(&PATH)?.as_ref()).map_err(|error| options.misvalued(&PATH, error))
+    access::check_file(options.required(&PATH)?.as_ref()).map_err(|error| options.value_error(&PATH, error))
 }
 
 /// Reads the format, with the options that only files have.
@@ -176,13 +176,15 @@ fn format_of(options: &Options) -> Result<FileFormat> {
 fn partition_of(table: &Table) -> Result<Partition> {
     let directories = match table.options.text(&PARTITION) {
         None => Ok(Partition::default()),
-        Some(text) => Partition::parse(text, &table.schema).map_err(|error| table.options.misvalued(&PARTITION, error)),
+        Some(text) => {
+            Partition::parse(text, &table.schema).map_err(|error| table.options.value_error(&PARTITION, error))
+        }
     };
     Ok(directories?.with_metadata(&table.metadata))
 }
 
 /// Refuses columns that are not stored in the files if these hold a changelog: a retraction has no other columns.
-fn whole_rows(partition: &Partition, table: &Table) -> Result<()> {
+fn check_changelog_columns(partition: &Partition, table: &Table) -> Result<()> {
     match partition.is_empty() {
         true => Ok(()),
         false => {
@@ -199,7 +201,7 @@ pub struct FileSource {
     path: String,
     format: FileFormat,
     /// Compression; none: by the name of each file.
-    packing: Option<FileCompression>,
+    compression: Option<FileCompression>,
     /// The table's columns, and the indexes of those that are read.
     table: SchemaRef,
     columns: Vec<usize>,
@@ -222,11 +224,11 @@ impl FileSource {
     /// Checks the options.
     pub fn new(table: &Table, columns: &[usize]) -> Result<Self> {
         check_access(&table.options)?;
-        Self::anywhere(table, columns)
+        Self::from_options(table, columns)
     }
 
     /// Checks the options that do not depend on where the files are.
-    fn anywhere(table: &Table, columns: &[usize]) -> Result<Self> {
+    fn from_options(table: &Table, columns: &[usize]) -> Result<Self> {
         let options = &table.options;
         let mut format = format_of(options)?;
         let split_bytes = options.if_given(&SPLIT_BYTES, Options::bytes)?;
@@ -243,15 +245,15 @@ impl FileSource {
             Arc::new(Schema::new(fields.collect::<Vec<_>>()))
         };
         let mut missing = Missing::Refused;
-        let mut packing = None;
+        let mut compression = None;
         match &mut format {
             FileFormat::Records(format) => {
                 if format.changes() {
-                    whole_rows(&partition, table)?;
+                    check_changelog_columns(&partition, table)?;
                 }
                 *format = format.clone().with_key(&table.primary_key);
                 format.decoder(&inner, &inner_columns)?;
-                packing = match options.choice(&COMPRESSION)? {
+                compression = match options.choice(&COMPRESSION)? {
                     "auto" => None,
                     "gzip" => Some(FileCompression::Gzip),
                     "zstd" => Some(FileCompression::Zstd),
@@ -274,18 +276,18 @@ impl FileSource {
         }
         let grows = match &format {
             FileFormat::Records(_) => {
-                packing.unwrap_or_else(|| FileCompression::of_name(path)) == FileCompression::None
+                compression.unwrap_or_else(|| FileCompression::of_name(path)) == FileCompression::None
             }
             FileFormat::Parquet(_) | FileFormat::Avro(_) => false,
         };
         if follow && !many && !grows {
             return Err(options.wrong(&FOLLOW, "a file of this kind does not grow").help(help));
         }
-        let look_every = if follow && many { Some(options.duration(&FOLLOW_INTERVAL)?) } else { None };
+        let interval = if follow && many { Some(options.duration(&FOLLOW_INTERVAL)?) } else { None };
         Ok(FileSource {
             path: path.to_owned(),
             format,
-            packing,
+            compression,
             table: Arc::clone(&table.schema),
             columns: columns.to_vec(),
             schema: project(&table.schema, columns),
@@ -296,7 +298,7 @@ impl FileSource {
             split_bytes,
             missing,
             follow,
-            discovery_interval: look_every,
+            discovery_interval: interval,
             on_bad: OnError::of(options)?.on_bad,
         })
     }
@@ -316,7 +318,7 @@ impl FileSource {
         }
     }
 
-    fn pieces(&self, path: &Path) -> Result<Vec<Piece>> {
+    fn file_splits(&self, path: &Path) -> Result<Vec<FileSplit>> {
         let name = path.to_str().ok_or_else(|| Error::invalid(format!("the name of file {path:?} is not UTF-8")))?;
         let metadata = fs::metadata(path).map_err(|error| unreadable(path, &error))?;
         if metadata.is_dir() {
@@ -330,32 +332,32 @@ impl FileSource {
         if !metadata.is_file() {
             // Not opened here: if a reader closes a pipe, its writer takes that for the end.
             return match records {
-                Some(_) => Ok(vec![Piece::stream(name)]),
+                Some(_) => Ok(vec![FileSplit::stream(name)]),
                 None => {
                     Err(Error::invalid("it is no regular file, which a format of rows needs").within(place_of(name)))
                 }
             };
         }
         let size = metadata.len();
-        let beginning = File::open(path).and_then(|file| PrefixHash::of(&file, size));
-        let beginning = beginning.map_err(|error| unreadable(path, &error))?;
+        let prefix_hash = File::open(path).and_then(|file| PrefixHash::of(&file, size));
+        let prefix_hash = prefix_hash.map_err(|error| unreadable(path, &error))?;
         let identity = Some(Identity::of(&metadata));
-        let piece = |part| Piece { path: name.into(), part, identity, beginning };
-        let packing = self.packing.unwrap_or_else(|| FileCompression::of_name(name));
-        if records.is_some() && packing != FileCompression::None {
-            return Ok(vec![piece(Part::Packed { packing, size })]);
+        let file_split = |part| FileSplit { path: name.into(), part, identity, prefix_hash };
+        let compression = self.compression.unwrap_or_else(|| FileCompression::of_name(name));
+        if records.is_some() && compression != FileCompression::None {
+            return Ok(vec![file_split(Part::Compressed { compression, size })]);
         }
         if self.follow && records.is_some() {
-            return Ok(vec![piece(Part::Followed)]);
+            return Ok(vec![file_split(Part::Followed)]);
         }
         if let FileFormat::Parquet(_) = self.format {
             let file: Arc<dyn ReadAt> = Arc::new(FileHandle::new(name, size, &Arc::default()));
             let groups = Footer::read(&file).map_err(|error| error.within(place_of(name)))?.group_bytes();
             return Ok(runs(&groups, self.step(size))
-                .map(|(start, end)| piece(Part::Groups { start, end, size }))
+                .map(|(start, end)| file_split(Part::Groups { start, end, size }))
                 .collect());
         }
-        Ok(self.cut_by_bytes(size).into_iter().map(piece).collect())
+        Ok(self.cut_by_bytes(size).into_iter().map(file_split).collect())
     }
 
     /// The parts of an uncompressed file of `size` bytes; at least one.
@@ -374,17 +376,17 @@ impl FileSource {
         (0..size.div_ceil(step).max(1)).map(part).collect()
     }
 
-    /// Opens `piece` at `position`, with the columns that files have. `handle` opens its file, given the size.
+    /// Opens `file_split` at `position`, with the columns that files have. `handle` opens its file, given the size.
     fn decoder(
         &self,
-        piece: &Piece,
+        file_split: &FileSplit,
         position: Option<u64>,
         handle: &dyn Fn(u64) -> FileHandle,
         shared: &Shared,
     ) -> Result<Box<dyn Split>> {
-        let Piece { ref path, part, identity, .. } = *piece;
+        let FileSplit { ref path, part, identity, .. } = *file_split;
         let Shared { files, footers, buffer, clock } = shared;
-        let name = piece.name();
+        let name = file_split.name();
         Ok(match &self.format {
             FileFormat::Records(format) => {
                 let begin = position.unwrap_or(0);
@@ -393,9 +395,11 @@ impl FileSource {
                         return Err(Error::internal(format!("'{name}' cannot be read on")));
                     }
                     Part::Stream => {
-                        (0, Input::Stream(Stream::start(path, self.packing.unwrap_or(FileCompression::None))?))
+                        (0, Input::Stream(Stream::start(path, self.compression.unwrap_or(FileCompression::None))?))
                     }
-                    Part::Packed { packing, size } => (0, Input::Stream(Stream::packed(handle(size), packing, begin))),
+                    Part::Compressed { compression, size } => {
+                        (0, Input::Stream(Stream::packed(handle(size), compression, begin)))
+                    }
                     Part::Followed => {
                         let identity = identity.expect("the name of a file that is followed has its identity");
                         let file = FileHandle::followed(path, identity, begin, files);
@@ -411,7 +415,9 @@ impl FileSource {
                 if matches!(format, Format::Csv(csv) if csv.header) && bounds.1 > 0 {
                     // the header was read before, or is in another split
                     let input = match part {
-                        Part::Packed { packing, size } => Input::Stream(Stream::packed(handle(size), packing, 0)),
+                        Part::Compressed { compression, size } => {
+                            Input::Stream(Stream::packed(handle(size), compression, 0))
+                        }
                         Part::Bytes { size, .. } => Input::File(Blocks::new(handle(size), size, buffer)),
                         _ => Input::File(Blocks::new(handle(bounds.1), bounds.1, buffer)),
                     };
@@ -517,12 +523,14 @@ impl Source for FileSource {
     }
 
     fn discover(&self, known: &[String], _context: &Context) -> Result<Vec<String>> {
-        let known = known.iter().map(|name| Piece::parse(name).map(|piece| (piece.path, (piece.part, piece.identity))));
+        let known = known.iter().map(|name| {
+            FileSplit::parse(name).map(|file_split| (file_split.path, (file_split.part, file_split.identity)))
+        });
         let known = known.collect::<Result<HashMap<_, _>>>()?;
         let mut names = Vec::new();
         for path in self.files()? {
             match path.to_str().and_then(|path| known.get(path)) {
-                None => names.extend(self.pieces(&path)?.iter().map(Piece::name)),
+                None => names.extend(self.file_splits(&path)?.iter().map(FileSplit::name)),
                 Some((Part::Followed, identity)) => {
                     // The file may have been deleted since, which its split will notice.
                     let now = fs::metadata(&path).map(|metadata| Identity::of(&metadata));
@@ -540,17 +548,17 @@ impl Source for FileSource {
 
     fn splits(&self, _context: &Context) -> Result<Vec<String>> {
         if self.path == "-" {
-            return Ok(vec![Piece::stream("-").name()]);
+            return Ok(vec![FileSplit::stream("-").name()]);
         }
         let mut names = Vec::new();
         for path in self.files()? {
-            names.extend(self.pieces(&path)?.iter().map(Piece::name));
+            names.extend(self.file_splits(&path)?.iter().map(FileSplit::name));
         }
         Ok(names)
     }
 
     fn resume(&self, splits: Vec<SplitStart>, accept_gap: bool, _context: &Context) -> Result<Vec<SplitStart>> {
-        let resume = |split: SplitStart| Piece::parse(&split.name)?.resume(split.position, accept_gap);
+        let resume = |split: SplitStart| FileSplit::parse(&split.name)?.resume(split.position, accept_gap);
         splits.into_iter().map(resume).collect()
     }
 
@@ -558,14 +566,14 @@ impl Source for FileSource {
         let shared = Shared::new(context);
         let mut opened: Vec<Box<dyn Split>> = Vec::with_capacity(splits.len());
         for SplitStart { name, position } in splits {
-            let piece = Piece::parse(name)?;
-            if position.is_some_and(|position| piece.ended_at(position)) {
-                opened.push(Box::new(Ended { path: piece.path }));
+            let file_split = FileSplit::parse(name)?;
+            if position.is_some_and(|position| file_split.ended_at(position)) {
+                opened.push(Box::new(Ended { path: file_split.path }));
                 continue;
             }
-            let handle = |size| FileHandle::new(&piece.path, size, &shared.files);
-            let split = self.decoder(&piece, *position, &handle, &shared)?;
-            opened.push(self.with_constants(split, &piece.path, partition::modified(&piece.path))?);
+            let handle = |size| FileHandle::new(&file_split.path, size, &shared.files);
+            let split = self.decoder(&file_split, *position, &handle, &shared)?;
+            opened.push(self.with_constants(split, &file_split.path, partition::modified(&file_split.path))?);
         }
         Ok(opened)
     }

@@ -1,9 +1,9 @@
-//! Flink's connectors, formats and options: those that have an equal here can be written as in Flink.
+//! Flink's connectors, formats and options: those that have an equivalent here can be written as in Flink.
 //!
 //! ```text
-//! options as written ── translated(…) ─┬▶ options as the connectors know them; each keeps its place in the text
+//! options as written ── translated(…) ─┬▶ options under the connectors' names; each keeps its place in the text
 //!                                      ├▶ notes: what became of Flink's options, for EXPLAIN
-//!                                      └▶ errors: options without an equal, with what replaces them
+//!                                      └▶ errors: options without an equivalent, with what replaces them
 //! ```
 //! An option that the table's connector declares by exactly this name is never translated.
 
@@ -15,22 +15,22 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Copy)]
 enum Rule {
     /// Renamed to this option.
-    Is(&'static str),
+    Renamed(&'static str),
     /// Renamed to this option. Values are pairs of Flink's and ours; a value that is not listed stays.
-    Chooses(&'static str, &'static [(&'static str, &'static str)]),
-    /// Becomes the default of this option, so that it may be without effect. Values as in [`Rule::Chooses`].
+    Maps(&'static str, &'static [(&'static str, &'static str)]),
+    /// Becomes the default of this option, so that it may be without effect. Values as in [`Rule::Maps`].
     Defaults(&'static str, &'static [(&'static str, &'static str)]),
     /// Ignored, with the reason: it configures Flink itself, or asks for what always holds.
-    Needless(&'static str),
+    Ignored(&'static str),
     /// Ignored with this value. Any other value is refused with the advice.
     Only(&'static str, &'static str),
     /// Refused with this advice.
     Refused(&'static str),
 }
 
-use Rule::{Chooses, Defaults, Is, Needless, Only, Refused};
+use Rule::{Defaults, Ignored, Maps, Only, Refused, Renamed};
 
-/// A name of Flink's, ours, and defaults of options that make it the same.
+/// Flink's name, Highwater's name, and the option defaults that make them equivalent.
 type Name = (&'static str, &'static str, &'static [(&'static str, &'static str)]);
 
 /// Names of Flink's connectors.
@@ -49,7 +49,7 @@ const FORMATS: &[Name] =
 const OF_FLINK: &[(&str, &str)] =
     &[("schema.registry.auto-register", "true"), ("avro.record-name", "org.apache.flink.avro.generated.record")];
 
-/// Formats of Flink without an equal.
+/// Formats of Flink without an equivalent.
 const FORMATS_REFUSED: &[(&str, &str)] = &[
     ("canal-json", CHANGES_IN_JSON),
     ("maxwell-json", CHANGES_IN_JSON),
@@ -60,7 +60,7 @@ const FORMATS_REFUSED: &[(&str, &str)] = &[
 const CHANGES_IN_JSON: &str =
     "changes of rows are read and written as 'debezium-json', which Debezium writes with its JsonConverter";
 
-/// Connectors without an equal. Those whose name begins with the text are meant.
+/// Connectors without an equivalent, by prefix of their names.
 const CONNECTORS_REFUSED: &[(&str, &str)] = &[
     ("oracle-cdc", DEBEZIUM),
     ("sqlserver-cdc", DEBEZIUM),
@@ -82,100 +82,100 @@ const SINK_CONNECTOR: &str = "write to a topic with a PRIMARY KEY, from which Ka
 
 const WORKERS: &str = "all workers of the run share the work";
 const NUMBERS: &str = "numbers are written with all their digits";
-const AWAY: &str = "a server that is away is waited for";
+const ALWAYS_RETRIED: &str = "a server that is away is waited for";
 const SNAPSHOT: &str = "the table is streamed from one snapshot";
-const SAME_MOMENT: &str = "files appear when they are complete";
+const VISIBLE_ON_COMPLETION: &str = "files appear when they are complete";
 
 /// The options of Flink's connectors. `*` stands for the name of a column.
 const OPTIONS: &[(&str, Rule)] = &[
-    ("property-version", Needless("there is one version")),
-    ("scan.parallelism", Needless(WORKERS)),
-    ("sink.parallelism", Needless(WORKERS)),
-    ("scan.watermark.emit.strategy", Needless("the watermark goes on with each epoch")),
+    ("property-version", Ignored("there is one version")),
+    ("scan.parallelism", Ignored(WORKERS)),
+    ("sink.parallelism", Ignored(WORKERS)),
+    ("scan.watermark.emit.strategy", Ignored("the watermark goes on with each epoch")),
     // kafka
-    ("sink.delivery-guarantee", Chooses("delivery", &[("none", "at-least-once")])),
-    ("sink.semantic", Chooses("delivery", &[("none", "at-least-once")])),
-    ("sink.transactional-id-prefix", Needless("transactional ids are made of the pipeline's name and the table's")),
-    ("sink.buffer-flush.max-rows", Needless("the changes of an epoch are merged; SET 'tick' says how long one is")),
-    ("sink.buffer-flush.interval", Needless("the changes of an epoch are merged; SET 'tick' says how long one is")),
+    ("sink.delivery-guarantee", Maps("delivery", &[("none", "at-least-once")])),
+    ("sink.semantic", Maps("delivery", &[("none", "at-least-once")])),
+    ("sink.transactional-id-prefix", Ignored("transactional ids are made of the pipeline's name and the table's")),
+    ("sink.buffer-flush.max-rows", Ignored("the changes of an epoch are merged; SET 'tick' says how long one is")),
+    ("sink.buffer-flush.interval", Ignored("the changes of an epoch are merged; SET 'tick' says how long one is")),
     (
         "properties.auto.offset.reset",
         Defaults("scan.startup.fallback", &[("earliest", "earliest-offset"), ("latest", "latest-offset")]),
     ),
     // filesystem
-    ("sink.rolling-policy.file-size", Is("sink.rolling.bytes")),
-    ("sink.rolling-policy.rollover-interval", Is("sink.rolling.interval")),
+    ("sink.rolling-policy.file-size", Renamed("sink.rolling.bytes")),
+    ("sink.rolling-policy.rollover-interval", Renamed("sink.rolling.interval")),
     (
         "sink.rolling-policy.inactivity-interval",
-        Needless("'sink.rolling-policy.rollover-interval' bounds the age of a file"),
+        Ignored("'sink.rolling-policy.rollover-interval' bounds the age of a file"),
     ),
-    ("sink.rolling-policy.check-interval", Needless("each checkpoint looks")),
-    ("source.monitor-interval", Is("scan.follow.interval")),
+    ("sink.rolling-policy.check-interval", Ignored("each checkpoint looks")),
+    ("source.monitor-interval", Renamed("scan.follow.interval")),
     ("source.path.regex-pattern", Refused("write a glob: 'path' = 'logs/**/*.json'")),
-    ("sink.shuffle-by-partition.enable", Needless("each worker writes files of its own")),
-    ("sink.partition-commit.trigger", Needless(SAME_MOMENT)),
-    ("sink.partition-commit.delay", Needless(SAME_MOMENT)),
-    ("sink.partition-commit.watermark-time-zone", Needless(SAME_MOMENT)),
+    ("sink.shuffle-by-partition.enable", Ignored("each worker writes files of its own")),
+    ("sink.partition-commit.trigger", Ignored(VISIBLE_ON_COMPLETION)),
+    ("sink.partition-commit.delay", Ignored(VISIBLE_ON_COMPLETION)),
+    ("sink.partition-commit.watermark-time-zone", Ignored(VISIBLE_ON_COMPLETION)),
     (
         "sink.partition-commit.policy.kind",
         Refused("leave it out: files appear when they are complete, and no _SUCCESS is written beside them"),
     ),
     ("auto-compaction", Only("false", "a file has as much as 'sink.rolling.bytes' says")),
-    ("s3.path-style-access", Is("s3.path.style.access")),
+    ("s3.path-style-access", Renamed("s3.path.style.access")),
     // delta
-    ("table-path", Is("path")),
+    ("table-path", Renamed("path")),
     // jdbc
-    ("driver", Needless("the connector speaks PostgreSQL's own protocol")),
-    ("connection.max-retry-timeout", Needless(AWAY)),
-    ("sink.max-retries", Needless(AWAY)),
+    ("driver", Ignored("the connector speaks PostgreSQL's own protocol")),
+    ("connection.max-retry-timeout", Ignored(ALWAYS_RETRIED)),
+    ("sink.max-retries", Ignored(ALWAYS_RETRIED)),
     ("lookup.cache", Defaults("lookup.cache.max-rows", &[("NONE", "0"), ("PARTIAL", "10000")])),
-    ("lookup.partial-cache.max-rows", Is("lookup.cache.max-rows")),
-    ("lookup.partial-cache.expire-after-write", Is("lookup.cache.ttl")),
+    ("lookup.partial-cache.max-rows", Renamed("lookup.cache.max-rows")),
+    ("lookup.partial-cache.expire-after-write", Renamed("lookup.cache.ttl")),
     ("lookup.partial-cache.cache-missing-key", Only("true", "keys without a row are remembered, too")),
-    ("lookup.max-retries", Is("lookup.retries")),
-    ("scan.fetch-size", Needless(SNAPSHOT)),
-    ("scan.partition.*", Needless(SNAPSHOT)),
+    ("lookup.max-retries", Renamed("lookup.retries")),
+    ("scan.fetch-size", Ignored(SNAPSHOT)),
+    ("scan.partition.*", Ignored(SNAPSHOT)),
     // postgres-cdc, mysql-cdc
-    ("decoding.plugin.name", Needless("changes are decoded by pgoutput, which every server has")),
-    ("changelog-mode", Needless("a table with a PRIMARY KEY needs no old rows")),
-    ("debezium.publication.name", Is("publication.name")),
-    ("heartbeat.interval.ms", Needless("'heartbeat.interval' says how often the position of an idle table moves")),
-    ("scan.incremental.*", Needless(SNAPSHOT)),
-    ("scan.snapshot.fetch.size", Needless(SNAPSHOT)),
-    ("connect.timeout", Needless(AWAY)),
-    ("connect.max-retries", Needless(AWAY)),
-    ("server-id", Needless("each connection draws an id of its own")),
-    ("server-time-zone", Needless("times are read in UTC")),
+    ("decoding.plugin.name", Ignored("changes are decoded by pgoutput, which every server has")),
+    ("changelog-mode", Ignored("a table with a PRIMARY KEY needs no old rows")),
+    ("debezium.publication.name", Renamed("publication.name")),
+    ("heartbeat.interval.ms", Ignored("'heartbeat.interval' says how often the position of an idle table moves")),
+    ("scan.incremental.*", Ignored(SNAPSHOT)),
+    ("scan.snapshot.fetch.size", Ignored(SNAPSHOT)),
+    ("connect.timeout", Ignored(ALWAYS_RETRIED)),
+    ("connect.max-retries", Ignored(ALWAYS_RETRIED)),
+    ("server-id", Ignored("each connection draws an id of its own")),
+    ("server-time-zone", Ignored("times are read in UTC")),
     // datagen
-    ("fields.*.max-past", Is("fields.*.disorder")),
+    ("fields.*.max-past", Renamed("fields.*.disorder")),
     ("fields.*.var-len", Only("false", "a text has the length that 'fields.*.length' says")),
     // nexmark
-    ("next-event.rate", Is("first-event.rate")),
+    ("next-event.rate", Renamed("first-event.rate")),
 ];
 
 /// The options of Flink's formats, which may have `key.` or `value.` before them.
 const FORMAT_OPTIONS: &[(&str, Rule)] = &[
-    ("json.encode.ignore-null-fields", Chooses("json.encode.nulls", &[("true", "false"), ("false", "true")])),
+    ("json.encode.ignore-null-fields", Maps("json.encode.nulls", &[("true", "false"), ("false", "true")])),
     ("json.fail-on-missing-field", Only("false", "declare the columns NOT NULL that must be there")),
-    ("json.map-null-key.mode", Needless("keys of a MAP are never NULL")),
-    ("json.map-null-key.literal", Needless("keys of a MAP are never NULL")),
-    ("json.encode.decimal-as-plain-number", Needless(NUMBERS)),
-    ("json.decode.json-parser.enabled", Needless("there is one parser")),
-    ("debezium-json.schema-include", Needless("an envelope with a schema is recognised")),
-    ("debezium-json.map-null-key.mode", Needless("keys of a MAP are never NULL")),
-    ("debezium-json.map-null-key.literal", Needless("keys of a MAP are never NULL")),
-    ("debezium-json.encode.decimal-as-plain-number", Needless(NUMBERS)),
-    ("csv.field-delimiter", Is("csv.delimiter")),
-    ("csv.null-literal", Is("csv.null")),
-    ("csv.write-bigdecimal-in-scientific-notation", Needless(NUMBERS)),
-    ("avro-confluent.url", Is("schema.registry.url")),
-    ("avro-confluent.schema-registry.url", Is("schema.registry.url")),
-    ("avro-confluent.subject", Is("schema.registry.subject")),
-    ("avro-confluent.schema-registry.subject", Is("schema.registry.subject")),
-    ("avro-confluent.schema", Is("avro.schema")),
+    ("json.map-null-key.mode", Ignored("keys of a MAP are never NULL")),
+    ("json.map-null-key.literal", Ignored("keys of a MAP are never NULL")),
+    ("json.encode.decimal-as-plain-number", Ignored(NUMBERS)),
+    ("json.decode.json-parser.enabled", Ignored("there is one parser")),
+    ("debezium-json.schema-include", Ignored("an envelope with a schema is recognised")),
+    ("debezium-json.map-null-key.mode", Ignored("keys of a MAP are never NULL")),
+    ("debezium-json.map-null-key.literal", Ignored("keys of a MAP are never NULL")),
+    ("debezium-json.encode.decimal-as-plain-number", Ignored(NUMBERS)),
+    ("csv.field-delimiter", Renamed("csv.delimiter")),
+    ("csv.null-literal", Renamed("csv.null")),
+    ("csv.write-bigdecimal-in-scientific-notation", Ignored(NUMBERS)),
+    ("avro-confluent.url", Renamed("schema.registry.url")),
+    ("avro-confluent.schema-registry.url", Renamed("schema.registry.url")),
+    ("avro-confluent.subject", Renamed("schema.registry.subject")),
+    ("avro-confluent.schema-registry.subject", Renamed("schema.registry.subject")),
+    ("avro-confluent.schema", Renamed("avro.schema")),
     ("avro-confluent.basic-auth.credentials-source", Only("USER_INFO", LOGIN)),
     ("avro-confluent.basic-auth.user-info", Refused(LOGIN)),
-    ("parquet.utc-timezone", Needless("times in files are in UTC")),
+    ("parquet.utc-timezone", Ignored("times in files are in UTC")),
     (
         "protobuf.message-class-name",
         Refused("name the .proto file and the message: 'protobuf.descriptor', 'protobuf.message'"),
@@ -192,42 +192,42 @@ const VALUES: &[(&str, &[(&str, &str)])] = &[
 ];
 
 /// `on_error` for `ignore-parse-errors`: JSON and CSV read a bad value as NULL, other formats skip its record.
-const TOLERANT: &[(&str, &str)] = &[("true", "null_or_skip"), ("false", "fail")];
+const IGNORE_PARSE_ERRORS: &[(&str, &str)] = &[("true", "null_or_skip"), ("false", "fail")];
 const SKIPPING: &[(&str, &str)] = &[("true", "skip"), ("false", "fail")];
 
 /// A table's options, translated.
 #[derive(Default)]
 pub struct Translated {
-    /// The options as the connectors know them.
+    /// The options under the connectors' own names.
     pub options: BTreeMap<String, OptionText>,
     /// Defaults that replace those of options, by name: see [`Options::with_presets`](super::Options::with_presets).
     pub presets: BTreeMap<String, String>,
     /// The translation of each of Flink's options, as a sentence without its full stop.
     pub notes: Vec<String>,
-    /// Errors for the options that have no equal.
+    /// Errors for the options that have no equivalent.
     pub wrong: Vec<Error>,
 }
 
-/// Translates the options of Flink among `given`. `dialect` is true for a pipeline that speaks Flink's dialect: there options that are
-/// left out have Flink's defaults, too.
+/// Translates the options of Flink among `given`. `dialect` is true for a pipeline that uses Flink's dialect: there
+/// options that are left out have Flink's defaults, too.
 pub fn translated(mut given: BTreeMap<String, OptionText>, dialect: bool, specs: &[ConnectorSpec]) -> Translated {
-    let mut made = Translated::default();
+    let mut result = Translated::default();
     if dialect {
-        made.preset(&[("json.dialect", "flink"), ("debezium-json.dialect", "flink")]);
+        result.preset(&[("json.dialect", "flink"), ("debezium-json.dialect", "flink")]);
     }
-    let ours = |name: &str| specs.iter().any(|spec| spec.name == name);
-    let theirs = given.get(CONNECTOR.name).map(|connector| connector.text.clone()).unwrap_or_default();
-    if dialect && theirs == "kafka" && given.contains_key("properties.group.id") {
-        made.preset(&[("scan.startup.mode", "group-offsets")]);
+    let is_native = |name: &str| specs.iter().any(|spec| spec.name == name);
+    let flink_name = given.get(CONNECTOR.name).map(|connector| connector.text.clone()).unwrap_or_default();
+    if dialect && flink_name == "kafka" && given.contains_key("properties.group.id") {
+        result.preset(&[("scan.startup.mode", "group-offsets")]);
     }
-    if let Some((_, name, same)) = CONNECTORS.iter().find(|(name, ..)| *name == theirs && !ours(name)) {
+    if let Some((_, name, same)) = CONNECTORS.iter().find(|(name, ..)| *name == flink_name && !is_native(name)) {
         given.entry(CONNECTOR.name.to_owned()).and_modify(|connector| connector.text = (*name).to_owned());
-        made.notes.push(format!("connector '{theirs}' is '{name}'{}", with(same)));
-        made.preset(same);
-        if theirs == "filesystem" {
+        result.notes.push(format!("connector '{flink_name}' is '{name}'{}", with(same)));
+        result.preset(same);
+        if flink_name == "filesystem" {
             given.get_mut("path").into_iter().for_each(translate_path);
         }
-        if theirs.ends_with("-cdc") {
+        if flink_name.ends_with("-cdc") {
             translate_address(name, &mut given);
         }
     }
@@ -235,11 +235,11 @@ pub fn translated(mut given: BTreeMap<String, OptionText>, dialect: bool, specs:
     match specs.iter().find(|spec| Some(spec.name) == connector) {
         Some(spec) => {
             let declared = spec.declared();
-            given.iter().for_each(|(name, option)| made.translate(name, option.clone(), &given, spec, &declared));
+            given.iter().for_each(|(name, option)| result.translate(name, option.clone(), &given, spec, &declared));
         }
-        None => made.options = given,
+        None => result.options = given,
     }
-    made
+    result
 }
 
 impl Translated {
@@ -272,8 +272,8 @@ impl Translated {
             return;
         };
         match rule {
-            Is(_) | Chooses(..) => {
-                let values = if let Chooses(_, values) = rule { values } else { &[] };
+            Renamed(_) | Maps(..) => {
+                let values = if let Maps(_, values) = rule { values } else { &[] };
                 option.text = translated_value(&option.text, values);
                 self.notes.push(format!("option '{name}' is '{target}'"));
                 if name == "source.monitor-interval" {
@@ -293,25 +293,26 @@ impl Translated {
             Only(value, _) if option.text.eq_ignore_ascii_case(value) => {
                 self.notes.push(format!("option '{name}' says what holds in any case"));
             }
-            Needless(why) => self.notes.push(format!("option '{name}' is not needed: {why}")),
-            Only(_, advice) | Refused(advice) => {
-                let error = Error::invalid(format!("option '{name}' is not supported")).help(advice);
+            Ignored(reason) => self.notes.push(format!("option '{name}' is not needed: {reason}")),
+            Only(_, hint) | Refused(hint) => {
+                let error = Error::invalid(format!("option '{name}' is not supported")).help(hint);
                 self.wrong.push(at_name(&option, error));
             }
         }
     }
 
-    /// Translates the name of a format. Returns false if it has no equal.
+    /// Translates the name of a format. Returns false if it has no equivalent.
     fn translate_format(&mut self, part: &str, option: &mut OptionText) -> bool {
-        if let Some((theirs, advice)) = FORMATS_REFUSED.iter().find(|(theirs, _)| *theirs == option.text) {
-            let error = Error::invalid(format!("format '{theirs}' is not supported")).help(*advice);
+        if let Some((flink_name, hint)) = FORMATS_REFUSED.iter().find(|(flink_name, _)| *flink_name == option.text) {
+            let error = Error::invalid(format!("format '{flink_name}' is not supported")).help(*hint);
             self.wrong.push(at_value(option, error));
             return false;
         }
-        if let Some((theirs, ours, same)) = FORMATS.iter().find(|(theirs, ..)| *theirs == option.text) {
-            option.text = (*ours).to_owned();
+        if let Some((flink_name, is_native, same)) = FORMATS.iter().find(|(flink_name, ..)| *flink_name == option.text)
+        {
+            option.text = (*is_native).to_owned();
             self.presets.extend(same.iter().map(|(name, value)| (format!("{part}{name}"), (*value).to_owned())));
-            self.notes.push(format!("format '{theirs}' is '{ours}'{}", with(same)));
+            self.notes.push(format!("format '{flink_name}' is '{is_native}'{}", with(same)));
         }
         true
     }
@@ -320,8 +321,8 @@ impl Translated {
 /// The rule for option `bare` with the prefix `part`, and the full name of the option that it becomes; an empty one if it becomes none.
 fn rule(bare: &str, part: &str) -> Option<(Rule, String)> {
     if let Some(format) = bare.strip_suffix(".ignore-parse-errors") {
-        let lenient = if matches!(format, "json" | "csv") { TOLERANT } else { SKIPPING };
-        return Some((Chooses("on_error", lenient), "on_error".to_owned()));
+        let lenient = if matches!(format, "json" | "csv") { IGNORE_PARSE_ERRORS } else { SKIPPING };
+        return Some((Maps("on_error", lenient), "on_error".to_owned()));
     }
     // the options of a registry are the same for changes of rows
     let bare = match bare.strip_prefix("debezium-") {
@@ -331,10 +332,10 @@ fn rule(bare: &str, part: &str) -> Option<(Rule, String)> {
     let own = if part.is_empty() { OPTIONS } else { &[] };
     let (pattern, rule) = own.iter().chain(FORMAT_OPTIONS).find(|(pattern, _)| star(pattern, bare).is_some())?;
     let target = match rule {
-        Is(name) | Chooses(name, _) | Defaults(name, _) => {
+        Renamed(name) | Maps(name, _) | Defaults(name, _) => {
             format!("{part}{}", name.replacen('*', star(pattern, bare)?, 1))
         }
-        Needless(_) | Only(..) | Refused(_) => String::new(),
+        Ignored(_) | Only(..) | Refused(_) => String::new(),
     };
     Some((*rule, target))
 }
@@ -352,9 +353,9 @@ fn is_declared(declared: &[NamedOption], name: &str) -> bool {
     name.is_empty() || declared.iter().any(|option| star(&option.name, name).is_some())
 }
 
-/// Ours for `value`, by a list of Flink's values and ours.
+/// Translates `value` by a list of pairs of Flink's and Highwater's values.
 fn translated_value(value: &str, values: &[(&str, &str)]) -> String {
-    values.iter().find(|(theirs, _)| *theirs == value).map_or(value, |(_, ours)| ours).to_owned()
+    values.iter().find(|(flink_name, _)| *flink_name == value).map_or(value, |(_, is_native)| is_native).to_owned()
 }
 
 /// In Flink `path` is a URL of a file that is read, or of a directory; ours for a directory ends with `/`.
@@ -403,29 +404,29 @@ fn at_value(option: &OptionText, error: Error) -> Error {
     }
 }
 
-/// Advice for Flink's connector `name`, if it has no equal here.
+/// Advice for Flink's connector `name`, if it has no equivalent here.
 pub(super) fn instead_of_connector(name: &str) -> Option<&'static str> {
-    CONNECTORS_REFUSED.iter().find(|(theirs, _)| name.starts_with(theirs)).map(|(_, advice)| *advice)
+    CONNECTORS_REFUSED.iter().find(|(flink_name, _)| name.starts_with(flink_name)).map(|(_, hint)| *hint)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::connector::builtin::CONNECTORS as OURS;
+    use crate::connector::builtin::CONNECTORS as NATIVE;
 
     /// Checks what `given` becomes: the options with their values, the defaults that they replace after `+`, then errors.
     fn check(given: &str, expected: &str) {
         let pair =
             |option: &str| option.split_once('=').map(|(name, value)| (name.to_owned(), OptionText::from(value)));
-        let made = translated(given.split(", ").filter_map(pair).collect(), false, OURS);
-        let options = made.options.iter().map(|(name, option)| format!("{name}={}", option.text));
-        let presets = made.presets.iter().map(|(name, value)| format!("+{name}={value}"));
-        let wrong = made.wrong.iter().map(|error| format!("{error}: {}", error.advice().unwrap_or_default()));
+        let result = translated(given.split(", ").filter_map(pair).collect(), false, NATIVE);
+        let options = result.options.iter().map(|(name, option)| format!("{name}={}", option.text));
+        let presets = result.presets.iter().map(|(name, value)| format!("+{name}={value}"));
+        let wrong = result.wrong.iter().map(|error| format!("{error}: {}", error.advice().unwrap_or_default()));
         assert_eq!(options.chain(presets).chain(wrong).collect::<Vec<_>>().join(", "), expected, "{given}");
     }
 
     #[test]
-    fn connectors_and_formats_are_called_as_in_flink() {
+    fn translates_connector_and_format_names() {
         check(
             "connector=upsert-kafka, topic=t, key.format=raw",
             "connector=kafka, key.format=raw, topic=t, +scan.changelog=upsert",
@@ -447,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn options_are_called_as_in_flink() {
+    fn translates_option_names() {
         check("connector=kafka, sink.delivery-guarantee=none", "connector=kafka, delivery=at-least-once");
         check("connector=kafka, sink.parallelism=4, properties.group.id=g", "connector=kafka, properties.group.id=g");
         check(
@@ -477,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_ours_stays() {
+    fn native_options_are_unchanged() {
         for given in [
             "connector=kafka, sink.partitioner=round-robin, zebra=1",
             "connector=nothing, sink.parallelism=2",
@@ -488,10 +489,10 @@ mod tests {
     }
 
     #[test]
-    fn each_rule_ends_in_an_option_that_there_is() {
-        let declared: Vec<NamedOption> = OURS.iter().flat_map(ConnectorSpec::declared).collect();
+    fn each_rule_targets_an_existing_option() {
+        let declared: Vec<NamedOption> = NATIVE.iter().flat_map(ConnectorSpec::declared).collect();
         for (name, rule) in OPTIONS.iter().chain(FORMAT_OPTIONS) {
-            if let Is(target) | Chooses(target, _) = rule {
+            if let Renamed(target) | Maps(target, _) = rule {
                 assert!(declared.iter().any(|option| option.name == *target), "{name} is {target}");
             }
             assert!(declared.iter().all(|option| option.name != *name), "{name} is ours");

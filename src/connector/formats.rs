@@ -192,7 +192,7 @@ const PROTOBUF_MESSAGE: OptionSpec = OptionSpec::both(
 
 /// The options that choose and configure a format, with `prefix` before their names.
 pub(super) fn declared(prefix: &str) -> impl Iterator<Item = NamedOption<'static>> {
-    // a part of a record needs a format of its own only if the connector says so
+    // a part of a record needs a format of its own only if the connector requires it
     let own = FORMATS.iter().flat_map(|format| format.options).copied();
     [&FORMAT].into_iter().chain(own).chain(registry::OPTIONS.iter().copied()).map(move |spec| spec.under(prefix))
 }
@@ -241,7 +241,7 @@ impl Options {
                 Some(path) => {
                     let name = self.text(PROTOBUF_MESSAGE.under(prefix));
                     let declared = protobuf::DeclaredMessage::read(Path::new(path), name);
-                    Some(declared.map_err(|error| self.misvalued(PROTOBUF_DESCRIPTOR.under(prefix), error))?)
+                    Some(declared.map_err(|error| self.value_error(PROTOBUF_DESCRIPTOR.under(prefix), error))?)
                 }
                 None => None,
             };
@@ -253,7 +253,7 @@ impl Options {
                 let option = FORMAT.under(prefix);
                 let name = self.text(option.clone()).unwrap_or_default();
                 let wrong = format!("format '{name}' is one of files, and here are records");
-                Err(self.misvalued(option, Error::invalid(wrong)).help(
+                Err(self.value_error(option, Error::invalid(wrong)).help(
                     "use it with connector 'file'; records can be json, csv, raw, debezium-json, debezium-avro, avro or protobuf",
                 ))
             }
@@ -273,7 +273,7 @@ impl Options {
     /// The format of files that option `{prefix}format` names, with its settings.
     pub fn file_format(&self, prefix: &str) -> Result<FileFormat> {
         let name = self.required(FORMAT.under(prefix))?;
-        FORMAT.takes.check(name).map_err(|error| self.misvalued(FORMAT.under(prefix), error))?;
+        FORMAT.takes.check(name).map_err(|error| self.value_error(FORMAT.under(prefix), error))?;
         match name {
             "parquet" => return Ok(FileFormat::Parquet(self.parquet_settings(prefix)?)),
             "avro" => {
@@ -290,7 +290,7 @@ impl Options {
         if matches!(name, "protobuf" | "debezium-avro") {
             let wrong = format!("format '{name}' is one of records in topics, and a file is no such");
             return Err(self
-                .misvalued(FORMAT.under(prefix), Error::invalid(wrong))
+                .value_error(FORMAT.under(prefix), Error::invalid(wrong))
                 .help("files can be json, csv, raw, parquet or avro"));
         }
         let mut format = Format::named(name)?;

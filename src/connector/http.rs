@@ -3,10 +3,10 @@
 //! ```text
 //! 'url' = 'https://crm.example.com/customers/{name}'      {name} stands for the value of column `name`, percent-encoded
 //! ```
-//! An answer is one record in the table's format; 404 and 410 mean that there is no row. If there is no answer in time, or
-//! the service cannot answer now (408, 429, 5xx), the request is repeated after a pause that grows each time, or when the
-//! service says (`Retry-After`). Any other answer ends the run. Messages show references in the address as they are written,
-//! not their values.
+//! A response is one record in the table's format; 404 and 410 mean that there is no row. If there is no response in
+//! time, or the service cannot respond now (408, 429, 5xx), the request is repeated after a pause that grows each time,
+//! or after `Retry-After`. Any other response ends the run. Messages show references in the address as they are
+//! written, not their values.
 //!
 //! A table can be [written](sink), too.
 
@@ -19,7 +19,7 @@ pub mod source;
 pub use super::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
 
 use self::retry::{Failure, RetryPolicy, describe};
-use super::lookup_options::asking;
+use super::lookup_options::lookup_limits;
 use super::{Asker, Asking, Context, Lookup, OptionSpec, Preset, Secret, Table, Takes};
 use crate::batch::{Batch, batch_of, from_arrow};
 use crate::error::{Error, ErrorKind, Result, nearest};
@@ -74,25 +74,25 @@ pub const OPTIONS: &[&OptionSpec] = &[
 /// Maximum time that one request waits in all because of `Retry-After`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(5 * 60);
 
-/// Maximum size of an answer; a larger one is an error.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of a response; a larger one is an error.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
-/// A table that is looked up in over HTTP.
+/// A lookup table that is queried over HTTP.
 pub struct HttpLookup {
     schema: SchemaRef,
     key: Vec<usize>,
     service: Arc<Service>,
-    asking: Asking,
+    limits: Asking,
 }
 
 /// The parts of the definition that all threads share.
 struct Service {
     schema: SchemaRef,
     key: Vec<usize>,
-    /// The columns that an answer has, by index into `schema`.
+    /// The columns that a response has, by index into `schema`.
     values: Vec<usize>,
     format: Format,
-    /// The address as the definition has it, for messages.
+    /// The address as written in the definition, for messages.
     url: String,
     parts: Vec<Part>,
     authorization: Option<Secret>,
@@ -100,14 +100,14 @@ struct Service {
     retry: RetryPolicy,
 }
 
-/// A piece of an address, with columns by name.
-enum Piece {
+/// A segment of a URL template, with columns by name.
+enum Segment {
     Text(String),
     /// The name in braces, and whether it is in the path, before `?`.
     Name(String, bool),
 }
 
-/// A piece of an address, with columns by index.
+/// A segment of a URL template, with columns by index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Part {
     Text(String),
@@ -120,10 +120,10 @@ enum Part {
 
 /// The option `url` of a table, checked.
 struct Address {
-    /// The address as the definition has it, for messages.
+    /// The address as written in the definition, for messages.
     url: String,
     parts: Vec<Part>,
-    /// The columns that stand in it, by index into the table's.
+    /// The columns in the template, by index into the table's.
     columns: Vec<usize>,
 }
 
@@ -131,7 +131,7 @@ impl Address {
     fn read(table: &Table) -> Result<Self> {
         let options = &table.options;
         let Some(url) = options.unresolved(&URL) else {
-            return Err(options.misnamed(&URL, Error::invalid("'url' is missing")));
+            return Err(options.name_error(&URL, Error::invalid("'url' is missing")));
         };
         let wrong = |reason: &str| options.wrong(&URL, reason);
         if !url.starts_with("http://") && !url.starts_with("https://") {
@@ -140,10 +140,11 @@ impl Address {
         if url.split(['/', '?']).nth(2).is_some_and(|host| host.contains('@')) {
             return Err(wrong("a password in an address is for all to see").help("use 'http.authorization'"));
         }
-        let pieces = pieces(url).map_err(|reason| wrong(&reason).help("write {column}, and nothing else in braces"))?;
+        let segments =
+            segments(url).map_err(|reason| wrong(&reason).help("write {column}, and nothing else in braces"))?;
         let mut named = Vec::new();
-        for piece in &pieces {
-            let Piece::Name(name, _) = piece else { continue };
+        for segment in &segments {
+            let Segment::Name(name, _) = segment else { continue };
             let Some(column) = column_called(&table.schema, name) else {
                 let names = table.schema.fields().iter().map(|field| field.name().as_str());
                 let error = wrong(&format!("the table has no column '{name}'"));
@@ -159,15 +160,15 @@ impl Address {
                 named.push(column);
             }
         }
-        let part = |piece: Piece| match piece {
-            Piece::Text(text) => Part::Text(text),
-            Piece::Name(name, in_path) => {
+        let part = |segment: Segment| match segment {
+            Segment::Text(text) => Part::Text(text),
+            Segment::Name(name, in_path) => {
                 let known = "columns were found before";
                 let column = column_called(&table.schema, &name).expect(known);
                 Part::Key { place: named.iter().position(|other| *other == column).expect(known), in_path }
             }
         };
-        Ok(Address { url: url.to_owned(), parts: pieces.into_iter().map(part).collect(), columns: named })
+        Ok(Address { url: url.to_owned(), parts: segments.into_iter().map(part).collect(), columns: named })
     }
 }
 
@@ -214,8 +215,8 @@ impl HttpLookup {
         };
         // fails now if the format does not support these columns
         service.decoder()?;
-        let asking = asking(options, 1)?;
-        Ok(HttpLookup { schema, key, service: Arc::new(service), asking })
+        let limits = lookup_limits(options, 1)?;
+        Ok(HttpLookup { schema, key, service: Arc::new(service), limits })
     }
 }
 
@@ -229,7 +230,7 @@ impl Lookup for HttpLookup {
     }
 
     fn asking(&self) -> Asking {
-        self.asking
+        self.limits
     }
 
     fn open(&self, context: &Context) -> Result<Box<dyn Asker>> {
@@ -238,7 +239,7 @@ impl Lookup for HttpLookup {
         let authorization = service.authorization.as_ref().map(Secret::reveal).transpose()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let client = reqwest::Client::builder().timeout(service.timeout).build();
-        Ok(Box::new(HttpAsker {
+        Ok(Box::new(HttpClient {
             parts,
             authorization,
             decoder: service.decoder()?,
@@ -257,7 +258,7 @@ impl Service {
 }
 
 /// Sends a request for each key, one after the other.
-struct HttpAsker {
+struct HttpClient {
     service: Arc<Service>,
     /// The address, with its references resolved.
     parts: Vec<Part>,
@@ -268,14 +269,14 @@ struct HttpAsker {
     clock: Arc<dyn Clock>,
 }
 
-impl Asker for HttpAsker {
+impl Asker for HttpClient {
     fn ask(&mut self, keys: &Batch) -> Result<Vec<Batch>> {
-        (0..keys.num_rows()).map(|row| self.ask_for(&keys.slice(row, 1))).collect()
+        (0..keys.num_rows()).map(|row| self.fetch_row(&keys.slice(row, 1))).collect()
     }
 }
 
-impl HttpAsker {
-    fn ask_for(&mut self, key: &Batch) -> Result<Batch> {
+impl HttpClient {
+    fn fetch_row(&mut self, key: &Batch) -> Result<Batch> {
         let values = texts(key)?;
         let service = Arc::clone(&self.service);
         let place = |error: Error| error.within(format!("GET {} for {}", service.url, described(key, &values)));
@@ -291,7 +292,7 @@ impl HttpAsker {
         self.row(key, body).map_err(place)
     }
 
-    /// Decodes an answer into the row of `key`; without `body` there is no row.
+    /// Decodes a response into the row of `key`; without `body` there is no row.
     fn row(&mut self, key: &Batch, body: Option<Vec<u8>>) -> Result<Batch> {
         let schema = Arc::clone(&self.service.schema);
         let Some(body) = body else { return Ok(Batch::new_empty(schema)) };
@@ -329,7 +330,7 @@ impl HttpAsker {
         Some(url)
     }
 
-    /// Sends the request once. Returns the body of the answer; none if there is no row.
+    /// Sends the request once. Returns the body of the response; none if there is no row.
     fn send(&self, url: Url) -> std::result::Result<Option<Vec<u8>>, Failure> {
         self.runtime.block_on(async {
             let mut request = self.client.get(url);
@@ -356,8 +357,8 @@ impl HttpAsker {
             let mut body = Vec::new();
             while let Some(more) = response.chunk().await? {
                 body.extend_from_slice(&more);
-                if body.len() > ANSWER_BYTES_MAX {
-                    return Err(Error::data(format!("its answer has more than {ANSWER_BYTES_MAX} bytes")).into());
+                if body.len() > RESPONSE_BYTES_MAX {
+                    return Err(Error::data(format!("its answer has more than {RESPONSE_BYTES_MAX} bytes")).into());
                 }
             }
             Ok(Some(body))
@@ -369,8 +370,8 @@ impl HttpAsker {
 fn texts(key: &Batch) -> Result<Vec<String>> {
     let options = FormatOptions::default();
     let text = |column: &ArrayRef| {
-        let shown = ArrayFormatter::try_new(column.as_ref(), &options).map_err(from_arrow)?;
-        shown.value(0).try_to_string().map_err(from_arrow)
+        let display = ArrayFormatter::try_new(column.as_ref(), &options).map_err(from_arrow)?;
+        display.value(0).try_to_string().map_err(from_arrow)
     };
     key.columns().iter().map(text).collect()
 }
@@ -408,7 +409,7 @@ fn encode(value: &str, url: &mut String) {
 }
 
 /// Splits an address into texts and the names in braces between them. The flag of a name is true before `?`.
-fn pieces(url: &str) -> std::result::Result<Vec<Piece>, String> {
+fn segments(url: &str) -> std::result::Result<Vec<Segment>, String> {
     let (mut found, mut text, mut rest) = (Vec::new(), String::new(), url);
     let mut in_path = true;
     while let Some(at) = rest.find(['{', '}', '?']) {
@@ -429,15 +430,15 @@ fn pieces(url: &str) -> std::result::Result<Vec<Piece>, String> {
                     text.push_str(&format!("{{{name}}}"));
                     continue;
                 }
-                found.push(Piece::Text(std::mem::take(&mut text)));
-                found.push(Piece::Name(name.to_owned(), in_path));
+                found.push(Segment::Text(std::mem::take(&mut text)));
+                found.push(Segment::Name(name.to_owned(), in_path));
             }
         }
     }
     text.push_str(rest);
-    found.push(Piece::Text(text));
+    found.push(Segment::Text(text));
     let host = match found.first() {
-        Some(Piece::Text(text)) => text.split_once("//").map_or("", |(_, host)| host),
+        Some(Segment::Text(text)) => text.split_once("//").map_or("", |(_, host)| host),
         _ => "",
     };
     if !host.contains(['/', '?']) && found.len() > 1 {
@@ -451,29 +452,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_text_and_names_in_braces() {
-        let shown = |url: &str| match pieces(url) {
+    fn parses_url_templates() {
+        let display = |url: &str| match segments(url) {
             Err(reason) => reason,
-            Ok(pieces) => pieces
+            Ok(segments) => segments
                 .into_iter()
-                .map(|piece| match piece {
-                    Piece::Text(text) => text,
-                    Piece::Name(name, true) => format!("[{name}]"),
-                    Piece::Name(name, false) => format!("<{name}>"),
+                .map(|segment| match segment {
+                    Segment::Text(text) => text,
+                    Segment::Name(name, true) => format!("[{name}]"),
+                    Segment::Name(name, false) => format!("<{name}>"),
                 })
                 .collect::<Vec<_>>()
                 .join("|"),
         };
-        assert_eq!(shown("http://h/a/{b}/c?d={e}"), "http://h/a/|[b]|/c?d=|<e>|");
-        assert_eq!(shown("http://h/${env:A}/{b}"), "http://h/${env:A}/|[b]|");
-        assert_eq!(shown("http://h/a"), "http://h/a");
-        assert_eq!(shown("http://h/{a"), "a { has no } behind it");
-        assert_eq!(shown("http://h/a}"), "a } has no { before it");
-        assert_eq!(shown("http://{a}.h/x"), "the service's own address depends on the key");
+        assert_eq!(display("http://h/a/{b}/c?d={e}"), "http://h/a/|[b]|/c?d=|<e>|");
+        assert_eq!(display("http://h/${env:A}/{b}"), "http://h/${env:A}/|[b]|");
+        assert_eq!(display("http://h/a"), "http://h/a");
+        assert_eq!(display("http://h/{a"), "a { has no } behind it");
+        assert_eq!(display("http://h/a}"), "a } has no { before it");
+        assert_eq!(display("http://{a}.h/x"), "the service's own address depends on the key");
     }
 
     #[test]
-    fn a_value_cannot_leave_its_place() {
+    fn values_cannot_escape_their_url_segment() {
         let mut url = String::new();
         encode("a/../b?c=d&é %", &mut url);
         assert_eq!(url, "a%2F..%2Fb%3Fc%3Dd%26%C3%A9%20%25");

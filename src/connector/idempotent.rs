@@ -1,7 +1,7 @@
-//! Sinks whose outside system keeps no marker, and whose records can be [repeated](Staging::repeats) instead.
+//! Sinks whose external system keeps no marker, and whose records can be [repeated](Staging::repeats) instead.
 //!
-//! A connector says how rows become records and how a chunk of records is written. Both ways of delivery follow from that: with
-//! checkpoints records are published after their commit, without they are written as they come.
+//! A connector defines how rows become records and how a chunk of records is written. Both ways of delivery follow from
+//! that: with checkpoints records are published after their commit, without they are written as they come.
 
 use super::background::BackgroundShard;
 use super::chunks::{Collected, Refusals, Refused, write_all};
@@ -13,7 +13,7 @@ use crate::time::Epoch;
 use arrow::datatypes::SchemaRef;
 use std::sync::Arc;
 
-/// The outside system of an [`IdempotentSink`].
+/// The external system of an [`IdempotentSink`].
 pub(super) trait Destination: Send + Sync {
     /// Opens the stager of a worker, when the pipeline starts.
     fn stager(self: Arc<Self>, context: &Context) -> Result<Box<dyn Stager>>;
@@ -23,8 +23,8 @@ pub(super) trait Destination: Send + Sync {
 
 /// A connection that writes records. It is not used again after an error or a refusal.
 pub(super) trait Writer: Send {
-    /// Writes `records` and waits until all are acknowledged. Or returns some that are refused for good, by index; then others
-    /// may be unwritten, too.
+    /// Writes `records` and waits until all are acknowledged. Or returns some that are refused permanently, by index;
+    /// then others may be unwritten, too.
     fn write(&mut self, records: &Batch) -> Result<Vec<(usize, Error)>>;
 }
 

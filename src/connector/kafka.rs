@@ -1,16 +1,16 @@
 //! Kafka topics as tables, through librdkafka.
 //!
-//! Sources never join a consumer group, though checkpoints may commit offsets to one for people to see. Worker 0 looks up
-//! every partition with its start and end offsets, the runtime deals the partitions out, and each worker assigns its own to
-//! one consumer. So a split is a pure function of its name, and nothing rebalances. Sinks choose the partition of each
-//! record here, and hand records over grouped by partition.
+//! Sources never join a consumer group, though checkpoints may commit offsets to one for monitoring. Worker 0 looks up
+//! every partition with its start and end offsets, the runtime distributes the partitions, and each worker assigns its
+//! own to one consumer. So a split is a pure function of its name, and nothing rebalances. Sinks choose the partition
+//! of each record here, and hand records over grouped by partition.
 //!
 //! ```text
 //! source: topics ─ config ─▶ ranges {topic, partition, start, end} ─ consume ─▶ records ─ formats ─▶ rows
 //! sink:   rows ─ formats ─▶ keys, values, headers ─ partitioner ─▶ runs of one partition ─▶ librdkafka ─▶ delivery reports
 //! ```
-//! Errors of brokers are of two kinds. Those that may pass (a connection, an election) are waited out, and logged when they
-//! begin and end. Those that will not (a wrong password, a topic that is gone, records that were deleted) end the pipeline,
+//! Errors of brokers are of two kinds. Transient ones (a connection, an election) are waited out, and logged when they
+//! begin and end. Permanent ones (a wrong password, a topic that is gone, records that were deleted) end the pipeline,
 //! with their place.
 
 mod brokers;
@@ -20,12 +20,12 @@ pub(crate) mod consume;
 mod create;
 mod ids;
 mod limits;
-pub mod look;
 mod metadata;
 mod oauth;
 mod partitioner;
 pub(crate) mod progress;
 mod record;
+pub mod sample;
 mod settings;
 mod sink;
 pub(crate) mod source;

@@ -40,7 +40,7 @@ pub const RETRIES: OptionSpec = OptionSpec::both(
 );
 
 /// Reads the limits of a lookup whose requests have up to `keys_max` keys.
-pub(super) fn asking(options: &Options, keys_max: usize) -> Result<Asking> {
+pub(super) fn lookup_limits(options: &Options, keys_max: usize) -> Result<Asking> {
     Ok(Asking {
         parallelism: options.whole(&PARALLELISM)?,
         keys_max,

@@ -42,7 +42,7 @@ pub struct MemorySource {
 }
 
 impl MemorySource {
-    /// A source of `batches`, dealt to `splits` splits in turn.
+    /// A source of `batches`, assigned to `splits` splits in turn.
     pub fn new(schema: SchemaRef, batches: Vec<Batch>, splits: usize) -> Self {
         MemorySource { schema, batches: batches.into(), splits: splits.max(1), gives: Gives::Rows }
     }

@@ -1,4 +1,4 @@
-//! METADATA columns: what a connector knows of a record besides its data, such as a topic, an offset or a timestamp.
+//! METADATA columns: attributes of a record besides its data, such as a topic, an offset or a timestamp.
 //!
 //! A connector lists its metadata, each with a type. A table declares what it needs of it as METADATA columns. These are
 //! columns of its schema like others, but the connector itself fills or writes them. Metadata that no query reads is not

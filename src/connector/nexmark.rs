@@ -24,7 +24,7 @@ use crate::batch::{BATCH_ROWS, batch_of};
 use crate::error::{Error, Result};
 use crate::time::Clock;
 use arrow::datatypes::SchemaRef;
-use columns::{Generator, Reading};
+use columns::{Generator, Projection};
 use events::{Cursor, EVENTS_MAX, GROUP_STEP, Kind, Run, Shape};
 use std::fmt;
 use std::sync::Arc;
@@ -95,7 +95,7 @@ const AUCTIONS_IN_FLIGHT: OptionSpec = OptionSpec::reading(
     Preset::Is("100"),
     "how many of the newest auctions are drawn from",
 );
-const PEOPLE_ACTIVE: OptionSpec =
+const ACTIVE_PERSONS: OptionSpec =
     OptionSpec::reading("person.active", SHARE, Preset::Is("1000"), "how many of the newest persons are drawn from");
 const HOT_AUCTIONS: OptionSpec = OptionSpec::reading(
     "bid.hot-ratio.auctions",
@@ -133,7 +133,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &AUCTION_SIZE,
     &BID_SIZE,
     &AUCTIONS_IN_FLIGHT,
-    &PEOPLE_ACTIVE,
+    &ACTIVE_PERSONS,
     &HOT_AUCTIONS,
     &HOT_BIDDERS,
     &HOT_SELLERS,
@@ -143,7 +143,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
 #[derive(Debug)]
 pub struct Nexmark {
     schema: SchemaRef,
-    readings: Arc<[Reading]>,
+    projections: Arc<[Projection]>,
     generator: Arc<Generator>,
     /// The kind of event in the table; none for all kinds.
     kind: Option<Kind>,
@@ -171,7 +171,7 @@ impl Nexmark {
             base: options.time(&BASE_TIME)?,
             group: number(&GROUP)?,
             auctions_in_flight: options.whole(&AUCTIONS_IN_FLIGHT)?,
-            people_active: options.whole(&PEOPLE_ACTIVE)?,
+            active_persons: options.whole(&ACTIVE_PERSONS)?,
             hot_auctions: number(&HOT_AUCTIONS)?,
             hot_bidders: number(&HOT_BIDDERS)?,
             hot_sellers: number(&HOT_SELLERS)?,
@@ -195,13 +195,13 @@ impl Nexmark {
         let events = options.if_given(&EVENTS, Options::whole)?;
         let paced = options.flag(&PACED)?;
         let splits = number(&SPLITS)?;
-        let readings =
-            table.schema.fields().iter().map(|field| Reading::new(kind, field)).collect::<Result<Vec<_>>>()?;
-        let readings: Arc<[Reading]> = columns.iter().map(|column| readings[*column].clone()).collect();
+        let projections =
+            table.schema.fields().iter().map(|field| Projection::new(kind, field)).collect::<Result<Vec<_>>>()?;
+        let projections: Arc<[Projection]> = columns.iter().map(|column| projections[*column].clone()).collect();
         Ok(Nexmark {
             schema: Arc::new(table.schema.project(columns).map_err(|error| Error::internal(error.to_string()))?),
-            generator: Arc::new(Generator::new(shape, seed, sizes, &readings)),
-            readings,
+            generator: Arc::new(Generator::new(shape, seed, sizes, &projections)),
+            projections,
             kind,
             events,
             paced,
@@ -230,11 +230,11 @@ impl Source for Nexmark {
                 name.parse().map_err(|_| Error::internal(format!("'{name}' is no split of generated events")))?;
             Ok(Box::new(NexmarkSplit {
                 schema: Arc::clone(&self.schema),
-                readings: Arc::clone(&self.readings),
+                projections: Arc::clone(&self.projections),
                 generator: Arc::clone(&self.generator),
                 kind: self.kind,
                 end: self.events.unwrap_or(u64::MAX),
-                pace: self.paced.then(|| Pace { clock: Arc::clone(&context.clock), begun: None }),
+                pace: self.paced.then(|| Pace { clock: Arc::clone(&context.clock), started: None }),
                 cursor: Cursor::new(split, self.splits, start.position.unwrap_or(0)),
                 polled: Vec::new(),
             }) as Box<dyn Split>)
@@ -246,7 +246,7 @@ impl Source for Nexmark {
 /// A split: it has every n-th round of events, if there are n splits.
 struct NexmarkSplit {
     schema: SchemaRef,
-    readings: Arc<[Reading]>,
+    projections: Arc<[Projection]>,
     generator: Arc<Generator>,
     kind: Option<Kind>,
     /// The position of the whole stream at which the table ends.
@@ -261,15 +261,15 @@ struct NexmarkSplit {
 struct Pace {
     clock: Arc<dyn Clock>,
     /// Time of the first poll, and the stream's next position then.
-    begun: Option<(Duration, u64)>,
+    started: Option<(Duration, u64)>,
 }
 
 impl Pace {
     /// The position of the first event that is not due yet. `next` is the next position.
     fn due(&mut self, rate: u64, next: u64) -> u64 {
         let now = self.clock.monotonic();
-        let (began, from) = *self.begun.get_or_insert((now, next));
-        let due = now.saturating_sub(began).as_nanos() * u128::from(rate) / 1_000_000_000;
+        let (start_time, from) = *self.started.get_or_insert((now, next));
+        let due = now.saturating_sub(start_time).as_nanos() * u128::from(rate) / 1_000_000_000;
         u64::try_from(due).unwrap_or(u64::MAX).saturating_add(from)
     }
 }
@@ -283,14 +283,14 @@ impl fmt::Debug for NexmarkSplit {
 impl Split for NexmarkSplit {
     fn poll(&mut self, rows_max: usize) -> Result<Polled> {
         let shape = &self.generator.shape;
-        // a position of the whole stream, not of this split: a split that starts anew starts with the stream
+        // a position of the whole stream, not of this split: a split that starts again starts with the stream
         let next = if self.cursor.passed() == 0 { 0 } else { self.cursor.position(shape) };
         let due = self.pace.as_mut().map_or(u64::MAX, |pace| pace.due(shape.rate, next));
         self.polled = self.cursor.next(shape, self.kind, rows_max.clamp(1, BATCH_ROWS), self.end.min(due));
         if self.polled.is_empty() {
             return Ok(if self.cursor.position(shape) >= self.end { Polled::Ended } else { Polled::Pending });
         }
-        let columns = self.readings.iter().map(|reading| self.generator.column(reading, &self.polled));
+        let columns = self.projections.iter().map(|projection| self.generator.column(projection, &self.polled));
         let columns = columns.collect::<Result<Vec<_>>>().map_err(|error| error.within(self.place(0)))?;
         let rows = self.polled.iter().map(|run| run.rows).sum();
         let rows = batch_of(Arc::clone(&self.schema), columns, rows).map_err(|error| error.within(self.place(0)))?;

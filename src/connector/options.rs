@@ -7,7 +7,7 @@
 //! const SPLITS: OptionSpec = OptionSpec::both("splits", Takes::Whole(1, 1024), Preset::Is("4"), "how many …");
 //!
 //! definition ─▶ Options ── check(declared): names and values ──▶ errors, all of them
-//!                      └── whole(&SPLITS): the value or the preset ──▶ connector ── unused(…): what nobody read
+//!                      └── whole(&SPLITS): the value or the preset ──▶ connector ── unused(…): unread options
 //! ```
 //! A value may refer to the environment or a file (see [`Secret`](super::Secret)); connectors read the resolved value. A
 //! definition may be both read and written, so an option may be given for the other side only.
@@ -85,7 +85,7 @@ pub enum Takes {
     DurationOrOff,
     /// `true` or `false`.
     Flag,
-    /// A moment like `2026-01-01T00:00:00Z`.
+    /// A timestamp like `2026-01-01T00:00:00Z`.
     Time,
     /// One of these words.
     Choice(&'static [&'static str]),
@@ -128,9 +128,9 @@ pub enum Preset {
 /// The use of a table that an option is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
-    /// Reading it.
+    /// The table is a source.
     Read,
-    /// Writing it.
+    /// The table is a sink.
     Written,
     /// Both.
     Both,
@@ -162,7 +162,7 @@ impl NamedOption<'_> {
 
     /// The name of this option that is closest to `given`, to suggest it: a `*` is replaced by the part of `given` in its
     /// place.
-    fn meant(&self, given: &str) -> Cow<'_, str> {
+    fn suggestion(&self, given: &str) -> Cow<'_, str> {
         let Some((before, after)) = self.name.split_once('*') else { return Cow::Borrowed(&self.name) };
         let first = |name: &str| name.split('.').next().unwrap_or_default().to_owned();
         if nearest(&first(given), [first(before).as_str()]).is_none() {
@@ -200,7 +200,7 @@ pub struct Options {
     /// Defaults that replace those of the declared options, by full name or, for formats, by the name without `key.` and `value.`.
     presets: BTreeMap<String, String>,
     /// Names of the options that were read. Clones share them.
-    asked: Rc<RefCell<BTreeSet<String>>>,
+    accessed: Rc<RefCell<BTreeSet<String>>>,
     /// True for settings of the pipeline, which messages do not call options.
     settings: bool,
 }
@@ -242,7 +242,7 @@ impl Options {
     /// The given value of option `name`, which counts as read from now on. If a reference cannot be resolved, it is the text
     /// as written, which [`Options::check`] refuses.
     fn given(&self, name: &str) -> Option<&str> {
-        self.asked.borrow_mut().insert(name.to_owned());
+        self.accessed.borrow_mut().insert(name.to_owned());
         self.look_up(name).unwrap_or_else(|_| self.given.get(name).map(|option| option.text.as_str()))
     }
 
@@ -277,7 +277,7 @@ impl Options {
     /// The text of `option`, or its default. Fails if there is neither.
     pub fn required<'s>(&self, option: impl Into<NamedOption<'s>>) -> Result<&str> {
         let option = option.into();
-        self.look_up(&option.name).map_err(|error| self.misvalued(option.clone(), error))?;
+        self.look_up(&option.name).map_err(|error| self.value_error(option.clone(), error))?;
         self.text(option.clone()).ok_or_else(|| missing(&option))
     }
 
@@ -293,10 +293,10 @@ impl Options {
 
     fn read<'a, 's, T>(&'a self, option: NamedOption<'s>, parse: impl Fn(&'a str) -> Result<T>) -> Result<T> {
         let text = self.required(option.clone())?;
-        parse(text).map_err(|error| self.misvalued(option.clone(), self.hide(&option.name, error)))
+        parse(text).map_err(|error| self.value_error(option.clone(), self.hide(&option.name, error)))
     }
 
-    /// `option` as a whole number.
+    /// `option` as an integer.
     pub fn whole<'s, T: TryFrom<i128>>(&self, option: impl Into<NamedOption<'s>>) -> Result<T> {
         let option = option.into();
         let (least, most) = match option.spec.takes {
@@ -332,7 +332,7 @@ impl Options {
         self.read(option.into(), bytes)
     }
 
-    /// `option` as a moment.
+    /// `option` as a timestamp.
     pub fn time<'s>(&self, option: impl Into<NamedOption<'s>>) -> Result<Micros> {
         self.read(option.into(), time)
     }
@@ -350,14 +350,14 @@ impl Options {
     pub fn each<'a>(&'a self, spec: &'a OptionSpec) -> impl Iterator<Item = (&'a str, &'a OptionText)> {
         self.given.iter().filter_map(move |(name, option)| {
             let part = NamedOption::from(spec).part(name)?;
-            self.asked.borrow_mut().insert(name.clone());
+            self.accessed.borrow_mut().insert(name.clone());
             Some((part, option))
         })
     }
 
-    /// The value of `option` as the definition has it, with its references unresolved. It counts as read.
+    /// The value of `option` as written in the definition, with its references unresolved. It counts as read.
     pub(super) fn unresolved(&self, option: &OptionSpec) -> Option<&str> {
-        self.asked.borrow_mut().insert(option.name.to_owned());
+        self.accessed.borrow_mut().insert(option.name.to_owned());
         self.given.get(option.name).map(|option| option.text.as_str())
     }
 
@@ -373,16 +373,16 @@ impl Options {
 
     /// An error about the value of `option`, with its place.
     pub fn wrong<'s>(&self, option: impl Into<NamedOption<'s>>, reason: impl Into<String>) -> Error {
-        self.misvalued(option, Error::invalid(reason))
+        self.value_error(option, Error::invalid(reason))
     }
 
     /// An error about an option's name, with its place.
-    pub fn misnamed<'s>(&self, option: impl Into<NamedOption<'s>>, error: Error) -> Error {
+    pub fn name_error<'s>(&self, option: impl Into<NamedOption<'s>>, error: Error) -> Error {
         self.at_name(&option.into().name, error)
     }
 
     /// Adds the option's name, location and purpose to `error`, which is about its value.
-    pub fn misvalued<'s>(&self, option: impl Into<NamedOption<'s>>, error: Error) -> Error {
+    pub fn value_error<'s>(&self, option: impl Into<NamedOption<'s>>, error: Error) -> Error {
         let option = option.into();
         let error = match (error.advice(), option.spec.takes) {
             (None, Takes::Choice(_)) if !option.spec.about.is_empty() => {
@@ -420,7 +420,7 @@ impl Options {
     /// All errors in the names and values that are given, and an error for each missing option that both sides require.
     pub fn check(&self, declared: &[NamedOption]) -> Vec<Error> {
         let mut errors = Vec::new();
-        let mut meant = BTreeSet::new();
+        let mut suggestion = BTreeSet::new();
         for (name, given) in &self.given {
             // an exact name wins over a pattern that it also matches
             let exact = declared.iter().find(|option| option.name == *name);
@@ -434,14 +434,14 @@ impl Options {
                             takes.check(text.unwrap_or(&given.text)).map_err(|error| self.hide(name, error))
                         }),
                     };
-                    errors.extend(checked.err().map(|error| self.misvalued(named, error)));
+                    errors.extend(checked.err().map(|error| self.value_error(named, error)));
                 }
                 None => {
-                    let candidates: Vec<Cow<str>> = declared.iter().map(|option| option.meant(name)).collect();
+                    let candidates: Vec<Cow<str>> = declared.iter().map(|option| option.suggestion(name)).collect();
                     let error = Error::invalid(format!("unknown {} '{name}'", self.noun()));
                     let error = match nearest(name, candidates.iter().map(AsRef::as_ref)) {
                         Some(near) => {
-                            meant.insert(near.to_owned());
+                            suggestion.insert(near.to_owned());
                             error.help(format!("did you mean '{near}'?"))
                         }
                         None => {
@@ -458,15 +458,15 @@ impl Options {
         }
         let needed = |option: &&NamedOption| option.spec.preset == Preset::Required && option.spec.side == Side::Both;
         let absent = declared.iter().filter(needed).filter(|option| !self.given.contains_key(&*option.name));
-        errors.extend(absent.filter(|option| !meant.contains(&*option.name)).map(missing));
+        errors.extend(absent.filter(|option| !suggestion.contains(&*option.name)).map(missing));
         errors
     }
 
-    /// An error for each given option that nobody has read, though the table is used on its side: with the other options as
-    /// they are it has no effect.
+    /// An error for each given option that was never read, though the table is used on its side: with the other options
+    /// as they are it has no effect.
     pub fn unused(&self, declared: &[NamedOption], read: bool, written: bool) -> Vec<Error> {
-        let asked = self.asked.borrow();
-        let unused_names = self.given.keys().filter(|name| !asked.contains(*name));
+        let accessed = self.accessed.borrow();
+        let unused_names = self.given.keys().filter(|name| !accessed.contains(*name));
         let unused = unused_names.filter_map(|name| {
             let option = declared.iter().find(|option| option.part(name).is_some())?;
             let used = match option.spec.side {
@@ -594,7 +594,7 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_name_is_said_once_even_if_the_option_is_required() {
+    fn typo_in_a_required_option_is_reported_once() {
         check(&[("topc", "words")], &["unknown option 'topc' / did you mean 'topic'?"]);
         check(&[], &["option 'topic' is missing / add 'topic' = '…' to WITH: where the records are"]);
         let help = "the options here are topic, rows, fields.*.kind, properties.*";
@@ -602,7 +602,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_stands_for_a_part_of_the_name() {
+    fn wildcard_matches_part_of_a_name() {
         check(&[("topic", "a"), ("fields.f.kind", "b"), ("properties.a.b", "x")], &[]);
         check(
             &[("topic", "a"), ("fields.f.knd", "b")],
@@ -617,7 +617,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_may_stand_elsewhere_and_is_not_repeated() {
+    fn referenced_values_are_resolved_and_redacted() {
         check(
             &[("topic", "${env:PATH}"), ("rows", "$${"), ("properties.x", "${env:NO_SUCH}")],
             &["option 'rows': what '$${' stands for is not what it takes / "],
@@ -632,7 +632,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_read_as_what_the_option_takes() {
+    fn values_are_parsed_by_option_type() {
         check(&[("topic", "a"), ("rows", "many")], &["option 'rows': 'many' is not a whole number / "]);
         check(&[("topic", "a"), ("rows", "10")], &["option 'rows': '10' is not from 1 to 9 / "]);
         check(&[("topic", "a"), ("fields.x.kind", "c")], &["option 'fields.x.kind': 'c' is not one of a, b / "]);
@@ -645,7 +645,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_asks_for_is_named() {
+    fn unused_options_are_reported() {
         let given = [("topic", "a"), ("rows", "3")];
         let options = Options::new(given.map(|(name, text)| (name.to_owned(), OptionText::from(text))));
         let declared = [&TOPIC, &ROWS].map(NamedOption::from);

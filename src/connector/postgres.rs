@@ -6,9 +6,9 @@
 //! The marker is a row in a table of its own, in the same database, so rows and marker become visible together: that is what
 //! makes it exactly once. Without checkpoints the same statements write rows as they come.
 //!
-//! Read, a table is a snapshot followed by its changes, which come from a replication slot.
+//! As a source, a table is a snapshot followed by its changes, which come from a replication slot.
 //!
-//! Looked up in, a table is asked for the rows of many keys in one query.
+//! As a lookup table, it is queried for many keys at once.
 //!
 //! All values of a column travel as one array (`INSERT … SELECT … FROM unnest($1, $2, …)`), so a statement has thousands of rows.
 

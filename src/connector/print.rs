@@ -5,8 +5,8 @@
 //! default of an updating query. A retraction directly before an insertion counts as a replacement, if the table declares no
 //! PRIMARY KEY or both rows have the same key. In JSON the weight of a change is in `__weight`.
 //!
-//! A terminal can stop (Ctrl-S, a pager), so a thread of its own writes. Each flush gives it one text, and the next flush
-//! waits until it is written.
+//! A terminal can stop (Ctrl-S, a pager), so a dedicated thread writes. Each flush gives it one text, and the next
+//! flush waits until it is written.
 
 use super::{Changes, Context, OptionSpec, Options, Preset, Shard, Sink, SinkInput, Table, Takes};
 use crate::batch::Batch;
@@ -174,7 +174,7 @@ impl Shard for PrintShard {
     fn flush(&mut self) -> Result<bool> {
         self.show()?;
         self.output.offer(&mut self.text)?;
-        Ok(self.text.is_empty() && self.output.unanswered == 0)
+        Ok(self.text.is_empty() && self.output.in_flight == 0)
     }
 
     fn finish(&mut self) -> Result<()> {
@@ -190,37 +190,37 @@ impl Shard for PrintShard {
 /// The thread that writes to standard output.
 struct Output {
     texts: Sender<Vec<u8>>,
-    answers: Receiver<io::Result<()>>,
-    unanswered: usize,
+    results: Receiver<io::Result<()>>,
+    in_flight: usize,
 }
 
 impl Output {
     fn start(mut target: impl Write + Send + 'static) -> Result<Output> {
         let (texts, given) = bounded::<Vec<u8>>(1);
         // One text waits, one is being written, one was written since the last offer.
-        let (answer, answers) = bounded(3);
+        let (sender, results) = bounded(3);
         let write = move || {
             for text in given {
-                if answer.send(target.write_all(&text).and_then(|()| target.flush())).is_err() {
+                if sender.send(target.write_all(&text).and_then(|()| target.flush())).is_err() {
                     return;
                 }
             }
         };
         let thread = std::thread::Builder::new().name("print".into()).spawn(write);
         thread.map_err(|error| Error::unavailable(format!("cannot start a thread to print: {error}")))?;
-        Ok(Output { texts, answers, unanswered: 0 })
+        Ok(Output { texts, results, in_flight: 0 })
     }
 
     /// Hands `text` to the thread, unless it is busy.
     fn offer(&mut self, text: &mut Vec<u8>) -> Result<()> {
-        while let Ok(answer) = self.answers.try_recv() {
-            self.answered(answer)?;
+        while let Ok(result) = self.results.try_recv() {
+            self.on_result(result)?;
         }
         if text.is_empty() {
             return Ok(());
         }
         match self.texts.try_send(std::mem::take(text)) {
-            Ok(()) => self.unanswered += 1,
+            Ok(()) => self.in_flight += 1,
             Err(TrySendError::Full(back)) => *text = back,
             Err(TrySendError::Disconnected(_)) => return Err(closed()),
         }
@@ -231,18 +231,18 @@ impl Output {
     fn write(&mut self, text: Vec<u8>) -> Result<()> {
         if !text.is_empty() {
             self.texts.send(text).map_err(|_| closed())?;
-            self.unanswered += 1;
+            self.in_flight += 1;
         }
-        while self.unanswered > 0 {
-            let answer = self.answers.recv().map_err(|_| closed())?;
-            self.answered(answer)?;
+        while self.in_flight > 0 {
+            let result = self.results.recv().map_err(|_| closed())?;
+            self.on_result(result)?;
         }
         Ok(())
     }
 
-    fn answered(&mut self, answer: io::Result<()>) -> Result<()> {
-        self.unanswered -= 1;
-        answer.map_err(|error| match error.kind() {
+    fn on_result(&mut self, result: io::Result<()>) -> Result<()> {
+        self.in_flight -= 1;
+        result.map_err(|error| match error.kind() {
             ErrorKind::BrokenPipe => closed(),
             _ => Error::unavailable(format!("cannot write to standard output: {error}")).caused_by(error),
         })
@@ -297,8 +297,8 @@ impl Printer {
     }
 
     fn changelog(&self, rows: &Batch, text: &mut Vec<u8>) -> Result<()> {
-        let shown = self.shown(rows)?;
-        let columns = formatters(&shown)?;
+        let displayed = self.displayed(rows)?;
+        let columns = formatters(&displayed)?;
         for (row, (change, times)) in self.changes(rows)?.into_iter().enumerate() {
             let cells = columns.iter().map(|column| column.value(row).to_string()).collect::<Vec<_>>().join(", ");
             for _ in 0..times {
@@ -314,8 +314,8 @@ impl Printer {
         headers.extend(self.schema.fields().iter().map(|field| field.name().clone()));
         let mut columns: Vec<Vec<String>> =
             changes.iter().map(|all| all.iter().map(|one| one.0.to_owned()).collect()).collect();
-        let shown = self.shown(rows)?;
-        for column in formatters(&shown)? {
+        let displayed = self.displayed(rows)?;
+        for column in formatters(&displayed)? {
             columns.push((0..rows.num_rows()).map(|row| visible(column.value(row).to_string())).collect());
         }
         let first = self.widths.is_empty();
@@ -341,14 +341,14 @@ impl Printer {
         }
         for row in 0..rows.num_rows() {
             let times = changes.as_ref().map_or(1, |changes| changes[row].1);
-            let shown = line(columns.iter().map(|cells| cells[row].as_str()).collect());
-            text.extend(shown.as_bytes().repeat(times));
+            let displayed = line(columns.iter().map(|cells| cells[row].as_str()).collect());
+            text.extend(displayed.as_bytes().repeat(times));
         }
         Ok(())
     }
 
     /// The table's columns of `rows`, with the names of nested fields that the table declares.
-    fn shown(&self, rows: &Batch) -> Result<Vec<ArrayRef>> {
+    fn displayed(&self, rows: &Batch) -> Result<Vec<ArrayRef>> {
         let column = |(column, field): (&ArrayRef, &Arc<Field>)| match out_of_range(column) {
             Some(reason) => Err(Error::data(format!("column \"{}\": {reason}", field.name()))),
             None => Ok(with_field_names(column, field.data_type())),
@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changelog_says_what_happened_to_each_row() {
+    fn changelog_shows_the_kind_of_each_change() {
         check(Style::Changelog, false, &[], &[&[("to", 1, 1), ("", 2, 1)]], "+I[to, 1]\n+I[NULL, 2]\n");
         let changes: [&[_]; 1] = [&[("to", 1, -1), ("to", 2, 1), ("be", 1, 1), ("be", 1, -1), ("or", 1, 2)]];
         let expected = "-U[to, 1]\n+U[to, 2]\n+I[be, 1]\n-D[be, 1]\n+I[or, 1]\n+I[or, 1]\n";
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn each_line_begins_with_the_identifier() {
+    fn each_line_starts_with_the_identifier() {
         let changes: [&[_]; 1] = [&[("to", 1, -1), ("to", 2, 1)]];
         check_with("out> ", Style::Changelog, true, &[], &changes, "out> -U[to, 1]\nout> +U[to, 2]\n");
     }

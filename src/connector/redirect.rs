@@ -87,8 +87,8 @@ impl Trial {
         let (mut options, topic) = self.options(table);
         if self.keeps_delta(table) {
             let columns: Vec<usize> = (0..table.schema.fields().len()).collect();
-            let stand_in = Table { options: Options::new(options), ..table.clone() };
-            return Ok(Arc::new(as_json::AsJson(Builtin::default().source(&stand_in, &columns)?)));
+            let replacement = Table { options: Options::new(options), ..table.clone() };
+            return Ok(Arc::new(as_json::AsJson(Builtin::default().source(&replacement, &columns)?)));
         }
         options.retain(|(name, _)| name != "format");
         options.push(("format".into(), "raw".into()));
@@ -143,8 +143,8 @@ impl Connectors for Redirected<'_> {
         } else {
             options.push(("sink.rolling.interval".into(), "1 s".into()));
         }
-        let stand_in = Table { options: Options::new(options), metadata: Default::default(), ..table.clone() };
-        Builtin::default().sink(&stand_in, input)
+        let replacement = Table { options: Options::new(options), metadata: Default::default(), ..table.clone() };
+        Builtin::default().sink(&replacement, input)
     }
 
     fn functions(&self) -> &[ScalarFunction] {
@@ -204,10 +204,10 @@ impl Source for Paced {
     }
 
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
-        // splits are dealt evenly, so this worker gets about its part of the rate
+        // splits are assigned evenly, so this worker gets about its part of the rate
         let pace = self.rows_per_second as f64 / context.workers as f64 / splits.len().max(1) as f64;
         let paced = |split| -> Box<dyn Split> {
-            Box::new(PacedSplit { split, clock: Arc::clone(&context.clock), pace, begun: None, given: 0 })
+            Box::new(PacedSplit { split, clock: Arc::clone(&context.clock), pace, started: None, given: 0 })
         };
         Ok(self.source.open(splits, context)?.into_iter().map(paced).collect())
     }
@@ -218,20 +218,20 @@ struct PacedSplit {
     clock: Arc<dyn Clock>,
     /// Rate limit in rows a second.
     pace: f64,
-    begun: Option<Duration>,
+    started: Option<Duration>,
     given: u64,
 }
 
 impl Split for PacedSplit {
     fn poll(&mut self, rows_max: usize) -> Result<Polled> {
         let now = self.clock.monotonic();
-        let elapsed = now.saturating_sub(*self.begun.get_or_insert(now));
+        let elapsed = now.saturating_sub(*self.started.get_or_insert(now));
         let due = (elapsed.as_secs_f64() * self.pace) as u64 + 1;
-        let room = due.saturating_sub(self.given).min(rows_max as u64) as usize;
-        if room == 0 {
+        let allowed = due.saturating_sub(self.given).min(rows_max as u64) as usize;
+        if allowed == 0 {
             return Ok(Polled::Pending);
         }
-        let polled = self.split.poll(room)?;
+        let polled = self.split.poll(allowed)?;
         if let Polled::Rows { rows, .. } = &polled {
             self.given += rows.num_rows() as u64;
         }

@@ -79,7 +79,7 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &lookup_options::RETRIES,
 ];
 
-/// The sink that `table` describes. The server is not asked yet.
+/// The sink that `table` describes. The server is not contacted yet.
 pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
     #[cfg(feature = "redis")]
     return sink::new(table);

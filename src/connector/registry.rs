@@ -1,10 +1,10 @@
 //! A client for schema registries: it fetches the schemas of messages over HTTP, from Confluent's registry and those with
 //! the same interface.
 //!
-//! An id always stands for the same schema, so each is requested once in the life of a table. The caller waits for the
-//! answer, which happens when a table meets a schema for the first time. That an id is unknown says little: the writer of
-//! the message may have registered its schema a moment ago, at another node. So it is requested again, at first for some
-//! seconds and later from time to time.
+//! An id always stands for the same schema, so each is requested once in the life of a table. The caller blocks on the
+//! request, which happens when a table meets a schema for the first time. An unknown id is not conclusive: the writer
+//! of the message may have registered its schema a moment ago, at another node. So it is requested again, at first for
+//! some seconds and later periodically.
 
 use super::http::retry::{Failure, RetryPolicy};
 use super::{OptionSpec, Options, Preset, Secret, Takes};
@@ -64,7 +64,7 @@ pub const REGISTER: OptionSpec = OptionSpec::writing(
 /// The options of a format that can have its schemas in a registry.
 pub const OPTIONS: &[&OptionSpec] = &[&URL, &USERNAME, &PASSWORD, &STRATEGY, &SUBJECT, &REGISTER];
 
-/// Timeout and retries of a request. The worker stands still meanwhile.
+/// Timeout and retries of a request. The worker blocks meanwhile.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY: RetryPolicy = RetryPolicy { retries: 3, retry_after_max: Duration::from_secs(60) };
 
@@ -76,10 +76,10 @@ const NEW_PAUSE: Duration = Duration::from_millis(300);
 const MISSING_WAIT: Duration = Duration::from_secs(5);
 const MISSING_MAX: usize = 1000;
 
-/// Maximum size of an answer; a larger one is an error.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of a response; a larger one is an error.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
-/// Maximum number of schemas to which one refers, directly or by way of others.
+/// Maximum number of schemas to which one refers, directly or via others.
 const REFERENCES_MAX: usize = 200;
 
 /// The registry of the options `{prefix}schema.registry.…`; none if they name none.
@@ -124,7 +124,7 @@ pub(super) fn named(options: &Options, prefix: &str) -> Result<Option<Registry>>
     Ok(Some(Registry { schemas: Arc::new(client), naming, subject, topic: (String::new(), "value") }))
 }
 
-/// A client that keeps the answers of its registry.
+/// A registry client with a cache.
 struct Client {
     base: String,
     username: Option<String>,
@@ -160,7 +160,7 @@ struct Request<'a> {
     body: Option<&'a Value>,
 }
 
-/// Answer of a registry.
+/// Response of a registry.
 enum Response {
     Found(Value),
     /// Refused, with the registry's own error code and message.
@@ -172,27 +172,27 @@ fn locked<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Client {
-    /// Sends a request, and repeats it if there is no answer.
-    fn request(&self, question: Request<'_>) -> Result<Response> {
-        let answer = RETRY.run(&self.clock, || self.send(question));
-        answer.map_err(|error| error.within(format!("schema registry {}", self.base)))
+    /// Sends a request, and repeats it if there is no response.
+    fn request(&self, call: Request<'_>) -> Result<Response> {
+        let response = RETRY.run(&self.clock, || self.send(call));
+        response.map_err(|error| error.within(format!("schema registry {}", self.base)))
     }
 
-    /// Requests something that another node may know already: "not found" counts only after `patience`.
-    fn request_until_found(&self, question: Request<'_>, timeout: Duration) -> Result<Response> {
+    /// Retries "not found" until `timeout`, because another node of the registry may have the item already.
+    fn request_until_found(&self, call: Request<'_>, timeout: Duration) -> Result<Response> {
         let start = self.clock.monotonic();
         loop {
-            match self.request(question)? {
+            match self.request(call)? {
                 Response::Refused(StatusCode::NOT_FOUND, ..) if self.clock.monotonic() - start < timeout => {
                     self.clock.sleep(NEW_PAUSE);
                 }
-                answer => return Ok(answer),
+                response => return Ok(response),
             }
         }
     }
 
-    fn send(&self, question: Request<'_>) -> std::result::Result<Response, Failure> {
-        let Request { path, query, body } = question;
+    fn send(&self, call: Request<'_>) -> std::result::Result<Response, Failure> {
+        let Request { path, query, body } = call;
         let mut url = Url::parse(&self.base).map_err(|error| Error::internal(error.to_string()))?;
         url.path_segments_mut().map_err(|()| Error::internal("a registry without a path"))?.pop_if_empty().extend(path);
         url.set_query(query);
@@ -217,8 +217,8 @@ impl Client {
             let (status, mut bytes) = (response.status(), Vec::new());
             while let Some(more) = response.chunk().await? {
                 bytes.extend_from_slice(&more);
-                if bytes.len() > ANSWER_BYTES_MAX {
-                    return Err(Error::data(format!("its answer has more than {ANSWER_BYTES_MAX} bytes")).into());
+                if bytes.len() > RESPONSE_BYTES_MAX {
+                    return Err(Error::data(format!("its answer has more than {RESPONSE_BYTES_MAX} bytes")).into());
                 }
             }
             let response_body: Option<Value> = serde_json::from_slice(&bytes).ok();
@@ -246,23 +246,23 @@ impl Client {
     /// Fetches schema `id` with all schemas to which it refers; none if it is unknown.
     fn fetch(&self, id: u32, timeout: Duration) -> Result<Option<RegisteredSchema>> {
         let path: &[&str] = &["schemas", "ids", &id.to_string()];
-        let answer = match self.request_until_found(Request { path, ..Request::default() }, timeout)? {
-            Response::Found(answer) => answer,
+        let response = match self.request_until_found(Request { path, ..Request::default() }, timeout)? {
+            Response::Found(response) => response,
             Response::Refused(StatusCode::NOT_FOUND, ..) => return Ok(None),
             Response::Refused(status, code, words) => {
                 return Err(Error::invalid(format!("it does not give the schema: {status}, {code}: {words}")));
             }
         };
-        let language = match answer["schemaType"].as_str() {
+        let language = match response["schemaType"].as_str() {
             None | Some("AVRO") => Language::Avro,
             Some("PROTOBUF") => Language::Protobuf,
             Some(_) => Language::Other,
         };
-        let text = answer["schema"].as_str().ok_or_else(|| Error::data("it gives a schema without a text"))?;
-        Ok(Some(RegisteredSchema { language, text: text.to_owned(), references: self.references(&answer, timeout)? }))
+        let text = response["schema"].as_str().ok_or_else(|| Error::data("it gives a schema without a text"))?;
+        Ok(Some(RegisteredSchema { language, text: text.to_owned(), references: self.references(&response, timeout)? }))
     }
 
-    /// Fetches the schemas to which `schema` refers, as pairs of name and text. `schema` is an answer of the registry.
+    /// Fetches the schemas to which `schema` refers, as pairs of name and text. `schema` is a response of the registry.
     fn references(&self, schema: &Value, timeout: Duration) -> Result<Vec<(String, String)>> {
         let mut found: Vec<(String, String)> = Vec::new();
         let mut open: Vec<Value> = schema["references"].as_array().cloned().unwrap_or_default();
@@ -278,11 +278,11 @@ impl Client {
                 (reference["subject"].as_str().unwrap_or_default(), reference["version"].to_string());
             // a deleted schema is kept for those that refer to it
             let path = &["subjects", subject, "versions", &version];
-            let question = Request { path, query: Some("deleted=true"), body: None };
-            let text = match self.request_until_found(question, timeout)? {
-                Response::Found(answer) => {
-                    open.extend(answer["references"].as_array().cloned().unwrap_or_default());
-                    answer["schema"].as_str().map(str::to_owned)
+            let call = Request { path, query: Some("deleted=true"), body: None };
+            let text = match self.request_until_found(call, timeout)? {
+                Response::Found(response) => {
+                    open.extend(response["references"].as_array().cloned().unwrap_or_default());
+                    response["schema"].as_str().map(str::to_owned)
                 }
                 Response::Refused(..) => None,
             };
@@ -306,7 +306,7 @@ impl SchemaRegistry for Client {
             let missing = locked(&self.missing);
             match missing.get(&id) {
                 Some(missing) if is_recent(missing) => return missing.result(),
-                // it was requested for long enough before
+                // the full timeout has passed for this id before
                 Some(_) => Duration::ZERO,
                 // if other ids are unknown, too, they are probably no ids
                 None if missing.values().any(is_recent) => Duration::ZERO,
@@ -344,9 +344,9 @@ impl SchemaRegistry for Client {
             body["schemaType"] = "PROTOBUF".into();
         }
         let path: &[&str] = if self.registers { &["subjects", subject, "versions"] } else { &["subjects", subject] };
-        let question = Request { path, query: None, body: Some(&body) };
-        let id = match self.request_until_found(question, NEW_SCHEMA_TIMEOUT)? {
-            Response::Found(answer) => answer["id"].as_u64().and_then(|id| u32::try_from(id).ok()),
+        let call = Request { path, query: None, body: Some(&body) };
+        let id = match self.request_until_found(call, NEW_SCHEMA_TIMEOUT)? {
+            Response::Found(response) => response["id"].as_u64().and_then(|id| u32::try_from(id).ok()),
             Response::Refused(StatusCode::NOT_FOUND, code, _) if !self.registers => {
                 let what =
                     if code == 40401 { "there is no such subject" } else { "the schema of the table is not in it" };
@@ -373,13 +373,13 @@ impl SchemaRegistry for Client {
 impl Client {
     /// Adds advice to `error`, which is about `subject`.
     fn with_known_subjects(&self, error: Error, subject: &str) -> Error {
-        let there: Vec<String> = match self.request(Request { path: &["subjects"], ..Request::default() }) {
+        let subjects: Vec<String> = match self.request(Request { path: &["subjects"], ..Request::default() }) {
             Ok(Response::Found(Value::Array(all))) => {
                 all.iter().filter_map(|name| name.as_str().map(str::to_owned)).collect()
             }
             _ => Vec::new(),
         };
-        match nearest(subject, there.iter().map(String::as_str)).filter(|near| *near != subject) {
+        match nearest(subject, subjects.iter().map(String::as_str)).filter(|near| *near != subject) {
             Some(near) => error.help(format!("did you mean 'schema.registry.subject' = '{near}'?")),
             None => error.help("add 'schema.registry.auto-register' = 'true', or register the schema"),
         }

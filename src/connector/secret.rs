@@ -18,7 +18,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub struct Secret(String);
 
 impl Secret {
-    /// Keeps the value as the definition has it, with its references unresolved.
+    /// Keeps the value as written in the definition, with its references unresolved.
     pub fn new(text: impl Into<String>) -> Self {
         Secret(text.into())
     }
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn references_are_looked_up_and_what_is_missing_is_named() {
+    fn resolves_references_and_reports_missing_ones() {
         let path_variable = std::env::var("PATH").unwrap();
         let mut secret = tempfile::NamedTempFile::new().unwrap();
         secret.write_all(b"two\nlines\r\n").unwrap();

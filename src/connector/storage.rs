@@ -223,8 +223,8 @@ fn read(content: &mut dyn Read, length: u64) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn optional<T>(answer: object_store::Result<T>) -> object_store::Result<Option<T>> {
-    match answer {
+fn optional<T>(result: object_store::Result<T>) -> object_store::Result<Option<T>> {
+    match result {
         Err(object_store::Error::NotFound { .. }) => Ok(None),
         other => other.map(Some),
     }
@@ -232,12 +232,12 @@ fn optional<T>(answer: object_store::Result<T>) -> object_store::Result<Option<T
 
 async fn timed<T>(verb: &str, request: impl Future<Output = object_store::Result<T>>) -> Result<T> {
     match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
-        Ok(answer) => answer.map_err(|error| classify(verb, &error)),
+        Ok(result) => result.map_err(|error| classify(verb, &error)),
         Err(_) => Err(Error::unavailable(format!("cannot {verb} it: no answer in {} s", REQUEST_TIMEOUT.as_secs()))),
     }
 }
 
-/// Signs of errors that waiting does not cure, with advice. The clients report most of them as text only.
+/// Patterns of permanent errors, with advice. The clients report most of them as text only.
 const PERMANENT: &[(&[&str], &str)] = &[
     (&["NoSuchBucket", "ContainerNotFound"], "create the bucket, or correct 'path'"),
     (&["redirect without LOCATION", "AuthorizationHeaderMalformed"], "set 's3.region' to the region of the bucket"),
@@ -267,7 +267,7 @@ fn classify(verb: &str, error: &object_store::Error) -> Error {
         }
     }
     match PERMANENT.iter().find(|(signs, _)| signs.iter().any(|sign| text.contains(sign))) {
-        Some((_, advice)) => Error::invalid(text).help(*advice),
+        Some((_, hint)) => Error::invalid(text).help(*hint),
         None if matches!(error, object_store::Error::InvalidPath { .. }) => {
             Error::invalid(text).help("rename that object")
         }

@@ -219,7 +219,7 @@ fn packed(bytes: &[u8]) -> bool {
                 Ok(ReadResult::Bytes { length, .. }) if received + length > 8 << 20 => return true,
                 Ok(ReadResult::Bytes { bytes, length, .. }) => {
                     received += length;
-                    if stream.give_back(bytes, length).is_err() {
+                    if stream.return_buffer(bytes, length).is_err() {
                         return false;
                     }
                 }

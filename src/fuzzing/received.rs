@@ -249,5 +249,8 @@ fn broker(bytes: &[u8]) -> bool {
     let server = Server::open(config, SocketAddr::from((Ipv4Addr::LOCALHOST, 9092))).expect("memory is there");
     // a broker that stops does not wait, so no request takes long
     server.stop();
-    parts(bytes).into_iter().map(|part| server.answer(part, "127.0.0.1").is_ok()).fold(false, std::ops::BitOr::bitor)
+    parts(bytes)
+        .into_iter()
+        .map(|part| server.handle_request(part, "127.0.0.1").is_ok())
+        .fold(false, std::ops::BitOr::bitor)
 }

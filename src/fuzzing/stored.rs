@@ -1,7 +1,7 @@
 //! Fuzz targets for what is read from a store, from progress topics and from the development broker's files.
 
 use super::{Target, join, parts, reseal_parts, rows, unsealed};
-use crate::broker::fact::{Committed, Fact, TopicPartition};
+use crate::broker::entry::{Committed, JournalEntry, TopicPartition};
 use crate::broker::{Config, batch, server::Server};
 use crate::checkpoint::decide::{match_steps, parts_of, superseded};
 use crate::checkpoint::log::{Binding, Log, Record, SourceBinding};
@@ -12,7 +12,7 @@ use crate::checkpoint::seal::{checksum, seal};
 use crate::checkpoint::store::Store;
 use crate::checkpoint::sweep::sweep;
 use crate::connector::SplitStart;
-use crate::connector::file::piece::Piece;
+use crate::connector::file::file_split::FileSplit;
 use crate::connector::kafka::progress::Marker;
 use crate::connector::kafka::source::PartitionRange;
 use crate::connector::kafka::staged::{self, Staged};
@@ -219,7 +219,7 @@ fn manifest(bytes: &[u8]) -> bool {
         let _ = parts_of(&manifest.state, &own);
     }
     for split in manifest.sources.iter().flat_map(|source| &source.splits) {
-        let _ = Piece::parse(&split.start.name);
+        let _ = FileSplit::parse(&split.start.name);
     }
     manifest.write(&store).is_ok()
 }
@@ -302,16 +302,20 @@ fn splits(bytes: &[u8]) -> bool {
     if let Ok(share) = &share {
         let _ = (share.place(), share.is_past_end(i64::MAX));
     }
-    let piece = Piece::parse(name);
-    if let Ok(piece) = &piece {
-        assert_eq!(Piece::parse(&piece.name()).ok().as_ref(), Some(piece), "a name says what it is made of");
+    let file_split = FileSplit::parse(name);
+    if let Ok(file_split) = &file_split {
+        assert_eq!(
+            FileSplit::parse(&file_split.name()).ok().as_ref(),
+            Some(file_split),
+            "a name says what it is made of"
+        );
         for position in [None, Some(0), Some(7), Some(u64::MAX)] {
             for accept_gap in [false, true] {
-                let _ = piece.clone().resume(position, accept_gap);
+                let _ = file_split.clone().resume(position, accept_gap);
             }
         }
     }
-    share.is_ok() || piece.is_ok()
+    share.is_ok() || file_split.is_ok()
 }
 
 fn journals() -> Vec<Vec<u8>> {
@@ -319,25 +323,25 @@ fn journals() -> Vec<Vec<u8>> {
     let committed = || (place(), Committed { offset: 1, metadata: "m".into() });
     let id = || "tx".to_owned();
     let facts = [
-        Fact::Instance { number: -7 },
-        Fact::Numbers { next_topic_id: 2, next_producer_id: 8 },
-        Fact::Topic { name: "t".into(), id: 1, partitions: 1 },
-        Fact::Producer { transactional_id: id(), producer_id: 7, epoch: 3, timeout_ms: 60_000 },
-        Fact::PartitionsAdded { transactional_id: id(), places: vec![place()] },
-        Fact::GroupAdded { transactional_id: id(), group: "g".into() },
-        Fact::OffsetsPending { transactional_id: id(), group: "g".into(), offsets: vec![committed()] },
-        Fact::TransactionEnded { transactional_id: id(), epoch: 3, commit: true },
-        Fact::Offsets { group: "h".into(), offsets: vec![committed()] },
-        Fact::GroupDeleted { group: "h".into() },
+        JournalEntry::Instance { number: -7 },
+        JournalEntry::Numbers { next_topic_id: 2, next_producer_id: 8 },
+        JournalEntry::Topic { name: "t".into(), id: 1, partitions: 1 },
+        JournalEntry::Producer { transactional_id: id(), producer_id: 7, epoch: 3, timeout_ms: 60_000 },
+        JournalEntry::PartitionsAdded { transactional_id: id(), places: vec![place()] },
+        JournalEntry::GroupAdded { transactional_id: id(), group: "g".into() },
+        JournalEntry::OffsetsPending { transactional_id: id(), group: "g".into(), offsets: vec![committed()] },
+        JournalEntry::TransactionEnded { transactional_id: id(), epoch: 3, commit: true },
+        JournalEntry::Offsets { group: "h".into(), offsets: vec![committed()] },
+        JournalEntry::GroupDeleted { group: "h".into() },
     ];
-    let entry = |fact: &Fact| {
+    let entry = |fact: &JournalEntry| {
         let bytes = fact.to_bytes();
         [&(bytes.len() as u32).to_be_bytes()[..], &crc32c::crc32c(&bytes).to_be_bytes(), &bytes].concat()
     };
-    let with = |facts: &[Fact]| {
+    let with = |facts: &[JournalEntry]| {
         let ledger = [b"hwbroker1".to_vec(), facts.iter().flat_map(entry).collect()].concat();
         let batches: Vec<u8> = (0..3)
-            .flat_map(|offset| batch::placed_at(&batch::marker(7, 3, offset == 1, 1_000), offset).into_vec())
+            .flat_map(|offset| batch::with_base_offset(&batch::marker(7, 3, offset == 1, 1_000), offset).into_vec())
             .collect();
         join([ledger, batches])
     };

@@ -1,5 +1,5 @@
-//! Keeps the [acknowledgements](crate::connector::Split::acknowledgement) of a worker's splits until their rows are safe. They
-//! outlive the source operator, which has ended before the last checkpoint is committed.
+//! Keeps the [acknowledgements](crate::connector::Split::acknowledgement) of a worker's splits until their rows are
+//! durable. They outlive the source operator, which has ended before the last checkpoint is committed.
 
 use crate::connector::Acknowledgement;
 use crate::time::Epoch;
@@ -15,7 +15,7 @@ impl Acknowledgements {
         self.0.borrow_mut().extend(acknowledgement.map(|acknowledgement| (epoch, acknowledgement)));
     }
 
-    /// Runs the acknowledgements of the epochs that are safe.
+    /// Runs the acknowledgements of the epochs that are durable.
     pub fn run(&self, is_safe: impl Fn(Epoch) -> bool) {
         self.0.borrow_mut().extract_if(.., |(epoch, _)| is_safe(*epoch)).for_each(|(_, acknowledge)| acknowledge());
     }

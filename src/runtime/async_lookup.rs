@@ -1,13 +1,13 @@
-//! The operator that looks up keys in an outside table. Rows wait, with the capability of their epoch, until their keys are
-//! answered.
+//! The operator that looks up keys in an external table. Rows wait, with the capability of their epoch, until their
+//! keys are resolved.
 //!
 //! ```text
-//! batch ─ keys ─▶ cache ─ unknown keys ─▶ backlog ─▶ lookup threads ─▶ answers ─▶ cache, and every batch that waits for them
+//! batch ─ keys ─▶ cache ─ unknown keys ─▶ backlog ─▶ lookup threads ─▶ results ─▶ cache, and every batch that waits for them
 //! ```
-//! The lookup threads block, the worker never does: other steps go on, and so does this one with batches whose keys are in the
-//! cache. A key is looked up once, however many rows have it, until the cache drops it. Waiting rows belong to their epoch,
-//! which is not complete before they have left. So the sources' budget bounds them, and no checkpoint has to contain them. The
-//! operator has no state: each run begins with an empty cache.
+//! The lookup threads block, the worker never does: other steps continue, and so does this one with batches whose keys
+//! are in the cache. A key is looked up once, however many rows have it, until the cache drops it. Waiting rows belong
+//! to their epoch, which is not complete before they have left. So the sources' budget bounds them, and no checkpoint
+//! has to contain them. The operator has no state: each run begins with an empty cache.
 
 use super::exchange::Packet;
 use super::steps::{Rows, Site};
@@ -36,8 +36,8 @@ use timely::scheduling::SyncActivator;
 /// The columns of a lookup key, in Arrow's row encoding.
 type Key = Arc<[u8]>;
 
-/// The rows that the outside table has for a key.
-type Answer = Arc<Batch>;
+/// The rows that the external table has for a key.
+type LookupResult = Arc<Batch>;
 
 /// Builds the operator of lookup step `step`, whose `input` is distributed by `pact`, and returns its output.
 pub fn async_lookup<'scope>(
@@ -76,10 +76,10 @@ pub fn async_lookup<'scope>(
                     next += 1;
                 }
             });
-            let answered = site.attempt(|| {
-                lookup.answers(|id, place, answer| {
+            let completed = site.attempt(|| {
+                lookup.poll_responses(|id, place, result| {
                     if let Some((_, batch)) = waiting.get_mut(&id) {
-                        batch.answers[place] = Some(Arc::clone(answer));
+                        batch.results[place] = Some(Arc::clone(result));
                         batch.missing -= 1;
                         if batch.missing == 0 {
                             done.push(id);
@@ -87,7 +87,7 @@ pub fn async_lookup<'scope>(
                     }
                 })
             });
-            if answered.is_none() || site.local.control.failed() {
+            if completed.is_none() || site.local.control.failed() {
                 waiting.clear();
                 lookup.close();
                 return;
@@ -109,12 +109,12 @@ pub fn async_lookup<'scope>(
     Ok(stream)
 }
 
-/// A batch with keys that are not all answered.
+/// A batch with unresolved keys.
 struct Waiting {
     rows: Batch,
     /// For each row, the index of its key among the batch's distinct keys; `None` if the key contains a NULL.
     keys: Vec<Option<u32>>,
-    answers: Vec<Option<Answer>>,
+    results: Vec<Option<LookupResult>>,
     missing: usize,
 }
 
@@ -126,10 +126,10 @@ struct AsyncLookup {
     output: [Vec<usize>; 2],
     condition: Option<JoinCondition>,
     schema: SchemaRef,
-    /// The columns of answers: those of the outside table.
+    /// The columns of results: those of the external table.
     given: SchemaRef,
     /// The columns of requests: the table's key.
-    asked: SchemaRef,
+    request_keys: SchemaRef,
     coder: RowConverter,
     keys_max: usize,
     cache: Cache,
@@ -150,8 +150,8 @@ struct Request {
 /// The outcome of a request, and how long it took.
 struct Response {
     keys: Vec<Key>,
-    answers: Result<Vec<Batch>>,
-    took: Duration,
+    results: Result<Vec<Batch>>,
+    elapsed: Duration,
 }
 
 struct Threads {
@@ -162,9 +162,9 @@ struct Threads {
 impl AsyncLookup {
     fn new(step: &LookupStep, schema: SchemaRef, site: &Site, wake: SyncActivator) -> Result<Self> {
         let given = step.lookup.schema();
-        let asked: SchemaRef = Arc::new(given.project(step.lookup.key()).map_err(from_arrow)?);
-        let fields = asked.fields().iter().map(|field| SortField::new(field.data_type().clone()));
-        let asking = step.lookup.asking();
+        let request_keys: SchemaRef = Arc::new(given.project(step.lookup.key()).map_err(from_arrow)?);
+        let fields = request_keys.fields().iter().map(|field| SortField::new(field.data_type().clone()));
+        let limits = step.lookup.asking();
         Ok(AsyncLookup {
             kind: step.kind,
             keys: step.keys.clone(),
@@ -173,12 +173,12 @@ impl AsyncLookup {
             schema,
             given,
             coder: RowConverter::new(fields.collect()).map_err(from_arrow)?,
-            asked,
-            keys_max: asking.keys_max.max(1),
-            cache: Cache::new(asking),
+            request_keys,
+            keys_max: limits.keys_max.max(1),
+            cache: Cache::new(limits),
             open: HashMap::new(),
             backlog: VecDeque::new(),
-            threads: Some(Threads::start(&step.table, &step.lookup, asking, &site.local.context, &wake)?),
+            threads: Some(Threads::start(&step.table, &step.lookup, limits, &site.local.context, &wake)?),
             site: site.clone(),
         })
     }
@@ -191,7 +191,7 @@ impl AsyncLookup {
         let now = self.site.local.context.clock.monotonic();
         let mut numbers: HashMap<&[u8], u32> = HashMap::new();
         let mut keys = Vec::with_capacity(rows.num_rows());
-        let (mut answers, mut fresh, mut fresh_rows) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut results, mut fresh, mut fresh_rows) = (Vec::new(), Vec::new(), Vec::new());
         let (mut hits, mut missing) = (0, 0);
         for row in 0..rows.num_rows() {
             if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
@@ -203,7 +203,7 @@ impl AsyncLookup {
                 keys.push(Some(*number));
                 continue;
             }
-            let number = answers.len() as u32;
+            let number = results.len() as u32;
             numbers.insert(bytes, number);
             keys.push(Some(number));
             let known = self.cache.get(bytes, now);
@@ -220,44 +220,44 @@ impl AsyncLookup {
                     }
                 }
             }
-            answers.push(known);
+            results.push(known);
         }
         self.site.counters.count_lookup_keys(hits, missing as u64);
         let picks = UInt32Array::from(fresh_rows);
         let columns = columns.iter().map(|column| take(column, &picks, None).map_err(from_arrow));
-        let asked = batch_of(Arc::clone(&self.asked), columns.collect::<Result<_>>()?, fresh.len())?;
+        let request_keys = batch_of(Arc::clone(&self.request_keys), columns.collect::<Result<_>>()?, fresh.len())?;
         let mut from = 0;
         while from < fresh.len() {
             let count = self.keys_max.min(fresh.len() - from);
             let keys = fresh[from..from + count].to_vec();
-            self.backlog.push_back(Request { keys, rows: asked.slice(from, count) });
+            self.backlog.push_back(Request { keys, rows: request_keys.slice(from, count) });
             from += count;
         }
         self.dispatch();
-        Ok(Waiting { rows, keys, answers, missing })
+        Ok(Waiting { rows, keys, results, missing })
     }
 
-    /// Handles finished requests. `learn` is called for each waiting batch, with the index of the key in it and the answer.
-    fn answers(&mut self, mut learn: impl FnMut(u64, usize, &Answer)) -> Result<()> {
+    /// Handles finished requests. `on_result` is called for each waiting batch, with the index of the key in it and the result.
+    fn poll_responses(&mut self, mut on_result: impl FnMut(u64, usize, &LookupResult)) -> Result<()> {
         loop {
             let Some(threads) = &self.threads else { return Ok(()) };
-            let Response { keys, answers, took } = match threads.responses.try_recv() {
+            let Response { keys, results, elapsed } = match threads.responses.try_recv() {
                 Ok(response) => response,
                 Err(TryRecvError::Empty) => break,
                 Err(TryRecvError::Disconnected) => return Err(Error::internal("a thread that asks panicked")),
             };
-            let answers = answers?;
-            if answers.len() != keys.len() {
-                return Err(Error::internal(format!("{} answers to {} keys", answers.len(), keys.len())));
+            let results = results?;
+            if results.len() != keys.len() {
+                return Err(Error::internal(format!("{} answers to {} keys", results.len(), keys.len())));
             }
-            self.site.counters.count_lookup_answer(took);
+            self.site.counters.count_lookup_response(elapsed);
             let now = self.site.local.context.clock.monotonic();
-            for (key, answer) in keys.into_iter().zip(answers) {
-                let answer = Arc::new(answer);
+            for (key, result) in keys.into_iter().zip(results) {
+                let result = Arc::new(result);
                 for (id, place) in self.open.remove(&key).unwrap_or_default() {
-                    learn(id, place, &answer);
+                    on_result(id, place, &result);
                 }
-                self.cache.put(key, answer, now);
+                self.cache.put(key, result, now);
             }
             self.dispatch();
         }
@@ -268,9 +268,9 @@ impl AsyncLookup {
     /// Hands queued requests to idle threads.
     fn dispatch(&mut self) {
         let Some(threads) = &self.threads else { return };
-        while let Some(question) = self.backlog.pop_front() {
-            if let Err(refused) = threads.requests.try_send(question) {
-                // a thread that has ended is noticed when answers are received
+        while let Some(request) = self.backlog.pop_front() {
+            if let Err(refused) = threads.requests.try_send(request) {
+                // a thread that has ended is noticed when responses are received
                 self.backlog.push_front(refused.into_inner());
                 return;
             }
@@ -284,27 +284,27 @@ impl AsyncLookup {
         self.threads = None;
     }
 
-    /// Joins the rows of a batch with the answers to its keys.
+    /// Joins the rows of a batch with the lookup results for its keys.
     fn join(&self, batch: &Waiting) -> Result<Vec<Batch>> {
-        let answers: Vec<&Batch> =
-            batch.answers.iter().map(|answer| answer.as_deref().expect("all are there")).collect();
-        let mut starts = Vec::with_capacity(answers.len() + 1);
+        let results: Vec<&Batch> =
+            batch.results.iter().map(|result| result.as_deref().expect("all are there")).collect();
+        let mut starts = Vec::with_capacity(results.len() + 1);
         let mut count = 0;
-        for answer in &answers {
+        for result in &results {
             starts.push(count);
-            count += answer.num_rows();
+            count += result.num_rows();
         }
         starts.push(count);
-        let given = concat_batches(&self.given, answers.iter().copied()).map_err(from_arrow)?;
+        let given = concat_batches(&self.given, results.iter().copied()).map_err(from_arrow)?;
         let mut out = Vec::new();
-        let (mut own, mut theirs, mut from): (Vec<u32>, Vec<u32>, usize) = (Vec::new(), Vec::new(), 0);
+        let (mut left, mut right, mut from): (Vec<u32>, Vec<u32>, usize) = (Vec::new(), Vec::new(), 0);
         let rows = batch.keys.len();
         for row in 0..rows {
             let range = batch.keys[row].map_or(0..0, |key| starts[key as usize]..starts[key as usize + 1]);
-            own.resize(own.len() + range.len(), row as u32);
-            theirs.extend(range.map(|place| place as u32));
-            if own.len() >= BATCH_ROWS || row + 1 == rows {
-                let pairs = (std::mem::take(&mut own), std::mem::take(&mut theirs));
+            left.resize(left.len() + range.len(), row as u32);
+            right.extend(range.map(|place| place as u32));
+            if left.len() >= BATCH_ROWS || row + 1 == rows {
+                let pairs = (std::mem::take(&mut left), std::mem::take(&mut right));
                 out.push(self.leave(&batch.rows, &given, from..row + 1, pairs)?);
                 from = row + 1;
             }
@@ -319,36 +319,36 @@ impl AsyncLookup {
         rows: &Batch,
         given: &Batch,
         range: Range<usize>,
-        (mut own, mut theirs): (Vec<u32>, Vec<u32>),
+        (mut left, mut right): (Vec<u32>, Vec<u32>),
     ) -> Result<Batch> {
         if let Some(condition) = &self.condition {
-            let picks = [UInt32Array::from(own.clone()), UInt32Array::from(theirs.clone())];
+            let picks = [UInt32Array::from(left.clone()), UInt32Array::from(right.clone())];
             let read = |&(side, column): &(usize, usize)| {
                 let rows = if side == 0 { rows } else { given };
                 take(rows.column(column), &picks[side], None).map_err(from_arrow)
             };
             let columns = condition.reads.iter().map(read).collect::<Result<Vec<_>>>()?;
-            let holds = condition.expr.holds(&batch_of(Arc::clone(&condition.schema), columns, own.len())?)?;
-            let kept = (0..own.len()).filter(|&pair| holds[pair]);
-            (own, theirs) = kept.map(|pair| (own[pair], theirs[pair])).unzip();
+            let holds = condition.expr.holds(&batch_of(Arc::clone(&condition.schema), columns, left.len())?)?;
+            let kept = (0..left.len()).filter(|&pair| holds[pair]);
+            (left, right) = kept.map(|pair| (left[pair], right[pair])).unzip();
         }
-        let mut theirs: Vec<Option<u32>> = theirs.into_iter().map(Some).collect();
+        let mut right: Vec<Option<u32>> = right.into_iter().map(Some).collect();
         if self.kind == JoinKind::Left {
-            let mut alone = vec![true; range.len()];
-            own.iter().for_each(|row| alone[*row as usize - range.start] = false);
-            own.extend(range.clone().filter(|row| alone[row - range.start]).map(|row| row as u32));
-            theirs.resize(own.len(), None);
+            let mut unmatched = vec![true; range.len()];
+            left.iter().for_each(|row| unmatched[*row as usize - range.start] = false);
+            left.extend(range.clone().filter(|row| unmatched[row - range.start]).map(|row| row as u32));
+            right.resize(left.len(), None);
         }
-        let count = own.len();
-        let (own, theirs) = (UInt32Array::from(own), UInt32Array::from(theirs));
+        let count = left.len();
+        let (left, right) = (UInt32Array::from(left), UInt32Array::from(right));
         let mut columns = Vec::with_capacity(self.schema.fields().len());
         for &column in &self.output[0] {
-            columns.push(take(rows.column(column), &own, None).map_err(from_arrow)?);
+            columns.push(take(rows.column(column), &left, None).map_err(from_arrow)?);
         }
         for &column in &self.output[1] {
             columns.push(match given.num_rows() {
                 0 => new_null_array(self.given.field(column).data_type(), count),
-                _ => take(given.column(column), &theirs, None).map_err(from_arrow)?,
+                _ => take(given.column(column), &right, None).map_err(from_arrow)?,
             });
         }
         batch_of(Arc::clone(&self.schema), columns, count)
@@ -360,28 +360,28 @@ impl Threads {
     fn start(
         table: &str,
         lookup: &Arc<dyn Lookup>,
-        asking: Asking,
+        limits: Asking,
         context: &Context,
         wake: &SyncActivator,
     ) -> Result<Self> {
-        let count = asking.parallelism.max(1);
+        let count = limits.parallelism.max(1);
         let (requests, given) = bounded::<Request>(count);
         let (sender, responses) = bounded(count);
         for _ in 0..count {
             let (lookup, context, wake) = (Arc::clone(lookup), context.clone(), wake.clone());
             let (given, sender, place) = (given.clone(), sender.clone(), format!("table \"{table}\""));
             let run = move || {
-                let mut asker = None;
+                let mut client = None;
                 for Request { keys, rows } in given {
                     let since = context.clock.monotonic();
-                    let asker = asker.get_or_insert_with(|| lookup.open(&context));
-                    let answers = match asker {
-                        Ok(asker) => asker.ask(&rows),
+                    let client = client.get_or_insert_with(|| lookup.open(&context));
+                    let results = match client {
+                        Ok(client) => client.ask(&rows),
                         Err(error) => Err(error.clone()),
                     };
-                    let answers = answers.map_err(|error| error.within(place.clone()));
-                    let took = context.clock.monotonic().saturating_sub(since);
-                    if sender.send(Response { keys, answers, took }).is_err() || wake.activate().is_err() {
+                    let results = results.map_err(|error| error.within(place.clone()));
+                    let elapsed = context.clock.monotonic().saturating_sub(since);
+                    if sender.send(Response { keys, results, elapsed }).is_err() || wake.activate().is_err() {
                         return;
                     }
                 }
@@ -393,36 +393,36 @@ impl Threads {
     }
 }
 
-/// The answers to the most recently used keys.
+/// LRU cache of lookup results.
 struct Cache {
     rows_max: usize,
     ttl: Option<Duration>,
     entries: HashMap<Key, Entry>,
-    /// Uses of keys, oldest first. Only the last use of a key counts; older ones stay until [`Cache::tidy`] removes them.
+    /// Uses of keys, oldest first. Only the last use of a key counts; older ones stay until [`Cache::evict`] removes them.
     used: VecDeque<(u64, Key)>,
     uses: u64,
 }
 
 struct Entry {
-    answer: Answer,
+    result: LookupResult,
     since: Duration,
     /// Number of the last use.
     used: u64,
 }
 
 impl Cache {
-    fn new(asking: Asking) -> Self {
+    fn new(limits: Asking) -> Self {
         Cache {
-            rows_max: asking.cache_rows,
-            ttl: asking.cache_ttl,
+            rows_max: limits.cache_rows,
+            ttl: limits.cache_ttl,
             entries: HashMap::new(),
             used: VecDeque::new(),
             uses: 0,
         }
     }
 
-    /// The cached answer for `key`, if there is one that has not expired.
-    fn get(&mut self, key: &[u8], now: Duration) -> Option<Answer> {
+    /// The cached result for `key`, if there is one that has not expired.
+    fn get(&mut self, key: &[u8], now: Duration) -> Option<LookupResult> {
         let old = |entry: &Entry| self.ttl.is_some_and(|ttl| now.saturating_sub(entry.since) >= ttl);
         let (known, entry) = self.entries.get_key_value(key)?;
         if old(entry) {
@@ -434,23 +434,23 @@ impl Cache {
         self.used.push_back((self.uses, Arc::clone(&known)));
         let entry = self.entries.get_mut(key)?;
         entry.used = self.uses;
-        let answer = Arc::clone(&entry.answer);
-        self.tidy();
-        Some(answer)
+        let result = Arc::clone(&entry.result);
+        self.evict();
+        Some(result)
     }
 
-    fn put(&mut self, key: Key, answer: Answer, now: Duration) {
+    fn put(&mut self, key: Key, result: LookupResult, now: Duration) {
         if self.rows_max == 0 {
             return;
         }
         self.uses += 1;
         self.used.push_back((self.uses, Arc::clone(&key)));
-        self.entries.insert(key, Entry { answer, since: now, used: self.uses });
-        self.tidy();
+        self.entries.insert(key, Entry { result, since: now, used: self.uses });
+        self.evict();
     }
 
     /// Evicts the least recently used keys while there are too many, and removes outdated entries of `used` when they pile up.
-    fn tidy(&mut self) {
+    fn evict(&mut self) {
         while self.entries.len() > self.rows_max {
             let Some((use_, key)) = self.used.pop_front() else { return };
             if self.entries.get(&key).is_some_and(|entry| entry.used == use_) {
@@ -474,20 +474,20 @@ mod tests {
     }
 
     #[test]
-    fn the_cache_keeps_what_was_used_last_and_not_for_longer_than_it_may() {
+    fn cache_evicts_by_lru_and_ttl() {
         let ttl = Some(Duration::from_secs(10));
         let mut cache = Cache::new(Asking { parallelism: 1, keys_max: 1, cache_rows: 3, cache_ttl: ttl });
-        let answer: Answer = Arc::new(Batch::new_empty(Arc::new(Schema::empty())));
+        let result: LookupResult = Arc::new(Batch::new_empty(Arc::new(Schema::empty())));
         let at = Duration::from_secs;
-        (1..=3).for_each(|number| cache.put(key(number), Arc::clone(&answer), at(0)));
+        (1..=3).for_each(|number| cache.put(key(number), Arc::clone(&result), at(0)));
         assert!(cache.get(&key(1), at(1)).is_some());
-        cache.put(key(4), Arc::clone(&answer), at(5));
+        cache.put(key(4), Arc::clone(&result), at(5));
         assert!(cache.get(&key(2), at(5)).is_none(), "it was used least lately");
         assert!([1, 3, 4].iter().all(|number| cache.get(&key(*number), at(9)).is_some()));
         assert!(cache.get(&key(1), at(10)).is_none(), "it is too old");
         assert!(cache.get(&key(4), at(14)).is_some());
         for number in 0..100_000 {
-            cache.put(key(number % 7), Arc::clone(&answer), at(20));
+            cache.put(key(number % 7), Arc::clone(&result), at(20));
             cache.get(&key(number % 5), at(20));
             assert!(cache.entries.len() <= 3 && cache.used.len() <= 2 * 3 + BATCH_ROWS + 1);
         }

@@ -1,4 +1,5 @@
-//! How a run begins: worker 0 chooses the checkpoint to restore from, and tells all workers before they build their dataflow.
+//! Startup of a run: worker 0 chooses the checkpoint to restore from, and broadcasts it to all workers before they
+//! build their dataflow.
 //!
 //! ```text
 //! read the log ─ match the plan ─ append Start ─ publish leftover records ─ check the sources ─▶ Beginning, to every worker
@@ -8,7 +9,7 @@
 use super::beginning::{Beginning, Checkpoints, skips, state_names};
 use super::local::Local;
 use super::publisher::{Refusals, publish_staged};
-use super::spawn::began;
+use super::spawn::start_ticks;
 use super::step_checkpoint::Staged;
 use super::suspect::Suspect;
 use super::upgrade::{Comparison, unpublished};
@@ -46,9 +47,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const TAKEOVERS_MAX: u32 = 3;
 const TAKEOVERS_WITHIN: Duration = Duration::from_secs(5 * 60);
 
-/// After the last allowed takeover, the time in which the run cannot be replaced. It is long because a service manager goes on
-/// trying.
-const TAKEOVER_BAN: Duration = Duration::from_secs(24 * 60 * 60);
+/// After the last allowed takeover, the time in which the run cannot be replaced. It is long because a service manager
+/// continues trying.
+const TAKEOVER_COOLDOWN: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The checkpoint that a run begins from.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -58,13 +59,13 @@ pub enum StartFrom {
     Latest,
     /// A savepoint: its name in the store, or a directory or URL.
     Savepoint(String),
-    /// An earlier checkpoint, chosen by a person.
+    /// An earlier checkpoint, chosen by a user.
     Checkpoint(Epoch),
     /// No checkpoint: the input is read again, with empty state, into the same tables.
     Input(Rewind),
 }
 
-/// Options of a person about how the run begins.
+/// User options for the start of a run.
 #[derive(Debug, Clone, Default)]
 pub struct StartOptions {
     /// The checkpoint to begin from.
@@ -73,15 +74,15 @@ pub struct StartOptions {
     pub save_first: bool,
     /// Allows dropping the state of operators that the plan no longer has.
     pub drop_state: bool,
-    /// Allows going on although input that was not read yet is gone.
+    /// Allows continuing although input that was not read yet is gone.
     pub accept_gap: bool,
-    /// Allows leaving out committed records that the sink's target refuses for good.
+    /// Allows leaving out committed records that the sink's target refuses permanently.
     pub skip_refused: bool,
     /// The rows after which earlier generations died. If set, sources read row by row.
     pub isolate: Option<Suspect>,
     /// The process that starts the run, for the pipeline's log.
     pub starter: Option<Starter>,
-    /// The initiator of the start: a server, with the number of its attempt, or a person.
+    /// The initiator of the start: a server, with the number of its attempt, or a user.
     pub order: Order,
 }
 
@@ -94,11 +95,11 @@ pub fn agree(
     step: &impl Fn(&mut Worker),
 ) -> Option<Beginning> {
     let received: Rc<RefCell<Option<String>>> = Rc::default();
-    let (ear, speaker) = (Rc::clone(&received), local.clone());
+    let (receiver, leader_local) = (Rc::clone(&received), local.clone());
     let (store, start_options) = (store.clone(), start_options.clone());
     worker.dataflow::<Epoch, _, _>(|scope| {
         let mut builder = OperatorBuilder::new("begin".into(), scope);
-        let (output, begun_with) = builder.new_output::<Vec<(u64, String)>>();
+        let (output, announcements) = builder.new_output::<Vec<(u64, String)>>();
         let mut output: OutputBuilder<Epoch, CapacityContainerBuilder<Vec<(u64, String)>>> =
             OutputBuilder::from(output);
         let (index, peers) = (scope.index(), scope.peers());
@@ -106,8 +107,8 @@ pub fn agree(
             let mut capability = capabilities.pop().filter(|_| index == 0);
             move |_| {
                 let Some(now) = capability.take() else { return };
-                let begun = begin(&speaker, &store, peers, &start_options);
-                let text = begun.and_then(|beginning| {
+                let result = begin(&leader_local, &store, peers, &start_options);
+                let text = result.and_then(|beginning| {
                     serde_json::to_string(&beginning).map_err(|error| Error::internal(error.to_string()))
                 });
                 match text {
@@ -115,18 +116,18 @@ pub fn agree(
                         let copies = (0..peers as u64).map(|worker| (worker, text.clone()));
                         output.activate().session_with_builder(&now).give_iterator(copies);
                     }
-                    Err(error) => speaker.control.fail(error),
+                    Err(error) => leader_local.control.fail(error),
                 }
             }
         });
-        let begun_with: Stream<'_, Epoch, Vec<(u64, String)>> = begun_with.exchange(|(worker, _)| *worker);
+        let announcements: Stream<'_, Epoch, Vec<(u64, String)>> = announcements.exchange(|(worker, _)| *worker);
         let mut builder = OperatorBuilder::new("hear".into(), scope);
-        let mut begun_with = builder.new_input(begun_with, Pipeline);
+        let mut announcements = builder.new_input(announcements, Pipeline);
         builder.build(move |_| {
             move |_| {
-                begun_with.for_each(|_, batch| {
-                    *ear.borrow_mut() =
-                        batch.drain(..).next().map(|(_, text)| text).or_else(|| ear.borrow_mut().take());
+                announcements.for_each(|_, batch| {
+                    *receiver.borrow_mut() =
+                        batch.drain(..).next().map(|(_, text)| text).or_else(|| receiver.borrow_mut().take());
                 });
             }
         });
@@ -156,7 +157,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
     log.expect_admitted().map_err(within)?;
     if let Some(starter) = &start_options.starter {
         log.expect_definition(&starter.definition).map_err(within)?;
-        let starter = succeeding(&log, starter, context.clock.wall()).map_err(within)?;
+        let starter = with_takeover_count(&log, starter, context.clock.wall()).map_err(within)?;
         log.started_by(starter);
     }
     // a plan that does not fit is refused before anything is changed
@@ -227,22 +228,24 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
     Ok(Beginning { generation, incarnation, first, manifest, states, finished: false, skips, skip_refused, rewind })
 }
 
-/// Sets the start time of `starter` and the number of takeovers in a row that led to it. A run may take over from one that is
-/// still running on the same host, so that a new version can replace an old one. Two service managers that both start the
-/// pipeline would do so for ever, so takeovers are limited.
+/// Sets the start time of `starter` and the number of takeovers in a row that led to it. A run may take over from one
+/// that is still running on the same host, so that a new version can replace an old one. Two service managers that both
+/// start the pipeline would do so forever, so takeovers are limited.
 ///
 /// # Errors
 /// [`ErrorKind::Fenced`] if runs have taken over from each other [`TAKEOVERS_MAX`] times already, each soon after the one before.
-fn succeeding(log: &Log, starter: &Starter, now: Micros) -> Result<Starter> {
+fn with_takeover_count(log: &Log, starter: &Starter, now: Micros) -> Result<Starter> {
     let mut starter = Starter { at: now, takeovers: 0, ..starter.clone() };
-    let here = log.running().filter(|other| other.host == starter.host);
-    let Some(running) = here.filter(|other| began(other.process) == Some(other.began)) else { return Ok(starter) };
-    if (running.process, running.began) == (starter.process, starter.began) {
+    let same_host = log.running().filter(|other| other.host == starter.host);
+    let Some(running) = same_host.filter(|other| start_ticks(other.process) == Some(other.start_ticks)) else {
+        return Ok(starter);
+    };
+    if (running.process, running.start_ticks) == (starter.process, starter.start_ticks) {
         // the next generation of the same supervisor is no takeover
         return Ok(Starter { at: running.at, takeovers: running.takeovers, ..starter });
     }
     let generation = log.generation();
-    let within = if running.takeovers < TAKEOVERS_MAX { TAKEOVERS_WITHIN } else { TAKEOVER_BAN };
+    let within = if running.takeovers < TAKEOVERS_MAX { TAKEOVERS_WITHIN } else { TAKEOVER_COOLDOWN };
     let is_recent = now.saturating_sub(running.at) < within.as_micros() as Micros;
     starter.takeovers = if is_recent { running.takeovers + 1 } else { 1 };
     if starter.takeovers > TAKEOVERS_MAX {
@@ -288,7 +291,7 @@ fn end(
 
 /// Appends to the log that the run has stopped, with everything that it committed published. `ended` is true if its input has
 /// ended.
-pub fn note_end(checkpoints: &Checkpoints, ended: bool) -> Result<()> {
+pub fn record_end(checkpoints: &Checkpoints, ended: bool) -> Result<()> {
     let generation = checkpoints.beginning.generation;
     let how = if ended { FINISHED } else { "stopped" };
     Log::read(&checkpoints.store)?.append(generation, Record::Stop { generation, how: how.into() }).map(drop)
@@ -316,23 +319,23 @@ fn incarnation(log: &Log) -> Result<String> {
     log.incarnation().map(str::to_owned).ok_or_else(none)
 }
 
-/// A checkpoint to go on from.
+/// A checkpoint to resume from.
 struct Found {
     manifest: Manifest,
     ended: bool,
     /// The store of its objects, if that is not the pipeline's own.
-    elsewhere: Option<Store>,
+    external_store: Option<Store>,
 }
 
 impl Found {
     /// Copies the objects into `store` if they are elsewhere, and returns the manifest.
     fn import(self, store: &Store, generation: u64) -> Result<Manifest> {
-        match self.elsewhere {
+        match self.external_store {
             None => Ok(self.manifest),
-            Some(elsewhere) => {
+            Some(external_store) => {
                 // how far the sinks have published is recorded under the names of the pipeline that the savepoint is of
                 let manifest = Manifest { sinks: Vec::new(), ..self.manifest };
-                savepoint::import(&elsewhere, manifest, store, generation)
+                savepoint::import(&external_store, manifest, store, generation)
             }
         }
     }
@@ -341,7 +344,7 @@ impl Found {
 fn find(store: &Store, log: &Log, from: &StartFrom) -> Result<Option<Found>> {
     let of_record = |record: Committed<'_>| -> Result<Found> {
         let manifest = Manifest::read(store, &record.manifest_ref())?;
-        Ok(Found { manifest, ended: record.ended, elsewhere: None })
+        Ok(Found { manifest, ended: record.ended, external_store: None })
     };
     match from {
         StartFrom::Input(_) => Ok(None),
@@ -352,8 +355,8 @@ fn find(store: &Store, log: &Log, from: &StartFrom) -> Result<Option<Found>> {
                 .help("`highwater state ls` lists those that are kept")),
         },
         StartFrom::Savepoint(name) => {
-            let (elsewhere, manifest) = savepoint::open_savepoint(name, store)?;
-            Ok(Some(Found { manifest, ended: false, elsewhere: Some(elsewhere) }))
+            let (external_store, manifest) = savepoint::open_savepoint(name, store)?;
+            Ok(Some(Found { manifest, ended: false, external_store: Some(external_store) }))
         }
     }
 }
@@ -369,8 +372,8 @@ enum Handover {
     Ended,
 }
 
-/// The sink steps that would [repeat](crate::connector::Staging::repeats) the records of the latest checkpoint, although the log
-/// shows that they are published: the run stopped in order.
+/// The sink steps that would [repeat](crate::connector::Staging::repeats) the records of the latest checkpoint,
+/// although the log shows that they are published: the run stopped cleanly.
 fn published_before_stop(log: &Log, plan: &Plan) -> BTreeSet<String> {
     let Some(latest) = log.latest_checkpoint() else { return BTreeSet::new() };
     let stopped =
@@ -449,7 +452,7 @@ fn publish_shard(
         let mut left = Staged::of(&outputs).into_iter();
         match left.try_for_each(|staged| publish_staged(publisher.as_mut(), store, step, shard, &staged)) {
             Ok(()) => return publisher.finish(ended),
-            Err(error) => refusals.consider(publisher.as_ref(), error)?,
+            Err(error) => refusals.handle_failure(publisher.as_ref(), error)?,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The checkpoint that a run begins from and its store, as every worker knows them. `begin.rs` chooses it.
+//! The checkpoint that a run begins from and its store, shared by all workers. `begin.rs` chooses it.
 
 use super::io_thread::Offload;
 use super::suspect::{Skip, Suspect};
@@ -160,7 +160,7 @@ pub struct Maintenance {
     /// Limit for a sink's staged records in memory, in bytes. Above it they are written as a part of the next checkpoint,
     /// before that is due.
     pub part_bytes: usize,
-    /// Whether committed positions are reported to where the input comes from, for example to a Kafka consumer group.
+    /// Whether committed positions are reported to the sources' external systems, for example to a Kafka consumer group.
     pub follow: bool,
 }
 

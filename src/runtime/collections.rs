@@ -5,9 +5,10 @@
 //! step leave as batches when their epoch is complete. They are consolidated, so an epoch's output is exactly the change of the
 //! result.
 //!
-//! Collections have no state in checkpoints. After a restart, the steps in front of them (`Action::CollectionInput`) send all rows again,
-//! at times before the first epoch, and everything is computed from these. The results of those times were sent in an earlier
-//! run, so they are dropped where rows leave collections for good ([`edge::drop_replayed`]).
+//! Collections have no state in checkpoints. After a restart, the steps in front of them (`Action::CollectionInput`)
+//! send all rows again, at times before the first epoch, and everything is computed from these. The results of those
+//! times were sent in an earlier run, so they are dropped where rows leave collections permanently
+//! ([`edge::drop_replayed`]).
 
 mod cold;
 pub mod edge;
@@ -73,9 +74,9 @@ impl Split {
 
     /// For each column of the rows, its place in an encoded row: the key's columns come first, then the others.
     pub fn places(&self) -> Vec<usize> {
-        let there = self.key.columns().iter().chain(self.rest.columns());
+        let encoded = self.key.columns().iter().chain(self.rest.columns());
         let mut places = vec![0; self.width];
-        there.enumerate().for_each(|(place, column)| places[*column] = place);
+        encoded.enumerate().for_each(|(place, column)| places[*column] = place);
         places
     }
 }
@@ -146,7 +147,7 @@ impl<'scope> Collections<'scope> {
         // if an input has retractions, a pair may be cancelled out in the same epoch
         let append_only = step.inputs.iter().all(|input| local.plan.steps[input.from].emit != Emit::Updating);
         let when = if append_only { When::AtOnce } else { When::Complete };
-        Ok(match shape.gives_all_pairs() {
+        Ok(match shape.is_plain_equijoin() {
             true => edge::leave(join::pairs(left, right), output, when, site),
             false => edge::leave(edge::gathered(join::join(shape, left, right)), output, When::Complete, site),
         })

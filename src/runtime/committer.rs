@@ -1,11 +1,12 @@
 //! The operator that commits checkpoints. It works on worker 0 only.
 //!
-//! When all workers have acknowledged a checkpoint, its manifest is written and a record is appended to the pipeline's log.
-//! That record is the commit. Then all workers learn of it, at the checkpoint's time. If nothing has changed since the last checkpoint of the
-//! generation, none is written: the last one is as good, and an idle pipeline costs the store nothing.
+//! When all workers have acknowledged a checkpoint, its manifest is written and a record is appended to the pipeline's
+//! log. That record is the commit. Then all workers are notified, at the checkpoint's time. If nothing has changed
+//! since the last checkpoint of the generation, none is written: the last one is as good, and an idle pipeline costs
+//! the store nothing.
 //!
-//! A generation also learns by appending that a newer one has begun. But its next checkpoint may take long to complete, so it
-//! reads the log now and then: at-least-once output that it writes meanwhile is written by its successor, too.
+//! A generation also detects on append that a newer one has begun. But its next checkpoint may take long to complete,
+//! so it reads the log periodically: at-least-once output that it writes meanwhile is written by its successor, too.
 
 use super::beginning::{Checkpoints, Maintenance, SplitNames};
 use super::epoch_buffer::{EpochBuffer, EpochInput};
@@ -42,8 +43,8 @@ use timely::dataflow::operators::{Capability, Exchange};
 use timely::dataflow::{Scope, Stream};
 use tracing::{debug, warn};
 
-/// Time after a commit, or a look at the log, after which to look for a newer generation.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// Time after a commit or a read of the log after which to check for a newer generation.
+const FENCE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The number of a generation's first checkpoint that is followed by a sweep. It is early, so that short-lived generations do
 /// not leave more and more objects behind, but not before anything was published.
@@ -85,7 +86,7 @@ pub fn committer<'scope>(
         ));
     }
     // in a simulation timers fire at once, whatever their delay
-    let timeless = matches!(checkpoints.offload, Offload::Inline(_));
+    let is_simulated = matches!(checkpoints.offload, Offload::Inline(_));
     let followers = Followers::start(&local.plan, local, checkpoints, index == 0 && checkpoints.maintenance.follow)?;
     let local = local.clone();
     builder.build(move |_| {
@@ -95,8 +96,8 @@ pub fn committer<'scope>(
         // held after the last checkpoint until its positions are reported to the sources' systems
         let mut last: Option<Capability<Epoch>> = None;
         let now = move |local: &Local| local.context.clock.monotonic();
-        let mut looked = now(&local);
-        let mut wake_at = looked;
+        let mut checked_at = now(&local);
+        let mut wake_at = checked_at;
         move |frontiers| {
             let Some((manifest_builder, io_thread)) = tail.as_mut() else {
                 acks.for_each(|_, _| {});
@@ -132,22 +133,22 @@ pub fn committer<'scope>(
                     pending.push_back(Pending { epoch, capability, since, positions, last, bytes });
                 }
             }
-            if io_thread.in_flight() == 0 && now(&local).saturating_sub(looked) >= LOOK_EVERY {
-                io_thread.submit(Task::Look);
+            if io_thread.in_flight() == 0 && now(&local).saturating_sub(checked_at) >= FENCE_CHECK_INTERVAL {
+                io_thread.submit(Task::CheckFenced);
             }
             loop {
                 match io_thread.poll().and_then(Option::transpose) {
                     Ok(None) => break,
-                    Ok(Some(Done::Looked)) => looked = now(&local),
+                    Ok(Some(Done::Checked)) => checked_at = now(&local),
                     Ok(Some(Done::Committed)) => {
                         poller.found();
-                        looked = now(&local);
+                        checked_at = now(&local);
                         let Pending { epoch, capability, since, positions, last: is_last, bytes } =
                             pending.pop_front().expect("each job was given with a pending checkpoint");
                         debug!(epoch, "checkpoint committed");
                         local.committed.set(Some(epoch));
-                        let took = local.context.clock.monotonic().saturating_sub(since);
-                        local.metrics.checkpoint_committed(epoch, took, bytes);
+                        let elapsed = local.context.clock.monotonic().saturating_sub(since);
+                        local.metrics.checkpoint_committed(epoch, elapsed, bytes);
                         let notifications = (0..peers as u64).map(|worker| (worker, epoch));
                         output.activate().session_with_builder(&capability).give_iterator(notifications);
                         followers.report(positions);
@@ -167,9 +168,9 @@ pub fn committer<'scope>(
                 poller.wait();
             } else {
                 poller.found();
-                if timeless || now(&local) >= wake_at {
-                    wake_at = now(&local) + LOOK_EVERY;
-                    activator.activate_after(LOOK_EVERY);
+                if is_simulated || now(&local) >= wake_at {
+                    wake_at = now(&local) + FENCE_CHECK_INTERVAL;
+                    activator.activate_after(FENCE_CHECK_INTERVAL);
                 }
             }
         }
@@ -191,12 +192,12 @@ struct Pending {
 enum Task {
     Commit(Box<Job>),
     /// Check the log for a newer generation.
-    Look,
+    CheckFenced,
 }
 
 enum Done {
     Committed,
-    Looked,
+    Checked,
 }
 
 /// Everything to write for the commit of a checkpoint.
@@ -224,19 +225,19 @@ impl LogWriter {
     fn work(mut self) -> impl FnMut(Task) -> Result<Done> + Send {
         move |task| match task {
             Task::Commit(job) => self.commit(*job).map(|()| Done::Committed),
-            Task::Look => self.look().map(|()| Done::Looked),
+            Task::CheckFenced => self.check_fenced().map(|()| Done::Checked),
         }
     }
 
     /// Fails if the log has a newer generation.
-    fn look(&mut self) -> Result<()> {
+    fn check_fenced(&mut self) -> Result<()> {
         let newest = read(&mut self.log, &self.store).and_then(|log| {
             log.refresh()?;
             log.expect_newest(self.generation)
         });
         match newest {
             Err(error) if error.kind() != ErrorKind::Fenced => {
-                // the store matters only for the next commit, which reads the log anew
+                // the store matters only for the next commit, which reads the log again
                 debug!(%error, "cannot look for a newer generation now");
                 self.log = None;
                 Ok(())
@@ -271,7 +272,7 @@ impl LogWriter {
             let written = self.store.list(&format!("g{}/e{epoch}", self.generation))?;
             let now = written.iter().map(|entry| entry.modified).max();
             let now = now.map_or(self.clock.wall(), |now| now.min(self.clock.wall()));
-            // a failed sweep leaves garbage, but no wrong answers
+            // a failed sweep leaves garbage, but no wrong results
             match sweep(&self.store, log, self.retain, now, self.maintenance.sweep_age) {
                 Ok(swept) => debug!(?swept, "swept"),
                 Err(error) => warn!(%error, "old checkpoints cannot be removed now"),
@@ -366,7 +367,7 @@ impl ManifestBuilder {
         if !self.watermarks.checkpoint() {
             return None;
         }
-        self.tidy();
+        self.prune();
         let manifest = self.manifest(epoch, wall);
         // a base that was folded meanwhile belongs to an earlier epoch
         let written = manifest.objects().filter(|object| object.epoch == epoch);
@@ -427,11 +428,11 @@ impl ManifestBuilder {
     }
 
     /// Removes objects that are not needed any more: state that is folded or expired, and records that are published.
-    fn tidy(&mut self) {
+    fn prune(&mut self) {
         self.state.sort_by_key(|object| (object.epoch, !object.base));
-        let gone = superseded(&self.state);
-        let mut gone = gone.into_iter();
-        self.state.retain(|_| !gone.next().unwrap_or(false));
+        let obsolete = superseded(&self.state);
+        let mut obsolete = obsolete.into_iter();
+        self.state.retain(|_| !obsolete.next().unwrap_or(false));
         let steps = &self.steps;
         let mark_of = |name: &str| steps.iter().find(|(_, step)| step.name == name).map(|(_, step)| step.watermark);
         self.state.retain(|object| !expired(object, mark_of));

@@ -26,7 +26,7 @@ impl RunControl {
         self.failed.store(true, Ordering::Release);
     }
 
-    /// True once the run has failed: every worker leaves.
+    /// True once the run has failed: every worker exits.
     pub fn failed(&self) -> bool {
         self.failed.load(Ordering::Acquire)
     }
@@ -36,7 +36,7 @@ impl RunControl {
         self.error.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone()
     }
 
-    /// Asks for a clean stop: sources end their epoch, everything that was read is written, and no window is closed early.
+    /// Requests a clean stop: sources end their epoch, everything that was read is written, and no window is closed early.
     pub fn stop(&self) {
         self.stop.store(true, Ordering::Release);
     }
@@ -61,7 +61,7 @@ impl RunControl {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Asks for a stop as if the input had ended: every window closes.
+    /// Requests a stop as if the input had ended: every window closes.
     pub fn drain(&self) {
         self.drain.store(true, Ordering::Release);
         self.stop();
@@ -72,12 +72,12 @@ impl RunControl {
         self.drain.load(Ordering::Acquire)
     }
 
-    /// True once someone asked for a clean stop.
+    /// True once a clean stop was requested.
     pub fn stopping(&self) -> bool {
         self.stop.load(Ordering::Acquire)
     }
 
-    /// Tells sources whether memory is short.
+    /// Sets whether sources are throttled because memory is short.
     pub(super) fn set_throttled(&self, throttled: bool) {
         self.throttled.store(throttled, Ordering::Relaxed);
     }

@@ -19,7 +19,7 @@ use super::source::{Reports, source};
 use super::spill::operator_state::OperatorState;
 use super::staged::{StepInput, staged};
 use super::staging::Staging;
-use super::step_checkpoint::{Deposit, Outbox, SharedOutbox, StepCheckpointer};
+use super::step_checkpoint::{Outbox, SharedOutbox, StepCheckpointer, StepDelta};
 use super::steps::{Pact, Rows, Site, of_an_epoch, routed, router, stateless, until_the_end};
 use super::tap::tap;
 use super::views::serve::{ViewInput, serve};
@@ -71,7 +71,7 @@ struct Dataflow<'scope, 'a> {
     reports: BTreeMap<StepId, Stream<'scope, Epoch, Reports>>,
     dead_letters: BTreeMap<StepId, Rows<'scope>>,
     collections: Collections<'scope>,
-    deposits: Vec<Stream<'scope, Epoch, Vec<Deposit>>>,
+    step_deltas: Vec<Stream<'scope, Epoch, Vec<StepDelta>>>,
     /// Streams without rows, whose frontiers tell how far at-least-once sinks have written, and exactly-once sinks staged.
     written: Vec<Rows<'scope>>,
     staged: Vec<Rows<'scope>>,
@@ -99,7 +99,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             reports: BTreeMap::new(),
             dead_letters: BTreeMap::new(),
             collections: Collections::default(),
-            deposits: Vec::new(),
+            step_deltas: Vec::new(),
             written: Vec::new(),
             staged: Vec::new(),
             publishing: Vec::new(),
@@ -262,7 +262,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             let inputs = inputs.into_iter().zip(routes).map(exchanged).collect();
             staged(inputs, reports, watermarks, site, state, checkpointer, self.replay_rounds)
         };
-        self.deposits.push(built.deposits);
+        self.step_deltas.push(built.step_deltas);
         built.rows
     }
 
@@ -324,7 +324,8 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         scope.concatenate(done).probe_with(&local.probe);
 
         let Some(checkpoints) = local.checkpoints.as_ref().filter(|_| local.takes_checkpoints()) else { return Ok(()) };
-        let inputs = writer::Inputs { deposits: scope.concatenate(self.deposits), reports: reports(), done: written };
+        let inputs =
+            writer::Inputs { step_deltas: scope.concatenate(self.step_deltas), reports: reports(), done: written };
         let reports = inputs.reports.clone();
         let outboxes = self.publishing.iter().filter_map(|(_, outbox, site)| Some((site.id, outbox.clone()?)));
         let acks = writer(scope, inputs, outboxes.collect(), local, checkpoints)?;

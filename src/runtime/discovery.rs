@@ -1,8 +1,8 @@
 //! Looks for new splits while a pipeline runs.
 //!
-//! A request to a service takes time. So each source that may get more splits has a thread of its own that looks for them, on
-//! worker 0 only. The metronome takes the new splits and assigns them. If a service does not answer, it is asked again after
-//! the next interval: the outage is the concern of the splits that are being read.
+//! A request to a service takes time. So each source that may get more splits has a dedicated thread that looks for
+//! them, on worker 0 only. The metronome takes the new splits and assigns them. If a service does not respond, the
+//! request is retried after the next interval: the outage is the concern of the splits that are being read.
 
 use super::local::Local;
 use crate::connector::{Context, Source};
@@ -25,12 +25,12 @@ pub struct Discovery {
 impl Discovery {
     /// Starts to look for splits of the plan's sources. `known` has those that are read already.
     pub fn start(local: &Local, known: Vec<Found>) -> Result<Self> {
-        let (answer, found) = bounded(1);
+        let (sender, found) = bounded(1);
         let (_running, stopped) = bounded(0);
         for (id, source) in local.plan.sources() {
             let Some(interval) = source.source.discovery_interval() else { continue };
             let known = known.iter().filter(|(of, _)| *of == id).flat_map(|(_, names)| names).cloned().collect();
-            let look = Look {
+            let task = DiscoveryTask {
                 id,
                 table: source.table.clone(),
                 source: Arc::clone(&source.source),
@@ -38,10 +38,10 @@ impl Discovery {
                 interval,
                 known,
             };
-            let (answer, stopped) = (answer.clone(), stopped.clone());
+            let (sender, stopped) = (sender.clone(), stopped.clone());
             let thread = std::thread::Builder::new().name("discovery".into());
             thread
-                .spawn(move || look.run(&answer, &stopped))
+                .spawn(move || task.run(&sender, &stopped))
                 .map_err(|error| Error::unavailable("no thread is left to look for new splits").caused_by(error))?;
         }
         Ok(Discovery { found, _running })
@@ -54,7 +54,7 @@ impl Discovery {
 }
 
 /// The work of one thread, which looks for new splits of one source.
-struct Look {
+struct DiscoveryTask {
     id: StepId,
     table: String,
     source: Arc<dyn Source>,
@@ -63,8 +63,8 @@ struct Look {
     known: Vec<String>,
 }
 
-impl Look {
-    fn run(mut self, answer: &Sender<Result<Found>>, stopped: &Receiver<()>) {
+impl DiscoveryTask {
+    fn run(mut self, sender: &Sender<Result<Found>>, stopped: &Receiver<()>) {
         while stopped.recv_timeout(self.interval) == Err(RecvTimeoutError::Timeout) {
             let found = match self.source.discover(&self.known, &self.context) {
                 Ok(new) if new.is_empty() => continue,
@@ -80,7 +80,7 @@ impl Look {
                 Err(error) => Err(error.within(format!("table \"{}\"", self.table))),
             };
             let failed = found.is_err();
-            if answer.send(found).is_err() || failed {
+            if sender.send(found).is_err() || failed {
                 return;
             }
         }

@@ -15,7 +15,7 @@ pub struct EpochInput<T> {
     pub capability: Capability<Epoch>,
     /// The sources' reports.
     pub reports: Vec<Report>,
-    /// Items of the operator's other input: deposits, acknowledgements or changes.
+    /// Items of the operator's other input: step states, acknowledgements or changes.
     pub items: Vec<T>,
 }
 

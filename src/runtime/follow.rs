@@ -13,8 +13,8 @@ use tracing::{debug, warn};
 /// For each follower, the positions of its table's splits.
 pub type Positions = Vec<Vec<SplitStart>>;
 
-/// The followers of all sources that have one, on a thread of their own. While they are busy only the newest positions are kept
-/// for them.
+/// The followers of all sources that have one, on a dedicated thread. While they are busy only the newest positions are
+/// kept for them.
 pub struct Followers {
     tables: Vec<String>,
     io_thread: Option<IoThread<Positions, ()>>,
@@ -32,15 +32,15 @@ impl Followers {
             return Ok(Followers { tables, io_thread: None, next: None });
         }
         let (context, names) = (local.context.clone(), tables.clone());
-        let mut silent = vec![true; followers.len()];
+        let mut should_warn = vec![true; followers.len()];
         let io_thread = IoThread::start("follow", &checkpoints.offload, move |positions: Positions| {
-            for (((follower, splits), table), silent) in
-                followers.iter_mut().zip(positions).zip(&names).zip(&mut silent)
+            for (((follower, splits), table), should_warn) in
+                followers.iter_mut().zip(positions).zip(&names).zip(&mut should_warn)
             {
                 match follower.committed(&splits, &context) {
-                    Ok(()) => *silent = true,
+                    Ok(()) => *should_warn = true,
                     // one warning is enough until it has worked again
-                    Err(error) if std::mem::take(silent) => {
+                    Err(error) if std::mem::take(should_warn) => {
                         let advice = error.advice().unwrap_or_default();
                         warn!(table, %error, advice, "how far it was read cannot be shown outside");
                     }

@@ -1,7 +1,8 @@
-//! Background work outside a worker's thread: one job after the other, with the answers in the same order.
+//! Background work outside a worker's thread: one job after the other, with the results in the same order.
 //!
-//! A request to a store or a broker may block, and a worker must not. In a simulation there are no threads beside the workers.
-//! There a job is done inside [`IoThread::poll`], after as many calls without an answer as the simulation chooses.
+//! A request to a store or a broker may block, and a worker must not. In a simulation there are no threads beside the
+//! workers. There a job is done inside [`IoThread::poll`], after as many calls without a result as the simulation
+//! chooses.
 
 use crate::error::{Error, Result};
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
@@ -14,14 +15,14 @@ const AHEAD: usize = 2;
 /// Place of background work: threads, or the worker itself in simulations.
 #[derive(Clone, Default)]
 pub enum Offload {
-    /// Each [`IoThread`] is a thread of its own.
+    /// Each [`IoThread`] is a dedicated thread.
     #[default]
     Threads,
-    /// On the worker's thread. For each job the function returns how many calls of [`IoThread::poll`] give no answer yet.
+    /// On the worker's thread. For each job the function returns how many calls of [`IoThread::poll`] give no result yet.
     Inline(Arc<dyn Fn() -> usize + Send + Sync>),
 }
 
-/// A queue of background jobs, and of their answers.
+/// A queue of background jobs, and of their results.
 pub struct IoThread<J, A> {
     place: Place<J, A>,
     /// Jobs that are not handed to the thread yet.
@@ -30,8 +31,8 @@ pub struct IoThread<J, A> {
 }
 
 enum Place<J, A> {
-    Thread { jobs: Sender<J>, answers: Receiver<A> },
-    Inline { work: Box<dyn FnMut(J) -> A + Send>, patience: usize, delay: Arc<dyn Fn() -> usize + Send + Sync> },
+    Thread { jobs: Sender<J>, results: Receiver<A> },
+    Inline { work: Box<dyn FnMut(J) -> A + Send>, polls_left: usize, delay: Arc<dyn Fn() -> usize + Send + Sync> },
 }
 
 impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
@@ -39,22 +40,22 @@ impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
     pub fn start(name: &str, offload: &Offload, mut work: impl FnMut(J) -> A + Send + 'static) -> Result<Self> {
         let place = match offload {
             Offload::Inline(delay) => {
-                Place::Inline { work: Box::new(work), patience: delay(), delay: Arc::clone(delay) }
+                Place::Inline { work: Box::new(work), polls_left: delay(), delay: Arc::clone(delay) }
             }
             Offload::Threads => {
                 let (jobs, given) = bounded::<J>(AHEAD);
-                // room for one more answer than there can be jobs under way, so that the thread never blocks on it
-                let (answer, answers) = bounded(AHEAD + 2);
+                // capacity for one more result than there can be jobs in progress, so that the thread never blocks on it
+                let (result_sender, results) = bounded(AHEAD + 2);
                 let run = move || {
                     for job in given {
-                        if answer.send(work(job)).is_err() {
+                        if result_sender.send(work(job)).is_err() {
                             return;
                         }
                     }
                 };
                 let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
                 thread.map_err(|error| Error::unavailable(format!("no thread is left: {error}")))?;
-                Place::Thread { jobs, answers }
+                Place::Thread { jobs, results }
             }
         };
         Ok(IoThread { place, backlog: VecDeque::new(), in_flight: 0 })
@@ -67,51 +68,51 @@ impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
         self.dispatch();
     }
 
-    /// Number of jobs whose answers were not taken yet.
+    /// Number of jobs whose results were not taken yet.
     pub fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    /// The next answer, if it is there. Never blocks, except for inline work.
+    /// The next result, if it is there. Never blocks, except for inline work.
     ///
     /// # Errors
     /// [`ErrorKind::Internal`](crate::error::ErrorKind::Internal) if the thread panicked.
     pub fn poll(&mut self) -> Result<Option<A>> {
         self.dispatch();
-        let answer = match &mut self.place {
-            Place::Inline { patience, .. } if *patience > 0 => {
-                *patience -= 1;
+        let result = match &mut self.place {
+            Place::Inline { polls_left, .. } if *polls_left > 0 => {
+                *polls_left -= 1;
                 None
             }
-            Place::Inline { work, patience, delay } => {
-                let answer = self.backlog.pop_front().map(work);
-                if answer.is_some() {
-                    *patience = delay();
+            Place::Inline { work, polls_left, delay } => {
+                let result = self.backlog.pop_front().map(work);
+                if result.is_some() {
+                    *polls_left = delay();
                 }
-                answer
+                result
             }
-            Place::Thread { answers, .. } => match answers.try_recv() {
-                Ok(answer) => Some(answer),
+            Place::Thread { results, .. } => match results.try_recv() {
+                Ok(result) => Some(result),
                 Err(TryRecvError::Empty) => None,
                 Err(TryRecvError::Disconnected) => return Err(panicked()),
             },
         };
-        self.in_flight -= usize::from(answer.is_some());
-        Ok(answer)
+        self.in_flight -= usize::from(result.is_some());
+        Ok(result)
     }
 
-    /// The next answer, for which it blocks. There must be a job in flight.
+    /// The next result, for which it blocks. There must be a job in flight.
     ///
     /// # Errors
     /// As [`IoThread::poll`].
     pub fn wait(&mut self) -> Result<A> {
         self.dispatch();
-        let answer = match &mut self.place {
+        let result = match &mut self.place {
             Place::Inline { work, .. } => self.backlog.pop_front().map(work),
-            Place::Thread { answers, .. } => answers.recv().ok(),
+            Place::Thread { results, .. } => results.recv().ok(),
         };
         self.in_flight -= 1;
-        answer.ok_or_else(panicked)
+        result.ok_or_else(panicked)
     }
 
     fn dispatch(&mut self) {
@@ -119,7 +120,7 @@ impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
             while self.in_flight - self.backlog.len() < AHEAD {
                 let Some(job) = self.backlog.pop_front() else { return };
                 if let Err(refused) = jobs.try_send(job) {
-                    // a thread that has ended is noticed when answers are received
+                    // a thread that has ended is noticed when results are received
                     self.backlog.push_front(refused.into_inner());
                     return;
                 }
@@ -137,24 +138,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_come_in_the_order_of_the_jobs_on_a_thread_and_without() {
+    fn results_keep_job_order_threaded_and_inline() {
         let delays: Offload = Offload::Inline(Arc::new(|| 3));
         for offload in [Offload::Threads, delays] {
-            let mut lane = IoThread::start("test", &offload, |job: u32| job * 2).unwrap();
-            (0..20).for_each(|job| lane.submit(job));
-            let mut answers = Vec::new();
-            while lane.in_flight() > 0 {
-                answers.extend(lane.poll().unwrap());
+            let mut io_thread = IoThread::start("test", &offload, |job: u32| job * 2).unwrap();
+            (0..20).for_each(|job| io_thread.submit(job));
+            let mut results = Vec::new();
+            while io_thread.in_flight() > 0 {
+                results.extend(io_thread.poll().unwrap());
             }
-            assert_eq!(answers, (0..20).map(|job| job * 2).collect::<Vec<_>>());
+            assert_eq!(results, (0..20).map(|job| job * 2).collect::<Vec<_>>());
         }
     }
 
     #[test]
-    fn a_panic_in_a_job_is_an_error_for_who_waits() {
-        let mut lane = IoThread::start("test", &Offload::Threads, |(): ()| -> () { panic!("on purpose") }).unwrap();
-        lane.submit(());
-        while lane.poll().is_ok() {
+    fn job_panic_is_returned_as_an_error() {
+        let mut io_thread =
+            IoThread::start("test", &Offload::Threads, |(): ()| -> () { panic!("on purpose") }).unwrap();
+        io_thread.submit(());
+        while io_thread.poll().is_ok() {
             std::thread::yield_now();
         }
     }

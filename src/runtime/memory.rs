@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_is_the_least_of_a_control_group_and_its_ancestors() {
+    fn limit_is_the_minimum_over_the_cgroup_hierarchy() {
         assert_eq!(limit("0::/\n", &[("memory.max", "1000")]), Some(1000));
         assert_eq!(limit("0::/pod/app\n", &[("pod/app/memory.max", "max"), ("pod/memory.max", "700")]), Some(700));
         assert_eq!(limit("0::/app\n", &[("app/memory.max", "max"), ("other/memory.max", "1")]), None);

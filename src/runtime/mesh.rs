@@ -2,16 +2,16 @@
 //!
 //! Timely trusts its sockets and stops at the first fault: a lost peer panics its threads, a frozen one is never noticed, a
 //! stray connection ends its listener. So we open and check the sockets ourselves. Each pair of processes has two connections:
-//! *data*, which timely is given as a `stream::Link`, and *control*, which carries heartbeats with counters, the reason of a
-//! failure, the request to stop and the goodbye. The process with the higher index dials.
+//! *data*, which timely is given as a `stream::Link`, and *control*, which carries heartbeats with counters, the reason
+//! of a failure, the request to stop and the `Finished` message. The process with the higher index dials.
 //!
 //! ```text
 //! join ── listen, dial the lower indexes ── handshake on every connection ──▶ Mesh ── into_parts ──▶ builders for timely
 //!                                                                                                    Guard, ends the sockets
 //!                                                                                                    Peers, the control connections
 //! ```
-//! - No message is accepted before both sides have proven that they know the secret, and every read has a deadline. A
-//!   stranger's connection is closed and logged; it neither ends nor blocks the process.
+//! - No message is accepted before both sides have proven that they know the secret, and every read has a deadline. An
+//!   unauthenticated connection is closed and logged; it neither ends nor blocks the process.
 //! - After the handshake both sides are known to run the same pipeline, generation and plan, with equal numbers of processes
 //!   and threads.
 //! - The first failure wins, wakes the workers, and is sent to the others. Timely's threads never see it: they are parked.
@@ -187,7 +187,7 @@ impl Mesh {
 /// there was one, closes the connections and leaves those threads behind.
 #[must_use = "timely's last messages are lost if the process ends before they are sent"]
 pub struct Guard {
-    /// Dropping it waits for its threads, which a failure parks for ever. So it is dropped only in `release`.
+    /// Dropping it waits for its threads, which a failure parks forever. So it is dropped only in `release`.
     comms: Option<ManuallyDrop<CommsGuard>>,
     watch: Arc<Watch>,
 }
@@ -199,9 +199,9 @@ impl fmt::Debug for Guard {
 }
 
 impl Guard {
-    /// Waits until every process has sent its last data, and says goodbye, see [`Peers::finish`]. After a failure it instead
-    /// sends that to the peers, closes all connections and leaves timely's threads parked. Call it when the local workers have
-    /// returned; if one of them failed, after [`Peers::send_failure`].
+    /// Waits until every process has sent its last data, and sends `Finished`, see [`Peers::finish`]. After a failure
+    /// it instead sends that to the peers, closes all connections and leaves timely's threads parked. Call it when the
+    /// local workers have returned; if one of them failed, after [`Peers::send_failure`].
     ///
     /// # Errors
     /// The failure, if there is one, even if it comes during the wait.

@@ -1,7 +1,7 @@
 //! The counters of a run. Each step has its own on each worker; they are updated once for a batch or an activation.
 //!
-//! Only the worker itself writes its counters of a step, so writers never wait for each other. `exposition` serves them all to
-//! Prometheus, [`Snapshot`] sums them up for people.
+//! Only the worker itself writes its counters of a step, so writers never wait for each other. `exposition` serves them
+//! all to Prometheus, [`Snapshot`] sums them up for display.
 
 mod exposition;
 pub mod facts;
@@ -74,13 +74,13 @@ pub struct StepCounters {
     /// [`Micros::MIN`] if there is no watermark.
     watermark: AtomicI64,
     busy_nanos: AtomicU64,
-    /// Start of the turn that is under way, in nanoseconds of the monotonic clock; [`UNKNOWN`] between turns.
+    /// Start of the turn that is in progress, in nanoseconds of the monotonic clock; [`UNKNOWN`] between turns.
     turn_since: AtomicU64,
     /// For lookup steps only: keys that were in the cache, keys that were not, answered requests, the time that these took, and
     /// the number of cached keys, which is [`UNKNOWN`] for any other step.
     lookup_hits: AtomicU64,
     lookup_misses: AtomicU64,
-    lookup_answers: AtomicU64,
+    lookup_responses: AtomicU64,
     lookup_nanos: AtomicU64,
     lookup_keys: AtomicU64,
     /// For materialized views only: their rows in memory.
@@ -89,13 +89,13 @@ pub struct StepCounters {
     held_bytes: AtomicU64,
     /// Size of the step's state on disk.
     spilled_bytes: AtomicU64,
-    /// Number of epochs that the step has finished, those of earlier runs included, and since when it is that number, in nanoseconds of the
-    /// monotonic clock. [`UNKNOWN`] if the step passes rows on without knowing epochs.
+    /// Number of epochs that the step has finished, those of earlier runs included, and since when it is that number,
+    /// in nanoseconds of the monotonic clock. [`UNKNOWN`] if the step passes rows on without tracking epochs.
     epochs: AtomicU64,
     epochs_since: AtomicU64,
     /// For sources only: the splits that the worker reads.
     splits: Mutex<Vec<SplitProgress>>,
-    /// For sinks: the error after which writing is tried again, until it succeeds.
+    /// For sinks: the error after which writing is retried, until it succeeds.
     retry: Mutex<Option<Retry>>,
     publishing: Mutex<Publishing>,
     share: Mutex<BusyShare>,
@@ -122,7 +122,7 @@ pub struct SplitProgress {
     pub idle: bool,
 }
 
-/// Stands for a number that is not known.
+/// Sentinel for an unknown number.
 const UNKNOWN: u64 = u64::MAX;
 
 /// The kind of a step, as far as metrics differ by it.
@@ -133,7 +133,7 @@ pub enum Role {
     Source,
     /// Writes the pipeline's output.
     Sink,
-    /// Looks up keys in an outside table.
+    /// Looks up keys in an external table.
     Lookup,
     /// Holds the rows of a materialized view for queries.
     View,
@@ -169,7 +169,7 @@ impl StepCounters {
             turn_since: AtomicU64::new(UNKNOWN),
             lookup_hits: zero(),
             lookup_misses: zero(),
-            lookup_answers: zero(),
+            lookup_responses: zero(),
             lookup_nanos: zero(),
             lookup_keys: AtomicU64::new(UNKNOWN),
             held_rows: zero(),
@@ -197,7 +197,7 @@ impl StepCounters {
         *self.splits() = splits;
     }
 
-    /// Records that the step tries again after `error`, at wall clock time `now`; `None` once it has succeeded.
+    /// Records that the step retries after `error`, at wall clock time `now`; `None` once it has succeeded.
     pub(super) fn set_retry(&self, error: Option<String>, now: Micros) {
         let mut retry = self.retry.lock().unwrap_or_else(PoisonError::into_inner);
         let since = retry.as_ref().map_or(now, |retry| retry.since);
@@ -258,10 +258,10 @@ impl StepCounters {
         self.lookup_misses.fetch_add(misses, Relaxed);
     }
 
-    /// Counts an answered lookup request, which took this long.
-    pub(super) fn count_lookup_answer(&self, took: Duration) {
-        self.lookup_answers.fetch_add(1, Relaxed);
-        self.lookup_nanos.fetch_add(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX), Relaxed);
+    /// Counts a completed lookup request and its latency.
+    pub(super) fn count_lookup_response(&self, elapsed: Duration) {
+        self.lookup_responses.fetch_add(1, Relaxed);
+        self.lookup_nanos.fetch_add(u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX), Relaxed);
     }
 
     /// Records the number of keys in the lookup cache.
@@ -365,15 +365,15 @@ impl Metrics {
         self.checkpoint_epoch.store(first.saturating_sub(1), Relaxed);
     }
 
-    /// Counts a committed checkpoint, for which `bytes` were written. `took` is the time since the end of its epoch.
-    pub(super) fn checkpoint_committed(&self, epoch: Epoch, took: Duration, bytes: u64) {
+    /// Counts a committed checkpoint, for which `bytes` were written. `elapsed` is the time since the end of its epoch.
+    pub(super) fn checkpoint_committed(&self, epoch: Epoch, elapsed: Duration, bytes: u64) {
         self.checkpoints.fetch_add(1, Relaxed);
         self.checkpoint_epoch.store(epoch, Relaxed);
-        self.checkpoint_seconds.observe(took.as_secs_f64());
+        self.checkpoint_seconds.observe(elapsed.as_secs_f64());
         let mut recent = self.recent_checkpoints.lock().unwrap_or_else(PoisonError::into_inner);
         recent.truncate(CHECKPOINTS - 1);
         let at = self.clock.wall();
-        recent.push_front(CheckpointFacts { epoch, at, duration: took.as_secs_f64(), bytes, confirmed: at });
+        recent.push_front(CheckpointFacts { epoch, at, duration: elapsed.as_secs_f64(), bytes, confirmed: at });
     }
 
     /// Counts a checkpoint that was not written, because nothing has changed since the last one.
@@ -391,13 +391,13 @@ impl Metrics {
     }
 
     /// Records the latency of an epoch that every sink has finished.
-    pub(super) fn epoch_finished(&self, took: Duration) {
-        self.epoch_seconds.observe(took.as_secs_f64());
+    pub(super) fn epoch_finished(&self, elapsed: Duration) {
+        self.epoch_seconds.observe(elapsed.as_secs_f64());
         let mut latencies = self.epoch_micros.lock().unwrap_or_else(PoisonError::into_inner);
         if latencies.len() == LATENCIES {
             latencies.pop_front();
         }
-        latencies.push_back(took.as_micros().try_into().unwrap_or(u32::MAX));
+        latencies.push_back(elapsed.as_micros().try_into().unwrap_or(u32::MAX));
     }
 
     /// The step with the largest state in this process, and its size in bytes; `None` if no step has any.

@@ -1,4 +1,4 @@
-//! Timers of operators that poll: sources, and whatever waits for an answer from outside the dataflow.
+//! Timers of operators that poll: sources, and operators that wait for a response from outside the dataflow.
 
 use crate::time::PollInterval;
 use std::rc::Rc;
@@ -7,7 +7,7 @@ use timely::dataflow::Scope;
 use timely::progress::Timestamp;
 use timely::scheduling::Activator;
 
-/// Interval at which an operator with nothing under way notices that the run has failed or is to stop.
+/// Interval at which an operator with nothing in progress notices that the run has failed or is to stop.
 const REST: Duration = Duration::from_millis(50);
 
 /// Runs an operator again after a while, less often the longer it finds nothing.
@@ -37,13 +37,13 @@ impl Poller {
         self
     }
 
-    /// Notes that the operator has found something to do: the next poll comes soon.
+    /// Records that the operator has found something to do: the next poll comes soon.
     pub fn found(&mut self) {
         self.interval.reset();
     }
 
     /// Runs the operator again at once.
-    pub fn again(&mut self) {
+    pub fn poll_now(&mut self) {
         self.found();
         self.activator.activate();
     }
@@ -60,7 +60,8 @@ impl Poller {
         self.run_after(pause);
     }
 
-    /// Lets the operator sleep until a message comes or `limit` is over, because nothing is under way that it would have to poll.
+    /// Lets the operator sleep until a message comes or `limit` is over, because nothing is in progress that it would
+    /// have to poll.
     pub fn rest(&mut self, limit: Duration) {
         self.found();
         // the end of a short run is noticed in a fraction of its length

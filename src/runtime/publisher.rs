@@ -1,9 +1,9 @@
 //! The operator that publishes the staged records of a sink's shard once their checkpoint is committed.
 //!
-//! The work is done outside the worker's thread. After any error or doubt a new publisher is opened, which finds out how far
-//! the sink's target has come. Only two things end the attempts: a log that has a newer generation, and an error that
-//! repetition cannot fix. One such error is a record that the target refuses for good: a checkpoint cannot be changed any more,
-//! so a person has to allow that the record is [left out](Refusals).
+//! The work is done outside the worker's thread. After any error or ambiguous outcome a new publisher is opened, which
+//! recovers its progress from the sink's target. Only two things end the attempts: a log that has a newer generation,
+//! and an error that repetition cannot fix. One such error is a record that the target refuses permanently: a
+//! checkpoint cannot be changed any more, so a user has to allow that the record is [left out](Refusals).
 
 use super::beginning::Checkpoints;
 use super::committer::Commits;
@@ -72,7 +72,7 @@ pub fn publisher<'scope>(
         let mut held = capabilities.pop();
         let mut retry_pause = RETRY_PAUSE;
         // a job that failed, and when to try it again
-        let mut again: Option<(Job, Duration)> = None;
+        let mut retry: Option<(Job, Duration)> = None;
         let mut finishing = false;
         // the last committed checkpoint, and the last one that the publisher was given
         let (mut newest, mut submitted): (Option<Epoch>, Option<Epoch>) = (None, None);
@@ -95,7 +95,7 @@ pub fn publisher<'scope>(
             let in_flight = io_thread.in_flight();
             match io_thread.poll() {
                 Ok(None) => {}
-                Ok(Some(Answer::Done { published, bytes, has_open_file })) => {
+                Ok(Some(JobResult::Done { published, bytes, has_open_file })) => {
                     site.counters.publishing().done(has_open_file, site.local.context.clock.wall());
                     retry_pause = RETRY_PAUSE;
                     site.counters.set_retry(None, 0);
@@ -107,23 +107,23 @@ pub fn publisher<'scope>(
                         return;
                     }
                 }
-                Ok(Some(Answer::Again { job, error })) => {
+                Ok(Some(JobResult::Retry { job, error })) => {
                     warn!(table, %error, "cannot publish now; trying again");
                     site.counters.failed();
                     site.counters.set_retry(Some(error.to_string()), site.local.context.clock.wall());
-                    again = Some((job, now + retry_pause));
+                    retry = Some((job, now + retry_pause));
                     retry_pause = (retry_pause * 2).min(RETRY_PAUSE_MAX);
                 }
-                Ok(Some(Answer::Failed(error))) | Err(error) => {
+                Ok(Some(JobResult::Failed(error))) | Err(error) => {
                     site.local.control.fail(error.within(format!("table \"{table}\"")));
                     held = None;
                     return;
                 }
             }
             if io_thread.in_flight() == 0 {
-                if let Some((_, at)) = &again {
+                if let Some((_, at)) = &retry {
                     if now >= *at
-                        && let Some((job, _)) = again.take()
+                        && let Some((job, _)) = retry.take()
                     {
                         io_thread.submit(job);
                     }
@@ -141,12 +141,12 @@ pub fn publisher<'scope>(
             if io_thread.in_flight() != in_flight {
                 poller.found();
             }
-            match io_thread.in_flight() > 0 || again.is_some() {
+            match io_thread.in_flight() > 0 || retry.is_some() {
                 true => {
                     site.counters.publishing().busy_since.get_or_insert_with(|| site.local.context.clock.wall());
                     poller.wait();
                 }
-                // commits wake it
+                // commits activate the operator
                 false => poller.rest(Duration::MAX),
             }
         }
@@ -156,7 +156,7 @@ pub fn publisher<'scope>(
 
 /// A job of the publisher's thread.
 enum Job {
-    /// Open a publisher, which finds out how far the sink's target is.
+    /// Open a publisher, which recovers its progress from the sink's target.
     Begin,
     /// Publish the records of one checkpoint.
     Publish(Staged),
@@ -167,13 +167,13 @@ enum Job {
 }
 
 /// The outcome of a job.
-enum Answer {
+enum JobResult {
     Done { published: Option<Epoch>, bytes: usize, has_open_file: bool },
-    Again { job: Job, error: Error },
+    Retry { job: Job, error: Error },
     Failed(Error),
 }
 
-/// Does the jobs, on a thread of its own.
+/// Does the jobs, on a dedicated thread.
 struct ShardPublisher {
     sink: Arc<dyn Sink>,
     context: Context,
@@ -183,36 +183,36 @@ struct ShardPublisher {
     publisher: Option<Box<dyn Publisher>>,
     /// Checkpoints that were given to the publisher and are perhaps not published yet.
     kept: VecDeque<Staged>,
-    /// The last checkpoint with records that was found published completely. The target need not know of checkpoints without
-    /// records.
+    /// The last checkpoint with records that was found published completely. The target need not record checkpoints
+    /// without records.
     reached: Option<Epoch>,
     /// The last committed checkpoint, as far as is known here.
     committed: Option<Epoch>,
 }
 
 impl ShardPublisher {
-    fn work(&mut self, job: Job) -> Answer {
+    fn work(&mut self, job: Job) -> JobResult {
         let done = loop {
             let error = match self.attempt(&job) {
                 Ok(reached) => break Ok(reached),
                 Err(error) => error,
             };
             let Some(publisher) = self.publisher.take() else { break Err(error) };
-            if let Err(error) = self.refusals.consider(publisher.as_ref(), error) {
+            if let Err(error) = self.refusals.handle_failure(publisher.as_ref(), error) {
                 break Err(error);
             }
         };
         let bytes = if let Job::Publish(staged) = &job { staged.bytes() } else { 0 };
         let has_open_file = self.publisher.as_ref().is_some_and(|publisher| publisher.has_open_file());
         match done {
-            Ok(published) => Answer::Done { published, bytes, has_open_file },
+            Ok(published) => JobResult::Done { published, bytes, has_open_file },
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Fenced) => {
                 match self.refusals.newer_generation() {
-                    Some(newer) => Answer::Failed(newer),
-                    None => Answer::Again { job, error },
+                    Some(newer) => JobResult::Failed(newer),
+                    None => JobResult::Retry { job, error },
                 }
             }
-            Err(error) => Answer::Failed(error),
+            Err(error) => JobResult::Failed(error),
         }
     }
 
@@ -249,7 +249,7 @@ impl ShardPublisher {
         Ok(self.reached)
     }
 
-    /// Opens a new publisher, and gives it what the one before may not have published.
+    /// Opens a new publisher, and gives it the records that its predecessor may not have published.
     fn open(&mut self) -> Result<()> {
         let staging = self.sink.staging().ok_or_else(|| Error::internal("a sink without staging is to publish"))?;
         let name = &self.refusals.name;
@@ -286,11 +286,11 @@ impl ShardPublisher {
     }
 }
 
-/// Handles records that a sink's target refuses for good.
+/// Handles records that a sink's target refuses permanently.
 ///
-/// These records are in a checkpoint, so neither a repetition nor another definition of the pipeline changes them. The run ends
-/// with the reason, until a person allows it to go on without them. Then they are listed in the pipeline's log, for people. A
-/// later publisher does not read that list, but tries the records again.
+/// These records are in a checkpoint, so neither a repetition nor another definition of the pipeline changes them. The
+/// run ends with the reason, until a user allows it to continue without them. Then they are listed in the pipeline's
+/// log, for auditing. A later publisher does not read that list, but tries the records again.
 pub struct Refusals {
     name: ShardName,
     store: Store,
@@ -329,19 +329,19 @@ impl Refusals {
         Log::read(&self.store).ok()?.expect_newest(self.generation).err()
     }
 
-    /// Decides what to do after `publisher` has failed with `error`. Returns `Ok` if a new publisher can go on without the
-    /// refused records, which are added to the log.
+    /// Decides what to do after `publisher` has failed with `error`. Returns `Ok` if a new publisher can continue
+    /// without the refused records, which are added to the log.
     ///
     /// # Errors
     /// `error` itself if it is not about refused records, or if these may not be left out; or the log cannot be written.
-    pub fn consider(&mut self, publisher: &dyn Publisher, error: Error) -> Result<()> {
+    pub fn handle_failure(&mut self, publisher: &dyn Publisher, error: Error) -> Result<()> {
         let refused = if error.kind() == ErrorKind::Data { publisher.refused() } else { None };
         let Some(refused) = refused else { return Err(error) };
         let RefusedRecords { epoch, numbers } = &refused;
         let records = if numbers.len() == 1 { "record" } else { "records" };
         if !self.skip {
-            let advice = error.advice().map(|advice| format!("{advice}; or ")).unwrap_or_default();
-            let help = format!("{advice}start with --skip-refused to go on without such records");
+            let hint = error.advice().map(|hint| format!("{hint}; or ")).unwrap_or_default();
+            let help = format!("{hint}start with --skip-refused to go on without such records");
             return Err(error.help(help).within(format!("checkpoint {epoch}, {} {records}", numbers.len())));
         }
         let ShardName { table, shard, .. } = &self.name;

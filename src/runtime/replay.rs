@@ -195,7 +195,7 @@ impl RunningReplay {
     pub fn finish(self) -> (Snapshot, Result<()>) {
         let RunningReplay { running, results, .. } = self;
         running.control().stop();
-        // without a receiver no worker waits for room in the channel
+        // without a receiver no worker blocks on a full channel
         drop(results);
         running.wait()
     }
@@ -204,7 +204,7 @@ impl RunningReplay {
 /// Refuses a plan that cannot take the state or does not read the recorded tables. Warns if the plan may give other results.
 /// Returns, for each step, the name of its state in the checkpoint before them.
 fn fit(plan: &Plan, recorded: &RecordedEpochs) -> Result<BTreeMap<String, String>> {
-    let advice = "see them again with the definition as it was";
+    let hint = "see them again with the definition as it was";
     let mut states = BTreeMap::new();
     if let Some(manifest) = &recorded.checkpoint {
         let matches = match_steps(&manifest.steps, &plan.identities());
@@ -213,15 +213,15 @@ fn fit(plan: &Plan, recorded: &RecordedEpochs) -> Result<BTreeMap<String, String
                 "the pipeline is not the one that checkpoint {} is of: step \"{}\" is another",
                 manifest.epoch, other.step
             ))
-            .help(advice));
+            .help(hint));
         }
         states = state_names(manifest, &matches);
     }
     let read = |table: &str| plan.sources().any(|(_, source)| source.table == table);
     let bound = recorded.bindings.iter().flat_map(|binding| &binding.sources);
-    if let Some(gone) = bound.map(|bound| &bound.source).find(|table| !read(table)) {
-        let error = Error::invalid(format!("the recorded epochs have rows of table \"{gone}\", which is not read"));
-        return Err(error.help(advice));
+    if let Some(missing) = bound.map(|bound| &bound.source).find(|table| !read(table)) {
+        let error = Error::invalid(format!("the recorded epochs have rows of table \"{missing}\", which is not read"));
+        return Err(error.help(hint));
     }
     let fingerprint = blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();
     if recorded.fingerprints.iter().any(|known| *known != fingerprint) {

@@ -1,4 +1,4 @@
-//! Reserves and releases what sources keep for a pipeline in outside systems, such as replication slots.
+//! Reserves and releases what sources keep for a pipeline in external systems, such as replication slots.
 
 use super::local::Local;
 use crate::checkpoint::log::Log;
@@ -18,8 +18,8 @@ pub fn reserve_splits(step: &SourceStep, local: &Local) -> Result<Vec<String>> {
     }
 }
 
-/// Removes what the sources of `plan` have reserved for the stopped pipeline in `store`, which cannot go on from its checkpoints
-/// afterwards. Returns what was removed, in words. It may be repeated.
+/// Removes what the sources of `plan` have reserved for the stopped pipeline in `store`, which cannot resume from its
+/// checkpoints afterwards. Returns a description of what was removed. It may be repeated.
 pub fn release_sources(plan: &Plan, store: &Store) -> Result<Vec<String>> {
     let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
     let log = Log::read(store)?;

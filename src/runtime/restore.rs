@@ -80,8 +80,8 @@ impl Deltas<'_> {
 
     fn of_object(&self, object: &ObjectRef, parts: &[Range<usize>]) -> Result<BTreeMap<StepId, Delta>> {
         let visible = |state: &str| {
-            let hiding = self.spilled.iter().filter(|spilled| spilled.hides(object, state));
-            hiding.fold(parts.to_vec(), |parts, spilled| without_groups(parts, &spilled.groups))
+            let shadowing = self.spilled.iter().filter(|spilled| spilled.hides(object, state));
+            shadowing.fold(parts.to_vec(), |parts, spilled| without_groups(parts, &spilled.groups))
         };
         let mut deltas: BTreeMap<StepId, Delta> = BTreeMap::new();
         if object.sections.iter().all(|section| section.kind != SectionKind::State || visible(&section.step).is_empty())
@@ -107,7 +107,7 @@ impl Deltas<'_> {
     }
 }
 
-/// The order to fold the whole state of a worker's key groups up to a checkpoint.
+/// A job to fold the whole state of a worker's key groups up to a checkpoint.
 pub struct FoldJob {
     /// The deltas and bases.
     pub objects: Vec<ObjectRef>,
@@ -154,18 +154,19 @@ impl FoldJob {
         let within = |id: StepId| move |error: Error| error.within(format!("step \"{}\"", plan.steps[id].name));
         let mut operators = BTreeMap::new();
         deltas.read(groups, &mut |id, delta| {
-            let made = match operators.entry(id) {
+            let operator = match operators.entry(id) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => entry.insert(operator_of(plan, id, worker, workers)?),
             };
-            made.as_mut().map_or(Ok(()), |made| made.operator.restore(delta).map_err(within(id)))
+            operator.as_mut().map_or(Ok(()), |operator| operator.operator.restore(delta).map_err(within(id)))
         })?;
         let mut sections = Vec::new();
-        for (id, made) in operators {
-            let (Some(mut made), name) = (made, &plan.steps[id].name) else { continue };
+        for (id, operator) in operators {
+            let (Some(mut operator), name) = (operator, &plan.steps[id].name) else { continue };
             let mark =
                 self.marks.iter().find(|(of, _)| *of == id).map_or_else(|| beginning.mark_of(name), |(_, mark)| *mark);
-            let snapshot = made.operator.restored(mark).and_then(|()| made.operator.snapshot()).map_err(within(id))?;
+            let snapshot =
+                operator.operator.restored(mark).and_then(|()| operator.operator.snapshot()).map_err(within(id))?;
             let tables = snapshot.into_iter().filter(|table| table.rows.num_rows() > 0);
             sections.extend(tables.map(|table| Section::State { step: beginning.state_name(name).to_owned(), table }));
         }

@@ -1,10 +1,10 @@
 //! Runs a pipeline step by step, for simulations. The workers are the real ones, but only one moves at a time, and the driver
 //! chooses which.
 //!
-//! Each worker is a thread that waits for the *permit*, makes one step and hands the permit back. A simulated store or broker can
-//! also hand it back in the middle of a step, by [`yield_now`]. So other workers, even of other generations, can move between any
-//! two requests of a step. If the clock moves only when the driver says so, and background work is done inline, everything that
-//! happens follows from the driver's choices.
+//! Each worker is a thread that waits for the *permit*, makes one step and hands the permit back. A simulated store or
+//! broker can also hand it back in the middle of a step, by [`yield_now`]. So other workers, even of other generations,
+//! can move between any two requests of a step. If the clock is advanced only by the driver, and background work is
+//! done inline, everything that happens follows from the driver's choices.
 
 use super::control::RunControl;
 use super::io_thread::Offload;
@@ -24,7 +24,7 @@ use timely::communication::{WorkerGuards, initialize_from};
 use timely::worker::Worker;
 use timely::{CommunicationConfig, WorkerConfig};
 
-/// A run whose workers move only when they are told to. If it is dropped they end where they are, as if killed.
+/// A run whose workers are stepped by a driver. If it is dropped they end where they are, as if killed.
 pub struct Simulated {
     control: Arc<RunControl>,
     metrics: Arc<Metrics>,
@@ -51,7 +51,7 @@ thread_local! {
 }
 
 /// Hands the permit back in the middle of a step and waits for it. False once the run was killed: then the caller must
-/// not go on with its request. On a thread that is no simulated worker it returns true at once.
+/// not continue with its request. On a thread that is no simulated worker it returns true at once.
 pub fn yield_now() -> bool {
     PERMIT.with_borrow_mut(|permit| {
         let Some(permit) = permit else { return true };
@@ -78,7 +78,7 @@ impl Simulated {
         let metrics = Arc::new(Metrics::new(&plan, 0, workers, Arc::clone(&clock)));
         let context = Context { embedded_broker: environment.embedded_broker.clone(), clock, workers };
         let budget = Budget::of(&plan.settings, workers, &environment.offload)?;
-        let past = environment.past(&plan)?;
+        let recovery = environment.recovery(&plan)?;
         let communication =
             if workers == 1 { CommunicationConfig::Thread } else { CommunicationConfig::Process(workers) };
         let (builders, others) = communication.try_build().map_err(Error::internal)?;
@@ -97,7 +97,7 @@ impl Simulated {
             control: Arc::clone(&control),
             metrics: Arc::clone(&metrics),
             budget,
-            past,
+            recovery,
         };
         let guards = initialize_from(builders, others, move |allocator| {
             // without a clock timely activates operators at once, even if they asked for a later time

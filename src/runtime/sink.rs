@@ -162,8 +162,8 @@ fn closed_by_reader(error: &Error) -> bool {
     cause.is_some_and(|cause| cause.kind() == std::io::ErrorKind::BrokenPipe)
 }
 
-/// Fails if a NOT NULL column has a NULL. The rows are checked because readers of the table rely on NOT NULL, whatever the plan
-/// says.
+/// Fails if a NOT NULL column has a NULL. The rows are checked because readers of the table rely on NOT NULL,
+/// regardless of the plan.
 pub(super) fn refuse_null(rows: &Batch, schema: &Schema) -> Result<()> {
     let broken = schema
         .fields()

@@ -1,7 +1,8 @@
 //! Tracks, on worker 0, the snapshots of databases that sources are reading: see [`Phase`].
 //!
-//! A database keeps a snapshot only as long as its connection lives, so no restart can go on in the middle of one. Hence no
-//! checkpoint has a part of a snapshot: a run that dies before the end has committed nothing of it, and its successor takes a new one.
+//! A database keeps a snapshot only as long as its connection lives, so no restart can continue in the middle of one.
+//! Hence no checkpoint has a part of a snapshot: a run that dies before the end has committed nothing of it, and its
+//! successor takes a new one.
 
 use crate::checkpoint::log::Binding;
 use crate::connector::Phase;
@@ -14,7 +15,7 @@ use tracing::warn;
 /// Number of epochs that are recorded one by one while a snapshot delays the checkpoint.
 const BINDINGS_MAX: usize = 10_000;
 
-/// The snapshots whose end the workers have not been told yet.
+/// The snapshots whose end has not been broadcast to the workers yet.
 #[derive(Default)]
 pub struct Snapshots {
     by_source: RefCell<BTreeMap<u32, Snapshot>>,

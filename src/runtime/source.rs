@@ -44,8 +44,8 @@ const TURN_BYTES: usize = 1 << 20;
 const THROTTLED_BYTES: usize = 4 << 20;
 
 /// Bounds of the interval at which a source without new rows is polled.
-const SILENT_POLL_MIN: Duration = Duration::from_millis(10);
-const SILENT_POLL_MAX: Duration = Duration::from_millis(25);
+const IDLE_POLL_MIN: Duration = Duration::from_millis(10);
+const IDLE_POLL_MAX: Duration = Duration::from_millis(25);
 
 /// The outputs of a source.
 pub struct Streams<'scope> {
@@ -78,7 +78,7 @@ pub fn source<'scope>(
     let mut poller = Poller::new(scope, builder.operator_info().address);
     if let Tick::Every(every) = local.plan.settings.tick {
         // rows wait for the end of their epoch anyway
-        poller = poller.with_longest((every / 4).clamp(SILENT_POLL_MIN, SILENT_POLL_MAX));
+        poller = poller.with_longest((every / 4).clamp(IDLE_POLL_MIN, IDLE_POLL_MAX));
     }
     let (index, peers) = (scope.index(), scope.peers());
     let clock = Arc::clone(&local.context.clock);
@@ -123,7 +123,7 @@ pub fn source<'scope>(
                         }
                     }
                     match next_turn {
-                        Turn::Again => poller.again(),
+                        Turn::Again => poller.poll_now(),
                         Turn::Pause => poller.wait(),
                         Turn::Done => capabilities = None,
                     }
@@ -169,7 +169,7 @@ struct Reader {
     next: usize,
     /// True once all workers have read the source's snapshot.
     snapshot_read: bool,
-    /// Since when this worker has had no split; `None` while it has some.
+    /// Time since which this worker has had no split; `None` while it has some.
     without_splits_since: Option<Duration>,
     epoch: Epoch,
     /// Wall clock at the beginning of the open epoch.
@@ -190,9 +190,9 @@ struct Open {
     watermark: Watermark,
     ended: bool,
     rows_in_epoch: u64,
-    /// Since when every poll has given nothing, or the split has been at its end. A split that is not polled, because the sinks
-    /// are slow, does not count as silent.
-    silent_since: Option<Duration>,
+    /// Time since which every poll has been empty, or the split has been at its end. A split that is not polled,
+    /// because the sinks are slow, does not count as idle.
+    empty_since: Option<Duration>,
     /// Wall clock at the end of the last epoch with rows, or when it was opened.
     last_row: Micros,
 }
@@ -205,7 +205,7 @@ impl Open {
     }
 }
 
-/// Stands for a split that an earlier run has read to its end; holds its position.
+/// Placeholder for a split that an earlier run has read to its end; holds its position.
 struct EndedSplit(u64);
 
 impl Split for EndedSplit {
@@ -345,7 +345,7 @@ impl Reader {
             watermark: assigned.watermark,
             ended: assigned.watermark == Watermark::END,
             rows_in_epoch: 0,
-            silent_since: None,
+            empty_since: None,
         };
         let over = ended.into_iter().map(|assigned| {
             let over: Box<dyn Split> = Box::new(EndedSplit(assigned.start.position.unwrap_or_default()));
@@ -404,22 +404,22 @@ impl Reader {
             self.local.early_tick.request();
         }
         if self.in_flight_bytes >= budget {
-            self.splits.iter_mut().flatten().for_each(|open| open.silent_since = None);
+            self.splits.iter_mut().flatten().for_each(|open| open.empty_since = None);
         }
         while turn_bytes < TURN_BYTES && without_data < count && self.in_flight_bytes < budget {
             let turn = self.next % count;
             self.next = turn + 1;
             let Some(open) = self.splits.as_mut().and_then(|splits| splits.get_mut(turn)) else { break };
             without_data += 1;
-            let room = rows_a_split.saturating_sub(open.rows_in_epoch).min(BATCH_ROWS as u64) as usize;
+            let remaining = rows_a_split.saturating_sub(open.rows_in_epoch).min(BATCH_ROWS as u64) as usize;
             if open.ended {
-                open.silent_since.get_or_insert(now);
+                open.empty_since.get_or_insert(now);
             }
-            if open.ended || room == 0 || (open.phase == Phase::AfterSnapshot && !self.snapshot_read) {
+            if open.ended || remaining == 0 || (open.phase == Phase::AfterSnapshot && !self.snapshot_read) {
                 continue;
             }
-            match open.split.poll(room)? {
-                Polled::Pending => drop(open.silent_since.get_or_insert(now)),
+            match open.split.poll(remaining)? {
+                Polled::Pending => drop(open.empty_since.get_or_insert(now)),
                 // it ends in the next epoch, so that the watermark of its last rows is reported
                 Polled::Ended if open.phase == Phase::Snapshot && open.rows_in_epoch > 0 => {}
                 Polled::Ended => open.end(),
@@ -453,7 +453,7 @@ impl Reader {
         }
         let records = rows.num_rows() + if self.step.bad.on_bad == OnBad::LeaveOut { refused.len() } else { 0 };
         open.rows_in_epoch += records as u64;
-        open.silent_since = None;
+        open.empty_since = None;
         let polled = rows.num_rows();
         let rows = match self.row_builder.rows(rows, open.split.as_ref(), self.wall, refused) {
             Err(error) if open.split.reject(&error) => {
@@ -462,7 +462,7 @@ impl Reader {
             }
             rows => rows?,
         };
-        // the split knows positions by the numbers of its own rows
+        // the split locates rows by their index in its own batch
         let place = |row| if rows.num_rows() == polled { open.split.place(row) } else { open.name.to_string() };
         self.sampler.take(self.epoch, &rows, refused, place);
         if let Some(mark) = self.row_builder.watermark(&rows)? {
@@ -487,30 +487,31 @@ impl Reader {
         // every run
         let by_rows = matches!(self.local.plan.settings.tick, Tick::Rows(_));
         let idle_timeout = self.step.idle_timeout.filter(|_| !by_rows);
-        // without event time idleness means nothing, and a split that has ended for good is not idle
+        // without event time idleness means nothing, and a split that has ended permanently is not idle
         let timed = self.step.time.is_some() || self.step.when_all_idle == WhenAllIdle::FollowWallClock;
         let grows = self.step.source.discovery_interval().is_some();
         let splits = self.splits.iter_mut().flatten().map(|open| {
             let rows = std::mem::take(&mut open.rows_in_epoch);
-            let promised = open.split.watermark();
-            if promised > open.watermark {
-                // a split that has raised its watermark by itself is not silent
-                open.watermark = promised;
-                open.silent_since = None;
+            let source_watermark = open.split.watermark();
+            if source_watermark > open.watermark {
+                // a split that has raised its watermark by itself is not idle
+                open.watermark = source_watermark;
+                open.empty_since = None;
             }
             let caught_up = if open.ended { grows } else { open.split.caught_up() };
             if !caught_up {
-                // rows that cannot be read yet are no silence: after an outage the split has the whole timeout to deliver them
-                open.silent_since = None;
+                // rows that cannot be read yet do not count as idle time: after an outage the split has the whole
+                // timeout to deliver them
+                open.empty_since = None;
             }
-            let silence = open.silent_since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
-            let silent = idle_timeout.is_some_and(|timeout| silence >= timeout);
+            let empty_for = open.empty_since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
+            let timed_out = idle_timeout.is_some_and(|timeout| empty_for >= timeout);
             let report = SplitReport {
                 split: open.number,
                 position: open.split.position(),
                 rows,
                 watermark: open.watermark,
-                idle: silent && timed && caught_up,
+                idle: timed_out && timed && caught_up,
             };
             if rows > 0 {
                 open.last_row = clock;

@@ -181,11 +181,11 @@ impl Running {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Calls `look` repeatedly until it returns something, at most for `timeout`.
-    fn poll<T>(&self, timeout: Duration, mut look: impl FnMut(&mut [Child]) -> Option<T>) -> Option<T> {
+    /// Calls `check` repeatedly until it returns something, at most for `timeout`.
+    fn poll<T>(&self, timeout: Duration, mut check: impl FnMut(&mut [Child]) -> Option<T>) -> Option<T> {
         let mut waited = Duration::ZERO;
         loop {
-            let seen = look(&mut self.lock());
+            let seen = check(&mut self.lock());
             if seen.is_some() || waited >= timeout {
                 return seen;
             }
@@ -197,7 +197,7 @@ impl Running {
     fn signal(&self, signal: Signal) {
         for child in self.lock().iter_mut() {
             if let (true, Ok(id)) = (runs(child), i32::try_from(child.id())) {
-                // it runs or is a zombie of ours, so the id is still its own
+                // the child is running or not reaped yet, so its id is not reused
                 kill(Pid::from_raw(id), signal).unwrap_or_default();
             }
         }
@@ -230,9 +230,9 @@ pub fn descendants(root: u32) -> Vec<u32> {
     found.split_off(1)
 }
 
-/// When process `id` began, in clock ticks since the system's start. Together with the id this identifies a process, as ids are
-/// reused. `None` if it does not run, or if the system does not tell.
-pub fn began(id: u32) -> Option<u64> {
+/// When process `id` began, in clock ticks since the system's start. Together with the id this identifies a process, as
+/// ids are reused. `None` if it does not run, or if the system does not report it.
+pub fn start_ticks(id: u32) -> Option<u64> {
     stat(id, 18)
 }
 
@@ -276,11 +276,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_assignment_is_read_as_it_is_written() {
+    fn assignment_round_trips() {
         let assignment = Assignment { process: 2, processes: 3, coordinator: "127.0.0.1:4711".parse().unwrap() };
         assert_eq!(Assignment::parse(&assignment.text()).unwrap(), assignment);
-        for nonsense in ["", "1/2", "1@127.0.0.1:1", "x/2@127.0.0.1:1", "1/2@nowhere"] {
-            assert!(Assignment::parse(nonsense).unwrap_err().to_string().contains(MEMBER_ENV), "{nonsense}");
+        for invalid in ["", "1/2", "1@127.0.0.1:1", "x/2@127.0.0.1:1", "1/2@nowhere"] {
+            assert!(Assignment::parse(invalid).unwrap_err().to_string().contains(MEMBER_ENV), "{invalid}");
         }
     }
 }

@@ -6,8 +6,8 @@
 //!                                    ▼                     │ ▼
 //!                               runs, oldest to newest ────┘ the epoch's run ─▶ merged on a thread
 //! ```
-//! Operators know nothing of it: they can be restored for any set of keys, because workers come and go. Arrangements use the same trees
-//! (`collections/cold.rs`). docs/adr/0016-state-beyond-memory.md has the reasons.
+//! Spilling is transparent to operators: rescaling already requires that they can be restored for any set of keys.
+//! Arrangements use the same trees (`collections/cold.rs`). docs/adr/0016-state-beyond-memory.md has the reasons.
 
 pub mod budget;
 mod by_token;

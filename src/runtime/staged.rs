@@ -5,7 +5,7 @@ use super::exchange::Packet;
 use super::poller::Poller;
 use super::source::Reports;
 use super::spill::operator_state::OperatorState;
-use super::step_checkpoint::{Deposit, StepCheckpointer};
+use super::step_checkpoint::{StepCheckpointer, StepDelta};
 use super::steps::{RowOutput, Rows, Site, epoch_of, least, send};
 use super::watermarks::Watermarks;
 use crate::operator::Output;
@@ -24,17 +24,17 @@ use timely::dataflow::operators::{Capability, InputCapability};
 struct PendingEpoch {
     capability: Option<Capability<Epoch>>,
     /// A capability for the second output, which carries the operator's state.
-    deposits: Option<Capability<Epoch>>,
+    step_deltas: Option<Capability<Epoch>>,
     /// Batches, each with the index of its input.
     packets: Vec<(usize, Packet)>,
     reports: Vec<Report>,
 }
 
 impl PendingEpoch {
-    fn hold(&mut self, capability: &InputCapability<Epoch>, deposits: bool) {
+    fn hold(&mut self, capability: &InputCapability<Epoch>, step_deltas: bool) {
         self.capability.get_or_insert_with(|| capability.delayed(&epoch_of(capability), 0));
-        if deposits {
-            self.deposits.get_or_insert_with(|| capability.delayed(&epoch_of(capability), 1));
+        if step_deltas {
+            self.step_deltas.get_or_insert_with(|| capability.delayed(&epoch_of(capability), 1));
         }
     }
 }
@@ -54,7 +54,7 @@ pub struct Staged<'scope> {
     /// The rows that the operator sends.
     pub rows: Rows<'scope>,
     /// The state to keep, at the epochs of checkpoints; nothing if there are no checkpoints.
-    pub deposits: Stream<'scope, Epoch, Vec<Deposit>>,
+    pub step_deltas: Stream<'scope, Epoch, Vec<StepDelta>>,
 }
 
 /// Builds a step whose operator sees complete epochs in order. `reports` are those of the sources that it depends on, sent to
@@ -79,9 +79,10 @@ pub fn staged<'scope>(
     }
     let mut reports = builder.new_input(reports, Pipeline);
     let (rows, stream) = builder.new_output();
-    let (deposits, deposit_stream) = builder.new_output();
+    let (step_deltas, delta_stream) = builder.new_output();
     let mut rows: RowOutput = OutputBuilder::from(rows);
-    let mut deposits: OutputBuilder<Epoch, CapacityContainerBuilder<Vec<Deposit>>> = OutputBuilder::from(deposits);
+    let mut step_deltas: OutputBuilder<Epoch, CapacityContainerBuilder<Vec<StepDelta>>> =
+        OutputBuilder::from(step_deltas);
     let mut poller = Poller::new(scope, builder.operator_info().address);
     let first = site.local.first_epoch();
     site.finished_until(first);
@@ -159,7 +160,7 @@ pub fn staged<'scope>(
                 let capability = stashed.capability.as_ref().expect("whatever made the entry brought a capability");
                 send(&mut rows, capability, &mut out, &site.counters);
                 if has_more {
-                    poller.again();
+                    poller.poll_now();
                 }
                 if has_more || !complete {
                     break;
@@ -169,19 +170,19 @@ pub fn staged<'scope>(
                     return;
                 }
                 if let (Some(checkpointer), Some(capability), true) =
-                    (&checkpointer, &stashed.deposits, watermarks.checkpoint())
+                    (&checkpointer, &stashed.step_deltas, watermarks.checkpoint())
                 {
-                    let Some(deposit) = site.attempt(|| checkpointer.deposit(epoch, mark, &mut state)) else {
+                    let Some(step_delta) = site.attempt(|| checkpointer.step_delta(epoch, mark, &mut state)) else {
                         return;
                     };
-                    deposits.activate().session_with_builder(capability).give(deposit);
+                    step_deltas.activate().session_with_builder(capability).give(step_delta);
                 }
                 entry.remove();
                 site.finished_until(first.max(epoch + 1));
             }
         }
     });
-    Staged { rows: stream, deposits: deposit_stream }
+    Staged { rows: stream, step_deltas: delta_stream }
 }
 
 /// Sends restored rows again, for the steps that rebuild their state from them. Round n has time n, which is before the first epoch, and

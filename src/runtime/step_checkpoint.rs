@@ -1,6 +1,6 @@
 //! The checkpointed state of a step on one worker: deltas of its operator, or staged records if it is an exactly-once sink.
 //!
-//! At the epochs of checkpoints an operator deposits its delta. The room `checkpoint` decides how deposits are stored.
+//! At a checkpoint's epoch each operator emits its delta. The module `checkpoint` defines how deltas are stored.
 //!
 //! Staged records need not stay in memory until the next checkpoint. If there are many, they are written early, as a part of
 //! it, although its epoch is not known yet. The checkpoint then names its parts. Parts that no checkpoint names are swept.
@@ -31,7 +31,7 @@ pub type Parts = IoThread<(Epoch, Vec<Batch>), Result<ObjectRef>>;
 
 /// The state that a step hands in for a checkpoint.
 #[derive(Clone)]
-pub struct Deposit {
+pub struct StepDelta {
     /// The step.
     pub step: StepId,
     /// The step's watermark.
@@ -54,7 +54,7 @@ pub struct StepCheckpointer {
 
 impl StepCheckpointer {
     /// Takes the operator's delta for checkpoint `epoch`.
-    pub fn deposit(&self, epoch: Epoch, mark: Watermark, state: &mut OperatorState) -> Result<Deposit> {
+    pub fn step_delta(&self, epoch: Epoch, mark: Watermark, state: &mut OperatorState) -> Result<StepDelta> {
         let (delta, spilled) = state.checkpoint(&self.name, epoch, mark)?;
         let sections = match &self.outbox {
             None => {
@@ -71,7 +71,7 @@ impl StepCheckpointer {
                 }
             }
         };
-        Ok(Deposit { step: self.step, mark, sections, spilled })
+        Ok(StepDelta { step: self.step, mark, sections, spilled })
     }
 
     fn state(&self, table: crate::state::Table) -> Section {
@@ -162,7 +162,7 @@ impl Outbox {
         let bytes = records.iter().map(Batch::get_array_memory_size).sum();
         let (parts, records) = (Vec::new(), Some(records));
         self.waiting.push_back(Staged { epoch, parts, records, object: None, due, committed: false, bytes });
-        self.deal();
+        self.assign_parts();
     }
 
     /// Collects the parts that have been written.
@@ -170,12 +170,12 @@ impl Outbox {
         while let Some(part) = self.parts.poll()? {
             self.written.push_back(part?);
         }
-        self.deal();
+        self.assign_parts();
         Ok(())
     }
 
     /// Assigns written parts to the checkpoints that wait for them.
-    fn deal(&mut self) {
+    fn assign_parts(&mut self) {
         for staged in &mut self.waiting {
             while staged.due > 0 {
                 let Some(part) = self.written.pop_front() else { return };
@@ -194,14 +194,14 @@ impl Outbox {
         }
     }
 
-    /// Notes that the records of a checkpoint that were in memory are now stored in `object`.
+    /// Records that the records of a checkpoint that were in memory are now stored in `object`.
     pub fn stored(&mut self, object: &ObjectRef) {
         for staged in self.waiting.iter_mut().filter(|staged| staged.epoch == object.epoch) {
             staged.object.get_or_insert_with(|| object.clone());
         }
     }
 
-    /// Notes that all checkpoints up to `epoch` are committed.
+    /// Records that all checkpoints up to `epoch` are committed.
     pub fn committed(&mut self, epoch: Epoch) {
         for staged in self.waiting.iter_mut().filter(|staged| staged.epoch <= epoch && !staged.committed) {
             staged.committed = true;
@@ -214,7 +214,7 @@ impl Outbox {
         self.waiting.pop_front_if(|staged| staged.committed)
     }
 
-    /// Notes that this many bytes of records, which [`Outbox::next`] returned, are no longer in memory.
+    /// Records that this many bytes of records, which [`Outbox::next`] returned, are no longer in memory.
     pub fn release(&mut self, bytes: usize) {
         self.committed_bytes = self.committed_bytes.saturating_sub(bytes);
     }

@@ -16,7 +16,7 @@ pub struct Suspect {
     pub to: u64,
     /// Number of rows.
     pub rows: u64,
-    /// Origin of the first row, in words for people.
+    /// Human-readable origin of the first row.
     pub place: String,
 }
 

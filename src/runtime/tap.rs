@@ -66,7 +66,7 @@ pub fn tap<'scope>(
                         stash.insert(epoch, (capability, rows));
                         return poller.wait();
                     }
-                    // the caller has seen enough
+                    // the caller has dropped the receiver
                     Err(TrySendError::Disconnected(_)) => {
                         results = None;
                         control.stop();

@@ -14,7 +14,7 @@ use tracing::{info, warn};
 pub struct Comparison {
     /// The steps with state, of both.
     pub matches: Vec<Match>,
-    /// The state that would be lost, in words.
+    /// Descriptions of the state that would be lost.
     pub dropped: Vec<String>,
     /// Steps that keep rows, each with the columns that those rows lack.
     null_columns: Vec<(String, String)>,
@@ -48,9 +48,9 @@ impl Comparison {
                 Verdict::Kept | Verdict::New => {}
             }
         }
-        let gone =
+        let removed =
             manifest.sources.iter().filter(|stored| plan.sources().all(|(_, source)| source.table != stored.table));
-        dropped.extend(gone.map(|source| format!("table \"{}\"", source.table)));
+        dropped.extend(removed.map(|source| format!("table \"{}\"", source.table)));
         dropped.extend(
             unpublished(manifest, plan).into_iter().map(|step| format!("records to publish of step \"{step}\"")),
         );
@@ -76,13 +76,13 @@ impl Comparison {
     /// Logs the verdicts and returns them, unless state would be lost without `drop_state`.
     pub(super) fn accept(self, drop_state: bool) -> Result<Vec<Match>> {
         for matched in self.matches.iter().filter(|_| !self.is_same_plan) {
-            let becomes = match matched.verdict {
+            let effect = match matched.verdict {
                 Verdict::Kept => "kept",
                 Verdict::New => "new: it begins without state",
                 Verdict::Dropped => "dropped: the pipeline has no such step any more",
                 Verdict::Changed => "dropped: the step is another one now",
             };
-            info!(step = matched.step, "state {becomes}");
+            info!(step = matched.step, "state {effect}");
         }
         for (step, columns) in &self.null_columns {
             warn!(step, columns, "no query has read these columns before: they are NULL in the rows that are kept");

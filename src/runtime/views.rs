@@ -3,9 +3,10 @@
 //! ```text
 //! rows of each view ─▶ serve, on worker 0 ─ an epoch's changes, once it is complete ─▶ ViewStore ◀─ Views: query, subscribe
 //! ```
-//! One operator takes the rows of all views, so an epoch is complete for all of them at once, and the store always has the
-//! state of a single epoch. That state is never modified: a newer epoch replaces it, and a query that has begun goes on with
-//! the old one. The pipeline waits for a query only during the moment in which that takes a reference to the state.
+//! One operator takes the rows of all views, so an epoch is complete for all of them at once, and the store always has
+//! the state of a single epoch. That state is never modified: a newer epoch replaces it, and a query that has begun
+//! continues with the old one. The pipeline waits for a query only during the moment in which that takes a reference to
+//! the state.
 //!
 //! A program queries the views through [`Running::views`](super::Running::views):
 //!
@@ -134,7 +135,7 @@ impl Views {
         subscription::subscribe(self, what)
     }
 
-    /// Refuses a question to a pipeline without views, which would wait for their first epoch for ever.
+    /// Refuses a query to a pipeline without views, which would wait for their first epoch forever.
     fn expect_views(&self) -> Result<()> {
         match self.list().is_empty() {
             true => Err(Error::invalid("the pipeline has no materialized views")

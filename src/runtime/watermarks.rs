@@ -66,10 +66,10 @@ impl Watermarks {
         let marks: Vec<SourceMark> = sources.values().map(|shares| source_mark(shares)).collect();
         let moving = |of: &SourceMark| matches!(of, SourceMark::Active(mark) if *mark != Watermark::END);
         // a source that has ended holds nothing back, but must not let one that is only idle count as ended
-        let beside = marks.iter().any(moving);
+        let any_active = marks.iter().any(moving);
         let counts = marks.iter().filter_map(|of| match of {
             SourceMark::Active(mark) => Some(*mark),
-            SourceMark::Idle(mark) => (!beside).then_some(*mark),
+            SourceMark::Idle(mark) => (!any_active).then_some(*mark),
         });
         let now = counts.min().unwrap_or(Watermark::END);
         let mark = self.mark.map_or(now, |before| before.max(now));
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_active_split_counts_and_the_mark_never_goes_back() {
+    fn watermark_is_the_monotonic_minimum_of_active_splits() {
         let mut marks = Watermarks::new(&[7], 2, 0);
         assert_eq!(
             marks.complete([report(0, &[(5, false), (9, false)], false)]),
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn all_idle_holds_and_all_ended_is_the_end() {
+    fn watermark_holds_when_all_idle_and_ends_with_all_splits() {
         let mut marks = Watermarks::new(&[7], 2, 0);
         marks.complete([report(0, &[(5, false)], false), report(1, &[], true)]);
         assert_eq!(marks.complete([report(0, &[(5, true)], false)]), Watermark::at(5));
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_source_holds_none_that_moves() {
+    fn idle_source_does_not_hold_back_active_sources() {
         let of = |source: u32, splits: &[(i64, bool)], ended: bool| Report { source, ..report(0, splits, ended) };
         let mut marks = Watermarks::new(&[1, 2], 1, 0);
         assert_eq!(marks.complete([of(1, &[(5, false)], false), of(2, &[(3, false)], false)]), Watermark::at(3));
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(marks.complete([of(2, &[(4, false)], false)]), Watermark::at(9), "it has woken up behind");
         assert_eq!(marks.complete([of(1, &[(12, true)], false), of(2, &[(4, true)], false)]), Watermark::at(9));
         assert_eq!(marks.complete([of(1, &[(12, false)], false)]), Watermark::at(12));
-        // what is silent has not ended because the other one has
+        // an idle source does not end because the other one has ended
         assert_eq!(marks.complete([of(1, &[(i64::MAX, false)], true)]), Watermark::at(12));
         assert_eq!(marks.complete([of(2, &[(20, false)], false)]), Watermark::at(20));
         assert_eq!(marks.complete([of(2, &[(i64::MAX, false)], true)]), Watermark::END);
@@ -186,7 +186,7 @@ mod tests {
         let mut marks = Watermarks::new(&[1, 2], 1, 0);
         assert_eq!(marks.complete([of(1, &[(5, false)]), of(2, &[(i64::MIN, false)])]), Watermark::NONE);
         assert_eq!(marks.complete([of(2, &[(i64::MIN, true)])]), Watermark::at(5));
-        // all that there was is read, and more may come
+        // all existing splits are read, and more may be discovered
         let mut marks = Watermarks::new(&[1, 2], 1, 0);
         assert_eq!(marks.complete([of(1, &[(5, false)]), of(2, &[(i64::MAX, false)])]), Watermark::NONE);
         assert_eq!(marks.complete([of(2, &[(i64::MAX, true)])]), Watermark::at(5));
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn with_lateness_the_mark_stays_behind_but_for_the_end() {
+    fn lateness_delays_the_watermark_until_the_end() {
         let mut marks = Watermarks::new(&[7], 1, 10);
         assert_eq!(marks.complete([report(0, &[(5, false)], false)]), Watermark::at(-5));
         assert_eq!(marks.complete([report(0, &[(30, false)], false)]), Watermark::at(20));

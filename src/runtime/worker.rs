@@ -1,6 +1,6 @@
 //! One worker: the loop that steps its dataflow until it ends.
 
-use super::begin::{StartOptions, agree, note_end};
+use super::begin::{StartOptions, agree, record_end};
 use super::beginning::{Checkpoints, Maintenance, SplitNames};
 use super::dataflow::build;
 use super::io_thread::Offload;
@@ -55,7 +55,7 @@ pub fn run(worker: &mut Worker, mut local: Local, kept: Option<CheckpointOptions
     }
     if let (Some(checkpoints), 0, false) = (&local.checkpoints, worker.index(), local.control.failed())
         && local.takes_checkpoints()
-        && let Err(error) = note_end(checkpoints, local.ended.get())
+        && let Err(error) = record_end(checkpoints, local.ended.get())
     {
         local.control.fail(error);
     }

@@ -1,8 +1,9 @@
 //! The operator that stores a worker's part of a checkpoint.
 //!
-//! When an epoch that ends with a checkpoint is complete, the deposits of all steps of this worker are written into one object,
-//! on another thread. The acknowledgement, at the checkpoint's time, is sent when the object is durable. Now and then delta
-//! objects are folded into a base. That also happens outside the worker, with operators of the same kind.
+//! When an epoch that ends with a checkpoint is complete, the states of all steps of this worker are written into one
+//! object, on another thread. The acknowledgement, at the checkpoint's time, is sent when the object is durable.
+//! Periodically delta objects are folded into a base. That also happens outside the worker, with operators of the same
+//! kind.
 
 use super::beginning::Checkpoints;
 use super::epoch_buffer::{EpochBuffer, EpochInput};
@@ -12,7 +13,7 @@ use super::local::Local;
 use super::poller::Poller;
 use super::restore::FoldJob;
 use super::source::Reports;
-use super::step_checkpoint::{Deposit, Parts, SharedOutbox};
+use super::step_checkpoint::{Parts, SharedOutbox, StepDelta};
 use super::watermarks::Watermarks;
 use crate::batch::Batch;
 use crate::checkpoint::decide::expired;
@@ -55,8 +56,8 @@ pub type Acks = Vec<(u64, Ack)>;
 
 /// The inputs of the operator.
 pub struct Inputs<'scope> {
-    /// The state that the steps deposit.
-    pub deposits: Stream<'scope, Epoch, Vec<Deposit>>,
+    /// The state that the steps emit for checkpoints.
+    pub step_deltas: Stream<'scope, Epoch, Vec<StepDelta>>,
     /// The reports of all sources.
     pub reports: Stream<'scope, Epoch, Reports>,
     /// The progress of at-least-once sinks, which write rows as they come.
@@ -72,11 +73,11 @@ struct Pending {
     written: Option<Written>,
 }
 
-/// The deposits of a worker's steps for one checkpoint.
+/// The states of a worker's steps for one checkpoint.
 #[derive(Default)]
 struct Gathered {
     sections: Vec<Section>,
-    /// The newest runs of each step: one whose watermark has ended deposits them in every epoch.
+    /// The newest runs of each step: one whose watermark has ended emits them in every epoch.
     spilled: BTreeMap<StepId, SpilledState<Arc<SsTable>>>,
 }
 
@@ -97,7 +98,7 @@ pub fn writer<'scope>(
     checkpoints: &Arc<Checkpoints>,
 ) -> Result<Stream<'scope, Epoch, Acks>> {
     let mut builder = OperatorBuilder::new("checkpoint".into(), scope);
-    let mut deposits = builder.new_input(inputs.deposits, Pipeline);
+    let mut step_deltas = builder.new_input(inputs.step_deltas, Pipeline);
     let mut reports = builder.new_input(inputs.reports, Pipeline);
     let mut done = builder.new_input(inputs.done, Pipeline);
     let (output, acks) = builder.new_output();
@@ -121,7 +122,7 @@ pub fn writer<'scope>(
     })?;
     let (local, beginning) = (local.clone(), checkpoints.beginning.clone());
     builder.build(move |_| {
-        let mut stash: EpochBuffer<Deposit> = EpochBuffer::new();
+        let mut stash: EpochBuffer<StepDelta> = EpochBuffer::new();
         let mut gathered = Gathered::default();
         // as of the last acknowledged checkpoint
         let mut all_spilled = beginning.spilled().to_vec();
@@ -131,22 +132,22 @@ pub fn writer<'scope>(
             reports.for_each(|message, batch| {
                 stash.of(&message).reports.extend(batch.drain(..).map(|(_, report)| report));
             });
-            deposits.for_each(|message, batch| stash.of(&message).items.append(batch));
+            step_deltas.for_each(|message, batch| stash.of(&message).items.append(batch));
             done.for_each(|_, _| {});
             if local.control.failed() {
                 stash.clear();
                 pending.clear();
                 return;
             }
-            while let Some((epoch, EpochInput { capability, reports, items: deposited })) = stash.complete(frontiers) {
+            while let Some((epoch, EpochInput { capability, reports, items: states })) = stash.complete(frontiers) {
                 watermarks.complete(reports);
                 if watermarks.has_ended() {
                     local.ended.set(watermarks.reports().all(|report| report.ended));
                 }
-                for deposit in deposited {
-                    known.insert(deposit.step, deposit.mark);
-                    gathered.sections.extend(deposit.sections);
-                    gathered.spilled.extend(deposit.spilled.map(|runs| (deposit.step, runs)));
+                for step_delta in states {
+                    known.insert(step_delta.step, step_delta.mark);
+                    gathered.sections.extend(step_delta.sections);
+                    gathered.spilled.extend(step_delta.spilled.map(|runs| (step_delta.step, runs)));
                 }
                 if watermarks.checkpoint() {
                     io_thread.submit((epoch, std::mem::take(&mut gathered)));
@@ -178,8 +179,8 @@ pub fn writer<'scope>(
                     let mut objects: Vec<ObjectRef> = parts.into_iter().flatten().collect();
                     objects.extend(chain.add(object));
                     chain.forget_expired(|name| {
-                        let called = |id: StepId| beginning.state_name(&plan.steps[id].name) == name;
-                        marks.iter().find(|(id, _)| called(*id)).map(|(_, mark)| *mark)
+                        let has_name = |id: StepId| beginning.state_name(&plan.steps[id].name) == name;
+                        marks.iter().find(|(id, _)| has_name(*id)).map(|(_, mark)| *mark)
                     });
                     let of_shard = |(step, outbox): &(StepId, SharedOutbox)| {
                         let outbox = outbox.borrow();
@@ -271,8 +272,8 @@ struct Chain {
 
 impl Chain {
     fn new(state: &[ObjectRef], groups: (usize, usize), deltas_min: usize) -> Self {
-        let touches = |object: &&ObjectRef| object.groups.0 < groups.1 && groups.0 < object.groups.1;
-        Chain { groups, objects: state.iter().filter(touches).cloned().collect(), fresh: Vec::new(), deltas_min }
+        let overlaps = |object: &&ObjectRef| object.groups.0 < groups.1 && groups.0 < object.groups.1;
+        Chain { groups, objects: state.iter().filter(overlaps).cloned().collect(), fresh: Vec::new(), deltas_min }
     }
 
     /// Adds a written object. Returns the objects that the next manifest has to name in addition.
@@ -293,14 +294,14 @@ impl Chain {
         self.fresh.extend(bases);
     }
 
-    /// The objects to fold now; `None` if that is not worth it yet, or while a fold is under way.
-    fn to_fold(&self, under_way: usize) -> Option<Vec<ObjectRef>> {
+    /// The objects to fold now; `None` if that is not worth it yet, or while a fold is in progress.
+    fn to_fold(&self, in_progress: usize) -> Option<Vec<ObjectRef>> {
         let own_base =
             |object: &&ObjectRef| object.base && self.groups.0 <= object.groups.0 && object.groups.1 <= self.groups.1;
         let base: u64 = self.objects.iter().filter(own_base).map(|object| object.bytes).sum();
         let deltas = self.objects.iter().filter(|object| !own_base(object));
         let (count, bytes) = deltas.fold((0, 0), |(count, bytes), object| (count + 1, bytes + object.bytes));
-        (under_way == 0 && count > self.deltas_min && bytes > base).then(|| self.objects.clone())
+        (in_progress == 0 && count > self.deltas_min && bytes > base).then(|| self.objects.clone())
     }
 }
 

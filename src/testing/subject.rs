@@ -259,7 +259,7 @@ impl Connectors for RecordingConnectors<'_> {
         let error = "a test asks no service, and what a table that is looked up answers cannot be given to it yet";
         Err(table
             .options
-            .misvalued(&CONNECTOR, Error::invalid(error))
+            .value_error(&CONNECTOR, Error::invalid(error))
             .help("leave the INSERT that looks it up out of the tested definition"))
     }
 

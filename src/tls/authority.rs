@@ -1,6 +1,6 @@
 //! A small certificate authority in a folder, for tests and for clusters without one of their own.
 
-use super::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, server_name, unusable};
+use super::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, file_error, server_name};
 use crate::error::{Error, Result};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
@@ -9,7 +9,7 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
-/// The authority's private key. It stays with whoever issues certificates.
+/// The authority's private key. Only the issuer of certificates needs it.
 pub const CA_KEY_FILE: &str = "ca-key.pem";
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -35,9 +35,9 @@ impl Authority {
         }
         let read = |file: &Path| {
             std::fs::read_to_string(file)
-                .map_err(|error| unusable(file, error).help("an empty folder gets a new authority"))
+                .map_err(|error| file_error(file, error).help("an empty folder gets a new authority"))
         };
-        let key = KeyPair::from_pem(&read(&key_file)?).map_err(|error| unusable(&key_file, error))?;
+        let key = KeyPair::from_pem(&read(&key_file)?).map_err(|error| file_error(&key_file, error))?;
         Ok(Authority { issuer: Issuer::new(parameters, key), certificate: read(&certificate_file)? })
     }
 

@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// Inode, size and time of the last change of each file. The inode changes when Kubernetes swaps the link to a secret.
 type Versions = Vec<Option<(u64, u64, i64, i64)>>;
 
-/// A value that is read from files. While they are unusable, as between the writes of a certificate and its key, the last good one holds.
+/// A value that is read from files. While they are unusable, as between the writes of a certificate and its key, the
+/// last good one stays in use.
 pub struct Reloading<T> {
     files: Vec<PathBuf>,
     read: Box<dyn Fn() -> Result<T> + Send + Sync>,

@@ -57,7 +57,7 @@ struct Server {
     busy: Duration,
     next_call: Duration,
     has_appended: bool,
-    leaving: bool,
+    shutting_down: bool,
 }
 
 struct Process {
@@ -116,9 +116,9 @@ impl Server {
     }
 }
 
-fn ended(how: Outcome, again: bool, pause_ms: u64) -> Ended {
+fn ended(how: Outcome, restart: bool, pause_ms: u64) -> Ended {
     let error = None;
-    Ended { how, error, checkpoint: None, again, pause_ms, restarts: Restarts::default() }
+    Ended { how, error, checkpoint: None, restart, pause_ms, restarts: Restarts::default() }
 }
 
 impl World {
@@ -197,8 +197,8 @@ impl World {
         if self.happens(0.002) {
             let machine = self.anybody();
             let Machine { server, clock, has_store, name, .. } = &mut self.machines[machine];
-            if let Some(server) = server.as_mut().filter(|server| !server.leaving) {
-                server.leaving = true;
+            if let Some(server) = server.as_mut().filter(|server| !server.shutting_down) {
+                server.shutting_down = true;
                 if *has_store {
                     server.append(*clock, |_| Some(Event::Drain { node: name.clone() }));
                 }
@@ -234,7 +234,7 @@ impl World {
             address: format!("https://10.0.0.{machine}:7420"),
             host: name.to_string(),
             process: self.runs,
-            began: 1,
+            start_ticks: 1,
             slots: 4,
             // servers come back with another version of the program now and then
             version: format!("0.{}.0", self.runs / 8),
@@ -252,7 +252,7 @@ impl World {
             busy: Duration::ZERO,
             next_call: *clock,
             has_appended: true,
-            leaving: false,
+            shutting_down: false,
         });
     }
 
@@ -266,7 +266,7 @@ impl World {
         }
         server.next_call = now + HEARTBEAT_INTERVAL;
         let nodes: Vec<Name> = match to_all {
-            true => server.contacts.near(&state).map(|node| node.node.name.clone()).collect(),
+            true => server.contacts.reachable(&state).map(|node| node.node.name.clone()).collect(),
             false => server.contacts.heartbeat_targets(&state, now).map(|node| node.node.name.clone()).collect(),
         };
         let mut call = server.contacts.heartbeat(&state, now);
@@ -280,7 +280,7 @@ impl World {
                 self.links[machine][other] && self.links[other][machine] && self.machines[other].frozen <= self.now;
             let Machine { server: callee, clock, lies, .. } = &mut self.machines[other];
             let heard = match callee {
-                _ if !linked => HeartbeatOutcome::Silence,
+                _ if !linked => HeartbeatOutcome::NoReply,
                 None => HeartbeatOutcome::Closed,
                 Some(callee) => {
                     let state = callee.state();
@@ -288,7 +288,7 @@ impl World {
                     if *lies > self.now {
                         (reply.term, reply.log) = lie();
                     }
-                    HeartbeatOutcome::Answered(reply)
+                    HeartbeatOutcome::Replied(reply)
                 }
             };
             let caller = self.machines[machine].server.as_mut().unwrap();
@@ -313,8 +313,12 @@ impl World {
             assert!(round < 100, "it is never done");
             let server = self.machines[machine].server.as_mut().unwrap();
             let state = server.state();
-            let facts =
-                Facts { state: &state, contacts: &server.contacts, local: &server.local, leaving: server.leaving };
+            let facts = Facts {
+                state: &state,
+                contacts: &server.contacts,
+                local: &server.local,
+                shutting_down: server.shutting_down,
+            };
             let decision = decide(&facts, now);
             if decision.steps.is_empty() && decision.actions.is_empty() {
                 break;
@@ -337,7 +341,7 @@ impl World {
         let Machine { server, name, .. } = &mut self.machines[machine];
         let Some(server) = server else { return };
         server.busy = now + slow.unwrap_or_default();
-        if server.leaving && server.local.is_empty() {
+        if server.shutting_down && server.local.is_empty() {
             if has_store {
                 let joined = server.contacts.me().joined;
                 server.append(now, |_| Some(Event::Leave { node: name.clone(), joined }));
@@ -356,7 +360,9 @@ impl World {
                 server.contacts = Contacts::new(Identity { joined, ..me }, &server.state(), server.log.last(), now);
                 server.has_appended = true;
             }
-            Step::Doubt { term } => server.append(now, |state| state.can_doubt(term).then_some(Event::Doubt { term })),
+            Step::Challenge { term } => {
+                server.append(now, |state| state.can_challenge(term).then_some(Event::Challenge { term }))
+            }
             Step::Lead { term } => {
                 server.log.lead(0, &me.node, term).unwrap();
                 server.has_appended = true;
@@ -402,7 +408,7 @@ impl World {
                 server.ended.insert(name.clone(), ended(Outcome::Stopped, pipeline.is_wanted(), 0));
                 server.local.insert(name.clone(), LocalState::Ended { attempt });
             }
-            Action::Note { attempt } if has_store => {
+            Action::RecordEnd { attempt } if has_store => {
                 let end = server.ended.get(name).cloned();
                 server.append(now, |state| {
                     let (pipeline, end) = (name.clone(), end.clone()?);
@@ -413,11 +419,11 @@ impl World {
                     server.local.remove(name);
                 }
             }
-            Action::Note { .. } if server.leaving || !server.ended.contains_key(name) => {
+            Action::RecordEnd { .. } if server.shutting_down || !server.ended.contains_key(name) => {
                 server.ended.remove(name);
                 server.local.remove(name);
             }
-            Action::Note { .. } => {}
+            Action::RecordEnd { .. } => {}
             Action::Stop(mode) => {
                 let process = server.processes.get_mut(name).expect("there is something to stop");
                 assert!(process.stop.is_none_or(|known| known < mode), "it is asked once");
@@ -461,7 +467,8 @@ impl World {
                 end = Some(ended(Outcome::Failed, false, 0));
             }
             let state = server.log.state();
-            let drained = server.leaving || state.pipelines[&name].last().is_some_and(|last| state.is_evicted(last));
+            let drained =
+                server.shutting_down || state.pipelines[&name].last().is_some_and(|last| state.is_evicted(last));
             let wanted = state.pipelines.get(&name).is_some_and(Pipeline::is_wanted);
             match process.stop {
                 Some(StopMode::Kill) => end = Some(ended(Outcome::Failed, true, 0)),
@@ -471,7 +478,7 @@ impl World {
             let (Some(end), attempt, index) = (end, process.attempt, process.index) else { continue };
             server.processes.remove(&name);
             match state.is_open(&name, attempt) {
-                true if index > 0 && server.leaving => {
+                true if index > 0 && server.shutting_down => {
                     server.local.insert(name.clone(), LocalState::Left { attempt });
                 }
                 true => {
@@ -508,7 +515,7 @@ impl World {
     /// What is not as it has to be.
     fn trouble(&self, state: &State) -> Option<String> {
         let servers = || self.machines.iter().filter_map(|machine| machine.server.as_ref());
-        let leaders = servers().filter(|server| server.contacts.leads(&server.state())).count();
+        let leaders = servers().filter(|server| server.contacts.is_leader(&server.state())).count();
         if leaders != 1 {
             return Some(format!("{leaders} servers lead"));
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 pub trait Faults: Send + Sync {
     /// Called before an operation. If it returns a fault, the operation is not done.
     fn before(&self, operation: Operation, path: &str) -> Option<Fault>;
-    /// Called after the store has done or refused an operation. If it returns a fault, the answer is lost.
+    /// Called after the store has done or refused an operation. If it returns a fault, the response is lost.
     fn after(&self, _operation: Operation, _path: &str) -> Option<Fault> {
         None
     }
@@ -31,7 +31,7 @@ pub enum Operation {
 /// Kind of an injected failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// No answer, or one such as 503. The operation is retried.
+    /// No response, or one such as 503. The operation is retried.
     Unavailable,
     /// 409: the store could not decide between two concurrent creates. For other operations the same as `Unavailable`.
     Conflict,
@@ -68,10 +68,10 @@ impl Faulty {
         if let Some(fault) = self.faults.before(operation, path) {
             return Err(fault.into_error(operation));
         }
-        let answer = inner();
+        let result = inner();
         match self.faults.after(operation, path) {
             Some(fault) => Err(fault.into_error(operation)),
-            None => answer,
+            None => result,
         }
     }
 }

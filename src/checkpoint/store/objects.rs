@@ -105,9 +105,9 @@ fn connections() -> Result<Handle> {
 
 impl Objects {
     fn path(&self, path: &str) -> Result<Path, BackendError> {
-        let whole = format!("{}{path}", self.base);
+        let full_path = format!("{}{path}", self.base);
         let wrong = |error: object_store::path::Error| BackendError::Permanent(Error::corrupt(error.to_string()));
-        Path::parse(whole.trim_end_matches('/')).map_err(wrong)
+        Path::parse(full_path.trim_end_matches('/')).map_err(wrong)
     }
 
     /// Strips the prefix from a path of the crate.
@@ -116,9 +116,9 @@ impl Objects {
         path.strip_prefix(&self.base).unwrap_or(path).to_owned()
     }
 
-    fn wait<T>(&self, answer: impl Future<Output = T>) -> T {
+    fn wait<T>(&self, result: impl Future<Output = T>) -> T {
         let _entered = self.connections.as_ref().map(Handle::enter);
-        block_on(answer)
+        block_on(result)
     }
 }
 
@@ -153,14 +153,14 @@ impl Backend for Objects {
 
     fn get(&self, path: &str, bytes_max: u64) -> Result<Option<Bytes>, BackendError> {
         let path = self.path(path)?;
-        let answer = self.wait(async {
+        let result = self.wait(async {
             let found = self.store.get(&path).await?;
             match found.meta.size {
                 size if size > bytes_max => Ok(Err(size)),
                 _ => found.bytes().await.map(Ok),
             }
         });
-        match answer {
+        match result {
             Ok(Ok(bytes)) => Ok(Some(bytes)),
             Ok(Err(size)) => Err(too_large(size, bytes_max)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),

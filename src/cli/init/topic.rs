@@ -1,7 +1,7 @@
 //! Finds the columns of a topic: those of its newest records, or those of the schema that the records refer to.
 
 use crate::connector::Context;
-use crate::connector::kafka::look::{Found, answers, newest, registered};
+use crate::connector::kafka::sample::{Found, is_reachable, newest, registered};
 use crate::error::{ErrorKind, Result, nearest};
 use crate::format::schemas::{Language, split_schema_id};
 use crate::sql::{avro_columns, json_columns};
@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// Number of records that are read from each partition.
 const RECORDS: u64 = 100;
 
-/// Result of looking at a topic.
+/// Result of sampling a topic.
 pub enum Topic {
     /// The records have columns. `columns` are names and types, `options` those of the format.
     Columns { columns: Vec<(String, String)>, options: Vec<(&'static str, String)> },
@@ -26,18 +26,18 @@ pub enum Topic {
 /// Finds the columns of `topic`.
 ///
 /// # Errors
-/// Only errors that neither another address nor waiting would mend: an invalid topic name, or a schema that does not exist.
+/// Only errors that neither another address nor waiting would fix: an invalid topic name, or a schema that does not exist.
 pub fn inspect(brokers: &str, topic: &str, registry: Option<&str>) -> Result<Topic> {
-    if !answers(brokers) {
+    if !is_reachable(brokers) {
         return Ok(Topic::Unknown(format!("{brokers} does not answer")));
     }
     let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
     let records = match newest(brokers, topic, RECORDS, &context) {
         Ok(Found::Records(records)) => records,
-        Ok(Found::Missing(there)) => {
-            return Ok(Topic::Missing(nearest(topic, there.iter().map(String::as_str)).map(str::to_owned)));
+        Ok(Found::Missing(existing)) => {
+            return Ok(Topic::Missing(nearest(topic, existing.iter().map(String::as_str)).map(str::to_owned)));
         }
-        // such as a broker that wants a password: the user sets that in the definition
+        // such as a broker that requires a password: the user sets that in the definition
         Err(error) if error.kind() != ErrorKind::Invalid => return Ok(Topic::Unknown(error.to_string())),
         Err(error) => return Err(error),
     };

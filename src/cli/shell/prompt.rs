@@ -72,7 +72,7 @@ impl Prompt {
             };
             match self.editor.readline(&(PROMPT, styled)) {
                 Ok(typed) => {
-                    self.remember(&typed);
+                    self.add_to_history(&typed);
                     return Ok(Some(typed));
                 }
                 Err(ReadlineError::Interrupted) => {}
@@ -83,10 +83,10 @@ impl Prompt {
     }
 
     /// Adds a statement to the history, unless it may hold a secret.
-    fn remember(&mut self, typed: &str) {
-        let small = typed.to_lowercase();
+    fn add_to_history(&mut self, typed: &str) {
+        let lowercase = typed.to_lowercase();
         let no_statement = typed.trim().is_empty() || typed.starts_with('\\');
-        if no_statement || SECRETS.iter().any(|secret| small.contains(secret)) {
+        if no_statement || SECRETS.iter().any(|secret| lowercase.contains(secret)) {
             return;
         }
         let added = self.editor.add_history_entry(typed.trim_end()).unwrap_or(false);
@@ -139,12 +139,12 @@ impl Words {
         let before = &line[..pos];
         if before.trim_start().starts_with('\\') {
             let start = before.len() - before.trim_start().len();
-            return (start, fitting(COMMANDS.into_iter(), &before[start..], false));
+            return (start, matching(COMMANDS.into_iter(), &before[start..], false));
         }
         let in_quotes = before.matches('\'').count() % 2 == 1;
         if in_quotes {
             let start = before.rfind('\'').map_or(0, |quote| quote + 1);
-            return (start, fitting(self.quoted.iter().map(String::as_str), &before[start..], false));
+            return (start, matching(self.quoted.iter().map(String::as_str), &before[start..], false));
         }
         let start = before
             .rfind(|c: char| !c.is_alphanumeric() && c != '_')
@@ -153,19 +153,19 @@ impl Words {
         if word.is_empty() {
             return (start, Vec::new());
         }
-        let mut found = fitting(self.relations.iter().map(String::as_str), word, false);
-        found.extend(fitting(KEYWORDS.split_whitespace(), word, !word.chars().any(char::is_uppercase)));
-        found.extend(fitting(self.functions.iter().map(String::as_str), word, false));
+        let mut found = matching(self.relations.iter().map(String::as_str), word, false);
+        found.extend(matching(KEYWORDS.split_whitespace(), word, !word.chars().any(char::is_uppercase)));
+        found.extend(matching(self.functions.iter().map(String::as_str), word, false));
         found.dedup_by(|a, b| a.replacement == b.replacement);
         (start, found)
     }
 }
 
-/// The `names` that begin with `word`, in any case; spelled in lower case if `small`.
-fn fitting<'a>(names: impl Iterator<Item = &'a str>, word: &str, small: bool) -> Vec<Pair> {
-    let begins = |name: &&str| name.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word));
-    let spell = |name: &str| if small { name.to_lowercase() } else { name.to_owned() };
-    names.filter(begins).map(spell).map(|name| Pair { display: name.clone(), replacement: name }).collect()
+/// The `names` that begin with `word`, in any case; spelled in lower case if `lowercase`.
+fn matching<'a>(names: impl Iterator<Item = &'a str>, word: &str, lowercase: bool) -> Vec<Pair> {
+    let has_prefix = |name: &&str| name.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word));
+    let with_case = |name: &str| if lowercase { name.to_lowercase() } else { name.to_owned() };
+    names.filter(has_prefix).map(with_case).map(|name| Pair { display: name.clone(), replacement: name }).collect()
 }
 
 impl Completer for Words {
@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_is_completed_by_where_it_stands() {
+    fn completion_depends_on_context() {
         let words = Words {
             functions: vec!["upper(".into(), "count(".into()],
             relations: vec!["counts".into(), "word".into()],
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_done_when_its_statements_are() {
+    fn input_ends_with_a_complete_statement() {
         let check = |typed: &str, done: bool| assert_eq!(ends_with_a_statement(typed), done, "{typed}");
         check("SELECT 1", false);
         check("SELECT 1;", true);

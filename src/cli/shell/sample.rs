@@ -26,7 +26,7 @@ pub struct Sample {
     /// Row limit (`LIMIT`), after which the query is stopped.
     pub limit: Option<u64>,
     /// Number of rows that were printed.
-    pub shown: Arc<AtomicU64>,
+    pub printed: Arc<AtomicU64>,
 }
 
 impl Connectors for Sample {
@@ -52,7 +52,7 @@ impl Connectors for Sample {
         let given = [(CONNECTOR.name, "print")].into_iter().chain(style);
         let options = Options::new(given.map(|(name, text)| (name.to_owned(), OptionText::from(text))));
         let inner = Connectors::sink(&self.connectors, &Table { options, ..table.clone() }, input)?;
-        Ok(Arc::new(SampleSink { inner, limit: self.limit, shown: Arc::clone(&self.shown) }))
+        Ok(Arc::new(SampleSink { inner, limit: self.limit, printed: Arc::clone(&self.printed) }))
     }
 
     fn functions(&self) -> &[ScalarFunction] {
@@ -75,7 +75,7 @@ impl Connectors for Sample {
 struct SampleSink {
     inner: Arc<dyn Sink>,
     limit: Option<u64>,
-    shown: Arc<AtomicU64>,
+    printed: Arc<AtomicU64>,
 }
 
 impl Sink for SampleSink {
@@ -85,7 +85,7 @@ impl Sink for SampleSink {
 
     fn open(&self, shard: usize, shards: usize, context: &Context) -> Result<Box<dyn Shard>> {
         let inner = self.inner.open(shard, shards, context)?;
-        Ok(Box::new(SampleShard { inner, limit: self.limit, shown: Arc::clone(&self.shown) }))
+        Ok(Box::new(SampleShard { inner, limit: self.limit, printed: Arc::clone(&self.printed) }))
     }
 
     fn changes(&self) -> Changes {
@@ -96,12 +96,12 @@ impl Sink for SampleSink {
 struct SampleShard {
     inner: Box<dyn Shard>,
     limit: Option<u64>,
-    shown: Arc<AtomicU64>,
+    printed: Arc<AtomicU64>,
 }
 
 impl SampleShard {
     fn left(&self) -> u64 {
-        self.limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.shown.load(Relaxed)))
+        self.limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.printed.load(Relaxed)))
     }
 }
 
@@ -114,7 +114,7 @@ impl Shard for SampleShard {
         let taken = rows.num_rows().min(usize::try_from(self.left()).unwrap_or(usize::MAX));
         if taken > 0 {
             self.inner.write(rows.slice(0, taken))?;
-            self.shown.fetch_add(taken as u64, Relaxed);
+            self.printed.fetch_add(taken as u64, Relaxed);
         }
         Ok(())
     }

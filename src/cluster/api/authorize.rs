@@ -1,4 +1,4 @@
-//! Authorization of requests: other nodes show a certificate, people and programs a token.
+//! Authorization of requests: other nodes present a certificate, clients a token.
 
 use super::{Failure, Shared, failure};
 use crate::cluster::connections::PeerCertificate;
@@ -15,7 +15,7 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 
-/// Passes a request on if its sender may ask for it. Handlers find the [`Principal`] among its extensions.
+/// Passes a request on if its sender is authorized. Handlers find the [`Principal`] among its extensions.
 pub async fn authorize(State(server): Shared, mut request: Request, next: Next) -> Response {
     // the route and not the path, so that this cannot read a path in another way than the router
     let route = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
@@ -50,12 +50,12 @@ fn role_for(method: &Method, route: &str) -> Role {
 
 /// The authority may have signed for other services, too, so the certificate has to name a node. Not so for a heartbeat: it reveals
 /// nothing, and is how a server learns that a node has joined.
-fn check_node(server: &Server, route: &str, shown: Option<&PeerCertificate>) -> Result<(), Failure> {
+fn check_node(server: &Server, route: &str, presented: Option<&PeerCertificate>) -> Result<(), Failure> {
     let is_node = |PeerCertificate(certificate): &PeerCertificate| {
         route == HEARTBEAT_PATH
             || server.state().nodes.values().any(|known| is_valid_for(certificate, known.node.advertised_host()))
     };
-    match server.network.tls.is_none() || shown.is_some_and(is_node) {
+    match server.network.tls.is_none() || presented.is_some_and(is_node) {
         true => Ok(()),
         false => Err(failure(
             &Error::invalid("this route needs the certificate of a node").help("use /api/v1"),

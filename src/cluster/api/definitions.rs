@@ -1,6 +1,6 @@
 //! The routes about definitions: to check and preview a new one, and to read a submitted one and its plan.
 
-use super::{Asked, Failure, Json, Named, Shared, blocking, failure};
+use super::{Failure, Json, JsonRequest, Named, Shared, blocking, failure};
 use crate::cluster::inspect::Draft;
 use crate::cluster::preview::{Preview, PreviewLimits};
 use crate::cluster::problem::Problem;
@@ -37,7 +37,7 @@ pub fn routes() -> OpenApiRouter<Arc<Server>> {
         .routes(routes!(plan))
 }
 
-/// Runs `work`, which starts a process to plan a definition, when it is its turn.
+/// Runs `work`, which starts a process to plan a definition, once a permit is free.
 pub async fn planning<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T, Failure> {
     // the semaphore is never closed
     let permit = PLANNERS.acquire().await.ok();
@@ -51,8 +51,8 @@ pub async fn planning<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send
 /// Check a definition without running it
 #[utoipa::path(post, path = "/check", request_body = CheckRequest, responses(
     (status = 200, description = "Its mistakes, or its plan", body = Checked)))]
-async fn check(State(server): Shared, asked: Asked<CheckRequest>) -> Result<Json<Checked>, Failure> {
-    planning(move || server.check(asked.body)).await.map(Json)
+async fn check(State(server): Shared, request: JsonRequest<CheckRequest>) -> Result<Json<Checked>, Failure> {
+    planning(move || server.check(request.body)).await.map(Json)
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -69,10 +69,10 @@ struct DryRunQuery {
 async fn dry_run(
     State(server): Shared,
     query: Result<Query<DryRunQuery>, QueryRejection>,
-    asked: Asked<Submission>,
+    request: JsonRequest<Submission>,
 ) -> Result<Json<DryRun>, Failure> {
     let name = query?.name.as_deref().map(Name::new).transpose()?;
-    planning(move || server.dry_run(name, &asked.body)).await.map(Json)
+    planning(move || server.dry_run(name, &request.body)).await.map(Json)
 }
 
 /// Run a definition on its live input for some seconds, without writing anything
@@ -85,7 +85,7 @@ async fn dry_run(
 async fn preview(
     State(server): Shared,
     limits: Result<Query<PreviewLimits>, QueryRejection>,
-    asked: Asked<CheckRequest>,
+    request: JsonRequest<CheckRequest>,
 ) -> Result<Json<Preview>, Failure> {
     let limits = limits?.0.checked()?;
     let permit = PREVIEWS.try_acquire().map_err(|_| {
@@ -94,7 +94,7 @@ async fn preview(
     })?;
     let work = move || {
         let _permit = permit;
-        server.preview(&asked.body.into_draft()?, limits)
+        server.preview(&request.body.into_draft()?, limits)
     };
     blocking(work).await.map(Json)
 }

@@ -1,8 +1,8 @@
-//! The routes that look into a running pipeline: its present state, and the rows of its views. The pipeline's process answers, so they cost
-//! the server little.
+//! Routes for the current state of a running pipeline and the rows of its views. The pipeline's process does the work,
+//! so they cost the server little.
 
-use super::{Asked, Failure, JSON, Json, Named, PROBLEM, Shared, failure};
-use crate::cluster::door::{SubscriptionQuery, View, ViewQuery};
+use super::{Failure, JSON, Json, JsonRequest, Named, PROBLEM, Shared, failure};
+use crate::cluster::admin_socket::{SubscriptionQuery, View, ViewQuery};
 use crate::cluster::live::Live;
 use crate::cluster::problem::Problem;
 use crate::cluster::record::Name;
@@ -25,7 +25,7 @@ use std::time::Duration;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-/// Interval between two events with the present state.
+/// Interval between two events with the current state.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time for which a request waits for a process that starts, and the interval at which it tries.
@@ -83,8 +83,8 @@ async fn why(State(server): Shared, Named(name): Named) -> Result<Json<Vec<Cause
 /// True if the process of `attempt` answers, and has not failed.
 async fn is_ready(server: &Server, name: &Name, attempt: &Attempt) -> bool {
     let request = Request::get("/healthz").body(Body::empty()).expect("the path is valid");
-    let answer = tokio::time::timeout(START_TIMEOUT, server.ask_process(name, attempt, request)).await;
-    matches!(answer, Ok(Ok(answer)) if answer.status().is_success())
+    let response = tokio::time::timeout(START_TIMEOUT, server.request_process(name, attempt, request)).await;
+    matches!(response, Ok(Ok(response)) if response.status().is_success())
 }
 
 /// Forwards a request to the pipeline's process 0. If that is about to start, the request waits for it.
@@ -96,7 +96,7 @@ pub async fn forward(
     body: String,
 ) -> Result<Response, Failure> {
     let deadline = server.clock.monotonic() + START_TIMEOUT;
-    let (answer, body) = loop {
+    let (response, body) = loop {
         let state = server.state();
         let pipeline = find_pipeline(&state, name)?;
         let waits = server.clock.monotonic() < deadline;
@@ -111,10 +111,10 @@ pub async fn forward(
                 let request =
                     request.map_err(|error| Error::invalid(format!("the request cannot be passed on: {error}")))?;
                 let is_stopping = pipeline.spec.as_ref().is_some_and(|wanted| wanted.record != attempt.spec);
-                match server.ask_process(name, attempt, request).await {
+                match server.request_process(name, attempt, request).await {
                     // after any other end the request is not repeated: it may have been the cause
                     Err(_) if waits && is_stopping => {}
-                    answer => break answer?.into_parts(),
+                    response => break response?.into_parts(),
                 }
             }
             Some(_) if !waits => {
@@ -131,8 +131,8 @@ pub async fn forward(
         }
         tokio::time::sleep(START_POLL_INTERVAL).await;
     };
-    let kind = answer.headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or(PROBLEM).to_owned();
-    Ok((answer.status, [(CONTENT_TYPE, kind)], body).into_response())
+    let kind = response.headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or(PROBLEM).to_owned();
+    Ok((response.status, [(CONTENT_TYPE, kind)], body).into_response())
 }
 
 /// Show the newest late rows and refused records of a pipeline
@@ -166,8 +166,12 @@ async fn views(State(server): Shared, Named(name): Named) -> Result<Response, Fa
     (status = 404, description = "There is no such pipeline", body = Problem, content_type = "application/problem+json"),
     (status = 422, description = "The query is wrong", body = Problem, content_type = "application/problem+json"),
     (status = 409, description = "It does not run", body = Problem, content_type = "application/problem+json")))]
-async fn query(State(server): Shared, Named(name): Named, asked: Asked<ViewQuery>) -> Result<Response, Failure> {
-    let body = serde_json::to_string(&asked.body).map_err(|error| Error::internal(error.to_string()))?;
+async fn query(
+    State(server): Shared,
+    Named(name): Named,
+    request: JsonRequest<ViewQuery>,
+) -> Result<Response, Failure> {
+    let body = serde_json::to_string(&request.body).map_err(|error| Error::internal(error.to_string()))?;
     forward(&server, &name, Method::POST, "/query", body).await
 }
 
@@ -184,9 +188,9 @@ async fn query(State(server): Shared, Named(name): Named, asked: Asked<ViewQuery
 async fn subscribe(
     State(server): Shared,
     Named(name): Named,
-    asked: Result<Query<SubscriptionQuery>, QueryRejection>,
+    request: Result<Query<SubscriptionQuery>, QueryRejection>,
 ) -> Result<Response, Failure> {
-    let Query(SubscriptionQuery { sql }) = asked?;
+    let Query(SubscriptionQuery { sql }) = request?;
     let sql: String = form_urlencoded::Serializer::new(String::new()).append_pair("sql", &sql).finish();
     forward(&server, &name, Method::GET, &format!("/subscribe?{sql}"), String::new()).await
 }

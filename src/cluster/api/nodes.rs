@@ -1,9 +1,9 @@
-//! The routes about the servers of a cluster, and those that only they use among themselves: see `peers`.
+//! Routes that manage the nodes of a cluster, and the internal routes between nodes: see `peers`.
 
-use super::{Asked, Failure, Json, Named, Nothing, Shared, blocking, failure};
+use super::{Failure, Json, JsonRequest, Named, Nothing, Shared, blocking, failure};
+use crate::cluster::admin_socket;
 use crate::cluster::audit::AuditEntry;
 use crate::cluster::contacts::{Heartbeat, HeartbeatReply};
-use crate::cluster::door;
 use crate::cluster::members::NodeView;
 use crate::cluster::peers::{FROM, HEARTBEAT_PATH};
 use crate::cluster::problem::Problem;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-/// The routes for everybody, and their description.
+/// The public routes, and their description.
 pub fn routes() -> OpenApiRouter<Arc<Server>> {
     OpenApiRouter::new().routes(routes!(list)).routes(routes!(drain)).routes(routes!(audit))
 }
@@ -39,10 +39,10 @@ async fn list(State(server): Shared) -> Json<Vec<NodeView>> {
 async fn drain(
     State(server): Shared,
     Named(name): Named,
-    asked: Asked<Nothing>,
+    request: JsonRequest<Nothing>,
 ) -> Result<(StatusCode, Json<NodeView>), Failure> {
     let node = blocking(move || {
-        server.drain(&name, &asked.caller)?;
+        server.drain(&name, &request.caller)?;
         Ok(server.nodes().into_iter().find(|node| node.name == name.as_str()))
     });
     let node = node.await?.ok_or_else(|| Error::unavailable("the node has ended"))?;
@@ -65,9 +65,9 @@ pub fn between() -> Router<Arc<Server>> {
         .route("/node/v1/output/{name}/{attempt}", get(output))
 }
 
-async fn heartbeat(State(server): Shared, asked: Asked<Heartbeat>) -> Result<Json<HeartbeatReply>, Failure> {
+async fn heartbeat(State(server): Shared, request: JsonRequest<Heartbeat>) -> Result<Json<HeartbeatReply>, Failure> {
     let other = || failure(&Error::invalid("this server belongs to another cluster"), StatusCode::CONFLICT);
-    server.answer(&asked.body).map(Json).ok_or_else(other)
+    server.on_heartbeat(&request.body).map(Json).ok_or_else(other)
 }
 
 async fn own_list(State(server): Shared) -> Json<Vec<NodeView>> {
@@ -75,7 +75,7 @@ async fn own_list(State(server): Shared) -> Json<Vec<NodeView>> {
 }
 
 async fn facts(State(server): Shared, Path((name, attempt)): Path<(Name, u64)>) -> Response {
-    Json(door::facts(&server.door(&name, attempt)).await).into_response()
+    Json(admin_socket::facts(&server.admin_socket(&name, attempt)).await).into_response()
 }
 
 /// Passes a request on to the process of an attempt.
@@ -87,10 +87,10 @@ async fn pass(
     let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
     let inner: Result<Uri, _> = format!("/{path}{query}").parse();
     *request.uri_mut() = inner.map_err(|error| Error::invalid(format!("'{path}' is no path: {error}")))?;
-    Ok(door::ask(&server.door(&name, attempt), request).await?)
+    Ok(admin_socket::send_request(&server.admin_socket(&name, attempt), request).await?)
 }
 
-/// The part of an output that is asked for.
+/// The requested range of an output.
 #[derive(Deserialize)]
 struct OutputQuery {
     from: u64,
@@ -101,6 +101,6 @@ async fn output(
     Path((name, attempt)): Path<(Name, u64)>,
     Query(OutputQuery { from }): Query<OutputQuery>,
 ) -> Result<Response, Failure> {
-    let piece = server.read_own_output(&name, attempt, from).await?;
-    Ok(([(FROM, piece.from.to_string())], piece.bytes).into_response())
+    let chunk = server.read_own_output(&name, attempt, from).await?;
+    Ok(([(FROM, chunk.from.to_string())], chunk.bytes).into_response())
 }

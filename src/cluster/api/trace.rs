@@ -10,7 +10,7 @@ use tracing::Instrument;
 use tracing::field::Empty;
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 
-/// Answers `request` within its span, which ends with the head of the response.
+/// Handles `request` within its span, which ends with the head of the response.
 pub async fn traced(route: MatchedPath, request: Request, next: Next) -> Response {
     let (method, route) = (request.method().as_str(), route.as_str());
     let span = tracing::debug_span!(
@@ -26,9 +26,9 @@ pub async fn traced(route: MatchedPath, request: Request, next: Next) -> Respons
     let propagator = TraceContextPropagator::new();
     let headers = request.headers();
     let header = |name: &str| Some((name.to_owned(), headers.get(name)?.to_str().ok()?.to_owned()));
-    let carried: HashMap<String, String> = propagator.fields().filter_map(header).collect();
+    let carrier: HashMap<String, String> = propagator.fields().filter_map(header).collect();
     // fails if no traces are exported
-    let _ = span.set_parent(propagator.extract(&carried));
+    let _ = span.set_parent(propagator.extract(&carrier));
     let response = next.run(request).instrument(span.clone()).await;
     span.record("http.response.status_code", i64::from(response.status().as_u16()));
     if response.status().is_server_error() {

@@ -1,11 +1,11 @@
-//! A pipeline as a database: asks its process, on whichever node that runs, for Arrow.
+//! A pipeline as a database: fetches Arrow results from its process, on whichever node that runs.
 
 use super::error::{Result, SqlError, code};
 use super::rows::{MemoryPool, Reservation, Rows};
 use super::template::Translation;
 use super::types::Column;
+use crate::cluster::admin_socket::{ArrowQuery, ResultKind};
 use crate::cluster::api::forward;
-use crate::cluster::door::{ArrowQuery, Wanted};
 use crate::cluster::problem::Problem;
 use crate::cluster::record::Name;
 use crate::cluster::server::Server;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 /// The database that tools connect to in order to list the others. It is empty, unless a pipeline has this name.
 const MAINTENANCE_DATABASE: &str = "postgres";
 
-/// The SQLSTATE for a kind of problem and words of its message. The first that matches counts.
+/// The SQLSTATE for a kind of problem and words of its message. The first match wins.
 const CODES: [(&str, &str, &str); 15] = [
     ("invalid", "unknown column", code::UNDEFINED_COLUMN),
     ("invalid", "unknown table", code::UNDEFINED_TABLE),
@@ -79,7 +79,7 @@ impl Database {
         if self.pipeline.is_none() {
             return Ok(Vec::new());
         }
-        let (views, _) = self.exchange(Wanted::Views, &Translation::default()).await?;
+        let (views, _) = self.exchange(ResultKind::Views, &Translation::default()).await?;
         let columns = |view: &DataType| match view {
             DataType::Struct(fields) => fields.iter().map(|field| Column::of(field)).collect(),
             _ => Vec::new(),
@@ -87,35 +87,35 @@ impl Database {
         Ok(views.schema().fields().iter().map(|view| (view.name().clone(), columns(view.data_type()))).collect())
     }
 
-    /// Asks about `query`. To drop the future cancels it.
-    pub async fn ask(&self, wanted: Wanted, query: &Translation) -> Result<Rows> {
+    /// Sends `query` to the pipeline. Dropping the future cancels it.
+    pub async fn fetch(&self, wanted: ResultKind, query: &Translation) -> Result<Rows> {
         self.exchange(wanted, query).await.map(|(batch, memory)| Rows::of_batch(batch, memory))
     }
 
-    async fn exchange(&self, wanted: Wanted, query: &Translation) -> Result<(RecordBatch, Reservation)> {
+    async fn exchange(&self, wanted: ResultKind, query: &Translation) -> Result<(RecordBatch, Reservation)> {
         let pipeline = self.pipeline.as_ref().ok_or_else(|| {
             let message = format!("database \"{MAINTENANCE_DATABASE}\" only answers catalog queries");
             SqlError::new(code::UNDEFINED_TABLE, message).hint("connect to a pipeline; `\\l` lists them")
         })?;
-        let request = serde_json::to_string(&ArrowQuery { wanted, sql: query.sql.clone() }).map_err(no_answer)?;
-        let answer = forward(&self.server, pipeline, Method::POST, "/arrow", request).await.into_response();
-        let (status, mut chunks) = (answer.status(), answer.into_body().into_data_stream());
+        let request = serde_json::to_string(&ArrowQuery { wanted, sql: query.sql.clone() }).map_err(unavailable)?;
+        let response = forward(&self.server, pipeline, Method::POST, "/arrow", request).await.into_response();
+        let (status, mut chunks) = (response.status(), response.into_body().into_data_stream());
         let (mut bytes, mut memory) = (Vec::new(), self.memory.reserve(0)?);
-        while let Some(chunk) = chunks.next().await.transpose().map_err(no_answer)? {
+        while let Some(chunk) = chunks.next().await.transpose().map_err(unavailable)? {
             memory.merge(self.memory.reserve(chunk.len())?);
             bytes.extend_from_slice(&chunk);
         }
         if !status.is_success() {
             return Err(
-                serde_json::from_slice(&bytes).map_or_else(|_| no_answer(status), |problem| error_of(problem, query))
+                serde_json::from_slice(&bytes).map_or_else(|_| unavailable(status), |problem| error_of(problem, query))
             );
         }
-        let batch = StreamReader::try_new(bytes.as_slice(), None)?.next().ok_or_else(|| no_answer("no rows came"))?;
+        let batch = StreamReader::try_new(bytes.as_slice(), None)?.next().ok_or_else(|| unavailable("no rows came"))?;
         Ok((batch?, memory))
     }
 }
 
-fn no_answer(cause: impl std::fmt::Display) -> SqlError {
+fn unavailable(cause: impl std::fmt::Display) -> SqlError {
     SqlError::new(code::OBJECT_NOT_IN_PREREQUISITE_STATE, format!("the pipeline's process has not answered: {cause}"))
         .hint("try again, or look at `highwater ls`")
 }

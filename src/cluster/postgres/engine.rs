@@ -1,4 +1,5 @@
-//! Prepares and runs the queries of a session: here if the interpreter knows all their tables and functions, else in the pipeline.
+//! Prepares and runs the queries of a session: here if the interpreter supports all their tables and functions, else in
+//! the pipeline.
 
 use super::Shared;
 use super::catalog::{self, Catalog};
@@ -11,7 +12,7 @@ use super::syntax::{self, is_word};
 use super::template::Template;
 use super::types::{COLUMNS_MAX, Column, Type};
 use super::value::Value;
-use crate::cluster::door::Wanted;
+use crate::cluster::admin_socket::ResultKind;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -112,7 +113,7 @@ impl Engine {
             Err(_) => {
                 let mut template = Template::new(tokens.to_vec(), &names);
                 template.resolve(parameters, |query| {
-                    Ok(self.wait(self.login.database.ask(Wanted::Parameters, query))??.columns)
+                    Ok(self.wait(self.login.database.fetch(ResultKind::Parameters, query))??.columns)
                 })?;
                 Ok(Query::Views { template, names })
             }
@@ -124,7 +125,8 @@ impl Engine {
         match query {
             Query::Catalog { columns, .. } => Ok(columns.clone()),
             Query::Views { template, names } => {
-                let rows = self.wait(self.login.database.ask(Wanted::Columns, &template.fill(types, &[], 0)?))??;
+                let rows =
+                    self.wait(self.login.database.fetch(ResultKind::Columns, &template.fill(types, &[], 0)?))??;
                 Ok(renamed(rows, names)?.columns)
             }
         }
@@ -134,7 +136,7 @@ impl Engine {
         match query {
             Query::Views { template, names } => {
                 let query = template.fill(types, values, self.login.database.clock().wall())?;
-                renamed(self.wait(self.login.database.ask(Wanted::Rows, &query))??, names)
+                renamed(self.wait(self.login.database.fetch(ResultKind::Rows, &query))??, names)
             }
             Query::Catalog { tokens, .. } => {
                 let run = |context: &Context| interpreter::run(&*syntax::parse_query(tokens)?, types, context);

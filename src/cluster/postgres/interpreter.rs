@@ -43,7 +43,7 @@ const DEPTH_MAX: usize = 500;
 pub struct Context<'a> {
     catalog: &'a Catalog<'a>,
     parameters: &'a [Value],
-    /// Binding infers those that are `unknown`.
+    /// Types of the parameters. Binding infers those that are `unknown`.
     parameter_types: RefCell<Vec<Type>>,
     /// Fails when the query has to stop.
     check_interrupts: &'a dyn Fn() -> Result<()>,
@@ -63,7 +63,7 @@ impl<'a> Context<'a> {
         Context { catalog, parameters, parameter_types, check_interrupts, memory_bytes, cached_bytes, depth, patterns }
     }
 
-    fn charge(&self, bytes: usize) -> Result<()> {
+    fn reserve_memory(&self, bytes: usize) -> Result<()> {
         self.memory_bytes.set(self.memory_bytes.get() + bytes);
         if self.memory_bytes.get() > MEMORY_BYTES_MAX {
             return Err(SqlError::limit("bytes of rows in a catalog query", MEMORY_BYTES_MAX)
@@ -74,7 +74,7 @@ impl<'a> Context<'a> {
 
     /// Counts the memory of a row that is kept.
     fn keep(&self, row: Row) -> Result<Row> {
-        self.charge(bytes_of(&row)).map(|()| row)
+        self.reserve_memory(bytes_of(&row)).map(|()| row)
     }
 
     /// Binds one level deeper.
@@ -83,7 +83,7 @@ impl<'a> Context<'a> {
             return Err(too_complex());
         }
         // about the memory of a bound node
-        self.charge(256)?;
+        self.reserve_memory(256)?;
         self.depth.set(self.depth.get() + 1);
         let bound = bind();
         self.depth.set(self.depth.get() - 1);

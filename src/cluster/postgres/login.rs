@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 /// Limit for a message of a client that has not logged in.
 const MESSAGE_BYTES_MAX: usize = 10_000;
 
-/// Requests that stand in the place of a protocol version.
+/// Request codes that are sent in place of a protocol version.
 const CANCEL_REQUEST: u32 = 80_877_102;
 const SSL_REQUEST: u32 = 80_877_103;
 const GSSENC_REQUEST: u32 = 80_877_104;

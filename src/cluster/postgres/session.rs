@@ -69,7 +69,7 @@ struct Session<'a> {
     portals: HashMap<String, Portal>,
 }
 
-/// Serves a client that has logged in, until it leaves. Blocks the thread.
+/// Serves a client that has logged in, until it disconnects. Blocks the thread.
 pub fn run(connection: Connection, engine: &Engine) {
     let (statements, portals) = Default::default();
     let mut session = Session { connection, engine, transaction: Transaction::Idle, statements, portals };
@@ -182,7 +182,7 @@ impl Session<'_> {
         let (name, text) = (fields.string()?, fields.string()?);
         let types =
             fields.list(|fields| fields.integer(4).map(|oid| if oid == 0 { Type::UNKNOWN } else { Type(oid) }))?;
-        make_room(&mut self.statements, name, "prepared statement", code::DUPLICATE_PREPARED_STATEMENT)?;
+        reserve_name(&mut self.statements, name, "prepared statement", code::DUPLICATE_PREPARED_STATEMENT)?;
         let tokens = syntax::tokenize(text)?;
         let mut statements = statement::split(&tokens);
         let (tokens, None) = (statements.next().unwrap_or_default(), statements.next()) else {
@@ -196,7 +196,7 @@ impl Session<'_> {
     fn on_bind(&mut self, mut fields: Fields) -> Result<()> {
         let bytes = fields.0.len();
         let (name, statement) = (fields.string()?, self.statement(fields.string()?)?);
-        make_room(&mut self.portals, name, "cursor", code::DUPLICATE_CURSOR)?;
+        reserve_name(&mut self.portals, name, "cursor", code::DUPLICATE_CURSOR)?;
         let values = read_parameters(&mut fields, &statement.parameters)?;
         let _memory = Some(self.engine.shared.memory.reserve(bytes + bytes_of(&values))?);
         self.portals
@@ -270,7 +270,7 @@ fn placeholders(tokens: &[TokenWithSpan]) -> impl Iterator<Item = (usize, u64)> 
 }
 
 /// Checks that `name` can be added to `known`. The unnamed statement or portal is replaced.
-fn make_room<T>(known: &mut HashMap<String, T>, name: &str, kind: &str, duplicate: &'static str) -> Result<()> {
+fn reserve_name<T>(known: &mut HashMap<String, T>, name: &str, kind: &str, duplicate: &'static str) -> Result<()> {
     if name.is_empty() {
         known.remove(name);
     } else if known.contains_key(name) {

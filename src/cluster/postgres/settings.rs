@@ -1,6 +1,7 @@
 //! A session's run-time parameters, for SET and SHOW.
 //!
-//! Drivers set many parameters when they connect, so every SET is taken. Those that describe how the server behaves keep their values.
+//! Drivers set many parameters when they connect, so every SET is accepted. Those that describe how the server behaves
+//! keep their values.
 
 use super::error::{Result, SqlError, code};
 use std::collections::BTreeMap;
@@ -9,7 +10,7 @@ use std::time::Duration;
 /// The version of PostgreSQL whose catalog is served.
 pub const SERVER_VERSION: &str = concat!("15.0 (Highwater ", env!("CARGO_PKG_VERSION"), ")");
 
-/// Parameters that never change, and that the client is told at login.
+/// Parameters that never change, and that are reported to the client at login.
 pub const REPORTED: [(&str, &str); 11] = [
     ("client_encoding", "UTF8"),
     ("DateStyle", "ISO, MDY"),
@@ -116,9 +117,9 @@ impl Settings {
 
     /// Restores the value that a parameter had at login; without a name, that of each.
     pub fn reset(&mut self, name: Option<&str>) {
-        let is_meant = |known: &str| name.is_none_or(|name| name.eq_ignore_ascii_case(known));
-        self.current.retain(|known, _| !is_meant(known));
-        self.current.extend(self.at_login.clone().into_iter().filter(|(known, _)| is_meant(known)));
+        let is_match = |known: &str| name.is_none_or(|name| name.eq_ignore_ascii_case(known));
+        self.current.retain(|known, _| !is_match(known));
+        self.current.extend(self.at_login.clone().into_iter().filter(|(known, _)| is_match(known)));
     }
 
     pub fn statement_timeout(&self) -> Duration {

@@ -30,10 +30,10 @@ pub enum Command {
     },
     Close(Option<String>),
     Begin {
-        wants_snapshot: bool,
+        needs_snapshot: bool,
     },
     SetTransaction {
-        wants_snapshot: bool,
+        needs_snapshot: bool,
     },
     Commit,
     Rollback,
@@ -44,7 +44,7 @@ pub enum Command {
     Show(Option<String>),
     Deallocate(Option<String>),
     DiscardAll,
-    /// A statement that has nothing to do here, with its tag.
+    /// A statement that is a no-op here, with its tag.
     Ignored(&'static str),
 }
 
@@ -75,7 +75,7 @@ impl Words<'_> {
     fn command(&mut self) -> Result<Command> {
         let start = *self;
         Ok(match self.name()?.as_str() {
-            "begin" | "start" => Command::Begin { wants_snapshot: self.transaction_modes() },
+            "begin" | "start" => Command::Begin { needs_snapshot: self.transaction_modes() },
             "commit" | "end" => {
                 self.skip(&["work", "transaction"]);
                 Command::Commit
@@ -124,7 +124,7 @@ impl Words<'_> {
     fn set(&mut self) -> Result<Command> {
         self.skip(&["session", "local"]);
         if self.take("transaction") || self.take("characteristics") {
-            return Ok(Command::SetTransaction { wants_snapshot: self.transaction_modes() });
+            return Ok(Command::SetTransaction { needs_snapshot: self.transaction_modes() });
         }
         let name = self.parameter()?;
         let _ = self.take("to") || self.take_token(&Token::Eq);

@@ -130,7 +130,7 @@ pub fn parse_query(tokens: &[TokenWithSpan]) -> Result<Box<ast::Query>> {
     })
 }
 
-/// PostgreSQL's dialect with a limit for the parser's work, which backtracking makes exponential in the depth of a mistake.
+/// PostgreSQL's dialect with a limit for the parser's work, which backtracking makes exponential in the depth of a syntax error.
 #[derive(Debug)]
 struct BoundedDialect {
     steps: Cell<usize>,
@@ -139,7 +139,8 @@ struct BoundedDialect {
 }
 
 impl BoundedDialect {
-    /// Counts a step. At the limit it unwinds, without a panic's message: the parser would answer an error with more backtracking.
+    /// Counts a step. At the limit it unwinds, without a panic's message: the parser would react to an error with more
+    /// backtracking.
     fn step(&self) {
         let stack_used = self.stack_left.saturating_sub(stacker::remaining_stack().unwrap_or(0));
         if self.steps.get() == 0 || stack_used > STACK_BYTES_MAX {
@@ -149,7 +150,7 @@ impl BoundedDialect {
     }
 }
 
-/// Asks PostgreSQL's dialect, and counts a step. The parser has such questions about each query, table and expression.
+/// Delegates to PostgreSQL's dialect, and counts a step. The parser calls these methods for each query, table and expression.
 macro_rules! counted {
     ($($method:ident($($name:ident: $input:ty),*) -> $output:ty;)*) => {
         $(fn $method(&self, $($name: $input),*) -> $output {
@@ -176,7 +177,7 @@ impl Dialect for BoundedDialect {
             false if parser.parse_keywords(&[IS, NOT, DISTINCT, FROM]) => Expr::IsNotDistinctFrom,
             false => return None,
         };
-        // pays for the copy of the left side
+        // accounts for the copy of the left side
         (0..parser.index() / PASSES_MAX).for_each(|_| self.step());
         Some(parser.parse_subexpr(precedence).map(|right| test(Box::new(left.clone()), Box::new(right))))
     }

@@ -19,11 +19,11 @@ const DECIMAL_DIGITS_MAX: usize = 38;
 
 /// A query with slots for values.
 pub struct Template {
-    /// The pieces, each with its position in the client's text.
-    pieces: Vec<(u64, Piece)>,
+    /// The segments, each with its position in the client's text.
+    segments: Vec<(u64, Segment)>,
 }
 
-enum Piece {
+enum Segment {
     Sql(String),
     Slot(Slot),
 }
@@ -47,7 +47,7 @@ enum Source {
 #[derive(Default)]
 pub struct Translation {
     pub sql: String,
-    /// For each piece, its position here and in the client's text.
+    /// For each segment, its position here and in the client's text.
     positions: Vec<(u64, u64)>,
 }
 
@@ -64,13 +64,13 @@ impl Template {
     pub fn new(mut tokens: Vec<TokenWithSpan>, names: &[Option<String>]) -> Template {
         number_sort_keys(&mut tokens, names);
         let plain: Vec<&Token> = tokens.iter().map(|token| &token.token).collect();
-        let (mut pieces, mut index) = (Vec::new(), 0);
+        let (mut segments, mut index) = (Vec::new(), 0);
         // for each open parenthesis, whether it is that of a CAST
         let mut casts = Vec::new();
         while let Some(token) = tokens.get(index) {
             let previous = index.checked_sub(1).map(|previous| &tokens[previous]);
             if previous.is_some_and(|previous| previous.span.end != token.span.start) {
-                pieces.push((token.span.start.column, Piece::Sql(" ".to_owned())));
+                segments.push((token.span.start.column, Segment::Sql(" ".to_owned())));
             }
             let previous = previous.map_or(&Token::EOF, |previous| &previous.token);
             match token.token {
@@ -80,15 +80,17 @@ impl Template {
             }
             let is_type =
                 *previous == Token::DoubleColon || (casts.last() == Some(&true) && is_word(previous, &["as"]));
-            let (piece, length) = Piece::read(previous, &plain[index..], is_type);
-            pieces.push((token.span.start.column, piece));
+            let (segment, length) = Segment::read(previous, &plain[index..], is_type);
+            segments.push((token.span.start.column, segment));
             index += length;
         }
-        Template { pieces }
+        Template { segments }
     }
 
     fn slots(&mut self) -> impl Iterator<Item = &mut Slot> {
-        self.pieces.iter_mut().filter_map(|(_, piece)| if let Piece::Slot(slot) = piece { Some(slot) } else { None })
+        self.segments
+            .iter_mut()
+            .filter_map(|(_, segment)| if let Segment::Slot(slot) = segment { Some(slot) } else { None })
     }
 
     /// Gives types to slots and to `parameters` that have none. `infer` returns a column for each placeholder whose type the planner finds.
@@ -137,10 +139,10 @@ impl Template {
 
     fn translate(&self, mut fill: impl FnMut(&Slot) -> Result<String>) -> Result<Translation> {
         let (mut query, mut next) = (Translation::default(), 1);
-        for (position, piece) in &self.pieces {
-            let sql = match piece {
-                Piece::Sql(sql) => sql,
-                Piece::Slot(slot) => &fill(slot).map_err(|error| error.at(*position))?,
+        for (position, segment) in &self.segments {
+            let sql = match segment {
+                Segment::Sql(sql) => sql,
+                Segment::Slot(slot) => &fill(slot).map_err(|error| error.at(*position))?,
             };
             query.positions.push((next, *position));
             query.sql.push_str(sql);
@@ -153,30 +155,30 @@ impl Template {
     }
 }
 
-impl Piece {
-    /// The piece at the start of `tokens`, and the number of its tokens.
-    fn read(previous: &Token, tokens: &[&Token], is_type: bool) -> (Piece, usize) {
+impl Segment {
+    /// The segment at the start of `tokens`, and the number of its tokens.
+    fn read(previous: &Token, tokens: &[&Token], is_type: bool) -> (Segment, usize) {
         if let Some((data_type, length)) = read_clock(tokens).filter(|_| !is_word(previous, &["as"])) {
-            return (Piece::Slot(Slot { source: Source::Clock, data_type, quantifier: None }), length);
+            return (Segment::Slot(Slot { source: Source::Clock, data_type, quantifier: None }), length);
         }
         let is_typed_string = is_word(previous, &["date", "timestamp", "timestamptz", "zone"]);
         if let Some((slot, length)) =
             Slot::read(tokens).filter(|_| !is_typed_string || matches!(tokens[0], Token::Placeholder(_)))
         {
-            return (Piece::Slot(slot), length);
+            return (Segment::Slot(slot), length);
         }
         if let Some((name, length)) =
             is_type.then(|| read_type(tokens)).flatten().and_then(|(found, length)| Some((type_name(found)?, length)))
         {
-            return (Piece::Sql(name), length);
+            return (Segment::Sql(name), length);
         }
         let sql = match tokens {
-            [schema, Token::Period, ..] if is_word(schema, &["pg_catalog"]) => return (Piece::Sql(String::new()), 2),
+            [schema, Token::Period, ..] if is_word(schema, &["pg_catalog"]) => return (Segment::Sql(String::new()), 2),
             [Token::SingleQuotedString(string), ..] => text::quote(string),
             [Token::Word(word), ..] if word.quote_style.is_some() => format!("\"{}\"", word.value.replace('"', "\"\"")),
             _ => tokens[0].to_string(),
         };
-        (Piece::Sql(sql), 1)
+        (Segment::Sql(sql), 1)
     }
 }
 
@@ -203,7 +205,7 @@ impl Slot {
     }
 
     fn of(token: &Token, data_type: Type) -> Option<Slot> {
-        // PostgreSQL ignores the offset from UTC where it wants a type without one
+        // PostgreSQL ignores the offset from UTC where it expects a type without one
         let has_offset = |string: &str| {
             text::parse(string, Type::TIMESTAMP).is_ok() && string.bytes().skip(10).any(|byte| b"+-".contains(&byte))
         };

@@ -1,4 +1,4 @@
-//! PostgreSQL's data types, and the one that stands for each type of Arrow.
+//! PostgreSQL's data types, and the mapping from Arrow types.
 
 use arrow::datatypes::{DataType, Field};
 use std::fmt;
@@ -7,7 +7,7 @@ use std::fmt;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Type(pub u32);
 
-/// The facts that `pg_type` has about a base type.
+/// The `pg_type` entry of a base type.
 struct BaseType {
     id: Type,
     name: &'static str,

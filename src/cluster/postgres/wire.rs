@@ -8,7 +8,7 @@ use bytes::BufMut;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Time for which a client may take nothing of what is sent to it.
+/// Timeout for a client that reads none of its output.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Output is sent when there is this much of it, and otherwise when the client waits for it.

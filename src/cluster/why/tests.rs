@@ -1,7 +1,7 @@
-//! Facts in, causes out. Each test begins with a healthy pipeline and changes what goes wrong.
+//! Tests of the diagnosis. Each starts from the facts of a healthy pipeline and introduces a fault.
 
 use super::*;
-use crate::cluster::cause::Onsets;
+use crate::cluster::cause::StartTimes;
 use crate::runtime::metrics::facts::{CheckpointFacts, OpenTransaction, Retry};
 
 /// Noon on 1 May 2024.
@@ -91,12 +91,12 @@ fn every(step: &mut StepFacts, change: impl FnMut(&mut WorkerFacts)) {
 }
 
 #[test]
-fn a_pipeline_that_keeps_up_waits_for_nothing() {
+fn healthy_pipeline_has_no_causes() {
     check(|_| {}, &[]);
 }
 
 #[test]
-fn a_pipeline_without_a_process_says_who_has_to_do_something() {
+fn pipeline_without_a_process_reports_the_next_action() {
     let causes = why(&summary(Status::Stopped), Err(NoFacts::Absent), Vec::new);
     assert_eq!((causes[0].cause, causes.len()), (Reason::Stopped, 1));
     assert_eq!(causes[0].help.as_deref(), Some("`highwater start words` goes on where it was"));
@@ -129,7 +129,7 @@ fn the_split_that_holds_the_watermark_is_named() {
 }
 
 #[test]
-fn a_backlog_and_old_times_are_told_apart() {
+fn backlog_differs_from_old_event_times() {
     let behind = |facts: &mut Facts| {
         (facts.splits[0].watermark, facts.splits[0].lag) = (Some(NOON - 600 * SECOND), Some(7000));
         facts.splits[0].caught_up = false;
@@ -142,7 +142,7 @@ fn a_backlog_and_old_times_are_told_apart() {
 }
 
 #[test]
-fn without_rows_no_split_is_to_blame() {
+fn no_split_is_reported_without_input() {
     let quiet = |facts: &mut Facts| facts.splits.iter_mut().for_each(|split| split.silent = 30.0);
     let causes = check(quiet, &[Reason::NoRows]);
     assert!(causes[0].help.as_deref().unwrap().contains("wall_clock"), "{causes:?}");
@@ -150,7 +150,7 @@ fn without_rows_no_split_is_to_blame() {
 }
 
 #[test]
-fn the_step_that_is_behind_its_inputs_is_the_slow_one() {
+fn step_behind_its_inputs_is_reported_as_slow() {
     let late = |facts: &mut Facts, step: usize| {
         for step in &mut facts.steps[step..] {
             every(step, |worker| (worker.epochs, worker.epoch_age) = (Some(47), 12.0));
@@ -163,7 +163,7 @@ fn the_step_that_is_behind_its_inputs_is_the_slow_one() {
         every(&mut facts.steps[2], |worker| worker.share = 0.9);
     };
     assert_eq!(check(count, &[Reason::SlowStep])[0].step, Some(2));
-    // the filter knows no epochs, but is busy
+    // the filter does not track epochs, but is busy
     let filter = |facts: &mut Facts| {
         late(facts, 2);
         every(&mut facts.steps[1], |worker| worker.share = 0.9);
@@ -182,7 +182,7 @@ fn the_step_that_is_behind_its_inputs_is_the_slow_one() {
 }
 
 #[test]
-fn rows_that_vanish_or_wait_are_explained() {
+fn dropped_and_buffered_rows_are_reported() {
     let filtered = |facts: &mut Facts| {
         every(&mut facts.steps[1], |worker| worker.rows_out = 0);
         facts.steps[2..].iter_mut().for_each(|step| every(step, |worker| (worker.rows_in, worker.rows_out) = (0, 0)));
@@ -211,7 +211,7 @@ fn rows_that_vanish_or_wait_are_explained() {
 }
 
 #[test]
-fn a_sink_is_not_said_to_wait_for_its_own_transaction() {
+fn own_transaction_of_a_sink_is_not_reported() {
     let open = |facts: &mut Facts| {
         facts.open_transactions.push(OpenTransaction { step: 3, place: "offset 7".to_owned(), since: NOON })
     };
@@ -224,7 +224,7 @@ fn a_sink_is_not_said_to_wait_for_its_own_transaction() {
 }
 
 #[test]
-fn splits_that_are_paused_by_backpressure_are_not_blamed() {
+fn backpressured_splits_are_not_reported() {
     let paused = |facts: &mut Facts| {
         every(&mut facts.steps[3], |worker| (worker.epochs, worker.epoch_age) = (Some(47), 12.0));
         facts.splits.iter_mut().for_each(|split| (split.silent, split.caught_up) = (12.0, false));
@@ -233,19 +233,22 @@ fn splits_that_are_paused_by_backpressure_are_not_blamed() {
 }
 
 #[test]
-fn a_cause_without_a_time_keeps_that_of_its_first_sighting_while_it_lasts() {
-    let mut onsets = Onsets::default();
-    let mut look = |reason, second: Micros| {
+fn cause_keeps_the_time_it_was_first_observed() {
+    let mut start_times = StartTimes::default();
+    let mut observe = |reason, second: Micros| {
         let mut causes = [Cause::new(reason, String::new())];
-        onsets.date("words", &mut causes, NOON + second * SECOND);
+        start_times.date("words", &mut causes, NOON + second * SECOND);
         causes[0].since.clone().unwrap()[14..19].to_owned()
     };
-    let looks = [
+    let observations = [
         (Reason::OldTimes, 1),
         (Reason::OldTimes, 9),
         (Reason::LateRows, 10),
         (Reason::OldTimes, 11),
         (Reason::OldTimes, 120),
     ];
-    assert_eq!(looks.map(|(reason, second)| look(reason, second)), ["00:01", "00:01", "00:10", "00:11", "02:00"]);
+    assert_eq!(
+        observations.map(|(reason, second)| observe(reason, second)),
+        ["00:01", "00:01", "00:10", "00:11", "02:00"]
+    );
 }

@@ -1,7 +1,7 @@
 //! A session with a cluster: contact points, TLS, the login, and the meaning of its errors.
 
 use super::{CONSISTENCY, DATACENTER, HOSTS, KEYSPACE, TABLE_NAME};
-use crate::connector::database::tls::{CERTIFICATE_ADVICE, Tls};
+use crate::connector::database::tls::{CERTIFICATE_HELP, Tls};
 use crate::connector::database::{PASSWORD, USERNAME};
 use crate::connector::{Options, Secret};
 use crate::error::{Error, Result};
@@ -102,7 +102,7 @@ impl Cluster {
     }
 }
 
-/// A session whose calls wait for their answers.
+/// A blocking session.
 pub(super) struct Client {
     pub(super) session: Arc<Session>,
     runtime: Runtime,
@@ -116,7 +116,7 @@ impl Client {
         })
     }
 
-    /// Runs `requests`, several at once, until one fails. Returns their answers in order.
+    /// Runs `requests`, several at once, until one fails. Returns their responses in order.
     pub(super) fn run_all<T>(&self, requests: impl Iterator<Item = impl Future<Output = Result<T>>>) -> Result<Vec<T>> {
         self.runtime.block_on(stream::iter(requests).buffered(IN_FLIGHT).try_collect())
     }
@@ -144,7 +144,7 @@ fn set_up<T>(runtime: &Runtime, step: impl Future<Output = T>) -> Result<T> {
     done.map_err(|_| Error::unavailable(format!("no answer within {} s", SETUP_TIMEOUT.as_secs())))
 }
 
-/// The error for an answer that the driver cannot parse.
+/// The error for a response that the driver cannot parse.
 pub(super) fn unreadable(error: impl std::fmt::Display) -> Error {
     Error::invalid(format!("the answer cannot be read: {error}"))
 }
@@ -178,7 +178,7 @@ fn connection_error(text: String) -> Error {
     if text.contains("Authentication") && !text.contains("Unable to perform") {
         Error::invalid(text).help("look at 'username' and 'password'")
     } else if text.contains("certificate") {
-        Error::invalid(text).help(CERTIFICATE_ADVICE)
+        Error::invalid(text).help(CERTIFICATE_HELP)
     } else {
         Error::unavailable(text).help("look at 'hosts', and whether the cluster wants TLS: 'ssl.mode'")
     }

@@ -23,15 +23,15 @@ use uuid::Uuid;
 /// Maximum scale of a decimal that is written without an exponent.
 const PLAIN_SCALE_MAX: u32 = 1000;
 
-/// The column of type `ours` that has the values of `cells`.
+/// The column of type `arrow_type` that has the values of `cells`.
 ///
 /// # Errors
-/// `Invalid` if the types do not go together, even without cells; `Data` for a value that `ours` cannot hold.
-pub(super) fn decode(cells: &[Cell], theirs: &ColumnType, ours: &DataType) -> Result<ArrayRef> {
+/// `Invalid` if the types are incompatible, even without cells; `Data` for a value that `arrow_type` cannot hold.
+pub(super) fn decode(cells: &[Cell], cql_type: &ColumnType, arrow_type: &DataType) -> Result<ArrayRef> {
     use CollectionType::{List, Map, Set};
-    match (ours, theirs) {
-        (_, ColumnType::Native(native)) if intermediate(ours, native).is_some() => {
-            let column = convert(&scalars(cells, native)?, ours)?;
+    match (arrow_type, cql_type) {
+        (_, ColumnType::Native(native)) if intermediate(arrow_type, native).is_some() => {
+            let column = convert(&scalars(cells, native)?, arrow_type)?;
             out_of_range(&column).map_or(Ok(column), |reason| Err(Error::data(reason)))
         }
         (DataType::List(field), ColumnType::Collection { typ: List(element) | Set(element), .. }) => {
@@ -42,7 +42,7 @@ pub(super) fn decode(cells: &[Cell], theirs: &ColumnType, ours: &DataType) -> Re
             lists(cells, elements, typ, field)
         }
         (DataType::Map(field, sorted), ColumnType::Collection { typ: Map(key, value), .. }) => {
-            let DataType::Struct(parts) = field.data_type() else { return Err(mismatch(ours, theirs)) };
+            let DataType::Struct(parts) = field.data_type() else { return Err(mismatch(arrow_type, cql_type)) };
             let (offsets, entries) = split(cells, take_int, |bytes| Ok((take_cell(bytes)?, take_cell(bytes)?)))?;
             let (keys, values): (Vec<Cell>, Vec<Cell>) = entries.into_iter().unzip();
             let columns =
@@ -53,15 +53,15 @@ pub(super) fn decode(cells: &[Cell], theirs: &ColumnType, ours: &DataType) -> Re
                     .map_err(from_arrow)?,
             ))
         }
-        (DataType::Struct(fields), _) => structs(cells, theirs, fields),
-        _ => Err(mismatch(ours, theirs)),
+        (DataType::Struct(fields), _) => structs(cells, cql_type, fields),
+        _ => Err(mismatch(arrow_type, cql_type)),
     }
 }
 
-/// Reads `cells` into the [`intermediate`] type for `theirs`.
-fn scalars(cells: &[Cell], theirs: &NativeType) -> Result<ArrayRef> {
+/// Reads `cells` into the [`intermediate`] type for `cql_type`.
+fn scalars(cells: &[Cell], cql_type: &NativeType) -> Result<ArrayRef> {
     let long = |bytes: &[u8]| fixed(bytes).map(i64::from_be_bytes);
-    match theirs {
+    match cql_type {
         NativeType::Boolean => each::<BooleanArray, _>(cells, |bytes| Ok(bytes != [0])),
         NativeType::TinyInt => each::<Int8Array, _>(cells, |bytes| fixed(bytes).map(i8::from_be_bytes)),
         NativeType::SmallInt => each::<Int16Array, _>(cells, |bytes| fixed(bytes).map(i16::from_be_bytes)),
@@ -73,7 +73,7 @@ fn scalars(cells: &[Cell], theirs: &NativeType) -> Result<ArrayRef> {
         NativeType::Time => each::<Int64Array, _>(cells, |bytes| Ok(long(bytes)? / 1000)),
         NativeType::Timestamp => each::<Int64Array, _>(cells, |bytes| Ok(long(bytes)?.saturating_mul(1000))),
         NativeType::Blob | NativeType::Text | NativeType::Ascii => Ok(Arc::new(BinaryArray::from(cells.to_vec()))),
-        _ => each::<StringArray, _>(cells, |bytes| text(bytes, theirs)),
+        _ => each::<StringArray, _>(cells, |bytes| text(bytes, cql_type)),
     }
 }
 
@@ -86,8 +86,8 @@ fn each<A: Array + From<Vec<Option<T>>> + 'static, T>(
     Ok(Arc::new(A::from(values.collect::<Result<_>>()?)))
 }
 
-fn text(mut bytes: &[u8], theirs: &NativeType) -> Result<String> {
-    Ok(match theirs {
+fn text(mut bytes: &[u8], cql_type: &NativeType) -> Result<String> {
+    Ok(match cql_type {
         NativeType::Uuid | NativeType::Timeuuid => Uuid::from_bytes(fixed(bytes)?).to_string(),
         NativeType::Inet if bytes.len() == 4 => IpAddr::from(fixed::<4>(bytes)?).to_string(),
         NativeType::Inet => IpAddr::from(fixed::<16>(bytes)?).to_string(),
@@ -138,18 +138,18 @@ fn take_element<'a>(bytes: &mut &'a [u8], element: &ColumnType) -> Result<Cell<'
 fn lists(
     cells: &[Cell],
     (offsets, elements): (OffsetBuffer<i32>, Vec<Cell>),
-    theirs: &ColumnType,
+    cql_type: &ColumnType,
     field: &FieldRef,
 ) -> Result<ArrayRef> {
-    let values = decode(&elements, theirs, field.data_type())?;
+    let values = decode(&elements, cql_type, field.data_type())?;
     Ok(Arc::new(ListArray::try_new(Arc::clone(field), offsets, values, Some(nulls(cells))).map_err(from_arrow)?))
 }
 
-fn structs(cells: &[Cell], theirs: &ColumnType, fields: &Fields) -> Result<ArrayRef> {
+fn structs(cells: &[Cell], cql_type: &ColumnType, fields: &Fields) -> Result<ArrayRef> {
     let mut columns = Vec::new();
-    for (field, (index, theirs)) in fields.iter().zip(members(fields, theirs)?) {
+    for (field, (index, cql_type)) in fields.iter().zip(members(fields, cql_type)?) {
         let values = cells.iter().map(|cell| member(cell.unwrap_or_default(), index)).collect::<Result<Vec<_>>>()?;
-        columns.push(decode(&values, theirs, field.data_type())?);
+        columns.push(decode(&values, cql_type, field.data_type())?);
     }
     Ok(Arc::new(StructArray::try_new(fields.clone(), columns, Some(nulls(cells))).map_err(from_arrow)?))
 }

@@ -17,13 +17,14 @@ use uuid::Uuid;
 /// The serialized values of `column`.
 ///
 /// # Errors
-/// `Invalid` if the types do not go together, even without rows; `Data` for a value that `theirs` cannot hold.
-pub(super) fn encode(column: &ArrayRef, theirs: &ColumnType) -> Result<BinaryArray> {
+/// `Invalid` if the types are incompatible, even without rows; `Data` for a value that `cql_type` cannot hold.
+pub(super) fn encode(column: &ArrayRef, cql_type: &ColumnType) -> Result<BinaryArray> {
     use CollectionType::{List, Map, Set};
-    match (column.data_type(), theirs) {
-        (ours, ColumnType::Native(native)) => {
-            scalars(&convert(column, &intermediate(ours, native).ok_or_else(|| mismatch(ours, theirs))?)?, native)
-        }
+    match (column.data_type(), cql_type) {
+        (arrow_type, ColumnType::Native(native)) => scalars(
+            &convert(column, &intermediate(arrow_type, native).ok_or_else(|| mismatch(arrow_type, cql_type))?)?,
+            native,
+        ),
         (DataType::List(_), ColumnType::Collection { typ: List(element) | Set(element), .. }) => {
             let list = column.as_list::<i32>();
             collections(column, list.offsets(), &[(list.values(), element)])
@@ -33,14 +34,14 @@ pub(super) fn encode(column: &ArrayRef, theirs: &ColumnType) -> Result<BinaryArr
             collections(column, map.offsets(), &[(map.keys(), key), (map.values(), value)])
         }
         (DataType::List(_), ColumnType::Vector { typ, dimensions }) => vectors(column, typ, *dimensions),
-        (DataType::Struct(_), _) => structs(column.as_struct(), theirs),
-        (ours, _) => Err(mismatch(ours, theirs)),
+        (DataType::Struct(_), _) => structs(column.as_struct(), cql_type),
+        (arrow_type, _) => Err(mismatch(arrow_type, cql_type)),
     }
 }
 
-/// Serializes `column`, which has the [`intermediate`] type for `theirs`.
-fn scalars(column: &ArrayRef, theirs: &NativeType) -> Result<BinaryArray> {
-    Ok(match theirs {
+/// Serializes `column`, which has the [`intermediate`] type for `cql_type`.
+fn scalars(column: &ArrayRef, cql_type: &NativeType) -> Result<BinaryArray> {
+    Ok(match cql_type {
         NativeType::Boolean => column.as_boolean().iter().map(|value| value.map(|value| [u8::from(value)])).collect(),
         NativeType::TinyInt => numbers::<Int8Type, _>(column, i8::to_be_bytes),
         NativeType::SmallInt => numbers::<Int16Type, _>(column, i16::to_be_bytes),
@@ -61,8 +62,8 @@ fn scalars(column: &ArrayRef, theirs: &NativeType) -> Result<BinaryArray> {
         _ => each_valid(column, |row, out| {
             let text = column.as_string::<i32>().value(row);
             let wrong =
-                || Error::data(format!("'{text:.100}' is no {}", cql_name(&ColumnType::Native(theirs.clone()))));
-            parse(text, theirs).map(|value| out.extend(value)).ok_or_else(wrong)
+                || Error::data(format!("'{text:.100}' is no {}", cql_name(&ColumnType::Native(cql_type.clone()))));
+            parse(text, cql_type).map(|value| out.extend(value)).ok_or_else(wrong)
         })?,
     })
 }
@@ -71,8 +72,8 @@ fn numbers<T: ArrowPrimitiveType, B: AsRef<[u8]>>(column: &ArrayRef, bytes: impl
     column.as_primitive::<T>().iter().map(|value| value.map(&bytes)).collect()
 }
 
-fn parse(text: &str, theirs: &NativeType) -> Option<Vec<u8>> {
-    match theirs {
+fn parse(text: &str, cql_type: &NativeType) -> Option<Vec<u8>> {
+    match cql_type {
         NativeType::Ascii => text.is_ascii().then(|| text.into()),
         NativeType::Uuid => Some(Uuid::parse_str(text).ok()?.as_bytes().into()),
         NativeType::Timeuuid => {
@@ -104,10 +105,10 @@ fn each_valid(column: &dyn Array, mut write: impl FnMut(usize, &mut Vec<u8>) -> 
 }
 
 /// Serializes the elements of the lists or maps in `column`. `values` may have others, outside a slice or behind NULL.
-fn elements(column: &ArrayRef, offsets: &[i32], values: &ArrayRef, theirs: &ColumnType) -> Result<BinaryArray> {
+fn elements(column: &ArrayRef, offsets: &[i32], values: &ArrayRef, cql_type: &ColumnType) -> Result<BinaryArray> {
     let rows = (0..column.len()).filter(|row| column.is_valid(*row));
     let used = UInt32Array::from_iter_values(rows.flat_map(|row| offsets[row] as u32..offsets[row + 1] as u32));
-    let elements = encode(&take(values, &used, None).map_err(from_arrow)?, theirs)?;
+    let elements = encode(&take(values, &used, None).map_err(from_arrow)?, cql_type)?;
     match elements.null_count() {
         0 => Ok(elements),
         _ => Err(Error::data("a collection there cannot hold NULL")),
@@ -116,7 +117,7 @@ fn elements(column: &ArrayRef, offsets: &[i32], values: &ArrayRef, theirs: &Colu
 
 /// Serializes lists and sets, whose entries have one part, or maps, whose entries have two.
 fn collections(column: &ArrayRef, offsets: &[i32], parts: &[(&ArrayRef, &ColumnType)]) -> Result<BinaryArray> {
-    let parts = parts.iter().map(|(values, theirs)| elements(column, offsets, values, theirs));
+    let parts = parts.iter().map(|(values, cql_type)| elements(column, offsets, values, cql_type));
     let (parts, mut entries) = (parts.collect::<Result<Vec<_>>>()?, 0..);
     each_valid(column, |row, out| {
         let count = offsets[row + 1] - offsets[row];
@@ -150,16 +151,16 @@ fn vectors(column: &ArrayRef, element: &ColumnType, dimensions: u16) -> Result<B
 }
 
 /// Serializes tuples and user-defined types. Fields that only the server has are NULL.
-fn structs(column: &StructArray, theirs: &ColumnType) -> Result<BinaryArray> {
+fn structs(column: &StructArray, cql_type: &ColumnType) -> Result<BinaryArray> {
     // a value that ends early would be another partition key than the one that other clients write
-    let count = match theirs {
+    let count = match cql_type {
         ColumnType::UserDefinedType { definition, .. } => definition.field_types.len(),
         _ => column.num_columns(),
     };
     let (mut fields, absent) = (vec![None; count], is_null(column).map_err(from_arrow)?);
-    for (values, (index, theirs)) in column.columns().iter().zip(members(column.fields(), theirs)?) {
+    for (values, (index, cql_type)) in column.columns().iter().zip(members(column.fields(), cql_type)?) {
         // the fields of a ROW that is NULL may have any value
-        fields[index] = Some(encode(&nullif(values, &absent).map_err(from_arrow)?, theirs)?);
+        fields[index] = Some(encode(&nullif(values, &absent).map_err(from_arrow)?, cql_type)?);
     }
     each_valid(column, |row, out| {
         fields.iter().for_each(|field| put_cell(out, field.as_ref().and_then(|field| cell(field, row))));

@@ -88,7 +88,7 @@ impl Session {
         })?;
         query.set_is_idempotent(true);
         let session = Session { client, target, query, spec: Arc::clone(spec) };
-        // fails now if the types do not go together
+        // fails now if the types are incompatible
         session.decode(&[])?;
         Ok(session)
     }
@@ -96,14 +96,14 @@ impl Session {
     fn find(&self, keys: &Batch) -> Result<Found> {
         let locate = |key: usize, error: Error| error.within(describe_key(&keys.slice(key, 1)));
         let fetch = |key| async move { self.fetch(keys.slice(key, 1)).await.map_err(|error| locate(key, error)) };
-        let answers = self.client.run_all((0..keys.num_rows()).map(fetch))?;
-        let values = self.decode(&answers).map_err(|error| {
-            (0..answers.len())
-                .find_map(|key| Some(locate(key, self.decode(&answers[key..=key]).err()?)))
+        let responses = self.client.run_all((0..keys.num_rows()).map(fetch))?;
+        let values = self.decode(&responses).map_err(|error| {
+            (0..responses.len())
+                .find_map(|key| Some(locate(key, self.decode(&responses[key..=key]).err()?)))
                 .unwrap_or(error)
         })?;
         Ok(Found {
-            keys: (0..).zip(&answers).flat_map(|(key, rows)| std::iter::repeat_n(key, rows.len())).collect(),
+            keys: (0..).zip(&responses).flat_map(|(key, rows)| std::iter::repeat_n(key, rows.len())).collect(),
             values,
         })
     }
@@ -133,9 +133,9 @@ impl Session {
         }
     }
 
-    fn decode(&self, answers: &[Vec<Row>]) -> Result<Vec<ArrayRef>> {
+    fn decode(&self, responses: &[Vec<Row>]) -> Result<Vec<ArrayRef>> {
         let column = |(place, &index): (usize, &usize)| {
-            let cells: Vec<Cell> = answers.iter().flatten().map(|row| row.get(place)?.as_deref()).collect();
+            let cells: Vec<Cell> = responses.iter().flatten().map(|row| row.get(place)?.as_deref()).collect();
             let column = &self.target.columns[index];
             decode(&cells, &column.cql_type, self.spec.schema.field(index).data_type())
                 .map_err(|error| column.locate(error))

@@ -27,7 +27,7 @@ impl Column {
 
 /// Schema of the Cassandra table or materialized view that is written or looked up.
 pub(super) struct Target {
-    /// Keyspace and table, as CQL has them.
+    /// Keyspace and table, quoted for CQL.
     pub(super) name: String,
     /// The Cassandra column for each declared column.
     pub(super) columns: Vec<Column>,

@@ -130,31 +130,34 @@ pub(super) fn format_duration(mut bytes: &[u8]) -> Result<String> {
     Ok(if text.is_empty() { "0s".to_owned() } else { text })
 }
 
-/// The Arrow type through which values pass between `ours` and `theirs`; none if the two do not go together.
-pub(super) fn intermediate(ours: &DataType, theirs: &NativeType) -> Option<DataType> {
+/// The Arrow type through which values pass between `arrow_type` and `cql_type`; none if the two are incompatible.
+pub(super) fn intermediate(arrow_type: &DataType, cql_type: &NativeType) -> Option<DataType> {
     use NativeType as Cql;
-    Some(match (theirs, ours) {
-        (Cql::TinyInt, _) if ours.is_integer() => DataType::Int8,
-        (Cql::SmallInt, _) if ours.is_integer() => DataType::Int16,
-        (Cql::Int, _) if ours.is_integer() => DataType::Int32,
-        (Cql::BigInt | Cql::Counter, _) if ours.is_integer() => DataType::Int64,
-        (Cql::Varint | Cql::Decimal, _) if ours.is_integer() => DataType::Utf8,
+    Some(match (cql_type, arrow_type) {
+        (Cql::TinyInt, _) if arrow_type.is_integer() => DataType::Int8,
+        (Cql::SmallInt, _) if arrow_type.is_integer() => DataType::Int16,
+        (Cql::Int, _) if arrow_type.is_integer() => DataType::Int32,
+        (Cql::BigInt | Cql::Counter, _) if arrow_type.is_integer() => DataType::Int64,
+        (Cql::Varint | Cql::Decimal, _) if arrow_type.is_integer() => DataType::Utf8,
         (Cql::Varint, DataType::Decimal128(_, 0)) | (Cql::Decimal, DataType::Decimal128(..)) => DataType::Utf8,
-        (Cql::Float, _) if ours.is_floating() => DataType::Float32,
-        (Cql::Double, _) if ours.is_floating() => DataType::Float64,
+        (Cql::Float, _) if arrow_type.is_floating() => DataType::Float32,
+        (Cql::Double, _) if arrow_type.is_floating() => DataType::Float64,
         (Cql::Time, DataType::Time64(TimeUnit::Microsecond)) => DataType::Int64,
         (Cql::Timestamp, DataType::Timestamp(TimeUnit::Microsecond, _)) => DataType::Int64,
         (Cql::Date, DataType::Date32) => DataType::Int32,
-        (Cql::Boolean, DataType::Boolean) | (Cql::Blob, DataType::Binary) => ours.clone(),
+        (Cql::Boolean, DataType::Boolean) | (Cql::Blob, DataType::Binary) => arrow_type.clone(),
         (Cql::Text | Cql::Ascii | Cql::Uuid | Cql::Timeuuid | Cql::Inet, DataType::Utf8) => DataType::Utf8,
         (Cql::Duration | Cql::Varint | Cql::Decimal, DataType::Utf8) => DataType::Utf8,
         _ => return None,
     })
 }
 
-/// For each field of a ROW its index and type in `theirs`: a tuple by position, a user-defined type by name.
-pub(super) fn members<'t, 'f>(fields: &Fields, theirs: &'t ColumnType<'f>) -> Result<Vec<(usize, &'t ColumnType<'f>)>> {
-    match theirs {
+/// For each field of a ROW its index and type in `cql_type`: a tuple by position, a user-defined type by name.
+pub(super) fn members<'t, 'f>(
+    fields: &Fields,
+    cql_type: &'t ColumnType<'f>,
+) -> Result<Vec<(usize, &'t ColumnType<'f>)>> {
+    match cql_type {
         ColumnType::Tuple(types) if types.len() == fields.len() => Ok(types.iter().enumerate().collect()),
         ColumnType::UserDefinedType { definition, .. } => {
             let names: Vec<&str> = definition.field_types.iter().map(|(name, _)| name.as_ref()).collect();
@@ -162,7 +165,7 @@ pub(super) fn members<'t, 'f>(fields: &Fields, theirs: &'t ColumnType<'f>) -> Re
                 |name: &str| find("field", name, &names).map(|index| (index, &definition.field_types[index].1));
             fields.iter().map(|field| member(field.name())).collect()
         }
-        _ => Err(mismatch(&DataType::Struct(fields.clone()), theirs)),
+        _ => Err(mismatch(&DataType::Struct(fields.clone()), cql_type)),
     }
 }
 
@@ -176,13 +179,13 @@ pub(super) fn find(kind: &str, name: &str, names: &[&str]) -> Result<usize> {
     })
 }
 
-pub(super) fn mismatch(ours: &DataType, theirs: &ColumnType) -> Error {
-    let error = Error::invalid(format!("it is {} here and {} there", type_name(ours), cql_name(theirs)));
+pub(super) fn mismatch(arrow_type: &DataType, cql_type: &ColumnType) -> Error {
+    let error = Error::invalid(format!("it is {} here and {} there", type_name(arrow_type), cql_name(cql_type)));
     error.help("docs/cassandra.md lists which types go together")
 }
 
-pub(super) fn cql_name(theirs: &ColumnType) -> String {
-    match theirs {
+pub(super) fn cql_name(cql_type: &ColumnType) -> String {
+    match cql_type {
         ColumnType::Native(native) => format!("{native:?}").to_lowercase(),
         ColumnType::Collection { typ: CollectionType::List(element), .. } => format!("list<{}>", cql_name(element)),
         ColumnType::Collection { typ: CollectionType::Set(element), .. } => format!("set<{}>", cql_name(element)),

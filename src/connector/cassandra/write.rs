@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum time that a request may take.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Limits of a batch, beyond which Cassandra logs a warning by default.
 const BATCH_PARTITIONS: usize = 10;
@@ -32,7 +32,7 @@ const BATCH_BYTES: usize = 5 << 10;
 /// The bytes that the server counts for a cell besides its value.
 const CELL_OVERHEAD: usize = 24;
 
-/// A table that is written, as its definition has it.
+/// Definition of a sink table.
 pub(super) struct SinkTable {
     pub(super) cluster: Cluster,
     pub(super) schema: SchemaRef,
@@ -45,7 +45,7 @@ pub(super) struct SinkTable {
 impl SinkTable {
     /// Connects and checks the table. Returns the columns of its primary key, too, in the server's order.
     pub(super) fn connect(&self) -> Result<(Client, Target, Vec<usize>)> {
-        let client = self.cluster.connect(ANSWER_TIMEOUT)?;
+        let client = self.cluster.connect(RESPONSE_TIMEOUT)?;
         let target = Target::describe(&client, &self.cluster, &self.schema)?;
         for (index, field) in self.schema.fields().iter().enumerate() {
             target.encode(index, &new_empty_array(field.data_type()))?;

@@ -24,8 +24,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 const LINGER: Duration = Duration::from_millis(20);
 const CHUNKS_MAX: usize = 4;
 
-/// Interval at which a thread that waits looks up.
-const TURN: Duration = Duration::from_millis(100);
+/// Interval at which a blocked thread wakes up.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The longest pause between two attempts to connect.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -34,7 +34,7 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of bytes of a record in a message.
-const SHOWN: usize = 200;
+const DISPLAY_MAX: usize = 200;
 
 const UNKNOWN: u64 = u64::MAX;
 
@@ -73,7 +73,7 @@ pub struct Feed {
     lengths: Vec<usize>,
     cursors: Vec<Cursor>,
     cursor: Cursor,
-    /// Records of the open transaction that are still to be passed over.
+    /// Records of the open transaction that are still to be skipped.
     to_skip: u64,
     /// The end of the last chunk, and when it was sent.
     sent: (Cursor, Duration),
@@ -82,7 +82,7 @@ pub struct Feed {
 }
 
 impl Feed {
-    /// The place at which a new connection goes on.
+    /// The position at which a new connection resumes.
     pub fn cursor(&self) -> Cursor {
         self.cursor
     }
@@ -93,7 +93,7 @@ impl Feed {
         self.to_skip = self.cursor.skip;
     }
 
-    /// Notes that all transactions before `offset` are read.
+    /// Records that all transactions before `offset` are read.
     pub fn advance(&mut self, offset: u64) {
         if offset > self.cursor.offset {
             self.cursor = Cursor::at(offset);
@@ -117,11 +117,11 @@ impl Feed {
     }
 
     /// The time after which [`Feed::flush_if_due`] should be called again.
-    pub fn patience(&self) -> Duration {
-        if self.lengths.is_empty() { TURN } else { LINGER }
+    pub fn poll_timeout(&self) -> Duration {
+        if self.lengths.is_empty() { POLL_INTERVAL } else { LINGER }
     }
 
-    /// Hands records over if they are many or old enough. While the queue is full, `waiting` is called now and then.
+    /// Hands records over if they are many or old enough. While the queue is full, `waiting` is called periodically.
     pub fn flush_if_due(&mut self, waiting: impl FnMut(&Feed)) -> Result<()> {
         // a cursor that moves causes a checkpoint, whose sinks may write to the same log
         let idle = self.lengths.is_empty() && self.sent.0.skip == 0;
@@ -147,7 +147,7 @@ impl Feed {
 
     fn send(&self, mut message: Message, mut waiting: impl FnMut(&Feed)) -> Result<()> {
         loop {
-            match self.sender.send_timeout(message, TURN) {
+            match self.sender.send_timeout(message, POLL_INTERVAL) {
                 Ok(()) => return Ok(()),
                 Err(SendTimeoutError::Timeout(unsent)) if !self.is_closed() => message = unsent,
                 Err(_) => return Err(Error::unavailable("the run has ended")),
@@ -156,9 +156,9 @@ impl Feed {
         }
     }
 
-    /// Runs `session` again, after growing pauses, while it fails because the server is away.
+    /// Runs `session` again, after growing pauses, while it fails because the server is unavailable.
     pub fn reconnecting(&mut self, mut session: impl FnMut(&mut Feed) -> Result<()>) -> Result<()> {
-        let mut pause = TURN;
+        let mut pause = POLL_INTERVAL;
         while !self.is_closed() {
             let before = self.cursor;
             let error = match session(self) {
@@ -167,7 +167,7 @@ impl Feed {
             };
             self.set_caught_up(false);
             self.flush(|_| ())?;
-            pause = if self.cursor == before { RETRY_PAUSE_MAX.min(pause * 2) } else { TURN };
+            pause = if self.cursor == before { RETRY_PAUSE_MAX.min(pause * 2) } else { POLL_INTERVAL };
             warn!(source = self.place, error = error.message(), "changes cannot be read now; trying again");
             self.clock.sleep(pause);
         }
@@ -203,7 +203,7 @@ struct Handle {
 impl Drop for Handle {
     fn drop(&mut self) {
         self.shared.closed.store(true, SeqCst);
-        // if the server does not answer in time, the next run acknowledges
+        // if the server does not respond in time, the next run acknowledges
         let _ = self.alive.recv_timeout(CLOSE_TIMEOUT);
     }
 }
@@ -224,7 +224,7 @@ pub struct FeedSplit {
     /// None in a snapshot.
     cursor: Option<Cursor>,
     /// The offset of the last acknowledgement.
-    promised: u64,
+    last_ack_offset: u64,
     ended: bool,
 }
 
@@ -268,7 +268,7 @@ impl FeedSplit {
             polled: BinaryArray::new_null(0),
             position: start.position.unwrap_or_default(),
             cursor,
-            promised: 0,
+            last_ack_offset: 0,
             ended: false,
         }))
     }
@@ -278,7 +278,7 @@ impl FeedSplit {
         let spawned = std::thread::Builder::new().name("database".into()).spawn(move || {
             if let Err(error) = fetch(&mut feed) {
                 let error = if error.place() == Some(&feed.place) { error } else { error.within(&feed.place) };
-                // this fails only if nobody reads any more
+                // this fails only if the split was dropped
                 let _ = feed.flush(|_| ()).and_then(|()| feed.send(Err(error), |_| ()));
             }
         });
@@ -313,11 +313,11 @@ impl FeedSplit {
         Ok(false)
     }
 
-    /// A row of a database has no number that people could look for, so its first values stand for it.
+    /// Describes a record by its first values, as a database row has no number that users could search for.
     fn place_of_record(&self, index: usize) -> String {
         let record = self.polled.value(index);
-        let more = if record.len() > SHOWN { "…" } else { "" };
-        format!("{}, row {}{more}", self.place, String::from_utf8_lossy(&record[..record.len().min(SHOWN)]))
+        let more = if record.len() > DISPLAY_MAX { "…" } else { "" };
+        format!("{}, row {}{more}", self.place, String::from_utf8_lossy(&record[..record.len().min(DISPLAY_MAX)]))
     }
 }
 
@@ -343,8 +343,8 @@ impl Split for FeedSplit {
     }
 
     fn acknowledgement(&mut self) -> Option<Acknowledgement> {
-        let offset = self.cursor.filter(|cursor| cursor.offset > self.promised)?.offset;
-        self.promised = offset;
+        let offset = self.cursor.filter(|cursor| cursor.offset > self.last_ack_offset)?.offset;
+        self.last_ack_offset = offset;
         let handle = Rc::clone(&self.handle);
         Some(Box::new(move || handle.shared.acknowledged.store(offset, SeqCst)))
     }

@@ -1,8 +1,8 @@
-//! Lookups that fetch many keys at once. A connector [finds](Find) rows; options, retries and the answer for each key are here.
+//! Lookups that fetch many keys at once. A connector [finds](Find) rows; options, retries and grouping by key are here.
 
 use crate::batch::{Batch, batch_of, from_arrow};
 use crate::connector::http::retry::{Failure, RetryPolicy};
-use crate::connector::lookup_options::{RETRIES, TIMEOUT, asking};
+use crate::connector::lookup_options::{RETRIES, TIMEOUT, lookup_limits};
 use crate::connector::{Asker, Asking, Context, Lookup, OptionSpec, Table};
 use crate::error::{Error, ErrorKind, Result};
 use crate::format::declared::column_called;
@@ -29,19 +29,19 @@ pub struct Found {
 
 /// The columns and the limits of a lookup.
 pub struct LookupSpec {
-    /// The columns that answers have, in the table's order.
+    /// The columns that results have, in the table's order.
     pub schema: SchemaRef,
     /// The columns of the key, by index into `schema`.
     pub key: Vec<usize>,
-    /// The other columns.
+    /// The non-key columns.
     pub values: Vec<usize>,
     pub timeout: Duration,
     retry: RetryPolicy,
-    asking: Asking,
+    limits: Asking,
 }
 
 impl LookupSpec {
-    /// Reads the options of `table`. Answers have its columns `columns` and `key`; a request has up to `keys_max` keys.
+    /// Reads the options of `table`. Results have its columns `columns` and `key`; a request has up to `keys_max` keys.
     pub fn read(table: &Table, columns: &[usize], key: &[usize], keys_max: usize) -> Result<Arc<Self>> {
         let options = &table.options;
         let mut wanted = [columns, key].concat();
@@ -54,7 +54,7 @@ impl LookupSpec {
             key,
             timeout: options.duration(&TIMEOUT)?,
             retry: RetryPolicy { retries: options.whole(&RETRIES)?, retry_after_max: Duration::ZERO },
-            asking: asking(options, keys_max)?,
+            limits: lookup_limits(options, keys_max)?,
         }))
     }
 
@@ -64,7 +64,7 @@ impl LookupSpec {
     }
 
     /// One batch for each of `keys`.
-    fn answers(&self, keys: &Batch, found: Found) -> Result<Vec<Batch>> {
+    fn rows_by_key(&self, keys: &Batch, found: Found) -> Result<Vec<Batch>> {
         let (numbers, mut values) = (UInt32Array::from(found.keys), found.values.into_iter());
         let column = |column: usize| match self.key.iter().position(|other| *other == column) {
             Some(place) => take(keys.column(place), &numbers, None).map_err(from_arrow),
@@ -108,22 +108,22 @@ impl Lookup for DatabaseLookup {
     }
 
     fn asking(&self) -> Asking {
-        self.spec.asking
+        self.spec.limits
     }
 
     fn open(&self, context: &Context) -> Result<Box<dyn Asker>> {
         let (spec, clock) = (Arc::clone(&self.spec), Arc::clone(&context.clock));
-        Ok(Box::new(DatabaseAsker { spec, client: (self.open)()?, clock }))
+        Ok(Box::new(DatabaseClient { spec, client: (self.open)()?, clock }))
     }
 }
 
-struct DatabaseAsker {
+struct DatabaseClient {
     spec: Arc<LookupSpec>,
     client: Box<dyn Find>,
     clock: Arc<dyn Clock>,
 }
 
-impl Asker for DatabaseAsker {
+impl Asker for DatabaseClient {
     fn ask(&mut self, keys: &Batch) -> Result<Vec<Batch>> {
         let found = self.spec.retry.run(self.clock.as_ref(), || {
             self.client.find(keys).map_err(|error| match error.kind() {
@@ -137,6 +137,6 @@ impl Asker for DatabaseAsker {
             ),
             _ => error,
         })?;
-        self.spec.answers(keys, found)
+        self.spec.rows_by_key(keys, found)
     }
 }

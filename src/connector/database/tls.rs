@@ -14,7 +14,7 @@ use openssl::x509::store::X509StoreBuilder;
 const NAME_MISMATCH: [i32; 2] = [62, 64];
 
 /// Advice for a handshake that fails because of a certificate.
-pub const CERTIFICATE_ADVICE: &str = "look at 'ssl.mode', 'ssl.ca.location' and 'ssl.certificate.location'";
+pub const CERTIFICATE_HELP: &str = "look at 'ssl.mode', 'ssl.ca.location' and 'ssl.certificate.location'";
 
 /// The TLS options of a table.
 pub struct Tls {

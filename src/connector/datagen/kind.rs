@@ -65,7 +65,7 @@ impl Kind {
     /// Reads the options of a column. Also returns the number of rows after which its values end, if they do.
     pub fn new(field: &Field, options: &Options) -> Result<(Kind, Option<u64>)> {
         let name = field.name();
-        let unfit = |kinds: &str| {
+        let unsupported = |kinds: &str| {
             let text = format!("column \"{}\" of type {} can be {kinds}", field.name(), field.data_type());
             options.wrong(KIND.of(name), text)
         };
@@ -77,7 +77,7 @@ impl Kind {
                 let kinds = fields.iter().map(|field| Ok(Kind::new(field, &plain)?.0));
                 Kind::Row(kinds.collect::<Result<_>>()?)
             }
-            // Flink calls a moment before the clock's random
+            // in Flink, `random` for a time means a time before the wall clock
             (DataType::Timestamp(..) | DataType::Date32 | DataType::Time64(_), None | Some("time" | "random")) => {
                 let micros = |option: &OptionSpec| -> Result<Micros> {
                     let duration = options.duration(option.of(name))?;
@@ -88,7 +88,7 @@ impl Kind {
                 let step = if start.is_some() { micros(&STEP)? } else { 0 };
                 Kind::Time { start, step, disorder: micros(&DISORDER)? }
             }
-            (DataType::Timestamp(..), Some(_)) => return Err(unfit("'time'")),
+            (DataType::Timestamp(..), Some(_)) => return Err(unsupported("'time'")),
             (DataType::Utf8, Some("words")) => {
                 let (words, size): (usize, usize) =
                     (options.whole(WORDS.of(name))?, options.whole(VOCABULARY.of(name))?);
@@ -98,7 +98,7 @@ impl Kind {
                 Kind::Words { words, vocabulary: Arc::new(Vocabulary::new(ranks)) }
             }
             (DataType::Utf8, None | Some("random")) => Kind::Letters { length: options.whole(LENGTH.of(name))? },
-            (DataType::Utf8, Some(_)) => return Err(unfit("'random' or 'words'")),
+            (DataType::Utf8, Some(_)) => return Err(unsupported("'random' or 'words'")),
             (DataType::Binary, None | Some("random")) => Kind::Bytes { length: options.whole(LENGTH.of(name))? },
             (DataType::Boolean, None | Some("random")) => Kind::Booleans,
             (DataType::Float32 | DataType::Float64, None | Some("random")) => {
@@ -120,7 +120,7 @@ impl Kind {
                 }
             }
             (DataType::Binary | DataType::Boolean | DataType::Float32 | DataType::Float64, Some(_)) => {
-                return Err(unfit("'random'"));
+                return Err(unsupported("'random'"));
             }
             (integer, Some("sequence")) if integer.is_integer() => {
                 let start: i64 = options.if_given(START.of(name), Options::whole)?.unwrap_or(0);
@@ -157,7 +157,7 @@ impl Kind {
                     }
                 }
             }
-            (integer, Some(_)) if integer.is_integer() => return Err(unfit("'random' or 'sequence'")),
+            (integer, Some(_)) if integer.is_integer() => return Err(unsupported("'random' or 'sequence'")),
             (other, _) => {
                 let text = format!("connector 'datagen' has no values for column \"{}\" of type {other}", field.name());
                 return Err(Error::invalid(text).help("cast a generated column of another type in the query"));

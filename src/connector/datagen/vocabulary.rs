@@ -16,7 +16,7 @@ impl Vocabulary {
         let (mut text, mut starts) = (Vec::new(), Vec::with_capacity(ranks.count() + 1));
         for rank in 0..ranks.count() {
             starts.push(text.len() as u32);
-            spell(rank, &mut text);
+            write_word(rank, &mut text);
         }
         starts.push(text.len() as u32);
         Vocabulary { text, starts, ranks }
@@ -29,7 +29,7 @@ impl Vocabulary {
 }
 
 /// Appends the word for `rank`: its digits in base 70, each written as a syllable.
-pub(super) fn spell(rank: usize, text: &mut Vec<u8>) {
+pub(super) fn write_word(rank: usize, text: &mut Vec<u8>) {
     const FIRST: &[u8; 14] = b"tnsrhldcmfpgwb";
     const SECOND: &[u8; 5] = b"eaoiu";
     let mut rest = rank;

@@ -37,7 +37,7 @@ pub(super) struct Committer {
     version: Version,
     /// None without checkpoints.
     markers: Option<Markers>,
-    /// The id of the next commit, by which it is recognised if the answer to it is lost.
+    /// The id of the next commit, by which it is recognised if the response to it is lost.
     commit_id: String,
     /// The `add` actions of the next commit.
     added: Vec<Value>,
@@ -80,7 +80,7 @@ impl Committer {
             commit_id: unique_token(),
             added: Vec::new(),
         };
-        committer.adopt(&snapshot)?;
+        committer.reset_to(&snapshot)?;
         committer.take_over()?;
         Ok(committer)
     }
@@ -100,15 +100,15 @@ impl Committer {
         self.log.storage.check_conditional_writes(&self.log.commit_key(self.version), content)
     }
 
-    /// Goes on from `snapshot`, if the table can still take this writer's files.
-    fn adopt(&mut self, snapshot: &Snapshot) -> Result<()> {
+    /// Resumes from `snapshot`, if the table can still take this writer's files.
+    fn reset_to(&mut self, snapshot: &Snapshot) -> Result<()> {
         let layout = self.declaration.layout(Some(snapshot)).map_err(|error| self.log.locate(error))?;
         if snapshot.table_configuration().metadata().id() != self.table_id || !layout.is_same(&self.layout) {
             let error = Error::invalid("the table was replaced, or columns that are written have changed");
             return Err(self.log.locate(error.help("start the pipeline again")));
         }
         if let Some(Markers { epoch, owner }) = &mut self.markers {
-            check_markers_stay(snapshot).map_err(|error| self.log.locate(error))?;
+            check_marker_retention(snapshot).map_err(|error| self.log.locate(error))?;
             for (id, version) in [epoch, owner] {
                 *version = self.log.kernel.call(|engine| snapshot.get_app_id_version(id, engine))?;
             }
@@ -125,13 +125,13 @@ impl Committer {
         let versions = self.log.versions_from(self.version)?;
         if versions.first() != Some(&self.version) {
             // The log was cleaned up or deleted, so a free version need not be the next one.
-            self.adopt(&*self.log.snapshot(None)?)?;
+            self.reset_to(&*self.log.snapshot(None)?)?;
         }
         for version in self.version + 1..=versions.last().copied().unwrap_or(0) {
             let missing = || self.log.locate(Error::unavailable(format!("the log has no version {version}")));
             let actions = self.log.commit(version)?.ok_or_else(missing)?;
             if actions.iter().any(Action::alters_table) {
-                self.adopt(&*self.log.snapshot(Some(version))?)?;
+                self.reset_to(&*self.log.snapshot(Some(version))?)?;
             }
             self.advance(version, actions.iter().map(|action| &action.txn));
             if actions.iter().any(|action| action.commit_info["txnId"] == self.commit_id) {
@@ -219,7 +219,7 @@ impl Destination for Committer {
 }
 
 /// Refuses a table whose `txn` markers expire.
-pub(super) fn check_markers_stay(snapshot: &Snapshot) -> Result<()> {
+pub(super) fn check_marker_retention(snapshot: &Snapshot) -> Result<()> {
     match snapshot.metadata_configuration().contains_key(EXPIRY_PROPERTY) {
         false => Ok(()),
         true => Err(Error::invalid(format!(

@@ -46,7 +46,7 @@ impl Kernel {
     /// Calls Delta Kernel, and converts its error. Its Parquet reader may panic on a damaged file.
     pub fn call<T>(&self, work: impl FnOnce(&dyn Engine) -> KernelResult<T>) -> Result<T> {
         // Delta Kernel logs each of its steps, and an error for a table that is about to be created.
-        let _silent = tracing::dispatcher::set_default(&tracing::Dispatch::none());
+        let _no_logging = tracing::dispatcher::set_default(&tracing::Dispatch::none());
         let outcome = catch_unwind(AssertUnwindSafe(|| work(self.engine.as_ref())));
         outcome.unwrap_or_else(|_| Err(KernelError::generic("a file is corrupt"))).map_err(|mut error| {
             while let KernelError::Backtraced { source, .. } = error {

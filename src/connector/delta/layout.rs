@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Table features that ask nothing of a writer that appends, or nothing unless [`check_writable`] finds them in use.
+/// Table features that require nothing of a writer that appends, or nothing unless [`check_writable`] finds them in use.
 const WRITER_FEATURES: &[&str] = &[
     "appendOnly",
     "changeDataFeed",
@@ -58,7 +58,7 @@ impl Declaration {
         let (options, columns) = (&table.options, with_names(&table.schema));
         let mut partition_columns = Vec::new();
         if let Some(text) = options.text(&PARTITION) {
-            Partition::parse(text, &table.schema).map_err(|error| options.misvalued(&PARTITION, error))?;
+            Partition::parse(text, &table.schema).map_err(|error| options.value_error(&PARTITION, error))?;
             let indexes = text.split(';').filter_map(|name| column_called(&table.schema, name.trim()));
             partition_columns.extend(indexes.map(|index| columns.field(index).name().clone()));
         }
@@ -97,13 +97,13 @@ impl Declaration {
             return self.fit(&schema, &self.partition_columns);
         };
         check_writable(snapshot)?;
-        let theirs = snapshot.table_configuration().metadata().partition_columns();
-        let (declared, actual) = (self.partition_columns.join(", "), theirs.join(", "));
+        let stored = snapshot.table_configuration().metadata().partition_columns();
+        let (declared, actual) = (self.partition_columns.join(", "), stored.join(", "));
         if !declared.is_empty() && declared.to_lowercase() != actual.to_lowercase() {
             return Err(Error::invalid(format!("the table is partitioned by ({actual}), not by ({declared})"))
                 .help("leave PARTITIONED BY out"));
         }
-        self.fit(&snapshot.schema(), theirs)
+        self.fit(&snapshot.schema(), stored)
     }
 
     fn fit(&self, schema: &StructType, partition_columns: &[String]) -> Result<DeltaLayout> {
@@ -165,28 +165,34 @@ fn check_fields(declared: &Fields, table: &Fields) -> Result<()> {
             return Err(Error::invalid(format!("the table has no column \"{}\"", field.name()))
                 .help(format!("its columns are {}", names.join(", "))));
         };
-        let (ours, theirs) = (field.data_type(), table[index].data_type());
-        if !holds(ours, theirs) {
-            let wrong =
-                format!("column \"{}\" is declared as {}, but is {}", field.name(), type_name(ours), type_name(theirs));
+        let (declared_type, stored) = (field.data_type(), table[index].data_type());
+        if !holds(declared_type, stored) {
+            let wrong = format!(
+                "column \"{}\" is declared as {}, but is {}",
+                field.name(),
+                type_name(declared_type),
+                type_name(stored)
+            );
             return Err(Error::invalid(wrong).help("declare it as the Delta table has it, and CAST in the query"));
         }
     }
     Ok(())
 }
 
-/// True if values of type `ours` can be stored as `theirs` unchanged. The range of numbers is checked for each row.
-fn holds(ours: &DataType, theirs: &DataType) -> bool {
+/// True if values of type `declared_type` can be stored as `stored` unchanged. The range of numbers is checked for each row.
+fn holds(declared_type: &DataType, stored: &DataType) -> bool {
     use DataType as T;
-    match (ours, theirs) {
-        (T::Struct(ours), T::Struct(theirs)) => ours.len() == theirs.len() && check_fields(ours, theirs).is_ok(),
-        (T::List(ours), T::List(theirs)) => holds(ours.data_type(), theirs.data_type()),
-        (T::Map(ours, _), T::Map(theirs, _)) => {
-            entry_types(ours).into_iter().zip(entry_types(theirs)).all(|(a, b)| holds(a, b))
+    match (declared_type, stored) {
+        (T::Struct(declared_type), T::Struct(stored)) => {
+            declared_type.len() == stored.len() && check_fields(declared_type, stored).is_ok()
         }
-        (T::Decimal128(_, ours), T::Decimal128(_, theirs)) => ours <= theirs,
+        (T::List(declared_type), T::List(stored)) => holds(declared_type.data_type(), stored.data_type()),
+        (T::Map(declared_type, _), T::Map(stored, _)) => {
+            entry_types(declared_type).into_iter().zip(entry_types(stored)).all(|(a, b)| holds(a, b))
+        }
+        (T::Decimal128(_, declared_type), T::Decimal128(_, stored)) => declared_type <= stored,
         (T::Timestamp(..), T::Timestamp(..)) | (T::Float32, T::Float64) => true,
-        _ => ours == theirs || (ours.is_integer() && theirs.is_integer()),
+        _ => declared_type == stored || (declared_type.is_integer() && stored.is_integer()),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The sink of a Delta table: each worker writes files and commits of its own.
 
 use super::PATH;
-use super::commit::{Committer, check_markers_stay};
+use super::commit::{Committer, check_marker_retention};
 use super::layout::{Declaration, DeltaLayout};
 use super::log::Log;
 use crate::batch::Batch;
@@ -72,8 +72,10 @@ impl Staging for DeltaSink {
     fn stager(&self, _shard: usize, _shards: usize, _context: &Context) -> Result<Box<dyn Stager>> {
         let log = Log::open(&self.location)?;
         let snapshot = log.latest()?;
-        let layout =
-            snapshot.as_deref().map_or(Ok(()), check_markers_stay).and(self.declaration.layout(snapshot.as_deref()));
+        let layout = snapshot
+            .as_deref()
+            .map_or(Ok(()), check_marker_retention)
+            .and(self.declaration.layout(snapshot.as_deref()));
         Ok(Box::new(DeltaStager { records: self.records(), layout: layout.map_err(|error| log.locate(error))? }))
     }
 

@@ -9,8 +9,8 @@ use super::split::{DeltaSplit, Scan};
 use super::{FOLLOW, FOLLOW_INTERVAL, IGNORE_CHANGES, IGNORE_DELETES, PATH, SKIP_CHANGES, STARTING_VERSION, VERSION};
 use crate::batch::from_arrow;
 use crate::connector::file::PARTITION;
+use crate::connector::file::file_split::END;
 use crate::connector::file::partition::unescape;
-use crate::connector::file::piece::END;
 use crate::connector::storage::Location;
 use crate::connector::storage::budget::Budgets;
 use crate::connector::{Context, Options, Source, Split, SplitStart, Table};
@@ -29,7 +29,7 @@ const COMMITS_MAX: u64 = 1000;
 /// The source that `table` describes.
 pub(crate) fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
     let options = &table.options;
-    // The log says how the table is partitioned; a declaration may repeat it.
+    // The log defines how the table is partitioned; a declaration may repeat it.
     options.text(&PARTITION);
     let scan = Scan {
         location: Location::of(options, &PATH)?,

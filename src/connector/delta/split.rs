@@ -1,11 +1,11 @@
-//! The split of one data file. Delta Kernel's reader blocks, so it runs on a thread of its own, a few batches ahead.
+//! The split of one data file. Delta Kernel's reader blocks, so it runs on a dedicated thread, a few batches ahead.
 //!
 //! A position is the number of rows that were returned; deleted rows do not count.
 
 use super::log::{DataFile, Log};
 use super::read::{FileReader, Projection};
 use crate::batch::{Batch, bytes_of};
-use crate::connector::file::piece::END;
+use crate::connector::file::file_split::END;
 use crate::connector::storage::budget::Permit;
 use crate::connector::storage::{Location, retry_pause};
 use crate::connector::{Polled, Split};
@@ -40,7 +40,7 @@ impl Scan {
 /// A message of the reading thread.
 enum Message {
     Rows(Batch),
-    /// The store is away. Sending this shows the thread whether its split still exists.
+    /// The store is unavailable. By sending this the thread detects whether its split still exists.
     Retrying,
     Done(Result<()>),
 }

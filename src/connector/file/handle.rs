@@ -21,7 +21,7 @@ const OPEN_MAX: usize = 128;
 /// The message for a followed file in whose place there is another one.
 pub(crate) const REPLACED: &str = "another file was put in its place while it was followed";
 
-/// The message for a file whose content was replaced in place.
+/// The error message for a file whose content was replaced in place.
 pub(crate) const REWRITTEN: &str = "it was written anew: what was read of it is not there any more";
 
 /// Open files, the one that was used last at the end.
@@ -62,7 +62,7 @@ impl Identity {
     }
 }
 
-/// A hash of a file's first bytes, 4096 at most. It shows that a file was written anew, which its [`Identity`] does not.
+/// A hash of a file's first bytes, 4096 at most. It shows that a file was rewritten, which its [`Identity`] does not.
 /// `bytes` is 0 if the hash is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct PrefixHash {
@@ -87,7 +87,7 @@ impl PrefixHash {
 }
 
 /// True if a line begins at byte `position` of `file`.
-pub(crate) fn begins_line(file: &File, position: u64) -> io::Result<bool> {
+pub(crate) fn is_line_start(file: &File, position: u64) -> io::Result<bool> {
     let mut before = [b'\n'];
     if position > 0 {
         file.read_exact_at(&mut before, position - 1)?;
@@ -131,7 +131,7 @@ pub(crate) enum FileChange {
     /// The file has grown.
     Grown,
     /// The file was deleted.
-    Gone,
+    Deleted,
 }
 
 impl FileHandle {
@@ -141,7 +141,7 @@ impl FileHandle {
     /// If the file was replaced, or has become shorter: which bytes it has lost is unknown.
     pub fn check_size(&mut self) -> io::Result<FileChange> {
         let metadata = match fs::metadata(&self.path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(FileChange::Gone),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(FileChange::Deleted),
             other => other?,
         };
         let identity = Identity::of(&metadata);

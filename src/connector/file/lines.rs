@@ -12,8 +12,8 @@
 //! position after `start` is always that of a record.
 
 use super::block::{BLOCK_BYTES, ReadResult, too_long};
+use super::file_split::END;
 use super::handle::{FileChange, FileHandle, REWRITTEN};
-use super::piece::END;
 use super::place_of;
 use super::stream::Stream;
 use crate::connector::bad::{Origin, RecordDecoder, Refused};
@@ -98,7 +98,7 @@ impl Split for LinesSplit {
             let cut = self.cut(&bytes[..length], at_end, rows_max.max(1));
             let (records, consumed) = cut.map_err(|e| e.within(self.place_of_record(0)))?;
             let full = records.len() >= rows_max;
-            self.input.give_back(bytes, consumed, full).map_err(|e| e.within(self.place_of_record(0)))?;
+            self.input.return_buffer(bytes, consumed, full).map_err(|e| e.within(self.place_of_record(0)))?;
             if records.is_empty() {
                 continue;
             }
@@ -161,30 +161,30 @@ impl LinesSplit {
         let owned = self.input.record_start_max(self.offset);
         let mut consumed = 0;
         while records.len() < rows_max && at as u64 <= owned {
-            let Some(piece) = self.framing.first(&bytes[at..], at_end) else {
+            let Some(file_split) = self.framing.first(&bytes[at..], at_end) else {
                 consumed = if at_end { bytes.len() } else { consumed };
                 break;
             };
             let mark = self.lines.map_or(self.offset + at as u64, |lines| lines + 1);
-            if piece.record.len() > RECORD_BYTES_MAX {
+            if file_split.record.len() > RECORD_BYTES_MAX {
                 self.marks = vec![mark];
                 return Err(too_long());
             }
-            if !self.framing.skips(piece.record) {
+            if !self.framing.skips(file_split.record) {
                 self.marks.push(mark);
-                if std::mem::take(&mut self.may_be_header) && self.decoder.header(piece.record)? {
+                if std::mem::take(&mut self.may_be_header) && self.decoder.header(file_split.record)? {
                     self.marks.clear();
                 } else {
-                    records.push(piece.record);
+                    records.push(file_split.record);
                 }
             }
             if let Some(lines) = &mut self.lines {
                 *lines += match self.framing {
                     Framing::Lines { .. } => 1,
-                    Framing::Quoted { .. } => memchr_iter(b'\n', &bytes[at..at + piece.length]).count() as u64,
+                    Framing::Quoted { .. } => memchr_iter(b'\n', &bytes[at..at + file_split.length]).count() as u64,
                 };
             }
-            at += piece.length;
+            at += file_split.length;
             consumed = at;
             self.skip_mark = false;
         }
@@ -234,22 +234,22 @@ pub(super) fn header(mut input: Input, framing: Framing) -> Result<Option<Vec<u8
         };
         let mut rest = &bytes[..length];
         rest = rest.strip_prefix(BYTE_ORDER_MARK).unwrap_or(rest);
-        while let Some(piece) = framing.first(rest, at_end) {
-            if !framing.skips(piece.record) {
-                return Ok(Some(piece.record.to_vec()));
+        while let Some(file_split) = framing.first(rest, at_end) {
+            if !framing.skips(file_split.record) {
+                return Ok(Some(file_split.record.to_vec()));
             }
-            rest = &rest[piece.length..];
+            rest = &rest[file_split.length..];
         }
         if at_end {
             return Ok(None);
         }
-        input.give_back(bytes, 0, false)?;
+        input.return_buffer(bytes, 0, false)?;
     }
 }
 
 /// Source of a split's bytes.
 pub(super) enum Input {
-    /// A file, or a piece of one.
+    /// A file, or a range of one.
     File(Blocks),
     /// Input that can only be read once, from its start.
     Stream(Stream),
@@ -265,10 +265,10 @@ impl Input {
 
     /// Returns the buffer of [`Input::take`], of which `consumed` bytes are used up. `full` if they were enough for all rows
     /// of a poll.
-    fn give_back(&mut self, bytes: Vec<u8>, consumed: usize, full: bool) -> Result<()> {
+    fn return_buffer(&mut self, bytes: Vec<u8>, consumed: usize, full: bool) -> Result<()> {
         match self {
-            Input::File(blocks) => blocks.give_back(bytes, consumed, full),
-            Input::Stream(stream) => stream.give_back(bytes, consumed),
+            Input::File(blocks) => blocks.return_buffer(bytes, consumed, full),
+            Input::Stream(stream) => stream.return_buffer(bytes, consumed),
         }
     }
 
@@ -297,7 +297,7 @@ impl Input {
 /// A file that is read in blocks.
 pub(super) struct Blocks {
     file: FileHandle,
-    /// The last byte at which a record of this piece may start.
+    /// The last byte at which a record of this split may start.
     end: u64,
     block_bytes: usize,
     follow: Option<Follow>,
@@ -314,7 +314,7 @@ struct Follow {
     partial: u64,
     /// The last bytes before the position; `None` until some were read.
     seen: Option<Vec<u8>>,
-    gone: bool,
+    deleted: bool,
 }
 
 impl Blocks {
@@ -325,23 +325,23 @@ impl Blocks {
 
     /// All of `file`, and what will be appended to it.
     pub fn followed(file: FileHandle, clock: &Arc<dyn Clock>, buffer: &Rc<Cell<Vec<u8>>>) -> Self {
-        let follow = Follow { clock: Arc::clone(clock), last_check: None, partial: 0, seen: None, gone: false };
+        let follow = Follow { clock: Arc::clone(clock), last_check: None, partial: 0, seen: None, deleted: false };
         Blocks { follow: Some(follow), ..Blocks::new(file, u64::MAX, buffer) }
     }
 
     fn take(&mut self, offset: u64) -> Result<ReadResult> {
-        if let Some(follow) = self.follow.as_mut().filter(|follow| !follow.gone)
+        if let Some(follow) = self.follow.as_mut().filter(|follow| !follow.deleted)
             && offset + follow.partial >= self.file.size()
         {
             let now = follow.clock.monotonic();
-            if follow.last_check.is_some_and(|looked| now.saturating_sub(looked) < SIZE_CHECK_INTERVAL) {
+            if follow.last_check.is_some_and(|checked_at| now.saturating_sub(checked_at) < SIZE_CHECK_INTERVAL) {
                 return Ok(ReadResult::Pending);
             }
             follow.last_check = Some(now);
             match self.file.check_size() {
                 Ok(FileChange::Grown) => self.compare(offset)?,
                 Ok(FileChange::Same) => return Ok(ReadResult::Pending),
-                Ok(FileChange::Gone) => follow.gone = true,
+                Ok(FileChange::Deleted) => follow.deleted = true,
                 Err(error) => {
                     return Err(Error::unavailable(error.to_string()).help(FOLLOW_HELP));
                 }
@@ -359,29 +359,29 @@ impl Blocks {
         self.file
             .read_exact_at(&mut bytes[..length], offset)
             .map_err(|error| Error::unavailable(format!("cannot read at byte {offset}: {error}")).caused_by(error))?;
-        let grows = self.follow.as_ref().is_some_and(|follow| !follow.gone);
+        let grows = self.follow.as_ref().is_some_and(|follow| !follow.deleted);
         if let Some(follow) = &mut self.follow {
             follow.partial = if length as u64 == rest { rest } else { 0 };
         }
         Ok(ReadResult::Bytes { bytes, length, at_end: length as u64 == rest && !grows })
     }
 
-    /// Checks that a file that has grown still has the bytes that were read before `offset`, and was not written anew.
+    /// Checks that a file that has grown still has the bytes that were read before `offset`, and was not rewritten.
     fn compare(&mut self, offset: u64) -> Result<()> {
         let Some(follow) = &mut self.follow else { return Ok(()) };
         let length = follow.seen.as_ref().map_or(SEEN_BYTES, Vec::len);
         let length = length.min(usize::try_from(offset).unwrap_or(usize::MAX));
-        let mut there = vec![0; length];
-        self.file.read_exact_at(&mut there, offset - length as u64).map_err(|error| {
+        let mut existing = vec![0; length];
+        self.file.read_exact_at(&mut existing, offset - length as u64).map_err(|error| {
             Error::unavailable(format!("cannot read before byte {offset}: {error}")).caused_by(error)
         })?;
-        match *follow.seen.get_or_insert_with(|| there.clone()) == there {
+        match *follow.seen.get_or_insert_with(|| existing.clone()) == existing {
             true => Ok(()),
             false => Err(Error::unavailable(REWRITTEN).help(FOLLOW_HELP)),
         }
     }
 
-    fn give_back(&mut self, mut bytes: Vec<u8>, consumed: usize, full: bool) -> Result<()> {
+    fn return_buffer(&mut self, mut bytes: Vec<u8>, consumed: usize, full: bool) -> Result<()> {
         let waits = self.follow.as_ref().map_or(0, |follow| follow.partial);
         if let Some(follow) = self.follow.as_mut().filter(|_| consumed > 0) {
             follow.partial = 0;

@@ -3,8 +3,8 @@
 //! A listing is all that splits are made from: Parquet is cut by bytes, too, and a split has the row groups that begin in its
 //! bytes. The [`Identity`] in a split's name is the hash of the object's ETag, and the time of its last change.
 
+use super::file_split::{END, FileSplit, Part};
 use super::handle::{FileHandle, Identity, PrefixHash};
-use super::piece::{END, Part, Piece};
 use super::{Ended, FOLLOW, FileSource, PATH, Shared, find, place_of};
 use crate::connector::bad::{Origin, Refused};
 use crate::connector::storage::budget::{Budgets, Permit};
@@ -35,7 +35,7 @@ pub(super) struct ObjectSource {
 impl ObjectSource {
     pub fn new(table: &Table, columns: &[usize]) -> Result<ObjectSource> {
         let location = Location::of(&table.options, &PATH)?;
-        let files = FileSource::anywhere(table, columns)?;
+        let files = FileSource::from_options(table, columns)?;
         if files.follow && files.discovery_interval.is_none() {
             let wrong = table.options.wrong(&FOLLOW, "a file in a store is read once");
             return Err(wrong.help("follow a directory, whose path ends with '/', or a glob"));
@@ -46,40 +46,42 @@ impl ObjectSource {
     /// The names of the splits of `object`.
     fn names(&self, object: &Object) -> Vec<String> {
         let (path, size) = (format!("{}{}", self.location.origin, object.key), object.size);
-        let packing = self.files.packing.unwrap_or_else(|| FileCompression::of_name(&path));
+        let compression = self.files.compression.unwrap_or_else(|| FileCompression::of_name(&path));
         let parts = match self.files.format {
-            FileFormat::Records(_) if packing != FileCompression::None => vec![Part::Packed { packing, size }],
+            FileFormat::Records(_) if compression != FileCompression::None => {
+                vec![Part::Compressed { compression, size }]
+            }
             _ => self.files.cut_by_bytes(size),
         };
         let identity = Some(Identity(object.tag, object.modified.max(0) as u128));
-        let name = |part| Piece { path: path.clone(), part, identity, beginning: PrefixHash::default() }.name();
+        let name = |part| FileSplit { path: path.clone(), part, identity, prefix_hash: PrefixHash::default() }.name();
         parts.into_iter().map(name).collect()
     }
 
-    /// The object of `piece` as it was listed, and the bytes of it that belong to the piece.
-    fn object(&self, piece: &Piece) -> Result<(Object, Range<u64>)> {
+    /// The object of `file_split` as it was listed, and the bytes of it that belong to the split.
+    fn object(&self, file_split: &FileSplit) -> Result<(Object, Range<u64>)> {
         let elsewhere = || {
             Error::invalid(format!("it is not read to its end, and is not in {}", self.location.origin))
-                .within(place_of(&piece.path))
+                .within(place_of(&file_split.path))
                 .help("set 'path' as it was")
         };
-        let key = piece.path.strip_prefix(&self.location.origin).ok_or_else(elsewhere)?.to_owned();
-        let Identity(tag, modified) = piece.identity.ok_or_else(elsewhere)?;
-        let (bytes, size) = match piece.part {
+        let key = file_split.path.strip_prefix(&self.location.origin).ok_or_else(elsewhere)?.to_owned();
+        let Identity(tag, modified) = file_split.identity.ok_or_else(elsewhere)?;
+        let (bytes, size) = match file_split.part {
             Part::Bytes { start, end, size } | Part::Blocks { start, end, size } => (start..end, size),
-            Part::Packed { size, .. } => (0..size, size),
+            Part::Compressed { size, .. } => (0..size, size),
             Part::Groups { .. } | Part::Followed | Part::Stream => return Err(elsewhere()),
         };
         Ok((Object { key, size, modified: modified as i64, tag }, bytes))
     }
 
     fn open_split(&self, start: &SplitStart, shared: &Shared) -> Result<Box<dyn Split>> {
-        let piece = Piece::parse(&start.name)?;
-        if start.position.is_some_and(|position| piece.ended_at(position)) {
-            return Ok(Box::new(Ended { path: piece.path }));
+        let file_split = FileSplit::parse(&start.name)?;
+        if start.position.is_some_and(|position| file_split.ended_at(position)) {
+            return Ok(Box::new(Ended { path: file_split.path }));
         }
-        let (object, bytes) = self.object(&piece)?;
-        let (first, memory) = match piece.part {
+        let (object, bytes) = self.object(&file_split)?;
+        let (first, memory) = match file_split.part {
             Part::Blocks { start, end, .. } => (0, end.saturating_sub(start)),
             _ => (bytes.start, WINDOW_BYTES),
         };
@@ -91,7 +93,7 @@ impl ObjectSource {
             position: start.position.unwrap_or(first),
             modified: object.modified,
             download: Arc::new(Download::new(self.location.connect()?, object)),
-            piece,
+            file_split,
             bytes,
             column_chunks: None,
             decoder: None,
@@ -125,7 +127,7 @@ impl Source for ObjectSource {
     }
 
     fn discover(&self, known: &[String], _context: &Context) -> Result<Vec<String>> {
-        let known = known.iter().map(|name| Ok(Piece::parse(name)?.path)).collect::<Result<Vec<_>>>()?;
+        let known = known.iter().map(|name| Ok(FileSplit::parse(name)?.path)).collect::<Result<Vec<_>>>()?;
         // By key, so that another spelling of the scheme does not make all files new.
         let known: HashSet<&str> = known.iter().filter_map(|url| url.splitn(4, '/').nth(3)).collect();
         let objects = find::objects(&self.location)?;
@@ -143,11 +145,11 @@ impl Source for ObjectSource {
         let objects = find::objects(&self.location)?;
         let now: HashMap<&str, &Object> = objects.iter().map(|object| (&*object.key, object)).collect();
         for split in &mut splits {
-            let piece = Piece::parse(&split.name)?;
-            if split.position.is_some_and(|position| piece.ended_at(position)) {
+            let file_split = FileSplit::parse(&split.name)?;
+            if split.position.is_some_and(|position| file_split.ended_at(position)) {
                 continue;
             }
-            let (listed, _) = self.object(&piece)?;
+            let (listed, _) = self.object(&file_split)?;
             let change = match now.get(&*listed.key) {
                 Some(object) if object.is_same(&listed) => continue,
                 Some(_) => "replaced",
@@ -155,7 +157,7 @@ impl Source for ObjectSource {
             };
             if !accept_gap {
                 return Err(Error::invalid(format!("it was {change} before it was read to its end"))
-                    .within(place_of(&piece.path))
+                    .within(place_of(&file_split.path))
                     .help("put the file back as it was, or accept the gap to go on without the rest of it"));
             }
             split.position = Some(END);
@@ -173,7 +175,7 @@ impl Source for ObjectSource {
 struct ObjectSplit {
     files: Arc<FileSource>,
     shared: Shared,
-    piece: Piece,
+    file_split: FileSplit,
     bytes: Range<u64>,
     modified: i64,
     permit: Permit,
@@ -191,8 +193,11 @@ impl ObjectSplit {
         let end = self.bytes.end.saturating_add(MARGIN_BYTES);
         match &self.files.format {
             FileFormat::Records(format) => {
-                let offset =
-                    if let Part::Packed { .. } = self.piece.part { self.download.last_read() } else { self.position };
+                let offset = if let Part::Compressed { .. } = self.file_split.part {
+                    self.download.last_read()
+                } else {
+                    self.position
+                };
                 if self.decoder.is_some() {
                     self.download.release_before(offset);
                 } else if matches!(format, Format::Csv(csv) if csv.header)
@@ -219,9 +224,9 @@ impl ObjectSplit {
             }
             let footer = Footer::read(&(Arc::clone(&self.download) as _))?;
             let groups = footer.groups_in(self.bytes.clone(), size);
-            self.piece.part = Part::Groups { start: groups.start as u64, end: groups.end as u64, size };
+            self.file_split.part = Part::Groups { start: groups.start as u64, end: groups.end as u64, size };
             self.column_chunks = Some(footer.column_chunks(groups, &self.files.inner_schema, self.files.missing)?);
-            self.shared.footers.borrow_mut().insert(self.piece.path.clone(), footer);
+            self.shared.footers.borrow_mut().insert(self.file_split.path.clone(), footer);
         }
         self.column_chunks
             .iter()
@@ -235,15 +240,15 @@ impl Split for ObjectSplit {
         if self.position == END {
             return Ok(Polled::Ended);
         }
-        if !self.permit.acquire() || !self.prefetch().map_err(|error| error.within(place_of(&self.piece.path)))? {
+        if !self.permit.acquire() || !self.prefetch().map_err(|error| error.within(place_of(&self.file_split.path)))? {
             return Ok(Polled::Pending);
         }
         let decoder = match &mut self.decoder {
             Some(decoder) => decoder,
             None => {
                 let handle = |_| FileHandle::remote(&self.download);
-                let split = self.files.decoder(&self.piece, Some(self.position), &handle, &self.shared)?;
-                self.decoder.insert(self.files.with_constants(split, &self.piece.path, Some(self.modified))?)
+                let split = self.files.decoder(&self.file_split, Some(self.position), &handle, &self.shared)?;
+                self.decoder.insert(self.files.with_constants(split, &self.file_split.path, Some(self.modified))?)
             }
         };
         let polled = decoder.poll(rows_max);
@@ -262,7 +267,7 @@ impl Split for ObjectSplit {
     }
 
     fn place(&self, row: usize) -> String {
-        self.decoder.as_ref().map_or_else(|| place_of(&self.piece.path), |decoder| decoder.place(row))
+        self.decoder.as_ref().map_or_else(|| place_of(&self.file_split.path), |decoder| decoder.place(row))
     }
 
     fn origin(&self, row: usize) -> Origin {

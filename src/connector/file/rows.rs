@@ -1,7 +1,7 @@
 //! Splits of files that have rows rather than lines: Parquet, Avro.
 
+use super::file_split::END;
 use super::handle::FileHandle;
-use super::piece::END;
 use super::place_of;
 use crate::batch::Batch;
 use crate::connector::{Polled, Split};
@@ -43,7 +43,7 @@ pub(super) struct RowsSplit {
 #[derive(Default)]
 pub(super) struct State {
     reader: Option<Box<dyn ReadRows>>,
-    /// The rest of the reader's last batch, and the number of rows of that batch that were returned.
+    /// Remaining rows of the reader's last batch, and the number of rows of that batch that were returned.
     rest: Option<Batch>,
     given: usize,
     /// Number of rows of that batch that were returned before the last poll.

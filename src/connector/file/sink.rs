@@ -14,7 +14,7 @@ pub(super) mod objects;
 mod publish;
 
 use super::partition::Partition;
-use super::{PATH, check_access, format_of, partition_of, place_of, whole_rows};
+use super::{PATH, check_access, check_changelog_columns, format_of, partition_of, place_of};
 use crate::batch::Batch;
 use crate::connector::{
     Changes, Context, OptionSpec, Options, Preset, Publisher, Shard, ShardName, Sink, Stager, Staging, Table, Takes,
@@ -88,7 +88,7 @@ pub(super) const COMPRESSION: OptionSpec = OptionSpec::writing(
 pub struct FileSink {
     pub(super) path: PathBuf,
     pub(super) format: FileFormat,
-    pub(super) packing: FileCompression,
+    pub(super) compression: FileCompression,
     /// The columns of rows, with the weight if they have one.
     pub(super) table: SchemaRef,
     pub(super) partition: Partition,
@@ -132,11 +132,11 @@ impl FileSink {
     /// Checks the options.
     pub fn new(table: &Table) -> Result<Self> {
         check_access(&table.options)?;
-        Self::anywhere(table)
+        Self::from_options(table)
     }
 
     /// Checks the options that do not depend on where the files are.
-    fn anywhere(table: &Table) -> Result<Self> {
+    fn from_options(table: &Table) -> Result<Self> {
         let options = &table.options;
         let format = format_of(options)?;
         let path = options.required(&PATH)?;
@@ -152,7 +152,7 @@ impl FileSink {
             }
             false => None,
         };
-        let packing = match &format {
+        let compression = match &format {
             FileFormat::Records(_) => match options.choice(&COMPRESSION)? {
                 "gzip" => FileCompression::Gzip,
                 "zstd" => FileCompression::Zstd,
@@ -167,17 +167,17 @@ impl FileSink {
         };
         let changes = match &format {
             FileFormat::Records(format) if format.changes() => {
-                whole_rows(&partition, table)?;
+                check_changelog_columns(&partition, table)?;
                 if table.primary_key.is_empty() { Changes::All } else { Changes::Paired }
             }
             _ => Changes::AppendOnly,
         };
         let schema = partition.rest(&table.schema);
-        format.writer(&schema, packing)?;
+        format.writer(&schema, compression)?;
         Ok(FileSink {
             path: PathBuf::from(path),
             format,
-            packing,
+            compression,
             table: Arc::clone(&table.schema),
             partition,
             schema,
@@ -219,7 +219,7 @@ impl Sink for FileSink {
             clock: Arc::clone(&context.clock),
             shard,
             shards,
-            begun: HashMap::new(),
+            part_counts: HashMap::new(),
             open: HashMap::new(),
             writes: 0,
             completing: VecDeque::new(),
@@ -276,7 +276,7 @@ struct FileShard {
     shard: usize,
     shards: usize,
     /// Number of parts begun in each directory below the path. Without partitions there is one directory, called "".
-    begun: HashMap<String, usize>,
+    part_counts: HashMap<String, usize>,
     /// The open part of each directory.
     open: HashMap<String, Part>,
     /// Counts writes, to know which part was written longest ago.
@@ -290,18 +290,18 @@ struct FileShard {
 impl FileShard {
     /// Begins the next part of `directory`.
     fn begin(&mut self, directory: &str) -> Result<()> {
-        let number = self.begun.entry(directory.to_owned()).or_default();
+        let number = self.part_counts.entry(directory.to_owned()).or_default();
         let path = match self.sink.single() {
             true => self.sink.path.clone(),
             false => {
                 let folder = self.sink.path.join(directory);
                 fs::create_dir_all(&folder).map_err(|error| unwritable(&folder, error))?;
-                let extension = (self.sink.format.extension(), self.sink.packing.extension());
+                let extension = (self.sink.format.extension(), self.sink.compression.extension());
                 folder.join(format!("part-{}-{number}.{}{}", self.shard, extension.0, extension.1))
             }
         };
         *number += 1;
-        let writer = self.sink.format.writer(&self.sink.schema, self.sink.packing)?;
+        let writer = self.sink.format.writer(&self.sink.schema, self.sink.compression)?;
         let bytes = Arc::clone(&self.bytes);
         let part = Part::create(path, &self.sink, writer, self.clock.monotonic(), bytes)?;
         self.open.insert(directory.to_owned(), part);
@@ -328,7 +328,7 @@ impl FileShard {
         }
     }
 
-    /// Completes the open part of `directory` on a thread of its own, because that may take long.
+    /// Completes the open part of `directory` on a dedicated thread, because that may take long.
     fn retire(&mut self, directory: &str) -> Result<()> {
         let Some(part) = self.open.remove(directory) else { return Ok(()) };
         if self.completing.len() >= COMPLETING_LIMIT
@@ -355,12 +355,12 @@ impl FileShard {
     /// exist.
     fn old_parts(&self) -> Result<Vec<PathBuf>> {
         let old = |found: &Found| {
-            let gone = self.shard == 0 && found.shard >= self.shards;
-            let begun = self.begun.get(&found.directory).copied().unwrap_or_default();
-            gone || (found.shard == self.shard && found.number.is_none_or(|number| number >= begun))
+            let is_orphan = self.shard == 0 && found.shard >= self.shards;
+            let part_counts = self.part_counts.get(&found.directory).copied().unwrap_or_default();
+            is_orphan || (found.shard == self.shard && found.number.is_none_or(|number| number >= part_counts))
         };
-        let there = find_parts(&self.sink.path, self.sink.partition.depth())?;
-        let mut found: Vec<PathBuf> = there.into_iter().filter(old).map(|found| found.path).collect();
+        let existing = find_parts(&self.sink.path, self.sink.partition.depth())?;
+        let mut found: Vec<PathBuf> = existing.into_iter().filter(old).map(|found| found.path).collect();
         found.sort();
         Ok(found)
     }
@@ -421,7 +421,7 @@ struct Part {
     writer: Box<dyn WriteFile>,
     /// Bytes that are not yet passed to the operating system.
     buffer: Vec<u8>,
-    /// The shard's count of bytes that are.
+    /// The shard's count of bytes that were passed to the operating system.
     bytes: Arc<AtomicU64>,
 }
 

@@ -6,7 +6,7 @@
 
 use super::block::{BLOCK_BYTES, ReadResult, too_long};
 use super::handle::FileHandle;
-use super::unpack::unpacked;
+use super::unpack::decompressed;
 use crate::error::{Error, Result};
 use crate::format::{FileCompression, FileStream, RECORD_BYTES_MAX, ReadAt};
 use crossbeam_channel::{Receiver, TryRecvError, bounded};
@@ -43,12 +43,12 @@ enum TextSource {
     /// Blocks from the thread that reads ahead.
     Ahead(Receiver<io::Result<Vec<u8>>>),
     /// A compressed file, which is decompressed during the poll.
-    Packed { packing: FileCompression, file: Arc<dyn ReadAt>, reader: Option<Box<dyn Read>> },
+    Compressed { compression: FileCompression, file: Arc<dyn ReadAt>, reader: Option<Box<dyn Read>> },
 }
 
 impl Stream {
     /// Reads standard input, called `-`, or a pipe.
-    pub fn start(path: &str, packing: FileCompression) -> Result<Stream> {
+    pub fn start(path: &str, compression: FileCompression) -> Result<Stream> {
         let reader: Box<dyn BufRead + Send> = match path {
             "-" => Box::new(BufReader::new(io::stdin())),
             path => {
@@ -59,7 +59,7 @@ impl Stream {
         };
         let (sender, blocks) = bounded(READS_MAX);
         let read = move || {
-            let mut reader = match unpacked(packing, reader) {
+            let mut reader = match decompressed(compression, reader) {
                 Ok(reader) => reader,
                 Err(error) => return drop(sender.send(Err(error))),
             };
@@ -88,8 +88,8 @@ impl Stream {
     }
 
     /// Decompresses `file` and skips the first `position` bytes of its text.
-    pub fn packed(file: FileHandle, packing: FileCompression, position: u64) -> Stream {
-        let stream = Stream::new(TextSource::Packed { packing, file: Arc::new(file), reader: None });
+    pub fn packed(file: FileHandle, compression: FileCompression, position: u64) -> Stream {
+        let stream = Stream::new(TextSource::Compressed { compression, file: Arc::new(file), reader: None });
         Stream { before: position, bytes_to_skip: position, ..stream }
     }
 
@@ -121,11 +121,11 @@ impl Stream {
     fn skip_block(&mut self) -> Result<()> {
         let mut new_bytes = 0;
         while self.bytes_to_skip > 0 && new_bytes < BLOCK_BYTES {
-            let unpacked = self.text_source.next(&mut self.rest);
+            let decompressed = self.text_source.next(&mut self.rest);
             let wrong = |what: String| {
                 Err(Error::unavailable(format!("{} bytes of its text were read before, {what}", self.before)))
             };
-            match unpacked {
+            match decompressed {
                 Ok(true) => {}
                 Ok(false) => return wrong(format!("and it has only {} now", self.received)),
                 Err(error) => return wrong(format!("and it cannot be read on after {}: {error}", self.received)),
@@ -177,7 +177,7 @@ impl Stream {
         Ok(ReadResult::Bytes { length: bytes.len(), bytes, at_end: ended })
     }
 
-    pub fn give_back(&mut self, mut bytes: Vec<u8>, consumed: usize) -> Result<()> {
+    pub fn return_buffer(&mut self, mut bytes: Vec<u8>, consumed: usize) -> Result<()> {
         bytes.drain(..consumed);
         self.searched = if consumed == 0 { bytes.len() } else { 0 };
         self.rest = bytes;
@@ -197,13 +197,13 @@ impl TextSource {
                 Err(TryRecvError::Empty) => Ok(true),
                 Err(TryRecvError::Disconnected) => Ok(false),
             },
-            TextSource::Packed { file, .. } if file.size() == 0 => Ok(false),
-            TextSource::Packed { packing, file, reader } => {
+            TextSource::Compressed { file, .. } if file.size() == 0 => Ok(false),
+            TextSource::Compressed { compression, file, reader } => {
                 let reader = match reader {
                     Some(reader) => reader,
                     None => {
                         let packed = BufReader::with_capacity(READ_BYTES, FileStream::new(Arc::clone(file)));
-                        reader.insert(unpacked(*packing, packed)?)
+                        reader.insert(decompressed(*compression, packed)?)
                     }
                 };
                 Ok(reader.take(READ_BYTES as u64).read_to_end(bytes)? > 0)

@@ -9,8 +9,8 @@ use std::io::{self, BufRead, Read};
 const LEGACY_LZ4: &[u8] = &[0x02, 0x21, 0x4c, 0x18];
 
 /// A reader of the decompressed text of `packed`.
-pub(super) fn unpacked(packing: FileCompression, packed: impl BufRead + 'static) -> io::Result<Box<dyn Read>> {
-    Ok(match packing {
+pub(super) fn decompressed(compression: FileCompression, packed: impl BufRead + 'static) -> io::Result<Box<dyn Read>> {
+    Ok(match compression {
         FileCompression::None => Box::new(packed),
         FileCompression::Gzip => Box::new(MultiGzDecoder::new(packed)),
         FileCompression::Zstd => Box::new(zstd::Decoder::with_buffer(packed)?),

@@ -3,8 +3,8 @@
 //! ```text
 //! rows ─▶ Parts: an open part for each partition ─▶ complete Part ── Destination::upload … Destination::commit
 //! ```
-//! A part grows in memory, and then in a temporary file without a name, which no crash leaves behind. So a store that is away
-//! breaks no open upload, and a failed upload can be repeated.
+//! A part grows in memory, and then in a temporary file without a name, which no crash leaves behind. So a store that
+//! is unavailable breaks no open upload, and a failed upload can be repeated.
 
 mod publisher;
 mod shard;

@@ -1,4 +1,5 @@
-//! The server behind a table of webhooks. It checks requests, cuts their bodies into records, and holds the answers back.
+//! The server behind a table of webhooks. It checks requests, cuts their bodies into records, and delays the responses
+//! until the rows are durable.
 
 use crate::access;
 use crate::batch::BATCH_ROWS;
@@ -43,19 +44,19 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time that a request waits for its checkpoint.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
-/// Time for the last answers at the end of a run.
+/// Time for the last responses at the end of a run.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time for an earlier generation to notice that it is fenced, and to free the port.
 const BIND_TIMEOUT: Duration = Duration::from_secs(15);
 const BIND_PAUSE: Duration = Duration::from_millis(100);
 
-/// Answers a request: its rows are safe, or they are refused for this reason. If it is dropped, the sender is told to try again.
+/// Completes a request: its rows are durable, or rejected for this reason. If it is dropped, the client gets a retryable error.
 pub(super) type Reply = oneshot::Sender<Result<(), String>>;
 
 type Refusal = (StatusCode, String);
 
-/// The conditions under which requests are taken.
+/// Requirements for incoming requests.
 pub(super) struct Endpoint {
     pub path: String,
     /// The hash of the expected header. Hashes are compared in constant time.
@@ -64,15 +65,15 @@ pub(super) struct Endpoint {
     pub body_bytes_max: usize,
 }
 
-struct Posted {
+struct QueuedRequest {
     records: BinaryArray,
     reply: Reply,
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-/// A server on a thread of its own, which ends when this is dropped.
+/// A server on a dedicated thread, which ends when this is dropped.
 pub(super) struct Listener {
-    queue: Receiver<Posted>,
+    queue: Receiver<QueuedRequest>,
     stop: watch::Sender<()>,
     thread: Option<JoinHandle<()>>,
 }
@@ -95,7 +96,8 @@ impl Listener {
         };
         info!("takes webhooks on {}", socket.local_addr().map_err(failed)?);
         let ((sender, queue), (stop, stopped)) = (bounded(CONNECTIONS_MAX as usize), watch::channel(()));
-        let server = Arc::new(Server { endpoint, queue: sender, room: Arc::new(Semaphore::new(QUEUE_BYTES)), stopped });
+        let server =
+            Arc::new(Server { endpoint, queue: sender, capacity: Arc::new(Semaphore::new(QUEUE_BYTES)), stopped });
         let thread = std::thread::Builder::new().name("webhooks".into());
         let thread = thread.spawn(move || runtime.block_on(server.run(socket))).map_err(failed)?;
         Ok(Listener { queue, stop, thread: Some(thread) })
@@ -105,8 +107,8 @@ impl Listener {
     pub(super) fn next(&self) -> Result<Option<(BinaryArray, Reply)>> {
         loop {
             match self.queue.try_recv() {
-                Ok(posted) if posted.reply.is_closed() => {}
-                Ok(posted) => return Ok(Some((posted.records, posted.reply))),
+                Ok(queued) if queued.reply.is_closed() => {}
+                Ok(queued) => return Ok(Some((queued.records, queued.reply))),
                 Err(TryRecvError::Empty) => return Ok(None),
                 Err(TryRecvError::Disconnected) => return Err(Error::internal("the listener's thread has died")),
             }
@@ -146,9 +148,9 @@ pub(super) fn tls(certificate: &str, key: &str) -> Result<TlsAcceptor> {
 
 struct Server {
     endpoint: Endpoint,
-    queue: Sender<Posted>,
+    queue: Sender<QueuedRequest>,
     /// Free bytes of the queue.
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
     stopped: watch::Receiver<()>,
 }
 
@@ -189,7 +191,7 @@ impl Server {
 
     async fn serve(self: &Arc<Self>, stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
         let server = Arc::clone(self);
-        let service = service_fn(move |request| Arc::clone(&server).answer(request));
+        let service = service_fn(move |request| Arc::clone(&server).respond(request));
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(REQUEST_TIMEOUT)
@@ -202,7 +204,7 @@ impl Server {
         connection.await.map_err(io::Error::other)
     }
 
-    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> axum::http::Result<Response<String>> {
+    async fn respond(self: Arc<Self>, request: Request<Incoming>) -> axum::http::Result<Response<String>> {
         let (status, body) = match self.take(request).await {
             Ok(records) => (StatusCode::OK, json!({ "records": records })),
             Err((status, reason)) => {
@@ -223,19 +225,19 @@ impl Server {
     async fn take(&self, request: Request<Incoming>) -> Result<usize, Refusal> {
         self.admit(&request).map_err(|(status, reason)| (status, reason.to_owned()))?;
         let read = timeout(REQUEST_TIMEOUT, self.read(request.into_body())).await;
-        let (records, _room) =
+        let (records, _permit) =
             read.map_err(|_| (StatusCode::REQUEST_TIMEOUT, "the body came too slowly".to_owned()))??;
-        let (count, (reply, verdict)) = (records.len(), oneshot::channel());
+        let (count, (reply, result)) = (records.len(), oneshot::channel());
         if count == 0 {
             return Ok(0);
         }
-        self.queue.try_send(Posted { records, reply, _room }).map_err(|_| full())?;
-        let verdict = tokio::select! {
+        self.queue.try_send(QueuedRequest { records, reply, _permit }).map_err(|_| full())?;
+        let result = tokio::select! {
             biased;
-            verdict = timeout(COMMIT_TIMEOUT, verdict) => verdict.ok().and_then(Result::ok),
+            result = timeout(COMMIT_TIMEOUT, result) => result.ok().and_then(Result::ok),
             () = self.stopped() => None,
         };
-        match verdict {
+        match result {
             Some(Ok(())) => Ok(count),
             Some(Err(reason)) => Err((StatusCode::BAD_REQUEST, reason)),
             None => Err((StatusCode::SERVICE_UNAVAILABLE, "the rows may not have been kept: send them again".into())),
@@ -260,28 +262,29 @@ impl Server {
         })
     }
 
-    /// The records of `body`, and their room in the queue.
+    /// The records of `body`, and their reserved capacity in the queue.
     async fn read(&self, body: Incoming) -> Result<(BinaryArray, OwnedSemaphorePermit), Refusal> {
         let limit = self.endpoint.body_bytes_max;
         let too_large = || (StatusCode::PAYLOAD_TOO_LARGE, format!("the body has more than {limit} bytes"));
-        let reserve = |bytes: usize| Arc::clone(&self.room).try_acquire_many_owned(bytes as u32).map_err(|_| full());
+        let reserve =
+            |bytes: usize| Arc::clone(&self.capacity).try_acquire_many_owned(bytes as u32).map_err(|_| full());
         if body.size_hint().lower() > limit as u64 {
             return Err(too_large());
         }
-        let (mut bytes, mut room, mut parts) = (Vec::new(), reserve(0)?, Body::new(body).into_data_stream());
+        let (mut bytes, mut capacity, mut parts) = (Vec::new(), reserve(0)?, Body::new(body).into_data_stream());
         while let Some(part) = parts.next().await {
             let part = part.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
             if bytes.len() + part.len() > limit {
                 return Err(too_large());
             }
-            room.merge(reserve(part.len())?);
+            capacity.merge(reserve(part.len())?);
             bytes.extend_from_slice(&part);
         }
         let records =
             records(&bytes).map_err(|error| (StatusCode::BAD_REQUEST, format!("the body is not JSON: {error}")))?;
         match records.len() > BATCH_ROWS {
             true => Err((StatusCode::PAYLOAD_TOO_LARGE, format!("the body has more than {BATCH_ROWS} records"))),
-            false => Ok((BinaryArray::from_vec(records), room)),
+            false => Ok((BinaryArray::from_vec(records), capacity)),
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Staged requests, and the writer that sends them.
 //!
-//! Requests are spread over lanes, each of which has one in flight and keeps their order. When one fails all lanes pause, so a
-//! service that is overloaded gets a rest. The process remembers how far each lane has come, and repeats no acknowledged request.
+//! Requests are spread over queues, each of which has one request in flight and preserves order. When a request fails
+//! all queues pause, so an overloaded service can recover. The process tracks the progress of each queue, and repeats
+//! no acknowledged request.
 
 use super::retry::{Failure, RetryPolicy, describe};
 use super::{Address, Part, RETRY_AFTER_MAX, resolved};
@@ -22,11 +23,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_128;
 
-/// Retries without any progress, after which the failure is reported. The caller then tries again with a new writer.
+/// Retries without any progress, after which the failure is reported. The caller then retries with a new writer.
 const RETRY: RetryPolicy = RetryPolicy { retries: 2, retry_after_max: RETRY_AFTER_MAX };
 
-/// Maximum size of an answer that is read, so that its connection can be used again.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+/// Maximum size of a response that is read, so that its connection can be used again.
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// A staged request. It has no part of the options, so no secret gets into a checkpoint.
 pub(super) struct Request<'a> {
@@ -96,10 +97,10 @@ pub(super) struct Endpoint {
     /// A later header replaces an earlier one of the same name.
     pub(super) headers: Vec<(HeaderName, Secret)>,
     pub(super) timeout: Duration,
-    pub(super) lanes: u64,
+    pub(super) queues: u64,
     pub(super) success_codes: Vec<u16>,
     pub(super) retry_codes: Vec<u16>,
-    /// The number of the last acknowledged request, by series and lane.
+    /// The number of the last acknowledged request, by series and queue.
     pub(super) acknowledged: Mutex<HashMap<(u64, u64), u64>>,
 }
 
@@ -115,10 +116,10 @@ pub(super) struct RequestWriter {
 
 impl Writer for RequestWriter {
     fn write(&mut self, records: &Batch) -> Result<Vec<(usize, Error)>> {
-        let mut lanes = self.unacknowledged(records);
-        let waiting = |lanes: &[VecDeque<usize>]| lanes.iter().map(VecDeque::len).sum::<usize>();
-        let mut failed = self.send_until_failure(records, &mut lanes);
-        // the retries are counted anew whenever a request is acknowledged
+        let mut queues = self.unacknowledged(records);
+        let waiting = |queues: &[VecDeque<usize>]| queues.iter().map(VecDeque::len).sum::<usize>();
+        let mut failed = self.send_until_failure(records, &mut queues);
+        // the retries are reset whenever a request is acknowledged
         while let Some((row, failure)) = failed {
             let place = self.place(&Request::read(records, row));
             let mut first = match failure {
@@ -127,11 +128,11 @@ impl Writer for RequestWriter {
                 }
                 failure => Some(failure),
             };
-            let before = waiting(&lanes);
+            let before = waiting(&queues);
             let retried = RETRY.run(self.clock.as_ref(), || {
                 first.take().map_or(Ok(()), Err)?;
-                match self.send_until_failure(records, &mut lanes) {
-                    Some((_, failure @ Failure::Transient(..))) if waiting(&lanes) == before => Err(failure),
+                match self.send_until_failure(records, &mut queues) {
+                    Some((_, failure @ Failure::Transient(..))) if waiting(&queues) == before => Err(failure),
                     next => Ok(next),
                 }
             });
@@ -148,7 +149,7 @@ impl RequestWriter {
             let wrong = |_| Error::invalid(format!("the value of header '{name}' has a control character"));
             headers.insert(name, HeaderValue::try_from(value.reveal()?).map_err(wrong)?);
         }
-        // a redirect may turn a POST into a GET, whose success would acknowledge a row that nobody got
+        // a redirect may turn a POST into a GET, whose success would acknowledge a row that was never delivered
         let client = reqwest::Client::builder().redirect(redirect::Policy::none());
         let client = client.default_headers(headers).timeout(endpoint.timeout).build();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -165,34 +166,34 @@ impl RequestWriter {
         self.endpoint.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// For each lane the indexes of the records that it has to send.
+    /// For each queue the indexes of the records that it has to send.
     fn unacknowledged(&self, records: &Batch) -> Vec<VecDeque<usize>> {
-        let (mut lanes, acknowledged) = (vec![VecDeque::new(); self.endpoint.lanes as usize], self.acknowledged());
+        let (mut queues, acknowledged) = (vec![VecDeque::new(); self.endpoint.queues as usize], self.acknowledged());
         for row in 0..records.num_rows() {
             let request = Request::read(records, row);
-            let lane = request.group % self.endpoint.lanes;
-            if acknowledged.get(&(request.series, lane)) < Some(&request.number) {
-                lanes[lane as usize].push_back(row);
+            let queue = request.group % self.endpoint.queues;
+            if acknowledged.get(&(request.series, queue)) < Some(&request.number) {
+                queues[queue as usize].push_back(row);
             }
         }
-        lanes
+        queues
     }
 
-    /// Sends the requests of `lanes` and removes those that are acknowledged. Returns the first failure, with its record.
-    fn send_until_failure(&self, records: &Batch, lanes: &mut [VecDeque<usize>]) -> Option<(usize, Failure)> {
+    /// Sends the requests of `queues` and removes those that are acknowledged. Returns the first failure, with its record.
+    fn send_until_failure(&self, records: &Batch, queues: &mut [VecDeque<usize>]) -> Option<(usize, Failure)> {
         let failed = RefCell::new(None);
-        let drain = async |lane: u64, rows: &mut VecDeque<usize>| {
+        let drain = async |queue: u64, rows: &mut VecDeque<usize>| {
             while let Some(row) = rows.front().copied().filter(|_| failed.borrow().is_none()) {
                 let request = Request::read(records, row);
                 if let Err(failure) = self.send(&request).await {
                     failed.borrow_mut().get_or_insert((row, failure));
                     return;
                 }
-                self.acknowledged().insert((request.series, lane), request.number);
+                self.acknowledged().insert((request.series, queue), request.number);
                 rows.pop_front();
             }
         };
-        self.runtime.block_on(join_all((0..).zip(lanes).map(|(lane, rows)| drain(lane, rows))));
+        self.runtime.block_on(join_all((0..).zip(queues).map(|(queue, rows)| drain(queue, rows))));
         failed.into_inner()
     }
 
@@ -205,18 +206,19 @@ impl RequestWriter {
         let url = url.map_err(|error| Error::invalid(format!("it is not an address: {error}")))?;
         let sending =
             self.client.request(self.method(request), url).header("idempotency-key", request.idempotency_key());
-        let response = sending.body(request.body.unwrap_or_default().to_vec()).send().await.map_err(unanswered)?;
+        let response =
+            sending.body(request.body.unwrap_or_default().to_vec()).send().await.map_err(transport_failure)?;
         fail::point("publish.sent")?;
         let (status, code) = (response.status(), response.status().as_u16());
         let is_deleted = request.body.is_none() && matches!(code, 404 | 410);
         if status.is_success() || is_deleted || self.endpoint.success_codes.contains(&code) {
-            read_answer(response).await;
+            read_body(response).await;
             return Ok(());
         }
         if status.is_server_error() || matches!(code, 408 | 429) || self.endpoint.retry_codes.contains(&code) {
             return Err(Failure::of_status(status, response.headers(), self.clock.wall()));
         }
-        Err(refusal(status, request, &read_answer(response).await).into())
+        Err(refusal(status, request, &read_body(response).await).into())
     }
 
     fn method(&self, request: &Request) -> Method {
@@ -237,8 +239,8 @@ fn url(parts: &[Part], request: &Request) -> String {
     texts.collect()
 }
 
-/// The failure of a request without an answer. Waiting does not make a certificate trusted.
-fn unanswered(error: reqwest::Error) -> Failure {
+/// The failure of a request without a response. Waiting does not make a certificate trusted.
+fn transport_failure(error: reqwest::Error) -> Failure {
     match error.into() {
         Failure::Transient(reason, _) if reason.contains("certificate verify failed") => Error::invalid(reason)
             .help("look at the host in 'url'; SSL_CERT_FILE can name a file of authorities")
@@ -247,25 +249,25 @@ fn unanswered(error: reqwest::Error) -> Failure {
     }
 }
 
-/// The start of an answer. The status has decided already, so an answer that breaks off is no failure.
-async fn read_answer(mut response: Response) -> Vec<u8> {
-    let mut answer = Vec::new();
-    while answer.len() < ANSWER_BYTES_MAX
+/// The start of a response. The status has decided already, so a response that breaks off is no failure.
+async fn read_body(mut response: Response) -> Vec<u8> {
+    let mut content = Vec::new();
+    while content.len() < RESPONSE_BYTES_MAX
         && let Ok(Some(more)) = response.chunk().await
     {
-        answer.extend_from_slice(&more);
+        content.extend_from_slice(&more);
     }
-    answer
+    content
 }
 
 /// The error for a status that no retry will change: of kind `Data` if it is about this request alone.
-fn refusal(status: StatusCode, request: &Request, answer: &[u8]) -> Error {
+fn refusal(status: StatusCode, request: &Request, content: &[u8]) -> Error {
     let start = |text: &[u8]| String::from_utf8_lossy(&text[..text.len().min(200)]).replace(char::is_control, " ");
     let has_own_address = !request.values.is_empty();
     match (status.as_u16(), has_own_address) {
         (400 | 409 | 412 | 413 | 422, _) | (404 | 410 | 414, true) => {
             let body = request.body.map_or("the deletion".to_owned(), start);
-            Error::data(format!("{body} is refused with {status}: {}", start(answer)))
+            Error::data(format!("{body} is refused with {status}: {}", start(content)))
                 .help("if the status means something else there, name it in 'http.sink.success-codes' or 'http.sink.retry-codes'")
         }
         (401 | 403, _) => Error::invalid(format!("it answers {status}")).help("look at 'http.authorization'"),

@@ -1,4 +1,4 @@
-//! Retries HTTP requests that fail for a reason that passes, with growing pauses or after the service's `Retry-After`.
+//! Retries HTTP requests after transient failures, with exponential backoff or after the service's `Retry-After`.
 
 use crate::error::{Error, Result};
 use crate::time::{Clock, Micros};
@@ -10,24 +10,23 @@ use std::time::Duration;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// The reason why there is no answer.
+/// Failure of a request.
 pub(in crate::connector) enum Failure {
-    /// A retry may help, after this time if the service says so.
+    /// A retry may help, after this time if the service specifies one.
     Transient(String, Option<Duration>),
     /// No retry will help.
     Permanent(Error),
 }
 
 impl Failure {
-    /// The failure of a service that cannot answer now, and may say in `headers` when it can; `wall` is the time by our
-    /// clock.
+    /// The failure for a retryable status, with `Retry-After` from `headers`; `wall` is the local wall clock.
     pub(in crate::connector) fn of_status(status: StatusCode, headers: &HeaderMap, wall: Micros) -> Self {
         let after = retry_after(headers, wall);
-        let why = match after {
+        let detail = match after {
             Some(after) => format!("{status}, to be asked again after {}", humantime::format_duration(after)),
             None => status.to_string(),
         };
-        Failure::Transient(why, after)
+        Failure::Transient(detail, after)
     }
 }
 
@@ -53,7 +52,7 @@ pub(in crate::connector) struct RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// Calls `ask` until it succeeds, fails for good, or the limits are reached.
+    /// Calls `request` until it succeeds, fails permanently, or the limits are reached.
     ///
     /// # Errors
     /// [`ErrorKind::Unavailable`](crate::error::ErrorKind::Unavailable) when the limits are reached; a permanent failure's own
@@ -61,14 +60,14 @@ impl RetryPolicy {
     pub(in crate::connector) fn run<T>(
         self,
         clock: &dyn Clock,
-        mut ask: impl FnMut() -> std::result::Result<T, Failure>,
+        mut request: impl FnMut() -> std::result::Result<T, Failure>,
     ) -> Result<T> {
         let (mut times, mut retries_left, mut retry_after_left) = (0_u32, self.retries, self.retry_after_max);
         loop {
-            let (why, after) = match ask() {
-                Ok(answer) => return Ok(answer),
+            let (detail, after) = match request() {
+                Ok(response) => return Ok(response),
                 Err(Failure::Permanent(error)) => return Err(error),
-                Err(Failure::Transient(why, after)) => (why, after),
+                Err(Failure::Transient(detail, after)) => (detail, after),
             };
             let pause = PAUSE_MIN.saturating_mul(1 << times.min(10)).min(PAUSE_MAX);
             times += 1;
@@ -79,7 +78,7 @@ impl RetryPolicy {
                 None if retries_left > 0 => retries_left -= 1,
                 _ => {
                     let times = if times == 1 { "once".to_owned() } else { format!("{times} times") };
-                    return Err(Error::unavailable(format!("{why}, asked {times}")));
+                    return Err(Error::unavailable(format!("{detail}, asked {times}")));
                 }
             }
             clock.sleep(wait);
@@ -90,13 +89,14 @@ impl RetryPolicy {
 /// Reads `Retry-After`: a number of seconds, or a time by the service's clock. `wall` is the time by our clock.
 fn retry_after(headers: &HeaderMap, wall: Micros) -> Option<Duration> {
     let text = |name: HeaderName| headers.get(name)?.to_str().ok();
-    let moment = |text: &str| DateTime::parse_from_rfc2822(text.trim()).ok().map(|moment| moment.timestamp());
-    let asked = text(RETRY_AFTER)?;
-    if let Ok(seconds) = asked.trim().parse() {
+    let parse_time =
+        |text: &str| DateTime::parse_from_rfc2822(text.trim()).ok().map(|parse_time| parse_time.timestamp());
+    let header = text(RETRY_AFTER)?;
+    if let Ok(seconds) = header.trim().parse() {
         return Some(Duration::from_secs(seconds));
     }
-    let now = text(DATE).and_then(moment).unwrap_or(wall.div_euclid(1_000_000));
-    Some(Duration::from_secs(u64::try_from(moment(asked)? - now).unwrap_or_default()))
+    let now = text(DATE).and_then(parse_time).unwrap_or(wall.div_euclid(1_000_000));
+    Some(Duration::from_secs(u64::try_from(parse_time(header)? - now).unwrap_or_default()))
 }
 
 /// The error with its last cause, because the library's own message says only that something failed.
@@ -121,12 +121,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_says_when_to_come_back_in_seconds_or_by_its_own_clock() {
+    fn parses_retry_after_as_seconds_or_date() {
         // 1994-11-06 08:49:37
         const WALL: Micros = 784_111_777_000_000;
-        let after = |asked: &str, date: Option<&str>| {
+        let after = |header: &str, date: Option<&str>| {
             let mut headers = HeaderMap::new();
-            headers.insert(RETRY_AFTER, asked.parse().unwrap());
+            headers.insert(RETRY_AFTER, header.parse().unwrap());
             date.map(|date| headers.insert(DATE, date.parse().unwrap()));
             retry_after(&headers, WALL).map(|after| after.as_secs())
         };

@@ -77,7 +77,7 @@ pub const RETRY_CODES: OptionSpec = OptionSpec::writing(
     "statuses besides `408`, `429` and `5xx` after which a request is sent again",
 );
 
-/// The sink that `table` describes. The service is not asked yet.
+/// The sink that `table` describes. The service is not contacted yet.
 pub fn new(table: &Table) -> Result<Arc<dyn Sink>> {
     let (options, key) = (&table.options, table.primary_key.clone());
     let (address, format) =
@@ -117,7 +117,7 @@ fn endpoint(options: &Options, address: Address, format: &Format) -> Result<Endp
         let own = ["idempotency-key", "content-length", "transfer-encoding"];
         let header = name.parse().ok().filter(|header: &HeaderName| !own.contains(&header.as_str()));
         let wrong =
-            || options.misnamed(HEADER.of(name), Error::invalid(format!("'{name}' is no header that can be set")));
+            || options.name_error(HEADER.of(name), Error::invalid(format!("'{name}' is no header that can be set")));
         headers.push((header.ok_or_else(wrong)?, Secret::new(value.text.as_str())));
     }
     Ok(Endpoint {
@@ -129,7 +129,7 @@ fn endpoint(options: &Options, address: Address, format: &Format) -> Result<Endp
         },
         headers,
         timeout: options.duration(&REQUEST_TIMEOUT)?,
-        lanes: options.whole(&IN_FLIGHT)?,
+        queues: options.whole(&IN_FLIGHT)?,
         success_codes: statuses(options, &SUCCESS_CODES)?,
         retry_codes: statuses(options, &RETRY_CODES)?,
         acknowledged: Default::default(),
@@ -203,7 +203,7 @@ impl HttpTable {
             false if self.batch_size == 1 && !self.format.changes() => {
                 xxh3_64(texts(&rows.project(&self.key).map_err(from_arrow)?.slice(row, 1))?.concat().as_bytes())
             }
-            // a request is not of one row, so all keep their order
+            // a request has several rows, so all requests are in one ordered group
             _ => 0,
         })
     }

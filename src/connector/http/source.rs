@@ -3,11 +3,11 @@
 //! ```text
 //! POST ─ listener ─▶ queue ─ poll ─▶ one batch ─ its checkpoint is committed ─▶ 200
 //! ```
-//! Nothing can be read twice, so the sender stands in for the log: it repeats a request that was not answered. A request is one batch,
-//! so its rows are kept or refused together.
+//! Nothing can be read twice, so recovery relies on the sender, which retries a request without a response. A request
+//! is one batch, so its rows are kept or refused together.
 
 use super::listener::{Endpoint, Listener, Reply, tls};
-use super::{AUTHORIZATION, Piece, URL, pieces};
+use super::{AUTHORIZATION, Segment, URL, segments};
 use crate::access;
 use crate::batch::{Batch, from_arrow};
 use crate::connector::bad::{OnError, Origin, RecordDecoder, Refused};
@@ -56,10 +56,10 @@ pub const BODY_BYTES: OptionSpec = OptionSpec::reading(
     "the largest body of a webhook, up to 64 MiB",
 );
 
-/// True if a column stands in the address of `table`, which can then only be looked up in.
+/// True if the URL of `table` has a column placeholder, so that it is a lookup table and not a source.
 pub(in crate::connector) fn has_key(table: &Table) -> bool {
-    let pieces = table.options.unresolved(&URL).and_then(|url| pieces(url).ok());
-    pieces.is_some_and(|pieces| pieces.iter().any(|piece| matches!(piece, Piece::Name(..))))
+    let segments = table.options.unresolved(&URL).and_then(|url| segments(url).ok());
+    segments.is_some_and(|segments| segments.iter().any(|segment| matches!(segment, Segment::Name(..))))
 }
 
 /// A table whose rows are posted.
@@ -166,7 +166,7 @@ impl Source for Webhook {
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
         let open = |start: &SplitStart| -> Result<Box<dyn Split>> {
             Ok(Box::new(Requests {
-                unanswered: Vec::new(),
+                pending_replies: Vec::new(),
                 listener: Rc::new(self.listen(context)?),
                 decoder: self.decoder()?,
                 schema: Arc::clone(&self.schema),
@@ -179,8 +179,8 @@ impl Source for Webhook {
 
 /// The only split. Its position counts requests.
 struct Requests {
-    /// The requests of the open epoch. Declared before `listener`, whose drop waits for their answers.
-    unanswered: Vec<Reply>,
+    /// The requests of the open epoch. Declared before `listener`, whose drop waits for their responses.
+    pending_replies: Vec<Reply>,
     listener: Rc<Listener>,
     decoder: RecordDecoder,
     schema: SchemaRef,
@@ -197,7 +197,7 @@ impl Split for Requests {
         let Some((records, reply)) = self.listener.next()? else { return Ok(Polled::Pending) };
         let bytes = records.values().len();
         self.position += 1;
-        self.unanswered.push(reply);
+        self.pending_replies.push(reply);
         let rows = self.decoder.decode(records).unwrap_or_else(|bad| {
             self.reject(&Error::data(bad.reason).within(place_of(bad.index)));
             Batch::new_empty(Arc::clone(&self.schema))
@@ -210,16 +210,16 @@ impl Split for Requests {
     }
 
     fn reject(&mut self, error: &Error) -> bool {
-        self.unanswered.pop().map(|reply| reply.send(Err(error.to_string()))).is_some()
+        self.pending_replies.pop().map(|reply| reply.send(Err(error.to_string()))).is_some()
     }
 
     fn acknowledgement(&mut self) -> Option<Acknowledgement> {
-        if self.unanswered.is_empty() {
+        if self.pending_replies.is_empty() {
             return None;
         }
-        let (replies, listener) = (std::mem::take(&mut self.unanswered), Rc::clone(&self.listener));
+        let (replies, listener) = (std::mem::take(&mut self.pending_replies), Rc::clone(&self.listener));
         Some(Box::new(move || {
-            // a sender that has left will repeat its request
+            // a sender that has disconnected will repeat its request
             replies.into_iter().for_each(|reply| drop(reply.send(Ok(()))));
             // the last checkpoint is committed after the split was dropped
             drop(listener);

@@ -1,8 +1,9 @@
 //! The brokers that a client knows, and its recovery when it knows none.
 //!
-//! librdkafka 2.12 drops every broker that a metadata response does not list, the bootstrap addresses included, and a cluster whose
-//! brokers are all fenced lists none. It returns to the bootstrap addresses only at the moment when the last broker goes down, and misses
-//! that moment while a dropped broker is still being destroyed. The client then has nobody to ask, for ever and without an error.
+//! librdkafka 2.12 drops every broker that a metadata response does not list, the bootstrap addresses included, and a
+//! cluster whose brokers are all fenced lists none. It returns to the bootstrap addresses only at the moment when the
+//! last broker goes down, and misses that moment while a dropped broker is still being destroyed. The client then has
+//! no broker to contact, forever and without an error.
 //!
 //! rdkafka has no call that adds addresses, so this file calls librdkafka itself.
 #![allow(unsafe_code)]
@@ -24,8 +25,8 @@ pub(super) struct Brokers {
 }
 
 impl Brokers {
-    /// True if every broker that is needed is connected. The state `INIT` alone says nothing: a broker that is gone has it
-    /// between two attempts, and one that was never needed has it, too.
+    /// True if every broker that is needed is connected. The state `INIT` alone is ambiguous: a broker that is gone has
+    /// it between two attempts, and one that was never needed has it, too.
     pub(super) fn are_connected(&self) -> bool {
         // bootstrap addresses have negative ids
         let brokers = || self.brokers.iter().filter(|broker| broker.nodeid >= 0);
@@ -34,9 +35,10 @@ impl Brokers {
     }
 
     /// True if a broker with partitions of this client has sent nothing for longer than `timeout`.
-    pub(super) fn is_any_silent(&self, timeout: Duration) -> bool {
-        let is_silent = |broker: &Broker| u128::try_from(broker.rxidle).is_ok_and(|idle| idle > timeout.as_micros());
-        self.brokers.iter().any(|broker| !broker.toppars.is_empty() && is_silent(broker))
+    pub(super) fn is_any_unresponsive(&self, timeout: Duration) -> bool {
+        let is_unresponsive =
+            |broker: &Broker| u128::try_from(broker.rxidle).is_ok_and(|idle| idle > timeout.as_micros());
+        self.brokers.iter().any(|broker| !broker.toppars.is_empty() && is_unresponsive(broker))
     }
 
     /// True if the client has neither a bootstrap address nor a connection for metadata. A coordinator's connection is not used for that.

@@ -15,11 +15,11 @@ use tracing::{debug, info, warn};
 /// Maximum time that a cluster may take to answer when a pipeline starts.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum time that a broker may not know an existing topic, because it is behind the others or was suspended.
+/// Maximum time for which a broker's metadata may lack an existing topic, because the broker lags or was suspended.
 pub(super) const METADATA_LAG_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Like [`METADATA_LAG_TIMEOUT`], for a topic that a person has named, who may have mistyped it and waits for the answer. Also for
-/// access rights, which are granted topic by topic and reach the brokers in the same way.
+/// Like [`METADATA_LAG_TIMEOUT`], for a topic that a user has named, who may have mistyped it and waits for the
+/// response. Also for access rights, which are granted topic by topic and reach the brokers in the same way.
 const NAMED_TOPIC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum time until a topic that the broker creates on demand appears.
@@ -31,10 +31,10 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between two requests.
 const POLL_PAUSE: Duration = Duration::from_millis(50);
 
-/// Maximum silence of a broker after a request for records, beyond the time for which it may hold back an empty answer.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for which a fetch response may be late, beyond the time for which the broker may delay an empty response.
+const FETCH_GRACE: Duration = Duration::from_secs(3);
 
-/// Default of the maximum time that a broker may hold back an empty answer to a request for records.
+/// Default of the maximum time for which a broker may delay an empty fetch response.
 const FETCH_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Keeps what librdkafka reports in events: the errors of its calls say no more than "broker transport failure".
@@ -44,21 +44,21 @@ pub(crate) struct ClientMonitor {
     /// The bootstrap addresses of the client.
     bootstrap: String,
     tokens: Option<Tokens>,
-    /// Time after which a broker that is read from counts as silent if it has not answered; none for the default.
-    silence_timeout: Option<Duration>,
+    /// Time without a fetch response after which a broker counts as unresponsive; none for the default.
+    fetch_timeout: Option<Duration>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     /// The newest reason why a broker could not be reached.
     reason: Option<String>,
-    /// True while brokers may be out of reach. The statistics show when they answer again.
+    /// True while brokers may be unreachable. The statistics show when they respond again.
     is_unreachable: bool,
     /// True if a broker that is read from has sent nothing for a while: its connection may be half-open.
-    silent: bool,
+    unresponsive: bool,
     /// True if the newest statistics show no broker that could be asked for metadata.
     needs_bootstrap: bool,
-    /// An error that does not pass by waiting, and advice.
+    /// A permanent error, and its hint.
     permanent_error: Option<(String, &'static str)>,
     /// True if librdkafka has reported an error of a topic.
     topic_error: bool,
@@ -69,13 +69,13 @@ struct State {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct EndRequests {
     sent: u64,
-    answered: u64,
+    completed: u64,
 }
 
 impl EndRequests {
     /// True if a request was answered since `before`, and none can still be on its way to a broker.
     pub(super) fn are_settled_since(self, before: EndRequests) -> bool {
-        self.answered > before.answered && self.answered == self.sent
+        self.completed > before.completed && self.completed == self.sent
     }
 }
 
@@ -95,23 +95,23 @@ impl ClientMonitor {
         ClientMonitor { bootstrap: bootstrap.to_owned(), tokens, ..ClientMonitor::default() }
     }
 
-    /// Lets brokers hold back an empty answer for `wait`, if it is given, before they count as silent.
+    /// Lets brokers hold back an empty response for `wait`, if it is given, before they count as unresponsive.
     pub(super) fn with_retry_timeout(self, wait: Option<Duration>) -> Self {
-        ClientMonitor { silence_timeout: wait.map(|wait| wait + SILENCE_TIMEOUT), ..self }
+        ClientMonitor { fetch_timeout: wait.map(|wait| wait + FETCH_GRACE), ..self }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("nothing panics while it holds this lock")
     }
 
-    /// True while a broker is known to be out of reach.
+    /// True while a broker is known to be unreachable.
     pub(super) fn is_unreachable(&self) -> bool {
         self.state().is_unreachable
     }
 
-    /// True while a broker that is read from is silent: its last answer may be out of date.
-    pub(super) fn silent(&self) -> bool {
-        self.state().silent
+    /// True while a broker that is read from is unresponsive: its last response may be out of date.
+    pub(super) fn unresponsive(&self) -> bool {
+        self.state().unresponsive
     }
 
     /// The newest reason why a broker could not be reached.
@@ -143,11 +143,11 @@ impl ClientMonitor {
         add_bootstrap(client, &self.bootstrap);
     }
 
-    /// Fails if there is no use in waiting: the cluster refuses this client.
+    /// Fails on a permanent error: the cluster rejects this client.
     pub(super) fn check(&self) -> Result<()> {
         match &self.state().permanent_error {
             None => Ok(()),
-            Some((reason, advice)) => Err(Error::invalid(reason.clone()).help(*advice)),
+            Some((reason, hint)) => Err(Error::invalid(reason.clone()).help(*hint)),
         }
     }
 }
@@ -198,7 +198,7 @@ impl ClientContext for ClientMonitor {
         match facility {
             "ERROR" => self.state().topic_error = true,
             "SEND" if message.contains("Sent EndTxnRequest") => self.state().end_requests.sent += 1,
-            "RECV" if message.contains("Received EndTxnResponse") => self.state().end_requests.answered += 1,
+            "RECV" if message.contains("Received EndTxnResponse") => self.state().end_requests.completed += 1,
             _ => {}
         }
         debug!(?level, facility, "librdkafka: {message}");
@@ -206,10 +206,10 @@ impl ClientContext for ClientMonitor {
 
     fn stats_raw(&self, statistics: &[u8]) {
         let Ok(brokers) = serde_json::from_slice::<Brokers>(statistics) else { return };
-        let timeout = self.silence_timeout.unwrap_or(FETCH_WAIT_MAX + SILENCE_TIMEOUT);
+        let timeout = self.fetch_timeout.unwrap_or(FETCH_WAIT_MAX + FETCH_GRACE);
         let mut state = self.state();
         state.needs_bootstrap = brokers.need_bootstrap();
-        state.silent = state.needs_bootstrap || brokers.is_any_silent(timeout);
+        state.unresponsive = state.needs_bootstrap || brokers.is_any_unresponsive(timeout);
         if state.is_unreachable && brokers.are_connected() {
             state.is_unreachable = false;
             info!("kafka: the brokers answer again");
@@ -217,7 +217,7 @@ impl ClientContext for ClientMonitor {
     }
 }
 
-/// True if the broker does not accept this client's certificate. Since TLS 1.3 it says so after the handshake, and
+/// True if the broker does not accept this client's certificate. Since TLS 1.3 it reports that after the handshake, and
 /// librdkafka takes that for a lost connection.
 fn refuses_certificate(reason: &str) -> bool {
     reason.contains(" alert ")
@@ -226,14 +226,14 @@ fn refuses_certificate(reason: &str) -> bool {
 
 impl ConsumerContext for ClientMonitor {}
 
-/// Knowledge about a topic before its partitions are requested.
+/// Whether a topic is expected to exist when its partitions are requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Presence {
-    /// The topic exists: it was created, listed or read before. A broker that does not know it is behind the others.
+    /// The topic exists: it was created, listed or read before. A broker that reports it as unknown has stale metadata.
     Known,
     /// The request may create it, if the brokers are configured so.
     OnDemand,
-    /// A person has named it. It may have been created a moment ago.
+    /// A user has named it. It may have been created a moment ago.
     Named,
 }
 
@@ -251,7 +251,7 @@ impl<C: ClientContext> ClusterClient<'_, C> {
     /// Requests the numbers of `topic`'s partitions, in order.
     ///
     /// # Errors
-    /// If there is no answer, with the newest reason. If there is no such topic, with the nearest name; for
+    /// If there is no response, with the newest reason. If there is no such topic, with the nearest name; for
     /// [`Presence::Known`] that is [`ErrorKind::Unavailable`](crate::error::ErrorKind::Unavailable).
     pub(super) fn partitions(
         &self,
@@ -294,10 +294,10 @@ impl<C: ClientContext> ClusterClient<'_, C> {
         }
     }
 
-    /// Repeats the request `ask` until it is answered. Its parameter is the timeout.
+    /// Repeats a request until it gets a response. The closure's parameter is the timeout.
     ///
     /// # Errors
-    /// If there is none within [`RESPONSE_TIMEOUT`], or the cluster refuses this client.
+    /// If there is no response within [`RESPONSE_TIMEOUT`], or the cluster refuses this client.
     pub(super) fn request<T>(
         &self,
         brokers: &str,
@@ -308,23 +308,23 @@ impl<C: ClientContext> ClusterClient<'_, C> {
         (self.poll_events)(); // it may ask for a token before it can ask for anything else
         loop {
             let left = || RESPONSE_TIMEOUT.saturating_sub(context.clock.monotonic() - start);
-            let answer = send(left().clamp(POLL_PAUSE, REQUEST_TIMEOUT));
+            let response = send(left().clamp(POLL_PAUSE, REQUEST_TIMEOUT));
             (self.poll_events)();
             self.monitor.check()?;
-            match answer {
-                Ok(answer) => return Ok(answer),
+            match response {
+                Ok(response) => return Ok(response),
                 Err(_) if !left().is_zero() => std::thread::sleep(POLL_PAUSE),
-                Err(error) => return Err(self.unanswered(brokers, error)),
+                Err(error) => return Err(self.unavailable(brokers, error)),
             }
         }
     }
 
-    fn unanswered(&self, brokers: &str, error: KafkaError) -> Error {
-        let silent = matches!(
+    fn unavailable(&self, brokers: &str, error: KafkaError) -> Error {
+        let unresponsive = matches!(
             error.rdkafka_error_code(),
             Some(Code::BrokerTransportFailure | Code::OperationTimedOut | Code::AllBrokersDown | Code::Resolve)
         );
-        let reason = self.monitor.reason().filter(|_| silent).unwrap_or_else(|| error.to_string());
+        let reason = self.monitor.reason().filter(|_| unresponsive).unwrap_or_else(|| error.to_string());
         Error::unavailable(format!("{brokers} gave no answer within {} s: {reason}", RESPONSE_TIMEOUT.as_secs()))
             .help(match ["127.0.0.1", "localhost", "[::1]"].iter().any(|local| brokers.contains(local)) {
                 true => "start a broker there; `highwater broker` runs one for development",
@@ -348,7 +348,7 @@ impl<C: ClientContext> ClusterClient<'_, C> {
     }
 }
 
-/// The error for a request that the broker refuses for good.
+/// The error for a request that the broker refuses permanently.
 pub(super) fn refused(code: Code) -> Error {
     let error = Error::invalid(format!("the broker refuses: {code}"));
     match code {
@@ -384,19 +384,19 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_is_in_doubt_unless_each_of_its_requests_was_answered() {
-        let (sent, answered) = (("SEND", "Sent EndTxnRequest (v1"), ("RECV", "Received EndTxnResponse (v1"));
+    fn commit_is_ambiguous_until_all_requests_complete() {
+        let (sent, completed) = (("SEND", "Sent EndTxnRequest (v1"), ("RECV", "Received EndTxnResponse (v1"));
         let is_settled = |lines: &[(&str, &str)]| {
             let monitor = ClientMonitor::default();
             lines.iter().for_each(|(facility, line)| monitor.log(RDKafkaLogLevel::Debug, facility, line));
             monitor.end_requests().are_settled_since(EndRequests::default())
         };
-        assert!(is_settled(&[sent, answered]) && is_settled(&[sent, answered, sent, answered]));
-        assert!(!is_settled(&[sent, sent, answered]) && !is_settled(&[]));
+        assert!(is_settled(&[sent, completed]) && is_settled(&[sent, completed, sent, completed]));
+        assert!(!is_settled(&[sent, sent, completed]) && !is_settled(&[]));
     }
 
     #[test]
-    fn a_broker_that_is_tried_again_does_not_answer_yet() {
+    fn reconnecting_broker_is_still_unreachable() {
         let monitor = ClientMonitor::default();
         monitor.error(KafkaError::Global(Code::BrokerTransportFailure), "gone");
         let after = |states: &[&str]| {

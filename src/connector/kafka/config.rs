@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time without an answer after which a publisher takes a broker for gone, and the least that librdkafka allows.
+/// Time without a response after which a publisher considers a broker lost, and the least that librdkafka allows.
 const SOCKET_TIMEOUT_MS: u64 = 10_000;
 const SOCKET_TIMEOUT_MS_LEAST: u64 = 10;
 
@@ -180,7 +180,7 @@ impl Connection {
         let bootstrap = options.required(&BOOTSTRAP)?.to_owned();
         let mut properties = BTreeMap::new();
         for (name, option) in options.each(&PROPERTIES) {
-            allowed(name).map_err(|error| options.misnamed(PROPERTIES.of(name), error))?;
+            allowed(name).map_err(|error| options.name_error(PROPERTIES.of(name), error))?;
             if COMMON.contains(&name) || side.own().contains(&name) {
                 properties.insert(name.to_owned(), Secret::new(&option.text));
             }
@@ -191,7 +191,7 @@ impl Connection {
             check_value(name, &value.reveal()?, is_secret(name)).map_err(|error| match is_secret(name) {
                 // an error with its place would show the line, which has the secret in it
                 true => error.about(format!("option 'properties.{name}'")),
-                false => options.misvalued(PROPERTIES.of(name), error),
+                false => options.value_error(PROPERTIES.of(name), error),
             })?;
         }
         let bearer = |name| {
@@ -228,8 +228,8 @@ impl Connection {
         ClientMonitor::new(bootstrap, self.tokens(context)).with_retry_timeout(wait)
     }
 
-    /// The client's configuration: `ours`, replaced by what users have set, which [`Connection::read`] has limited.
-    pub(super) fn client(&self, context: &Context, ours: &[(&str, &str)]) -> Result<ClientConfig> {
+    /// The client's configuration: `defaults`, replaced by what users have set, which [`Connection::read`] has limited.
+    pub(super) fn client(&self, context: &Context, defaults: &[(&str, &str)]) -> Result<ClientConfig> {
         let bootstrap = match (self.bootstrap.as_str(), &context.embedded_broker) {
             (EMBEDDED, Some(address)) => address,
             (EMBEDDED, None) => {
@@ -243,9 +243,9 @@ impl Connection {
             .set("client.id", "highwater")
             .set("reconnect.backoff.max.ms", "1000")
             .set("log.connection.close", "false");
-        // statistics show when a broker answers again: see `ClientMonitor`
+        // statistics show when a broker responds again: see `ClientMonitor`
         config.set("statistics.interval.ms", "2000");
-        for (name, value) in ours {
+        for (name, value) in defaults {
             config.set(*name, *value);
         }
         for (name, value) in &self.properties {
@@ -340,7 +340,7 @@ mod tests {
 
     fn refusal(side: Side, name: &str, value: &str) -> String {
         let error = read(side, &[(name, value)]).err().expect("refused");
-        format!("{error}{}", error.advice().map(|advice| format!(" / {advice}")).unwrap_or_default())
+        format!("{error}{}", error.advice().map(|hint| format!(" / {hint}")).unwrap_or_default())
     }
 
     #[test]
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reference_is_looked_up_when_a_client_is_made_and_what_it_stands_for_is_not_repeated() {
+    fn references_resolve_at_client_creation_and_are_redacted() {
         let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
         let client = |value: &str| match read(Side::Source, &[("isolation.level", value)]) {
             Ok(connection) => connection.client(&context, &[]).err().map(|error| error.to_string()),
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_publisher_waits_for_less_than_a_transaction() {
+    fn socket_timeout_is_below_the_transaction_timeout() {
         let timeout = |given: &[(&str, &str)]| read(Side::Sink, given).unwrap().socket_timeout("60000");
         assert_eq!(timeout(&[]).as_deref(), Some("10000"));
         assert_eq!(timeout(&[("transaction.timeout.ms", "3000")]).as_deref(), Some("2900"));

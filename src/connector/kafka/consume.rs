@@ -28,7 +28,7 @@ pub(crate) enum QueueItem<'a> {
     Error { code: Code, reason: String },
 }
 
-/// A record. Its parts are decoded only when they are asked for.
+/// A record. Its parts are decoded only when they are requested.
 #[derive(Clone, Copy)]
 pub(crate) struct Record<'a>(&'a sys::rd_kafka_message_t);
 
@@ -154,8 +154,8 @@ impl PartitionQueue {
         })
     }
 
-    /// The first offset of the partition and the one after its last record, as of its broker's last answer; none before
-    /// that.
+    /// The first offset of the partition and the one after its last record, as of its broker's last response; none
+    /// before that.
     pub(super) fn watermarks(&self) -> Option<(i64, i64)> {
         let (mut low, mut high) = (-1, -1);
         let client = self.consumer.client().native_ptr();
@@ -178,17 +178,17 @@ impl PartitionQueue {
         if self.next < self.taken.len() {
             return None;
         }
-        let mut asked = TopicPartitionList::with_capacity(1);
-        asked.add_partition(self.topic.to_str().ok()?, self.partition);
-        // SAFETY: the client and the list are alive; the call writes the answer into the list before it returns.
-        let error = unsafe { sys::rd_kafka_position(self.consumer.client().native_ptr(), asked.ptr()) };
-        let answer = asked.elements().first()?.offset();
-        answer.to_raw().filter(|offset| Code::from(error) == Code::NoError && *offset >= 0)
+        let mut requested = TopicPartitionList::with_capacity(1);
+        requested.add_partition(self.topic.to_str().ok()?, self.partition);
+        // SAFETY: the client and the list are alive; the call writes the response into the list before it returns.
+        let error = unsafe { sys::rd_kafka_position(self.consumer.client().native_ptr(), requested.ptr()) };
+        let response = requested.elements().first()?.offset();
+        response.to_raw().filter(|offset| Code::from(error) == Code::NoError && *offset >= 0)
     }
 
     /// Frees the messages that were taken, and takes those that are there now.
     fn refill(&mut self) {
-        self.give_back();
+        self.release_messages();
         self.taken.reserve(TAKE);
         // SAFETY: the queue is ours, and there is room for `TAKE` pointers, of which the call writes as many as it returns
         // (-1 for none).
@@ -198,7 +198,7 @@ impl PartitionQueue {
         }
     }
 
-    fn give_back(&mut self) {
+    fn release_messages(&mut self) {
         self.next = 0;
         for message in self.taken.drain(..) {
             // SAFETY: `refill` took it, and `drain` makes sure that it is destroyed once.
@@ -209,7 +209,7 @@ impl PartitionQueue {
 
 impl Drop for PartitionQueue {
     fn drop(&mut self) {
-        self.give_back();
+        self.release_messages();
         // SAFETY: the queue is ours and not used after this; its client lives until `consumer` is dropped, later.
         unsafe { sys::rd_kafka_queue_destroy(self.queue) };
     }

@@ -84,7 +84,7 @@ impl Creation {
         loop {
             // a request for one topic might create it, if the broker is configured so
             let metadata = cluster.request(&brokers, context, |wait| cluster.client.fetch_metadata(None, wait))?;
-            if metadata.topics().iter().any(|there| there.name() == topic) {
+            if metadata.topics().iter().any(|existing| existing.name() == topic) {
                 return Ok(());
             }
             if access::is_read_only() {
@@ -97,9 +97,10 @@ impl Creation {
             };
             let new = NewTopic::new(topic, self.partitions, TopicReplication::Fixed(self.replication));
             let new = config.iter().fold(new, |new, (name, value)| new.set(name, value));
-            let answer = futures_executor::block_on(creator.create_topics([&new], &request_options()));
-            let unanswered = |error| Error::unavailable(format!("{brokers} did not create the topic")).caused_by(error);
-            let code = match answer.map_err(unanswered)?.pop() {
+            let response = futures_executor::block_on(creator.create_topics([&new], &request_options()));
+            let unavailable =
+                |error| Error::unavailable(format!("{brokers} did not create the topic")).caused_by(error);
+            let code = match response.map_err(unavailable)?.pop() {
                 Some(Ok(_)) => {
                     info!(topic, "kafka: created");
                     return Ok(());

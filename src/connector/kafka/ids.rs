@@ -23,15 +23,15 @@ pub(super) const NO_ID: &str = "AAAAAAAAAAAAAAAAAAAAAA";
 /// Pause between two requests.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Calls `ask` for the ids of topics that are known to exist. If one has no id, repeats that for as long as a broker may be
-/// behind the others.
+/// Calls `fetch` for the ids of topics that are known to exist. If one has no id, repeats that for as long as a broker
+/// may have stale metadata.
 pub(super) fn known_ids<E>(
     clock: &dyn Clock,
-    ask: impl Fn() -> Result<Vec<Option<TopicId>>, E>,
+    fetch: impl Fn() -> Result<Vec<Option<TopicId>>, E>,
 ) -> Result<Vec<Option<TopicId>>, E> {
     let start = clock.monotonic();
     loop {
-        let found = ask()?;
+        let found = fetch()?;
         if found.iter().all(Option::is_some) || clock.monotonic() - start >= METADATA_LAG_TIMEOUT {
             return Ok(found);
         }
@@ -49,9 +49,9 @@ pub(super) fn topic_ids<C: ClientContext>(
     let mut pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
     let millis = i32::try_from(wait.as_millis()).unwrap_or(i32::MAX);
     let rk = client.native_ptr();
-    // SAFETY: the client is alive throughout. The call copies the names. Options, collection and queue are made here and destroyed
-    // here, each once; what is still under way then librdkafka drops itself. The event is ours once it was taken, and everything
-    // that is read of it is read before it is destroyed. A null pointer is nowhere followed.
+    // SAFETY: the client is alive throughout. The call copies the names. Options, collection and queue are made here
+    // and destroyed here, each once; what is still in progress then librdkafka drops itself. The event is ours once it
+    // was taken, and everything that is read of it is read before it is destroyed. A null pointer is nowhere followed.
     unsafe {
         let queue = sys::rd_kafka_queue_new(rk);
         let options = sys::rd_kafka_AdminOptions_new(rk, sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS);

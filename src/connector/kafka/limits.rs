@@ -1,8 +1,8 @@
-//! Limits of a topic, by its settings, and the errors with which brokers refuse records for good.
+//! Limits of a topic, by its settings, and the errors with which brokers refuse records permanently.
 //!
 //! Records are checked against the settings before they are sent or staged. A refusal can then still name its row, and
-//! nothing is written twice or waits for ever. A setting may change, and time goes on, so a broker may refuse a record all
-//! the same. [`refusal`] tells which of its errors no retry can change.
+//! nothing is written twice or waits forever. A setting may change, and time passes, so a broker may refuse a record
+//! all the same. [`refusal`] tells which of its errors no retry can change.
 
 use super::client::refused;
 use crate::error::{Error, Result};
@@ -33,7 +33,7 @@ pub(super) struct Limits {
 
 /// The properties of a record that have limits.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Outline {
+pub(super) struct RecordSummary {
     /// Upper bound for its size on the wire.
     pub(super) bytes: usize,
     /// True if it has a key.
@@ -76,10 +76,10 @@ impl Limits {
     }
 
     /// Fails for a record that the topic would refuse at the time `now`.
-    pub(super) fn check(&self, record: Outline, now: Micros) -> Result<()> {
-        let Outline { bytes, keyed, timestamp } = record;
-        let too_large = |who: &str, most: usize| {
-            let error = format!("a record of {bytes} bytes is too large: {who} {most} at most");
+    pub(super) fn check(&self, record: RecordSummary, now: Micros) -> Result<()> {
+        let RecordSummary { bytes, keyed, timestamp } = record;
+        let too_large = |limited_by: &str, most: usize| {
+            let error = format!("a record of {bytes} bytes is too large: {limited_by} {most} at most");
             Err(Error::data(error).help("raise 'properties.message.max.bytes' here and max.message.bytes of the topic"))
         };
         if bytes > self.client {
@@ -95,14 +95,14 @@ impl Limits {
         }
         let Some(timestamp) = timestamp else { return Ok(()) };
         let late = now.div_euclid(1000).saturating_sub(timestamp);
-        let (way, most, setting) = match late {
+        let (direction, most, setting) = match late {
             _ if late > self.behind => ("behind", self.behind, "before"),
             _ if late.saturating_neg() > self.ahead => ("ahead of", self.ahead, "after"),
             _ => return Ok(()),
         };
         let (at, most) = (format_micros(timestamp.saturating_mul(1000)), Duration::from_millis(most.unsigned_abs()));
         Err(Error::data(format!(
-            "a record's timestamp is {at}, and the topic takes none that is more than {} {way} the clock",
+            "a record's timestamp is {at}, and the topic takes none that is more than {} {direction} the clock",
             humantime::format_duration(most)
         ))
         .help(format!(
@@ -111,10 +111,11 @@ impl Limits {
     }
 }
 
-/// The error for a broker's answer `code`, if it will never accept the record; none if a retry may help.
+/// The error for a broker's response `code`, if it will never accept the record; none if a retry may help.
 pub(super) fn refusal(code: Code) -> Option<Error> {
-    let of_record =
-        |why: &str, help: &str| Some(Error::data(format!("the broker refuses a record for good: {why}")).help(help));
+    let of_record = |reason: &str, help: &str| {
+        Some(Error::data(format!("the broker refuses a record for good: {reason}")).help(help))
+    };
     match code {
         Code::InvalidRecord | Code::InvalidDifferentRecord => of_record(
             "it is not valid in this topic",
@@ -161,39 +162,40 @@ mod tests {
 
     /// The error for a record with a key and a timestamp `after` milliseconds from now.
     fn at(limits: &Limits, after: i64) -> Option<String> {
-        let record = Outline { bytes: 1, keyed: true, timestamp: Some(NOW + after) };
+        let record = RecordSummary { bytes: 1, keyed: true, timestamp: Some(NOW + after) };
         limits.check(record, NOW * 1000).err().map(|error| format!("{error} / {}", error.advice().unwrap()))
     }
 
     #[test]
-    fn a_record_is_refused_by_whom_it_is_too_large_for() {
+    fn oversized_record_error_names_the_limit() {
         let limits = limits(&[("max.message.bytes", "500")]);
-        let said =
-            |bytes| limits.check(Outline { bytes, ..Outline::default() }, 0).err().map(|error| error.to_string());
-        assert_eq!(said(439), None);
-        assert!(said(440).unwrap().ends_with("too large: the topic takes 439 at most"));
-        assert!(said(1001).unwrap().ends_with("too large: this client sends 1000 at most"));
-        assert!(Limits::of(1000, None).check(Outline { bytes: 1000, ..Outline::default() }, 0).is_ok());
+        let message = |bytes| {
+            limits.check(RecordSummary { bytes, ..RecordSummary::default() }, 0).err().map(|error| error.to_string())
+        };
+        assert_eq!(message(439), None);
+        assert!(message(440).unwrap().ends_with("too large: the topic takes 439 at most"));
+        assert!(message(1001).unwrap().ends_with("too large: this client sends 1000 at most"));
+        assert!(Limits::of(1000, None).check(RecordSummary { bytes: 1000, ..RecordSummary::default() }, 0).is_ok());
     }
 
     #[test]
-    fn a_compacted_topic_takes_keys_only() {
+    fn compacted_topic_requires_keys() {
         let compacted = limits(&[("cleanup.policy", "delete, compact")]);
         assert!(compacted.check_table(true).is_ok() && compacted.check_table(false).is_err());
-        assert!(compacted.check(Outline { keyed: true, ..Outline::default() }, 0).is_ok());
-        assert!(compacted.check(Outline::default(), 0).unwrap_err().to_string().contains("has no key"));
+        assert!(compacted.check(RecordSummary { keyed: true, ..RecordSummary::default() }, 0).is_ok());
+        assert!(compacted.check(RecordSummary::default(), 0).unwrap_err().to_string().contains("has no key"));
         let deleted = limits(&[("cleanup.policy", "delete")]);
-        assert!(deleted.check_table(false).is_ok() && deleted.check(Outline::default(), 0).is_ok());
+        assert!(deleted.check_table(false).is_ok() && deleted.check(RecordSummary::default(), 0).is_ok());
     }
 
     #[test]
-    fn a_timestamp_is_held_against_the_clock_as_the_broker_does() {
+    fn timestamp_limits_match_the_broker() {
         // as Kafka 4 has it by default
         let (after, any) = ("message.timestamp.after.max.ms", i64::MAX.to_string());
-        let usual = limits(&[(after, "3600000"), ("message.timestamp.before.max.ms", &any)]);
-        assert_eq!((at(&usual, HOUR), at(&usual, -1_000_000 * HOUR)), (None, None));
+        let defaults = limits(&[(after, "3600000"), ("message.timestamp.before.max.ms", &any)]);
+        assert_eq!((at(&defaults, HOUR), at(&defaults, -1_000_000 * HOUR)), (None, None));
         assert_eq!(
-            at(&usual, HOUR + 1).unwrap(),
+            at(&defaults, HOUR + 1).unwrap(),
             "a record's timestamp is 2026-01-01T01:00:00.001000Z, and the topic takes none that is more than 1h ahead of the clock / \
              write NULL for the moment of writing, leave such rows out, or raise the topic's message.timestamp.after.max.ms"
         );
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_pass_is_no_refusal() {
+    fn transient_errors_are_not_rejections() {
         for code in
             [Code::NotEnoughReplicas, Code::KafkaStorageError, Code::MessageTimedOut, Code::NotLeaderForPartition]
         {

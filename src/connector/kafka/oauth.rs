@@ -18,7 +18,7 @@ use std::ptr;
 use std::sync::Arc;
 
 /// Lifetime of a token that has no expiry time of its own.
-const LIFE_MILLIS: i64 = 5 * 60 * 1000;
+const LIFETIME_MILLIS: i64 = 5 * 60 * 1000;
 
 /// Source of tokens.
 #[derive(Clone)]
@@ -28,7 +28,7 @@ pub(super) struct Tokens {
 }
 
 impl Tokens {
-    /// Reads the present token.
+    /// Reads the current token.
     pub(super) fn next(&self) -> Result<OAuthToken> {
         let token = self.source.reveal()?.trim().to_owned();
         let now = self.clock.wall() / 1000;
@@ -36,14 +36,14 @@ impl Tokens {
         let expiry = claims.as_ref().and_then(|claims| claims["exp"].as_f64());
         let principal = claims.as_ref().and_then(|claims| claims["sub"].as_str());
         Ok(OAuthToken {
-            lifetime_ms: expiry.map_or(now + LIFE_MILLIS, |seconds| (seconds * 1000.0) as i64),
+            lifetime_ms: expiry.map_or(now + LIFETIME_MILLIS, |seconds| (seconds * 1000.0) as i64),
             principal_name: principal.filter(|name| !name.is_empty()).unwrap_or("highwater").to_owned(),
             token,
         })
     }
 
-    /// Sets the token of `client` before it requests one, for clients whose events nobody handles.
-    pub(super) fn give<C: ClientContext>(&self, client: &Client<C>) -> Result<()> {
+    /// Sets the token of `client` before it requests one, for clients whose events are not polled.
+    pub(super) fn set_on<C: ClientContext>(&self, client: &Client<C>) -> Result<()> {
         let next = self.next()?;
         let text = |text: String| CString::new(text).map_err(|_| Error::invalid("the token has a zero byte in it"));
         let (token, principal) = (text(next.token)?, text(next.principal_name)?);
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_says_whose_it_is_and_how_long_it_lives() {
+    fn reads_principal_and_expiry_from_a_token() {
         let claims = BASE64_URL_SAFE_NO_PAD.encode(r#"{"sub":"alice","exp":1700000000.5}"#);
         let token = next(&format!(" e30.{claims}.\n"));
         assert_eq!((token.principal_name.as_str(), token.lifetime_ms), ("alice", 1_700_000_000_500));

@@ -96,7 +96,7 @@ mod tests {
 
     /// The vectors of Apache Kafka's `UtilsTest.testMurmur2` (clients/src/test/java/org/apache/kafka/common/utils).
     #[test]
-    fn murmur2_is_kafkas() {
+    fn murmur2_matches_kafka() {
         for (text, hash) in [
             ("21", -973_932_308),
             ("foobar", -790_332_482),
@@ -116,14 +116,14 @@ mod tests {
     }
 
     #[test]
-    fn records_without_a_key_stay_together_and_round_robin_goes_on() {
+    fn keyless_records_are_sticky_and_round_robin_continues() {
         let keys = BinaryArray::from(vec![Some(b"foobar".as_slice()), None]);
         let mut sticky = PartitionAssigner::new(Partitioner::Default, 3, 4);
         assert_eq!(sticky.partitions_of(2, None), [1, 1]);
         assert_eq!(sticky.partitions_of(2, Some(&keys)), [(-790_332_482_i32 & 0x7fff_ffff) as u32 % 3, 2]);
         assert_eq!(sticky.partitions_of(1, None), [0]);
-        let mut turns = PartitionAssigner::new(Partitioner::RoundRobin, 3, 1);
-        assert_eq!(turns.partitions_of(4, None), [1, 2, 0, 1]);
-        assert_eq!(turns.partitions_of(2, Some(&keys)), [2, 0]);
+        let mut round_robin = PartitionAssigner::new(Partitioner::RoundRobin, 3, 1);
+        assert_eq!(round_robin.partitions_of(4, None), [1, 2, 0, 1]);
+        assert_eq!(round_robin.partitions_of(2, Some(&keys)), [2, 0]);
     }
 }

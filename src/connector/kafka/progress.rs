@@ -1,9 +1,9 @@
 //! The progress of a sink that is written exactly once: markers in a topic of their own, next to the one that is written.
 //!
 //! Each transaction ends with a marker of its shard. So once a producer has claimed a shard's transactional id, its
-//! predecessor has no open transaction, and the shard's last committed marker says what is published. The markers of shard
-//! `s` are in partition `s` modulo the number of partitions. If partitions were added later, older markers are found where
-//! they are.
+//! predecessor has no open transaction, and the shard's last committed marker records what is published. The markers of
+//! shard `s` are in partition `s` modulo the number of partitions. If partitions were added later, older markers are
+//! found where they are.
 //!
 //! The topic is read up to the *high watermark*, which includes aborted and open records. As long as the last stable offset
 //! is behind it, another client's open transaction may hide a committed marker.
@@ -40,7 +40,7 @@ const PARTITIONS_MIN: usize = 8;
 /// `transaction.timeout.ms`, 60 s for ours, and looks every 10 s.
 const OPEN_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The last record of a transaction: it says what is published with it.
+/// The last record of a transaction: it records what is published with it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Marker {
     /// The checkpoint whose records the transaction has.
@@ -114,8 +114,8 @@ impl Progress<'_> {
             return Ok(partitions.len());
         };
         let setting = |name: &str| settings.get(name).map_or("", String::as_str);
-        let forgets = setting("retention.ms") != "-1" || setting("retention.bytes") != "-1";
-        if setting("cleanup.policy").split(',').any(|policy| policy.trim() == "delete") && forgets {
+        let has_retention = setting("retention.ms") != "-1" || setting("retention.bytes") != "-1";
+        if setting("cleanup.policy").split(',').any(|policy| policy.trim() == "delete") && has_retention {
             return Err(Error::invalid(format!(
                 "its cleanup.policy is '{}': it would forget what was published",
                 setting("cleanup.policy")
@@ -153,8 +153,8 @@ impl Progress<'_> {
         key: &str,
     ) -> Result<Option<Marker>> {
         let (topic, brokers) = (self.topic, self.connection.address(self.context));
-        let ask = |wait| cluster.client.fetch_watermarks(topic, partition, wait);
-        let (low, bound) = cluster.request(&brokers, self.context, ask)?;
+        let fetch = |wait| cluster.client.fetch_watermarks(topic, partition, wait);
+        let (low, bound) = cluster.request(&brokers, self.context, fetch)?;
         if low >= bound {
             return Ok(None);
         }
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_topics_names_and_differ() {
+    fn default_topic_names_are_valid_and_distinct() {
         assert_eq!(default_name(&shard("counts")), "highwater.p.counts.progress");
         let names = ["größe", "grö_e", &"x".repeat(300), "a b"].map(|table| default_name(&shard(table)));
         for (at, name) in names.iter().enumerate() {

@@ -105,7 +105,7 @@ impl Layout {
             let name = schema.field(*unique).name();
             return Err(options.wrong(&KEY_FIELDS, format!("column \"{name}\" of the PRIMARY KEY is missing")));
         }
-        let apart = options.choice(&VALUE_INCLUDE)? == "EXCEPT_KEY";
+        let except_key = options.choice(&VALUE_INCLUDE)? == "EXCEPT_KEY";
         let no_key = |option| {
             let error = options.wrong(option, "there is no key");
             Err(error.help("give 'key.fields' or a PRIMARY KEY"))
@@ -115,7 +115,7 @@ impl Layout {
                 let error = options.wrong(FORMAT.under("key."), "there is no key for 'key.format'");
                 return Err(error.help("give 'key.fields' or a PRIMARY KEY"));
             }
-            (true, None) if apart => return no_key(&VALUE_INCLUDE),
+            (true, None) if except_key => return no_key(&VALUE_INCLUDE),
             (true, None) if options.is_given(&KEY_PREFIX) => return no_key(&KEY_PREFIX),
             (true, None) => None,
             (false, named) => {
@@ -124,12 +124,12 @@ impl Layout {
                     Some(format) => format,
                     None => Format::named(if text { "raw" } else { "json" })?,
                 };
-                let schema = key_schema(options, schema, &key_columns, apart)?;
+                let schema = key_schema(options, schema, &key_columns, except_key)?;
                 Some(Part { format, columns: key_columns, schema })
             }
         };
         let in_value = |column: &usize| {
-            let in_key = apart && key.as_ref().is_some_and(|key| key.columns.contains(column));
+            let in_key = except_key && key.as_ref().is_some_and(|key| key.columns.contains(column));
             !is_metadata(column) && !in_key
         };
         let columns: Vec<usize> = (0..schema.fields().len()).filter(in_value).collect();
@@ -146,7 +146,7 @@ impl Layout {
         let primary = table.primary_key.clone();
         let layout = Layout { table: Arc::clone(schema), key, value, metadata, primary, upserts: false };
         match layout.value.format.changes() {
-            true if apart => {
+            true if except_key => {
                 let error = options.wrong(&VALUE_INCLUDE, "a change has its whole rows in the value");
                 Err(error.help("leave the option out"))
             }
@@ -184,7 +184,7 @@ impl Layout {
         Ok(Layout { upserts, ..layout })
     }
 
-    /// Tells the formats the topic, by which they find their schemas.
+    /// Passes the topic to the formats, by which they find their schemas.
     pub(super) fn for_topic(self, topic: &str) -> Self {
         let of = |part: Part, name| Part { format: part.format.with_topic(topic, name), ..part };
         Layout { key: self.key.map(|key| of(key, "key")), value: of(self.value, "value"), ..self }
@@ -238,12 +238,12 @@ impl Layout {
                 (None, None) => return Err(Error::internal("a column is in no part of a record")),
             });
         }
-        let whole_key = places.iter().any(|place| matches!(place, Place::Key(_)));
+        let decodes_all_keys = places.iter().any(|place| matches!(place, Place::Key(_)));
         let key = match &self.key {
             Some(key) if !in_key.is_empty() => {
                 // only tombstones' keys are decoded then, and those of other records are NULL
                 let nullable =
-                    |field: &Arc<Field>| field.as_ref().clone().with_nullable(!whole_key || field.is_nullable());
+                    |field: &Arc<Field>| field.as_ref().clone().with_nullable(!decodes_all_keys || field.is_nullable());
                 let schema = Schema::new(key.schema.fields().iter().map(nullable).collect::<Vec<_>>());
                 let decoder = key.format.decoder(&Arc::new(schema), &in_key);
                 Some(decoder.map_err(|error| error.within("the key"))?)
@@ -253,7 +253,7 @@ impl Layout {
         let value = self.value.format.decoder(&self.value.schema, &in_value)?;
         let primary = self.primary.iter().filter_map(|key| columns.iter().position(|column| column == key)).collect();
         let gives = self.gives();
-        Ok(RowReader { schema: Arc::new(schema), places, kinds, key, whole_key, value, gives, primary })
+        Ok(RowReader { schema: Arc::new(schema), places, kinds, key, decodes_all_keys, value, gives, primary })
     }
 
     /// The encoder for rows with the columns of the table.
@@ -306,9 +306,9 @@ fn column(table: &Table, name: &str) -> Result<usize> {
 }
 
 /// Schema of the key, with the names that its columns have in the record.
-fn key_schema(options: &Options, table: &Schema, columns: &[usize], apart: bool) -> Result<SchemaRef> {
+fn key_schema(options: &Options, table: &Schema, columns: &[usize], except_key: bool) -> Result<SchemaRef> {
     let prefix = options.text(&KEY_PREFIX).unwrap_or_default();
-    if !prefix.is_empty() && !apart {
+    if !prefix.is_empty() && !except_key {
         return Err(options
             .wrong(&KEY_PREFIX, "the columns of the key are in the value, too")
             .help("add 'value.fields-include' = 'EXCEPT_KEY'"));
@@ -341,7 +341,7 @@ pub(super) struct RowReader {
     kinds: Vec<&'static str>,
     key: Option<Box<dyn Decode>>,
     /// True if the keys of all records are decoded, not only those of tombstones.
-    whole_key: bool,
+    decodes_all_keys: bool,
     value: Box<dyn Decode>,
     gives: Gives,
     /// Indexes of the PRIMARY KEY's columns in `schema`.
@@ -349,19 +349,19 @@ pub(super) struct RowReader {
 }
 
 /// Collects records of one partition; only the parts that the query needs.
-pub(super) struct Gathered {
+pub(super) struct RecordBuffer {
     values: BinaryBuilder,
     keys: Option<BinaryBuilder>,
-    whole_key: bool,
+    decodes_all_keys: bool,
     metadata: Vec<metadata::Column>,
 }
 
-impl Gathered {
+impl RecordBuffer {
     pub(super) fn push(&mut self, record: &Record) {
         let value = record.value();
         self.values.append_option(value);
         if let Some(keys) = &mut self.keys {
-            keys.append_option(record.key().filter(|_| self.whole_key || value.is_none()));
+            keys.append_option(record.key().filter(|_| self.decodes_all_keys || value.is_none()));
         }
         self.metadata.iter_mut().for_each(|column| column.push(record));
     }
@@ -374,10 +374,10 @@ pub(super) struct Parts {
     metadata: Vec<ArrayRef>,
 }
 
-impl Gathered {
+impl RecordBuffer {
     /// The collected records.
     pub(super) fn finish(self) -> Parts {
-        let Gathered { mut values, keys, metadata, .. } = self;
+        let RecordBuffer { mut values, keys, metadata, .. } = self;
         let values = values.finish();
         let metadata = metadata.into_iter().map(|column| column.finish(values.len())).collect();
         Parts { keys: keys.map(|mut keys| keys.finish()), metadata, values }
@@ -422,13 +422,13 @@ impl RowReader {
         &self.schema
     }
 
-    /// An empty collection for one partition, with room for `rows` records of about `bytes` in all.
-    pub(super) fn gather(&self, topic: &str, partition: i32, rows: usize, bytes: usize) -> Gathered {
+    /// An empty buffer for one partition, with capacity for `rows` records of about `bytes` in all.
+    pub(super) fn gather(&self, topic: &str, partition: i32, rows: usize, bytes: usize) -> RecordBuffer {
         let rows = rows.min(BATCH_ROWS);
-        Gathered {
+        RecordBuffer {
             values: BinaryBuilder::with_capacity(rows, bytes),
             keys: self.key.is_some().then(|| BinaryBuilder::with_capacity(rows, 0)),
-            whole_key: self.whole_key,
+            decodes_all_keys: self.decodes_all_keys,
             metadata: self.kinds.iter().map(|kind| metadata::Column::new(kind, topic, partition)).collect(),
         }
     }
@@ -448,7 +448,7 @@ impl RowReader {
             Gives::Changes => self.value.decode(&values),
             Gives::Rows | Gives::Upserts => {
                 let decoded = columns_of(self.value.as_mut(), &values)?;
-                self.beside(&decoded, parts, range)
+                self.with_key_and_metadata(&decoded, parts, range)
             }
         }
     }
@@ -463,16 +463,21 @@ impl RowReader {
             (_, Some(decoded)) => decoded.columns().to_vec(),
             (_, None) => columns_of(self.value.as_mut(), &nothing)?,
         };
-        self.beside(&decoded, parts, at..at + 1)
+        self.with_key_and_metadata(&decoded, parts, at..at + 1)
     }
 
     /// The rows of `range`: `decoded` has the columns of the values, to which those of keys and metadata are added.
-    fn beside(&mut self, decoded: &[ArrayRef], parts: &Parts, range: Range<usize>) -> Result<Batch, BadRecord> {
+    fn with_key_and_metadata(
+        &mut self,
+        decoded: &[ArrayRef],
+        parts: &Parts,
+        range: Range<usize>,
+    ) -> Result<Batch, BadRecord> {
         let upserts = self.gives == Gives::Upserts;
         let values = parts.values.slice(range.start, range.len());
         let tombstones = values.null_count();
         let keys = match (&mut self.key, &parts.keys) {
-            (Some(decoder), Some(keys)) if self.whole_key || tombstones > 0 => {
+            (Some(decoder), Some(keys)) if self.decodes_all_keys || tombstones > 0 => {
                 let in_key = |bad: BadRecord| BadRecord { reason: format!("the key: {}", bad.reason), ..bad };
                 Some(columns_of(decoder.as_mut(), &keys.slice(range.start, range.len())).map_err(in_key)?)
             }
@@ -514,9 +519,9 @@ impl RowReader {
         if upserts {
             let weights = (0..values.len()).map(|row| if values.is_valid(row) { 1 } else { -1 });
             columns.push(Arc::new(Int64Array::from_iter_values(weights)));
-            let loose = schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true));
+            let nullable_fields = schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true));
             let weight = Field::new(WEIGHT, DataType::Int64, false);
-            schema = Arc::new(Schema::new(loose.chain([weight]).collect::<Vec<_>>()));
+            schema = Arc::new(Schema::new(nullable_fields.chain([weight]).collect::<Vec<_>>()));
         }
         let options = RecordBatchOptions::new().with_row_count(Some(range.len()));
         Ok(Batch::try_new_with_options(schema, columns, &options).expect("the columns were made for this schema"))
@@ -529,15 +534,15 @@ fn columns_of(decoder: &mut dyn Decode, records: &BinaryArray) -> Result<Vec<Arr
     let Some(nulls) = records.nulls().filter(|nulls| nulls.null_count() > 0) else {
         return Ok(decoder.decode(records)?.columns().to_vec());
     };
-    let there = UInt32Array::from_iter_values(nulls.valid_indices().map(|index| index as u32));
+    let valid = UInt32Array::from_iter_values(nulls.valid_indices().map(|index| index as u32));
     let unchanged = |error: ArrowError| BadRecord { index: 0, reason: error.to_string() };
-    let decoded = decoder.decode(take(records, &there, None).map_err(unchanged)?.as_binary());
-    let decoded = decoded.map_err(|bad| BadRecord { index: there.value(bad.index) as usize, ..bad })?;
-    if there.is_empty() {
+    let decoded = decoder.decode(take(records, &valid, None).map_err(unchanged)?.as_binary());
+    let decoded = decoded.map_err(|bad| BadRecord { index: valid.value(bad.index) as usize, ..bad })?;
+    if valid.is_empty() {
         return Ok(decoded.columns().iter().map(|column| new_null_array(column.data_type(), records.len())).collect());
     }
     let mut next = 0..;
-    let places: UInt32Array = nulls.iter().map(|there| if there { next.next() } else { None }).collect();
+    let places: UInt32Array = nulls.iter().map(|valid| if valid { next.next() } else { None }).collect();
     decoded.columns().iter().map(|column| take(column, &places, None).map_err(unchanged)).collect()
 }
 
@@ -567,7 +572,7 @@ impl RowWriter {
     /// Encodes rows as records, in order: one for each row, or in a changelog format one for each change. Rows may have a
     /// weight as one more column, after the table's; -1 retracts the row.
     pub(super) fn records(&mut self, rows: &Batch) -> Result<Records> {
-        let shown;
+        let selected;
         let (rows, values) = match self.changes {
             true => {
                 let width = self.table.fields().len();
@@ -576,12 +581,12 @@ impl RowWriter {
                     self.primary.iter().filter_map(|key| self.value.0.iter().position(|c| c == key)).collect();
                 let fields = self.value.0.iter().map(|column| Arc::clone(&self.table.fields()[*column])).collect();
                 let (changes, of) = from_weighted_rows(&rows.project(&columns).map_err(from_arrow)?, &fields, &key)?;
-                shown = take_record_batch(rows, &of).map_err(from_arrow)?;
-                (&shown, self.value.1.encode(&changes)?)
+                selected = take_record_batch(rows, &of).map_err(from_arrow)?;
+                (&selected, self.value.1.encode(&changes)?)
             }
             false => {
                 let values = self.value.1.encode(&rows.project(&self.value.0).map_err(from_arrow)?)?;
-                (rows, self.without_gone(values, rows)?)
+                (rows, self.with_tombstones(values, rows)?)
             }
         };
         let part = |columns: &[usize]| rows.project(columns).map_err(from_arrow);
@@ -618,14 +623,14 @@ impl RowWriter {
     }
 
     /// `values` with NULL, which is a tombstone, for rows of weight -1.
-    fn without_gone(&self, values: BinaryArray, rows: &Batch) -> Result<BinaryArray> {
+    fn with_tombstones(&self, values: BinaryArray, rows: &Batch) -> Result<BinaryArray> {
         let Some(weights) = rows.columns().get(self.table.fields().len()) else { return Ok(values) };
         let weights = weights.as_primitive::<Int64Type>();
         if weights.values().iter().all(|weight| *weight > 0) {
             return Ok(values);
         }
-        let gone: BooleanArray = weights.values().iter().map(|weight| Some(*weight < 0)).collect();
-        Ok(nullif(&values, &gone).map_err(from_arrow)?.as_binary::<i32>().clone())
+        let deleted: BooleanArray = weights.values().iter().map(|weight| Some(*weight < 0)).collect();
+        Ok(nullif(&values, &deleted).map_err(from_arrow)?.as_binary::<i32>().clone())
     }
 }
 
@@ -664,8 +669,8 @@ pub(super) fn headers_at(headers: &MapArray, row: usize) -> Option<OwnedHeaders>
     let (names, values) = (headers.keys().as_string::<i32>(), headers.values().as_binary::<i32>());
     let offsets = headers.value_offsets();
     let range = offsets[row] as usize..offsets[row + 1] as usize;
-    let room = OwnedHeaders::new_with_capacity(range.len());
-    Some(range.fold(room, |all, at| {
+    let empty = OwnedHeaders::new_with_capacity(range.len());
+    Some(range.fold(empty, |all, at| {
         let value = values.is_valid(at).then(|| values.value(at));
         all.insert(Header { key: names.value(at), value })
     }))

@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tracing::info;
 
-/// Maximum time that the broker may not know a new topic, and the pause between two requests.
+/// Maximum time for a new topic to appear in a broker's metadata, and the pause between two requests.
 const UNKNOWN_TOPIC_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -19,7 +19,7 @@ pub(super) fn admin(connection: &Connection, context: &Context) -> Result<AdminC
     let admin: AdminClient<ClientMonitor> =
         connection.client(context, &[])?.create_with_context(connection.monitor(context)).map_err(not_created)?;
     if let Some(tokens) = connection.tokens(context) {
-        tokens.give(admin.inner())?;
+        tokens.set_on(admin.inner())?;
     }
     Ok(admin)
 }
@@ -29,7 +29,7 @@ pub(super) fn request_options() -> AdminOptions {
     AdminOptions::new().operation_timeout(Some(RESPONSE_TIMEOUT)).request_timeout(Some(RESPONSE_TIMEOUT))
 }
 
-/// Access to the present settings of a topic.
+/// Access to the current settings of a topic.
 pub(super) struct Settings {
     pub(super) topic: String,
     pub(super) connection: Connection,
@@ -51,9 +51,9 @@ pub(super) fn settings_of(
 ) -> Result<Option<HashMap<String, String>>> {
     let (admin, start) = (admin(connection, context)?, context.clock.monotonic());
     let described = loop {
-        let asked = [ResourceSpecifier::Topic(topic)];
-        let answer = futures_executor::block_on(admin.describe_configs(&asked, &request_options()));
-        match answer.map(|mut answer| answer.pop()) {
+        let requested = [ResourceSpecifier::Topic(topic)];
+        let response = futures_executor::block_on(admin.describe_configs(&requested, &request_options()));
+        match response.map(|mut response| response.pop()) {
             // the topic was just created, and this broker does not know it yet
             Ok(Some(Err(Code::UnknownTopicOrPartition | Code::UnknownTopic)))
                 if context.clock.monotonic() - start < UNKNOWN_TOPIC_TIMEOUT =>

@@ -2,14 +2,14 @@
 //! [published](super::publish) after the commit of their checkpoint.
 //!
 //! A row that is written as it comes counts as written when all in-sync replicas have acknowledged it. The producer is
-//! idempotent, so a lost answer duplicates nothing. While librdkafka's queue is full, records wait here, in order.
+//! idempotent, so a lost response duplicates nothing. While librdkafka's queue is full, records wait here, in order.
 
 pub(super) mod publish;
 
 use super::client::{ClientMonitor, ClusterClient, Presence, not_created};
 use super::config::{Connection, Side};
 use super::create::Creation;
-use super::limits::{Limits, Outline, is_about_records, refusal};
+use super::limits::{Limits, RecordSummary, is_about_records, refusal};
 use super::partitioner::{PartitionAssigner, Partitioner, grouped};
 use super::progress;
 use super::record::{Layout, Records, RowWriter};
@@ -78,7 +78,7 @@ pub struct KafkaSink {
     histories: Histories,
     /// Set after brokers have refused a batch without saying how small it has to be, or which record is bad. From then on
     /// each record is published in a batch of its own.
-    pub(super) one_by_one: Arc<AtomicBool>,
+    pub(super) unbatched: Arc<AtomicBool>,
 }
 
 impl KafkaSink {
@@ -115,19 +115,19 @@ impl KafkaSink {
             progress_topic,
             transaction_bytes,
             histories: Histories::default(),
-            one_by_one: Arc::default(),
+            unbatched: Arc::default(),
         })
     }
 
-    /// A producer with the table's properties and `more`, and its configuration. Its batches have at most `batch_bytes`, or
-    /// fewer if the properties say so.
+    /// A producer with the table's properties and `more`, and its configuration. Its batches have at most
+    /// `batch_bytes`, or fewer if the properties set a lower limit.
     pub(super) fn producer(
         &self,
         context: &Context,
         more: &[(&str, &str)],
         batch_bytes: Option<usize>,
     ) -> Result<(ClientConfig, BaseProducer<Deliveries>)> {
-        let ours = [
+        let defaults = [
             ("enable.idempotence", "true"),
             ("acks", "all"),
             ("linger.ms", "5"),
@@ -135,7 +135,7 @@ impl KafkaSink {
             ("queue.buffering.max.messages", "500000"),
             ("queue.buffering.max.kbytes", "65536"),
         ];
-        let mut config = self.connection.client(context, &[ours.as_slice(), more].concat())?;
+        let mut config = self.connection.client(context, &[defaults.as_slice(), more].concat())?;
         if let Some(most) = batch_bytes.filter(|most| *most < property(&config, "batch.size")) {
             config.set("batch.size", most.to_string());
         }
@@ -278,7 +278,7 @@ impl Staging for KafkaSink {
                 Ok(publisher) => return Ok(Box::new(publisher)),
                 // the right may have been granted a moment ago; a producer that was refused stays refused, so a new one is
                 // made
-                Err(error) if lacks_right(&error) && context.clock.monotonic() - start < ACL_TIMEOUT => {
+                Err(error) if is_unauthorized(&error) && context.clock.monotonic() - start < ACL_TIMEOUT => {
                     context.clock.sleep(RETRY_PAUSE);
                 }
                 Err(error) => return Err(error),
@@ -288,7 +288,7 @@ impl Staging for KafkaSink {
 }
 
 /// True if the broker denies this client its transactional id.
-fn lacks_right(error: &Error) -> bool {
+fn is_unauthorized(error: &Error) -> bool {
     let cause = std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<KafkaError>());
     cause.and_then(KafkaError::rdkafka_error_code) == Some(Code::TransactionalIdAuthorizationFailed)
 }
@@ -319,7 +319,7 @@ struct KafkaShard {
     partitions: usize,
     spread: PartitionAssigner,
     writer: RowWriter,
-    /// Batches for which librdkafka's queue had no room yet, in order.
+    /// Batches that did not fit into librdkafka's queue yet, in order.
     waiting: VecDeque<Outgoing>,
     written: u64,
     /// Bytes of keys and values that librdkafka has taken since the last [`Shard::take_bytes`].
@@ -334,7 +334,7 @@ impl KafkaShard {
         (0..records.count()).try_for_each(|row| {
             let (key, value) = (records.key(row), records.value(row));
             let bytes = RECORD_BYTES + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
-            self.limits.check(Outline { bytes, keyed: key.is_some(), timestamp: records.timestamp(row) }, now)
+            self.limits.check(RecordSummary { bytes, keyed: key.is_some(), timestamp: records.timestamp(row) }, now)
         })?;
         let partition_of_row = self.spread.partitions_of(records.count(), records.keys.as_ref());
         let order = grouped(&partition_of_row, self.partitions);
@@ -342,7 +342,7 @@ impl KafkaShard {
     }
 
     /// Hands waiting records to librdkafka until its queue is full.
-    fn push_on(&mut self) -> Result<()> {
+    fn send_pending(&mut self) -> Result<()> {
         while let Some(outgoing) = self.waiting.front_mut() {
             while let Some(&row) = outgoing.order.get(outgoing.taken) {
                 let row = row as usize;
@@ -426,12 +426,12 @@ impl Shard for KafkaShard {
         let outgoing = self.outgoing(&rows).map_err(|error| error.within(format!("topic \"{}\"", self.topic)))?;
         self.written += outgoing.records.count() as u64;
         self.waiting.push_back(outgoing);
-        self.push_on()
+        self.send_pending()
     }
 
     fn flush(&mut self) -> Result<bool> {
         self.check_deliveries()?;
-        self.push_on()?;
+        self.send_pending()?;
         Ok(self.waiting.is_empty() && self.producer.context().acknowledged.load(Ordering::Relaxed) == self.written)
     }
 
@@ -523,7 +523,7 @@ impl ClientContext for Deliveries {
 }
 
 impl ProducerContext for Deliveries {
-    /// Identifies a record in its delivery report; always 0 where nobody needs that.
+    /// Identifies a record in its delivery report; always 0 where it is unused.
     type DeliveryOpaque = usize;
 
     fn delivery(&self, delivery: &DeliveryResult<'_>, opaque: usize) {
@@ -534,7 +534,7 @@ impl ProducerContext for Deliveries {
             Err((error, record)) => {
                 let code = error.rdkafka_error_code().unwrap_or(Code::Fail);
                 let mut failures = self.failures();
-                // if one record of a batch is bad, all others fail, too, with a code that says no more than that
+                // if one record of a batch is bad, all others fail, too, with a generic code
                 let more_specific = failures.first.is_none_or(|(first, _)| first == Code::InvalidDifferentRecord);
                 if more_specific {
                     failures.first = Some((code, record.partition()));

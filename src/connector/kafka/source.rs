@@ -41,8 +41,8 @@ const METADATA_INTERVAL: Duration = Duration::from_millis(500);
 /// Size of the values after which a batch is full, even if it has few rows.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Maximum KiB that librdkafka may fetch ahead, for each partition and for all partitions of a worker. One answer of the
-/// broker (1 MiB a partition) may come on top.
+/// Maximum KiB that librdkafka may fetch ahead, for each partition and for all partitions of a worker. One response of
+/// the broker (1 MiB a partition) may come on top.
 const AHEAD_KIB: usize = 16 << 10;
 const AHEAD_KIB_TOTAL: usize = 64 << 10;
 
@@ -154,7 +154,7 @@ pub(crate) struct PartitionRange {
     pub(super) start: i64,
     /// The first offset that is not read; none if the partition is read without end.
     pub(super) end: Option<i64>,
-    /// Tells the topic from a later one of the same name.
+    /// Distinguishes the topic from a later one of the same name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) id: Option<TopicId>,
 }
@@ -249,18 +249,23 @@ impl KafkaSource {
         })
     }
 
-    /// Opens a consumer and calls `questions`, which may send requests with it.
+    /// Opens a consumer and calls `with_requests`, which may send requests with it.
     pub(super) fn with_consumer<T>(
         &self,
         context: &Context,
-        questions: impl FnOnce(&ClusterRequests) -> Result<T>,
+        with_requests: impl FnOnce(&ClusterRequests) -> Result<T>,
     ) -> Result<T> {
         let consumer = self.consumer(1, context)?;
         // one poll handles one event, and returns nothing after a log line: more events may wait
         let poll_events = || (0..32).for_each(|_| drop(consumer.poll(Duration::ZERO)));
         let cluster =
             ClusterClient { client: consumer.client(), monitor: consumer.context(), poll_events: &poll_events };
-        questions(&ClusterRequests { consumer: &consumer, cluster, brokers: self.connection.address(context), context })
+        with_requests(&ClusterRequests {
+            consumer: &consumer,
+            cluster,
+            brokers: self.connection.address(context),
+            context,
+        })
     }
 
     /// Lists the partitions of `topic` with the offsets to read.
@@ -275,7 +280,7 @@ impl KafkaSource {
         };
         let partitions = requests.cluster.partitions(topic, presence, &requests.brokers, requests.context)?;
         let id = Some(requests.id(topic)?.ok_or_else(topic_deleted)?);
-        let look_up = |moment| requests.look_up(topic, &partitions, moment);
+        let look_up = |target| requests.look_up(topic, &partitions, target);
         let (low, high) = (look_up(Offset::Beginning)?, look_up(Offset::End)?);
         let (low, high) = (known_offsets(&low)?, known_offsets(&high)?);
         let at = |millis| -> Result<Vec<i64>> {
@@ -301,8 +306,8 @@ impl KafkaSource {
             Start::Group { latest } => {
                 let committed = requests.committed(topic, &partitions)?;
                 let start = |(index, committed): (usize, &Option<i64>)| {
-                    let there = committed.filter(|offset| (low[index]..=high[index]).contains(offset));
-                    there.unwrap_or(if *latest { high[index] } else { low[index] })
+                    let in_range = committed.filter(|offset| (low[index]..=high[index]).contains(offset));
+                    in_range.unwrap_or(if *latest { high[index] } else { low[index] })
                 };
                 committed.iter().enumerate().map(start).collect()
             }
@@ -342,27 +347,27 @@ pub(super) struct ClusterRequests<'a> {
 impl ClusterRequests<'_> {
     /// Requests the id of `topic`, which existed before; none if it is gone.
     pub(super) fn id(&self, topic: &str) -> Result<Option<TopicId>> {
-        let ask = |wait| topic_ids(self.cluster.client, &[topic], wait);
-        let ids = || self.cluster.request(&self.brokers, self.context, ask);
+        let fetch = |wait| topic_ids(self.cluster.client, &[topic], wait);
+        let ids = || self.cluster.request(&self.brokers, self.context, fetch);
         Ok(known_ids(self.context.clock.as_ref(), ids)?.pop().flatten())
     }
 
     /// The offsets that the consumer's group has committed; none for a partition without one.
     fn committed(&self, topic: &str, partitions: &[i32]) -> Result<Vec<Option<i64>>> {
-        let ask = |wait| {
-            let mut asked = TopicPartitionList::with_capacity(partitions.len());
+        let fetch = |wait| {
+            let mut requested = TopicPartitionList::with_capacity(partitions.len());
             for partition in partitions {
-                asked.add_partition(topic, *partition);
+                requested.add_partition(topic, *partition);
             }
-            offsets_in(&self.consumer.committed_offsets(asked, wait)?, topic, partitions)
+            offsets_in(&self.consumer.committed_offsets(requested, wait)?, topic, partitions)
         };
-        self.cluster.request(&self.brokers, self.context, ask)
+        self.cluster.request(&self.brokers, self.context, fetch)
     }
 
     /// See [`look_up`].
-    pub(super) fn look_up(&self, topic: &str, partitions: &[i32], moment: Offset) -> Result<Vec<Option<i64>>> {
-        let ask = |wait| look_up(self.consumer, topic, partitions, moment, wait);
-        self.cluster.request(&self.brokers, self.context, ask)
+    pub(super) fn look_up(&self, topic: &str, partitions: &[i32], target: Offset) -> Result<Vec<Option<i64>>> {
+        let fetch = |wait| look_up(self.consumer, topic, partitions, target, wait);
+        self.cluster.request(&self.brokers, self.context, fetch)
     }
 }
 
@@ -384,13 +389,13 @@ impl Source for KafkaSource {
     }
 
     fn splits(&self, context: &Context) -> Result<Vec<String>> {
-        let shares = self.each_topic(context, |topic, asking| self.ranges(topic, &self.start, asking))?;
+        let shares = self.each_topic(context, |topic, requests| self.ranges(topic, &self.start, requests))?;
         names(shares)
     }
 
     fn rewound_splits(&self, rewind: Rewind, context: &Context) -> Result<Option<Vec<String>>> {
         let start = match rewind {
-            // a changelog is right only as a whole
+            // a changelog is correct only if it is read from its start
             Rewind::Since(time) if self.gives() == Gives::Rows => Start::Timestamp(time / 1000),
             _ => Start::Earliest,
         };
@@ -493,7 +498,7 @@ impl Source for KafkaSource {
     }
 }
 
-/// Writes shares as names of splits, and logs them.
+/// Writes partition ranges as names of splits, and logs them.
 fn names(topics: Vec<(String, Vec<PartitionRange>)>) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for (topic, shares) in topics.iter().filter(|(_, shares)| !shares.is_empty()) {
@@ -518,7 +523,7 @@ impl PartitionRange {
         format!("topic \"{}\", partition {}", self.topic, self.partition)
     }
 
-    /// True if the share is read to its end once the next record has offset `position` or a later one.
+    /// True if the range is read to its end once the next record has offset `position` or a later one.
     pub(crate) fn is_past_end(&self, position: i64) -> bool {
         self.end.is_some_and(|end| position >= end)
     }
@@ -558,7 +563,7 @@ struct MetadataCheck {
 }
 
 impl KafkaSplit {
-    /// Handles librdkafka's events. Fails if there is no use in waiting.
+    /// Handles librdkafka's events. Fails on a permanent error.
     fn handle_events(&mut self) -> Result<()> {
         let topic_error = match self.consumer.poll(Duration::ZERO) {
             Some(Ok(_)) => return Err(Error::internal("a record came outside its partition's queue")),
@@ -585,15 +590,16 @@ impl KafkaSplit {
         self.metadata_check.get_or_insert_with(|| MetadataCheck { since: self.clock.monotonic(), last_request: None });
     }
 
-    /// While there is a [`MetadataCheck`], requests the metadata of this worker's topics from time to time. Fails if a topic or
-    /// partition stays unknown for longer than a broker may be behind the others. A request without an answer is no failure.
+    /// While there is a [`MetadataCheck`], requests the metadata of this worker's topics periodically. Fails if a topic
+    /// or partition stays unknown for longer than a broker may have stale metadata. A request without a response is no
+    /// failure.
     fn check_topics(&mut self) -> Result<()> {
-        let Some(doubt) = self.metadata_check else { return Ok(()) };
+        let Some(check) = self.metadata_check else { return Ok(()) };
         let now = self.clock.monotonic();
-        if doubt.last_request.is_some_and(|looked| now - looked < METADATA_INTERVAL) {
+        if check.last_request.is_some_and(|requested_at| now - requested_at < METADATA_INTERVAL) {
             return Ok(());
         }
-        self.metadata_check = Some(MetadataCheck { last_request: Some(now), ..doubt });
+        self.metadata_check = Some(MetadataCheck { last_request: Some(now), ..check });
         let assignment = self.consumer.assignment().map_or(Vec::new(), |assignment| {
             assignment.elements().iter().map(|element| (element.topic().to_owned(), element.partition())).collect()
         });
@@ -608,12 +614,12 @@ impl KafkaSplit {
             let known = match described.error().map(Code::from) {
                 None => assignment.iter().all(|(of, partition)| of != topic || has(*partition)),
                 Some(Code::UnknownTopicOrPartition | Code::UnknownTopic) => false,
-                Some(code @ Code::TopicAuthorizationFailed) if now - doubt.since >= METADATA_LAG_TIMEOUT => {
+                Some(code @ Code::TopicAuthorizationFailed) if now - check.since >= METADATA_LAG_TIMEOUT => {
                     return Err(refused(code).within(format!("topic \"{topic}\"")));
                 }
                 Some(code) => code != Code::TopicAuthorizationFailed,
             };
-            if !known && now - doubt.since >= METADATA_LAG_TIMEOUT {
+            if !known && now - check.since >= METADATA_LAG_TIMEOUT {
                 return Err(topic_deleted().within(format!("topic \"{topic}\"")));
             }
             all_known &= known;
@@ -625,7 +631,7 @@ impl KafkaSplit {
         Ok(())
     }
 
-    /// Turns the error of a partition into one that ends the pipeline; none if it may pass.
+    /// Turns the error of a partition into one that ends the pipeline; none if it is transient.
     fn permanent_error(&mut self, code: Code, reason: String) -> Option<Error> {
         let error = match code {
             Code::AutoOffsetReset | Code::OffsetOutOfRange => self.out_of_range(),
@@ -707,9 +713,9 @@ impl Split for KafkaSplit {
                 }
                 Some(QueueItem::Record(record)) => {
                     bytes += record.value().map_or(0, <[u8]>::len);
-                    let room =
+                    let capacity =
                         || self.reader.gather(&self.range.topic, self.range.partition, rows_max, self.batch_bytes);
-                    gathered.get_or_insert_with(room).push(&record);
+                    gathered.get_or_insert_with(capacity).push(&record);
                     self.offsets.push(record.offset());
                     self.position = record.offset() + 1;
                     self.partition_error = None;
@@ -774,7 +780,7 @@ impl Split for KafkaSplit {
         // Under read_committed the position stays below the high watermark while a transaction is open.
         let reached = self.queue.watermarks().is_some_and(|(_, high)| self.position >= high);
         let monitor = self.consumer.context();
-        reached && self.partition_error.is_none() && !monitor.is_unreachable() && !monitor.silent()
+        reached && self.partition_error.is_none() && !monitor.is_unreachable() && !monitor.unresponsive()
     }
 
     fn skips(&self) -> bool {
@@ -797,26 +803,27 @@ fn topic_deleted() -> Error {
     Error::unavailable("it is gone").help("a topic must not be deleted while it is read")
 }
 
-/// Looks up an offset in each partition. `moment` asks for the first offset, the next one to be written, or that of the
+/// Looks up an offset in each partition. `target` asks for the first offset, the next one to be written, or that of the
 /// first record at or after a time in milliseconds; none if no record is so late.
 fn look_up(
     consumer: &BaseConsumer<ClientMonitor>,
     topic: &str,
     partitions: &[i32],
-    moment: Offset,
+    target: Offset,
     wait: Duration,
 ) -> KafkaResult<Vec<Option<i64>>> {
-    let mut asked = TopicPartitionList::with_capacity(partitions.len());
+    let mut requested = TopicPartitionList::with_capacity(partitions.len());
     for &partition in partitions {
-        asked.add_partition_offset(topic, partition, moment)?;
+        requested.add_partition_offset(topic, partition, target)?;
     }
-    offsets_in(&consumer.offsets_for_times(asked, wait)?, topic, partitions)
+    offsets_in(&consumer.offsets_for_times(requested, wait)?, topic, partitions)
 }
 
-/// The offset of each partition in an answer; none if it has none.
-fn offsets_in(answer: &TopicPartitionList, topic: &str, partitions: &[i32]) -> KafkaResult<Vec<Option<i64>>> {
+/// The offset of each partition in a response; none if it has none.
+fn offsets_in(response: &TopicPartitionList, topic: &str, partitions: &[i32]) -> KafkaResult<Vec<Option<i64>>> {
     let offset = |&partition: &i32| {
-        let found = answer.find_partition(topic, partition).ok_or(KafkaError::MetadataFetch(Code::UnknownPartition))?;
+        let found =
+            response.find_partition(topic, partition).ok_or(KafkaError::MetadataFetch(Code::UnknownPartition))?;
         found.error()?;
         Ok(match found.offset() {
             Offset::Offset(offset) => Some(offset),

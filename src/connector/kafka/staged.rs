@@ -6,7 +6,7 @@
 //! The partition is chosen here, so that a record that is published again goes to the same one. Records that the broker
 //! would refuse are refused here, too: once a record is in a checkpoint it has to be published.
 
-use super::limits::{Limits, Outline};
+use super::limits::{Limits, RecordSummary};
 use super::metadata::headers_type;
 use super::partitioner::{PartitionAssigner, grouped};
 use super::record::{RowWriter, headers_at};
@@ -76,7 +76,7 @@ impl Stager for TopicStager {
         let (limits, now) = (self.limits, self.clock.wall());
         let checked = self.records(&rows).and_then(|batch| {
             let staged = Staged::of(&batch)?;
-            (0..staged.rows()).try_for_each(|row| limits.check(staged.outline(row), now))?;
+            (0..staged.rows()).try_for_each(|row| limits.check(staged.summary(row), now))?;
             Ok(batch)
         });
         checked.map_err(|error| error.within(format!("topic \"{}\"", self.topic)))
@@ -93,7 +93,7 @@ pub(crate) struct Staged<'a> {
 }
 
 impl<'a> Staged<'a> {
-    /// The records of `batch`, which comes from a [`TopicStager`], perhaps by way of a checkpoint.
+    /// The records of `batch`, which comes from a [`TopicStager`], perhaps via a checkpoint.
     pub(crate) fn of(batch: &'a Batch) -> Result<Self> {
         let schema = schema();
         let fits = batch.num_columns() == schema.fields().len()
@@ -140,8 +140,8 @@ impl<'a> Staged<'a> {
     }
 
     /// The properties of record `row` that have limits.
-    fn outline(&self, row: usize) -> Outline {
-        Outline { bytes: self.bytes(row), keyed: self.key(row).is_some(), timestamp: self.timestamp(row) }
+    fn summary(&self, row: usize) -> RecordSummary {
+        RecordSummary { bytes: self.bytes(row), keyed: self.key(row).is_some(), timestamp: self.timestamp(row) }
     }
 
     /// Upper bound for the size of record `row` on the wire.
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_are_no_records_is_refused() {
+    fn malformed_staged_batch_is_rejected() {
         let values: ArrayRef = Arc::new(Int32Array::from(vec![1]));
         let batch = Batch::try_from_iter([("partition", values)]).unwrap();
         assert!(Staged::of(&batch).is_err());

@@ -24,16 +24,16 @@ fn end_offsets(topic: &str, isolation: &str, connection: &Connection, context: &
     let consumer: BaseConsumer<ClientMonitor> =
         config.create_with_context(connection.monitor(context)).map_err(not_created)?;
     if let Some(tokens) = connection.tokens(context) {
-        tokens.give(consumer.client())?;
+        tokens.set_on(consumer.client())?;
     }
     let failed =
         |error: KafkaError| Error::unavailable(format!("topic \"{topic}\": its offsets cannot be read: {error}"));
     let metadata = consumer.fetch_metadata(Some(topic), REQUEST_TIMEOUT).map_err(failed)?;
-    let mut asked = TopicPartitionList::new();
+    let mut requested = TopicPartitionList::new();
     for partition in metadata.topics().iter().flat_map(|found| found.partitions()) {
-        asked.add_partition_offset(topic, partition.id(), Offset::End).map_err(failed)?;
+        requested.add_partition_offset(topic, partition.id(), Offset::End).map_err(failed)?;
     }
-    let ends = consumer.offsets_for_times(asked, REQUEST_TIMEOUT).map_err(failed)?;
+    let ends = consumer.offsets_for_times(requested, REQUEST_TIMEOUT).map_err(failed)?;
     let known = ends.elements().into_iter().filter_map(|end| match end.offset() {
         Offset::Offset(offset) => Some((end.partition(), offset)),
         _ => None,

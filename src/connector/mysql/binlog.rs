@@ -20,7 +20,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tracing::warn;
 
-/// Reading blocks, so the server's heartbeats, every 0.1 s, are what hands the last records over.
+/// Reading blocks, so the server's heartbeats, every 0.1 s, trigger the flush of the last records.
 const HEARTBEATS: &str = "SET @master_heartbeat_period = 100000000, @source_heartbeat_period = 100000000";
 
 /// Interval at which the lag is looked up.
@@ -67,7 +67,7 @@ pub(super) fn session(table: &SourceTable, server: &str, feed: &mut Feed) -> Res
     Ok(())
 }
 
-/// The place of a connection in the log.
+/// The position of a connection in the log.
 struct Place {
     file: u32,
     /// None beyond 4 GiB, where no connection can start. The rest of such a file counts as one transaction.
@@ -142,10 +142,10 @@ impl Decoder<'_> {
         }
     }
 
-    /// Finds the columns by their names, so that others may come and go.
+    /// Finds the columns by their names, so that other columns may be added or dropped.
     fn on_map(&mut self, map: TableMapEvent<'static>) -> Result<()> {
         if map.database_name() != self.relation.database || map.table_name() != self.relation.name {
-            // a server that restarts gives ids anew
+            // a server that restarts gives ids again
             self.mapped.take_if(|(known, _)| known.table_id() == map.table_id());
         } else if self.mapped.as_ref().is_none_or(|(known, _)| *known != map) {
             let mut all = LoggedColumn::all(&map).map_err(undecodable)?;
@@ -177,8 +177,8 @@ impl Decoder<'_> {
             }
             feed.push(|out| {
                 self.layout.write(out, (before.as_ref(), after.as_ref()), |out, row, column| {
-                    let (there, here) = (&columns[column], self.layout.schema.field(column).data_type());
-                    there.value(row, &self.charsets).map(|value| values::write(out, &value, there.kind, here))
+                    let (remote, local) = (&columns[column], self.layout.schema.field(column).data_type());
+                    remote.value(row, &self.charsets).map(|value| values::write(out, &value, remote.kind, local))
                 })
             })?;
         }

@@ -28,7 +28,7 @@ pub(super) struct SourceTable {
     pub layout: Layout,
 }
 
-/// The table as the server has it now.
+/// The table as defined on the server.
 pub(super) struct Relation {
     pub database: String,
     pub name: String,
@@ -37,7 +37,7 @@ pub(super) struct Relation {
     pub columns: Vec<(String, String, Option<String>)>,
 }
 
-/// `name` as SQL has it.
+/// `name` quoted for SQL.
 pub(super) fn quoted(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }

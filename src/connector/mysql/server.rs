@@ -11,12 +11,12 @@ use mysql::{Conn, DriverError, Opts, OptsBuilder, Params, SslOpts};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Maximum time for a connection, and that a server may be away when a pipeline starts.
+/// Maximum time for a connection, and that a server may be unavailable when a pipeline starts.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Maximum time that the server may be silent.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for a response from the server.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The largest event that a server sends.
 const PACKET_BYTES_MAX: usize = 1 << 30;
@@ -35,15 +35,15 @@ pub(super) struct Server {
 struct Address {
     options: Opts,
     tls: Option<SslOpts>,
-    /// True if a server without TLS is taken, too.
-    falls_back: bool,
+    /// True if a server without TLS is accepted, too.
+    allows_plaintext: bool,
 }
 
 impl Server {
     pub(super) fn read(options: &Options) -> Result<Self> {
         let url = Secret::new(options.unresolved(&URL).unwrap_or_default());
         if !url.is_reference() {
-            let address = Address::parse(&url.reveal()?).map_err(|error| options.misvalued(&URL, error))?;
+            let address = Address::parse(&url.reveal()?).map_err(|error| options.value_error(&URL, error))?;
             if address.options.get_pass().is_some() {
                 let error = options.wrong(&URL, "a password in an address is for all to see");
                 return Err(error.help("write 'password' = '${env:MYSQL_PWD}'"));
@@ -58,14 +58,14 @@ impl Server {
     }
 
     /// Host and database, for messages.
-    pub(super) fn shown(&self) -> Result<String> {
+    pub(super) fn display(&self) -> Result<String> {
         let options = self.address()?.options;
         let database = options.get_db_name().unwrap_or_default();
         Ok(format!("{}:{}/{database}", options.get_ip_or_hostname(), options.get_tcp_port()))
     }
 
     pub(super) fn connect(&self) -> Result<Conn> {
-        let Address { options, tls, falls_back } = self.address()?;
+        let Address { options, tls, allows_plaintext } = self.address()?;
         if let Some(path) = tls.as_ref().and_then(SslOpts::root_cert_path) {
             access::check_secret(path)?;
             path.metadata()
@@ -77,12 +77,12 @@ impl Server {
             .pass(password.as_deref().or(options.get_pass()))
             .prefer_socket(false)
             .tcp_connect_timeout(Some(CONNECT_TIMEOUT))
-            .read_timeout(Some(ANSWER_TIMEOUT))
-            .write_timeout(Some(ANSWER_TIMEOUT))
+            .read_timeout(Some(RESPONSE_TIMEOUT))
+            .write_timeout(Some(RESPONSE_TIMEOUT))
             .max_allowed_packet(Some(PACKET_BYTES_MAX))
             .init(vec![SETTINGS]);
         match Conn::new(builder.clone().ssl_opts(tls)) {
-            Err(mysql::Error::DriverError(DriverError::TlsNotSupported)) if falls_back => Conn::new(builder),
+            Err(mysql::Error::DriverError(DriverError::TlsNotSupported)) if allows_plaintext => Conn::new(builder),
             connected => connected,
         }
         .map_err(error_of)
@@ -134,7 +134,7 @@ impl Address {
                     .help("it is one of DISABLED, PREFERRED, REQUIRED, VERIFY_CA, VERIFY_IDENTITY"));
             }
         };
-        Ok(Address { options, tls, falls_back: mode == "PREFERRED" })
+        Ok(Address { options, tls, allows_plaintext: mode == "PREFERRED" })
     }
 }
 

@@ -40,7 +40,7 @@ impl MysqlSource {
     }
 
     fn place(&self) -> Result<String> {
-        Ok(format!("table {} at {}", self.table.name, self.table.server.shown()?))
+        Ok(format!("table {} at {}", self.table.name, self.table.server.display()?))
     }
 
     /// Runs `work` on a new connection, and adds table and server to its error.
@@ -107,8 +107,9 @@ fn read_snapshot(mut conn: Conn, table: &SourceTable, feed: &mut Feed) -> Result
         let row = row.map_err(error_of)?;
         feed.push(|out| {
             layout.write(out, (None, Some(&row)), |out, row, column| {
-                let (there, here) = (row.columns_ref()[column].column_type(), layout.schema.field(column).data_type());
-                values::write(out, &row[column], there, here);
+                let (remote, local) =
+                    (row.columns_ref()[column].column_type(), layout.schema.field(column).data_type());
+                values::write(out, &row[column], remote, local);
                 Ok(())
             })
         })?;

@@ -1,4 +1,4 @@
-//! Writes MySQL's values as JSON. A value of the binary log is first made what a query would have answered.
+//! Writes MySQL's values as JSON. A value of the binary log is first converted to the form that a query returns.
 
 use super::catalog::{UNCONVERTED, unknown_charset};
 use crate::connector::cdc::{write_json, write_text};
@@ -18,23 +18,23 @@ use std::io;
 /// Bytes 0x80 to 0x9f of MySQL's latin1, which is Windows-1252.
 const LATIN1: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
 
-/// Writes a value that a query has answered, of a column of type `there`.
-pub(super) fn write(out: &mut Vec<u8>, value: &Value, there: ColumnType, here: &DataType) {
+/// Writes a value from a query result, of a column of type `remote`.
+pub(super) fn write(out: &mut Vec<u8>, value: &Value, remote: ColumnType, local: &DataType) {
     let fraction = |micros: u32| if micros == 0 { String::new() } else { format!(".{micros:06}") };
     let text = match *value {
         Value::NULL | Value::Date(0, 0, 0, ..) => return out.extend_from_slice(b"null"),
-        Value::Bytes(ref bytes) if *here == DataType::Binary => hex::encode(bytes),
-        Value::Bytes(ref bytes) if here.is_nested() => return write_json(out, bytes),
-        Value::Bytes(ref bytes) if there == MYSQL_TYPE_BIT => {
+        Value::Bytes(ref bytes) if *local == DataType::Binary => hex::encode(bytes),
+        Value::Bytes(ref bytes) if local.is_nested() => return write_json(out, bytes),
+        Value::Bytes(ref bytes) if remote == MYSQL_TYPE_BIT => {
             bytes.iter().fold(0_u64, |number, byte| number << 8 | u64::from(*byte)).to_string()
         }
         Value::Bytes(ref bytes) => return write_text(out, bytes),
-        Value::Int(number) if *here == DataType::Boolean => (number != 0).to_string(),
+        Value::Int(number) if *local == DataType::Boolean => (number != 0).to_string(),
         Value::Int(number) => number.to_string(),
         Value::UInt(number) => number.to_string(),
         Value::Float(number) => number.to_string(),
         Value::Double(number) => number.to_string(),
-        Value::Date(year, month, day, ..) if matches!(there, MYSQL_TYPE_DATE | MYSQL_TYPE_NEWDATE) => {
+        Value::Date(year, month, day, ..) if matches!(remote, MYSQL_TYPE_DATE | MYSQL_TYPE_NEWDATE) => {
             format!("{year:04}-{month:02}-{day:02}")
         }
         Value::Date(year, month, day, hour, minute, second, micros) => {
@@ -115,7 +115,9 @@ impl LoggedColumn {
                 return Ok(Value::Int(number << 40 >> 40));
             }
             (MYSQL_TYPE_YEAR, Value::Bytes(year)) if year == b"1900" => return Ok(Value::Int(0)),
-            (MYSQL_TYPE_TIMESTAMP2, Value::Bytes(seconds)) => return Ok(moment(&seconds).unwrap_or(Value::NULL)),
+            (MYSQL_TYPE_TIMESTAMP2, Value::Bytes(seconds)) => {
+                return Ok(parse_timestamp(&seconds).unwrap_or(Value::NULL));
+            }
             (MYSQL_TYPE_ENUM, Value::Int(number)) => {
                 usize::try_from(number - 1).ok().and_then(|index| self.labels.get(index)).cloned().unwrap_or_default()
             }
@@ -144,7 +146,7 @@ fn latin1(byte: u8) -> char {
 }
 
 /// The time in UTC that is `text` seconds after 1970; none for 0, the zero date.
-fn moment(text: &[u8]) -> Option<Value> {
+fn parse_timestamp(text: &[u8]) -> Option<Value> {
     let text = std::str::from_utf8(text).ok().filter(|text| *text != "0")?;
     let (seconds, micros) = text.split_once('.').unwrap_or((text, "0"));
     let at = DateTime::from_timestamp(seconds.parse().ok()?, 0)?;

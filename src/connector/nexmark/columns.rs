@@ -100,18 +100,18 @@ pub fn columns_of(kind: Option<Kind>) -> &'static [(&'static str, Column)] {
 
 /// A column that is read, and the field that the table declares for it.
 #[derive(Debug, Clone)]
-pub struct Reading {
+pub struct Projection {
     column: Column,
     field: FieldRef,
     /// For a column of whole events: the event's fields that the table declares.
-    parts: Vec<Reading>,
+    parts: Vec<Projection>,
 }
 
-impl Reading {
+impl Projection {
     /// Finds the column for `field` in a table with events of `kind`.
     pub fn new(kind: Option<Kind>, field: &FieldRef) -> Result<Self> {
         let columns = columns_of(kind);
-        let same = |name: &str| spelled(name) == spelled(field.name());
+        let same = |name: &str| normalized(name) == normalized(field.name());
         let Some((name, column)) = columns.iter().find(|(name, _)| same(name)) else {
             let names: Vec<&str> = columns.iter().map(|(name, _)| *name).collect();
             let of = match kind {
@@ -130,7 +130,7 @@ impl Reading {
         let parts = match (whole, field.data_type()) {
             (None, data_type) if arrow::compute::can_cast_types(&column.data_type(), data_type) => Vec::new(),
             (Some(kind), DataType::Struct(fields)) => {
-                fields.iter().map(|part| Reading::new(Some(kind), part)).collect::<Result<_>>()?
+                fields.iter().map(|part| Projection::new(Some(kind), part)).collect::<Result<_>>()?
             }
             (whole, data_type) => {
                 let wanted = whole.map_or_else(|| type_name(&column.data_type()), |_| "ROW<…>".to_owned());
@@ -142,7 +142,7 @@ impl Reading {
                 return Err(Error::invalid(text));
             }
         };
-        Ok(Reading { column: *column, field: Arc::clone(field), parts })
+        Ok(Projection { column: *column, field: Arc::clone(field), parts })
     }
 
     /// True if `column` is read, as this column or as a part of it.
@@ -152,7 +152,7 @@ impl Reading {
 }
 
 /// `emailAddress`, `email_address` and `EMAILADDRESS` are one name.
-fn spelled(name: &str) -> String {
+fn normalized(name: &str) -> String {
     name.replace('_', "").to_lowercase()
 }
 
@@ -181,11 +181,12 @@ pub struct Generator {
 }
 
 impl Generator {
-    /// Prepares the texts that `readings` need.
-    pub fn new(shape: Shape, seed: u64, sizes: [u64; 3], readings: &[Reading]) -> Self {
-        let reads =
-            |columns: &[Column]| columns.iter().any(|column| readings.iter().any(|reading| reading.reads(*column)));
-        let mut made = Generator {
+    /// Prepares the texts that `projections` need.
+    pub fn new(shape: Shape, seed: u64, sizes: [u64; 3], projections: &[Projection]) -> Self {
+        let reads = |columns: &[Column]| {
+            columns.iter().any(|column| projections.iter().any(|projection| projection.reads(*column)))
+        };
+        let mut generator = Generator {
             shape,
             seed,
             sizes,
@@ -194,29 +195,29 @@ impl Generator {
             filler: Vec::new(),
         };
         if reads(&[C::Channel]) {
-            made.channels = texts::channels();
+            generator.channels = texts::channels();
         }
         if reads(&[C::Url]) {
-            made.urls = texts::urls(made.stream(C::Url));
+            generator.urls = texts::urls(generator.stream(C::Url));
         }
         if reads(&[C::PersonExtra, C::AuctionExtra, C::BidExtra]) {
             // all extra columns are cut from the filler, so its stream is that of a column without random words
-            made.filler = texts::filler(made.stream(C::EventType));
+            generator.filler = texts::filler(generator.stream(C::EventType));
         }
-        made
+        generator
     }
 
-    /// Generates the column `reading` for the events of `runs`, which are all of one kind unless the table has all kinds.
-    pub fn column(&self, reading: &Reading, runs: &[Run]) -> Result<ArrayRef> {
-        let values = match reading.column {
+    /// Generates the column `projection` for the events of `runs`, which are all of one kind unless the table has all kinds.
+    pub fn column(&self, projection: &Projection, runs: &[Run]) -> Result<ArrayRef> {
+        let values = match projection.column {
             C::EventType => {
                 let kinds = runs.iter().flat_map(|run| std::iter::repeat_n(run.kind as i32, run.rows));
                 Arc::new(kinds.collect::<Int32Array>()) as ArrayRef
             }
             C::Time => Arc::new(TimestampMicrosecondArray::from(self.shape.times(runs))),
-            C::Person => return self.whole(reading, Kind::Person, runs),
-            C::Auction => return self.whole(reading, Kind::Auction, runs),
-            C::Bid => return self.whole(reading, Kind::Bid, runs),
+            C::Person => return self.whole(projection, Kind::Person, runs),
+            C::Auction => return self.whole(projection, Kind::Auction, runs),
+            C::Bid => return self.whole(projection, Kind::Bid, runs),
             C::PersonId | C::AuctionId => self.numbers(runs, |run| {
                 let (first, id) = (run.event, self.shape.first_id(run));
                 move |event| id + (event - first) as i64
@@ -235,8 +236,8 @@ impl Generator {
                 let categories = self.stream(C::Category);
                 self.numbers(runs, |_| move |event| FIRST + below(categories.word(event), COUNT) as i64)
             }
-            C::Seller => self.choices(C::Seller, runs, self.shape.hot_sellers, |run| self.shape.people(run)),
-            C::Bidder => self.choices(C::Bidder, runs, self.shape.hot_bidders, |run| self.shape.people(run)),
+            C::Seller => self.choices(C::Seller, runs, self.shape.hot_sellers, |run| self.shape.persons(run)),
+            C::Bidder => self.choices(C::Bidder, runs, self.shape.hot_bidders, |run| self.shape.persons(run)),
             C::BidAuction => self.choices(C::BidAuction, runs, self.shape.hot_auctions, |run| self.shape.auctions(run)),
             C::Expires => {
                 let lengths = self.stream(C::Expires);
@@ -283,7 +284,7 @@ impl Generator {
             }
             C::BidExtra => self.extras(C::BidExtra, Kind::Bid, runs, |_| 4 * 8),
         };
-        let field = &reading.field;
+        let field = &projection.field;
         let options = CastOptions { safe: false, ..CastOptions::default() };
         cast_with_options(&values, field.data_type(), &options)
             .map_err(|error| Error::data(format!("column \"{}\": {error}", field.name())))
@@ -294,11 +295,11 @@ impl Generator {
     }
 
     /// Events of `kind` as one column, NULL for those of other kinds.
-    fn whole(&self, reading: &Reading, kind: Kind, runs: &[Run]) -> Result<ArrayRef> {
+    fn whole(&self, projection: &Projection, kind: Kind, runs: &[Run]) -> Result<ArrayRef> {
         let own: Vec<Run> = runs.iter().copied().filter(|run| run.kind == kind).collect();
         let rows = own.iter().map(|run| run.rows).sum();
-        let parts = reading.parts.iter().map(|part| self.column(part, &own)).collect::<Result<Vec<_>>>()?;
-        let fields: Fields = reading.parts.iter().map(|part| Arc::clone(&part.field)).collect();
+        let parts = projection.parts.iter().map(|part| self.column(part, &own)).collect::<Result<Vec<_>>>()?;
+        let fields: Fields = projection.parts.iter().map(|part| Arc::clone(&part.field)).collect();
         let dense = StructArray::try_new_with_length(fields, parts, None, rows).map_err(from_arrow)?;
         let mut next = 0..rows as u32;
         let places = runs.iter().flat_map(|run| std::iter::repeat_n(run.kind == kind, run.rows));
@@ -341,7 +342,7 @@ impl Generator {
     fn extras(&self, column: Column, kind: Kind, runs: &[Run], mut size: impl FnMut(u64) -> u64) -> ArrayRef {
         let (stream, average) = (self.stream(column), self.sizes[kind as usize]);
         text_column(runs, average as usize, |event, text| {
-            texts::append(text, &self.filler, texts::filling(stream.word(event), size(event), average))
+            texts::append(text, &self.filler, texts::filler_range(stream.word(event), size(event), average))
         })
     }
 }

@@ -52,7 +52,7 @@ pub struct Shape {
     /// Number of auctions that get bids at the same time.
     pub auctions_in_flight: i64,
     /// Number of persons who sell and bid.
-    pub people_active: i64,
+    pub active_persons: i64,
     /// One of so many bids goes to any auction, the others go to the hot one.
     pub hot_auctions: u64,
     /// One of so many bids is by anyone, the others by the hot bidder.
@@ -125,9 +125,9 @@ impl Shape {
     }
 
     /// The persons of whom one is drawn as seller or bidder. The hot bidder is not the hot seller.
-    pub fn people(&self, run: &Run) -> Choice {
+    pub fn persons(&self, run: &Run) -> Choice {
         let newest = self.newest_person(run);
-        let active = (newest + 1).min(self.people_active);
+        let active = (newest + 1).min(self.active_persons);
         Choice {
             hot: FIRST_PERSON + newest / HOT_EVERY * HOT_EVERY + i64::from(run.kind == Kind::Bid),
             first: FIRST_PERSON + newest + 1 - active,

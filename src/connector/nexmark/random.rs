@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_price_is_the_power_of_ten_that_it_says() {
+    fn price_matches_the_exact_power_of_ten() {
         let stream = Stream::new(7, 3);
         for event in 0..100_000 {
             let word = stream.word(event);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_below_an_end_are_even() {
+    fn bounded_numbers_are_uniform() {
         let mut counts = [[0_u32; 2]; 46];
         for event in 0..46_000 {
             let word = Stream::new(1, 1).word(event);

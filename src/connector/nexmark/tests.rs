@@ -16,9 +16,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A clock that a test sets, in milliseconds.
 #[derive(Default)]
-struct Hands(AtomicU64);
+struct ManualClock(AtomicU64);
 
-impl Clock for Hands {
+impl Clock for ManualClock {
     fn wall(&self) -> Micros {
         0
     }
@@ -66,7 +66,7 @@ fn all_columns(table: &Table) -> Vec<usize> {
 }
 
 fn context() -> Context {
-    Context { embedded_broker: None, clock: Arc::new(Hands::default()), workers: 1 }
+    Context { embedded_broker: None, clock: Arc::new(ManualClock::default()), workers: 1 }
 }
 
 /// The rows of each split, polled by `rows_max`.
@@ -126,9 +126,9 @@ impl Reference {
         if below(word, 4) > 0 {
             return Self::last_person(event) / 100 * 100 + hot + 1000;
         }
-        let people = Self::last_person(event) + 1;
-        let active = people.min(1000);
-        people - active + below_by_upper(word, active as u64 + 10) as i64 + 1000
+        let persons = Self::last_person(event) + 1;
+        let active = persons.min(1000);
+        persons - active + below_by_upper(word, active as u64 + 10) as i64 + 1000
     }
     fn bid(&self, event: i64) -> [i64; 3] {
         let word = self.word(Column::BidAuction, event);
@@ -160,7 +160,7 @@ impl Reference {
 }
 
 #[test]
-fn columns_are_those_of_the_event_by_event_reference() {
+fn columns_match_the_reference_generator() {
     let seed: u64 = rand::random();
     for rate in [7, 10_000, 3_000_000] {
         let given = [
@@ -174,16 +174,16 @@ fn columns_are_those_of_the_event_by_event_reference() {
             let table = table(name, &given);
             rows(&table, &all_columns(&table), || 10_000).remove(0)
         };
-        let (people, auctions, bids) = (of("person"), of("auction"), of("bid"));
-        assert_eq!([people.num_rows(), auctions.num_rows(), bids.num_rows()], [1401, 4203, 64406]);
+        let (persons, auctions, bids) = (of("person"), of("auction"), of("bid"));
+        assert_eq!([persons.num_rows(), auctions.num_rows(), bids.num_rows()], [1401, 4203, 64406]);
         let (mut person, mut auction, mut bid) = (0, 0, 0);
         for event in 0..70_010 {
             let time = reference.micros(reference.millis(event));
             let about = format!("seed {seed}, rate {rate}, event {event}");
             match event % 50 {
                 0 => {
-                    assert_eq!(longs(&people, "id")[person], event / 50 + 1000, "{about}");
-                    assert_eq!(times(&people, "dateTime")[person], time, "{about}");
+                    assert_eq!(longs(&persons, "id")[person], event / 50 + 1000, "{about}");
+                    assert_eq!(times(&persons, "dateTime")[person], time, "{about}");
                     person += 1;
                 }
                 1..=3 => {
@@ -245,7 +245,7 @@ fn rows_do_not_depend_on_splits_polls_or_the_other_columns() {
 }
 
 #[test]
-fn the_table_of_all_events_holds_those_of_the_three_others() {
+fn table_of_all_events_is_the_union_of_the_others() {
     let given = [("events.num", "5000"), ("splits", "1")];
     let of = |name: &str| {
         let table = table(name, &given);
@@ -266,7 +266,7 @@ fn the_table_of_all_events_holds_those_of_the_three_others() {
 }
 
 #[test]
-fn distributions_are_the_standards() {
+fn distributions_match_the_standard() {
     let given = [("events.num", "100000"), ("splits", "1")];
     let of = |name: &str| {
         let table = table(name, &given);
@@ -297,11 +297,11 @@ fn distributions_are_the_standards() {
         |name: &str, batch: &Batch| share(strings(batch, name).iter().map(|text| text.len()).sum(), batch.num_rows());
     assert!((67.0..68.0).contains(&mean("extra", &bids)), "{}", mean("extra", &bids));
 
-    let people = of("person");
+    let persons = of("person");
     let texts = ["name", "emailAddress", "creditCard", "city", "state", "extra"];
-    let size = 8.0 + texts.iter().map(|name| mean(name, &people)).sum::<f64>();
+    let size = 8.0 + texts.iter().map(|name| mean(name, &persons)).sum::<f64>();
     assert!((197.0..203.0).contains(&size), "{size}");
-    assert!(strings(&people, "creditCard").iter().all(|card| card.len() == 19));
+    assert!(strings(&persons, "creditCard").iter().all(|card| card.len() == 19));
     let auctions = of("auction");
     let size = 48.0 + ["itemName", "description", "extra"].iter().map(|name| mean(name, &auctions)).sum::<f64>();
     assert!((495.0..505.0).contains(&size), "{size}");
@@ -337,15 +337,15 @@ fn groups_are_out_of_order_and_nothing_is_lost() {
 }
 
 #[test]
-fn events_come_when_they_are_due() {
-    let hands = Arc::new(Hands::default());
+fn events_are_emitted_when_due() {
+    let manual_clock = Arc::new(ManualClock::default());
     let table = table("all", &[("rate.limited", "true"), ("first-event.rate", "1000"), ("splits", "2")]);
     let source = Nexmark::new(&table, &[0]).unwrap();
     assert!(!source.bounded());
-    let context = Context { clock: hands.clone(), ..context() };
+    let context = Context { clock: manual_clock.clone(), ..context() };
     let mut split = source.open(&[SplitStart::whole("1")], &context).unwrap().remove(0);
     let mut given = |millis| {
-        hands.0.store(millis, Ordering::Relaxed);
+        manual_clock.0.store(millis, Ordering::Relaxed);
         match split.poll(100).unwrap() {
             Polled::Rows { rows, .. } => rows.num_rows(),
             Polled::Pending => 0,
@@ -357,7 +357,7 @@ fn events_come_when_they_are_due() {
 }
 
 #[test]
-fn what_cannot_be_is_refused() {
+fn invalid_definitions_are_rejected() {
     let refused = |table: &Table| Nexmark::new(table, &[0]).unwrap_err().to_string();
     let check = |name, given: &[(&str, &str)], expected: &str| assert_eq!(refused(&table(name, given)), expected);
     check("bid", &[("type", "bids")], "option 'type': 'bids' is not one of all, person, auction, bid");

@@ -84,14 +84,14 @@ pub fn filler(stream: Stream) -> Vec<u8> {
     let mut text = Vec::with_capacity(FILLER as usize);
     while text.len() < FILLER as usize {
         let word = words.next();
-        text.extend([0, 16, 32, 48].map(|shift| b'a' + lane(word, shift, 26) as u8));
+        text.extend([0, 16, 32, 48].map(|shift| b'a' + draw_below(word, shift, 26) as u8));
     }
     text
 }
 
 /// The part of the filler that brings a row of `size` bytes to `average` bytes on average, with a spread of a fifth.
 #[inline(always)]
-pub fn filling(word: u64, size: u64, average: u64) -> Range<usize> {
+pub fn filler_range(word: u64, size: u64, average: u64) -> Range<usize> {
     let Some(missing) = average.checked_sub(size) else { return 0..0 };
     let spread = (missing * 2 + 5) / 10;
     let length = missing - spread + below(word, 2 * spread);
@@ -99,18 +99,18 @@ pub fn filling(word: u64, size: u64, average: u64) -> Range<usize> {
     start as usize..(start + length) as usize
 }
 
-/// Appends `from[piece]` to `text`. A short piece is copied with a fixed length and then cut, so that no branch depends on
-/// its length.
+/// Appends `from[range]` to `text`. A short range is copied with a fixed length and then truncated, so that no branch
+/// depends on its length.
 #[inline(always)]
-pub fn append(text: &mut Vec<u8>, from: &[u8], piece: Range<usize>) {
+pub fn append(text: &mut Vec<u8>, from: &[u8], range: Range<usize>) {
     const FIXED: usize = 96;
-    match from[piece.start..].first_chunk::<FIXED>() {
-        Some(chunk) if piece.len() <= FIXED => {
-            let end = text.len() + piece.len();
+    match from[range.start..].first_chunk::<FIXED>() {
+        Some(chunk) if range.len() <= FIXED => {
+            let end = text.len() + range.len();
             text.extend_from_slice(chunk);
             text.truncate(end);
         }
-        _ => text.extend_from_slice(&from[piece]),
+        _ => text.extend_from_slice(&from[range]),
     }
 }
 
@@ -122,7 +122,7 @@ pub fn letters(words: &mut Words, longest: u64, special: u8, text: &mut Vec<u8>)
     while text.len() < end {
         let word = words.next();
         for shift in [0, 16, 32, 48].into_iter().take(end - text.len()) {
-            let letter = lane(word, shift, 13 * 26);
+            let letter = draw_below(word, shift, 13 * 26);
             text.push(if letter < 26 { special } else { b'a' + (letter % 26) as u8 });
         }
     }
@@ -137,7 +137,7 @@ pub fn letters(words: &mut Words, longest: u64, special: u8, text: &mut Vec<u8>)
 
 /// A number below `end` from 16 bits of `word`.
 #[inline(always)]
-fn lane(word: u64, shift: u32, end: u64) -> u64 {
+fn draw_below(word: u64, shift: u32, end: u64) -> u64 {
     ((word >> shift & 0xFFFF) * end) >> 16
 }
 

@@ -36,10 +36,10 @@ pub(super) struct SourceTable {
     pub layout: Layout,
 }
 
-/// The table as the server has it now.
+/// The table as defined on the server.
 pub(super) struct Relation {
     pub oid: u32,
-    /// Schema and name, as SQL has them.
+    /// Schema and name, quoted for SQL.
     pub name: String,
     /// Name and conversion of each column that is read.
     pub columns: Vec<(String, Conversion)>,
@@ -58,7 +58,8 @@ impl Relation {
         let row = client.query(RELATION, &[&name])?.pop().ok_or_else(|| Error::invalid("the table was dropped"))?;
         let oid: u32 = row.get(0);
         let columns = target.columns.into_iter().zip(schema.fields());
-        let columns = columns.map(|(there, here)| (there.name, Conversion::between(&there.base, here.data_type())));
+        let columns =
+            columns.map(|(remote, local)| (remote.name, Conversion::between(&remote.base, local.data_type())));
         let publication = table.publication.clone().unwrap_or_else(|| {
             let plain = row.get::<_, &str>(2).chars().filter(|letter| letter.is_ascii_alphanumeric() || *letter == '_');
             let kind = if table.layout.retracts { "" } else { "_inserts" };
@@ -103,7 +104,8 @@ impl Relation {
         Ok(pages.unwrap_or_default().unsigned_abs())
     }
 
-    /// A query whose answer is true if the table's files were replaced after the transaction's snapshot, in which it then looks empty.
+    /// A query that returns true if the table's files were replaced after the transaction's snapshot, in which it then
+    /// looks empty.
     pub(super) fn rewritten_query(&self) -> String {
         let tree = TREE.replace("$1", &self.oid.to_string());
         format!("SELECT bool_or(c.relfilenode NOT IN (0, pg_relation_filenode(c.oid))) FROM {tree}")
@@ -130,7 +132,7 @@ impl Relation {
         if layout.retracts { self.check_identity(client, layout) } else { Ok(()) }
     }
 
-    /// Must pass before the table is published: the server refuses everybody's updates of a published table without a replica identity.
+    /// Must pass before the table is published: the server refuses all updates of a published table without a replica identity.
     fn check_identity(&self, client: &Client, layout: &Layout) -> Result<()> {
         let query = format!(
             "SELECT c.oid::regclass::text, {IDENTITY}, coalesce(pg_relation_size(c.reltoastrelid) > 0, false) \
@@ -165,7 +167,7 @@ impl Relation {
         );
         match client.run(&statement) {
             Ok(()) => info!(publication = self.publication, "created"),
-            // another pipeline was faster
+            // another pipeline created it concurrently
             Err(_) if self.has_publication(client)? => {}
             Err(error) if has_code(&error, &SqlState::INSUFFICIENT_PRIVILEGE) => {
                 return Err(error.help(format!("let the table's owner run: {statement}")));
@@ -175,7 +177,7 @@ impl Relation {
         Ok(())
     }
 
-    /// Fails if the publication leaves changes of the table out. The stream would not tell: it would only be silent.
+    /// Fails if the publication leaves changes of the table out. The stream would omit them without an error.
     pub(super) fn check_published(&self, client: &Client, layout: &Layout) -> Result<()> {
         let name = &self.publication;
         match client.query(PUBLISHED, &[name, &self.oid, &layout.retracts])?.first().map(|row| row.get(0)) {

@@ -50,12 +50,12 @@ impl LookupTable {
             arrays.map(|(place, column)| format!("${}::{}", place + 1, parameters::array_type(data_type(*column))));
         let names = (0..self.spec.key.len()).map(|place| format!("c{place}, "));
         let same = self.spec.key.iter().enumerate().map(|(place, column)| {
-            let there = &target.columns[*column];
-            format!("t.{} = {}", quoted(&there.name), there.compared(&format!("k.c{place}"), data_type(*column)))
+            let remote = &target.columns[*column];
+            format!("t.{} = {}", quoted(&remote.name), remote.compared(&format!("k.c{place}"), data_type(*column)))
         });
         let value = |column: &usize| {
             let name = DeclaredField::of(self.spec.schema.field(*column)).name;
-            format!("{} AS {}", shown(&target.columns[*column], data_type(*column)), quoted(&name))
+            format!("{} AS {}", json_expression(&target.columns[*column], data_type(*column)), quoted(&name))
         };
         let values: Vec<String> = self.spec.values.iter().map(value).collect();
         format!(
@@ -71,8 +71,8 @@ impl LookupTable {
     }
 }
 
-/// The expression for a value of `column` that JSON has as `data_type` wants it.
-fn shown(column: &Column, data_type: &DataType) -> String {
+/// The SQL expression that converts `column` to the JSON form that `data_type` expects.
+fn json_expression(column: &Column, data_type: &DataType) -> String {
     let name = format!("t.{}", quoted(&column.name));
     match data_type {
         DataType::Utf8 => format!("{name}::text"),
@@ -88,11 +88,11 @@ struct Session {
     query: tokio_postgres::Statement,
 }
 
-/// Asks for the rows of keys.
+/// Fetches rows by key.
 struct TableFinder {
     table: Arc<LookupTable>,
     decoder: Box<dyn Decode>,
-    /// None before the first question and after an error.
+    /// None before the first query and after an error.
     session: Option<Session>,
 }
 
@@ -129,7 +129,7 @@ impl TableFinder {
 
     fn connect(&self) -> Result<Session> {
         let table = &self.table;
-        let mut client = table.server.connect(&table.name.shown())?;
+        let mut client = table.server.connect(&table.name.display())?;
         client.set_timeout(table.spec.timeout);
         let prepared = || {
             let target = Target::for_lookup(&client, &table.name, &table.spec.schema, &table.spec.key)?;

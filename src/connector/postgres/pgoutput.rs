@@ -44,7 +44,7 @@ impl<'a> Decoder<'a> {
     pub(super) fn on_message(&mut self, mut fields: Fields, feed: &mut Feed) -> Result<()> {
         match fields.u8()? {
             b'B' => {
-                // the place of the commit record: a connection that starts there gets this transaction first
+                // the LSN of the commit record: a connection that starts there gets this transaction first
                 feed.begin(fields.u64()?);
                 self.in_transaction = true;
             }
@@ -71,7 +71,7 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
-    /// Finds the columns by their names, so that others may come and go.
+    /// Finds the columns by their names, so that other columns may be added or dropped.
     fn on_relation(&mut self, mut fields: Fields) -> Result<()> {
         let (_schema, _name, identity) = (fields.name()?, fields.name()?, fields.u8()?);
         let (mut all, mut logged) = (Vec::new(), Vec::new());
@@ -91,8 +91,8 @@ impl<'a> Decoder<'a> {
             self.columns.push(Column { place, kind });
         }
         let is_logged = |column: &usize| logged.contains(&self.relation.columns[*column].0);
-        let is_enough = identity == b'f' || (self.layout.has_key && self.layout.identity.iter().all(is_logged));
-        if self.layout.retracts && !is_enough { Err(no_identity(&self.relation.name, &logged)) } else { Ok(()) }
+        let has_identity = identity == b'f' || (self.layout.has_key && self.layout.identity.iter().all(is_logged));
+        if self.layout.retracts && !has_identity { Err(no_identity(&self.relation.name, &logged)) } else { Ok(()) }
     }
 
     fn write_change(&self, mut fields: Fields, out: &mut Vec<u8>) -> Result<()> {

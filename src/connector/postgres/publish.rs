@@ -4,9 +4,9 @@
 //! open:    claim the shard's marker row: owner + 1                    the predecessor is fenced
 //! publish: BEGIN ─▶ marker = checkpoint, if owner is still ours ─▶ rows ─▶ COMMIT
 //! ```
-//! Whoever publishes holds the lock of the marker row until the commit. A predecessor that stands still with an open transaction
-//! would hold it for ever, so its successor ends that connection: the marker row says which one it is. After any error the outcome
-//! is unknown; the publisher then does nothing more, and the next one reads the marker.
+//! A publisher holds the lock of the marker row until the commit. A predecessor that stalls with an open transaction
+//! would hold it forever, so its successor ends that connection: the marker row identifies it. After any error the
+//! outcome is unknown; the publisher then does nothing more, and the next one reads the marker.
 
 use super::server::{Client, has_code};
 use super::target::TableName;
@@ -43,14 +43,14 @@ pub(super) struct TablePublisher {
     /// The last checkpoint with records that is published.
     published: Option<Epoch>,
     /// True after a failure: it is unknown what was published. Also true while records are being published.
-    is_unusable: bool,
+    is_poisoned: bool,
     refusals: Refusals,
     clock: Arc<dyn Clock>,
 }
 
 /// The marker row of a shard.
 struct Marker {
-    /// The table that has it, as SQL has its name.
+    /// Quoted name of the progress table.
     progress: String,
     pipeline: String,
     incarnation: String,
@@ -68,8 +68,8 @@ impl TablePublisher {
         shard: &ShardName,
         clock: &Arc<dyn Clock>,
     ) -> Result<Self> {
-        let writer = RowWriter::new(table.server.connect(&table.name.shown())?, table)?;
-        let progress = progress.map_or_else(|| writer.target.name.beside(PROGRESS), Clone::clone);
+        let writer = RowWriter::new(table.server.connect(&table.name.display())?, table)?;
+        let progress = progress.map_or_else(|| writer.target.name.sibling(PROGRESS), Clone::clone);
         let mut marker = Marker {
             progress: progress.sql(),
             pipeline: shard.pipeline.clone(),
@@ -79,14 +79,14 @@ impl TablePublisher {
             owner: 0,
         };
         let claimed = marker.create(&writer.client).and_then(|()| marker.claim(&writer.client, clock.as_ref()));
-        let published = claimed.map_err(|error| error.within(progress.shown()).within(writer.client.place()))?;
+        let published = claimed.map_err(|error| error.within(progress.display()).within(writer.client.place()))?;
         info!(table = marker.sink, shard = marker.shard, published, "postgres: publishes");
         Ok(TablePublisher {
             table: Arc::clone(table),
             marker,
             writer,
             published,
-            is_unusable: false,
+            is_poisoned: false,
             refusals: Refusals::default(),
             clock: Arc::clone(clock),
         })
@@ -97,11 +97,11 @@ impl TablePublisher {
         match self.marker.begin(&self.writer.client, epoch) {
             Err(error) if error.kind() == ErrorKind::Unavailable => {
                 debug!("postgres: connects again: {error}");
-                self.writer = RowWriter::new(self.table.server.connect(&self.table.name.shown())?, &self.table)?;
+                self.writer = RowWriter::new(self.table.server.connect(&self.table.name.display())?, &self.table)?;
                 self.marker.reconnect(&self.writer.client)?;
                 self.marker.begin(&self.writer.client, epoch)
             }
-            begun => begun,
+            result => result,
         }
     }
 
@@ -134,8 +134,8 @@ impl TablePublisher {
         fail::point("publish.flushed")?;
         self.writer.client.run("COMMIT")?;
         fail::point("publish.committed")?;
-        let took = self.clock.monotonic() - start;
-        debug!(table = self.marker.sink, epoch, rows = seen, ?took, "postgres: published");
+        let elapsed = self.clock.monotonic() - start;
+        debug!(table = self.marker.sink, epoch, rows = seen, took = ?elapsed, "postgres: published");
         self.published = Some(epoch);
         Ok(())
     }
@@ -147,12 +147,12 @@ impl Publisher for TablePublisher {
     }
 
     fn publish(&mut self, epoch: Epoch, records: &mut dyn Iterator<Item = Result<Batch>>) -> Result<()> {
-        if self.is_unusable {
+        if self.is_poisoned {
             return Err(Error::unavailable("this publisher has failed before").within(self.writer.client.place()));
         }
-        self.is_unusable = true;
+        self.is_poisoned = true;
         self.records(epoch, records).map_err(|error| error.within(self.writer.client.place()))?;
-        self.is_unusable = false;
+        self.is_poisoned = false;
         Ok(())
     }
 
@@ -209,7 +209,7 @@ impl Marker {
                 {
                     self.end_predecessor(client)?;
                 }
-                answer => break answer?,
+                response => break response?,
             }
         };
         client.run("RESET lock_timeout")?;
@@ -255,7 +255,7 @@ impl Marker {
         self.change_own(client, &advance, &[&self.owner, &epoch.cast_signed()])
     }
 
-    /// Changes the marker row. Fails if it is not ours any more.
+    /// Changes the marker row. Fails if another publisher owns it.
     fn change_own(&self, client: &Client, update: &str, more: &[&(dyn ToSql + Sync)]) -> Result<()> {
         let parameters = [&self.shard()[..], more].concat();
         match client.execute(&client.prepare(update)?, &parameters)? {

@@ -5,7 +5,7 @@ use super::pgoutput::Decoder;
 use super::server::Client;
 use super::slot::{Slot, log_end};
 use super::target::quoted;
-use super::wire::{Fields, Wire, silent};
+use super::wire::{Fields, Wire, timeout_error};
 use crate::connector::SplitStart;
 use crate::connector::cdc::{CHANGES, Feed, START_OVER, field};
 use crate::error::{Error, ErrorKind, Result};
@@ -19,7 +19,7 @@ const STATUS_EVERY: Duration = Duration::from_secs(1);
 const MONITOR_EVERY: Duration = Duration::from_secs(5);
 
 /// Maximum time without a message, though each status update asks for one.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// 2000-01-01, from which PostgreSQL counts time.
 const EPOCH_MICROS: i64 = 946_684_800_000_000;
@@ -77,7 +77,7 @@ impl Stream {
 
     /// Reads over one connection. Only the first one `takes_over`, or a fenced generation would take the slot back from its successor.
     fn session(&self, table: &SourceTable, wire: Option<Wire>, takes_over: &mut bool, feed: &mut Feed) -> Result<()> {
-        let client = table.server.connect(&table.name.shown())?;
+        let client = table.server.connect(&table.name.display())?;
         let mut relation = Relation::describe(&client, table)?;
         if relation.oid != self.oid {
             return Err(Error::invalid("it is another table than the one that was read before").help(START_OVER));
@@ -96,7 +96,7 @@ impl Stream {
             quoted(&relation.publication).replace('\'', "''"),
         ))?;
         *takes_over = false;
-        // from now on nobody else can move the slot
+        // from now on no other connection can move the slot
         slot.check(offset)?;
         let mut session = Session {
             stream: self,
@@ -129,20 +129,20 @@ struct Session<'a> {
 impl Session<'_> {
     fn read(&mut self, feed: &mut Feed) -> Result<()> {
         let mut decoder = Decoder::new(self.relation, &self.table.layout);
-        let (backlog_end, mut silence) = (log_end(self.client)?, Duration::ZERO);
+        let (backlog_end, mut idle) = (log_end(self.client)?, Duration::ZERO);
         while !feed.is_closed() {
             if self.stream.until.is_some_and(|until| feed.cursor().offset >= until) {
                 return self.end(feed);
             }
-            match self.wire.next(feed.patience())? {
+            match self.wire.next(feed.poll_timeout())? {
                 Some((b'd', body)) => {
-                    silence = Duration::ZERO;
+                    idle = Duration::ZERO;
                     self.on_data(Fields(&body), &mut decoder, feed)?;
                 }
                 Some((b'c' | b'C', _)) => return Err(Error::unavailable("the server is shutting down")),
                 Some(_) => {}
-                None if silence > SILENCE_MAX => return Err(silent(SILENCE_MAX)),
-                None => silence += feed.patience(),
+                None if idle > IDLE_TIMEOUT => return Err(timeout_error(IDLE_TIMEOUT)),
+                None => idle += feed.poll_timeout(),
             }
             feed.set_caught_up(!decoder.in_transaction && feed.cursor().offset >= backlog_end);
             // an error while the queue is full comes again in the next line
@@ -173,7 +173,7 @@ impl Session<'_> {
     fn end(&mut self, feed: &mut Feed) -> Result<()> {
         feed.end(|feed| drop(self.keep_alive(feed)))?;
         while self.stream.owned && !feed.is_closed() {
-            self.wire.next(feed.patience())?;
+            self.wire.next(feed.poll_timeout())?;
             self.keep_alive(feed)?;
         }
         Ok(())
@@ -199,8 +199,8 @@ impl Session<'_> {
     fn send_status(&mut self, feed: &Feed) -> Result<()> {
         let acknowledged = feed.acknowledged();
         let moves = acknowledged > self.confirmed && (self.stream.owned || self.stream.is_temporary());
-        // A server that shuts down waits until all it has sent is flushed or, if that place is 0, received. So the flushed place is
-        // sent only when it moves.
+        // A server that shuts down waits until all it has sent is flushed or, if that LSN is 0, received. So the
+        // flushed LSN is sent only when it moves.
         let flushed = if moves { acknowledged } else { 0 };
         let mut status = vec![b'r'];
         status.extend([feed.cursor().offset, flushed, flushed].into_iter().flat_map(u64::to_be_bytes));

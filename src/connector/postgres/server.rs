@@ -20,10 +20,11 @@ use tokio_postgres::{Config, Row, Statement, ToStatement};
 /// Maximum time until a host has accepted a connection and its password.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum time that a statement may take, unless it is set. A server that stands still keeps its connections open, so nothing else notices it.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum time that a statement may take, unless it is set. A stalled server keeps its connections open, so nothing
+/// else notices it.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Silence after which a connection is probed: firewalls forget those that are idle between two checkpoints.
+/// Idle time after which a connection is probed: firewalls drop connections that are idle between two checkpoints.
 pub(super) const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// Connection settings of a database. References to secrets are resolved for each connection.
@@ -41,9 +42,9 @@ impl Server {
             let found = options.all().find(|(name, _)| *name == option.name);
             options.text(option).and(found.map(|(_, option)| Secret::new(option.text.clone())))
         };
-        let Some(url) = written(&URL) else { return Err(options.misnamed(&URL, Error::invalid("'url' is missing"))) };
+        let Some(url) = written(&URL) else { return Err(options.name_error(&URL, Error::invalid("'url' is missing"))) };
         if !url.is_reference() {
-            let address = Address::parse(&url.reveal()?).map_err(|error| options.misvalued(&URL, error))?;
+            let address = Address::parse(&url.reveal()?).map_err(|error| options.value_error(&URL, error))?;
             if address.config.get_password().is_some() {
                 let error = options.wrong(&URL, "a password in an address is for all to see");
                 return Err(error.help("write 'password' = '${env:PGPASSWORD}'"));
@@ -52,13 +53,13 @@ impl Server {
         Ok(Server { url, username: options.text(&USERNAME).map(str::to_owned), password: written(&PASSWORD) })
     }
 
-    /// Connects. `subject` says in messages what for: a table.
+    /// Connects. `subject` names the table in messages.
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`] if the server does not answer now; [`ErrorKind::Invalid`] if it refuses this client.
+    /// [`ErrorKind::Unavailable`] if the server does not respond now; [`ErrorKind::Invalid`] if it refuses this client.
     pub(super) fn connect(&self, subject: &str) -> Result<Client> {
         let address = self.address()?;
-        let place = format!("{subject} at {}", address.shown());
+        let place = format!("{subject} at {}", address.display());
         Client::connect(&address, place.clone()).map_err(|error| error.within(place))
     }
 
@@ -83,7 +84,7 @@ impl Server {
 /// An address, with the parameters that are not the library's own.
 pub(super) struct Address {
     pub(super) config: Config,
-    /// `sslmode` as libpq knows it.
+    /// `sslmode`, with libpq's values.
     mode: String,
     /// Files in PEM: `sslrootcert`, `sslcert`, `sslkey`.
     authority: Option<String>,
@@ -139,8 +140,8 @@ impl Address {
         Ok(Address { config, mode, authority, certificate, key })
     }
 
-    /// The client's side of encryption. As in libpq a certificate is checked only in the modes that say so, or if there is
-    /// an authority to check it by.
+    /// The client's side of encryption. As in libpq a certificate is checked only in the verifying modes, or if there
+    /// is an authority to check it by.
     pub(super) fn tls(&self) -> Result<TlsConnector> {
         let mut builder = TlsConnector::builder();
         let verified = self.mode.starts_with("verify") || (self.mode == "require" && self.authority.is_some());
@@ -166,7 +167,7 @@ impl Address {
     }
 
     /// Hosts and database, for messages.
-    pub(super) fn shown(&self) -> String {
+    pub(super) fn display(&self) -> String {
         let ports = self.config.get_ports();
         let host = |(number, host): (usize, &Host)| {
             let port = ports.get(number).or(ports.first()).copied().unwrap_or(5432);
@@ -185,7 +186,7 @@ fn read(path: &str) -> Result<Vec<u8>> {
     std::fs::read(path).map_err(|error| Error::invalid(format!("file '{path}' cannot be read: {error}")))
 }
 
-/// A connection whose calls wait for their answers. It is driven only while one of them waits.
+/// A blocking connection. It is driven only during a call.
 pub(super) struct Client {
     client: tokio_postgres::Client,
     runtime: Runtime,
@@ -205,9 +206,9 @@ impl Client {
             Ok(connected) => connected.map_err(error_of)?,
             Err(_) => return Err(Error::unavailable(format!("no answer within {} s", limit.as_secs()))),
         };
-        // an error of the connection reaches whoever waits for an answer
+        // a connection error is returned by the pending call
         runtime.spawn(async move { drop(connection.await) });
-        let client = Client { client, runtime, place, timeout: ANSWER_TIMEOUT };
+        let client = Client { client, runtime, place, timeout: RESPONSE_TIMEOUT };
         // times without a zone are in UTC, and what is acknowledged must outlive a crash of the server
         client.run(
             "SET TimeZone TO 'UTC'; \
@@ -226,9 +227,9 @@ impl Client {
         self.timeout = timeout;
     }
 
-    fn wait<T>(&self, answer: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T> {
-        match self.runtime.block_on(async { timeout(self.timeout, answer).await }) {
-            Ok(answer) => answer.map_err(error_of),
+    fn wait<T>(&self, response: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T> {
+        match self.runtime.block_on(async { timeout(self.timeout, response).await }) {
+            Ok(response) => response.map_err(error_of),
             Err(_) => Err(Error::unavailable(format!("no answer within {}", humantime::format_duration(self.timeout)))),
         }
     }
@@ -247,7 +248,7 @@ impl Client {
         self.wait(self.client.execute(statement, parameters))
     }
 
-    /// The rows that a statement answers with.
+    /// Runs a statement and returns its rows.
     pub(super) fn query<S: ToStatement + ?Sized>(
         &self,
         statement: &S,
@@ -292,7 +293,7 @@ fn reason(error: &tokio_postgres::Error) -> String {
 /// Converts an error that the server has sent. Its kind follows from the class of its SQLSTATE.
 pub(super) fn server_error(code: &SqlState, message: &str, detail: Option<&str>, hint: Option<&str>) -> Error {
     let kind = match code.code().get(..2).unwrap_or_default() {
-        // values, constraints, limits of a row, triggers and views that say no
+        // data exceptions, constraint violations, row limits, and errors of triggers and views
         "21" | "22" | "23" | "44" | "54" | "P0" => ErrorKind::Data,
         "0A" | "28" | "3D" | "3F" | "42" => ErrorKind::Invalid,
         _ => ErrorKind::Unavailable,
@@ -329,10 +330,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_libpqs_or_jdbcs() {
+    fn parses_libpq_and_jdbc_urls() {
         let check = |url: &str, expected: &str| {
             let found = match Address::parse(url) {
-                Ok(address) => format!("{} {}", address.shown(), address.mode),
+                Ok(address) => format!("{} {}", address.display(), address.mode),
                 Err(error) => format!("error: {error}"),
             };
             assert_eq!(found, expected, "{url}");

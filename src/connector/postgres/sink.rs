@@ -1,8 +1,8 @@
 //! Writes rows to a table, either as they come, or exactly once: then they are kept with their checkpoint, and
 //! [published](super::publish) after its commit.
 //!
-//! Rows that are written as they come leave on a thread of their own, an epoch or more in a transaction. If it is not known
-//! whether a transaction was committed, it is repeated.
+//! Rows that are written as they come leave on a dedicated thread, an epoch or more in a transaction. If it is not
+//! known whether a transaction was committed, it is repeated.
 
 use super::publish::TablePublisher;
 use super::server::Server;
@@ -29,13 +29,13 @@ pub(super) struct PostgresSink {
 }
 
 impl PostgresSink {
-    /// The sink that `table` describes. The server is not asked yet.
+    /// The sink that `table` describes. The server is not contacted yet.
     pub(super) fn new(table: &Table) -> Result<Self> {
         let options = &table.options;
         let server = Server::read(options)?;
         let name = TableName::read(options, &TABLE_NAME)?;
         let progress = options.text(&PROGRESS_TABLE).map(|_| TableName::read(options, &PROGRESS_TABLE)).transpose()?;
-        // a deletion has the old row, whatever the columns say
+        // a deletion has the old row, regardless of the columns' nullability
         let nullable = |field: &Arc<Field>| field.as_ref().clone().with_nullable(true);
         let mut fields: Vec<Field> = table.schema.fields().iter().map(nullable).collect();
         if !table.primary_key.is_empty() {
@@ -51,7 +51,7 @@ impl PostgresSink {
 
     /// Connects at the start of a pipeline, and checks the table.
     fn connect(&self, context: &Context) -> Result<RowWriter> {
-        let client = self.table.server.connect_at_start(&self.table.name.shown(), context.clock.as_ref())?;
+        let client = self.table.server.connect_at_start(&self.table.name.display(), context.clock.as_ref())?;
         RowWriter::new(client, &self.table)
     }
 }
@@ -76,7 +76,7 @@ impl Sink for PostgresSink {
         let attempt = move |rows: &[Batch]| {
             let writer = match idle.take() {
                 Some(writer) => writer,
-                None => RowWriter::new(table.server.connect(&table.name.shown())?, &table)?,
+                None => RowWriter::new(table.server.connect(&table.name.display())?, &table)?,
             };
             write_now(&writer, rows).map_err(|error| error.within(writer.client.place()))?;
             idle = Some(writer);
@@ -108,7 +108,7 @@ impl Staging for PostgresSink {
     }
 }
 
-/// Turns rows into records, and refuses those that the table never takes.
+/// Turns rows into records, and refuses those that the table can never accept.
 struct TableStager {
     records: SchemaRef,
     target: Arc<Target>,

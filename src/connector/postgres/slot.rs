@@ -1,7 +1,7 @@
 //! Replication slots, which keep the server's log for a pipeline.
 //!
-//! A slot is confirmed only up to the cursor of a committed checkpoint. So one that is ahead of the cursor was moved or replaced by
-//! someone else, and the server would silently leave changes out.
+//! A slot is confirmed only up to the cursor of a committed checkpoint. So one that is ahead of the cursor was moved or
+//! replaced by another client, and the server would silently leave changes out.
 
 use super::server::Client;
 use super::wire::{Wire, malformed};
@@ -53,7 +53,7 @@ impl Slot<'_> {
         Error::invalid(format!("replication slot \"{}\" {what}", self.name))
     }
 
-    /// The place from which the slot can be read; none if it is missing or invalidated.
+    /// The LSN from which the slot can be read; none if it is missing or invalidated.
     pub(super) fn confirmed(&self) -> Result<Option<u64>> {
         Ok(self.state()?.filter(|state| !state.invalidated).map(|state| state.confirmed))
     }
@@ -74,7 +74,7 @@ impl Slot<'_> {
             .help(format!("{START_OVER}, or go on without them by --accept-gap")))
     }
 
-    /// Creates the slot unless it can be read already. Returns the place from which it can.
+    /// Creates the slot unless it can be read already. Returns the LSN from which it can be read.
     pub(super) fn ensure(&self, wire: &mut Wire) -> Result<u64> {
         if let Some(confirmed) = self.confirmed()? {
             return Ok(confirmed);
@@ -91,7 +91,7 @@ impl Slot<'_> {
         Ok(!self.client.query(query, &[&self.name])?.is_empty())
     }
 
-    /// Waits until nobody reads the slot. A connection of application `own` is an earlier one of this pipeline, and is ended.
+    /// Waits until the slot is inactive. A connection of application `own` is an earlier one of this pipeline, and is ended.
     pub(super) fn await_free(&self, own: Option<&str>, clock: &dyn Clock) -> Result<()> {
         let start = clock.monotonic();
         while let Some((pid, application)) = self.state()?.and_then(|state| state.reader) {
@@ -112,7 +112,7 @@ impl Slot<'_> {
     }
 }
 
-/// Creates a slot of this `kind`. Returns its place in the log, and the name of the snapshot of that place if one is exported.
+/// Creates a slot of this `kind`. Returns its LSN, and the name of the snapshot at that LSN if one is exported.
 pub(super) fn create(wire: &mut Wire, name: &str, kind: &str) -> Result<(u64, String)> {
     let [_, offset, snapshot] = wire.query(&format!("CREATE_REPLICATION_SLOT \"{name}\" {kind}"))?;
     Ok((offset.parse::<PgLsn>().map_err(|_| malformed())?.into(), snapshot))

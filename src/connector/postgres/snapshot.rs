@@ -2,7 +2,7 @@
 
 use super::catalog::Relation;
 use super::target::quoted;
-use super::wire::{Fields, Wire, malformed, silent};
+use super::wire::{Fields, Wire, malformed, timeout_error};
 use crate::connector::SplitStart;
 use crate::connector::cdc::{Feed, Layout, SNAPSHOT, field};
 use crate::error::{Error, Result};
@@ -14,7 +14,7 @@ const SPLITS_MAX: u64 = 8;
 const PAGES_MIN: u64 = 16;
 
 /// Maximum time between two rows. A view may take long for its first one.
-const SILENCE_MAX: Duration = Duration::from_secs(10 * 60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 pub(super) const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
 
@@ -36,8 +36,8 @@ pub(super) struct Scan {
 }
 
 impl Scan {
-    /// Enters the snapshot of `split`, or the present if it is not to be `imported`. If changes `follow`, the scan has the same rows as
-    /// the log, which knows neither inheritance nor row security.
+    /// Enters the snapshot of `split`, or the present if it is not to be `imported`. If changes `follow`, the scan has
+    /// the same rows as the log, which ignores inheritance and row security.
     pub(super) fn open(relation: Relation, split: &SplitStart, imported: bool, follow: bool) -> Result<Self> {
         let mut wire = relation.connect()?;
         // rows come in the same order each time
@@ -65,11 +65,11 @@ impl Scan {
 
     pub(super) fn read(mut self, layout: &Layout, feed: &mut Feed) -> Result<()> {
         self.wire.start(&self.query)?;
-        let mut silence = Duration::ZERO;
+        let mut idle = Duration::ZERO;
         while !feed.is_closed() {
-            match self.wire.next(feed.patience())? {
+            match self.wire.next(feed.poll_timeout())? {
                 Some((b'D', body)) => {
-                    silence = Duration::ZERO;
+                    idle = Duration::ZERO;
                     let row = Fields(&body).row()?;
                     feed.push(|out| {
                         layout.write(out, (None, Some(&row)), |out, row, column| {
@@ -80,8 +80,8 @@ impl Scan {
                 }
                 Some((b'Z', _)) => return feed.end(|_| ()),
                 Some(_) => {}
-                None if silence > SILENCE_MAX => return Err(silent(SILENCE_MAX)),
-                None => silence += feed.patience(),
+                None if idle > IDLE_TIMEOUT => return Err(timeout_error(IDLE_TIMEOUT)),
+                None => idle += feed.poll_timeout(),
             }
             feed.flush_if_due(|_| ())?;
         }

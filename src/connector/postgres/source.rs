@@ -78,7 +78,7 @@ impl PostgresSource {
 
     /// Runs `work` on a new connection, and adds table and server to its error.
     fn connected<T>(&self, context: &Context, work: impl FnOnce(&Client) -> Result<T>) -> Result<T> {
-        let client = self.table.server.connect_at_start(&self.table.name.shown(), context.clock.as_ref())?;
+        let client = self.table.server.connect_at_start(&self.table.name.display(), context.clock.as_ref())?;
         work(&client).map_err(|error| error.within(client.place()))
     }
 
@@ -165,7 +165,7 @@ impl PostgresSource {
 
     fn open_split(&self, split: &SplitStart, context: &Context) -> Result<Box<dyn Split>> {
         let (table, layout) = (Arc::clone(&self.table), &self.table.layout);
-        let place = format!("{} at {}", table.name.shown(), table.server.address()?.shown());
+        let place = format!("{} at {}", table.name.display(), table.server.address()?.display());
         if split.name.starts_with(SNAPSHOT) {
             let (imported, follow) = (!self.replays.load(Relaxed), self.startup != Startup::Snapshot);
             let scan = self.connected(context, |client| {
@@ -182,7 +182,7 @@ impl PostgresSource {
     }
 }
 
-/// The name by which the server knows the connections of `owner`, and the default of its slot.
+/// The application name of the connections of `owner`, and the default name of its slot.
 fn reader_of(owner: &Owner) -> String {
     format!("highwater_{}", owner.as_str())
 }

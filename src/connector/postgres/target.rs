@@ -1,8 +1,8 @@
-//! A table as the server has it: which of its columns take which of ours, and what it never takes.
+//! A table's schema on the server: the mapping of declared columns to its columns, and the values that it rejects.
 //!
-//! It is asked for when a worker opens the table. So a column that is missing, a type that does not fit and a right that was
-//! not granted are found before there are rows; values that are too long or too large are found before they are in a
-//! checkpoint, which cannot be changed any more.
+//! The schema is fetched when a worker opens the table. So a column that is missing, a type that does not fit and a
+//! privilege that was not granted are found before there are rows; values that are too long or too large are found
+//! before they are in a checkpoint, which cannot be changed any more.
 
 use super::parameters::NESTED;
 use super::server::Client;
@@ -17,16 +17,16 @@ use arrow::util::display::{ArrayFormatter, FormatOptions};
 use tokio_postgres::Row;
 
 /// Maximum length of a key or a row in a message, in characters.
-const SHOWN: usize = 200;
+const DISPLAY_MAX: usize = 200;
 
 /// The name of a table, perhaps with that of its schema.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct TableName(Vec<String>);
 
 impl TableName {
-    /// Reads the name in `option`, which has to be there.
+    /// Reads the name in `option`, which is required.
     pub(super) fn read(options: &Options, option: &OptionSpec) -> Result<Self> {
-        TableName::parse(options.required(option)?).map_err(|error| options.misvalued(option, error))
+        TableName::parse(options.required(option)?).map_err(|error| options.value_error(option, error))
     }
 
     /// Parses `orders`, `sales.orders` or `"sales"."daily.orders"`.
@@ -51,41 +51,41 @@ impl TableName {
         }
     }
 
-    /// The name as SQL has it.
+    /// The name, quoted for SQL.
     pub(super) fn sql(&self) -> String {
         self.0.iter().map(|part| quoted(part)).collect::<Vec<_>>().join(".")
     }
 
     /// The table `name` in the same schema.
-    pub(super) fn beside(&self, name: &str) -> TableName {
+    pub(super) fn sibling(&self, name: &str) -> TableName {
         let schema = self.0[..self.0.len() - 1].iter().cloned();
         TableName(schema.chain([name.to_owned()]).collect())
     }
 
     /// The name for messages.
-    pub(super) fn shown(&self) -> String {
+    pub(super) fn display(&self) -> String {
         format!("table {}", self.0.join("."))
     }
 }
 
-/// `name` as SQL has it, in the letters that it has.
+/// Quotes `name` as an SQL identifier, preserving its case.
 pub(super) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// A table as the server has it.
+/// A table as defined on the server.
 pub(super) struct Target {
     /// Schema and name.
     pub(super) name: TableName,
-    /// For each column of ours the server's.
+    /// The server's column for each declared column.
     pub(super) columns: Vec<Column>,
-    /// Ours.
+    /// The declared columns.
     schema: SchemaRef,
-    /// The columns of ours that are the PRIMARY KEY; none if rows are only added.
+    /// The declared columns that are the PRIMARY KEY; none if rows are only added.
     key: Vec<usize>,
 }
 
-/// A column as the server has it.
+/// A column as defined on the server.
 #[derive(Debug, Clone)]
 pub(super) struct Column {
     pub(super) name: String,
@@ -96,7 +96,7 @@ pub(super) struct Column {
     /// Type modifier: length and digits.
     modifier: i32,
     is_not_null: bool,
-    /// True if the server has a value for rows that bring none.
+    /// True if the server supplies a default value.
     has_default: bool,
     is_generated: bool,
 }
@@ -146,15 +146,15 @@ fn described(client: &Client, name: &TableName) -> Result<(TableName, Vec<Column
 }
 
 impl Target {
-    /// Asks for table `name`, to which rows with the columns of `schema` are written; with a `key` the newest row of each
-    /// counts.
+    /// Describes table `name`, to which rows with the columns of `schema` are written; with a `key` the newest row of
+    /// each wins.
     pub(super) fn for_sink(client: &Client, name: &TableName, schema: &SchemaRef, key: &[usize]) -> Result<Self> {
         let (name, known) = described(client, name)?;
         let target = Target::new(name, &known, schema, key)?;
         for (column, field) in target.columns.iter().zip(schema.fields()) {
             column.check_type(field)?;
         }
-        let is_left_out = |column: &&Column| !target.columns.iter().any(|ours| ours.name == column.name);
+        let is_left_out = |column: &&Column| !target.columns.iter().any(|declared| declared.name == column.name);
         let mut needed =
             known.iter().filter(|column| column.is_not_null && !column.has_default && !column.is_generated);
         if let Some(Column { name, .. }) = needed.find(is_left_out) {
@@ -207,7 +207,7 @@ impl Target {
         Ok(Target { name, columns, schema: SchemaRef::clone(schema), key: key.to_vec() })
     }
 
-    /// Asks for table `name`, in which rows are looked up by the columns `key` of `schema`.
+    /// Describes table `name`, in which rows are looked up by the columns `key` of `schema`.
     pub(super) fn for_lookup(client: &Client, name: &TableName, schema: &SchemaRef, key: &[usize]) -> Result<Self> {
         let (name, known) = described(client, name)?;
         let target = Target::new(name, &known, schema, key)?;
@@ -220,7 +220,7 @@ impl Target {
         Ok(target)
     }
 
-    /// Asks for table `name`, of which the columns of `schema` are read. Whether a number fits is decided by its value.
+    /// Describes table `name`, of which the columns of `schema` are read. Whether a number fits is decided by its value.
     pub(super) fn for_source(client: &Client, name: &TableName, schema: &SchemaRef) -> Result<Self> {
         let (name, known) = described(client, name)?;
         let target = Target::new(name, &known, schema, &[])?;
@@ -237,7 +237,7 @@ impl Target {
         Ok(target)
     }
 
-    /// Refuses rows that the server would refuse, as far as its columns say so.
+    /// Refuses rows that the server would refuse, as far as the column definitions show.
     pub(super) fn check(&self, rows: &Batch) -> Result<()> {
         for (place, (column, values)) in self.columns.iter().zip(rows.columns()).enumerate() {
             if let Some((row, reason)) = column.first_refused(values)? {
@@ -264,12 +264,12 @@ impl Target {
     fn describe_by<'a>(&self, columns: impl Iterator<Item = (usize, &'a ArrayRef)>, row: usize) -> String {
         let options = FormatOptions::default().with_null("NULL");
         let value = |(column, values): (usize, &'a ArrayRef)| {
-            let shown = ArrayFormatter::try_new(values.as_ref(), &options);
-            let shown = shown.and_then(|shown| shown.value(row).try_to_string()).unwrap_or_default();
-            format!("{} = {shown}", self.schema.field(column).name())
+            let display = ArrayFormatter::try_new(values.as_ref(), &options);
+            let display = display.and_then(|display| display.value(row).try_to_string()).unwrap_or_default();
+            format!("{} = {display}", self.schema.field(column).name())
         };
         let text = columns.map(value).collect::<Vec<_>>().join(", ");
-        match text.char_indices().nth(SHOWN) {
+        match text.char_indices().nth(DISPLAY_MAX) {
             Some((end, _)) => format!("row with {}…", &text[..end]),
             None => format!("row with {text}"),
         }
@@ -304,7 +304,7 @@ fn column_for(field: &Field, known: &[Column]) -> Result<Column> {
 }
 
 impl Column {
-    /// Fails if the column never takes the values of `field`.
+    /// Fails if the column cannot store the values of `field`.
     fn check_type(&self, field: &Field) -> Result<()> {
         let name = &self.name;
         if self.is_generated {
@@ -324,8 +324,8 @@ impl Column {
     }
 
     fn mismatch(&self, field: &Field) -> Error {
-        let (there, here) = (&self.type_name, type_name(field.data_type()));
-        Error::invalid(format!("column \"{}\" is {there} there, and {here} here", self.name)).help(
+        let (remote, local) = (&self.type_name, type_name(field.data_type()));
+        Error::invalid(format!("column \"{}\" is {remote} there, and {local} here", self.name)).help(
             "docs/postgres.md lists which types go together; a STRING goes with any column, as PostgreSQL reads it",
         )
     }
@@ -337,7 +337,7 @@ impl Column {
             DataType::Utf8 => true,
             DataType::Boolean => base == "boolean",
             DataType::UInt64 | DataType::Decimal128(..) => base == "numeric",
-            // what is too large for a smaller type is refused by its value
+            // values that overflow a smaller type are rejected individually
             whole if whole.is_integer() => matches!(base, "smallint" | "integer" | "bigint" | "numeric"),
             DataType::Float32 => matches!(base, "real" | "double precision"),
             DataType::Float64 => base == "double precision",
@@ -432,7 +432,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_has_at_most_a_schema_before_it() {
+    fn table_name_has_an_optional_schema() {
         let check = |text: &str, expected: &str| {
             let found = TableName::parse(text).map_or_else(|error| format!("error: {error}"), |name| name.sql());
             assert_eq!(found, expected, "{text}");
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn a_numeric_keeps_the_digits_that_its_modifier_has() {
+    fn numeric_scale_follows_the_type_modifier() {
         let digits = |precision: i32, scale: i32| {
             let modifier = ((precision << 16) | (scale & 0x7ff)) + 4;
             let column = Column {

@@ -3,7 +3,7 @@
 use crate::connector::cdc::{write_json, write_text};
 use arrow::datatypes::DataType;
 
-/// The way from a column's text to JSON.
+/// Conversion from a column's text to JSON.
 #[derive(Debug, Clone)]
 pub(super) enum Conversion {
     /// A string, from which format `json` reads numbers and times, too.
@@ -17,13 +17,13 @@ pub(super) enum Conversion {
 }
 
 impl Conversion {
-    /// For a column whose type is `there` in the server's words.
-    pub(super) fn between(there: &str, here: &DataType) -> Self {
-        match (there, here) {
-            (_, DataType::List(item)) if there.ends_with("[]") => match item.data_type() {
+    /// The conversion for a column whose type name on the server is `remote`.
+    pub(super) fn between(remote: &str, local: &DataType) -> Self {
+        match (remote, local) {
+            (_, DataType::List(item)) if remote.ends_with("[]") => match item.data_type() {
                 // the type of an array does not tell its dimensions
-                inner @ DataType::List(_) => Conversion::between(there, inner),
-                inner => Conversion::Array(Box::new(Conversion::between(there.trim_end_matches("[]"), inner))),
+                inner @ DataType::List(_) => Conversion::between(remote, inner),
+                inner => Conversion::Array(Box::new(Conversion::between(remote.trim_end_matches("[]"), inner))),
             },
             (_, nested) if nested.is_nested() => Conversion::Json,
             (_, DataType::Binary) => Conversion::Bytes,

@@ -16,13 +16,13 @@ use tokio_postgres::Config;
 use tokio_postgres::config::{self, Host, SslMode, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
 
-/// Maximum time that the server may be silent before it answers a command; longer than `lock_timeout` in [`SETTINGS`].
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for the response to a command; longer than `lock_timeout` in [`SETTINGS`].
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const READ_BYTES: usize = 128 << 10;
 
 /// Pause after a read that found little. The server sends each change by itself, and waking up for each costs more than decoding it.
-const GATHER: Duration = Duration::from_millis(1);
+const COALESCE_DELAY: Duration = Duration::from_millis(1);
 
 /// The texts of values must not depend on the settings of role or database, and a snapshot may take long.
 const SETTINGS: &str = "\
@@ -37,18 +37,18 @@ trait Stream: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Stream for T {}
 
-/// A socket that is read in large pieces, also below TLS.
+/// A socket that is read in large chunks, also below TLS.
 #[derive(Debug)]
-struct Gathering {
+struct BufferedSocket {
     socket: BufReader<Socket>,
     found_little: bool,
 }
 
-impl Read for Gathering {
+impl Read for BufferedSocket {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let refills = self.socket.buffer().is_empty();
         if refills && std::mem::take(&mut self.found_little) {
-            std::thread::sleep(GATHER);
+            std::thread::sleep(COALESCE_DELAY);
         }
         let read = self.socket.read(into)?;
         self.found_little |= refills && read + self.socket.buffer().len() < READ_BYTES / 4;
@@ -56,7 +56,7 @@ impl Read for Gathering {
     }
 }
 
-impl Write for Gathering {
+impl Write for BufferedSocket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.socket.get_mut().write(bytes)
     }
@@ -151,7 +151,7 @@ impl Wire {
 
     /// The next message of authentication: its number and its data.
     fn challenge(&mut self) -> Result<(u32, BytesMut)> {
-        match self.answer()? {
+        match self.response()? {
             (b'R', mut body) => Ok((Fields(&body).u32()?, body.split_off(4))),
             _ => Err(malformed()),
         }
@@ -186,7 +186,7 @@ impl Wire {
     fn results<const N: usize>(&mut self) -> Result<[String; N]> {
         let mut row = [const { String::new() }; N];
         loop {
-            match self.answer()? {
+            match self.response()? {
                 (b'Z' | b'W', _) => return Ok(row),
                 (b'D', body) => {
                     for (text, value) in row.iter_mut().zip(Fields(&body).row()?) {
@@ -198,11 +198,12 @@ impl Wire {
         }
     }
 
-    fn answer(&mut self) -> Result<(u8, BytesMut)> {
-        self.next(ANSWER_TIMEOUT)?.ok_or_else(|| silent(ANSWER_TIMEOUT))
+    fn response(&mut self) -> Result<(u8, BytesMut)> {
+        self.next(RESPONSE_TIMEOUT)?.ok_or_else(|| timeout_error(RESPONSE_TIMEOUT))
     }
 
-    /// Type and body of the next message; none if the server is silent for `timeout`. A connection that has failed is of no more use.
+    /// Type and body of the next message; none if the server sends nothing for `timeout`. A connection that has failed
+    /// is of no more use.
     pub(super) fn next(&mut self, timeout: Duration) -> Result<Option<(u8, BytesMut)>> {
         loop {
             if let [tag, a, b, c, d, ..] = self.received[..] {
@@ -256,24 +257,25 @@ fn dial(config: &Config, number: usize) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Negotiates TLS as `sslmode` says.
+/// Negotiates TLS according to `sslmode`.
 fn encrypt(mut socket: Socket, address: &Address, host: &Host) -> Result<(Box<dyn Stream>, EndPoint)> {
-    let gathering = |socket| Gathering { socket: BufReader::with_capacity(READ_BYTES, socket), found_little: false };
+    let buffered =
+        |socket| BufferedSocket { socket: BufReader::with_capacity(READ_BYTES, socket), found_little: false };
     let mode = address.config.get_ssl_mode();
     let (Host::Tcp(name), false) = (host, mode == SslMode::Disable) else {
-        return Ok((Box::new(gathering(socket)), None));
+        return Ok((Box::new(buffered(socket)), None));
     };
-    let (mut request, mut answer) = (BytesMut::new(), [0]);
+    let (mut request, mut response) = (BytesMut::new(), [0]);
     frontend::ssl_request(&mut request);
-    socket.write_all(&request).and_then(|()| socket.read_exact(&mut answer)).map_err(broken)?;
-    match (&answer, mode) {
+    socket.write_all(&request).and_then(|()| socket.read_exact(&mut response)).map_err(broken)?;
+    match (&response, mode) {
         (b"S", _) => {
-            let stream = address.tls()?.connect(name, gathering(socket));
+            let stream = address.tls()?.connect(name, buffered(socket));
             let stream = stream.map_err(|error| Error::unavailable(format!("TLS: {error}")))?;
             let end_point = stream.tls_server_end_point().ok().flatten();
             Ok((Box::new(stream), end_point))
         }
-        (_, SslMode::Prefer) => Ok((Box::new(gathering(socket)), None)),
+        (_, SslMode::Prefer) => Ok((Box::new(buffered(socket)), None)),
         _ => Err(Error::invalid("the server does not support TLS").help("look at sslmode in 'url'")),
     }
 }
@@ -298,7 +300,7 @@ fn broken(error: io::Error) -> Error {
 }
 
 /// The error for a server that has sent nothing for `time`.
-pub(super) fn silent(time: Duration) -> Error {
+pub(super) fn timeout_error(time: Duration) -> Error {
     Error::unavailable(format!("no answer within {} s", time.as_secs()))
 }
 

@@ -3,10 +3,10 @@
 //! ```text
 //! rows ─ the last one of each key, sorted by key ─▶ DELETE, then INSERT … ON CONFLICT … DO UPDATE
 //! ```
-//! A key may be in a statement once only. Sorted, two writers lock the rows that both have in the same order, so that neither
-//! waits for the other for ever.
-//! A statement that fails because of a value is repeated with halves of its rows until the rows are found that the server
-//! refuses. Where halves do not fail, all is written: two keys that differ here may be the same there (`citext`, `uuid`).
+//! A key may be in a statement once only. Sorted, two writers lock the rows that both have in the same order, so that
+//! neither waits for the other forever. A statement that fails because of a value is repeated with halves of its rows
+//! until the rows are found that the server refuses. Where halves do not fail, all is written: two keys that differ
+//! here may be the same there (`citext`, `uuid`).
 
 use super::parameters::{Values, array_type};
 use super::server::{Client, Server, has_code};
@@ -24,7 +24,7 @@ use tokio_postgres::types::ToSql;
 /// Maximum number of refused rows that are looked for: each costs several statements.
 const REFUSED_MAX: usize = 1000;
 
-/// A table that is written, as its definition has it.
+/// Definition of a sink table.
 pub(super) struct SinkTable {
     pub(super) server: Server,
     pub(super) name: TableName,
@@ -66,8 +66,8 @@ impl RowWriter {
     /// Writes `collected` rows. With a PRIMARY KEY, a last column says which are deleted: those of weight -1.
     ///
     /// # Errors
-    /// None of the rows is written then, and the transaction has to be given up. `refused` gets the rows that the server
-    /// refuses.
+    /// None of the rows is written then, and the transaction has to be rolled back. `refused` gets the rows that the
+    /// server refuses.
     pub(super) fn write(&self, collected: Collected, refused: &mut Vec<Refused>) -> Result<()> {
         let Some((rows, numbers)) = collected.concat()? else { return Ok(()) };
         if self.table.key.is_empty() {
@@ -75,9 +75,9 @@ impl RowWriter {
         }
         let order = newest(&rows, &self.table.key)?;
         let weights = rows.column(rows.num_columns() - 1).as_primitive::<Int64Type>();
-        let (kept, gone): (Vec<u32>, Vec<u32>) = order.into_iter().partition(|row| weights.value(*row as usize) > 0);
+        let (kept, deleted): (Vec<u32>, Vec<u32>) = order.into_iter().partition(|row| weights.value(*row as usize) > 0);
         // deletions first: what was unique to a deleted row may be in a new one
-        for (change, order) in [(Change::Delete, gone), (Change::Insert, kept)] {
+        for (change, order) in [(Change::Delete, deleted), (Change::Insert, kept)] {
             let numbers: Vec<u64> = order.iter().map(|row| numbers[*row as usize]).collect();
             self.change(change, &take_rows(&rows, order)?, &numbers, refused)?;
         }
@@ -108,7 +108,7 @@ impl RowWriter {
         }
         self.client.run("ROLLBACK TO SAVEPOINT highwater; RELEASE SAVEPOINT highwater")?;
         if rows.num_rows() == 1 {
-            refused.push(Refused { number: numbers[0], error: self.explained(error, rows) });
+            refused.push(Refused { number: numbers[0], error: self.row_error(error, rows) });
             return Ok(());
         }
         let half = rows.num_rows() / 2;
@@ -120,7 +120,7 @@ impl RowWriter {
     }
 
     /// `error` about the only one of `rows`, with the row and advice.
-    fn explained(&self, error: Error, rows: &Batch) -> Error {
+    fn row_error(&self, error: Error, rows: &Batch) -> Error {
         let is_double = self.table.key.is_empty() && has_code(&error, &SqlState::UNIQUE_VIOLATION);
         let error = if is_double {
             error.help(
@@ -170,9 +170,9 @@ fn insertion(target: &Target, table: &SinkTable) -> String {
 
 fn deletion(target: &Target, table: &SinkTable) -> String {
     let same = |(place, column): (usize, &usize)| {
-        let there = &target.columns[*column];
-        let value = there.converted(&format!("r.c{place}"), table.schema.field(*column).data_type());
-        format!("t.{} = {value}", quoted(&there.name))
+        let remote = &target.columns[*column];
+        let value = remote.converted(&format!("r.c{place}"), table.schema.field(*column).data_type());
+        format!("t.{} = {value}", quoted(&remote.name))
     };
     let same: Vec<String> = table.key.iter().enumerate().map(same).collect();
     let rows = parameters(table, &table.key);

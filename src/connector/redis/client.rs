@@ -44,7 +44,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Connects by the first of the table's nodes that answers, and is no mere replica if the client `writes`.
+    /// Connects through the first of the table's nodes that responds, and is a primary if the client `writes`.
     pub(super) fn connect(servers: &Servers, timeout: Duration, writes: bool) -> Result<Self> {
         let (nodes, login) = servers.resolve(timeout)?;
         let mut client = Client { connections: Vec::new(), slots: Default::default(), login, is_named: false };
@@ -110,7 +110,7 @@ impl Client {
         Ok(self.connections.len() - 1)
     }
 
-    /// Closes the connections that are called `name`, and gives that name to ours.
+    /// Closes the connections that are called `name`, and gives that name to this client's.
     pub(super) fn fence(&mut self, name: &str) -> Result<()> {
         self.is_named = true;
         let named = format!(" name={name} ");

@@ -1,9 +1,9 @@
 //! A connection to one server: its address, TLS, the login, and the meaning of its errors.
 //!
-//! The library packs commands and parses replies. The socket is ours, because the library's TLS handshake has no timeout.
+//! The library packs commands and parses replies. The socket is managed here, because the library's TLS handshake has no timeout.
 
 use super::NODES;
-use crate::connector::database::tls::{CERTIFICATE_ADVICE, Tls};
+use crate::connector::database::tls::{CERTIFICATE_HELP, Tls};
 use crate::connector::database::{PASSWORD, USERNAME};
 use crate::connector::{Options, Secret};
 use crate::error::{Error, Result};
@@ -30,7 +30,7 @@ impl Servers {
     pub(super) fn read(options: &Options) -> Result<Self> {
         let nodes = Secret::new(options.unresolved(&NODES).unwrap_or_default());
         if !nodes.is_reference() {
-            let urls = urls(&nodes.reveal()?).map_err(|error| options.misvalued(&NODES, error))?;
+            let urls = urls(&nodes.reveal()?).map_err(|error| options.value_error(&NODES, error))?;
             if urls.iter().any(|url| url.password().is_some()) {
                 let error = options.wrong(&NODES, "a password in an address is for all to see");
                 return Err(error.help("write 'password' = '${env:REDIS_PASSWORD}'"));
@@ -108,7 +108,7 @@ impl fmt::Display for Node {
 pub(super) struct Login {
     tls: Option<SslConnector>,
     commands: Vec<Cmd>,
-    /// Maximum time for which a server may be silent.
+    /// Timeout for a response from a server.
     timeout: Duration,
 }
 
@@ -177,7 +177,7 @@ fn dial(node: &Node, timeout: Duration) -> io::Result<TcpStream> {
 /// The error for a connection that failed for `reason`.
 fn broken(node: &Node, reason: String) -> Error {
     let error = match reason.contains("certificate") || reason.contains("unknown ca") {
-        true => Error::invalid(reason).help(CERTIFICATE_ADVICE),
+        true => Error::invalid(reason).help(CERTIFICATE_HELP),
         false => Error::unavailable(reason).help("look at 'nodes', and whether the server wants TLS: rediss://…"),
     };
     error.within(node.to_string())
@@ -193,7 +193,7 @@ pub(super) fn server_error(error: &ServerError) -> Error {
         // the server would quote the arguments, and a password with them
         "ERR" if text.contains("unknown command") => Error::invalid(text.split(',').next().unwrap_or_default()),
         "ERR" if !text.contains("max number of clients") => Error::invalid(text),
-        // LOADING, CLUSTERDOWN, READONLY, OOM, BUSY and the like pass
+        // LOADING, CLUSTERDOWN, READONLY, OOM, BUSY and the like are transient
         _ => Error::unavailable(text),
     }
 }

@@ -17,9 +17,9 @@ pub(super) struct Layout {
     pub(super) key: KeyTemplate,
     /// The columns of a value, by index into the table's.
     pub(super) columns: Vec<usize>,
-    /// The same columns.
+    /// Schema of the value columns.
     pub(super) schema: SchemaRef,
-    /// Their declared names, which the fields of a hash have.
+    /// Declared names of the value columns, used as the field names of a hash.
     pub(super) names: Vec<String>,
     /// The format of a string; none for a hash.
     pub(super) format: Option<Format>,
@@ -56,7 +56,7 @@ impl Layout {
 /// A template such as `orders:{id}`.
 #[derive(Default)]
 pub(super) struct KeyTemplate {
-    /// The columns that stand in it, by index into the table's, each once.
+    /// The columns in the template, by index into the table's, each once.
     pub(super) columns: Vec<usize>,
     fields: Vec<FieldRef>,
     /// Texts, each with the index into `columns` of the value that follows it.
@@ -117,7 +117,7 @@ impl KeyTemplate {
     }
 }
 
-/// The values of `columns` as they stand in a key or a hash: bytes as they are, nested values as JSON, others as text.
+/// The values of `columns` as they are stored in a key or a hash: bytes as they are, nested values as JSON, others as text.
 pub(super) fn texts(fields: &[FieldRef], columns: &[ArrayRef]) -> Result<Vec<BinaryArray>> {
     let text = |(field, column): (&FieldRef, &ArrayRef)| match column.data_type() {
         DataType::Binary => Ok(column.as_binary::<i32>().clone()),

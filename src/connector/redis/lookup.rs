@@ -1,6 +1,6 @@
 //! Looks rows up by key, with one pipeline of `GET` or `HGETALL` for each server.
 //!
-//! A hash is turned into a JSON object of strings, which format `json` reads: it knows the spellings that programs use.
+//! A hash is turned into a JSON object of strings, which format `json` reads: it accepts the notations that programs use.
 
 use super::client::{Client, Request, describe_key};
 use super::connection::Servers;
@@ -20,7 +20,7 @@ use std::time::Duration;
 /// Maximum number of keys that are looked up at once.
 const KEYS_MAX: usize = 500;
 
-const TYPES_ADVICE: &str = "docs/redis.md says how values are read";
+const TYPES_HELP: &str = "docs/redis.md says how values are read";
 
 /// Validates the options of `table`. The rows that are found have `columns` and the key columns.
 pub(super) fn new(table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
@@ -65,7 +65,7 @@ impl LookupTable {
             };
             let name = json_string(&self.layout.names[column]);
             let value = json_value(value, self.layout.schema.field(column).data_type())
-                .map_err(|reason| Error::data(format!("field {name} is not {reason}")).help(TYPES_ADVICE))?;
+                .map_err(|reason| Error::data(format!("field {name} is not {reason}")).help(TYPES_HELP))?;
             members.push(format!("{name}:{value}"));
         }
         Ok(Some(format!("{{{}}}", members.join(",")).into_bytes()))
@@ -103,10 +103,10 @@ struct KeyFinder {
 impl Find for KeyFinder {
     fn find(&mut self, keys: &Batch) -> Result<Found> {
         let keys = self.table.layout.key.keys(keys.columns())?;
-        let (numbers, asked): (Vec<u32>, Vec<&[u8]>) =
+        let (numbers, requested): (Vec<u32>, Vec<&[u8]>) =
             (0..).zip(&keys).filter_map(|(number, key)| Some((number, key?))).unzip();
-        let first = || describe_key(asked.first().copied().unwrap_or_default());
-        let (client, replies) = self.fetch(&asked).map_err(|error| error.within(first()))?;
+        let first = || describe_key(requested.first().copied().unwrap_or_default());
+        let (client, replies) = self.fetch(&requested).map_err(|error| error.within(first()))?;
         let place = |number: u32| client.place(keys.value(number as usize));
         let (mut found, mut records) = (Vec::new(), BinaryBuilder::new());
         for (number, reply) in numbers.into_iter().zip(replies) {
@@ -118,7 +118,7 @@ impl Find for KeyFinder {
         let records = records.finish();
         self.decoder.prepare(&records)?;
         let rows = self.decoder.decode(&records);
-        let rows = rows.map_err(|bad| Error::data(bad.reason).help(TYPES_ADVICE).within(place(found[bad.index])))?;
+        let rows = rows.map_err(|bad| Error::data(bad.reason).help(TYPES_HELP).within(place(found[bad.index])))?;
         self.client = Some(client);
         Ok(Found { keys: found, values: rows.columns().to_vec() })
     }

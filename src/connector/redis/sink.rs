@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracing::warn;
 
-/// Maximum time for which a server may be silent.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for a response from a server.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Validates the options of `table`.
 pub(super) fn new(table: &Table) -> Result<Arc<dyn Sink>> {
@@ -62,16 +62,16 @@ struct RedisTable {
 impl Destination for RedisTable {
     fn stager(self: Arc<Self>, context: &Context) -> Result<Box<dyn Stager>> {
         // a wrong address ends the run before there are rows
-        database::at_start(context.clock.as_ref(), || Client::connect(&self.servers, ANSWER_TIMEOUT, true))?;
+        database::at_start(context.clock.as_ref(), || Client::connect(&self.servers, RESPONSE_TIMEOUT, true))?;
         Ok(Box::new(CommandStager { encoder: self.encoder()?, table: self }))
     }
 
     fn writer(self: Arc<Self>, shard: Option<&ShardName>, _: &Context) -> Result<Box<dyn Writer>> {
-        let mut client = Client::connect(&self.servers, ANSWER_TIMEOUT, true)?;
+        let mut client = Client::connect(&self.servers, RESPONSE_TIMEOUT, true)?;
         if let Some(ShardName { pipeline, incarnation, table, shard }) = shard {
             let escaped: String = form_urlencoded::byte_serialize(table.as_bytes()).collect();
             match client.fence(&format!("highwater:{pipeline}:{incarnation}:{escaped}:{shard}")) {
-                // some hosted services allow these commands to nobody
+                // some hosted services disable these commands
                 Err(error) if error.kind() == ErrorKind::Invalid => {
                     warn!(table, %error, "redis: no fencing, so an earlier run that is frozen may write old rows when it wakes");
                 }

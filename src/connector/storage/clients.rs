@@ -1,8 +1,8 @@
 //! Makes the client of a store from options and environment variables.
 //!
-//! The clients of buckets ask the cloud's metadata service when they have no credentials. So each gets a complete set or is not
-//! made, unless the table asks for that service. They never read the environment themselves: a variable that the access policy
-//! forbids counts as unset.
+//! The clients of buckets query the cloud's metadata service when they have no credentials. So each gets a complete set
+//! or is not made, unless the table enables that service. They never read the environment themselves: a variable that
+//! the access policy forbids counts as unset.
 
 use super::options::*;
 use crate::access;
@@ -44,7 +44,7 @@ struct Cloud {
     logins: &'static [&'static [&'static str]],
     /// Settings for the metadata service.
     instance: &'static [Setting],
-    advice: &'static str,
+    hint: &'static str,
 }
 
 const S3: Cloud = Cloud {
@@ -66,7 +66,7 @@ const S3: Cloud = Cloud {
         Setting("container_credentials_full_uri", None, &["AWS_CONTAINER_CREDENTIALS_FULL_URI"]),
         Setting("container_authorization_token_file", None, &["AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"]),
     ],
-    advice: "set 's3.access-key' and 's3.secret-key', or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+    hint: "set 's3.access-key' and 's3.secret-key', or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
 };
 
 const GOOGLE: Cloud = Cloud {
@@ -78,7 +78,7 @@ const GOOGLE: Cloud = Cloud {
     ],
     logins: &[&["service_account_key"], &["service_account"], &["application_credentials"]],
     instance: &[],
-    advice: "set 'gs.service-account-key', or GOOGLE_APPLICATION_CREDENTIALS",
+    hint: "set 'gs.service-account-key', or GOOGLE_APPLICATION_CREDENTIALS",
 };
 
 const AZURE: Cloud = Cloud {
@@ -104,7 +104,7 @@ const AZURE: Cloud = Cloud {
         Setting("msi_endpoint", None, &["IDENTITY_ENDPOINT"]),
         Setting("client_id", None, &["AZURE_CLIENT_ID"]),
     ],
-    advice: "set 'azure.account-key' or 'azure.sas-token', or AZURE_STORAGE_ACCOUNT_KEY",
+    hint: "set 'azure.account-key' or 'azure.sas-token', or AZURE_STORAGE_ACCOUNT_KEY",
 };
 
 /// The options of a table for its store, with their references unresolved.
@@ -258,7 +258,7 @@ impl ClientSettings {
         let hidden = cloud.credentials.iter().flat_map(|setting| setting.2).any(|name| !is_allowed(name));
         let server = if hidden { ", which the server must allow with `--env`" } else { "" };
         Err(Error::invalid(if keys.is_empty() { "there are no credentials" } else { "the credentials are incomplete" })
-            .help(format!("{}{server}; or 'storage.credentials' = 'instance' or 'anonymous'", cloud.advice)))
+            .help(format!("{}{server}; or 'storage.credentials' = 'instance' or 'anonymous'", cloud.hint)))
     }
 
     fn http(&self) -> Result<ClientOptions> {

@@ -89,7 +89,7 @@ impl Download {
     }
 }
 
-/// Fetches `range` of `object`, and waits for a store that is away.
+/// Fetches `range` of `object`, and waits for a store that is unavailable.
 async fn fetch(storage: Storage, object: Object, range: Range<u64>) -> Result<Bytes> {
     let _permit = storage.downloads.acquire().await;
     let path = storage.path(&object.key)?;

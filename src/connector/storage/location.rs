@@ -17,7 +17,7 @@ pub fn is_url(path: &str) -> bool {
 pub struct Location {
     /// The text before the key: `s3://bucket/`.
     pub origin: String,
-    /// The rest of the path as it was written: `%` is no escape, and `?` begins no query.
+    /// The path after `origin`, as it was written: `%` is no escape, and `?` begins no query.
     pub key: String,
     settings: ClientSettings,
     storage: Arc<OnceLock<Storage>>,
@@ -28,7 +28,7 @@ impl Location {
     pub fn of(options: &Options, path: &OptionSpec) -> Result<Location> {
         let text = options.required(path)?;
         let parsed = if is_url(text) { parse_url(text) } else { parse_local(text) };
-        let (service, origin, key) = parsed.map_err(|error| options.misvalued(path, error))?;
+        let (service, origin, key) = parsed.map_err(|error| options.value_error(path, error))?;
         Ok(Location { origin, key, settings: ClientSettings::of(service, options)?, storage: Arc::default() })
     }
 

@@ -1,7 +1,7 @@
 //! Arrangements beyond memory: the old batches of a spine move to a tree on disk.
 //!
-//! Only batches whose times no reader tells apart any more are evicted, so cold rows need no time. Differential's cursors never see them:
-//! `tactics.rs` reads the cold rows of the keys that have changed into one more batch.
+//! Only batches whose times no reader distinguishes any more are evicted, so cold rows need no time. Differential's
+//! cursors never see them: `tactics.rs` reads the cold rows of the keys that have changed into one more batch.
 
 use super::super::metrics::StateGauge;
 use super::super::spill::budget::KEY_BYTES_MAX;
@@ -34,7 +34,7 @@ const EVICTION_PASSES: u64 = 16;
 /// A row without its time: key and other columns, and weight.
 pub type ColdRow<'a> = ((&'a [u8], &'a [u8]), i64);
 
-/// A batch of an arrangement, as far as spilling needs to know it.
+/// The interface of an arrangement's batch that spilling needs.
 pub trait Evictable: SpineBatch + Clone + 'static {
     /// The distinct keys.
     fn keys(&self) -> &Slab;
@@ -76,7 +76,7 @@ impl Cold {
 
     /// Counts the size of `arranged` as state of the step at `site`, and evicts its rows to here when the budget is exceeded.
     pub fn attach<B: Evictable>(self, arranged: &Tiered<B>, site: Site) {
-        // rounds stay apart for ever, so no batch of a recursion could be evicted
+        // the times of rounds are never compacted, so no batch of a recursion could be evicted
         if site.local.plan.is_in_recursion(site.id) {
             return;
         }
@@ -205,7 +205,8 @@ impl<B: Evictable> TieredSpine<B> {
         bytes
     }
 
-    /// Takes out the batches that all readers have seen and count as past. A spine cannot drop batches, so it is built anew of the others.
+    /// Takes out the batches that all readers have seen and count as past. A spine cannot drop batches, so it is
+    /// rebuilt from the others.
     fn evict(&self) -> Vec<B> {
         let mut hot = self.hot.borrow_mut();
         let (logical, physical) = (hot.get_logical_compaction().to_owned(), hot.get_physical_compaction().to_owned());

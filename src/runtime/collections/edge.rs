@@ -61,7 +61,11 @@ pub fn enter<'scope>(
 }
 
 /// Encodes whole rows, without a key, as a collection.
-pub fn enter_whole<'scope>(rows: Rows<'scope>, site: Site, columns: &Schema) -> Result<Collected<'scope, Epoch, Row>> {
+pub fn enter_unkeyed<'scope>(
+    rows: Rows<'scope>,
+    site: Site,
+    columns: &Schema,
+) -> Result<Collected<'scope, Epoch, Row>> {
     let split = Split::new(columns, &[])?;
     let stream = enter(rows, Pipeline, site, split, Nulls::Equal).unary(Pipeline, "rows", |_, _| {
         move |input, output| {

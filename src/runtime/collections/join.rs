@@ -92,7 +92,7 @@ impl Shape {
     }
 
     /// True if the join gives all pairs of rows with the same key, and nothing else.
-    pub fn gives_all_pairs(&self) -> bool {
+    pub fn is_plain_equijoin(&self) -> bool {
         self.kind == JoinKind::Inner && self.condition.is_none()
     }
 
@@ -147,7 +147,7 @@ pub fn pairs<'scope>(left: Indexed<'scope, Epoch>, right: Indexed<'scope, Epoch>
     tactics::join(left, right, CursorJoin::<KeyedBatch<Epoch>, KeyedBatch<Epoch>, _, EncodedBuilder>::new(pair))
 }
 
-/// The other columns of a row in a batch of type `B`.
+/// The non-key columns of a row in a batch of type `B`.
 type Rest<'a, B> = <<B as Navigable>::Cursor as Cursor>::Val<'a>;
 
 /// The `result` of each pair of rows with the same key.
@@ -260,7 +260,7 @@ fn counted<'scope, T: Timestamp + Lattice + Ord>(
 }
 
 /// The distinct rows of a collection, with equal rows on any workers.
-pub fn distinct_everywhere<'scope, T: Timestamp + Lattice + Ord>(
+pub fn global_distinct<'scope, T: Timestamp + Lattice + Ord>(
     rows: Collected<'scope, T, Row>,
 ) -> Collected<'scope, T, Row> {
     keys_of(by_self(rows, spread(), "rows"), 1, None).as_collection(|row, ()| row.0.into())

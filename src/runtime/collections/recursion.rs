@@ -6,7 +6,7 @@
 use super::super::local::Local;
 use super::super::steps::{Rows, Site};
 use super::edge::{self, Output, When};
-use super::join::{Shape, distinct_everywhere, join};
+use super::join::{Shape, global_distinct, join};
 use super::layout::{self, Indexed};
 use super::reduce::reduce_in_rounds;
 use super::{Collected, Nulls, Row, Split};
@@ -51,7 +51,7 @@ pub fn recurse<'scope>(
     for (from, rows) in outer {
         let outside = site(id, super::edge_schema(&local.plan, from));
         // rows stay on their worker: steps inside exchange them as they need
-        entered.insert(from, edge::enter_whole(rows, outside, &local.plan.steps[from].schema)?);
+        entered.insert(from, edge::enter_unkeyed(rows, outside, &local.plan.steps[from].schema)?);
     }
     let rows = scope.scoped::<Round, _, _>(&step.name, |inner| {
         let summary = Product::new(Default::default(), 1);
@@ -62,7 +62,7 @@ pub fn recurse<'scope>(
         let [seed, body] = [0, 1].map(|n| step.inputs[n].from);
         build(body, &mut built, local)?;
         let all = built[&seed].clone().concat(built[&body].clone());
-        let all = if distinct { distinct_everywhere(all) } else { all.consolidate() };
+        let all = if distinct { global_distinct(all) } else { all.consolidate() };
         variable.set(all.clone());
         Ok::<_, Error>(all.leave(scope))
     })?;
@@ -165,9 +165,9 @@ fn map<'scope, D: Clone + 'static>(
             input.for_each(|capability, updates: &mut Vec<(Row, Round, i64)>| {
                 let (rows, rest): (Vec<Row>, Vec<(Round, i64)>) =
                     updates.drain(..).map(|(row, time, weight)| (row, (time, weight))).unzip();
-                if let Some(made) = site.attempt(|| of(&rows)) {
-                    let made = made.into_iter().zip(rest).map(|(row, (time, weight))| (row, time, weight));
-                    output.session(&capability).give_iterator(made);
+                if let Some(produced) = site.attempt(|| of(&rows)) {
+                    let produced = produced.into_iter().zip(rest).map(|(row, (time, weight))| (row, time, weight));
+                    output.session(&capability).give_iterator(produced);
                 }
             });
         }
@@ -190,24 +190,24 @@ fn transform<'scope>(
     let stream = rows.inner.unary(Pipeline, "transform", move |_, _| {
         move |incoming, outgoing| {
             incoming.for_each(|capability, updates: &mut Vec<(Row, Round, i64)>| {
-                let made = site.attempt(|| {
+                let produced = site.attempt(|| {
                     let mut columns = from.decode(updates.iter().map(|(row, _, _)| row.as_ref()))?;
                     let numbers: ArrayRef = Arc::new(Int64Array::from_iter_values(0..updates.len() as i64));
                     columns.push(numbers);
                     let mut emitted = OperatorOutput::default();
                     stages.on_batch(batch_of(Arc::clone(&input), columns, updates.len())?, &mut emitted)?;
-                    let mut made = Vec::new();
+                    let mut produced = Vec::new();
                     for batch in emitted.drain() {
                         let numbers = batch.column(width).as_primitive::<Int64Type>().values().to_vec();
-                        made.extend(to.encode_each(&batch)?.into_iter().zip(numbers));
+                        produced.extend(to.encode_each(&batch)?.into_iter().zip(numbers));
                     }
-                    Ok(made)
+                    Ok(produced)
                 });
-                let made = made.unwrap_or_default().into_iter().map(|(row, number)| {
+                let produced = produced.unwrap_or_default().into_iter().map(|(row, number)| {
                     let (_, time, weight) = &updates[number as usize];
                     (row, *time, *weight)
                 });
-                outgoing.session(&capability).give_iterator(made);
+                outgoing.session(&capability).give_iterator(produced);
             });
         }
     });

@@ -36,10 +36,10 @@ pub fn reduce<'scope>(
     rows: Indexed<'scope, Epoch>,
     site: Site,
 ) -> Result<Collected<'scope, Epoch, Row>> {
-    let maker = Maker::new(spec, input, output)?;
-    let tactic = EpochReducer { maker, needs: spec.needs().unwrap_or(usize::MAX), site: site.clone() };
-    let made = tactics::reduce(rows, tactic, Some(&site));
-    Ok(made.as_collection(|_, row| row.0.into()))
+    let evaluator = Evaluator::new(spec, input, output)?;
+    let tactic = EpochReducer { evaluator, needs: spec.needs().unwrap_or(usize::MAX), site: site.clone() };
+    let produced = tactics::reduce(rows, tactic, Some(&site));
+    Ok(produced.as_collection(|_, row| row.0.into()))
 }
 
 /// As [`reduce`], but inside a recursion.
@@ -50,22 +50,22 @@ pub fn reduce_in_rounds<'scope, T: Timestamp + Lattice + Ord>(
     rows: Indexed<'scope, T>,
     site: Site,
 ) -> Result<Collected<'scope, T, Row>> {
-    let mut maker = Maker::new(spec, input, output)?;
-    let made = rows.reduce_abelian::<_, KeyedBuilder<T>, KeyedSpine<T>, _, _>(
+    let mut evaluator = Evaluator::new(spec, input, output)?;
+    let produced = rows.reduce_abelian::<_, KeyedBuilder<T>, KeyedSpine<T>, _, _>(
         &site.name(),
-        move |key, rows, made| {
+        move |key, rows, produced| {
             let mut keys = Keys::default();
             for (row, weight) in rows {
                 keys.add(*row, *weight, usize::MAX);
             }
             keys.end(key);
-            if let Some((rows, _)) = site.attempt(|| maker.make(&keys)) {
-                made.extend(rows.into_iter().map(|row| (row, 1)));
+            if let Some((rows, _)) = site.attempt(|| evaluator.make(&keys)) {
+                produced.extend(rows.into_iter().map(|row| (row, 1)));
             }
         },
         refill,
     );
-    Ok(made.as_collection(|_, row| row.0.into()))
+    Ok(produced.as_collection(|_, row| row.0.into()))
 }
 
 /// Several keys with their rows.
@@ -78,13 +78,13 @@ struct Keys<'a> {
 }
 
 impl<'a> Keys<'a> {
-    /// Adds a row of the current key, as often as its weight says. False once the key has `needs` rows.
+    /// Adds a row of the current key, repeated by its weight. False once the key has `needs` rows.
     fn add(&mut self, row: Slice<'a>, weight: i64, needs: usize) -> bool {
         let start = self.ends.last().copied().unwrap_or(0);
-        let room = needs.saturating_sub(self.rows.len() - start);
-        let copies = usize::try_from(weight).unwrap_or(0).min(room);
+        let remaining = needs.saturating_sub(self.rows.len() - start);
+        let copies = usize::try_from(weight).unwrap_or(0).min(remaining);
         self.rows.extend(std::iter::repeat_n(row, copies));
-        copies < room
+        copies < remaining
     }
 
     /// Ends the current key, which is `key`.
@@ -95,7 +95,7 @@ impl<'a> Keys<'a> {
 }
 
 /// Decodes rows, calls the function and encodes its results.
-struct Maker {
+struct Evaluator {
     split: Split,
     /// For each input column, its place in an encoded row: the key's columns come first, then the others.
     places: Vec<usize>,
@@ -104,10 +104,10 @@ struct Maker {
     coder: Coder,
 }
 
-impl Maker {
+impl Evaluator {
     fn new(spec: &ReduceStep, input: &SchemaRef, output: &SchemaRef) -> Result<Self> {
         let split = Split::ordered(input, &spec.keys, spec.order())?;
-        Ok(Maker {
+        Ok(Evaluator {
             places: split.places(),
             split,
             input: Arc::clone(input),
@@ -130,14 +130,14 @@ impl Maker {
         columns.extend(self.split.rest.decode(keys.rows.iter().map(|row| row.0))?);
         let columns = self.places.iter().map(|place| Arc::clone(&columns[*place])).collect();
         let rows = batch_of(Arc::clone(&self.input), columns, keys.rows.len())?;
-        let (made, ends) = self.function.evaluate(&rows, &keys.ends)?;
-        Ok((self.coder.encode_each(&made)?, ends))
+        let (produced, ends) = self.function.evaluate(&rows, &keys.ends)?;
+        Ok((self.coder.encode_each(&produced)?, ends))
     }
 }
 
 /// Processes all keys that an epoch has changed together.
 struct EpochReducer {
-    maker: Maker,
+    evaluator: Evaluator,
     /// Maximum number of rows that are read of a key.
     needs: usize,
     site: Site,
@@ -221,26 +221,26 @@ impl EpochReducer {
                     continue;
                 }
                 let Keys { keys: of, .. } = &keys;
-                let (made, ends) = self.maker.make(&keys)?;
-                let mut made = made.into_iter();
+                let (produced, ends) = self.evaluator.make(&keys)?;
+                let mut produced = produced.into_iter();
                 let mut start = 0;
                 for (key, end) in of.iter().zip(ends) {
-                    let mut is: Vec<Row> = made.by_ref().take(end - start).collect();
+                    let mut new_rows: Vec<Row> = produced.by_ref().take(end - start).collect();
                     start = end;
-                    is.sort_unstable();
-                    let mut was: Vec<(&[u8], i64)> = Vec::new();
+                    new_rows.sort_unstable();
+                    let mut old_rows: Vec<(&[u8], i64)> = Vec::new();
                     old_results.seek_key(&old_result_rows, *key);
                     if old_results.get_key(&old_result_rows) == Some(*key) {
                         while let Some(row) = old_results.get_val(&old_result_rows) {
                             let mut weight = 0;
                             old_results.map_times(&old_result_rows, |_, diff| weight += diff);
-                            was.push((row.0, weight));
+                            old_rows.push((row.0, weight));
                             old_results.step_val(&old_result_rows);
                         }
                     }
                     let earlier = before.get(key).into_iter().flatten();
-                    was.extend(earlier.map(|(row, weight)| (row.as_ref(), *weight)));
-                    let changes = differences(was, is);
+                    old_rows.extend(earlier.map(|(row, weight)| (row.as_ref(), *weight)));
+                    let changes = differences(old_rows, new_rows);
                     updates.extend(changes.iter().map(|(row, weight)| ((key.0.into(), row.clone()), epoch, *weight)));
                     if !last {
                         before.entry(*key).or_default().extend(changes);
@@ -253,22 +253,24 @@ impl EpochReducer {
     }
 }
 
-/// The changes that turn the rows `was`, which have weights, into `is`, which must be sorted.
-fn differences(mut was: Vec<(&[u8], i64)>, is: Vec<Row>) -> Vec<(Row, i64)> {
-    was.sort_unstable();
+/// The changes that turn the rows `old_rows`, which have weights, into `new_rows`, which must be sorted.
+fn differences(mut old_rows: Vec<(&[u8], i64)>, new_rows: Vec<Row>) -> Vec<(Row, i64)> {
+    old_rows.sort_unstable();
     let mut changes = Vec::new();
-    let mut was =
-        was.chunk_by(|a, b| a.0 == b.0).map(|same| (same[0].0, same.iter().map(|(_, w)| w).sum::<i64>())).peekable();
-    let mut is = is.chunk_by(|a, b| a == b).map(|same| (&same[0], same.len() as i64)).peekable();
+    let mut old_rows = old_rows
+        .chunk_by(|a, b| a.0 == b.0)
+        .map(|same| (same[0].0, same.iter().map(|(_, w)| w).sum::<i64>()))
+        .peekable();
+    let mut new_rows = new_rows.chunk_by(|a, b| a == b).map(|same| (&same[0], same.len() as i64)).peekable();
     loop {
-        let order = match (was.peek(), is.peek()) {
+        let order = match (old_rows.peek(), new_rows.peek()) {
             (Some((old, _)), Some((new, _))) => (*old).cmp(new),
             (Some(_), None) => Ordering::Less,
             (None, Some(_)) => Ordering::Greater,
             (None, None) => return changes,
         };
-        let old = was.next_if(|_| order != Ordering::Greater);
-        let new = is.next_if(|_| order != Ordering::Less);
+        let old = old_rows.next_if(|_| order != Ordering::Greater);
+        let new = new_rows.next_if(|_| order != Ordering::Less);
         let weight = new.map_or(0, |(_, weight)| weight) - old.map_or(0, |(_, weight)| weight);
         if weight != 0 {
             let row = new.map(|(row, _)| row.clone()).or_else(|| old.map(|(row, _)| row.into()));

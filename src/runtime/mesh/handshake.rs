@@ -4,14 +4,14 @@
 //! dialer                                   listener
 //!   preamble, hello with its nonce  ─────▶
 //!                                   ◀─────  preamble, challenge with its nonce
-//!   proof over all frames so far    ─────▶                                        wrong: told so, closed
-//!                                   ◀─────  answer: its own hello, taken or not; proof over all frames so far
+//!   proof over all frames so far    ─────▶                                        wrong: rejected, closed
+//!                                   ◀─────  response: its own hello, accepted or not; proof over all frames so far
 //! ```
-//! A proof is blake3, keyed with the secret, over the role and every frame before it, both nonces included. It is compared in
-//! constant time. The listener identifies itself only after the dialer's proof. Frames have at most [`FRAME_MAX`] bytes, and
-//! the whole handshake has one deadline. The preamble and the length of the first frame stay the same in every version, so that
-//! two versions can recognize each other. Without TLS below it, the proof keeps strangers out, but not someone who
-//! can change packets on the network.
+//! A proof is blake3, keyed with the secret, over the role and every frame before it, both nonces included. It is
+//! compared in constant time. The listener identifies itself only after the dialer's proof. Frames have at most
+//! [`FRAME_MAX`] bytes, and the whole handshake has one deadline. The preamble and the length of the first frame stay
+//! the same in every version, so that two versions can recognize each other. Without TLS below it, the proof rejects
+//! clients without the secret, but does not protect against an attacker who can modify packets.
 
 use super::secret::{hex, random_hex};
 use super::socket::Socket;
@@ -38,13 +38,14 @@ pub(crate) enum Kind {
     Data,
 }
 
-/// The introduction of a process.
+/// The identity that a process sends in the handshake.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub kind: Kind,
     pub process: usize,
     /// The address on which the process listens, if the other side cannot know it.
-    pub listens: Option<String>,
+    #[serde(rename = "listens")]
+    pub listen_address: Option<String>,
     processes: usize,
     threads: usize,
     pipeline: String,
@@ -65,7 +66,7 @@ struct Proof {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Answer {
+enum Response {
     WrongSecret,
     /// The dialer's proof was right. Now it compares the two hellos, as the listener does.
     Known {
@@ -77,10 +78,10 @@ enum Answer {
 /// Why a handshake failed.
 #[derive(Debug)]
 pub(crate) enum Rejection {
-    /// No peer, as far as can be told: the other side closed the connection, was silent or sent garbage. The text says
-    /// what it did.
+    /// Apparently not a peer: the other side closed the connection, timed out or sent garbage. The text has the
+    /// details.
     NotAPeer(String),
-    /// A process of another run. It knows the secret, or says that this process does not.
+    /// A process of another run. It has proven the secret, or has rejected this process's proof.
     Refused {
         /// The difference.
         error: Error,
@@ -108,7 +109,7 @@ impl Credentials {
         let hello = Hello {
             kind: Kind::Control,
             process,
-            listens: None,
+            listen_address: None,
             processes,
             threads,
             pipeline: identity.pipeline.clone(),
@@ -121,7 +122,7 @@ impl Credentials {
 
     /// Adds the address on which this process listens.
     pub(super) fn listening_at(mut self, address: String) -> Self {
-        self.hello.listens = Some(address);
+        self.hello.listen_address = Some(address);
         self
     }
 
@@ -129,27 +130,28 @@ impl Credentials {
         Ok(Hello { kind, nonce: nonce()?, ..self.hello.clone() })
     }
 
-    /// The reason why `theirs` does not belong to this run, if there is one.
-    pub(crate) fn mismatch(&self, theirs: &Hello) -> Option<Error> {
-        let ours = &self.hello;
+    /// The reason why `remote` does not belong to this run, if there is one.
+    pub(crate) fn mismatch(&self, remote: &Hello) -> Option<Error> {
+        let local = &self.hello;
         let fenced = |text: String, help: &str| Some(Error::new(ErrorKind::Fenced, text).help(help));
-        if theirs.pipeline != ours.pipeline {
-            let text = format!("it runs pipeline {:?}, this process runs {:?}", theirs.pipeline, ours.pipeline);
+        if remote.pipeline != local.pipeline {
+            let text = format!("it runs pipeline {:?}, this process runs {:?}", remote.pipeline, local.pipeline);
             return fenced(text, "give each pipeline its own addresses");
         }
-        if theirs.generation != ours.generation {
-            let text = format!("it runs generation {}, this process runs {}", theirs.generation, ours.generation);
+        if remote.generation != local.generation {
+            let text = format!("it runs generation {}, this process runs {}", remote.generation, local.generation);
             return fenced(text, "stop the processes of the older generation");
         }
-        if theirs.fingerprint != ours.fingerprint {
-            let [there, here] = [theirs, ours].map(|hello| hello.fingerprint.get(..16).unwrap_or(&hello.fingerprint));
-            let text = format!("it runs another plan: fingerprint {there}… there, {here}… here");
+        if remote.fingerprint != local.fingerprint {
+            let [remote_text, local_text] =
+                [remote, local].map(|hello| hello.fingerprint.get(..16).unwrap_or(&hello.fingerprint));
+            let text = format!("it runs another plan: fingerprint {remote_text}… there, {local_text}… here");
             return fenced(text, "start all processes from the same file with the same version of highwater");
         }
-        if (theirs.processes, theirs.threads) != (ours.processes, ours.threads) {
-            let [there, here] =
-                [theirs, ours].map(|hello| format!("{} processes with {} threads", hello.processes, hello.threads));
-            let text = format!("it counts {there}, this process {here}");
+        if (remote.processes, remote.threads) != (local.processes, local.threads) {
+            let [remote_text, local_text] =
+                [remote, local].map(|hello| format!("{} processes with {} threads", hello.processes, hello.threads));
+            let text = format!("it counts {remote_text}, this process {local_text}");
             return fenced(text, "give all processes the same numbers");
         }
         None
@@ -169,18 +171,18 @@ pub(crate) fn dial(
     let refused = |error: Error| Rejection::Refused { error, process: None, older: false };
     handshake.send_preamble()?;
     handshake.send(&credentials.hello(kind)?)?;
-    let theirs = handshake.receive_preamble()?;
-    if theirs != VERSION {
-        return Err(refused(other_version(theirs)));
+    let remote = handshake.receive_preamble()?;
+    if remote != VERSION {
+        return Err(refused(other_version(remote)));
     }
     handshake.receive::<Challenge>()?;
     handshake.prove(Role::Dialer)?;
-    let (hello, taken) = match handshake.receive::<Answer>()? {
-        Answer::WrongSecret => {
+    let (hello, taken) = match handshake.receive::<Response>()? {
+        Response::WrongSecret => {
             let error = Error::new(ErrorKind::Fenced, "it has another mesh secret");
             return Err(refused(error.help("give all processes the same secret")));
         }
-        Answer::Known { hello, taken } => (hello, taken),
+        Response::Known { hello, taken } => (hello, taken),
     };
     if !handshake.check(Role::Listener)? {
         return Err(Rejection::NotAPeer("claimed to be a peer, but does not know the mesh secret".into()));
@@ -219,21 +221,21 @@ pub(crate) fn accept(
     let hello: Hello = parse(&hello)?;
     handshake.send(&Challenge { nonce: nonce()? })?;
     if !handshake.check(Role::Dialer)? {
-        handshake.send(&Answer::WrongSecret)?;
+        handshake.send(&Response::WrongSecret)?;
         return Err(Rejection::NotAPeer(format!(
             "has another mesh secret and says that it is process {}",
             hello.process
         )));
     }
-    let ours = &credentials.hello;
+    let local = &credentials.hello;
     let rejection = credentials.mismatch(&hello).or_else(|| {
-        (hello.process <= ours.process || hello.process >= ours.processes).then(|| {
-            Error::new(ErrorKind::Fenced, format!("process {} does not dial process {}", hello.process, ours.process))
+        (hello.process <= local.process || hello.process >= local.processes).then(|| {
+            Error::new(ErrorKind::Fenced, format!("process {} does not dial process {}", hello.process, local.process))
                 .help("give all processes the same list of addresses, and each index once")
         })
     });
     let taken = rejection.is_none() && !claim(&hello);
-    handshake.send(&Answer::Known { hello: credentials.hello(hello.kind)?, taken })?;
+    handshake.send(&Response::Known { hello: credentials.hello(hello.kind)?, taken })?;
     handshake.prove(Role::Listener)?;
     let refusal = match rejection {
         Some(error) => error,
@@ -243,8 +245,8 @@ pub(crate) fn accept(
     Err(Rejection::Refused { error: refusal, process: Some(hello.process), older: false })
 }
 
-fn other_version(theirs: u16) -> Error {
-    Error::new(ErrorKind::Fenced, format!("it speaks version {theirs} of the mesh protocol, this process {VERSION}"))
+fn other_version(remote: u16) -> Error {
+    Error::new(ErrorKind::Fenced, format!("it speaks version {remote} of the mesh protocol, this process {VERSION}"))
         .help("start all processes with the same version of highwater")
 }
 
@@ -293,14 +295,14 @@ impl<'a> Handshake<'a> {
     }
 
     fn read(&mut self, bytes: &mut [u8]) -> Result<(), Rejection> {
-        let stray = |text: String| Err(Rejection::NotAPeer(text));
+        let not_a_peer = |text: String| Err(Rejection::NotAPeer(text));
         match wire::read_until(self.stream, bytes, self.until, self.clock) {
             Ok(read) if read == bytes.len() => Ok(()),
-            Ok(_) => stray("closed the connection early".into()),
+            Ok(_) => not_a_peer("closed the connection early".into()),
             Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
-                stray(format!("did not finish the handshake within {:?}", self.timeout))
+                not_a_peer(format!("did not finish the handshake within {:?}", self.timeout))
             }
-            Err(error) => stray(format!("broke the connection: {error}")),
+            Err(error) => not_a_peer(format!("broke the connection: {error}")),
         }
     }
 

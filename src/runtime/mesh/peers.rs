@@ -1,4 +1,4 @@
-//! The control connections between processes: heartbeats, counters, failures, the request to stop, the goodbye.
+//! The control connections between processes: heartbeats, counters, failures, the request to stop, clean shutdown.
 //!
 //! One thread for each control connection sends a heartbeat when it is due and reads messages. A peer counts as lost when no
 //! byte has come for the peer timeout. That time is taken *before* a read that then finds nothing, so that a process that was
@@ -55,7 +55,7 @@ impl Peers {
         self.0.send_last(&Message::failure(error));
     }
 
-    /// Asks all processes to stop the pipeline in good order. Process 0 coordinates that.
+    /// Asks all processes to stop the pipeline cleanly. Process 0 coordinates that.
     pub fn request_stop(&self) {
         self.0.update(|state| state.stop = true);
         self.0.broadcast(&Message::Stop);
@@ -82,9 +82,9 @@ impl Peers {
         self.0.lock().counters.clone()
     }
 
-    /// Sends the last counters and a goodbye: this process has ended in good order. From now on it is no failure if a peer goes
-    /// away. Returns when all peers have said goodbye too, so that their last counters are here, or are gone. Waits no longer
-    /// than the time limit of a handshake.
+    /// Sends the last counters and `Finished`: this process has ended cleanly. From now on it is no failure if a peer
+    /// goes away. Returns when all peers have sent `Finished` too, so that their last counters are here, or are gone.
+    /// Waits no longer than the time limit of a handshake.
     pub fn finish(&self) {
         self.0.finish();
     }
@@ -104,7 +104,8 @@ pub(crate) enum Message {
         help: Option<String>,
     },
     Stop,
-    Goodbye {
+    #[serde(rename = "Goodbye")]
+    Finished {
         counters: Vec<u64>,
     },
 }
@@ -142,12 +143,12 @@ pub(super) struct State {
     pub peers: Vec<Peer>,
     /// The listening addresses of all processes, once process 0 has sent them.
     pub table: Option<Vec<String>>,
-    /// All of timely's threads have ended in good order.
+    /// All of timely's threads have ended cleanly.
     pub drained: bool,
     /// All connections are closed, whatever the outcome.
     pub closed: bool,
     lost_peer: Option<usize>,
-    /// The last message, a failure or a goodbye, has been sent.
+    /// The last message, a failure or `Finished`, has been sent.
     last_sent: bool,
     stop: bool,
     finished: bool,
@@ -158,10 +159,10 @@ pub(super) struct State {
 /// State of one peer.
 #[derive(Default)]
 pub(super) struct Peer {
-    /// The peer's address, for messages to people.
+    /// The peer's address, for error messages.
     pub address: String,
-    /// The address on which the peer listens, if it has told.
-    pub listens: Option<String>,
+    /// The address on which the peer listens, if it has sent one.
+    pub listen_address: Option<String>,
     /// For each [`Kind`] of connection: it exists or is being made.
     pub claimed: [bool; 2],
     /// The control connection, to write to.
@@ -174,15 +175,15 @@ pub(super) struct Peer {
     pub last_error: Option<String>,
     /// Time and reason of the loss of the data connection.
     lost: Option<(Duration, String)>,
-    /// The peer has ended in good order.
-    goodbye: bool,
+    /// The peer has ended cleanly.
+    finished: bool,
     /// The control connection is closed.
-    gone: bool,
+    disconnected: bool,
 }
 
 impl Peer {
     /// True once the peer has a control connection.
-    pub(super) fn controlled(&self) -> bool {
+    pub(super) fn has_control(&self) -> bool {
         self.control.is_some()
     }
 }
@@ -213,20 +214,20 @@ impl Watch {
     /// Changes the state and wakes the threads that wait for it.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.lock();
-        let answer = change(&mut state);
+        let result = change(&mut state);
         if self.has_failed() || state.stop {
             state.listeners.iter().for_each(Thread::unpark);
         }
         drop(state);
         self.changed.notify_all();
-        answer
+        result
     }
 
-    /// Waits until `look` returns something. `None` after a failure, or when the clock has passed `until`.
-    pub(super) fn wait<T>(&self, until: Option<Duration>, mut look: impl FnMut(&mut State) -> Option<T>) -> Option<T> {
+    /// Waits until `check` returns something. `None` after a failure, or when the clock has passed `until`.
+    pub(super) fn wait<T>(&self, until: Option<Duration>, mut check: impl FnMut(&mut State) -> Option<T>) -> Option<T> {
         let mut state = self.lock();
         loop {
-            if let Some(seen) = look(&mut state) {
+            if let Some(seen) = check(&mut state) {
                 return Some(seen);
             }
             if self.has_failed() {
@@ -236,7 +237,7 @@ impl Watch {
             if left.is_zero() {
                 return None;
             }
-            // woken now and then, because the clock that decides may not be the one that sleeps
+            // wakes periodically, because the injected clock may differ from the one that times the wait
             let pause = left.min(Duration::from_millis(100));
             state = self.changed.wait_timeout(state, pause).unwrap_or_else(PoisonError::into_inner).0;
         }
@@ -250,7 +251,7 @@ impl Watch {
         self.failure.get().cloned()
     }
 
-    /// Records `error` as the failure, if it is the first and the run has not ended in good order.
+    /// Records `error` as the failure, if it is the first and the run has not ended cleanly.
     pub(super) fn fail(&self, error: Error) {
         self.update(|state| self.keep(state, error));
     }
@@ -260,7 +261,7 @@ impl Watch {
         !state.finished && !state.closed && self.failure.set(error).is_ok()
     }
 
-    /// The peer as people see it: `process 1 (127.0.0.1:4711)`.
+    /// Display name of the peer: `process 1 (127.0.0.1:4711)`.
     pub(super) fn name(&self, peer: usize) -> String {
         match self.lock().peers[peer].address.as_str() {
             "" => format!("process {peer}"),
@@ -270,13 +271,13 @@ impl Watch {
 
     /// Adds a connection to `peer` whose handshake has succeeded.
     pub(super) fn attach(self: &Arc<Self>, peer: usize, kind: Kind, stream: Socket) -> Result<()> {
-        // the handshake's timeouts end here: data may be silent for ever, and a heartbeat must not wait for a full buffer
-        let patience = matches!(kind, Kind::Control).then_some(self.deadlines.heartbeat);
+        // the handshake's timeouts end here: data may be idle forever, and a heartbeat must not wait for a full buffer
+        let timeout = matches!(kind, Kind::Control).then_some(self.deadlines.heartbeat);
         let spare = stream.clone();
         stream
             .tcp()
             .set_read_timeout(None)
-            .and_then(|()| stream.tcp().set_write_timeout(patience))
+            .and_then(|()| stream.tcp().set_write_timeout(timeout))
             .map_err(|error| Error::unavailable(format!("the connection cannot be kept: {error}")).caused_by(error))?;
         match kind {
             Kind::Data => self.update(|state| {
@@ -320,14 +321,14 @@ impl Watch {
         for control in controls {
             shut(&control.lock().unwrap_or_else(PoisonError::into_inner), Shutdown::Write);
         }
-        self.linger(self.deadlines.heartbeat, |peer| peer.gone);
+        self.linger(self.deadlines.heartbeat, |peer| peer.disconnected);
     }
 
-    /// Waits until `done` is true for all connected peers, at most for `patience`.
-    fn linger(&self, patience: Duration, done: impl Fn(&Peer) -> bool) {
-        let until = self.clock.monotonic() + patience;
+    /// Waits until `done` is true for all connected peers, or until the timeout.
+    fn linger(&self, timeout: Duration, done: impl Fn(&Peer) -> bool) {
+        let until = self.clock.monotonic() + timeout;
         let mut state = self.lock();
-        while state.peers.iter().any(|peer| peer.controlled() && !done(peer)) && self.clock.monotonic() < until {
+        while state.peers.iter().any(|peer| peer.has_control() && !done(peer)) && self.clock.monotonic() < until {
             let pause = Duration::from_millis(20);
             state = self.changed.wait_timeout(state, pause).unwrap_or_else(PoisonError::into_inner).0;
         }
@@ -337,13 +338,13 @@ impl Watch {
     pub(super) fn finish(&self) {
         let first = self.update(|state| !self.has_failed() && !std::mem::replace(&mut state.finished, true));
         if first {
-            // no heartbeat may follow: if it met a closed connection, the goodbye could be lost with it
+            // no heartbeat may follow: if it met a closed connection, `Finished` could be lost with it
             let counters = self.update(|state| {
                 state.last_sent = true;
                 state.counters[self.process].clone()
             });
-            self.broadcast(&Message::Goodbye { counters });
-            self.linger(self.deadlines.handshake, |peer| peer.goodbye || peer.gone);
+            self.broadcast(&Message::Finished { counters });
+            self.linger(self.deadlines.handshake, |peer| peer.finished || peer.disconnected);
         }
     }
 
@@ -361,7 +362,7 @@ impl Watch {
         }
     }
 
-    /// Notes that timely has lost the data connection to a peer.
+    /// Records that timely has lost the data connection to a peer.
     pub(super) fn on_data_lost(&self, peer: usize, how: String) {
         let now = self.clock.monotonic();
         self.lock().peers[peer].lost.get_or_insert((now, how));
@@ -369,8 +370,15 @@ impl Watch {
 
     /// Runs the control thread of `peer`: sends heartbeats and handles messages until the connection is closed.
     fn follow(&self, peer: usize, stream: Socket) {
-        let heard = self.clock.monotonic();
-        let mut line = Line { watch: self, peer, stream: &stream, heard, next_beat: heard, inbox: Vec::new() };
+        let last_received = self.clock.monotonic();
+        let mut line = ControlReader {
+            watch: self,
+            peer,
+            stream: &stream,
+            last_received,
+            next_heartbeat: last_received,
+            inbox: Vec::new(),
+        };
         let error = loop {
             if let Err(error) = line.turn() {
                 break error;
@@ -378,8 +386,8 @@ impl Watch {
         };
         let error = error.within(self.name(peer));
         self.update(|state| {
-            state.peers[peer].gone = true;
-            if !state.peers[peer].goodbye && self.keep(state, error) {
+            state.peers[peer].disconnected = true;
+            if !state.peers[peer].finished && self.keep(state, error) {
                 state.lost_peer = Some(peer);
             }
         });
@@ -391,8 +399,8 @@ impl Watch {
         match message {
             Message::Heartbeat { counters } => {
                 let mut state = self.lock();
-                // a heartbeat that is handled after the goodbye has older counters
-                if !state.peers[peer].goodbye {
+                // a heartbeat that is handled after `Finished` has older counters
+                if !state.peers[peer].finished {
                     state.counters[peer] = counters;
                 }
             }
@@ -403,52 +411,52 @@ impl Watch {
                 let kind = KINDS.iter().find(|(name, _)| *name == kind).map_or(ErrorKind::Internal, |(_, kind)| *kind);
                 let error = Error::new(kind, text).within(format!("{} stopped", self.name(peer)));
                 let error = help.into_iter().fold(error, Error::help);
-                // a peer's failure counts even after this process has ended in good order: the run goes on until all have
+                // a peer's failure counts even after this process has ended cleanly: the run continues until all have
                 self.update(|state| !state.closed && self.failure.set(error).is_ok());
             }
             Message::Stop => self.update(|state| state.stop = true),
-            Message::Goodbye { counters } => self.update(|state| {
+            Message::Finished { counters } => self.update(|state| {
                 state.counters[peer] = counters;
-                state.peers[peer].goodbye = true;
+                state.peers[peer].finished = true;
             }),
         }
     }
 }
 
 /// The reading side of a control connection.
-struct Line<'a> {
+struct ControlReader<'a> {
     watch: &'a Watch,
     peer: usize,
     stream: &'a Socket,
     /// Time of the last received bytes.
-    heard: Duration,
-    next_beat: Duration,
+    last_received: Duration,
+    next_heartbeat: Duration,
     /// Received bytes that are not a whole frame yet.
     inbox: Vec<u8>,
 }
 
-impl Line<'_> {
+impl ControlReader<'_> {
     /// Sends a heartbeat if it is due, and reads once. An error means the end of the connection.
     fn turn(&mut self) -> Result<()> {
         let Watch { clock, deadlines, process, .. } = self.watch;
         let now = clock.monotonic();
-        if now >= self.next_beat {
+        if now >= self.next_heartbeat {
             let state = self.watch.lock();
             let counters = (!state.last_sent).then(|| state.counters[*process].clone());
             drop(state);
             if let Some(counters) = counters {
                 self.watch.send(self.peer, &Message::Heartbeat { counters });
             }
-            self.next_beat = now + deadlines.heartbeat;
+            self.next_heartbeat = now + deadlines.heartbeat;
         }
         self.check_data(now)?;
-        let given_up = self.heard + deadlines.peer_timeout;
-        let patience = self.next_beat.min(given_up).saturating_sub(now).max(Duration::from_millis(10));
+        let given_up = self.last_received + deadlines.peer_timeout;
+        let timeout = self.next_heartbeat.min(given_up).saturating_sub(now).max(Duration::from_millis(10));
         let mut buffer = [0; 4096];
-        match self.stream.tcp().set_read_timeout(Some(patience)).and_then(|()| self.stream.read(&mut buffer)) {
+        match self.stream.tcp().set_read_timeout(Some(timeout)).and_then(|()| self.stream.read(&mut buffer)) {
             Ok(0) => Err(closed()),
             Ok(read) => {
-                self.heard = clock.monotonic();
+                self.last_received = clock.monotonic();
                 self.inbox.extend_from_slice(&buffer[..read]);
                 while let Some(message) = wire::take(&mut self.inbox)
                     .map_err(|error| Error::internal(format!("sent a message that makes no sense: {error}")))?
@@ -470,7 +478,9 @@ impl Line<'_> {
     fn check_data(&self, now: Duration) -> Result<()> {
         let state = self.watch.lock();
         match &state.peers[self.peer] {
-            Peer { goodbye: false, lost: Some((since, how)), .. } if now >= *since + self.watch.deadlines.heartbeat => {
+            Peer { finished: false, lost: Some((since, how)), .. }
+                if now >= *since + self.watch.deadlines.heartbeat =>
+            {
                 Err(Error::unavailable(how.clone()))
             }
             _ => Ok(()),
@@ -478,11 +488,11 @@ impl Line<'_> {
     }
 
     fn give_up(&self) -> Result<()> {
-        if self.watch.lock().peers[self.peer].goodbye {
+        if self.watch.lock().peers[self.peer].finished {
             return Ok(());
         }
-        let silence = humantime::format_duration(self.watch.deadlines.peer_timeout);
-        Err(Error::unavailable(format!("no heartbeat for {silence}"))
+        let peer_timeout = humantime::format_duration(self.watch.deadlines.peer_timeout);
+        Err(Error::unavailable(format!("no heartbeat for {peer_timeout}"))
             .help("see whether it is stopped, overloaded or cut off from the network"))
     }
 }
@@ -515,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_data_is_the_failure_when_the_control_connection_goes_on() {
+    fn lost_data_connection_fails_the_run() {
         let [zero, one] = pair();
         zero.on_data_lost(1, "broke the data connection".into());
         assert_eq!(failure(&zero), "process 1: broke the data connection");
@@ -523,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_explains_lost_data_and_is_passed_on_with_its_kind() {
+    fn peer_error_takes_precedence_over_a_lost_data_connection() {
         let [zero, one] = pair();
         zero.on_data_lost(1, "broke the data connection".into());
         Peers(one).send_failure(&Error::internal("x".repeat(10_000)));
@@ -532,11 +542,11 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_fails_after_the_own_good_end_is_heard() {
+    fn peer_failure_after_local_finish_is_reported() {
         let [zero, one] = pair();
         let finishing = Arc::clone(&zero);
         let ending = std::thread::spawn(move || finishing.finish());
-        one.wait(None, |state| state.peers[0].goodbye.then_some(()));
+        one.wait(None, |state| state.peers[0].finished.then_some(()));
         Peers(one).send_failure(&Error::data("a bad record"));
         ending.join().unwrap();
         assert_eq!(failure(&zero), "process 1 stopped: a bad record");

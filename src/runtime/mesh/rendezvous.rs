@@ -1,8 +1,8 @@
 //! How the processes find and connect to each other.
 //!
-//! Each process listens from its start to its end, and dials every lower index, first for control, then for data. Attempts are
-//! repeated until the connect deadline, unless the refusal is final. The listener also answers after the start. So a second
-//! process with the same index, or one of another generation, learns why it is refused.
+//! Each process listens from its start to its end, and dials every lower index, first for control, then for data.
+//! Attempts are repeated until the connect deadline, unless the refusal is final. The listener also responds after the
+//! start. So a second process with the same index, or one of another generation, learns why it is refused.
 
 use super::handshake::{Credentials, Hello, Kind, Rejection, accept, dial};
 use super::peers::{Message, Watch};
@@ -16,7 +16,7 @@ use std::thread;
 use std::time::Duration;
 use std::{fmt, io};
 
-/// Maximum number of handshakes at the same time, with strangers or peers.
+/// Maximum number of concurrent handshakes, authenticated or not.
 const PENDING_MAX: usize = 64;
 /// Interval at which the listener checks whether the mesh is closed.
 const ACCEPT_TIMEOUT: Duration = Duration::from_millis(200);
@@ -37,10 +37,10 @@ pub enum Rendezvous {
     Coordinate {
         /// The listener that the others connect to.
         listener: TcpListener,
-        /// Polled during the wait for the others: returns an error if one of them can no longer come.
+        /// Polled during the wait for the others: returns an error if one of them can no longer connect.
         lost: Lost,
     },
-    /// On one machine, for the other processes: the address of process 0, which tells them the rest.
+    /// On one machine, for the other processes: the address of process 0, which sends them the other addresses.
     Dial(SocketAddr),
 }
 
@@ -55,8 +55,8 @@ impl Rendezvous {
         Ok((Rendezvous::Coordinate { listener, lost: Lost(Box::new(|| None)) }, address))
     }
 
-    /// Ends the wait for the others as soon as `reason` returns an error, because one of them can no longer come. Only process
-    /// 0 on one machine can know that.
+    /// Ends the wait for the others as soon as `reason` returns an error, because one of them can no longer connect.
+    /// Only process 0 on one machine can know that.
     pub fn unless(mut self, reason: impl Fn() -> Option<Error> + Send + 'static) -> Self {
         if let Rendezvous::Coordinate { lost, .. } = &mut self {
             *lost = Lost(Box::new(reason));
@@ -65,7 +65,7 @@ impl Rendezvous {
     }
 }
 
-/// Returns an error if one of the other processes can no longer come.
+/// Returns an error if one of the other processes can no longer connect.
 pub struct Lost(Box<dyn Fn() -> Option<Error> + Send>);
 
 impl fmt::Debug for Lost {
@@ -115,7 +115,8 @@ pub(super) fn connect(
                 if let Some(error) = (lost.0)() {
                     return Some(Err(error));
                 }
-                let others = state.peers[1..].iter().map(|peer| peer.listens.clone().filter(|_| peer.controlled()));
+                let others =
+                    state.peers[1..].iter().map(|peer| peer.listen_address.clone().filter(|_| peer.has_control()));
                 std::iter::once(Some(own.to_string())).chain(others).collect::<Option<Vec<_>>>().map(Ok)
             });
             let table = table.ok_or_else(|| missing(watch))??;
@@ -138,7 +139,7 @@ pub(super) fn connect(
     }
     let sockets = watch.wait(Some(until), |state| {
         let complete =
-            state.peers.iter().enumerate().all(|(peer, it)| peer == process || it.data.is_some() && it.controlled());
+            state.peers.iter().enumerate().all(|(peer, it)| peer == process || it.data.is_some() && it.has_control());
         complete.then(|| state.peers.iter_mut().map(|peer| peer.data.take()).collect())
     });
     sockets.ok_or_else(|| missing(watch))
@@ -152,7 +153,7 @@ fn name_all(watch: &Watch, addresses: &[String]) {
     });
 }
 
-/// The failure that ended the start, or a list of the missing processes with the last trouble of each.
+/// The failure that ended the start, or a list of the missing processes with the last error of each.
 fn missing(watch: &Watch) -> Error {
     if let Some(failure) = watch.failure() {
         return failure;
@@ -162,8 +163,8 @@ fn missing(watch: &Watch) -> Error {
         let name = watch.name(peer);
         let state = watch.lock();
         let it = &state.peers[peer];
-        let last_error = it.last_error.as_ref().map(|trouble| format!(": {trouble}")).unwrap_or_default();
-        (!it.controlled() || it.claimed != [true; 2]).then(|| format!("{name}{last_error}"))
+        let last_error = it.last_error.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default();
+        (!it.has_control() || it.claimed != [true; 2]).then(|| format!("{name}{last_error}"))
     });
     let absent: Vec<_> = absent.collect();
     let waited = humantime::format_duration(watch.deadlines.connect);
@@ -223,7 +224,7 @@ fn reach(
             }
             Err(Rejection::Refused { error, older: false, .. }) => return Err(error),
             Err(Rejection::Refused { error, .. }) => error.to_string(),
-            Err(Rejection::NotAPeer(trouble)) => trouble,
+            Err(Rejection::NotAPeer(cause)) => cause,
         };
         watch.update(|state| state.peers[peer].last_error = Some(last_error));
         thread::sleep(backoff);
@@ -266,7 +267,7 @@ fn spawn_listener(listener: TcpListener, credentials: &Credentials, watch: &Arc<
     let (credentials, watch) = (credentials.clone(), Arc::clone(watch));
     spawn("mesh:listen".into(), move || {
         let pending = Arc::new(AtomicUsize::new(0));
-        let strays = Arc::new(AtomicUsize::new(0));
+        let rejections = Arc::new(AtomicUsize::new(0));
         while !watch.lock().closed {
             let (stream, from) = match listener.accept() {
                 Ok(accepted) => accepted,
@@ -280,14 +281,14 @@ fn spawn_listener(listener: TcpListener, credentials: &Credentials, watch: &Arc<
             };
             if pending.fetch_add(1, Ordering::AcqRel) >= PENDING_MAX {
                 pending.fetch_sub(1, Ordering::AcqRel);
-                turn_away(&strays, from, "came while too many others are being heard");
+                log_rejection(&rejections, from, "came while too many others are being heard");
                 continue;
             }
             let (credentials, watch) = (credentials.clone(), Arc::clone(&watch));
-            let (done, strays) = (Arc::clone(&pending), Arc::clone(&strays));
+            let (done, rejections) = (Arc::clone(&pending), Arc::clone(&rejections));
             let spawned = spawn("mesh:hear".into(), move || {
-                if let Err(stray) = accept_peer(stream, from, &credentials, &watch) {
-                    turn_away(&strays, from, &stray);
+                if let Err(not_a_peer) = accept_peer(stream, from, &credentials, &watch) {
+                    log_rejection(&rejections, from, &not_a_peer);
                 }
                 done.fetch_sub(1, Ordering::AcqRel);
             });
@@ -299,10 +300,10 @@ fn spawn_listener(listener: TcpListener, credentials: &Credentials, watch: &Arc<
 }
 
 /// Logs a connection that was refused: the first 20, then fewer and fewer.
-fn turn_away(strays: &AtomicUsize, from: SocketAddr, why: &str) {
-    let count = strays.fetch_add(1, Ordering::Relaxed) + 1;
+fn log_rejection(rejections: &AtomicUsize, from: SocketAddr, reason: &str) {
+    let count = rejections.fetch_add(1, Ordering::Relaxed) + 1;
     if count <= 20 || count.is_power_of_two() {
-        tracing::warn!("turned away a connection from {from}, number {count}: it {why}");
+        tracing::warn!("turned away a connection from {from}, number {count}: it {reason}");
     }
 }
 
@@ -330,9 +331,9 @@ fn accept_peer(
             watch.update(|state| {
                 let peer = &mut state.peers[hello.process];
                 if peer.address.is_empty() {
-                    peer.address = hello.listens.clone().unwrap_or_else(|| from.to_string());
+                    peer.address = hello.listen_address.clone().unwrap_or_else(|| from.to_string());
                 }
-                peer.listens = hello.listens.or(peer.listens.take());
+                peer.listen_address = hello.listen_address.or(peer.listen_address.take());
             });
             watch.attach(hello.process, hello.kind, stream).map_err(|error| format!("could not be kept: {error}"))
         }
@@ -341,7 +342,7 @@ fn accept_peer(
                 watch.update(|state| state.peers[process].claimed[kind as usize] = false);
             }
             Err(match rejection {
-                Rejection::NotAPeer(stray) => stray,
+                Rejection::NotAPeer(not_a_peer) => not_a_peer,
                 Rejection::Refused { error, process, .. } => {
                     let process = process.filter(|process| *process < watch.lock().peers.len());
                     if let Some(process) = process {

@@ -21,7 +21,7 @@ impl Secret {
     /// Uses `text` as the secret, without the white space around it.
     ///
     /// # Errors
-    /// `Invalid` if it is shorter than 32 characters: someone who records a handshake could find it by trial.
+    /// `Invalid` if it is shorter than 32 characters: an attacker who records a handshake could brute-force it.
     pub fn parse(text: &str) -> Result<Self> {
         let text = text.trim();
         if text.len() < 32 {
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_long_and_does_not_print() {
+    fn secret_is_long_and_redacted() {
         assert!(Secret::parse("short").unwrap_err().to_string().contains("5 characters, 32 are the least"));
         let secret = Secret::generate().unwrap();
         assert_eq!(secret.reveal().len(), 64);

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ends_write_more_than_buffers_hold_while_they_read_in_small_pieces() {
+    fn full_duplex_writes_do_not_deadlock() {
         let folder = tempfile::tempdir().unwrap();
         let tls = identity(folder.path(), "127.0.0.1");
         let ends = connect(&tls, &tls).map(Result::unwrap);
@@ -177,9 +177,9 @@ mod tests {
                     end.tcp().shutdown(Shutdown::Write).unwrap();
                 });
                 scope.spawn(move || {
-                    let (mut received, mut piece) = (Vec::new(), [0; 777]);
-                    while let read @ 1.. = end.read(&mut piece).unwrap() {
-                        received.extend_from_slice(&piece[..read]);
+                    let (mut received, mut chunk) = (Vec::new(), [0; 777]);
+                    while let read @ 1.. = end.read(&mut chunk).unwrap() {
+                        received.extend_from_slice(&chunk[..read]);
                     }
                     assert!(received == *sent);
                 });
@@ -189,15 +189,15 @@ mod tests {
 
     #[test]
     fn certificates_of_other_hosts_and_other_authorities_are_refused() {
-        let [ours, theirs] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let good = identity(ours.path(), "127.0.0.1");
-        let [dialed, _] = connect(&good, &identity(ours.path(), "elsewhere.test"));
+        let [local, remote] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let good = identity(local.path(), "127.0.0.1");
+        let [dialed, _] = connect(&good, &identity(local.path(), "elsewhere.test"));
         assert!(dialed.err().unwrap().to_string().contains("not valid for name"));
-        // a stranger who trusts the listener
-        let stranger = identity(theirs.path(), "127.0.0.1");
-        let both = [&ours, &theirs].map(|folder| std::fs::read_to_string(folder.path().join("ca.pem")).unwrap());
-        std::fs::write(stranger.folder().join("ca.pem"), both.concat()).unwrap();
-        let [_, accepted] = connect(&stranger, &good);
+        // an untrusted client that trusts the listener
+        let untrusted = identity(remote.path(), "127.0.0.1");
+        let both = [&local, &remote].map(|folder| std::fs::read_to_string(folder.path().join("ca.pem")).unwrap());
+        std::fs::write(untrusted.folder().join("ca.pem"), both.concat()).unwrap();
+        let [_, accepted] = connect(&untrusted, &good);
         assert!(accepted.err().unwrap().to_string().contains("invalid peer certificate"));
     }
 }

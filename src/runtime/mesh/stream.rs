@@ -1,8 +1,9 @@
 //! The data connection as timely sees it: one that never fails.
 //!
-//! Timely panics on any socket error, and so does everything that waits for its threads. So a [`Link`] reports the error to the
-//! [`Watch`] and parks timely's thread for ever; the process is about to end. It also parses the frames that it passes on.
-//! Timely trusts their headers, so these are checked here; and an end after the last frame is a clean one.
+//! Timely panics on any socket error, and so does everything that waits for its threads. So a [`Link`] reports the
+//! error to the [`Watch`] and parks timely's thread forever; the process is about to end. It also parses the frames
+//! that it passes on. Timely trusts their headers, so these are checked here; and an end after the last frame is a
+//! clean one.
 
 use super::peers::Watch;
 use super::shut;
@@ -43,7 +44,7 @@ impl Read for Link {
                 Ok(0) => self.lost("closed the data connection".into()),
                 Ok(read) => match self.frames.follow(&buffer[..read]) {
                     Ok(()) => return Ok(read),
-                    Err(nonsense) => self.lost(format!("sent a frame that makes no sense: {nonsense}")),
+                    Err(violation) => self.lost(format!("sent a frame that makes no sense: {violation}")),
                 },
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => self.lost(format!("broke the data connection: {error}")),
@@ -98,7 +99,7 @@ struct Frames {
     workers: Range<u64>,
     header: [u8; HEADER],
     /// Bytes of `header` that have been received.
-    begun: usize,
+    header_len: usize,
     /// Bytes of the current frame that are still missing.
     left: u64,
     /// True after the last header.
@@ -108,7 +109,7 @@ struct Frames {
 impl Frames {
     fn new(workers: Range<usize>) -> Self {
         let workers = workers.start as u64..workers.end as u64;
-        Frames { workers, header: [0; HEADER], begun: 0, left: 0, ended: false }
+        Frames { workers, header: [0; HEADER], header_len: 0, left: 0, ended: false }
     }
 
     /// Parses the next `bytes`. The error says why they cannot come from timely.
@@ -120,12 +121,12 @@ impl Frames {
             let body = usize::try_from(self.left).map_or(bytes.len(), |left| left.min(bytes.len()));
             self.left -= body as u64;
             bytes = &bytes[body..];
-            let more = bytes.len().min(HEADER - self.begun);
-            self.header[self.begun..][..more].copy_from_slice(&bytes[..more]);
-            self.begun += more;
+            let more = bytes.len().min(HEADER - self.header_len);
+            self.header[self.header_len..][..more].copy_from_slice(&bytes[..more]);
+            self.header_len += more;
             bytes = &bytes[more..];
-            if self.begun == HEADER {
-                self.begun = 0;
+            if self.header_len == HEADER {
+                self.header_len = 0;
                 self.open()?;
             }
         }
@@ -161,12 +162,12 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_followed_whatever_the_pieces_in_which_they_come() {
+    fn frames_parse_across_any_chunk_boundaries() {
         let bytes = [frame(2, 3, 100), frame(2, 4, 1), frame(3, 4, 48), frame(0, 0, 0)].concat();
-        for piece in [1, 7, 47, 48, 49, bytes.len()] {
+        for chunk in [1, 7, 47, 48, 49, bytes.len()] {
             let mut frames = Frames::new(2..4);
-            for (at, part) in bytes.chunks(piece).enumerate() {
-                assert!(!frames.ended, "piece {at} of {piece} bytes");
+            for (at, part) in bytes.chunks(chunk).enumerate() {
+                assert!(!frames.ended, "piece {at} of {chunk} bytes");
                 frames.follow(part).unwrap();
             }
             assert!(frames.ended);
@@ -174,8 +175,8 @@ mod tests {
     }
 
     #[test]
-    fn frames_that_timely_would_not_survive_are_refused() {
-        let check = |bytes: Vec<u8>, why: &str| assert_eq!(Frames::new(2..4).follow(&bytes).unwrap_err(), why);
+    fn malformed_frames_are_rejected() {
+        let check = |bytes: Vec<u8>, reason: &str| assert_eq!(Frames::new(2..4).follow(&bytes).unwrap_err(), reason);
         check(frame(2, 5, 8), "for workers 2 to 5, here are 2..4");
         check(frame(0, 1, 8), "for workers 0 to 1, here are 2..4");
         check(frame(2, 3, u64::MAX), "18446744073709551615 bytes");

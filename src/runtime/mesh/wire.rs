@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_is_taken_when_it_is_whole() {
+    fn only_complete_frames_are_decoded() {
         let whole = frame(&vec!["hello", "world"]);
         let mut bytes = whole[..whole.len() - 1].to_vec();
         assert!(take::<Vec<String>>(&mut bytes).unwrap().is_none());

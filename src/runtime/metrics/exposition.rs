@@ -115,7 +115,7 @@ const STEPS: [Series; 23] = [
         name: "step_lookup_answers",
         about: "Questions of a lookup that were answered",
         of: &[Role::Lookup],
-        read: Read::Count(|cells| &cells.lookup_answers),
+        read: Read::Count(|cells| &cells.lookup_responses),
     },
     Series {
         name: "step_lookup_seconds",

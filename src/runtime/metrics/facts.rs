@@ -1,7 +1,7 @@
-//! The facts of a run at one moment: how far each step, split and checkpoint is. They show the state of a pipeline and explain what it
-//! waits for.
+//! Facts: a snapshot of a run's statistics, with the progress of each step, split and checkpoint. They show the state
+//! of a pipeline and explain what it waits for.
 //!
-//! Each process knows the facts of its own workers. [`Facts::merged`] makes those of all processes out of them.
+//! Each process collects the facts of its own workers. [`Facts::merged`] combines those of all processes.
 
 use super::{Metrics, Role, StepCounters, UNKNOWN};
 use crate::connector::Delivery;
@@ -31,7 +31,7 @@ pub struct Facts {
     pub steps: Vec<StepFacts>,
     /// The splits of all sources.
     pub splits: Vec<SplitFacts>,
-    /// Transactions that stay open in the targets of sinks, if somebody has looked for them.
+    /// Transactions that stay open in the targets of sinks, if a search has run.
     pub open_transactions: Vec<OpenTransaction>,
 }
 
@@ -59,7 +59,7 @@ pub struct StepFacts {
     pub role: Role,
     /// The steps that it reads.
     pub inputs: Vec<StepId>,
-    /// When it emits its rows.
+    /// When the step emits its rows.
     pub release: Release,
     /// The step's state on each worker, in order.
     pub workers: Vec<WorkerFacts>,
@@ -123,11 +123,12 @@ pub struct WorkerFacts {
     pub busy: f64,
     /// True while the step works on its first batch: it has input, and cannot have output yet.
     pub in_first_batch: bool,
-    /// Share of the worker's time that was spent in it since the last look at the facts, from 0 to 1.
+    /// Share of the worker's time that was spent in the step since the facts were last collected, from 0 to 1.
     pub share: f64,
-    /// Number of epochs that it has finished, those of earlier runs included; none if it passes rows on without knowing epochs.
+    /// Number of epochs that the step has finished, those of earlier runs included; none if it passes rows on without
+    /// tracking epochs.
     pub epochs: Option<u64>,
-    /// Seconds since it finished the last one, or began.
+    /// Seconds since the step finished its last epoch, or started.
     pub epoch_age: f64,
     /// Watermark of the last complete epoch.
     pub watermark: Option<Micros>,
@@ -140,7 +141,7 @@ pub struct WorkerFacts {
 /// State of a shard's publisher.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Publishing {
-    /// Start of the job that it has not finished.
+    /// Start time of the current job.
     pub busy_since: Option<Micros>,
     /// Time since which it has records in a file that is not complete.
     pub file_open_since: Option<Micros>,
@@ -167,7 +168,7 @@ pub struct OpenTransaction {
     pub since: Micros,
 }
 
-/// An error after which something is tried again.
+/// An error that is being retried.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Retry {
     /// The last error.
@@ -243,7 +244,7 @@ impl StepCounters {
         self.publishing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Nanoseconds spent in the step, including the turn that is under way: that of a heavy function may take minutes.
+    /// Nanoseconds spent in the step, including the turn that is in progress: that of a heavy function may take minutes.
     fn busy_until(&self, now: Duration) -> u64 {
         self.busy_nanos.load(Relaxed) + (now.as_nanos() as u64).saturating_sub(self.turn_since.load(Relaxed))
     }
@@ -336,7 +337,7 @@ impl Metrics {
 }
 
 impl StepFacts {
-    /// Number of epochs that all workers have finished which know epochs; none if none does.
+    /// Number of epochs finished by all workers that track epochs; none if no worker does.
     pub fn epochs(&self) -> Option<u64> {
         self.workers.iter().filter_map(|worker| worker.epochs).min()
     }

@@ -1,9 +1,9 @@
 //! Finds the row that makes the process panic, and leaves it out.
 //!
-//! A worker notes each batch that it reads before anything is done with it. If it panics, the rows of the last note are the
-//! suspects. The next generation but one is *careful*: it reads one row at a time and waits a little after each, so that a
-//! panic comes before the next row is noted. Then the note names a single row. Rows that the log lists as left out are refused
-//! like bad records when they are read.
+//! A worker records each batch that it reads before processing it. If it panics, the rows of the last recorded batch
+//! are the suspects. The next generation but one runs in *isolation mode*: it reads one row at a time and pauses after
+//! each, so that a panic happens before the next row is recorded. That identifies a single row. Rows that the log lists
+//! as skipped are treated as bad records when they are read.
 
 use crate::connector::bad::{Origin, Refused};
 use crate::connector::{Acknowledgement, Context, Gives, Phase, Polled, Source, Split, SplitStart};
@@ -15,10 +15,10 @@ use arrow::datatypes::SchemaRef;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-/// Pause of a careful generation after each row, so that a panic has time to come: this time, and this number of the worker's
-/// turns, which may be slow.
+/// Pause after each row in isolation mode, so that a panic has time to happen: this duration and this number of polls,
+/// which may be slow.
 const PAUSE: Duration = Duration::from_millis(2);
-const TURNS: u32 = 8;
+const PAUSE_POLLS: u32 = 8;
 
 /// A source that notes the rows that it reads, and leaves out those in `skips`.
 pub(super) struct TrackedSource {
@@ -26,7 +26,7 @@ pub(super) struct TrackedSource {
     pub source: Arc<dyn Source>,
     pub last: LastRead,
     pub skips: Vec<Skip>,
-    /// Set in a careful generation: the rows after which an earlier one died.
+    /// Set in isolation mode: the rows after which an earlier generation crashed.
     pub isolate: Option<Suspect>,
 }
 
@@ -86,7 +86,7 @@ struct TrackedSplit {
     last: LastRead,
     /// Rows to leave out, by descending position.
     skips: Vec<Skip>,
-    /// Set in a careful generation. The range has the suspects' positions, if they are in this split.
+    /// Set in isolation mode. The range has the suspects' positions, if they are in this split.
     isolate: Option<Option<std::ops::RangeInclusive<u64>>>,
     clock: Arc<dyn Clock>,
     /// Until this time, and for this number of polls, the split gives no rows, so that the last one can cause its panic.
@@ -109,9 +109,9 @@ impl Split for TrackedSplit {
     fn poll(&mut self, rows_max: usize) -> Result<Polled> {
         self.refused.clear();
         let from = self.split.position();
-        if let Some((until, turns)) = &mut self.paused_until {
-            *turns = turns.saturating_sub(1);
-            if *turns > 0 || self.clock.monotonic() < *until {
+        if let Some((until, polls)) = &mut self.paused_until {
+            *polls = polls.saturating_sub(1);
+            if *polls > 0 || self.clock.monotonic() < *until {
                 return Ok(Polled::Pending);
             }
             self.paused_until = None;
@@ -125,7 +125,7 @@ impl Split for TrackedSplit {
         let Polled::Rows { rows, bytes } = polled else { return Ok(polled) };
         if let Some(skip) = self.skips.pop_if(|skip| skip.position == from) {
             let record = self.split.record(0);
-            // a sender that waits must not hear that its rows are kept
+            // a waiting sender must not get an acknowledgement for its rows
             self.split.reject(&Error::data(skip.reason.as_str()));
             self.refused.push(Refused { record, reason: skip.reason, origin: self.split.origin(0) });
             return Ok(Polled::Rows { rows: rows.slice(0, 0), bytes });
@@ -135,7 +135,8 @@ impl Split for TrackedSplit {
         if let Some(range) = &self.isolate {
             let near = range.as_ref().is_none_or(|range| range.contains(&from));
             // rows that are no suspects need only one turn without new rows
-            self.paused_until = Some(if near { (self.clock.monotonic() + PAUSE, TURNS) } else { (Duration::ZERO, 2) });
+            self.paused_until =
+                Some(if near { (self.clock.monotonic() + PAUSE, PAUSE_POLLS) } else { (Duration::ZERO, 2) });
         }
         Ok(Polled::Rows { rows, bytes })
     }

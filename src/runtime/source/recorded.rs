@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time limit for records to come that the log has.
+/// Timeout for recorded input to arrive.
 const WAIT: Duration = Duration::from_secs(30);
 
 /// Maximum number of polls for one row of a split that was opened only for a comparison.
@@ -27,10 +27,10 @@ pub(super) struct ReplayCursor {
     /// Index of the open epoch in the recorded ones.
     at: usize,
     /// True if the open epoch's splits are open and their goals are set.
-    begun: bool,
+    started: bool,
     /// For each split of the reader, in the same order, where it has to end the open epoch.
     splits: Vec<SplitReplay>,
-    /// Since when no rows have come.
+    /// Time since which no rows have come.
     waiting_since: Option<Duration>,
 }
 
@@ -60,7 +60,7 @@ enum Step {
 impl ReplayCursor {
     pub(super) fn new(replay: &Arc<Replay>) -> Self {
         let replay = Arc::clone(replay);
-        ReplayCursor { replay, at: 0, begun: false, splits: Vec::new(), waiting_since: None }
+        ReplayCursor { replay, at: 0, started: false, splits: Vec::new(), waiting_since: None }
     }
 
     /// The number of the recorded epoch that is `before` places in front of the open one.
@@ -91,7 +91,7 @@ impl Reader {
             return Ok(Turn::Done);
         }
         self.forget_finished();
-        if !cursor.begun {
+        if !cursor.started {
             let settings = &self.local.plan.settings;
             let oldest = cursor.epoch(settings.inflight_epochs.max(1));
             if oldest.is_some_and(|oldest| self.local.probe.less_equal(&oldest))
@@ -191,7 +191,7 @@ impl Reader {
                 watermark,
                 ended,
                 rows_in_epoch: 0,
-                silent_since: None,
+                empty_since: None,
                 last_row,
             });
             cursor.splits.push(SplitReplay { name: start.name, idle, goal: None, ahead: None });
@@ -200,7 +200,7 @@ impl Reader {
             follow.goal = goals.remove(&open.number);
         }
         self.wall = cursor.binding().wall;
-        cursor.begun = true;
+        cursor.started = true;
         Ok(())
     }
 
@@ -240,14 +240,14 @@ impl Reader {
         };
         let Some(goal) = &follow.goal else { return Ok(Step::Complete) };
         let position = open.split.position();
-        let there = match &follow.ahead {
+        let reached = match &follow.ahead {
             Some(_) => position > goal.position,
             None => position == goal.position || open.ended,
         };
-        if there {
+        if reached {
             open.watermark = open.watermark.max(open.split.watermark());
             if open.phase == Phase::AfterSnapshot {
-                // it has taken over the watermark of other splits
+                // the split has taken over the watermark of other splits
                 open.watermark = open.watermark.max(goal.watermark);
             }
             match goal.watermark {
@@ -260,9 +260,9 @@ impl Reader {
             follow.idle = goal.idle;
             return Ok(Step::Complete);
         }
-        let elsewhere = || changed(format!("it stood at {}, and stands at {position} now", goal.position));
+        let position_mismatch = || changed(format!("it stood at {}, and stands at {position} now", goal.position));
         if position > goal.position || follow.ahead.is_some() {
-            return Err(elsewhere());
+            return Err(position_mismatch());
         }
         match open.split.poll(1)? {
             Polled::Pending => Ok(Step::Wait),
@@ -284,10 +284,10 @@ impl Reader {
                         self.step
                             .source
                             .open(&[start], &self.local.context)
-                            .and_then(|splits| begins(splits, &rows, now))?
+                            .and_then(|splits| starts_with(splits, &rows, now))?
                     });
                 follow.ahead = Some(Ahead { rows, bytes, refused });
-                if same { Ok(Step::Read(bytes)) } else { Err(elsewhere()) }
+                if same { Ok(Step::Read(bytes)) } else { Err(position_mismatch()) }
             }
         }
     }
@@ -325,14 +325,14 @@ impl Reader {
             splits,
         };
         cursor.at += 1;
-        cursor.begun = false;
+        cursor.started = false;
         cursor.waiting_since = None;
         report
     }
 }
 
 /// True if the first row of the only split in `splits` is `rows`, and the split is at `position` after it.
-fn begins(splits: Vec<Box<dyn Split>>, rows: &Batch, position: u64) -> Result<bool> {
+fn starts_with(splits: Vec<Box<dyn Split>>, rows: &Batch, position: u64) -> Result<bool> {
     let Some(mut split) = splits.into_iter().next() else { return Ok(false) };
     for _ in 0..POLLS_MAX {
         match split.poll(1)? {

@@ -35,13 +35,13 @@ pub struct RowBuilder {
 }
 
 impl RowBuilder {
-    /// A shaper for the rows of `step`, which have the columns of `schema`.
+    /// A builder for the rows of `step`, which have the columns of `schema`.
     pub fn new(step: &SourceStep, schema: &SchemaRef) -> Self {
         let gives = step.source.gives();
         let schema = if gives == Gives::Rows { Arc::clone(schema) } else { with_weight(schema) };
-        let loose =
+        let nullable =
             |field: &FieldRef| field.as_ref().clone().with_nullable(field.is_nullable() || gives.newest(&step.key));
-        let opened = Schema::new(step.source.schema().fields().iter().map(loose).collect::<Vec<_>>());
+        let opened = Schema::new(step.source.schema().fields().iter().map(nullable).collect::<Vec<_>>());
         let mut read = Vec::new();
         step.columns.iter().for_each(|column| column.collect_columns(&mut read));
         let reads_clock = read.contains(&opened.fields().len());
@@ -76,9 +76,9 @@ impl RowBuilder {
         let rows = match wrong_time.is_empty() {
             true => rows,
             false => {
-                let mut good = vec![true; rows.num_rows()];
-                wrong_time.iter().for_each(|(row, _)| good[*row] = false);
-                take_rows(&rows, (0..rows.num_rows()).filter(|row| good[*row]).map(|row| row as u32).collect())?
+                let mut valid = vec![true; rows.num_rows()];
+                wrong_time.iter().for_each(|(row, _)| valid[*row] = false);
+                take_rows(&rows, (0..rows.num_rows()).filter(|row| valid[*row]).map(|row| row as u32).collect())?
             }
         };
         bad.extend(wrong_time.into_iter().map(|(row, error)| (kept.as_ref().map_or(row, |kept| kept[row]), error)));
@@ -184,18 +184,21 @@ impl RowBuilder {
             Error::data(format!("the event time \"{name}\" is NULL"))
         };
         let ahead = |at: i64| {
-            let far = humantime::format_duration(self.step.max_future);
-            Error::data(format!("the event time {} is more than {far} ahead of the wall clock", format_micros(at)))
-                .help("correct the record, or raise 'max_future'")
+            let max_future = humantime::format_duration(self.step.max_future);
+            Error::data(format!(
+                "the event time {} is more than {max_future} ahead of the wall clock",
+                format_micros(at)
+            ))
+            .help("correct the record, or raise 'max_future'")
         };
         // a retraction that has only the key has no event time
         let weights = self.weights(rows);
-        let timeless = |row: usize| weights.is_some_and(|weights| weights.value(row) < 0);
+        let is_retraction = |row: usize| weights.is_some_and(|weights| weights.value(row) < 0);
         if times.null_count() == 0 && max(&times).is_none_or(|latest| latest <= limit) {
             return Ok(Vec::new());
         }
         let wrong = |(row, at): (usize, Option<Micros>)| match at {
-            None if timeless(row) => None,
+            None if is_retraction(row) => None,
             None => Some((row, none())),
             Some(at) if at > limit => Some((row, ahead(at))),
             Some(_) => None,

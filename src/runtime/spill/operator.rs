@@ -38,7 +38,7 @@ pub struct SpilledOperator {
     late_rows: u64,
 }
 
-/// The way of a complete epoch through the tokens.
+/// The pass of a complete epoch over the token range.
 struct Pass {
     epoch: Epoch,
     mark: Watermark,
@@ -285,7 +285,7 @@ impl MultiInputOperator for SpilledOperator {
         let all_due = self.due.take_if(|due| *due <= mark.micros()).is_some();
         let fired = if all_due { None } else { self.timers.due(mark)?.map(VecDeque::from) };
         if fired.is_none() {
-            // every key sets its timer anew
+            // every key sets its timer again
             self.timers.tree.clear();
         }
         let slice_rows = self.slice_rows(self.inputs.iter(), fired.as_ref().map_or(0, VecDeque::len));

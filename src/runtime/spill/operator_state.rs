@@ -56,9 +56,9 @@ struct OnDisk {
     operator: SpilledOperator,
     /// See [`SpilledState::since`]; `None` until the next checkpoint, whose epoch it will be.
     since: Option<Epoch>,
-    /// The state does not return above this size on disk, so that it cannot go to and fro.
+    /// The state does not return above this size on disk, so that it cannot thrash.
     return_below: u64,
-    /// True if its keys have turned out too large for the disk: it returns for good.
+    /// True if its keys have turned out too large for the disk: it returns permanently.
     has_large_keys: bool,
 }
 
@@ -167,10 +167,10 @@ impl OperatorState {
         self.spillable.iter_mut().for_each(|(_, reservation)| reservation.resize(spillable));
     }
 
-    /// Moves the state to where it belongs now. Called between two epochs, the first of which ended at `mark`.
+    /// Moves the state between memory and disk as needed. Called between two epochs, the first of which ended at `mark`.
     pub fn relocate(&mut self, mark: Watermark) -> Result<()> {
         if self.must_spill() {
-            // the operator of a log has only the rows since its last delta, so the deltas go on counting
+            // the operator of a log has only the rows since its last delta, so the deltas stay valid
             self.spill(mark, self.is_log().then_some(0))
         } else if self.tracked {
             Ok(())
@@ -244,8 +244,8 @@ impl OperatorState {
     fn return_to_memory(&mut self, mark: Watermark) -> Result<Option<Delta>> {
         let is_log = self.is_log();
         let (Place::Disk(disk), Some((scheme, _))) = (&mut self.place, &self.spillable) else { return Ok(None) };
-        let room = self.local.budget.state.free().min(self.local.budget.of_worker()) / RETURN_FACTOR;
-        let fits = disk.operator.disk_bytes() < room.min(disk.return_below).min(RETURN_BYTES_MAX);
+        let available = self.local.budget.state.free().min(self.local.budget.of_worker()) / RETURN_FACTOR;
+        let fits = disk.operator.disk_bytes() < available.min(disk.return_below).min(RETURN_BYTES_MAX);
         if is_log || !(fits || disk.has_large_keys) {
             return Ok(None);
         }
@@ -255,7 +255,7 @@ impl OperatorState {
         }
         operator.restore(snapshot.clone())?;
         operator.restored(mark)?;
-        // the steps behind it have these rows
+        // downstream steps already have these rows
         operator.replay_restored(&mut Output::default())?;
         if disk.has_large_keys {
             warn!(

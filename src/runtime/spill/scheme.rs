@@ -81,8 +81,8 @@ impl Scheme {
 
     /// The step's operator, without state.
     pub fn operator(&self) -> Result<Box<dyn MultiInputOperator>> {
-        let made = operator_of(&self.plan, self.id, self.worker, self.workers)?;
-        Ok(made.ok_or_else(|| Error::internal("a spilled step has no operator"))?.operator)
+        let operator = operator_of(&self.plan, self.id, self.worker, self.workers)?;
+        Ok(operator.ok_or_else(|| Error::internal("a spilled step has no operator"))?.operator)
     }
 
     /// The tokens of `rows` of input `port`.

@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// A run is merged with the newer ones when they are this many times as large: four of one size become one.
 const GROWTH: u64 = 3;
 
-/// With more runs than this the worker waits for merges, because each lookup asks all of them.
+/// With more runs than this the worker waits for merges, because each lookup reads all of them.
 const RUNS_MAX: usize = 20;
 
 /// Makes fewer records with the same meaning out of several for a token, while runs are merged.
@@ -55,7 +55,7 @@ struct Merge {
     next: Token,
 }
 
-/// The order to merge `inputs` from token `first` on, until an SSTable is full.
+/// A job to merge `inputs` from token `first` on, until an SSTable is full.
 struct MergeJob {
     inputs: Runs,
     first: Token,
@@ -87,7 +87,7 @@ impl Tree {
     /// Adds the part in `own` of `stored` runs. Called before anything is written.
     pub fn restore(&mut self, store: &Store, stored: &[Vec<Fragment<SsTableRef>>], own: TokenRange) -> Result<()> {
         let mut memory = self.memory();
-        // newest first: where not all filters fit, theirs save most reads for their size
+        // newest first: where not all filters fit, those of new runs save most reads for their size
         for fragments in stored.iter().rev() {
             let mut run = Run::new();
             for Fragment { sstable, range } in fragments {
@@ -141,11 +141,11 @@ impl Tree {
     pub fn clear(&mut self) {
         self.runs.runs.clear();
         self.merges.clear();
-        // the result of a job under way is dropped with its thread
+        // the result of a job in progress is dropped with its thread
         self.merger = None;
     }
 
-    /// Removes the tokens before `first` from the finished runs. A merge under way may bring some back.
+    /// Removes the tokens before `first` from the finished runs. A merge in progress may bring some back.
     pub fn truncate(&mut self, first: Token) {
         self.runs.runs.iter_mut().for_each(|run| truncate(run, first));
     }
@@ -267,7 +267,7 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     #[test]
-    fn a_tree_answers_as_a_map_does_while_it_merges() {
+    fn tree_matches_a_map_while_merging() {
         let seed: u64 = rand::rng().random();
         println!("seed {seed}");
         let mut random = StdRng::seed_from_u64(seed);

@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The name of the query's text in errors.
-const QUESTION: &str = "question";
+const QUERY_NAME: &str = "question";
 
 /// Interval at which the end of the run is checked for during the wait for an epoch.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -68,10 +68,10 @@ pub(super) fn answer(views: &Views, sql: &str, canceled: &AtomicBool) -> Result<
     })?;
     let list = views.list();
     let given = QueryConnectors::new(views, &list, Some(&snapshot));
-    let asked = given.plan(sql)?;
+    let planned = given.plan(sql)?;
     let read = given.read.borrow().clone();
     let watermark = read.iter().map(|view| snapshot.views[*view].1).min().unwrap_or(Watermark::NONE);
-    let running = start(asked.plan.clone(), Workers::Threads(1), None, Arc::clone(&views.clock))?;
+    let running = start(planned.plan.clone(), Workers::Threads(1), None, Arc::clone(&views.clock))?;
     while !running.finished() {
         if canceled.load(Ordering::Relaxed) {
             running.control().fail(Error::unavailable("the query was canceled"));
@@ -80,7 +80,7 @@ pub(super) fn answer(views: &Views, sql: &str, canceled: &AtomicBool) -> Result<
         std::thread::sleep(CANCEL_POLL_INTERVAL);
     }
     running.wait().1?;
-    let rows = arranged(&asked, &given.answer.batches())?;
+    let rows = arranged(&planned, &given.answer.batches())?;
     let schema = rows.schema();
     let batches = if rows.num_rows() == 0 { Vec::new() } else { vec![rows] };
     Ok(Answer { epoch: snapshot.epoch, watermark, schema, batches })
@@ -108,26 +108,27 @@ pub(super) fn wait(views: &Views, mut take: impl FnMut(Duration) -> (Option<Snap
 }
 
 /// The schema of the rows that the sink takes: the result's columns, and those to sort by.
-fn sink_schema(asked: &ViewQuery) -> Result<&SchemaRef> {
-    let sink = asked.plan.sinks().next().map(|(id, _)| id).ok_or_else(|| Error::internal("an answer goes nowhere"))?;
-    Ok(&asked.plan.steps[sink].schema)
+fn sink_schema(planned: &ViewQuery) -> Result<&SchemaRef> {
+    let sink =
+        planned.plan.sinks().next().map(|(id, _)| id).ok_or_else(|| Error::internal("an answer goes nowhere"))?;
+    Ok(&planned.plan.steps[sink].schema)
 }
 
 /// The columns of the result.
-pub(super) fn columns(asked: &ViewQuery) -> Result<Schema> {
-    let named = sink_schema(asked)?.fields().iter().zip(&asked.columns);
+pub(super) fn columns(planned: &ViewQuery) -> Result<Schema> {
+    let named = sink_schema(planned)?.fields().iter().zip(&planned.columns);
     Ok(Schema::new(named.map(|(field, name)| field.as_ref().clone().with_name(name)).collect::<Vec<_>>()))
 }
 
 /// Sorts the rows of the result, and names its columns.
-fn arranged(asked: &ViewQuery, rows: &[Batch]) -> Result<Batch> {
-    let schema = sink_schema(asked)?;
+fn arranged(planned: &ViewQuery, rows: &[Batch]) -> Result<Batch> {
+    let schema = sink_schema(planned)?;
     let rows = concat_batches(schema, rows).map_err(from_arrow)?;
-    let width = asked.columns.len();
-    let named = Arc::new(columns(asked)?);
+    let width = planned.columns.len();
+    let named = Arc::new(columns(planned)?);
     let mut order: Vec<u32> = (0..rows.num_rows() as u32).collect();
     if width > 0 && !order.is_empty() {
-        let (columns, fields): (Vec<_>, Vec<_>) = compared(&asked.order, width, &[])
+        let (columns, fields): (Vec<_>, Vec<_>) = compared(&planned.order, width, &[])
             .into_iter()
             .map(|(column, options)| {
                 let field = SortField::new_with_options(schema.field(column).data_type().clone(), options);
@@ -138,10 +139,10 @@ fn arranged(asked: &ViewQuery, rows: &[Batch]) -> Result<Batch> {
         let keys = converter.convert_columns(&columns).map_err(from_arrow)?;
         order.sort_unstable_by(|a, b| keys.row(*a as usize).cmp(&keys.row(*b as usize)));
     }
-    let picked: Vec<u32> = order.into_iter().skip(asked.skip).take(asked.limit.unwrap_or(usize::MAX)).collect();
-    let count = picked.len();
-    let shown = take_rows(&rows, picked)?.columns()[..width].to_vec();
-    batch_of(named, shown, count)
+    let selected: Vec<u32> = order.into_iter().skip(planned.skip).take(planned.limit.unwrap_or(usize::MAX)).collect();
+    let count = selected.len();
+    let visible = take_rows(&rows, selected)?.columns()[..width].to_vec();
+    batch_of(named, visible, count)
 }
 
 /// The connectors that a query is planned with: the program's functions, the views as tables, and a sink for the result.
@@ -169,12 +170,12 @@ impl<'a> QueryConnectors<'a> {
 
     /// Plans the query `sql`.
     pub fn plan(&self, sql: &str) -> Result<ViewQuery> {
-        sql::plan_view_query(Text { name: QUESTION, sql }, &self.schemas(), self)
+        sql::plan_view_query(Text { name: QUERY_NAME, sql }, &self.schemas(), self)
     }
 
     /// See [`Views::parameters`].
     pub fn parameters(&self, sql: &str) -> Schema {
-        sql::view_query_parameters(Text { name: QUESTION, sql }, &self.schemas(), self)
+        sql::view_query_parameters(Text { name: QUERY_NAME, sql }, &self.schemas(), self)
     }
 
     fn schemas(&self) -> Vec<(String, SchemaRef)> {

@@ -99,7 +99,7 @@ impl Subscription {
             return Err(error);
         }
         let ViewChanges { recent, epoch, mark, ended: over } = match received {
-            Ok(Some(news)) => news,
+            Ok(Some(update)) => update,
             Ok(None) => return Ok(()),
             Err(Lagged(since)) => {
                 return Err(Error::unavailable(format!(
@@ -154,7 +154,7 @@ impl Drop for Subscription {
 /// Turns changes of a view into the rows that the subscription asks for.
 struct Projection {
     /// The columns of the view that are read, and the weight.
-    looked_at: Vec<usize>,
+    input_columns: Vec<usize>,
     /// The expressions of the query's first step.
     read: Vec<Expr>,
     read_schema: SchemaRef,
@@ -177,14 +177,14 @@ impl Projection {
         };
         let list = views.list();
         let given = QueryConnectors::new(views, &list, None);
-        let asked = given.plan(text)?;
-        if !asked.order.is_empty() || asked.skip > 0 || asked.limit.is_some() {
+        let planned = given.plan(text)?;
+        if !planned.order.is_empty() || planned.skip > 0 || planned.limit.is_some() {
             return Err(Error::invalid("changes come as they happen: a subscription has no ORDER BY and no LIMIT")
                 .help("leave it out, or subscribe to a materialized view that is SELECT … ORDER BY … LIMIT n"));
         }
         let read = given.read.borrow();
         let (Some(view), 1, Some(projection)) =
-            (read.first(), read.len(), projection(&asked, &list[*read.first().unwrap_or(&0)].schema)?)
+            (read.first(), read.len(), projection(&planned, &list[*read.first().unwrap_or(&0)].schema)?)
         else {
             return Err(Error::invalid(
                 "a subscription sees the rows of one view: SELECT columns FROM view WHERE condition",
@@ -198,7 +198,7 @@ impl Projection {
     fn apply(&mut self, changes: &[Batch]) -> Result<Batch> {
         let mut out = Output::default();
         for changes in changes {
-            let rows = changes.project(&self.looked_at).map_err(from_arrow)?;
+            let rows = changes.project(&self.input_columns).map_err(from_arrow)?;
             let mut columns = self.read.iter().map(|value| value.evaluate(&rows)).collect::<Result<Vec<_>>>()?;
             columns.extend(rows.columns().last().cloned());
             let rows = batch_of(Arc::clone(&self.read_schema), columns, rows.num_rows())?;
@@ -215,22 +215,22 @@ impl Projection {
     }
 }
 
-/// Compiles `asked` for changes of a view with the columns of `schema`. `None` if it needs more than one row at a time.
-fn projection(asked: &ViewQuery, schema: &Schema) -> Result<Option<Projection>> {
-    let Some((source, stages)) = chain(&asked.plan) else { return Ok(None) };
-    let Action::Source(read) = &asked.plan.steps[source].action else { return Ok(None) };
-    let mut looked_at = Vec::new();
+/// Compiles `planned` for changes of a view with the columns of `schema`. `None` if it needs more than one row at a time.
+fn projection(planned: &ViewQuery, schema: &Schema) -> Result<Option<Projection>> {
+    let Some((source, stages)) = chain(&planned.plan) else { return Ok(None) };
+    let Action::Source(read) = &planned.plan.steps[source].action else { return Ok(None) };
+    let mut input_columns = Vec::new();
     for field in read.source.schema().fields() {
-        looked_at.push(schema.index_of(field.name()).map_err(from_arrow)?);
+        input_columns.push(schema.index_of(field.name()).map_err(from_arrow)?);
     }
-    looked_at.push(schema.fields().len());
-    let read_schema = with_weight(&asked.plan.steps[source].schema);
-    let last = stages.last().map_or(&asked.plan.steps[source].schema, |stage| &stage.schema);
-    let named = last.fields().iter().zip(&asked.columns);
+    input_columns.push(schema.fields().len());
+    let read_schema = with_weight(&planned.plan.steps[source].schema);
+    let last = stages.last().map_or(&planned.plan.steps[source].schema, |stage| &stage.schema);
+    let named = last.fields().iter().zip(&planned.columns);
     let named: Vec<_> = named.map(|(field, name)| Arc::new(field.as_ref().clone().with_name(name))).collect();
     let output = with_weight(&Schema::new(named));
     let stages = (!stages.is_empty()).then(|| Transforms::new(&stages, true));
-    Ok(Some(Projection { looked_at, read: read.columns.clone(), read_schema, stages, output }))
+    Ok(Some(Projection { input_columns, read: read.columns.clone(), read_schema, stages, output }))
 }
 
 /// The source of a plan and all stages between it and the sink; `None` if there are other steps between them.
@@ -241,8 +241,8 @@ fn chain(plan: &Plan) -> Option<(StepId, Vec<Stage>)> {
     loop {
         match (&plan.steps[id].action, plan.steps[id].inputs.as_slice()) {
             (Action::Source(_), _) => return Some((id, stages)),
-            (Action::Transform(here), [input]) => {
-                stages.splice(0..0, here.iter().cloned());
+            (Action::Transform(transform), [input]) => {
+                stages.splice(0..0, transform.iter().cloned());
                 id = input.from;
             }
             _ => return None,

@@ -171,7 +171,8 @@ impl ViewStore {
         drop(old);
     }
 
-    /// Notes that all epochs up to `epoch` are complete. Those that were not [published](ViewStore::publish) have changed nothing.
+    /// Records that all epochs up to `epoch` are complete. Those that were not [published](ViewStore::publish) have
+    /// changed nothing.
     pub fn reach(&self, epoch: Epoch) {
         let mut state = self.lock();
         if state.epoch.is_none_or(|before| before < epoch) {
@@ -181,7 +182,7 @@ impl ViewStore {
         }
     }
 
-    /// Notes that no more epochs will come.
+    /// Records that no more epochs will come.
     pub fn end(&self) {
         self.lock().ended = true;
         self.changed.notify_all();
@@ -195,21 +196,21 @@ impl ViewStore {
     /// The views at the last complete epoch. Waits for the first one, at most for `timeout`. The flag is true if no more
     /// epochs will come.
     pub fn snapshot(&self, timeout: Duration) -> (Option<Snapshot>, bool) {
-        let state = self.begun(timeout);
+        let state = self.wait_for_first_epoch(timeout);
         (state.snapshot(), state.ended)
     }
 
     /// As [`ViewStore::snapshot`], for the start of a subscription: changes of `view` are kept from then on, until
     /// [`ViewStore::unsubscribe`].
     pub fn subscribe(&self, view: usize, timeout: Duration) -> (Option<Snapshot>, bool) {
-        let mut state = self.begun(timeout);
+        let mut state = self.wait_for_first_epoch(timeout);
         let snapshot = state.snapshot();
         state.held[view].subscribers += usize::from(snapshot.is_some());
         (snapshot, state.ended)
     }
 
     /// Waits until the first epoch is complete or the run has ended, at most for `timeout`.
-    fn begun(&self, timeout: Duration) -> MutexGuard<'_, State> {
+    fn wait_for_first_epoch(&self, timeout: Duration) -> MutexGuard<'_, State> {
         let nothing = |state: &mut State| state.epoch.is_none() && !state.ended;
         let waited = self.changed.wait_timeout_while(self.lock(), timeout, nothing);
         waited.unwrap_or_else(PoisonError::into_inner).0
@@ -233,7 +234,7 @@ impl ViewStore {
         let (state, waited) =
             self.changed.wait_timeout_while(state, timeout, nothing).unwrap_or_else(PoisonError::into_inner);
         let held = &state.held[view];
-        if held.dropped_until.is_some_and(|gone| gone > since) {
+        if held.dropped_until.is_some_and(|dropped| dropped > since) {
             return Err(Lagged(since));
         }
         if waited.timed_out() {
@@ -364,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_there_is_the_sum_of_all_epochs_and_an_older_epoch_stays_for_who_has_it() {
+    fn snapshots_sum_all_epochs_and_are_immutable() {
         let mut one = One::new(RECENT_BYTES_MAX);
         assert!(matches!(one.store.snapshot(NO_TIME), (None, false)));
         one.put(3, &[(1, 1), (2, 2), (4, -1), (4, 1)]);
@@ -382,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn layers_are_few_and_their_sum_is_right_whatever_comes() {
+    fn layers_stay_few_and_sum_correctly() {
         let seed: u64 = rand::random();
         let mut random = <rand::rngs::StdRng as rand::SeedableRng>::seed_from_u64(seed);
         let mut number = |below: i64| rand::Rng::random_range(&mut random, 0..below);
@@ -392,9 +393,9 @@ mod tests {
             let mut changed = Vec::new();
             for _ in 0..number(20) {
                 let n = number(500);
-                let there = expected.entry(n).or_default();
-                let weight = if *there > 0 && number(2) == 0 { -1 } else { 1 };
-                *there += weight;
+                let total = expected.entry(n).or_default();
+                let weight = if *total > 0 && number(2) == 0 { -1 } else { 1 };
+                *total += weight;
                 changed.push((n, weight));
             }
             one.put(epoch, &changed);
@@ -409,24 +410,25 @@ mod tests {
     }
 
     #[test]
-    fn who_listens_hears_each_epoch_once_and_who_is_too_slow_is_told_so() {
+    fn subscribers_get_each_epoch_once_or_a_lag_error() {
         let mut one = One::new(3 * changes(&[(1, 1)]).get_array_memory_size());
         one.put(0, &[(1, 1)]);
         let (snapshot, _) = one.store.subscribe(0, NO_TIME);
         assert_eq!(snapshot.unwrap().epoch, 0);
-        assert!(one.store.changes_after(0, 0, NO_TIME).is_ok_and(|news| news.is_none()));
+        assert!(one.store.changes_after(0, 0, NO_TIME).is_ok_and(|update| update.is_none()));
         one.put(1, &[(2, 1)]);
         one.put(2, &[]);
         one.put(3, &[(1, -1), (1, 1)]);
-        let news = one.store.changes_after(0, 0, NO_TIME).ok().flatten().unwrap();
-        let changed: Vec<(Epoch, i64)> = news.recent.iter().map(|one| (one.epoch, weights(&one.changes)[0])).collect();
-        assert_eq!((changed, news.epoch, news.mark), (vec![(1, 1)], 3, Watermark::at(3)));
+        let update = one.store.changes_after(0, 0, NO_TIME).ok().flatten().unwrap();
+        let changed: Vec<(Epoch, i64)> =
+            update.recent.iter().map(|one| (one.epoch, weights(&one.changes)[0])).collect();
+        assert_eq!((changed, update.epoch, update.mark), (vec![(1, 1)], 3, Watermark::at(3)));
         for epoch in 4..9 {
             one.put(epoch, &[(epoch as i64, 1)]);
         }
         assert!(one.store.changes_after(0, 3, NO_TIME).is_err(), "what came first is gone");
-        let news = one.store.changes_after(0, 5, NO_TIME).ok().flatten().unwrap();
-        assert_eq!(news.recent.iter().map(|one| one.epoch).collect::<Vec<_>>(), [6, 7, 8]);
+        let update = one.store.changes_after(0, 5, NO_TIME).ok().flatten().unwrap();
+        assert_eq!(update.recent.iter().map(|one| one.epoch).collect::<Vec<_>>(), [6, 7, 8]);
         one.store.unsubscribe(0);
         one.put(9, &[(9, 1)]);
         assert_eq!(one.store.lock().held[0].recent.len(), 0, "nobody listens");

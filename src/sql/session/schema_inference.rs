@@ -14,8 +14,8 @@ pub(in crate::sql) use schemas::column_type;
 use super::Session;
 use super::tables::check_options;
 use crate::connector::flink::translated;
-use crate::connector::kafka::look as topics;
-use crate::connector::{CONNECTOR, Connectors, Context, Options, delta, file::look as files};
+use crate::connector::kafka::sample as topics;
+use crate::connector::{CONNECTOR, Connectors, Context, Options, delta, file::sample as files};
 use crate::error::{Error, Result, nearest};
 use crate::format::schemas::{Language, split_schema_id};
 use crate::format::{FileFormat, Format};
@@ -179,7 +179,7 @@ fn infer_from_topic(options: &Options, context: &Context) -> Result<Option<Colum
         return record_columns(&schema, loose_name).map(Some);
     }
     let (brokers, topic) = topics::place_of(options)?;
-    if !topics::answers(brokers) {
+    if !topics::is_reachable(brokers) {
         return Err(Error::unavailable(format!("{brokers} does not answer")));
     }
     let records = match topics::newest_of(options, u64::from(RECORDS), context)? {

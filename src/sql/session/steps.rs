@@ -256,7 +256,7 @@ impl<'a> Steps<'a> {
         let Some(DeadLetters { from, into }) = letters.filter(|letters| !session.broken.contains(&letters.into)) else {
             return Ok(());
         };
-        let unknown = || definition.options.misvalued(&ON_ERROR, session.catalog.unknown_table(&into));
+        let unknown = || definition.options.value_error(&ON_ERROR, session.catalog.unknown_table(&into));
         let taker = Rc::new(session.definitions.get(&into).ok_or_else(unknown)?.written()?);
         let letters = self.planner.dead_letters(from, &taker)?;
         self.target(&taker, session.catalog.tables[&taker.name].at, false).streams.push(letters);

@@ -161,10 +161,10 @@ pub(in crate::sql) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &
         *dialect = choice.into();
     }
     if let Some(text) = given.text_if_given(&NAME) {
-        settings.name = name(text).map_err(|error| given.misvalued(&NAME, error))?;
+        settings.name = name(text).map_err(|error| given.value_error(&NAME, error))?;
     }
     if let Some(text) = given.text_if_given(&TICK) {
-        settings.tick = tick(text).map_err(|error| given.misvalued(&TICK, error))?;
+        settings.tick = tick(text).map_err(|error| given.value_error(&TICK, error))?;
     }
     if let Some(bytes) = given.if_given(&INFLIGHT_BYTES, Options::bytes)? {
         let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes > 0);
@@ -196,7 +196,7 @@ pub(in crate::sql) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &
     }
     if let Some(text) = given.text_if_given(&CHECKPOINT_INTERVAL) {
         settings.checkpoint_interval =
-            Some(interval(text).map_err(|error| given.misvalued(&CHECKPOINT_INTERVAL, error))?);
+            Some(interval(text).map_err(|error| given.value_error(&CHECKPOINT_INTERVAL, error))?);
     }
     if let Some(checkpoints) = given.if_given(&CHECKPOINT_RETAIN, Options::whole)? {
         settings.checkpoint_retain = checkpoints;

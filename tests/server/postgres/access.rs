@@ -3,7 +3,7 @@
 use super::{answer, connect, state_of};
 use highwater::access::Policy;
 use highwater::cluster::postgres::{self, Access};
-use highwater::cluster::server::{Introduction, Network, Places, Server};
+use highwater::cluster::server::{Network, NodeOptions, Places, Server};
 use highwater::time::SystemClock;
 use native_tls::{Certificate, TlsConnector};
 use postgres_native_tls::MakeTlsConnector;
@@ -37,9 +37,9 @@ fn serve(folder: &Path, access: Access) -> u16 {
     };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let introduction = Introduction { name: None, address: format!("http://{address}"), slots: 1, mesh_ports: (0, 0) };
+    let node_options = NodeOptions { name: None, address: format!("http://{address}"), slots: 1, mesh_ports: (0, 0) };
     let network = Network { listen: address.ip(), tls: None, tokens: None };
-    let (server, _) = Server::open(places, introduction, network, Arc::new(SystemClock::default())).unwrap();
+    let (server, _) = Server::open(places, node_options, network, Arc::new(SystemClock::default())).unwrap();
     postgres::serve(server, listener, access).unwrap();
     address.port()
 }

@@ -149,7 +149,7 @@ impl Scope<'_> {
             ast::Value::Null => Expr::constant(Type::UNKNOWN, Value::Null),
             ast::Value::Boolean(value) => Expr::constant(Type::BOOL, (*value).into()),
             ast::Value::SingleQuotedString(text) => {
-                self.context.charge(text.len())?;
+                self.context.reserve_memory(text.len())?;
                 Expr::constant(Type::UNKNOWN, text.as_str().into())
             }
             ast::Value::Number(digits, _) => {

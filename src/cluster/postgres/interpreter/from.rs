@@ -143,7 +143,7 @@ impl Scope<'_> {
         if columns > COLUMNS_MAX {
             Err(SqlError::limit("columns", COLUMNS_MAX))
         } else {
-            self.context.charge(columns * COLUMN_BYTES)
+            self.context.reserve_memory(columns * COLUMN_BYTES)
         }
     }
 
@@ -235,7 +235,7 @@ struct Scan {
 impl Scan {
     fn new(input: &Input, frame: &Frame) -> Result<Scan> {
         let mut scan = Scan { rows: input.relation.rows(frame)?, index: BTreeMap::new() };
-        frame.context.charge(scan.rows.len() * size_of::<usize>())?;
+        frame.context.reserve_memory(scan.rows.len() * size_of::<usize>())?;
         for (number, row) in scan.rows.iter().enumerate() {
             scan.index.entry(input.key.map(|(_, own)| row[own].clone()).into()).or_default().push(number);
         }

@@ -194,11 +194,11 @@ impl<'a> Scope<'a> {
     pub fn resolve(&self, parts: &[Ident]) -> Result<(usize, usize, Type)> {
         let (name, table) = (parts.last().map(normal).unwrap_or_default(), parts.iter().nth_back(1).map(normal));
         let position = parts.first().map_or(0, |first| first.span.start.column);
-        let is_meant = |binding: &Binding| {
+        let is_match = |binding: &Binding| {
             binding.column.name == name && table.as_deref().map_or(!binding.merged, |table| *table == *binding.table)
         };
         for (levels, scope) in self.levels() {
-            let mut found = scope.bindings.iter().enumerate().filter(|(_, binding)| is_meant(binding));
+            let mut found = scope.bindings.iter().enumerate().filter(|(_, binding)| is_match(binding));
             let Some((index, binding)) = found.next() else { continue };
             if found.next().is_some() {
                 return Err(SqlError::new(code::AMBIGUOUS_COLUMN, format!("column reference \"{name}\" is ambiguous"))

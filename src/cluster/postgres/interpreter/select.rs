@@ -92,12 +92,12 @@ impl Scope<'_> {
     }
 
     fn wildcard(&self, table: Option<&str>) -> Vec<Output> {
-        let meant = self
+        let matching = self
             .bindings
             .iter()
             .enumerate()
             .filter(|(_, binding)| table.map_or(!binding.merged, |table| *table == *binding.table));
-        meant
+        matching
             .map(|(index, Binding { column, .. })| (column.name.clone(), Expr::column(column.data_type, 0, index)))
             .collect()
     }
@@ -175,7 +175,7 @@ impl Scope<'_> {
 impl Select {
     fn rows(&self, outer: &Frame) -> Result<Vec<Row>> {
         let mut rows = self.joins.rows(outer)?;
-        outer.context.charge(rows.len() * self.computed.len() * size_of::<Value>())?;
+        outer.context.reserve_memory(rows.len() * self.computed.len() * size_of::<Value>())?;
         for row in &mut rows {
             row.reserve_exact(self.computed.len());
             row.resize(self.width + self.computed.len(), Value::Null);
@@ -212,7 +212,7 @@ impl Select {
             for (column, computed) in self.computed() {
                 if let Computed::Aggregate(aggregate) = computed {
                     row[column] = aggregate.value(outer, &group)?;
-                    outer.context.charge(row[column].text().len())?;
+                    outer.context.reserve_memory(row[column].text().len())?;
                 }
             }
             if self

@@ -1,6 +1,6 @@
 //! The effect and the result of each statement.
 
-use super::{Portal, Prepared, Session, Transaction, make_room, no_cursor};
+use super::{Portal, Prepared, Session, Transaction, no_cursor, reserve_name};
 use crate::cluster::postgres::error::{Result, SqlError, code};
 use crate::cluster::postgres::rows::Rows;
 use crate::cluster::postgres::statement::Command;
@@ -122,7 +122,7 @@ impl Session<'_> {
             }
             _ => {}
         }
-        if let Command::Begin { wants_snapshot: true } | Command::SetTransaction { wants_snapshot: true } = command {
+        if let Command::Begin { needs_snapshot: true } | Command::SetTransaction { needs_snapshot: true } = command {
             let warning = SqlError::new(code::WARNING, "the isolation level stays read committed");
             self.connection.send(Reply::Warning(&warning.hint("a single query sees all views as of the same epoch")));
         }
@@ -143,7 +143,7 @@ impl Session<'_> {
         if !hold {
             self.expect_transaction("DECLARE CURSOR")?;
         }
-        make_room(&mut self.portals, cursor, "cursor", code::DUPLICATE_CURSOR)?;
+        reserve_name(&mut self.portals, cursor, "cursor", code::DUPLICATE_CURSOR)?;
         let statement = Rc::clone(&portal.statement);
         let rows = statement
             .query

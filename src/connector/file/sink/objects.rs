@@ -33,7 +33,7 @@ impl ObjectSink {
     pub fn new(table: &Table, updating: bool) -> Result<ObjectSink> {
         let options = &table.options;
         let location = Location::of(options, &PATH)?;
-        let mut files = FileSink::anywhere(table)?.of_rows(updating);
+        let mut files = FileSink::from_options(table)?.of_rows(updating);
         let each_epoch = commits_each_epoch(options);
         if !files.single() {
             files.rolling = Some(Rolling::of_uploads(options, files.partition.depth() > 0)?);
@@ -66,7 +66,7 @@ impl Layout for FileSink {
     }
 
     fn writer(&self) -> Result<Box<dyn WriteFile>> {
-        self.format.writer(&self.schema, self.packing)
+        self.format.writer(&self.schema, self.compression)
     }
 }
 
@@ -128,8 +128,8 @@ struct Target {
 impl Target {
     /// The name of a part below the sink's directory.
     fn part_name(&self, directory: &str, number: impl std::fmt::Display) -> String {
-        let (format, packing) = (self.files.format.extension(), self.files.packing.extension());
-        format!("{directory}part-{}-{number}-{}.{format}{packing}", self.shard, self.token)
+        let (format, compression) = (self.files.format.extension(), self.files.compression.extension());
+        format!("{directory}part-{}-{number}-{}.{format}{compression}", self.shard, self.token)
     }
 
     /// The names of the parts that this shard replaces: those of other writers with its number, and for shard 0 those of

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! <incarnation>-<shard>-<epoch>      marker: lists the files that it publishes; the newest one says what is published
-//! <incarnation>-<shard>.<token>/     staging directory of one publisher, in which nobody else writes
+//! <incarnation>-<shard>.<token>/     staging directory of one publisher, in which no other writes
 //! ```
 //! Rows are written to temporary files in the staging directory. To publish them, the publisher makes them durable, moves a
 //! marker that lists them from there to its place, and then gives them their names. The move of the marker is the commit: before it
@@ -117,7 +117,7 @@ pub(super) struct FilePublisher {
     /// Open temporary files by their directory below the root; and complete ones, with name and directory.
     open_files: HashMap<String, TemporaryFile>,
     complete: Vec<(String, String)>,
-    made: usize,
+    files_created: usize,
     writes: u64,
     /// Time of the first row that is not published yet.
     since: Option<Duration>,
@@ -180,7 +180,7 @@ impl FilePublisher {
             staging_dir,
             open_files: HashMap::new(),
             complete: Vec::new(),
-            made: 0,
+            files_created: 0,
             writes: 0,
             since: None,
             published: None,
@@ -209,7 +209,7 @@ impl FilePublisher {
             }
             step(&path)?;
             match fs::rename(&path, self.staging_dir.join(format!("taken-{taken}"))) {
-                // Another publisher has taken it, or is just taking over this shard.
+                // Another publisher has taken the directory, or is just taking over this shard.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 other => other.map_err(|error| unwritable(&path, error))?,
             }
@@ -235,7 +235,7 @@ impl FilePublisher {
                 find_temporaries(&self.staging_dir, &mut temporaries)?;
                 self.apply_marker(&marker, &temporaries)?;
                 self.published = Some(newest.epoch);
-                self.forget_before(newest.epoch)?;
+                self.delete_markers_before(newest.epoch)?;
             }
             None if markers.iter().any(|marker| own(&marker)) => {}
             None if self.sink.rolling.is_none() => {
@@ -244,8 +244,8 @@ impl FilePublisher {
                 }
             }
             None => {
-                let there = find_parts(&self.root, self.sink.partition.depth())?;
-                if let Some(old) = there.iter().map(|found| &found.path).min() {
+                let existing = find_parts(&self.root, self.sink.partition.depth())?;
+                if let Some(old) = existing.iter().map(|found| &found.path).min() {
                     self.sink.refuse(old)?;
                 }
             }
@@ -267,15 +267,15 @@ impl FilePublisher {
             fs::rename(temporary, &path).map_err(|error| unwritable(&path, error))?;
             folders.insert(folder.to_owned());
         }
-        for (number, (name, inode, born)) in marker.remove.iter().enumerate() {
+        for (number, (name, inode, created)) in marker.remove.iter().enumerate() {
             let path = self.root.join(name);
-            let same = fs::metadata(&path).is_ok_and(|now| Identity::of(&now) == Identity(*inode, *born));
+            let same = fs::metadata(&path).is_ok_and(|now| Identity::of(&now) == Identity(*inode, *created));
             if same && !marker.files.iter().any(|(_, new)| new == name) {
                 step(&path)?;
-                // By way of the staging directory, which no longer exists if another publisher has taken over.
-                let gone = self.staging_dir.join(format!("gone-{number}"));
-                fs::rename(&path, &gone).map_err(|error| unwritable(&path, error))?;
-                fs::remove_file(&gone).map_err(|error| unwritable(&path, error))?;
+                // Via the staging directory, which no longer exists if another publisher has taken over.
+                let removed = self.staging_dir.join(format!("gone-{number}"));
+                fs::rename(&path, &removed).map_err(|error| unwritable(&path, error))?;
+                fs::remove_file(&removed).map_err(|error| unwritable(&path, error))?;
                 folders.insert(directory(&path).to_owned());
             }
         }
@@ -308,12 +308,12 @@ impl FilePublisher {
     fn begin(&mut self, directory: &str) -> Result<()> {
         // The random part of the staging directory's name makes the file's name unique.
         let token = self.staging_dir.extension().map(|token| token.to_string_lossy().into_owned()).unwrap_or_default();
-        let name = format!("{}-{token}", self.made);
-        self.made += 1;
+        let name = format!("{}-{token}", self.files_created);
+        self.files_created += 1;
         let path = self.staging_dir.join(&name);
         step(&path)?;
         let file = File::create_new(&path).map_err(|error| unwritable(&path, error))?;
-        let writer = self.sink.format.writer(&self.sink.schema, self.sink.packing)?;
+        let writer = self.sink.format.writer(&self.sink.schema, self.sink.compression)?;
         self.open_files
             .insert(directory.to_owned(), TemporaryFile { name, file, writer, buffer: Vec::new(), written: 0 });
         Ok(())
@@ -370,11 +370,11 @@ impl FilePublisher {
         self.apply_marker(&marker, &temporaries)?;
         self.has_pending_marker = false;
         (self.published, self.since, self.full) = (Some(epoch), None, false);
-        self.forget_before(epoch)
+        self.delete_markers_before(epoch)
     }
 
     /// Removes the markers of this shard that are older than that of `epoch`.
-    fn forget_before(&self, epoch: Epoch) -> Result<()> {
+    fn delete_markers_before(&self, epoch: Epoch) -> Result<()> {
         for old in self.markers()? {
             let own = old.incarnation == self.shard.incarnation && old.shard == self.shard.shard;
             if own && old.epoch < epoch {
@@ -391,7 +391,7 @@ impl FilePublisher {
     /// The complete temporary files, each with its final name.
     fn names(&self, epoch: Epoch) -> Vec<(String, String)> {
         let mut numbers: HashMap<&str, usize> = HashMap::new();
-        let extension = format!("{}{}", self.sink.format.extension(), self.sink.packing.extension());
+        let extension = format!("{}{}", self.sink.format.extension(), self.sink.compression.extension());
         let mut names = Vec::with_capacity(self.complete.len());
         for (temporary, directory) in &self.complete {
             let number = numbers.entry(directory).or_default();
@@ -419,22 +419,22 @@ impl FilePublisher {
                 .filter(|marker| marker.incarnation == self.shard.incarnation)
                 .map(|marker| marker.shard)
                 .collect();
-            let goes = |shard: usize| {
-                let gone = self.shard.shard == 0 && shard >= self.workers;
-                shard == self.shard.shard || (gone && !own.contains(&shard))
+            let is_replaced = |shard: usize| {
+                let removed = self.shard.shard == 0 && shard >= self.workers;
+                shard == self.shard.shard || (removed && !own.contains(&shard))
             };
-            paths.extend(others.filter(|marker| goes(marker.shard)).map(|marker| marker.path.clone()));
-            let there = find_parts(&self.root, self.sink.partition.depth())?;
-            paths.extend(there.into_iter().filter(|found| goes(found.shard)).map(|found| found.path));
+            paths.extend(others.filter(|marker| is_replaced(marker.shard)).map(|marker| marker.path.clone()));
+            let existing = find_parts(&self.root, self.sink.partition.depth())?;
+            paths.extend(existing.into_iter().filter(|found| is_replaced(found.shard)).map(|found| found.path));
         } else {
             paths.extend(others.map(|marker| marker.path.clone()));
         }
         let mut left = Vec::with_capacity(paths.len());
         for path in paths {
             let metadata = fs::metadata(&path).map_err(|error| unwritable(&path, error))?;
-            let Identity(inode, born) = Identity::of(&metadata);
+            let Identity(inode, created) = Identity::of(&metadata);
             let name = path.strip_prefix(&self.root).ok().and_then(Path::to_str);
-            left.extend(name.map(|name| (name.to_owned(), inode, born)));
+            left.extend(name.map(|name| (name.to_owned(), inode, created)));
         }
         left.sort();
         Ok(left)
@@ -466,7 +466,7 @@ impl FilePublisher {
         Ok(())
     }
 
-    /// `error`, or if another publisher has taken over an error that says so, because that is the cause.
+    /// `error`, or a fencing error if another publisher has taken over, because that is the cause.
     fn or_fenced(&self, error: Error) -> Error {
         match self.staging_dir.exists() {
             true => error,

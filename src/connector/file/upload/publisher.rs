@@ -14,7 +14,7 @@ pub(crate) struct UploadPublisher {
     published: Option<Epoch>,
     /// The last epoch whose records were taken.
     taken: Option<Epoch>,
-    /// True after a step has failed halfway. Only a new publisher can find out how far it came.
+    /// True after a step has failed halfway. Only a new publisher can recover the progress.
     broken: bool,
 }
 

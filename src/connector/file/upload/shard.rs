@@ -74,7 +74,7 @@ impl UploadShard {
     }
 }
 
-/// Repeats `attempt` while the store is away and the shard, which owns `status`, exists.
+/// Repeats `attempt` while the store is unavailable and the shard, which owns `status`, exists.
 fn retry(
     clock: &dyn Clock,
     status: &Weak<Mutex<Option<String>>>,

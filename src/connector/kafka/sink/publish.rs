@@ -4,12 +4,11 @@
 //! open:    init_transactions ─▶ last marker ─▶ ids of both topics        the predecessor is fenced, what it left open is undone
 //! publish: begin ─▶ records … marker ─▶ drained ─▶ commit  ─▶ …          one or more times for a checkpoint
 //! ```
-//! A marker says how many records of its checkpoint are published, so a checkpoint that was published in part continues at
-//! the right record.
-//! After any error the outcome is unknown, and also after a commit that librdkafka may have sent twice, because it was slow
-//! or a request got no answer: a late second request would end the next transaction. The publisher then does nothing
-//! more, and a new one, with another producer epoch, finds out. A commit into a deleted topic succeeds, so the ids of the
-//! topics are requested again and again.
+//! A marker records how many records of its checkpoint are published, so a checkpoint that was published in part
+//! continues at the right record. After any error the outcome is unknown, and also after a commit that librdkafka may
+//! have sent twice, because it was slow or a request got no response: a late second request would end the next
+//! transaction. The publisher then does nothing more, and a new one, with another producer epoch, reads the marker. A
+//! commit into a deleted topic succeeds, so the ids of the topics are requested repeatedly.
 
 use super::{Deliveries, KafkaSink};
 use crate::batch::Batch;
@@ -42,7 +41,7 @@ pub const BYTES: OptionSpec = OptionSpec::writing(
 /// Time after which a transaction takes no more records.
 const TRANSACTION_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// Time after which the broker ends the transaction of a silent publisher.
+/// Time after which the broker ends the transaction of an unresponsive publisher.
 const TRANSACTION_TIMEOUT_MS: &str = "60000";
 
 /// Maximum time to claim the transactional id of a new publisher: the coordinator may be loading, or finishing its
@@ -91,7 +90,7 @@ pub(super) struct TopicPublisher {
     producer: BaseProducer<Deliveries>,
     written_id: TopicId,
     progress_id: TopicId,
-    ids_asked: Duration,
+    ids_fetched_at: Duration,
     bytes_max: usize,
     /// Maximum time for a commit: after a longer one, a second request for it may still be on its way.
     commit_wait: Duration,
@@ -105,23 +104,23 @@ pub(super) struct TopicPublisher {
     /// The last checkpoint that is published completely, as far as markers show; without records there is none.
     published: Option<Epoch>,
     /// True after a failure: it is unknown what was published. Also true while records are being published.
-    is_unusable: bool,
+    is_poisoned: bool,
     /// The checkpoint that is being published, or was last.
     epoch: Epoch,
-    /// Records that are skipped, by checkpoint, because brokers refuse them for good.
+    /// Records that are skipped, by checkpoint, because brokers refuse them permanently.
     left_out: BTreeMap<Epoch, BTreeSet<u64>>,
     histories: Histories,
     clock: Arc<dyn Clock>,
     /// Maximum batch size of this producer, and access to the topic's settings, which may have changed.
     batch_bytes: usize,
     settings: Settings,
-    /// See [`KafkaSink::one_by_one`].
-    one_by_one: Arc<AtomicBool>,
+    /// See [`KafkaSink::unbatched`].
+    unbatched: Arc<AtomicBool>,
 }
 
 /// The open transaction.
 struct Transaction {
-    begun: Duration,
+    started: Duration,
     bytes: usize,
     rows: u64,
 }
@@ -131,22 +130,23 @@ impl TopicPublisher {
     pub(super) fn new(sink: &KafkaSink, shard: &ShardName, context: &Context) -> Result<Self> {
         let ShardName { pipeline, incarnation, table, shard: number } = shard;
         let transactional_id = format!("highwater.{pipeline}.{incarnation}.{table}.{number}");
-        let mut ours = vec![
+        let mut defaults = vec![
             ("transactional.id", transactional_id.as_str()),
             ("transaction.timeout.ms", TRANSACTION_TIMEOUT_MS),
             ("retry.backoff.ms", "10"),
-            // The end of a transaction is silently sent again when a connection closes, and only log lines tell. Not those of
-            // "broker": while a broker is missing from the metadata they come in a busy loop, ahead of all delivery reports.
+            // The end of a transaction is silently sent again when a connection closes, and only log lines show that.
+            // Not those of "broker": while a broker is missing from the metadata they come in a busy loop, ahead of all
+            // delivery reports.
             ("debug", "protocol"),
-            // between checkpoints nobody reads statistics
+            // statistics are not read between checkpoints
             ("statistics.interval.ms", "0"),
             // makes the offsets of watermarks include open transactions; for a producer librdkafka uses it for nothing else
             ("isolation.level", "read_uncommitted"),
         ];
         // only this timeout detects a broker that is gone without closing its connection
         let socket_timeout = sink.connection.socket_timeout(TRANSACTION_TIMEOUT_MS);
-        ours.extend(socket_timeout.as_deref().map(|millis| ("socket.timeout.ms", millis)));
-        let (mut config, mut producer) = sink.producer(context, &ours, None)?;
+        defaults.extend(socket_timeout.as_deref().map(|millis| ("socket.timeout.ms", millis)));
+        let (mut config, mut producer) = sink.producer(context, &defaults, None)?;
         let progress = sink.progress_topic.clone().unwrap_or_else(|| progress::default_name(shard));
         let in_progress = |error: Error| error.within(format!("progress topic \"{progress}\""));
         let markers = Progress { topic: &progress, connection: &sink.connection, context };
@@ -160,12 +160,12 @@ impl TopicPublisher {
             markers.prepare(&cluster, *number).map_err(in_progress)?
         };
         // with a limit of one byte, each record is a batch of its own
-        let most = match sink.one_by_one.load(Ordering::Relaxed) {
+        let most = match sink.unbatched.load(Ordering::Relaxed) {
             true => Some(1),
             false => sink.limits(&config, context)?.topic,
         };
         if most.is_some_and(|most| most < super::property(&config, "batch.size")) {
-            (config, producer) = sink.producer(context, &ours, most)?;
+            (config, producer) = sink.producer(context, &defaults, most)?;
         }
         let poll_events = || (0..32).for_each(|_| producer.poll(Duration::ZERO));
         let cluster = ClusterClient {
@@ -211,7 +211,7 @@ impl TopicPublisher {
             key,
             written_id: written_id.clone(),
             progress_id: progress_id.clone(),
-            ids_asked: context.clock.monotonic(),
+            ids_fetched_at: context.clock.monotonic(),
             bytes_max: sink.transaction_bytes,
             commit_wait: Duration::from_millis(socket_timeout).mul_f64(0.8),
             transaction_timeout: Duration::from_millis(super::property(&config, "transaction.timeout.ms") as u64),
@@ -219,14 +219,14 @@ impl TopicPublisher {
             rebootstrap_at: Cell::new(Duration::MAX),
             marker,
             published,
-            is_unusable: false,
+            is_poisoned: false,
             epoch: 0,
             left_out: BTreeMap::new(),
             histories: Arc::clone(&sink.histories),
             clock: Arc::clone(&context.clock),
             batch_bytes: super::property(&config, "batch.size"),
             settings: sink.settings(context),
-            one_by_one: Arc::clone(&sink.one_by_one),
+            unbatched: Arc::clone(&sink.unbatched),
             progress: progress.clone(),
             producer,
         };
@@ -239,7 +239,7 @@ impl TopicPublisher {
     }
 
     fn records(&mut self, epoch: Epoch, records: &mut dyn Iterator<Item = Result<Batch>>) -> Result<()> {
-        let begun = self.marker.clone().filter(|marker| marker.epoch == epoch);
+        let started = self.marker.clone().filter(|marker| marker.epoch == epoch);
         if let Some(marker) = self.marker.as_ref().filter(|marker| !marker.last && marker.epoch < epoch) {
             warn!(
                 topic = self.topic,
@@ -248,8 +248,8 @@ impl TopicPublisher {
                 "kafka: a checkpoint was published in part, and no more of it comes"
             );
         }
-        let skip = begun.as_ref().map_or(0, |marker| marker.rows_done);
-        let mut chunk = begun.map_or(0, |marker| marker.chunk + 1);
+        let skip = started.as_ref().map_or(0, |marker| marker.rows_done);
+        let mut chunk = started.map_or(0, |marker| marker.chunk + 1);
         let (mut seen, mut open) = (0, None::<Transaction>);
         let left_out = self.left_out.get(&epoch).cloned().unwrap_or_default();
         for batch in records {
@@ -298,7 +298,7 @@ impl TopicPublisher {
     fn is_full(&self, open: &Transaction) -> bool {
         // the clock is read only for every 256th record
         open.bytes >= self.bytes_max
-            || open.rows % 256 == 255 && self.clock.monotonic() - open.begun >= TRANSACTION_AGE_MAX
+            || open.rows % 256 == 255 && self.clock.monotonic() - open.started >= TRANSACTION_AGE_MAX
     }
 
     fn begin(&mut self) -> Result<Transaction> {
@@ -307,7 +307,7 @@ impl TopicPublisher {
         // librdkafka's own timeouts come first, because they have a reason
         self.deadline = self.clock.monotonic() + self.transaction_timeout + RESPONSE_TIMEOUT;
         self.rebootstrap_at.set(self.clock.monotonic() + REQUEST_TIMEOUT);
-        Ok(Transaction { begun: self.clock.monotonic(), bytes: 0, rows: 0 })
+        Ok(Transaction { started: self.clock.monotonic(), bytes: 0, rows: 0 })
     }
 
     /// Sends row `row` of `staged`, which is record `number` of the checkpoint.
@@ -351,13 +351,13 @@ impl TopicPublisher {
         fail::point("publish.flushed")?;
         let (start, before) = (self.clock.monotonic(), self.end_requests());
         self.producer.commit_transaction(self.commit_wait).map_err(|error| self.failure(error))?;
-        let took = self.clock.monotonic() - start;
-        if took > self.commit_wait || !self.end_requests().are_settled_since(before) {
-            let error = format!("a commit took {took:.1?} and may have been sent twice");
+        let elapsed = self.clock.monotonic() - start;
+        if elapsed > self.commit_wait || !self.end_requests().are_settled_since(before) {
+            let error = format!("a commit took {elapsed:.1?} and may have been sent twice");
             return Err(Error::unavailable(error).within(self.place()));
         }
         fail::point("publish.committed")?;
-        debug!(topic = self.topic, epoch = marker.epoch, rows = open.rows, took = ?took, "kafka: published");
+        debug!(topic = self.topic, epoch = marker.epoch, rows = open.rows, took = ?elapsed, "kafka: published");
         let reached = (marker.epoch, marker.rows_done);
         self.remember(History { reached, written: self.written_id.clone(), progress: self.progress_id.clone() });
         self.marker = Some(marker);
@@ -366,12 +366,12 @@ impl TopicPublisher {
 
     /// Checks by their ids that the topics were not replaced, unless that was done within [`IDS_AGE`].
     fn check_topics(&mut self) -> Result<()> {
-        if self.clock.monotonic() - self.ids_asked < IDS_AGE {
+        if self.clock.monotonic() - self.ids_fetched_at < IDS_AGE {
             return Ok(());
         }
         let topics = [self.topic.as_str(), self.progress.as_str()];
-        let ask = || topic_ids(self.producer.client(), &topics, REQUEST_TIMEOUT);
-        let found = match known_ids(self.clock.as_ref(), ask) {
+        let fetch = || topic_ids(self.producer.client(), &topics, REQUEST_TIMEOUT);
+        let found = match known_ids(self.clock.as_ref(), fetch) {
             Ok(found) => found,
             Err(error) => {
                 debug!("kafka: the topics' ids cannot be read now: {error}");
@@ -385,7 +385,7 @@ impl TopicPublisher {
             Some(((topic, _), Some(_))) => return Err(lost(topic, "it was deleted and created again")),
             Some(((topic, _), None)) => return Err(lost(topic, "it is gone")),
         }
-        self.ids_asked = self.clock.monotonic();
+        self.ids_fetched_at = self.clock.monotonic();
         Ok(())
     }
 
@@ -446,13 +446,13 @@ impl TopicPublisher {
                     Error::unavailable("the topic takes only smaller batches than before")
                 }
                 None if self.batch_bytes > 1 => {
-                    self.go_one_by_one("the topic takes smaller batches, and does not say how small")
+                    self.disable_batching("the topic takes smaller batches, and does not say how small")
                 }
                 _ => refusal(code).expect("a record that is too large stays so"),
             },
             // brokers without topic ids are so old that they may refuse a whole batch without saying for which record
             Some(code) if is_about_records(code) && self.batch_bytes > 1 && self.written_id == NO_ID => {
-                self.go_one_by_one("the broker refuses some records, and does not say which")
+                self.disable_batching("the broker refuses some records, and does not say which")
             }
             code => code.and_then(refusal).unwrap_or_else(|| {
                 let reason = self.producer.context().monitor.reason().map(|reason| format!(": {reason}"));
@@ -463,10 +463,10 @@ impl TopicPublisher {
         failure.caused_by(error).within(self.place())
     }
 
-    /// Makes later publishers send each record in a batch of its own, and returns an error that says `why`.
-    fn go_one_by_one(&self, why: &str) -> Error {
-        self.one_by_one.store(true, Ordering::Relaxed);
-        Error::unavailable(format!("{why}: records are sent one by one from now on"))
+    /// Makes later publishers send each record in a batch of its own, and returns an error with `reason`.
+    fn disable_batching(&self, reason: &str) -> Error {
+        self.unbatched.store(true, Ordering::Relaxed);
+        Error::unavailable(format!("{reason}: records are sent one by one from now on"))
     }
 
     /// Aborts the open transaction, which holds back readers, unless that takes too long.
@@ -492,10 +492,10 @@ impl Publisher for TopicPublisher {
     }
 
     fn publish(&mut self, epoch: Epoch, records: &mut dyn Iterator<Item = Result<Batch>>) -> Result<()> {
-        if self.is_unusable {
+        if self.is_poisoned {
             return Err(Error::unavailable("this publisher has failed before").within(self.place()));
         }
-        (self.is_unusable, self.epoch) = (true, epoch);
+        (self.is_poisoned, self.epoch) = (true, epoch);
         // events since the last checkpoint: a token to renew, a lost connection
         self.drain_events();
         self.check_topics()?;
@@ -510,7 +510,7 @@ impl Publisher for TopicPublisher {
         if self.marker.as_ref().is_some_and(|marker| marker.epoch == epoch && marker.last) {
             self.published = Some(epoch);
         }
-        self.is_unusable = false;
+        self.is_poisoned = false;
         Ok(())
     }
 
@@ -561,10 +561,10 @@ fn init(
     let start = context.clock.monotonic();
     loop {
         let left = INIT_TIMEOUT.saturating_sub(context.clock.monotonic() - start);
-        let tried = producer.init_transactions(left.min(INIT_TRY));
+        let result = producer.init_transactions(left.min(INIT_TRY));
         (cluster.poll_events)();
         cluster.monitor.check()?;
-        let Err(error) = tried else { return Ok(()) };
+        let Err(error) = result else { return Ok(()) };
         let place = |error: Error| error.within(format!("transactional id \"{transactional_id}\""));
         let may_pass = match &error {
             KafkaError::Transaction(error) => error.is_retriable() && !error.is_fatal(),

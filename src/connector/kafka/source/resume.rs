@@ -46,7 +46,7 @@ pub(super) fn resumed(
             return Err(place(recreated()));
         }
         let partitions: Vec<i32> = nexts.iter().map(|next| next.range.partition).collect();
-        let offsets = |moment| known_offsets(&requests.look_up(topic, &partitions, moment)?);
+        let offsets = |target| known_offsets(&requests.look_up(topic, &partitions, target)?);
         let (low, high) = (offsets(Offset::Beginning).map_err(place)?, offsets(Offset::End).map_err(place)?);
         for ((next, low), high) in nexts.iter().zip(low).zip(high) {
             let from = next.check(low, high, accept_gap).map_err(|error| error.within(next.range.place()))?;
@@ -110,12 +110,12 @@ mod tests {
 
     #[test]
     fn a_gap_is_counted_or_accepted() {
-        let said = |next: Next| next.check(10, 20, false).unwrap_err().to_string();
+        let message = |next: Next| next.check(10, 20, false).unwrap_err().to_string();
         assert_eq!(next(10, None).check(10, 20, false).unwrap(), 10);
         assert_eq!(next(20, None).check(10, 20, false).unwrap(), 20);
         assert_eq!(next(3, None).check(10, 20, true).unwrap(), 10);
-        assert!(said(next(3, None)).starts_with("7 records were deleted"));
-        assert!(said(next(3, Some(5))).starts_with("2 records were deleted"));
-        assert!(said(next(21, None)).contains("the partition ends at 20"));
+        assert!(message(next(3, None)).starts_with("7 records were deleted"));
+        assert!(message(next(3, Some(5))).starts_with("2 records were deleted"));
+        assert!(message(next(21, None)).contains("the partition ends at 20"));
     }
 }

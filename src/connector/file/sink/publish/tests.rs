@@ -1,4 +1,4 @@
-//! Publishers that are stopped or fenced at any step: what is visible is each row of the published checkpoints, once.
+//! Tests that stop or fence publishers at every step: each row of the published checkpoints must be visible exactly once.
 
 use super::*;
 use crate::connector::file::FileSource;
@@ -71,7 +71,7 @@ fn rows(random: &mut StdRng, next: &mut i64) -> Batch {
     Batch::try_new(schema(), vec![words, numbers, directories]).unwrap()
 }
 
-/// The column `n` of all that can be seen at `path`, sorted.
+/// The column `n` of the visible files at `path`, sorted.
 fn seen(path: &Path, options: &[(&str, &str)]) -> Vec<i64> {
     let exists = if path.to_str().unwrap().ends_with('/') { !tree(path).is_empty() } else { path.exists() };
     if !exists {
@@ -124,9 +124,9 @@ fn for_seeds(runs: usize, check: impl Fn(&mut StdRng)) {
     let given = std::env::var("HIGHWATER_SEED").ok().map(|text| text.parse::<u64>().expect("a seed is a number"));
     for _ in 0..if given.is_some() { 1 } else { runs } {
         let seed = given.unwrap_or_else(rand::random);
-        let caught = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| check(&mut StdRng::seed_from_u64(seed))));
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| check(&mut StdRng::seed_from_u64(seed))));
         HOOK.set(None);
-        if let Err(panic) = caught {
+        if let Err(panic) = result {
             eprintln!("to see this again: HIGHWATER_SEED={seed}");
             std::panic::resume_unwind(panic);
         }
@@ -138,7 +138,7 @@ struct Case {
     sink: FileSink,
     options: Vec<(&'static str, &'static str)>,
     path: PathBuf,
-    ledger: PathBuf,
+    metadata_dir: PathBuf,
     epochs: Vec<(Epoch, Vec<Batch>)>,
     clock: Arc<dyn Clock>,
     _folder: tempfile::TempDir,
@@ -165,7 +165,7 @@ impl Case {
             false => folder.path().strip_prefix(&here).expect("it was made below"),
         };
         let path = root.join(if single { "out" } else { "out/" });
-        let ledger = folder.path().join(if single { ".out.highwater" } else { "out/.highwater" });
+        let metadata_dir = folder.path().join(if single { ".out.highwater" } else { "out/.highwater" });
         let (mut epoch, mut next) = (0, 0);
         let epochs = (0..random.random_range(1..12)).map(|_| {
             epoch += random.random_range(1..5);
@@ -178,7 +178,7 @@ impl Case {
             clock: Arc::new(SystemClock::default()),
             options,
             path,
-            ledger,
+            metadata_dir,
             _folder: folder,
         }
     }
@@ -207,14 +207,14 @@ impl Case {
 
     fn check_end(&self) {
         assert_eq!(self.seen(), self.expected(Some(Epoch::MAX)), "{:?}: {:?}", self.options, tree(&self.path));
-        let found = hidden(&self.ledger);
+        let found = hidden(&self.metadata_dir);
         assert_eq!(found, self.last().map(|last| format!("{INCARNATION}-0-{last}")).into_iter().collect::<Vec<_>>());
     }
 
     /// The last epoch that is published: the one that the marker names, which is none before the last with rows.
     fn last(&self) -> Option<Epoch> {
-        let ledger = hidden(&self.ledger);
-        let last = ledger.iter().filter_map(|name| name.rsplit_once('-')?.1.parse::<Epoch>().ok()).max();
+        let metadata_dir = hidden(&self.metadata_dir);
+        let last = metadata_dir.iter().filter_map(|name| name.rsplit_once('-')?.1.parse::<Epoch>().ok()).max();
         let rows = |batches: &[Batch]| batches.iter().any(|batch| batch.num_rows() > 0);
         let least = self.epochs.iter().rfind(|(_, batches)| self.sink.single() || rows(batches));
         assert!(last >= least.map(|(epoch, _)| *epoch) && last <= self.epochs.last().map(|(epoch, _)| *epoch));
@@ -226,7 +226,7 @@ impl Case {
 const INCARNATION: &str = "00000000000000ab";
 
 #[test]
-fn a_publisher_that_stops_anywhere_is_followed_by_one_that_goes_on() {
+fn successor_recovers_from_a_crash_at_any_step() {
     for_seeds(50, |random| {
         let case = Case::random(random);
         loop {
@@ -269,14 +269,14 @@ fn a_publisher_that_stops_anywhere_is_followed_by_one_that_goes_on() {
 }
 
 #[test]
-fn a_publisher_that_was_overtaken_anywhere_changes_nothing_more() {
+fn publisher_fenced_at_any_step_changes_nothing() {
     for_seeds(50, |random| {
         let case = std::rc::Rc::new(Case::random(random));
         let mut old = case.publisher(&name(INCARNATION, 0)).unwrap();
         let when = random.random_range(0..25);
         let (mut steps, other) = (0, std::rc::Rc::clone(&case));
-        let overtaken = std::rc::Rc::new(std::cell::Cell::new(false));
-        let signal = std::rc::Rc::clone(&overtaken);
+        let fenced = std::rc::Rc::new(std::cell::Cell::new(false));
+        let signal = std::rc::Rc::clone(&fenced);
         HOOK.set(Some(Box::new(move |_| {
             steps += 1;
             if steps == when {
@@ -288,7 +288,7 @@ fn a_publisher_that_was_overtaken_anywhere_changes_nothing_more() {
         })));
         let outcome = case.publish(&mut old);
         HOOK.set(None);
-        if !overtaken.get() {
+        if !fenced.get() {
             outcome.unwrap();
         } else if let Err(error) = outcome {
             assert_eq!(error.kind(), ErrorKind::Fenced, "{error}");
@@ -304,9 +304,9 @@ fn publish(publisher: &mut FilePublisher, epoch: Epoch, batches: &[Batch]) {
 
 /// A clock that a test moves.
 #[derive(Default)]
-struct Hand(std::sync::Mutex<Duration>);
+struct ManualClock(std::sync::Mutex<Duration>);
 
-impl Clock for Hand {
+impl Clock for ManualClock {
     fn wall(&self) -> i64 {
         0
     }
@@ -326,12 +326,12 @@ fn some(random: &mut StdRng, next: &mut i64) -> Batch {
 }
 
 #[test]
-fn parts_are_complete_by_size_or_age_and_named_after_checkpoints() {
+fn parts_roll_by_size_or_age_and_are_named_by_checkpoint() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("out/");
     let options = [("format", "json"), ("sink.rolling.bytes", "5 KB"), ("sink.rolling.interval", "10 s")];
     let sink = FileSink::new(&table(&path, &options)).unwrap();
-    let clock = Arc::new(Hand::default());
+    let clock = Arc::new(ManualClock::default());
     let context = context(&(Arc::clone(&clock) as _));
     let staging = sink.staging().unwrap();
     assert_eq!(staging.how(), "files that appear whole");
@@ -362,7 +362,7 @@ fn parts_are_complete_by_size_or_age_and_named_after_checkpoints() {
     assert_eq!(seen(&path, &options), (0..until).collect::<Vec<_>>());
     drop(publisher);
     assert_eq!(hidden(&path.join(".highwater")), [format!("{INCARNATION}-3-12")]);
-    // what others read of the directory is not what is hidden
+    // readers of the directory do not see hidden files
     let mut all = String::new();
     for file in tree(&path) {
         all += &fs::read_to_string(path.join(file)).unwrap();
@@ -382,7 +382,7 @@ fn directories_of_partitions_get_a_file_each() {
     publish(&mut publisher, 7, &batches);
     assert!(tree(&path).is_empty());
     publisher.finish(false).unwrap();
-    // four directories and two open files: some are written in pieces
+    // four directories and two open files: some are written as several files
     let found = tree(&path);
     for directory in ["p=1", "p=2", "p=3", "p=__HIVE_DEFAULT_PARTITION__"] {
         assert!(found.contains(&format!("{directory}/part-0-7.jsonl")), "{found:?}");
@@ -424,7 +424,7 @@ fn a_single_file_appears_when_the_input_has_ended() {
     drop((second, third));
     assert_eq!(hidden(&folder.path().join(".out.csv.highwater")), [format!("{INCARNATION}-0-3")]);
 
-    // of no rows there is a file, too
+    // an empty input still gives a file
     let empty = FileSink::new(&table(&folder.path().join("empty.csv"), &options)).unwrap();
     let mut publisher = FilePublisher::new(&empty, &name(INCARNATION, 0), Arc::new(SystemClock::default()), 1).unwrap();
     publish(&mut publisher, 1, &[]);
@@ -433,7 +433,7 @@ fn a_single_file_appears_when_the_input_has_ended() {
 }
 
 #[test]
-fn what_another_run_has_left_is_refused_or_replaced() {
+fn files_of_another_run_are_rejected_or_replaced() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("out/");
     let other = "1234567890abcdef";
@@ -452,7 +452,7 @@ fn what_another_run_has_left_is_refused_or_replaced() {
     }
     let old = ["part-0-4.jsonl", "part-1-4.jsonl", "part-2-4.jsonl"];
     assert_eq!(tree(&path), old);
-    // the same pipeline goes on, on as many workers as it likes
+    // the same pipeline resumes on any number of workers
     for shard in [0, 7] {
         let again = publisher(&plain, INCARNATION, shard).unwrap();
         assert_eq!(again.published(), (shard == 0).then_some(4));
@@ -461,18 +461,18 @@ fn what_another_run_has_left_is_refused_or_replaced() {
     assert!(error.to_string().ends_with("part-0-4.jsonl\": it exists already"), "{error}");
     assert_eq!(error.advice(), Some("choose another 'path', or set 'sink.overwrite' = 'true'"));
 
-    // nothing goes before something comes
+    // old files are removed only when new ones are published
     let mut new = publisher(&replacing, other, 0).unwrap();
     publish(&mut new, 1, &[]);
     assert_eq!((new.published(), tree(&path)), (None, old.map(str::to_owned).to_vec()));
     publish(&mut new, 4, &batches[3..]);
     new.finish(false).unwrap();
     drop(new);
-    // shard 2 is no more, for there are two workers
+    // with two workers, shard 2 no longer exists
     assert_eq!(tree(&path), ["part-0-4.jsonl", "part-1-4.jsonl"]);
     let lines = fs::read_to_string(path.join("part-0-4.jsonl")).unwrap().lines().count();
     assert_eq!(lines, batches[3].num_rows(), "it is the new one");
-    // at the end it goes even if nothing came
+    // at the end old files are removed even without new rows
     let mut new = publisher(&replacing, other, 1).unwrap();
     publish(&mut new, 4, &[]);
     new.finish(true).unwrap();
@@ -480,7 +480,7 @@ fn what_another_run_has_left_is_refused_or_replaced() {
     assert_eq!(tree(&path), ["part-0-4.jsonl"]);
     let markers = hidden(&path.join(".highwater"));
     assert_eq!(markers, [format!("{other}-0-4"), format!("{other}-1-4")]);
-    // a later run of the same pipeline takes nothing away
+    // a later run of the same pipeline removes nothing
     let mut later = publisher(&replacing, other, 0).unwrap();
     publish(&mut later, 9, &batches[..1]);
     later.finish(true).unwrap();
@@ -503,7 +503,7 @@ fn two_tables_of_one_pipeline_do_not_share_a_directory() {
 }
 
 #[test]
-fn what_cannot_be_written_is_refused_before_it_is_kept() {
+fn invalid_rows_are_rejected_when_staged() {
     let folder = tempfile::tempdir().unwrap();
     let context = context(&(Arc::new(SystemClock::default()) as _));
     let stage = |columns: Vec<(&str, ArrayRef, bool)>, options: &[(&str, &str)]| {
@@ -537,13 +537,13 @@ fn what_cannot_be_written_is_refused_before_it_is_kept() {
         };
         let sink = FileSink::new(&table).unwrap();
         let batch = Batch::try_new(Arc::clone(&table.schema), vec![Arc::clone(&never)]).unwrap();
-        let written = sink.format.writer(&sink.schema, sink.packing).unwrap().write(&batch);
+        let written = sink.format.writer(&sink.schema, sink.compression).unwrap().write(&batch);
         assert_eq!(staged.is_err(), written.is_err(), "{format}: both refuse it, or neither does");
     }
 }
 
 #[test]
-fn who_is_refused_leaves_nothing() {
+fn rejected_publisher_leaves_no_files() {
     let folder = tempfile::tempdir().unwrap();
     for (name_of, path) in [("out", "out"), ("parts", "parts/")] {
         let path = folder.path().join(path);

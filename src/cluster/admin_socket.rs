@@ -1,4 +1,5 @@
-//! The door of a process that runs a pipeline: HTTP on a Unix socket, through which its server asks for facts and rows of views.
+//! The admin socket of a pipeline's process: HTTP on a Unix socket, through which its server fetches statistics and
+//! queries views.
 //!
 //! ```text
 //! GET /metrics, /healthz    as with --metrics-port
@@ -10,12 +11,12 @@
 //! POST /arrow               {wanted, sql}: rows, or only their schema, as an Arrow IPC stream of one batch
 //! GET /subscribe?sql=…      the rows of a view and then its changes, as server-sent events
 //! ```
-//! A run of several processes has a door for each. The views are in process 0.
+//! A run of several processes has an admin socket for each. The views are in process 0.
 //!
-//! Nobody who asks holds the pipeline up. A subscriber that takes nothing for a while although there is something is cut off, and what was
-//! kept for it is dropped.
+//! Clients never block the pipeline. A subscriber that leaves pending events unread for too long is disconnected, and
+//! its buffered changes are dropped.
 
-use super::http::{Asked, Failure, Json, blocking, failure};
+use super::http::{Failure, Json, JsonRequest, blocking, failure};
 use super::problem::Problem;
 use super::rows::{Column, columns_of, diff_of, rows_json};
 use super::samples::Samples;
@@ -61,10 +62,10 @@ const QUERIES_MAX: usize = 4;
 /// Subscriptions that are open at the same time; others are refused.
 const SUBSCRIPTIONS_MAX: usize = 64;
 
-/// Largest number of rows in an answer.
+/// Largest number of rows in a response.
 const ROWS_MAX: usize = 100_000;
 
-/// Largest answer in Arrow's format.
+/// Largest response in Arrow's format.
 const ARROW_BYTES_MAX: usize = 128 << 20;
 
 /// Largest number of rows in an event of a subscription.
@@ -82,7 +83,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for facts and metrics, which a process has in memory.
 const FACTS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Largest answer with facts or metrics. A split takes about 200 bytes.
+/// Largest response with facts or metrics. A split takes about 200 bytes.
 const FACTS_BYTES_MAX: usize = 64 << 20;
 
 /// A query of views
@@ -94,17 +95,17 @@ pub struct ViewQuery {
     pub sql: String,
 }
 
-/// A request that is answered in Arrow's format.
+/// A query whose result is returned in Arrow's format.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ArrowQuery {
-    pub wanted: Wanted,
+    pub wanted: ResultKind,
     pub sql: String,
 }
 
-/// The answer that an [`ArrowQuery`] asks for. All but the first are a schema without rows.
+/// Kind of result of an [`ArrowQuery`]. All but the first are a schema without rows.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Wanted {
+pub(super) enum ResultKind {
     Rows,
     Columns,
     /// A column for each placeholder whose type can be inferred.
@@ -130,9 +131,9 @@ pub struct View {
     pub columns: Vec<Column>,
 }
 
-/// The state that the door's handlers share.
+/// The state that the admin socket's handlers share.
 #[derive(Clone)]
-struct Door {
+struct AdminState {
     views: Views,
     queries: Arc<Semaphore>,
     subscriptions: Arc<Semaphore>,
@@ -140,13 +141,13 @@ struct Door {
     stall_max: Duration,
 }
 
-impl Door {
-    fn new(views: Views, stall_max: Duration) -> Door {
+impl AdminState {
+    fn new(views: Views, stall_max: Duration) -> AdminState {
         let (queries, subscriptions) = (Semaphore::new(QUERIES_MAX), Semaphore::new(SUBSCRIPTIONS_MAX));
-        Door { views, queries: Arc::new(queries), subscriptions: Arc::new(subscriptions), stall_max }
+        AdminState { views, queries: Arc::new(queries), subscriptions: Arc::new(subscriptions), stall_max }
     }
 
-    /// Runs `work` when a query may run. Its flag is set if the client leaves before the end.
+    /// Runs `work` once a query permit is free. Its flag is set if the client disconnects before the end.
     async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce(&Views, &AtomicBool) -> Result<T> + Send + 'static,
@@ -178,7 +179,7 @@ impl Door {
     }
 }
 
-/// The path of the door of process `process`, if that of process 0 is `first`.
+/// The path of the admin socket of process `process`, if that of process 0 is `first`.
 pub fn path_of(first: &Path, process: usize) -> PathBuf {
     match process {
         0 => first.to_owned(),
@@ -186,11 +187,11 @@ pub fn path_of(first: &Path, process: usize) -> PathBuf {
     }
 }
 
-/// Opens the door of `running`, a run of `processes` processes on this machine, at `path`. `routes` has the routes for metrics; queries may
-/// call the functions that `views` knows. Process 0 has a `monitor`.
+/// Opens the admin socket of `running`, a run of `processes` processes on this machine, at `path`. `routes` has the
+/// routes for metrics; queries may call the functions registered with `views`. Process 0 has a `monitor`.
 ///
 /// # Errors
-/// [`ErrorKind::Unavailable`](crate::error::ErrorKind::Unavailable) if there is no socket or thread to be had.
+/// [`ErrorKind::Unavailable`](crate::error::ErrorKind::Unavailable) if the socket or thread cannot be created.
 pub fn open(
     path: &Path,
     running: &Running,
@@ -208,10 +209,10 @@ pub fn open(
         Json(Facts { processes, open_transactions, ..metrics.facts() })
     });
     let routes = routes.route("/facts", facts).merge(sample_routes(path, processes, running.metrics()));
-    serve(path, Door::new(views, STALL_MAX).routes().merge(routes))
+    serve(path, AdminState::new(views, STALL_MAX).routes().merge(routes))
 }
 
-/// The routes for samples. The server asks process 0, whose door is at `path`, and that asks the others.
+/// The routes for samples. Process 0, whose admin socket is at `path`, collects the samples of the other processes.
 fn sample_routes(path: &Path, processes: usize, metrics: Arc<Metrics>) -> Router {
     metrics.samples.enable_late_rows();
     let others: Vec<PathBuf> = (1..processes).map(|process| path_of(path, process)).collect();
@@ -219,15 +220,15 @@ fn sample_routes(path: &Path, processes: usize, metrics: Arc<Metrics>) -> Router
     let all = move |State(metrics): State<Arc<Metrics>>| async move {
         let mut all = metrics.samples.lock().clone();
         for other in others {
-            let answer = read(&other, "/samples/own").await;
-            all.merge(answer.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default());
+            let result = read(&other, "/samples/own").await;
+            all.merge(result.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default());
         }
         Json(Samples::from(all))
     };
     Router::new().route("/samples", get(all)).route("/samples/own", get(own)).with_state(metrics)
 }
 
-/// Answers at `path` until the process ends.
+/// Serves requests at `path` until the process ends.
 fn serve(path: &Path, router: Router) -> Result<()> {
     let failed = |error: std::io::Error| {
         Error::unavailable(format!("{}: the server cannot look into this process: {error}", path.display()))
@@ -248,40 +249,40 @@ fn serve(path: &Path, router: Router) -> Result<()> {
     Ok(())
 }
 
-async fn list(State(door): State<Door>) -> Json<Vec<View>> {
-    let views = door.views.list().into_iter();
+async fn list(State(admin): State<AdminState>) -> Json<Vec<View>> {
+    let views = admin.views.list().into_iter();
     Json(views.map(|view| View { name: view.name, columns: columns_of(&view.schema) }).collect())
 }
 
-async fn query(State(door): State<Door>, asked: Asked<ViewQuery>) -> Result<Response, Failure> {
-    let answered = door.run(move |views, canceled| {
-        let answer = views.query_until(&asked.body.sql, canceled)?;
-        if answer.rows() > ROWS_MAX {
+async fn query(State(admin): State<AdminState>, request: JsonRequest<ViewQuery>) -> Result<Response, Failure> {
+    let response = admin.run(move |views, canceled| {
+        let result = views.query_until(&request.body.sql, canceled)?;
+        if result.rows() > ROWS_MAX {
             return Err(Error::invalid(format!(
                 "the answer has {} rows, and at most {ROWS_MAX} are sent",
-                answer.rows()
+                result.rows()
             ))
             .help("add a WHERE or a LIMIT, or subscribe, which gives rows piece by piece"));
         }
-        let rows = rows_json(&answer.whole()?, false)?;
-        let columns = json(&columns_of(&answer.schema))?;
-        let watermark = json(&answer.watermark.moment().map(format_micros))?;
-        Ok(format!("{{\"epoch\":{},\"watermark\":{watermark},\"columns\":{columns},\"rows\":{rows}}}", answer.epoch))
+        let rows = rows_json(&result.whole()?, false)?;
+        let columns = json(&columns_of(&result.schema))?;
+        let watermark = json(&result.watermark.moment().map(format_micros))?;
+        Ok(format!("{{\"epoch\":{},\"watermark\":{watermark},\"columns\":{columns},\"rows\":{rows}}}", result.epoch))
     });
-    Ok(([(CONTENT_TYPE, "application/json")], answered.await?).into_response())
+    Ok(([(CONTENT_TYPE, "application/json")], response.await?).into_response())
 }
 
-async fn query_arrow(State(door): State<Door>, asked: Asked<ArrowQuery>) -> Result<Response, Failure> {
-    let ArrowQuery { wanted, sql } = asked.body;
+async fn query_arrow(State(admin): State<AdminState>, request: JsonRequest<ArrowQuery>) -> Result<Response, Failure> {
+    let ArrowQuery { wanted, sql } = request.body;
     let empty = |schema: Schema| arrow_stream(&Batch::new_empty(Arc::new(schema)));
     let bytes = match wanted {
-        Wanted::Rows => {
-            door.run(move |views, canceled| arrow_stream(&views.query_until(&sql, canceled)?.whole()?)).await?
+        ResultKind::Rows => {
+            admin.run(move |views, canceled| arrow_stream(&views.query_until(&sql, canceled)?.whole()?)).await?
         }
-        Wanted::Columns => door.run(move |views, _| empty(views.describe(&sql)?)).await?,
-        Wanted::Parameters => door.run(move |views, _| empty(views.parameters(&sql))).await?,
-        Wanted::Views => {
-            let views = door
+        ResultKind::Columns => admin.run(move |views, _| empty(views.describe(&sql)?)).await?,
+        ResultKind::Parameters => admin.run(move |views, _| empty(views.parameters(&sql))).await?,
+        ResultKind::Views => {
+            let views = admin
                 .views
                 .list()
                 .into_iter()
@@ -307,21 +308,21 @@ fn arrow_stream(rows: &Batch) -> Result<Vec<u8>> {
 }
 
 async fn subscribe(
-    State(door): State<Door>,
-    asked: Result<Query<SubscriptionQuery>, QueryRejection>,
+    State(admin): State<AdminState>,
+    request: Result<Query<SubscriptionQuery>, QueryRejection>,
 ) -> Result<Response, Failure> {
-    let Query(SubscriptionQuery { sql }) = asked?;
-    let permit = door.subscriptions.try_acquire_owned().map_err(|_| {
+    let Query(SubscriptionQuery { sql }) = request?;
+    let permit = admin.subscriptions.try_acquire_owned().map_err(|_| {
         let error = Error::unavailable(format!(
             "{SUBSCRIPTIONS_MAX} subscriptions of the pipeline are open, which is the limit"
         ));
         failure(&error.help("close one, or query the view instead"), StatusCode::TOO_MANY_REQUESTS)
     })?;
-    let views = door.views;
+    let views = admin.views;
     let subscription = blocking(move || views.subscribe(&sql)).await?;
     let (events, taken) = mpsc::channel(EVENTS_MAX);
     let last = Arc::new(Mutex::new(None));
-    tokio::spawn(pump(subscription, events, Arc::clone(&last), door.stall_max, permit));
+    tokio::spawn(stream_events(subscription, events, Arc::clone(&last), admin.stall_max, permit));
     let events = stream::unfold((taken, last), |(mut taken, last)| async {
         let event = match taken.recv().await {
             Some(event) => event,
@@ -333,7 +334,7 @@ async fn subscribe(
 }
 
 /// Sends the events of `subscription` until it or its subscriber ends. `last` takes an error, which is sent after the buffered events.
-async fn pump(
+async fn stream_events(
     mut subscription: Subscription,
     events: mpsc::Sender<Event>,
     last: Arc<Mutex<Option<Event>>>,
@@ -341,7 +342,7 @@ async fn pump(
     _permit: OwnedSemaphorePermit,
 ) {
     let clock = SystemClock::default();
-    let (mut changed, mut told) = (true, clock.monotonic());
+    let (mut changed, mut last_sent) = (true, clock.monotonic());
     while !subscription.ended() && !events.is_closed() {
         let wait = move || {
             let event = subscription.poll(PROGRESS_INTERVAL);
@@ -353,16 +354,16 @@ async fn pump(
             Ok(None) => continue,
             Ok(Some(views::Event::Changes { epoch, rows })) => {
                 changed = true;
-                let pieces = (0..rows.num_rows()).step_by(EVENT_ROWS_MAX);
-                let pieces = pieces.map(|from| rows.slice(from, EVENT_ROWS_MAX.min(rows.num_rows() - from)));
-                pieces.map(|piece| changes(epoch, &piece)).collect()
+                let chunks = (0..rows.num_rows()).step_by(EVENT_ROWS_MAX);
+                let chunks = chunks.map(|from| rows.slice(from, EVENT_ROWS_MAX.min(rows.num_rows() - from)));
+                chunks.map(|chunk| changes(epoch, &chunk)).collect()
             }
             Ok(Some(views::Event::Progress { epoch, watermark })) => {
                 let now = clock.monotonic();
-                if !changed && !subscription.ended() && now.saturating_sub(told) < PROGRESS_INTERVAL {
+                if !changed && !subscription.ended() && now.saturating_sub(last_sent) < PROGRESS_INTERVAL {
                     continue;
                 }
-                (changed, told) = (false, now);
+                (changed, last_sent) = (false, now);
                 json(&watermark.moment().map(format_micros)).map(|watermark| {
                     let data = format!("{{\"epoch\":{epoch},\"watermark\":{watermark}}}");
                     vec![Event::default().event("epoch").data(data)]
@@ -371,7 +372,7 @@ async fn pump(
             Err(error) => Err(error),
         };
         let failed = match ready {
-            Ok(ready) => give(&events, ready, stall_max).await,
+            Ok(ready) => send_events(&events, ready, stall_max).await,
             Err(error) => Err(error),
         };
         if let Err(error) = failed {
@@ -383,7 +384,7 @@ async fn pump(
 }
 
 /// Sends events to a subscriber. A closed connection is no error.
-async fn give(events: &mpsc::Sender<Event>, ready: Vec<Event>, stall_max: Duration) -> Result<()> {
+async fn send_events(events: &mpsc::Sender<Event>, ready: Vec<Event>, stall_max: Duration) -> Result<()> {
     for event in ready {
         if timeout(stall_max, events.send(event)).await.is_err() {
             let waited = humantime::format_duration(stall_max);
@@ -405,18 +406,18 @@ fn json(value: &impl Serialize) -> Result<String> {
     serde_json::to_string(value).map_err(|error| Error::internal(error.to_string()))
 }
 
-/// Forwards a request to the process behind the door at `path`, and returns its response as a stream.
+/// Forwards a request to the process behind the admin socket at `path`, and returns its response as a stream.
 ///
 /// # Errors
-/// [`ErrorKind::Unavailable`](crate::error::ErrorKind::Unavailable) if nobody answers there.
-pub async fn ask(path: &Path, request: Request<Body>) -> Result<Response> {
-    let silent = |error: &dyn std::fmt::Display| {
+/// [`ErrorKind::Unavailable`](crate::error::ErrorKind::Unavailable) if the process does not respond.
+pub async fn send_request(path: &Path, request: Request<Body>) -> Result<Response> {
+    let unavailable = |error: &dyn std::fmt::Display| {
         tracing::debug!(%error, "{} does not answer", path.display());
         Error::unavailable("the pipeline's process does not answer")
             .help("it may be about to start or to end: try again, or look at `highwater ls`")
     };
-    let connection = tokio::net::UnixStream::connect(path).await.map_err(|error| silent(&error))?;
-    exchange(connection, request).await.map_err(|error| silent(&error))
+    let connection = tokio::net::UnixStream::connect(path).await.map_err(|error| unavailable(&error))?;
+    exchange(connection, request).await.map_err(|error| unavailable(&error))
 }
 
 /// Sends a request over `connection`, and returns its response as a stream.
@@ -425,7 +426,7 @@ pub async fn exchange(
     request: Request<Body>,
 ) -> hyper::Result<Response> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(connection)).await?;
-    // it ends when the answer was read, or is dropped
+    // it ends when the response was read, or is dropped
     tokio::spawn(connection);
     Ok(sender.send_request(request).await?.map(Body::new))
 }
@@ -433,21 +434,22 @@ pub async fn exchange(
 /// The reason why the facts of a run are not known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NoFacts {
-    /// A process has no door: it begins or ends.
+    /// A process has no admin socket: it is starting or exiting.
     Absent,
-    /// A process has a door, and does not answer in time.
-    Silent {
+    /// A process has an admin socket, and does not respond in time.
+    #[serde(rename = "Silent")]
+    Unresponsive {
         /// Index of the process in the run.
         process: usize,
-        /// The operating system's id for it.
+        /// The process id.
         pid: Option<i32>,
     },
 }
 
-/// The facts of the run whose process 0 has its door at `path`.
+/// The facts of the run whose process 0 has its admin socket at `path`.
 ///
 /// # Errors
-/// If one of its processes does not answer: sums over the others would be wrong.
+/// If one of its processes does not respond: sums over the others would be wrong.
 pub async fn facts(path: &Path) -> Result<Facts, NoFacts> {
     let mut all = vec![facts_of(path, 0).await?];
     for process in 1..all[0].processes {
@@ -459,23 +461,24 @@ pub async fn facts(path: &Path) -> Result<Facts, NoFacts> {
 async fn facts_of(first: &Path, process: usize) -> Result<Facts, NoFacts> {
     let connection =
         tokio::net::UnixStream::connect(path_of(first, process)).await.map_err(|error| match error.kind() {
-            // the backlog of its door is full
-            std::io::ErrorKind::WouldBlock => NoFacts::Silent { process, pid: None },
+            // the backlog of its admin socket is full
+            std::io::ErrorKind::WouldBlock => NoFacts::Unresponsive { process, pid: None },
             _ => NoFacts::Absent,
         })?;
     let pid = connection.peer_cred().ok().and_then(|peer| peer.pid());
-    let answer =
-        timeout(FACTS_TIMEOUT, get_bytes(connection, "/facts")).await.map_err(|_| NoFacts::Silent { process, pid })?;
-    answer.and_then(|bytes| serde_json::from_slice(&bytes).ok()).ok_or(NoFacts::Absent)
+    let result = timeout(FACTS_TIMEOUT, get_bytes(connection, "/facts"))
+        .await
+        .map_err(|_| NoFacts::Unresponsive { process, pid })?;
+    result.and_then(|bytes| serde_json::from_slice(&bytes).ok()).ok_or(NoFacts::Absent)
 }
 
 async fn get_bytes(connection: tokio::net::UnixStream, uri: &str) -> Option<Bytes> {
     let request = Request::builder().method(Method::GET).uri(uri).body(Body::empty()).ok()?;
-    let answer = exchange(connection, request).await.ok().filter(|answer| answer.status().is_success())?;
-    to_bytes(answer.into_body(), FACTS_BYTES_MAX).await.ok()
+    let result = exchange(connection, request).await.ok().filter(|result| result.status().is_success())?;
+    to_bytes(result.into_body(), FACTS_BYTES_MAX).await.ok()
 }
 
-/// Reads `uri`, facts or metrics, from the process behind the door at `path`. None if it does not answer in time.
+/// Reads `uri`, facts or metrics, from the process behind the admin socket at `path`. None if it does not respond in time.
 pub async fn read(path: &Path, uri: &str) -> Option<Bytes> {
     let connection = tokio::net::UnixStream::connect(path).await.ok()?;
     timeout(FACTS_TIMEOUT, get_bytes(connection, uri)).await.ok()?
@@ -489,7 +492,7 @@ mod tests {
     use crate::sql::{self, Text};
 
     #[test]
-    fn a_subscriber_that_takes_nothing_is_cut_off_and_holds_nobody_up() {
+    fn stalled_subscriber_is_disconnected_without_blocking() {
         let sql = "SET 'tick' = '10 ms';
             CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '100000', 'fields.n.kind' = 'sequence');
             CREATE MATERIALIZED VIEW rests AS SELECT n % 1000 AS rest, count(*) AS times FROM numbers GROUP BY n % 1000;";
@@ -497,19 +500,19 @@ mod tests {
         let running = runtime::start(plan, Workers::Threads(1), None, Arc::new(SystemClock::default())).unwrap();
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("door");
-        let door = Door::new(running.views(), Duration::from_millis(200));
-        let open = Arc::clone(&door.subscriptions);
-        serve(&path, door.routes()).unwrap();
+        let admin = AdminState::new(running.views(), Duration::from_millis(200));
+        let open = Arc::clone(&admin.subscriptions);
+        serve(&path, admin.routes()).unwrap();
         let client = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         client.block_on(async {
             let request = Request::builder().uri("/subscribe?sql=rests").body(Body::empty()).unwrap();
-            let answer = ask(&path, request).await.unwrap();
+            let result = send_request(&path, request).await.unwrap();
             assert_eq!(open.available_permits(), SUBSCRIPTIONS_MAX - 1);
-            // the connection takes some events for the subscriber, who reads none
+            // the connection buffers some events although the subscriber reads none
             while open.available_permits() < SUBSCRIPTIONS_MAX {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            let text = to_bytes(answer.into_body(), usize::MAX).await.unwrap();
+            let text = to_bytes(result.into_body(), usize::MAX).await.unwrap();
             let text = String::from_utf8(text.to_vec()).unwrap();
             let (_, last) = text.trim_end().rsplit_once("\n\n").unwrap();
             assert!(last.starts_with("event: problem") && last.contains("has taken nothing for 200ms"), "{last}");

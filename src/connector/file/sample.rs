@@ -15,19 +15,19 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Evidence in files of their columns.
+/// Schema information that was found in files.
 pub enum Found {
-    /// Their columns.
+    /// The columns of a self-describing file.
     Columns(SchemaRef),
-    /// The schema of their records, in Avro's JSON.
+    /// The schema of the records, in Avro's JSON.
     Avro(String),
-    /// Their first records, which name their fields.
+    /// The first records, which have field names.
     Records(Vec<Vec<u8>>),
-    /// Their records have no names for fields.
+    /// The records have no field names.
     Nameless,
 }
 
-/// Evidence of the columns of a table with `options`: the first file, or its first `records`.
+/// Samples a table with `options` for schema inference: the first file, or its first `records`.
 ///
 /// # Errors
 /// If there is no such file, or it cannot be read.

@@ -1,7 +1,8 @@
-//! Facts: the durable events of the broker apart from records, and the state that they add up to.
+//! Journal entries: the broker's durable metadata events, and the state that results from them.
 //!
-//! [`BrokerState`] changes only by [`BrokerState::apply`], and every fact is written to the journal before it is applied. So a replay of
-//! the facts in their order rebuilds the same state. [`BrokerState::facts`] is a shorter list with the same result.
+//! [`BrokerState`] changes only by [`BrokerState::apply`], and every entry is written to the journal before it is
+//! applied. So a replay of the entries in their order rebuilds the same state. [`BrokerState::entries`] is a shorter
+//! list with the same result.
 
 use super::topics::PARTITIONS_MAX;
 use super::wire::{Disconnect, Reader, WireResult, Writer};
@@ -23,7 +24,7 @@ pub struct Committed {
 
 /// A durable event.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Fact {
+pub enum JournalEntry {
     /// Topic and producer ids below these may be in use.
     Numbers {
         next_topic_id: i64,
@@ -99,10 +100,10 @@ impl Transaction {
     }
 }
 
-/// The state that the facts add up to.
+/// The state that results from applying all entries.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct BrokerState {
-    /// See [`Fact::Instance`]; 0 before the first start.
+    /// See [`JournalEntry::Instance`]; 0 before the first start.
     pub instance: i64,
     pub next_topic_id: i64,
     pub next_producer_id: i64,
@@ -113,18 +114,18 @@ pub struct BrokerState {
 }
 
 impl BrokerState {
-    pub fn apply(&mut self, fact: Fact) {
-        match fact {
-            Fact::Numbers { next_topic_id, next_producer_id } => {
+    pub fn apply(&mut self, entry: JournalEntry) {
+        match entry {
+            JournalEntry::Numbers { next_topic_id, next_producer_id } => {
                 self.next_topic_id = self.next_topic_id.max(next_topic_id);
                 self.next_producer_id = self.next_producer_id.max(next_producer_id);
             }
-            Fact::Instance { number } => self.instance = number,
-            Fact::Topic { name, id, partitions } => {
+            JournalEntry::Instance { number } => self.instance = number,
+            JournalEntry::Topic { name, id, partitions } => {
                 self.next_topic_id = self.next_topic_id.max(id + 1);
                 self.topics.insert(name, (id, partitions));
             }
-            Fact::TopicDeleted { name } => {
+            JournalEntry::TopicDeleted { name } => {
                 self.topics.remove(&name);
                 for transaction in self.transactions.values_mut() {
                     // `places` stays: a transaction is open until it ends, even if its topics are deleted.
@@ -134,25 +135,28 @@ impl BrokerState {
                     offsets.retain(|place, _| place.topic != name);
                 }
             }
-            Fact::Producer { transactional_id, producer_id, epoch, timeout_ms } => {
+            JournalEntry::Producer { transactional_id, producer_id, epoch, timeout_ms } => {
                 self.next_producer_id = self.next_producer_id.max(producer_id + 1);
                 let (places, groups, pending) = Default::default();
-                let begun = Transaction { producer_id, epoch, timeout_ms, places, groups, pending, last_commit: None };
-                self.transactions.insert(transactional_id, begun);
+                let new_epoch =
+                    Transaction { producer_id, epoch, timeout_ms, places, groups, pending, last_commit: None };
+                self.transactions.insert(transactional_id, new_epoch);
             }
-            Fact::PartitionsAdded { transactional_id, places } => {
+            JournalEntry::PartitionsAdded { transactional_id, places } => {
                 self.with(&transactional_id, |transaction| transaction.places.extend(places));
             }
-            Fact::GroupAdded { transactional_id, group } => {
+            JournalEntry::GroupAdded { transactional_id, group } => {
                 self.with(&transactional_id, |transaction| transaction.groups.extend([group]));
             }
-            Fact::OffsetsPending { transactional_id, group, offsets } => {
+            JournalEntry::OffsetsPending { transactional_id, group, offsets } => {
                 let offsets = offsets.into_iter().map(|(place, committed)| ((group.clone(), place), committed));
                 self.with(&transactional_id, |transaction| transaction.pending.extend(offsets));
             }
-            Fact::TransactionEnded { transactional_id, epoch, commit } => self.end(&transactional_id, epoch, commit),
-            Fact::Offsets { group, offsets } => self.offsets.entry(group).or_default().extend(offsets),
-            Fact::GroupDeleted { group } => {
+            JournalEntry::TransactionEnded { transactional_id, epoch, commit } => {
+                self.end(&transactional_id, epoch, commit)
+            }
+            JournalEntry::Offsets { group, offsets } => self.offsets.entry(group).or_default().extend(offsets),
+            JournalEntry::GroupDeleted { group } => {
                 self.offsets.remove(&group);
             }
         }
@@ -178,101 +182,106 @@ impl BrokerState {
         }
     }
 
-    /// The shortest list of facts that rebuilds this `BrokerState` from an empty one.
-    pub fn facts(&self) -> Vec<Fact> {
+    /// The shortest list of entries that rebuilds this `BrokerState` from an empty one.
+    pub fn entries(&self) -> Vec<JournalEntry> {
         let (next_topic_id, next_producer_id) = (self.next_topic_id, self.next_producer_id);
-        let mut facts = vec![Fact::Numbers { next_topic_id, next_producer_id }];
+        let mut entries = vec![JournalEntry::Numbers { next_topic_id, next_producer_id }];
         if self.instance != 0 {
-            facts.push(Fact::Instance { number: self.instance });
+            entries.push(JournalEntry::Instance { number: self.instance });
         }
         for (name, (id, partitions)) in &self.topics {
-            facts.push(Fact::Topic { name: name.clone(), id: *id, partitions: *partitions });
+            entries.push(JournalEntry::Topic { name: name.clone(), id: *id, partitions: *partitions });
         }
         for (group, offsets) in &self.offsets {
             let offsets = offsets.iter().map(|(place, committed)| (place.clone(), committed.clone())).collect();
-            facts.push(Fact::Offsets { group: group.clone(), offsets });
+            entries.push(JournalEntry::Offsets { group: group.clone(), offsets });
         }
         for (id, transaction) in &self.transactions {
             let transactional_id = || id.clone();
             let Transaction { producer_id, epoch, timeout_ms, .. } = *transaction;
-            facts.push(Fact::Producer { transactional_id: transactional_id(), producer_id, epoch, timeout_ms });
+            entries.push(JournalEntry::Producer {
+                transactional_id: transactional_id(),
+                producer_id,
+                epoch,
+                timeout_ms,
+            });
             if let Some(commit) = transaction.last_commit {
-                facts.push(Fact::TransactionEnded { transactional_id: transactional_id(), epoch, commit });
+                entries.push(JournalEntry::TransactionEnded { transactional_id: transactional_id(), epoch, commit });
             }
             let places = transaction.places.iter().cloned().collect();
-            facts.push(Fact::PartitionsAdded { transactional_id: transactional_id(), places });
+            entries.push(JournalEntry::PartitionsAdded { transactional_id: transactional_id(), places });
             for group in &transaction.groups {
-                facts.push(Fact::GroupAdded { transactional_id: transactional_id(), group: group.clone() });
+                entries.push(JournalEntry::GroupAdded { transactional_id: transactional_id(), group: group.clone() });
             }
             for ((group, place), committed) in &transaction.pending {
                 let (group, offsets) = (group.clone(), vec![(place.clone(), committed.clone())]);
-                facts.push(Fact::OffsetsPending { transactional_id: transactional_id(), group, offsets });
+                entries.push(JournalEntry::OffsetsPending { transactional_id: transactional_id(), group, offsets });
             }
         }
-        facts
+        entries
     }
 }
 
-impl Fact {
-    /// Encodes the fact for the journal: a number for its kind, then its fields in order.
+impl JournalEntry {
+    /// Encodes the entry for the journal: a number for its kind, then its fields in order.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut writer = Writer::default();
         let out = &mut writer;
         match self {
-            Fact::Numbers { next_topic_id, next_producer_id } => {
+            JournalEntry::Numbers { next_topic_id, next_producer_id } => {
                 out.i8(0);
                 out.i64(*next_topic_id);
                 out.i64(*next_producer_id);
             }
-            Fact::Topic { name, id, partitions } => {
+            JournalEntry::Topic { name, id, partitions } => {
                 out.i8(1);
                 out.text(name);
                 out.i64(*id);
                 out.i32(*partitions);
             }
-            Fact::TopicDeleted { name } => {
+            JournalEntry::TopicDeleted { name } => {
                 out.i8(2);
                 out.text(name);
             }
-            Fact::Producer { transactional_id, producer_id, epoch, timeout_ms } => {
+            JournalEntry::Producer { transactional_id, producer_id, epoch, timeout_ms } => {
                 out.i8(3);
                 out.text(transactional_id);
                 out.i64(*producer_id);
                 out.i16(*epoch);
                 out.i32(*timeout_ms);
             }
-            Fact::PartitionsAdded { transactional_id, places } => {
+            JournalEntry::PartitionsAdded { transactional_id, places } => {
                 out.i8(4);
                 out.text(transactional_id);
                 out.list(places, write_topic_partition);
             }
-            Fact::GroupAdded { transactional_id, group } => {
+            JournalEntry::GroupAdded { transactional_id, group } => {
                 out.i8(5);
                 out.text(transactional_id);
                 out.text(group);
             }
-            Fact::OffsetsPending { transactional_id, group, offsets } => {
+            JournalEntry::OffsetsPending { transactional_id, group, offsets } => {
                 out.i8(6);
                 out.text(transactional_id);
                 out.text(group);
                 out.list(offsets, write_offset);
             }
-            Fact::TransactionEnded { transactional_id, epoch, commit } => {
+            JournalEntry::TransactionEnded { transactional_id, epoch, commit } => {
                 out.i8(7);
                 out.text(transactional_id);
                 out.i16(*epoch);
                 out.bool(*commit);
             }
-            Fact::Offsets { group, offsets } => {
+            JournalEntry::Offsets { group, offsets } => {
                 out.i8(8);
                 out.text(group);
                 out.list(offsets, write_offset);
             }
-            Fact::GroupDeleted { group } => {
+            JournalEntry::GroupDeleted { group } => {
                 out.i8(9);
                 out.text(group);
             }
-            Fact::Instance { number } => {
+            JournalEntry::Instance { number } => {
                 out.i8(10);
                 out.i64(*number);
             }
@@ -280,36 +289,43 @@ impl Fact {
         writer.into_bytes()
     }
 
-    pub fn from_bytes(bytes: &[u8]) -> WireResult<Fact> {
+    pub fn from_bytes(bytes: &[u8]) -> WireResult<JournalEntry> {
         let input = &mut Reader::new(bytes);
-        let fact = match input.i8()? {
-            0 => Fact::Numbers { next_topic_id: read_id(input)?, next_producer_id: read_id(input)? },
-            1 => Fact::Topic { name: input.text()?, id: read_id(input)?, partitions: read_partitions(input)? },
-            2 => Fact::TopicDeleted { name: input.text()? },
-            3 => Fact::Producer {
+        let entry = match input.i8()? {
+            0 => JournalEntry::Numbers { next_topic_id: read_id(input)?, next_producer_id: read_id(input)? },
+            1 => JournalEntry::Topic { name: input.text()?, id: read_id(input)?, partitions: read_partitions(input)? },
+            2 => JournalEntry::TopicDeleted { name: input.text()? },
+            3 => JournalEntry::Producer {
                 transactional_id: input.text()?,
                 producer_id: read_id(input)?,
                 epoch: input.i16()?,
                 timeout_ms: input.i32()?,
             },
-            4 => Fact::PartitionsAdded { transactional_id: input.text()?, places: input.list(read_topic_partition)? },
-            5 => Fact::GroupAdded { transactional_id: input.text()?, group: input.text()? },
-            6 => Fact::OffsetsPending {
+            4 => JournalEntry::PartitionsAdded {
+                transactional_id: input.text()?,
+                places: input.list(read_topic_partition)?,
+            },
+            5 => JournalEntry::GroupAdded { transactional_id: input.text()?, group: input.text()? },
+            6 => JournalEntry::OffsetsPending {
                 transactional_id: input.text()?,
                 group: input.text()?,
                 offsets: input.list(read_offset)?,
             },
-            7 => Fact::TransactionEnded { transactional_id: input.text()?, epoch: input.i16()?, commit: input.bool()? },
-            8 => Fact::Offsets { group: input.text()?, offsets: input.list(read_offset)? },
-            9 => Fact::GroupDeleted { group: input.text()? },
-            10 => Fact::Instance { number: input.i64()? },
+            7 => JournalEntry::TransactionEnded {
+                transactional_id: input.text()?,
+                epoch: input.i16()?,
+                commit: input.bool()?,
+            },
+            8 => JournalEntry::Offsets { group: input.text()?, offsets: input.list(read_offset)? },
+            9 => JournalEntry::GroupDeleted { group: input.text()? },
+            10 => JournalEntry::Instance { number: input.i64()? },
             _ => return Err(Disconnect("unknown kind of fact")),
         };
-        if input.is_empty() { Ok(fact) } else { Err(Disconnect("fact is too long")) }
+        if input.is_empty() { Ok(entry) } else { Err(Disconnect("fact is too long")) }
     }
 }
 
-/// Reads a topic or producer id. The bound leaves room to count on from it without overflow.
+/// Reads a topic or producer id. The bound keeps later increments from overflowing.
 fn read_id(input: &mut Reader) -> WireResult<i64> {
     let id = input.i64()?;
     if (0..i64::MAX / 2).contains(&id) { Ok(id) } else { Err(Disconnect("no topic or producer has this number")) }
@@ -349,35 +365,35 @@ mod tests {
         TopicPartition { topic: topic.into(), partition: 1 }
     }
 
-    fn script() -> Vec<Fact> {
+    fn script() -> Vec<JournalEntry> {
         let id = || "tx".to_owned();
         let offset = |offset| (place("in"), Committed { offset, metadata: "epoch=1".into() });
         vec![
-            Fact::Instance { number: -7 },
-            Fact::Topic { name: "in".into(), id: 4, partitions: 2 },
-            Fact::Topic { name: "out".into(), id: 5, partitions: 2 },
-            Fact::Producer { transactional_id: id(), producer_id: 9, epoch: 0, timeout_ms: 60_000 },
-            Fact::PartitionsAdded { transactional_id: id(), places: vec![place("out")] },
-            Fact::GroupAdded { transactional_id: id(), group: "g".into() },
-            Fact::OffsetsPending { transactional_id: id(), group: "g".into(), offsets: vec![offset(7)] },
-            Fact::TransactionEnded { transactional_id: id(), epoch: 0, commit: true },
-            Fact::GroupAdded { transactional_id: id(), group: "g".into() },
-            Fact::OffsetsPending { transactional_id: id(), group: "g".into(), offsets: vec![offset(8)] },
-            Fact::Offsets { group: "h".into(), offsets: vec![offset(3)] },
-            Fact::GroupDeleted { group: "h".into() },
-            Fact::TopicDeleted { name: "out".into() },
+            JournalEntry::Instance { number: -7 },
+            JournalEntry::Topic { name: "in".into(), id: 4, partitions: 2 },
+            JournalEntry::Topic { name: "out".into(), id: 5, partitions: 2 },
+            JournalEntry::Producer { transactional_id: id(), producer_id: 9, epoch: 0, timeout_ms: 60_000 },
+            JournalEntry::PartitionsAdded { transactional_id: id(), places: vec![place("out")] },
+            JournalEntry::GroupAdded { transactional_id: id(), group: "g".into() },
+            JournalEntry::OffsetsPending { transactional_id: id(), group: "g".into(), offsets: vec![offset(7)] },
+            JournalEntry::TransactionEnded { transactional_id: id(), epoch: 0, commit: true },
+            JournalEntry::GroupAdded { transactional_id: id(), group: "g".into() },
+            JournalEntry::OffsetsPending { transactional_id: id(), group: "g".into(), offsets: vec![offset(8)] },
+            JournalEntry::Offsets { group: "h".into(), offsets: vec![offset(3)] },
+            JournalEntry::GroupDeleted { group: "h".into() },
+            JournalEntry::TopicDeleted { name: "out".into() },
         ]
     }
 
     #[test]
-    fn after_any_number_of_facts_the_summary_says_the_same() {
+    fn compacted_entries_rebuild_the_same_state() {
         let mut known = BrokerState::default();
-        for fact in script() {
-            assert_eq!(Fact::from_bytes(&fact.to_bytes()), Ok(fact.clone()));
-            known.apply(fact);
-            let mut again = BrokerState::default();
-            known.facts().into_iter().for_each(|fact| again.apply(fact));
-            assert_eq!(again, known);
+        for entry in script() {
+            assert_eq!(JournalEntry::from_bytes(&entry.to_bytes()), Ok(entry.clone()));
+            known.apply(entry);
+            let mut rebuilt = BrokerState::default();
+            known.entries().into_iter().for_each(|entry| rebuilt.apply(entry));
+            assert_eq!(rebuilt, known);
         }
         assert_eq!(known.offsets["g"][&place("in")].offset, 7);
     }

@@ -1,4 +1,4 @@
-//! Causes in the cluster for which a pipeline is not started or stopped: the store fails, nobody leads, or no node can take it.
+//! Cluster-level reasons why a pipeline is not started or stopped: the store fails, there is no leader, or no node can run it.
 
 use super::cause::{Cause, Reason};
 use super::members::NodeStatus;
@@ -18,8 +18,8 @@ impl Server {
         errors.extend(error.map(|error| (key, Retry { error: error.to_string(), since })));
     }
 
-    /// The obstacles that this server knows of, for a pipeline that does not run as it should.
-    pub(super) fn obstacles(&self, state: &State, name: &Name, pipeline: &Pipeline) -> Vec<Cause> {
+    /// The known blockers of a pipeline that is not in its desired state.
+    pub(super) fn blockers(&self, state: &State, name: &Name, pipeline: &Pipeline) -> Vec<Cause> {
         [self.store_failure(name), self.missing_leader(state), self.missing_node(pipeline)]
             .into_iter()
             .flatten()
@@ -38,12 +38,12 @@ impl Server {
     }
 
     fn missing_leader(&self, state: &State) -> Option<Cause> {
-        let silence = self.contacts().leader_silence(state, self.clock.monotonic())?;
+        let overdue_for = self.contacts().leader_overdue_for(state, self.clock.monotonic())?;
         let text = match state.leading() {
             Some(leader) => format!("node '{}', which leads, is silent, so no pipeline is placed", leader.node.name),
             None => "no node leads, so no pipeline is placed".to_owned(),
         };
-        let cause = Cause::new(Reason::NoLeader, text).since(self.clock.wall() - silence.as_micros() as Micros);
+        let cause = Cause::new(Reason::NoLeader, text).since(self.clock.wall() - overdue_for.as_micros() as Micros);
         Some(cause.help(
             "another node takes over within 10 s if it can write to the store; `highwater node ls` shows who leads",
         ))

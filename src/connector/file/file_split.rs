@@ -1,7 +1,7 @@
-//! The splits of files: their names, which have all that is needed to open them, and the check whether one can be read on
-//! after a restart.
+//! The splits of files: their names, which have all that is needed to open them, and the check whether one can be
+//! resumed after a restart.
 
-use super::handle::{Identity, PrefixHash, REWRITTEN, begins_line};
+use super::handle::{Identity, PrefixHash, REWRITTEN, is_line_start};
 use super::place_of;
 use crate::connector::SplitStart;
 use crate::error::{Error, Result};
@@ -17,12 +17,12 @@ pub(crate) const END: u64 = u64::MAX;
 /// Except for a pipe, the file's [`Identity`] follows as ` #inode-created`, and if the file was not empty `-bytes-hash` of
 /// its beginning.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Piece {
+pub(crate) struct FileSplit {
     pub path: String,
     pub part: Part,
     /// None for a pipe.
     pub identity: Option<Identity>,
-    pub beginning: PrefixHash,
+    pub prefix_hash: PrefixHash,
 }
 
 /// The bytes of a file that belong to a split. `size` is the file's size when it was listed.
@@ -35,48 +35,48 @@ pub(crate) enum Part {
     /// These row groups.
     Groups { start: u64, end: u64, size: u64 },
     /// The whole file, which is compressed. Positions are bytes of the decompressed text.
-    Packed { packing: FileCompression, size: u64 },
+    Compressed { compression: FileCompression, size: u64 },
     /// The whole file, and all that is appended to it.
     Followed,
     /// The whole input, which has no known size.
     Stream,
 }
 
-impl Piece {
+impl FileSplit {
     /// A split of input that can only be read once: standard input, a pipe.
-    pub fn stream(path: &str) -> Piece {
-        Piece { path: path.into(), part: Part::Stream, identity: None, beginning: PrefixHash::default() }
+    pub fn stream(path: &str) -> FileSplit {
+        FileSplit { path: path.into(), part: Part::Stream, identity: None, prefix_hash: PrefixHash::default() }
     }
 
     pub fn name(&self) -> String {
         let part = match self.part {
             Part::Stream => "pipe".into(),
             Part::Followed => "followed".into(),
-            Part::Packed { packing: FileCompression::Zstd, size } => format!("zstd/{size}"),
-            Part::Packed { packing: FileCompression::Lz4, size } => format!("lz4/{size}"),
-            Part::Packed { size, .. } => format!("gzip/{size}"),
+            Part::Compressed { compression: FileCompression::Zstd, size } => format!("zstd/{size}"),
+            Part::Compressed { compression: FileCompression::Lz4, size } => format!("lz4/{size}"),
+            Part::Compressed { size, .. } => format!("gzip/{size}"),
             Part::Bytes { start, end, size } => format!("{start}-{end}/{size}"),
             Part::Blocks { start, end, size } => format!("blocks {start}-{end}/{size}"),
             Part::Groups { start, end, size } => format!("groups {start}-{end}/{size}"),
         };
-        let beginning = match self.beginning {
+        let prefix_hash = match self.prefix_hash {
             PrefixHash { bytes: 0, .. } => String::new(),
             PrefixHash { bytes, hash } => format!("-{bytes}-{hash:x}"),
         };
         match self.identity {
-            Some(Identity(number, born)) => format!("{}:{part} #{number}-{born}{beginning}", self.path),
+            Some(Identity(number, created)) => format!("{}:{part} #{number}-{created}{prefix_hash}", self.path),
             None => format!("{}:{part}", self.path),
         }
     }
 
-    pub fn parse(name: &str) -> Result<Piece> {
+    pub fn parse(name: &str) -> Result<FileSplit> {
         let parsed = name.rsplit_once(':').and_then(|(path, rest)| {
             let (part, file) = rest.split_once(" #").map_or((rest, None), |(part, file)| (part, Some(file)));
-            let (mut identity, mut beginning) = (None, PrefixHash::default());
+            let (mut identity, mut prefix_hash) = (None, PrefixHash::default());
             if let Some(file) = file {
                 let numbers: Vec<&str> = file.split('-').collect();
                 identity = Some(Identity(numbers.first()?.parse().ok()?, numbers.get(1)?.parse().ok()?));
-                beginning = match numbers[2..] {
+                prefix_hash = match numbers[2..] {
                     [] => PrefixHash::default(),
                     [bytes, hash] => {
                         PrefixHash { bytes: bytes.parse().ok()?, hash: u64::from_str_radix(hash, 16).ok()? }
@@ -86,19 +86,19 @@ impl Piece {
             }
             let part = Part::parse(part)?;
             let whole = identity.is_some() != (part == Part::Stream);
-            whole.then(|| Piece { path: path.into(), part, identity, beginning })
+            whole.then(|| FileSplit { path: path.into(), part, identity, prefix_hash })
         });
         parsed.ok_or_else(|| Error::internal(format!("'{name}' is no split of a file")))
     }
 
-    /// The reason why this split cannot be read on at `position`, if there is one. `now` is the metadata of the file that
-    /// has its path now.
+    /// The reason why this split cannot be resumed at `position`, if there is one. `now` is the metadata of the file
+    /// that has its path now.
     fn resume_error(&self, position: Option<u64>, now: Result<&Metadata, &io::Error>) -> Option<String> {
         let read = match position {
             None | Some(0) => "nothing of it was read".to_owned(),
             Some(position) => match self.part {
                 Part::Bytes { .. } | Part::Followed => format!("it was read up to byte {position}"),
-                Part::Packed { .. } => format!("it was read up to byte {position} of its text"),
+                Part::Compressed { .. } => format!("it was read up to byte {position} of its text"),
                 Part::Blocks { .. } | Part::Groups { .. } | Part::Stream => {
                     format!("{position} rows of this part of it were read")
                 }
@@ -116,16 +116,16 @@ impl Piece {
         if self.identity.is_some_and(|identity| identity != Identity::of(now)) {
             return Some(format!("another file is in its place; {read}"));
         }
-        let had = match self.part {
+        let expected_size = match self.part {
             Part::Bytes { size, .. } | Part::Blocks { size, .. } => size,
-            Part::Groups { size, .. } | Part::Packed { size, .. } => size,
+            Part::Groups { size, .. } | Part::Compressed { size, .. } => size,
             Part::Followed => position.unwrap_or(0),
             Part::Stream => 0,
         };
-        if now.len() < had {
-            return Some(format!("it had {had} bytes and has only {} now; {read}", now.len()));
+        if now.len() < expected_size {
+            return Some(format!("it had {expected_size} bytes and has only {} now; {read}", now.len()));
         }
-        match self.is_as_it_was(position.unwrap_or(0)) {
+        match self.is_unchanged(position.unwrap_or(0)) {
             Ok(true) => None,
             Ok(false) => Some(format!("{REWRITTEN}; {read}")),
             Err(error) => Some(format!("cannot read it: {error}")),
@@ -133,25 +133,25 @@ impl Piece {
     }
 
     /// True if the file still has the bytes before `position`, as far as its beginning and the last newline show.
-    fn is_as_it_was(&self, position: u64) -> io::Result<bool> {
+    fn is_unchanged(&self, position: u64) -> io::Result<bool> {
         if self.part == Part::Followed && position == 0 {
             return Ok(true);
         }
         let file = File::open(&self.path)?;
         let at_line = match self.part {
             // a position after the start of a split is that of a record
-            Part::Bytes { start, .. } => position <= start || begins_line(&file, position)?,
-            Part::Followed => begins_line(&file, position)?,
+            Part::Bytes { start, .. } => position <= start || is_line_start(&file, position)?,
+            Part::Followed => is_line_start(&file, position)?,
             _ => true,
         };
-        Ok(at_line && self.beginning.is_of(&file)?)
+        Ok(at_line && self.prefix_hash.is_of(&file)?)
     }
 
-    /// The position at which to go on in a split that was read up to `position`, if its file has not changed.
+    /// The position at which to continue in a split that was read up to `position`, if its file has not changed.
     ///
     /// # Errors
-    /// The reason why the split cannot be read on. With `accept_gap` there is no such error: a split whose file has changed
-    /// counts as ended, but a followed file or a pipe is read from its present beginning.
+    /// The reason why the split cannot be resumed. With `accept_gap` there is no such error: a split whose file has
+    /// changed counts as ended, but a followed file or a pipe is read from its current beginning.
     pub fn resume(mut self, position: Option<u64>, accept_gap: bool) -> Result<SplitStart> {
         if position.is_some_and(|position| self.ended_at(position)) {
             return Ok(SplitStart { name: self.name(), position: Some(END) });
@@ -163,12 +163,12 @@ impl Piece {
             (Some(_), _) if accept_gap && self.part == Part::Stream => Ok(SplitStart::whole(self.name())),
             (Some(_), Ok(now)) if accept_gap && self.part == Part::Followed => {
                 self.identity = Some(Identity::of(&now));
-                let beginning = File::open(&self.path).and_then(|file| PrefixHash::of(&file, now.len()));
-                self.beginning = beginning.unwrap_or_default();
+                let prefix_hash = File::open(&self.path).and_then(|file| PrefixHash::of(&file, now.len()));
+                self.prefix_hash = prefix_hash.unwrap_or_default();
                 Ok(SplitStart::whole(self.name()))
             }
             (Some(_), _) if accept_gap => Ok(SplitStart { name: self.name(), position: Some(END) }),
-            (Some(obstacle), now) => {
+            (Some(cause), now) => {
                 let help = match self.part {
                     Part::Stream => {
                         "start anew, or accept the gap to go on with what comes now; a file or a topic can be read on after a restart"
@@ -177,7 +177,7 @@ impl Piece {
                     _ => "put the file back as it was, or accept the gap to go on without the rest of it",
                 };
                 // a missing file may come back with its disk; a replaced one stays replaced
-                let error = if now.is_ok() { Error::invalid(obstacle) } else { Error::unavailable(obstacle) };
+                let error = if now.is_ok() { Error::invalid(cause) } else { Error::unavailable(cause) };
                 Err(error.within(place_of(&self.path)).help(help))
             }
         }
@@ -203,14 +203,14 @@ impl Part {
         let (kind, rest) = text.split_once(' ').unwrap_or(("", text));
         let (range, size) = rest.split_once('/')?;
         let size = size.parse().ok()?;
-        let packing = match range {
+        let compression = match range {
             "gzip" => Some(FileCompression::Gzip),
             "zstd" => Some(FileCompression::Zstd),
             "lz4" => Some(FileCompression::Lz4),
             _ => None,
         };
-        if let Some(packing) = packing {
-            return kind.is_empty().then_some(Part::Packed { packing, size });
+        if let Some(compression) = compression {
+            return kind.is_empty().then_some(Part::Compressed { compression, size });
         }
         let (start, end) = range.split_once('-')?;
         let (start, end) = (start.parse().ok()?, end.parse().ok()?);
@@ -228,24 +228,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_read_as_it_was_written() {
+    fn split_names_round_trip() {
         let identity = Some(Identity(17, 1_700_000_000_000_000_001));
         let parts = [
             Part::Bytes { start: 0, end: 5, size: 9 },
             Part::Blocks { start: 1, end: 2, size: 9 },
             Part::Groups { start: 1, end: 2, size: 9 },
-            Part::Packed { packing: FileCompression::Gzip, size: 3 },
-            Part::Packed { packing: FileCompression::Zstd, size: 3 },
-            Part::Packed { packing: FileCompression::Lz4, size: 3 },
+            Part::Compressed { compression: FileCompression::Gzip, size: 3 },
+            Part::Compressed { compression: FileCompression::Zstd, size: 3 },
+            Part::Compressed { compression: FileCompression::Lz4, size: 3 },
             Part::Followed,
         ];
-        let beginnings = [PrefixHash::default(), PrefixHash { bytes: 17, hash: 0xab }];
-        for (part, beginning) in parts.into_iter().flat_map(|part| beginnings.map(|beginning| (part, beginning))) {
-            let piece = Piece { path: "a #1-2:b/c".into(), part, identity, beginning };
-            assert_eq!(Piece::parse(&piece.name()).unwrap(), piece);
+        let prefixes = [PrefixHash::default(), PrefixHash { bytes: 17, hash: 0xab }];
+        for (part, prefix_hash) in parts.into_iter().flat_map(|part| prefixes.map(|prefix_hash| (part, prefix_hash))) {
+            let file_split = FileSplit { path: "a #1-2:b/c".into(), part, identity, prefix_hash };
+            assert_eq!(FileSplit::parse(&file_split.name()).unwrap(), file_split);
         }
-        for piece in [Piece::stream("-"), Piece::stream("a:b #3-4")] {
-            assert_eq!(Piece::parse(&piece.name()).unwrap(), piece);
+        for file_split in [FileSplit::stream("-"), FileSplit::stream("a:b #3-4")] {
+            assert_eq!(FileSplit::parse(&file_split.name()).unwrap(), file_split);
         }
         for wrong in [
             "",
@@ -259,7 +259,7 @@ mod tests {
             "a:1-2/3 #1",
             "a:1-2/3 #1-2-3",
         ] {
-            assert!(Piece::parse(wrong).is_err(), "{wrong}");
+            assert!(FileSplit::parse(wrong).is_err(), "{wrong}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the newest records of a topic, to help people declare a table for it.
+//! Samples the newest records of a topic, for schema inference.
 
 use super::config::BOOTSTRAP;
 use super::source::{KafkaSource, PartitionRange};
@@ -28,7 +28,7 @@ pub enum Found {
 }
 
 /// True if one of the addresses in `brokers` accepts a connection.
-pub fn answers(brokers: &str) -> bool {
+pub fn is_reachable(brokers: &str) -> bool {
     let mut addresses = brokers.split(',').filter_map(|broker| broker.trim().to_socket_addrs().ok()).flatten();
     addresses.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
 }
@@ -73,9 +73,9 @@ fn read(
         let metadata = requests
             .cluster
             .request(&requests.brokers, context, |wait| requests.cluster.client.fetch_metadata(None, wait))?;
-        Ok(metadata.topics().iter().map(|there| there.name().to_owned()).collect())
+        Ok(metadata.topics().iter().map(|existing| existing.name().to_owned()).collect())
     })?;
-    if !topics.iter().any(|there| there == topic) {
+    if !topics.iter().any(|existing| existing == topic) {
         return Ok(Found::Missing(topics));
     }
     let mut starts = Vec::new();
@@ -103,7 +103,7 @@ fn read(
 /// The schema with id `id` in the registry at `url`.
 ///
 /// # Errors
-/// If there is no such schema, or the registry does not answer.
+/// If there is no such schema, or the registry does not respond.
 pub fn registered(url: &str, id: u32) -> Result<Arc<RegisteredSchema>> {
     let options = Options::new([(URL.name.to_owned(), url.into())]);
     let registry = registry::named(&options, "")?.ok_or_else(|| Error::internal("a registry without a URL"))?;
