@@ -258,7 +258,7 @@ impl<'a> Steps<'a> {
         else {
             return Ok(());
         };
-        let unknown = || definition.options.misvalued(&ON_ERROR, session.catalog.unknown_table(&into));
+        let unknown = || definition.options.value_error(&ON_ERROR, session.catalog.unknown_table(&into));
         let target_table = Rc::new(session.definitions.get(&into).ok_or_else(unknown)?.written()?);
         let dead_letters = self.planner.dead_letters(from, &target_table)?;
         self.target(&target_table, session.catalog.tables[&target_table.name].at, false).streams.push(dead_letters);
