@@ -14,6 +14,7 @@ mod formats;
 mod kafka;
 mod large_state;
 mod limits;
+mod measurement;
 mod meter;
 mod nexmark;
 mod patterns;
@@ -28,6 +29,7 @@ pub use change_stream::ChangeStream;
 pub use connectors::SinkRates;
 pub use earlier::Earlier;
 pub use large_state::LargeState;
+pub use measurement::{LimitRuns, Measured, Spread};
 pub use meter::ResourceUsage;
 pub use nexmark::{queries, query};
 pub use perform::perform;
@@ -39,12 +41,13 @@ use crate::batch::BATCH_ROWS;
 use crate::error::{Error, Result, nearest};
 use data::{JSON_RECORDS, LINE_WORDS, Lines};
 use kafka::Topics;
+use measurement::{measure, with_enough_rows};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use task::{Limit, Part, Task};
+use task::Limit;
 
 /// Default seed of generated input.
 pub const SEED: u64 = 42;
@@ -140,7 +143,7 @@ impl Workload {
             Workload::MatchRecognize => &[Limit::ByHand],
             Workload::Kafka => &[Limit::Librdkafka],
             Workload::Nexmark => &[Limit::ByHand],
-            Workload::Checkpoints => &[Limit::Unkept],
+            Workload::Checkpoints => &[Limit::NoCheckpoints],
             Workload::ExactlyOnce => &[Limit::AtLeastOnce],
             Workload::Latency | Workload::Formats | Workload::Recovery => &[],
         }
@@ -247,6 +250,11 @@ impl Case {
         }
     }
 
+    /// Number of workers in all processes.
+    pub fn parallelism(&self) -> usize {
+        self.processes * self.workers
+    }
+
     fn limits(&self) -> &'static [Limit] {
         match (self.workload, self.variant.as_deref()) {
             (Workload::Nexmark, query) if !query.is_some_and(nexmark::is_by_hand) => &[],
@@ -330,6 +338,8 @@ impl Suite {
         let threads = self.workers.iter().map(|&workers| (1, workers));
         let processes = self.processes.iter().filter(|&&processes| processes > 1).map(|&processes| (processes, 1));
         let mut places: Vec<(usize, usize)> = threads.chain(processes).collect();
+        // the others are compared with one worker
+        places.sort_by_key(|place| *place != (1, 1));
         match workload {
             Workload::Exchange => places.retain(|(processes, workers)| processes * workers > 1),
             Workload::Json | Workload::JsonPaths | Workload::Formats => places.truncate(1),
@@ -361,7 +371,7 @@ impl Suite {
             for variant in &variants {
                 let input = if workload == Workload::Nexmark { Input::Generator } else { Input::Memory };
                 let case = Case { variant: variant.clone(), ..self.case(workload, input, 1, 1, distinct) };
-                let case = if self.rows.is_none() { lengthened(case, &places)? } else { case };
+                let case = if self.rows.is_none() { with_enough_rows(case, &places)? } else { case };
                 let mut inputs = vec![case.input.clone()];
                 if workload == Workload::WordCount {
                     let file = folder.join(format!("lines-{distinct}.txt"));
@@ -369,10 +379,13 @@ impl Suite {
                     inputs.push(Input::File(file));
                 }
                 for input in inputs {
-                    for &(processes, workers) in &places {
-                        let case = Case { processes, workers, input: input.clone(), ..case.clone() };
-                        show(&measure(&case, self.runs)?);
-                    }
+                    let at = |&(processes, workers): &(usize, usize)| Case {
+                        processes,
+                        workers,
+                        input: input.clone(),
+                        ..case.clone()
+                    };
+                    measure(&places.iter().map(at).collect::<Vec<_>>(), self.runs)?.iter().for_each(&mut *show);
                 }
             }
         }
@@ -437,163 +450,9 @@ fn write_lines(file: &Path, case: &Case) -> Result<()> {
     out.flush().map_err(failed)
 }
 
-/// Results of a case.
-#[derive(Debug, Clone, Serialize)]
-pub struct Measured {
-    /// The case.
-    pub case: Case,
-    /// Unit in which its rows are counted.
-    pub unit: &'static str,
-    /// Number of output rows, which are those of the limits. None if there is nothing to compare.
-    pub verified_rows: Option<u64>,
-    /// The pipeline's runs.
-    pub pipeline: Vec<Run>,
-    /// The runs of its limits, in turns with the pipeline's.
-    pub limits: Vec<LimitRuns>,
-}
-
-/// The runs of one limit.
-#[derive(Debug, Clone, Serialize)]
-pub struct LimitRuns {
-    /// Name of the limit.
-    pub name: &'static str,
-    /// Runs of the limit, one for each run of the pipeline.
-    pub runs: Vec<Run>,
-}
-
-/// Seconds that each measured run of a workload without a length of its own should last: a shorter one measures starts and ends.
-const SECONDS_MIN: f64 = 1.0;
-
-/// `case`, which has one worker, with so many rows that a run lasts [`SECONDS_MIN`] at each of `places`, numbers of processes and workers.
-fn lengthened(mut case: Case, places: &[(usize, usize)]) -> Result<Case> {
-    if matches!(case.workload, Workload::Latency | Workload::Checkpoints) {
-        return Ok(case);
-    }
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let most = places.iter().map(|(processes, workers)| processes * workers).max().unwrap_or(1).min(cores);
-    let wanted = SECONDS_MIN * most as f64;
-    loop {
-        let spent = Task { case: case.clone(), part: Part::Pipeline { keep: false } }.spawn()?.spent;
-        if spent.wall_seconds >= wanted {
-            return Ok(case);
-        }
-        let times = (1.2 * wanted / spent.wall_seconds.max(1e-3)).min(100.0);
-        case.rows = case.workload.whole((case.rows as f64 * times) as u64);
-    }
-}
-
-fn measure(case: &Case, runs: usize) -> Result<Measured> {
-    let limits = case.limits();
-    // output that is as large as the input would not fit into memory
-    let verified_rows = match case.workload {
-        Workload::Exchange | Workload::Json | Workload::JsonPaths | Workload::Nexmark => {
-            case.rows.min(case.workload.default_rows())
-        }
-        _ => case.rows,
-    };
-    let run = |rows, part| Task { case: Case { rows, ..case.clone() }, part }.spawn();
-    let answer = match limits {
-        [] => None,
-        _ => run(verified_rows, Part::Pipeline { keep: true })?.answer,
-    };
-    let compare = |limit: Limit, run: &Run| match run.answer == answer {
-        true => Ok(()),
-        false => {
-            let error = format!("the pipeline answers {answer:?}, '{}' answers {:?}", limit.name(), run.answer);
-            Err(Error::internal(error).within(case.to_string()))
-        }
-    };
-    for limit in limits {
-        // this limit is the same pipeline without checkpoints, so the loop by hand answers for it
-        let answers = if *limit == Limit::Unkept { Limit::Tuned } else { *limit };
-        if answers != *limit || verified_rows != case.rows {
-            compare(answers, &run(verified_rows, Part::Limit(answers))?)?;
-        }
-    }
-    let mut measured = Measured::new(case, answer.map(|answer| answer.rows));
-    for _ in 0..runs {
-        measured.pipeline.push(run(case.rows, Part::Pipeline { keep: false })?);
-        for (limit, done) in limits.iter().zip(&mut measured.limits) {
-            let run = run(case.rows, Part::Limit(*limit))?;
-            if *limit != Limit::Unkept && verified_rows == case.rows {
-                compare(*limit, &run)?;
-            }
-            done.runs.push(run);
-        }
-    }
-    Ok(measured)
-}
-
-/// Minimum, median and maximum of some values.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
-pub struct Spread {
-    /// The minimum.
-    pub min: f64,
-    /// The median; of an even number of values the mean of the two in the middle.
-    pub median: f64,
-    /// The maximum.
-    pub max: f64,
-}
-
-impl Spread {
-    /// Spread of `values`; all 0 if there are none.
-    pub fn of(values: impl IntoIterator<Item = f64>) -> Self {
-        let mut values: Vec<f64> = values.into_iter().collect();
-        values.sort_unstable_by(f64::total_cmp);
-        let at = |index: usize| values.get(index).copied().unwrap_or_default();
-        let (low, high) = (values.len().saturating_sub(1) / 2, values.len() / 2);
-        Spread { min: at(0), median: (at(low) + at(high)) / 2.0, max: at(values.len().saturating_sub(1)) }
-    }
-}
-
-impl Measured {
-    fn new(case: &Case, verified_rows: Option<u64>) -> Self {
-        let limits = case.limits().iter().map(|limit| LimitRuns { name: limit.name(), runs: Vec::new() });
-        Measured {
-            case: case.clone(),
-            unit: case.workload.unit(),
-            verified_rows,
-            pipeline: Vec::new(),
-            limits: limits.collect(),
-        }
-    }
-
-    /// Rows per second of wall-clock time, for `runs` of the pipeline or a limit.
-    pub fn rows_per_second(&self, runs: &[Run]) -> Spread {
-        Spread::of(runs.iter().map(|run| self.case.rows as f64 / run.spent.wall_seconds.max(1e-9)))
-    }
-
-    /// Rows per second of processor time, for `runs` of the pipeline or a limit.
-    pub fn rows_per_cpu_second(&self, runs: &[Run]) -> Spread {
-        Spread::of(runs.iter().map(|run| self.case.rows as f64 / run.spent.cpu_seconds.max(1e-9)))
-    }
-
-    /// Throughput of the pipeline as a multiple of the limit's, in the same processor time.
-    pub fn of_limit_by_cpu(&self, limit: &LimitRuns) -> Spread {
-        self.of_limit(limit, |spent| spent.cpu_seconds)
-    }
-
-    /// Throughput of the pipeline on all its workers as a multiple of the limit's on its one thread, in the same wall-clock time.
-    pub fn of_limit_by_clock(&self, limit: &LimitRuns) -> Spread {
-        self.of_limit(limit, |spent| spent.wall_seconds)
-    }
-
-    fn of_limit(&self, limit: &LimitRuns, seconds: fn(&ResourceUsage) -> f64) -> Spread {
-        let pairs = self.pipeline.iter().zip(&limit.runs);
-        Spread::of(pairs.map(|(own, other)| seconds(&other.spent) / seconds(&own.spent).max(1e-9)))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_median_is_the_middle() {
-        assert_eq!(Spread::of([3.0, 1.0, 2.0]), Spread { min: 1.0, median: 2.0, max: 3.0 });
-        assert_eq!(Spread::of([1.0, 2.0]).median, 1.5);
-        assert_eq!(Spread::of([]).median, 0.0);
-    }
 
     #[test]
     fn a_workload_is_found_by_its_name_or_a_near_one_is_offered() {

@@ -36,6 +36,13 @@ fn word_count_is_verified_and_measured_beside_its_limits() {
             }
         }
         assert!(number(case, "/pipeline/runs/0/epochs") > 0.0);
+        let (in_memory, processes, workers) = place(case);
+        assert_eq!(case["of_one_worker"]["median"].is_f64(), processes * workers > 1.0, "{case}");
+        assert_eq!(
+            case["independent_of_one_worker"]["median"].is_f64(),
+            in_memory && processes * workers > 1.0,
+            "{case}"
+        );
         assert_eq!(case["limits"][0]["name"], "tuned");
         assert_eq!(case["limits"][1]["name"], "std");
         assert!(number(case, "/limits/0/of_limit_by_cpu/median") > 0.0);

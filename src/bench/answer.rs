@@ -52,7 +52,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn order_and_batches_do_not_matter_but_rows_do() {
+    fn the_digest_depends_on_the_rows_only() {
         let batch = |numbers: &[i64]| {
             let column: ArrayRef = Arc::new(Int64Array::from(numbers.to_vec()));
             Batch::try_from_iter([("n", column)]).unwrap()

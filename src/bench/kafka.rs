@@ -59,8 +59,8 @@ impl Topics {
             .stdout(Stdio::piped());
         let mut broker = command.spawn().map_err(failed)?;
         let mut address = String::new();
-        if let Some(said) = broker.stdout.take() {
-            BufReader::new(said).read_line(&mut address).map_err(failed)?;
+        if let Some(stdout) = broker.stdout.take() {
+            BufReader::new(stdout).read_line(&mut address).map_err(failed)?;
         }
         match address.trim() {
             "" => Err(Error::unavailable("the development broker ended before it listened")),
@@ -224,16 +224,16 @@ fn expected(case: &Case) -> Result<Answer> {
 /// The counts that a pipeline has written to `topic` as JSON, with a string as the first column and the count as `n`.
 fn counts_in(bootstrap: &str, topic: &str) -> Result<Answer> {
     let mut counts: Vec<(String, i64)> = Vec::new();
-    let mut strange = None;
+    let mut unexpected = None;
     read(bootstrap, topic, Preparation::begin(), |record| {
         let fields: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(record).unwrap_or_default();
         let key = fields.iter().find(|(name, _)| *name != "n").and_then(|(_, value)| value.as_str());
         match key.zip(fields.get("n").and_then(serde_json::Value::as_i64)) {
             Some((key, n)) => counts.push((key.to_owned(), n)),
-            None => strange = Some(String::from_utf8_lossy(record).into_owned()),
+            None => unexpected = Some(String::from_utf8_lossy(record).into_owned()),
         }
     })?;
-    match strange {
+    match unexpected {
         Some(record) => Err(Error::internal(format!("topic \"{topic}\" holds {record}, which is no count"))),
         None => limits::answer_of(counts.iter().map(|(key, n)| (key.as_bytes(), *n))),
     }

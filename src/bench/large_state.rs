@@ -138,24 +138,24 @@ impl Query {
         let run = |settings: &str, keys: u64| {
             let folder = folder_with(settings, &with_tables(self.sql, keys))?;
             let mut running = start(&folder)?;
-            let spent = running.finish(TIMEOUT)?;
+            let usage = running.finish(TIMEOUT)?;
             let printed = running.printed();
             let numbers = printed.split(|c: char| !c.is_ascii_digit()).filter_map(|digits| digits.parse::<u64>().ok());
             match numbers.max() {
-                Some(answer) if answer == keys => Ok(((keys * self.tenths / 10) as f64, spent)),
+                Some(answer) if answer == keys => Ok(((keys * self.tenths / 10) as f64, usage)),
                 answer => Err(Error::internal(format!("it answers {answer:?} instead of {keys}"))),
             }
         };
         let (few, in_memory) = run("SET 'state_memory' = '1024 GiB';", keys / PARTS_IN_MEMORY)?;
-        let (rows, spent) = run(settings, keys)?;
-        tracing::info!("{} with {keys} keys: {:.1} s, {:.1} CPU s", self.name, spent.wall_seconds, spent.cpu_seconds);
+        let (rows, usage) = run(settings, keys)?;
+        tracing::info!("{} with {keys} keys: {:.1} s, {:.1} CPU s", self.name, usage.wall_seconds, usage.cpu_seconds);
         Ok(QueryRate {
             name: self.name,
             keys,
-            rows_per_second: rows / spent.wall_seconds,
-            rows_per_cpu_second: rows / spent.cpu_seconds,
+            rows_per_second: rows / usage.wall_seconds,
+            rows_per_cpu_second: rows / usage.cpu_seconds,
             rows_per_cpu_second_in_memory: few / in_memory.cpu_seconds,
-            memory_peak_bytes: spent.memory_peak_bytes,
+            memory_peak_bytes: usage.memory_peak_bytes,
         })
     }
 }

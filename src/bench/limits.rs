@@ -77,16 +77,16 @@ impl<'a> Tuned<'a> {
 
 /// Word counts by the obvious loop, with the standard library's map and its own hash.
 #[derive(Default)]
-pub struct Untuned<'a>(HashMap<&'a str, i64>);
+pub struct StdCounts<'a>(HashMap<&'a str, i64>);
 
-impl<'a> Untuned<'a> {
+impl<'a> StdCounts<'a> {
     /// Counts the words of all lines.
     pub fn of_lines(lines: &'a [Batch]) -> Self {
         let mut counts = HashMap::new();
         for line in lines.iter().flat_map(|batch| batch.column(0).as_string::<i32>()).flatten() {
             line.split(' ').for_each(|word| *counts.entry(word).or_default() += 1);
         }
-        Untuned(counts)
+        StdCounts(counts)
     }
 
     /// Counts the words of a text.
@@ -95,7 +95,7 @@ impl<'a> Untuned<'a> {
         for line in text.lines() {
             line.split(' ').for_each(|word| *counts.entry(word).or_default() += 1);
         }
-        Untuned(counts)
+        StdCounts(counts)
     }
 
     /// The answer, with columns `word, n`.
@@ -206,8 +206,8 @@ mod tests {
         }
         let answer = Tuned::of_lines(&lines).answer().unwrap();
         assert_eq!(Tuned::of_text(text.as_bytes()).answer().unwrap(), answer);
-        assert_eq!(Untuned::of_lines(&lines).answer().unwrap(), answer);
-        assert_eq!(Untuned::of_text(&text).answer().unwrap(), answer);
+        assert_eq!(StdCounts::of_lines(&lines).answer().unwrap(), answer);
+        assert_eq!(StdCounts::of_text(&text).answer().unwrap(), answer);
         let timed = timed(lines);
         let windows = Windowed::of_lines(&timed, 1_000_000).unwrap();
         assert_eq!(windows.0.len(), 2, "2,000 lines at 1,000 a second");

@@ -72,7 +72,7 @@ pub fn query(name: &str) -> Result<&'static str> {
 pub fn text(case: &Case, out: &str) -> Result<String> {
     let name = query(case.variant.as_deref().unwrap_or_default())?;
     let (_, text) = QUERIES.iter().find(|(query, _)| *query == name).expect("it was found before");
-    let splits = case.workers * case.processes;
+    let splits = case.parallelism();
     let source = format!("'connector' = 'nexmark', 'splits' = '{splits}', 'seed' = '{}'", case.seed);
     let text = text.replace("'connector' = 'nexmark'", &source).replace("'connector' = 'print'", out);
     let mut parts = text.split("'events.num' = '");
@@ -95,25 +95,25 @@ pub fn by_hand(case: &Case, preparation: Preparation) -> Result<(ResourceUsage, 
     match case.variant.as_deref() {
         Some("q0") => {
             pass_through(case)?;
-            let spent = meter.stop()?;
+            let usage = meter.stop()?;
             // the clock has stopped: the rows are generated again to be counted
             let mut rows = Events::new(case, "bid", &PASSED)?;
             let mut answer = Answer::default();
             while let Some(batch) = rows.next()? {
                 answer = answer.and(Answer::of([&batch])?);
             }
-            Ok((spent, answer))
+            Ok((usage, answer))
         }
         Some("q5") => {
             let rows = hot_items(case)?;
-            let spent = meter.stop()?;
+            let usage = meter.stop()?;
             let (auctions, counts): (Vec<i64>, Vec<i64>) = rows.into_iter().unzip();
             let columns: [ArrayRef; 2] = [Arc::new(Int64Array::from(auctions)), Arc::new(Int64Array::from(counts))];
-            Ok((spent, answer(["auction", "num"], columns)?))
+            Ok((usage, answer(["auction", "num"], columns)?))
         }
         Some("q7") => {
             let rows = highest_bids(case)?;
-            let spent = meter.stop()?;
+            let usage = meter.stop()?;
             let numbers = |of: fn(&HighBid) -> i64| Arc::new(rows.iter().map(of).collect::<Int64Array>()) as ArrayRef;
             let times = TimestampMicrosecondArray::from_iter_values(rows.iter().map(|bid| bid.time));
             let extras = StringArray::from_iter_values(rows.iter().map(|bid| &bid.extra));
@@ -124,16 +124,16 @@ pub fn by_hand(case: &Case, preparation: Preparation) -> Result<(ResourceUsage, 
                 Arc::new(times),
                 Arc::new(extras),
             ];
-            Ok((spent, answer(["auction", "price", "bidder", "date_time", "extra"], columns)?))
+            Ok((usage, answer(["auction", "price", "bidder", "date_time", "extra"], columns)?))
         }
         Some("q8") => {
             let rows = new_sellers(case)?;
-            let spent = meter.stop()?;
+            let usage = meter.stop()?;
             let ids = Int64Array::from_iter_values(rows.iter().map(|(id, ..)| *id));
             let names = StringArray::from_iter_values(rows.iter().map(|(_, name, _)| name));
             let starts = TimestampMicrosecondArray::from_iter_values(rows.iter().map(|(.., start)| *start));
             let columns: [ArrayRef; 3] = [Arc::new(ids), Arc::new(names), Arc::new(starts)];
-            Ok((spent, answer(["id", "name", "start_time"], columns)?))
+            Ok((usage, answer(["id", "name", "start_time"], columns)?))
         }
         other => Err(Error::internal(format!("no loop for {other:?}"))),
     }
@@ -287,11 +287,11 @@ fn highest_bids(case: &Case) -> Result<Vec<HighBid>> {
 fn new_sellers(case: &Case) -> Result<Vec<(i64, String, Micros)>> {
     const SIZE: Micros = 10 * SECOND;
     let columns = [("id", DataType::Int64), ("name", DataType::Utf8), ("dateTime", TIME)];
-    let mut people = Events::new(case, "person", &columns)?;
+    let mut persons = Events::new(case, "person", &columns)?;
     let mut auctions = Events::new(case, "auction", &[("seller", DataType::Int64), ("dateTime", TIME)])?;
     // for each person, who registers once: name, start of the window, and whether an auction was found
     let mut sellers_by_id: HashMap<i64, (String, Micros, bool), RandomState> = HashMap::default();
-    while let Some(batch) = people.next()? {
+    while let Some(batch) = persons.next()? {
         let (ids, names, times) =
             (numbers(&batch, 0), batch.column(1).as_string::<i32>(), event_times(batch.column(2))?);
         for row in 0..batch.num_rows() {

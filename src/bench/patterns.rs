@@ -52,7 +52,7 @@ pub fn rows(case: &Case) -> Vec<Batch> {
 struct Open {
     low: i64,
     last: i64,
-    risen: bool,
+    has_up_row: bool,
 }
 
 /// Finds the matches with a state machine for each key, and returns them as rows. The rows must be in the order of their times.
@@ -63,17 +63,17 @@ pub fn by_hand(rows: &[Batch]) -> Batch {
         let (symbols, prices) =
             (batch.column(0).as_primitive::<Int64Type>(), batch.column(1).as_primitive::<Int64Type>());
         for (symbol, price) in symbols.values().iter().zip(prices.values()) {
-            let begun = Open { low: *price, last: *price, risen: false };
+            let started = Open { low: *price, last: *price, has_up_row: false };
             match open.get_mut(symbol) {
-                Some(state) if *price > state.last => (state.last, state.risen) = (*price, true),
-                Some(state) if state.risen && *price < state.last => {
+                Some(state) if *price > state.last => (state.last, state.has_up_row) = (*price, true),
+                Some(state) if state.has_up_row && *price < state.last => {
                     for (column, value) in found.iter_mut().zip([*symbol, state.low, state.last, *price]) {
                         column.push(value);
                     }
                     open.remove(symbol);
                 }
-                Some(state) => *state = begun,
-                None => drop(open.insert(*symbol, begun)),
+                Some(state) => *state = started,
+                None => drop(open.insert(*symbol, started)),
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use super::answer::Answer;
 use super::data;
-use super::limits::{self, Tuned, Untuned, Windowed};
+use super::limits::{self, StdCounts, Tuned, Windowed};
 use super::meter::Preparation;
 use super::task::{Limit, Part, ProcessResult, TASK_ARGUMENT, Task};
 use super::{Case, Input, Workload, formats, kafka, nexmark, patterns, pipelines};
@@ -34,7 +34,7 @@ pub fn perform(text: &str) -> Result<()> {
     let task: Task = serde_json::from_str(text).map_err(|error| Error::invalid(format!("{TASK_ARGUMENT}: {error}")))?;
     let result = match task.part {
         Part::Pipeline { keep } => run_pipeline(&task.case, keep, true)?,
-        Part::Limit(Limit::Unkept | Limit::AtLeastOnce) => run_pipeline(&task.case, false, false)?,
+        Part::Limit(Limit::NoCheckpoints | Limit::AtLeastOnce) => run_pipeline(&task.case, false, false)?,
         Part::Limit(limit) => run_limit(&task.case, limit)?,
     };
     println!("{}", serde_json::to_string(&result).map_err(|error| Error::internal(error.to_string()))?);
@@ -48,8 +48,8 @@ fn run_pipeline(case: &Case, keep: bool, checkpoints: bool) -> Result<ProcessRes
         return kafka::paced::run(case, pace, preparation);
     }
     if case.workload == Workload::Formats {
-        let spent = formats::run(case, preparation)?;
-        return Ok(ProcessResult::of(spent, None));
+        let usage = formats::run(case, preparation)?;
+        return Ok(ProcessResult::of(usage, None));
     }
     let kept = MemorySink::new();
     let sink: Arc<dyn Sink> = if keep { Arc::new(kept.clone()) } else { Arc::new(Blackhole::default()) };
@@ -62,13 +62,13 @@ fn run_pipeline(case: &Case, keep: bool, checkpoints: bool) -> Result<ProcessRes
     let metrics = running.metrics();
     let (counted, result) = running.wait();
     result?;
-    let spent = meter.stop()?;
+    let usage = meter.stop()?;
     if let Some(children) = children {
         children.wait(PROCESS_EXIT_TIMEOUT)?;
     }
     let answer = if keep { Some(Answer::of(&kept.batches())?) } else { None };
     Ok(ProcessResult {
-        spent,
+        usage,
         answer,
         epochs: counted.epochs,
         epoch_micros: counted.epoch_micros,
@@ -101,11 +101,11 @@ fn connect(case: &Case, plan: &Plan, clock: &Arc<dyn Clock>) -> Result<(Workers,
 
 fn run_limit(case: &Case, limit: Limit) -> Result<ProcessResult> {
     let preparation = Preparation::begin();
-    let result = |spent, answer| Ok(ProcessResult::of(spent, Some(answer)));
+    let result = |usage, answer| Ok(ProcessResult::of(usage, Some(answer)));
     match (limit, &case.input) {
         (Limit::Librdkafka, Input::Topic { bootstrap, topic, .. }) => {
-            let spent = kafka::consume(bootstrap, topic, preparation)?;
-            Ok(ProcessResult::of(spent, None))
+            let usage = kafka::consume(bootstrap, topic, preparation)?;
+            Ok(ProcessResult::of(usage, None))
         }
         (Limit::ByHand, _) if case.workload == Workload::MatchRecognize => {
             let rows = patterns::rows(case);
@@ -114,8 +114,8 @@ fn run_limit(case: &Case, limit: Limit) -> Result<ProcessResult> {
             result(meter.stop()?, Answer::of([&matches])?)
         }
         (Limit::ByHand, _) => {
-            let (spent, answer) = nexmark::by_hand(case, preparation)?;
-            result(spent, answer)
+            let (usage, answer) = nexmark::by_hand(case, preparation)?;
+            result(usage, answer)
         }
         (Limit::Tuned, Input::File(file)) => {
             let meter = preparation.done()?;
@@ -126,7 +126,7 @@ fn run_limit(case: &Case, limit: Limit) -> Result<ProcessResult> {
         (_, Input::File(file)) => {
             let meter = preparation.done()?;
             let text = read(file)?;
-            let counts = Untuned::of_text(&text);
+            let counts = StdCounts::of_text(&text);
             result(meter.stop()?, counts.answer()?)
         }
         (Limit::Tuned, _) if matches!(case.workload, Workload::Windowed | Workload::Checkpoints) => {
@@ -145,27 +145,27 @@ fn run_limit(case: &Case, limit: Limit) -> Result<ProcessResult> {
             let records = pipelines::json_records(case);
             let meter = preparation.done()?;
             let batches = limits::json(&records)?;
-            let spent = meter.stop()?;
+            let usage = meter.stop()?;
             if case.workload == Workload::JsonPaths {
                 let users = batches.iter().map(|batch| batch.project(&[data::JSON_PATH_COLUMN]).map_err(from_arrow));
-                return result(spent, Answer::of(&users.collect::<Result<Vec<_>>>()?)?);
+                return result(usage, Answer::of(&users.collect::<Result<Vec<_>>>()?)?);
             }
-            result(spent, Answer::of(&batches)?)
+            result(usage, Answer::of(&batches)?)
         }
         (Limit::Split, _) => {
             let rows = pipelines::keyed_rows(case);
             let meter = preparation.done()?;
-            let seen = limits::exchange(&rows, case.workers * case.processes, case.processes)?;
-            let spent = meter.stop()?;
+            let seen = limits::exchange(&rows, case.parallelism(), case.processes)?;
+            let usage = meter.stop()?;
             match seen == rows.iter().map(|batch| batch.num_rows() as u64).sum::<u64>() {
-                true => result(spent, Answer::of(&rows)?),
+                true => result(usage, Answer::of(&rows)?),
                 false => Err(Error::internal("the hand-written exchange lost rows")),
             }
         }
-        (Limit::Std | Limit::Librdkafka | Limit::Unkept | Limit::AtLeastOnce, _) => {
+        (Limit::Std | Limit::Librdkafka | Limit::NoCheckpoints | Limit::AtLeastOnce, _) => {
             let lines = pipelines::lines(case);
             let meter = preparation.done()?;
-            let counts = Untuned::of_lines(&lines);
+            let counts = StdCounts::of_lines(&lines);
             result(meter.stop()?, counts.answer()?)
         }
     }

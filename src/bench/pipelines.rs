@@ -163,7 +163,7 @@ fn source(case: &Case) -> Option<Arc<dyn Source>> {
     if case.input != Input::Memory {
         return None;
     }
-    let splits = case.workers * case.processes;
+    let splits = case.parallelism();
     Some(match case.workload {
         Workload::WordCount | Workload::Kafka => Arc::new(MemorySource::new(data::lines_schema(), lines(case), splits)),
         Workload::Windowed | Workload::Checkpoints => {

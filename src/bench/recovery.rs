@@ -95,9 +95,9 @@ pub fn measure(case: &Case, topics: &mut Topics, runs: usize) -> Result<Measured
             std::thread::sleep(POLL_INTERVAL);
         }
         let before = committed(&store)?.unwrap_or_default();
-        let victims = descendants(running.id());
+        let processes = descendants(running.id());
         let begin = clock.monotonic();
-        victims.iter().for_each(|id| signal(*id, Signal::SIGKILL));
+        processes.iter().for_each(|id| signal(*id, Signal::SIGKILL));
         let taken = || clock.monotonic().saturating_sub(begin);
         running.until("it has recovered", WAIT, &clock, || {
             reader.step(|record| rows.push(key_of(record)))?;
@@ -112,7 +112,7 @@ pub fn measure(case: &Case, topics: &mut Topics, runs: usize) -> Result<Measured
         let until_visible = taken();
         let used = descendants(running.id()).into_iter().map(usage::of_process);
         let (cpu, memory) = used.fold((Duration::ZERO, 0), |sum, process| (sum.0 + process.0, sum.1 + process.1));
-        let spent = ResourceUsage {
+        let usage = ResourceUsage {
             prepare_seconds: 0.0,
             wall_seconds: until_visible.as_secs_f64(),
             cpu_seconds: cpu.as_secs_f64(),
@@ -121,7 +121,7 @@ pub fn measure(case: &Case, topics: &mut Topics, runs: usize) -> Result<Measured
         };
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         let epoch_micros = Some((micros(until_committed), micros(until_visible)));
-        measured.pipeline.push(Run { spent, epochs: 0, epoch_micros, steps: Vec::new(), answer: None });
+        measured.pipeline.push(Run { usage, epochs: 0, epoch_micros, steps: Vec::new(), answer: None });
         tracing::info!(keys = case.rows, ?until_committed, ?until_visible, cpu = ?cpu, state_bytes = state_bytes(&store)?, "recovered");
     }
     running.stop(&clock)?;
@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_and_a_double_are_noticed() {
+    fn gaps_and_duplicates_are_detected() {
         let rows = |rows: &[u64]| verified(rows.iter().copied().map(Some).collect());
         assert_eq!(rows(&[1, 0, 2]).unwrap(), 3);
         for wrong in [&[][..], &[0, 2], &[0, 0, 1], &[1]] {

@@ -77,8 +77,8 @@ impl IdleServer {
         let log = folder.path().join("server.log");
         let mut server = Supervised::start(&["server", "--port", "0", "--dir", "state", "--log", "info"], &log)?;
         let address = server.until("the server listens", TIMEOUT, &clock, || {
-            let said = fs::read_to_string(&log).map_err(failed)?;
-            Ok(said.split_once("server at http://").and_then(|(_, rest)| Some(rest.split_once(',')?.0.to_owned())))
+            let logged = fs::read_to_string(&log).map_err(failed)?;
+            Ok(logged.split_once("server at http://").and_then(|(_, rest)| Some(rest.split_once(',')?.0.to_owned())))
         })?;
         let names: Vec<String> = (0..pipelines).map(|number| format!("idle-{number}")).collect();
         let get = |path: &str| request(&address, "GET", path, "");

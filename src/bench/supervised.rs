@@ -26,10 +26,10 @@ impl Supervised {
     /// Starts the program in the folder of `log`, the file for its standard error. Its output goes to a file beside that.
     pub fn start(arguments: &[&str], log: &Path) -> Result<Self> {
         let cannot = |error: std::io::Error| Error::unavailable(format!("the pipeline cannot be started: {error}"));
-        let said = File::create(log).map_err(cannot)?;
+        let stderr = File::create(log).map_err(cannot)?;
         let mut command = Command::new(std::env::current_exe().map_err(cannot)?);
         command.args(arguments).current_dir(log.parent().unwrap_or(log));
-        command.stdin(Stdio::null()).stdout(File::create(log.with_extension("out")).map_err(cannot)?).stderr(said);
+        command.stdin(Stdio::null()).stdout(File::create(log.with_extension("out")).map_err(cannot)?).stderr(stderr);
         command.spawn().map(|child| Supervised { child, log: log.to_owned() }).map_err(cannot)
     }
 
@@ -38,11 +38,11 @@ impl Supervised {
         self.child.id()
     }
 
-    /// Calls `look` until it finds something. Fails if that takes longer than `patience`, or if the process ends.
+    /// Calls `look` until it finds something. Fails if that takes longer than `timeout`, or if the process ends.
     pub fn until<T>(
         &mut self,
         what: &str,
-        patience: Duration,
+        timeout: Duration,
         clock: &SystemClock,
         mut look: impl FnMut() -> Result<Option<T>>,
     ) -> Result<T> {
@@ -54,8 +54,8 @@ impl Supervised {
             if let Ok(Some(status)) = self.child.try_wait() {
                 return Err(self.ended(&format!("with {status} before {what}")));
             }
-            if clock.monotonic().saturating_sub(since) > patience {
-                return Err(Error::internal(format!("after {patience:?} it is not so that {what}")));
+            if clock.monotonic().saturating_sub(since) > timeout {
+                return Err(Error::internal(format!("after {timeout:?} it is not so that {what}")));
             }
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -67,20 +67,20 @@ impl Supervised {
     }
 
     /// Waits until the process has printed `text`, as [`Supervised::until`] does.
-    pub fn until_printed(&mut self, text: &str, patience: Duration, clock: &SystemClock) -> Result<()> {
+    pub fn until_printed(&mut self, text: &str, timeout: Duration, clock: &SystemClock) -> Result<()> {
         let log = self.log.clone();
-        self.until(&format!("it prints '{text}'"), patience, clock, || Ok(printed(&log).contains(text).then_some(())))
+        self.until(&format!("it prints '{text}'"), timeout, clock, || Ok(printed(&log).contains(text).then_some(())))
     }
 
     /// Waits for a process that has just started to end by itself, and returns the resources that it has used.
-    pub fn finish(&mut self, patience: Duration) -> Result<ResourceUsage> {
+    pub fn finish(&mut self, timeout: Duration) -> Result<ResourceUsage> {
         let (clock, cpu_before, mut memory_peak_bytes) = (SystemClock::default(), usage::cpu_of_children()?, 0);
         loop {
             memory_peak_bytes = usage::of_process(self.id()).1.max(memory_peak_bytes);
             match self.child.try_wait() {
                 Ok(Some(status)) if status.success() => break,
                 Ok(Some(status)) => return Err(self.ended(&format!("with {status}"))),
-                _ if clock.monotonic() > patience => return Err(Error::internal("the pipeline does not end")),
+                _ if clock.monotonic() > timeout => return Err(Error::internal("the pipeline does not end")),
                 _ => std::thread::sleep(POLL_INTERVAL.min(clock.monotonic() / 20)),
             }
         }
@@ -94,8 +94,11 @@ impl Supervised {
     }
 
     fn ended(&self, how: &str) -> Error {
-        let said = std::fs::read_to_string(&self.log).unwrap_or_default();
-        Error::internal(format!("the pipeline ended {how}; it said last: {}", said.lines().last().unwrap_or("nothing")))
+        let logged = std::fs::read_to_string(&self.log).unwrap_or_default();
+        Error::internal(format!(
+            "the pipeline ended {how}; it said last: {}",
+            logged.lines().last().unwrap_or("nothing")
+        ))
     }
 
     /// Stops the pipeline, which commits a last checkpoint.

@@ -46,12 +46,17 @@ pub enum Limit {
     /// Answers the query with a loop.
     ByHand,
     /// Runs the pipeline without checkpoints.
-    Unkept,
+    NoCheckpoints,
     /// Runs the pipeline without checkpoints; rows are written as they come.
     AtLeastOnce,
 }
 
 impl Limit {
+    /// False for a loop on one thread, whose run serves all cases of a round.
+    pub fn depends_on_workers(self) -> bool {
+        matches!(self, Limit::Split | Limit::NoCheckpoints | Limit::AtLeastOnce)
+    }
+
     /// Name in results.
     pub fn name(self) -> &'static str {
         match self {
@@ -61,7 +66,7 @@ impl Limit {
             Limit::Split => "split",
             Limit::Librdkafka => "librdkafka",
             Limit::ByHand => "by hand",
-            Limit::Unkept => "without",
+            Limit::NoCheckpoints => "without",
             Limit::AtLeastOnce => "at least once",
         }
     }
@@ -70,7 +75,7 @@ impl Limit {
 /// Result of one process of a run.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ProcessResult {
-    pub spent: ResourceUsage,
+    pub usage: ResourceUsage,
     pub answer: Option<Answer>,
     pub epochs: u64,
     pub epoch_micros: Option<(u32, u32)>,
@@ -79,8 +84,8 @@ pub struct ProcessResult {
 
 impl ProcessResult {
     /// The result of a run without a pipeline.
-    pub fn of(spent: ResourceUsage, answer: Option<Answer>) -> Self {
-        ProcessResult { spent, answer, epochs: 0, epoch_micros: None, steps: Vec::new() }
+    pub fn of(usage: ResourceUsage, answer: Option<Answer>) -> Self {
+        ProcessResult { usage, answer, epochs: 0, epoch_micros: None, steps: Vec::new() }
     }
 }
 
@@ -89,7 +94,7 @@ impl ProcessResult {
 pub struct Run {
     /// Wall-clock time is that of the slowest process. Processor time and memory are sums.
     #[serde(flatten)]
-    pub spent: ResourceUsage,
+    pub usage: ResourceUsage,
     /// The number of epochs.
     pub epochs: u64,
     /// Latency: the time from a tick until its epoch is complete on all workers, or the workload's own measure. Median and 99th
@@ -105,18 +110,28 @@ pub struct Run {
 impl Task {
     /// Runs the task in a process of its own.
     pub fn spawn(&self) -> Result<Run> {
+        self.spawn_copies(1)
+    }
+
+    /// Runs the task `copies` times side by side, and counts them as one run.
+    pub fn spawn_copies(&self, copies: usize) -> Result<Run> {
         let failed = |reason: String| {
             Error::unavailable(format!("a measured process failed: {reason}")).within(self.case.to_string())
         };
         let program = std::env::current_exe().map_err(|error| failed(error.to_string()))?;
         let task = serde_json::to_string(self).map_err(|error| Error::internal(error.to_string()))?;
         let mut command = Command::new(program);
-        command.args(["bench", TASK_ARGUMENT, &task]).stdin(Stdio::null()).stderr(Stdio::inherit());
-        let output = command.output().map_err(|error| failed(error.to_string()))?;
-        if !output.status.success() {
+        command.args(["bench", TASK_ARGUMENT, &task]).stdin(Stdio::null()).stdout(Stdio::piped());
+        let children: Vec<_> = (0..copies).map(|_| command.spawn()).collect();
+        let outputs = children.into_iter().map(|child| child?.wait_with_output()).collect::<Result<Vec<_>, _>>();
+        let outputs = outputs.map_err(|error| failed(error.to_string()))?;
+        if let Some(output) = outputs.iter().find(|output| !output.status.success()) {
             return Err(failed(format!("{}; its own message says why", output.status)));
         }
-        let lines = output.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+        let lines = outputs
+            .iter()
+            .flat_map(|output| output.stdout.split(|byte| *byte == b'\n'))
+            .filter(|line| !line.is_empty());
         let result = lines
             .map(serde_json::from_slice)
             .collect::<Result<Vec<ProcessResult>, _>>()
@@ -128,7 +143,7 @@ impl Task {
 impl From<ProcessResult> for Run {
     fn from(result: ProcessResult) -> Self {
         Run {
-            spent: result.spent,
+            usage: result.usage,
             epochs: result.epochs,
             epoch_micros: result.epoch_micros,
             steps: result.steps,
@@ -139,7 +154,7 @@ impl From<ProcessResult> for Run {
 
 impl Run {
     fn and(self, other: Run) -> Run {
-        let (a, b) = (self.spent, other.spent);
+        let (a, b) = (self.usage, other.usage);
         let sum = |(a, b): (StepCost, StepCost)| StepCost {
             name: a.name,
             busy_nanos: a.busy_nanos + b.busy_nanos,
@@ -148,7 +163,7 @@ impl Run {
             exchanged_bytes: a.exchanged_bytes + b.exchanged_bytes,
         };
         Run {
-            spent: ResourceUsage {
+            usage: ResourceUsage {
                 prepare_seconds: a.prepare_seconds.max(b.prepare_seconds),
                 wall_seconds: a.wall_seconds.max(b.wall_seconds),
                 cpu_seconds: a.cpu_seconds + b.cpu_seconds,

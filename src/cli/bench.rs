@@ -158,6 +158,9 @@ fn measure_rates(arguments: &Arguments) -> Result<()> {
         arguments.runs
     );
     println!("the fastest run and the slowest. Of limit: in the same processor time.");
+    if report.rows.iter().any(|row| !row.of_one_worker.is_empty()) {
+        println!("In parentheses: as many independent pipelines as workers, each with its share of the rows.");
+    }
     if report.rows.iter().any(|row| !row.latency.is_empty()) {
         println!(
             "Latency: median / 99 % of epochs or of copied records; of a recovery until a commit / a visible row."
@@ -176,17 +179,15 @@ const SLOWER: f64 = 0.9;
 #[derive(Default)]
 struct Report {
     earlier: Option<Earlier>,
-    /// Cases on one worker, with their rows per second.
-    of_one_worker: Vec<(Case, f64)>,
     rows: Vec<Row>,
     slower: Vec<String>,
 }
 
-/// The cells of a case. An empty one has nothing to say.
+/// The cells of a case. Those that do not apply are empty.
 struct Row {
     work: String,
     workers: String,
-    speed: String,
+    rate: String,
     of_one_worker: String,
     by_cpu: String,
     of_limits: String,
@@ -198,17 +199,12 @@ struct Row {
 impl Report {
     fn add(&mut self, measured: &Measured) {
         let (case, runs) = (&measured.case, &measured.pipeline);
-        let speed = measured.rows_per_second(runs);
-        if case.processes * case.workers == 1 {
-            self.of_one_worker.push((case.clone(), speed.median));
-        }
-        let alone = self.of_one_worker.iter().find(|(alone, _)| alone.is_same_work(case)).map(|(_, speed)| *speed);
+        let rate = measured.rows_per_second(runs);
         let earlier = self.earlier.as_ref().and_then(|earlier| earlier.rows_per_second(case));
-        let of = |other: Option<f64>| other.map(|other| speed.median / other.max(1e-9));
-        if let Some(part) = of(earlier).filter(|part| *part < SLOWER) {
+        let of_earlier = earlier.map(|other| rate.median / other.max(1e-9));
+        if let Some(part) = of_earlier.filter(|part| *part < SLOWER) {
             self.slower.push(format!("{case}, {part:.2} of {}/s", short(earlier.unwrap_or_default())));
         }
-        let ratio = |ratio: Option<f64>| ratio.map(|ratio| format!("{ratio:.2}")).unwrap_or_default();
         let limit = |limit: &LimitRuns| format!("{:.2} {}", measured.of_limit_by_cpu(limit).median, limit.name);
         self.rows.push(Row {
             work: work(case),
@@ -216,13 +212,13 @@ impl Report {
                 1 => case.workers.to_string(),
                 processes => format!("{processes} x {}", case.workers),
             },
-            speed: format!("{} ±{:.0}%", short(speed.median), 50.0 * (speed.max - speed.min) / speed.median.max(1e-9)),
-            of_one_worker: if case.processes * case.workers == 1 { String::new() } else { ratio(of(alone)) },
+            rate: format!("{} ±{:.0}%", short(rate.median), 50.0 * (rate.max - rate.min) / rate.median.max(1e-9)),
+            of_one_worker: speedup(measured),
             by_cpu: short(measured.rows_per_cpu_second(runs).median),
             of_limits: measured.limits.iter().map(limit).collect::<Vec<_>>().join("\n"),
             memory: memory(runs),
             latency: latency(runs),
-            of_earlier: ratio(of(earlier)),
+            of_earlier: of_earlier.map(|ratio| format!("{ratio:.2}")).unwrap_or_default(),
         });
     }
 
@@ -232,7 +228,7 @@ impl Report {
         let columns: [(&str, CellAlignment, Cell); 9] = [
             ("workload", CellAlignment::Left, |row| &row.work),
             ("workers", CellAlignment::Right, |row| &row.workers),
-            ("rows/s", CellAlignment::Right, |row| &row.speed),
+            ("rows/s", CellAlignment::Right, |row| &row.rate),
             ("of one\nworker", CellAlignment::Right, |row| &row.of_one_worker),
             ("rows/\nCPU s", CellAlignment::Right, |row| &row.by_cpu),
             ("of limit", CellAlignment::Left, |row| &row.of_limits),
@@ -265,9 +261,16 @@ fn work(case: &Case) -> String {
     }
 }
 
+/// The speedup over one worker, and below it that of independent pipelines.
+fn speedup(measured: &Measured) -> String {
+    let own = measured.speedup(&measured.pipeline).map(|own| format!("{:.2}", own.median));
+    let limit = measured.speedup(&measured.independent).map(|limit| format!("\n({:.2})", limit.median));
+    own.into_iter().chain(limit).collect()
+}
+
 /// Peak memory.
 fn memory(runs: &[Run]) -> String {
-    let peaks = runs.iter().map(|run| run.spent.memory_peak_bytes as f64 / f64::from(1 << 20));
+    let peaks = runs.iter().map(|run| run.usage.memory_peak_bytes as f64 / f64::from(1 << 20));
     format!("{:.0} MiB", Spread::of(peaks).median)
 }
 
@@ -291,21 +294,23 @@ fn as_json(measured: &Measured, earlier: Option<&Earlier>) -> Result<String, ser
         })
     };
     let limit = |limit: &LimitRuns| {
-        let mut shown = side(&limit.runs);
-        shown["name"] = json!(limit.name);
-        shown["of_limit_by_cpu"] = json!(measured.of_limit_by_cpu(limit));
-        shown["of_limit_by_clock"] = json!(measured.of_limit_by_clock(limit));
-        shown
+        let mut object = side(&limit.runs);
+        object["name"] = json!(limit.name);
+        object["of_limit_by_cpu"] = json!(measured.of_limit_by_cpu(limit));
+        object["of_limit_by_clock"] = json!(measured.of_limit_by_clock(limit));
+        object
     };
-    let mut shown = json!({
+    let mut object = json!({
         "case": measured.case,
         "unit": measured.unit,
         "verified_rows": measured.verified_rows,
         "pipeline": side(&measured.pipeline),
+        "of_one_worker": measured.speedup(&measured.pipeline),
+        "independent_of_one_worker": measured.speedup(&measured.independent),
         "limits": measured.limits.iter().map(limit).collect::<Vec<_>>(),
     });
-    if let Some(speed) = earlier.and_then(|earlier| earlier.rows_per_second(&measured.case)) {
-        shown["of_earlier"] = json!(measured.rows_per_second(&measured.pipeline).median / speed.max(1e-9));
+    if let Some(rate) = earlier.and_then(|earlier| earlier.rows_per_second(&measured.case)) {
+        object["of_earlier"] = json!(measured.rows_per_second(&measured.pipeline).median / rate.max(1e-9));
     }
-    serde_json::to_string(&shown)
+    serde_json::to_string(&object)
 }

@@ -85,14 +85,14 @@ pub fn run(case: &Case, pace: &'static Pace, preparation: Preparation) -> Result
     result?;
     writer.join().map_err(|_| Error::internal("the writer panicked"))??;
     read?;
-    let spent = meter.stop()?;
+    let usage = meter.stop()?;
     reader.step(|record| seen.take(record, clock.monotonic()))?;
     match seen.unexpected.take() {
         Some(unexpected) => Err(Error::internal(unexpected).within(case.to_string())),
         None => Ok(ProcessResult {
             epochs: counted.epochs,
             epoch_micros: Some(seen.percentiles()),
-            ..ProcessResult::of(spent, None)
+            ..ProcessResult::of(usage, None)
         }),
     }
 }
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_that_comes_twice_or_from_nowhere_is_noticed() {
+    fn duplicate_and_unknown_records_are_detected() {
         let seen = || Seen { taken: vec![None; 3], unexpected: None, count: 0 };
         let mut good = seen();
         ["0 100", "2 100", "1 90"].iter().for_each(|text| good.take(text.as_bytes(), Duration::from_micros(200)));
