@@ -2,8 +2,8 @@
 --
 --   highwater run pipelines/top_words.sql
 --
--- A window's rows leave when it closes, in one answer that stands: ORDER BY … LIMIT for a stream. Words that are equally
--- frequent are told apart by themselves, so every run on any number of workers prints the same.
+-- A window's rows are emitted once, when it closes, and are final: ORDER BY … LIMIT for a stream. Words that are equally
+-- frequent are ordered alphabetically, so every run on any number of workers prints the same.
 
 SET 'pipeline.name' = 'top_words';
 

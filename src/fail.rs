@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_happens_once_at_its_visit() {
+    fn a_failpoint_fires_once_at_its_visit() {
         let plan = Plan::read("publish.mid@2:error").unwrap();
         let seen: Vec<_> =
             ["publish.mid", "other", "publish.mid", "publish.mid"].map(|name| plan.visit(name, 0)).into();

@@ -687,7 +687,7 @@ impl Plan {
                 if let Some(updating) = step.inputs.iter().find(|input| self.steps[input.from].emit == Emit::Updating) {
                     let updating = &self.steps[retraction_origin(&self.steps, updating.from)];
                     return Err(Error::invalid(format!(
-                        "table \"{}\" takes rows that stand, but step \"{}\" updates its results",
+                        "table \"{}\" takes append-only rows, but step \"{}\" updates its results",
                         sink.table, updating.name
                     ))
                     .help("end the INSERT with EMIT FINAL if the input ends, count in windows, or write changes: to a topic with a PRIMARY KEY, or in 'format' = 'debezium-json'"));

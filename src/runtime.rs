@@ -348,7 +348,7 @@ impl Running {
     pub fn snapshot(&self) -> Snapshot {
         let mut shares = self.others.as_ref().map(|others| others.peers.shared()).unwrap_or_default();
         if let Some(others) = &self.others {
-            shares[others.process].clear(); // its own counters are newer than what it told
+            shares[others.process].clear(); // its own counters are newer than its last report
         }
         self.metrics.snapshot(&shares)
     }

@@ -1,4 +1,4 @@
-//! Change streams: tables whose rows are taken back, from and to files and topics, and the operators that make and settle changes.
+//! Change streams: tables whose rows are retracted, from and to files and topics, and the operators that make and settle changes.
 
 use crate::support::kafka;
 use crate::support::pipeline::{SHAPES, Shape, for_seeds, run_with, texts};
@@ -25,7 +25,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-/// Rows of `out` after all its changes; a row that is taken back before it was there fails.
+/// Rows of `out` after all its changes; a row that is retracted before it was there fails.
 fn left(sink: &MemorySink) -> Vec<String> {
     let mut all: BTreeMap<String, i64> = BTreeMap::new();
     for batch in sink.batches() {
@@ -34,7 +34,7 @@ fn left(sink: &MemorySink) -> Vec<String> {
         for (text, weight) in texts(&batch.project(&columns).unwrap()).into_iter().zip(weights.values()) {
             let count = all.entry(text.clone()).or_default();
             *count += weight;
-            assert!(*count >= 0, "{text} is taken back, but was not there");
+            assert!(*count >= 0, "{text} is retracted, but was not there");
         }
     }
     all.into_iter().flat_map(|(text, count)| std::iter::repeat_n(text, count as usize)).collect()
@@ -158,7 +158,7 @@ fn of_a_table_with_a_key_the_newest_row_stands() {
 }
 
 #[test]
-fn rows_that_an_earlier_version_passed_on_unseen_are_taken_back() {
+fn rows_that_an_earlier_version_passed_on_unseen_are_retracted() {
     let field = |name| Field::new(name, DataType::Int64, true);
     let schema: SchemaRef = Arc::new(Schema::new(vec![field("k"), field("v")]));
     let rows = |rows: &[(i64, i64, i64)]| {
@@ -369,7 +369,10 @@ fn what_cannot_take_or_carry_changes_is_refused_by_name() {
     let id = "id BIGINT, name STRING";
     check(
         &format!("{source} {} INSERT INTO w SELECT id, name FROM t WHERE n > 1;", file(id, "json")),
-        &["table \"w\" takes rows that stand, but step \"source t\" updates its results", "'format' = 'debezium-json'"],
+        &[
+            "table \"w\" takes append-only rows, but step \"source t\" updates its results",
+            "'format' = 'debezium-json'",
+        ],
     );
     // a key that nothing proves has to be asked for, one that is wrong is refused
     let unkeyed = source.replace(", PRIMARY KEY (id) NOT ENFORCED", "");
@@ -614,7 +617,7 @@ fn what_an_epoch_leaves_does_not_depend_on_the_order_of_its_changes() {
                         sums.iter().map(|((key, value), weight)| format!("{} {weight}", text(key, value))).collect()
                     }
                     ChangeMode::Newest => {
-                        // NULL is the least value; what is added counts before what is taken back
+                        // NULL is the least value; what is added counts before what is retracted
                         let mut newest: BTreeMap<(i64, String), (bool, Option<String>)> = BTreeMap::new();
                         for ((key, value), weight) in &sums {
                             let candidate = (*weight > 0, value.clone());
@@ -630,7 +633,7 @@ fn what_an_epoch_leaves_does_not_depend_on_the_order_of_its_changes() {
                 };
                 expected.sort_unstable();
                 let mut found = told.swap_remove(0);
-                // those of a key follow each other, what is taken back first
+                // those of a key follow each other, what is retracted first
                 let signs: Vec<bool> = found.iter().map(|row| !row.contains(" -")).collect();
                 let keys: Vec<String> = found
                     .iter()

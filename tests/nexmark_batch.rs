@@ -1,4 +1,4 @@
-//! The Nexmark pipelines whose results are taken back, against DataFusion: what their changes sum to is the batch answer over the same
+//! The Nexmark pipelines whose results are retracted, against DataFusion: what their changes sum to is the batch answer over the same
 //! events, on 1 worker, 3 workers and 2 processes of 2 workers.
 
 use crate::support::nexmark;

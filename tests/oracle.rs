@@ -1,4 +1,4 @@
-//! Queries over rows that are taken back again, against DataFusion: what has come out up to an epoch is the batch answer over exactly the
+//! Queries over rows that are retracted again, against DataFusion: what has come out up to an epoch is the batch answer over exactly the
 //! rows up to it, at every epoch, whatever the workers.
 //!
 //! Rows and queries are random. `ops` says what happens to the rows of a keyed table, deletions included; `facts` only grows. The same text
@@ -399,7 +399,7 @@ fn the_changelog_is_the_batch_answer_at_every_epoch() {
     });
 }
 
-/// Windows over rows that are taken back hold what stands when they close: the batch answer over the rows up to the epoch that closes them.
+/// Windows over rows that are retracted hold what stands when they close: the batch answer over the rows up to the epoch that closes them.
 #[test]
 fn windows_over_changes_hold_what_stands_when_they_close() {
     for_seeds(15, |rng| {

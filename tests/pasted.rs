@@ -325,7 +325,7 @@ fn the_first_rows_by_processing_time_need_no_key() {
             .map_err(|error| error.to_string())
     };
     assert_eq!(job("proctime ASC"), Ok(()));
-    assert!(job("num").unwrap_err().contains("takes rows that stand"));
+    assert!(job("num").unwrap_err().contains("takes append-only rows"));
 }
 
 #[test]

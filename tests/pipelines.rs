@@ -822,7 +822,7 @@ fn check_updating(
                         assert!(weight == 1 || weight == -1, "{what}: weight {weight}");
                         let count = live.entry(row.to_owned()).or_default();
                         *count += weight;
-                        assert!(*count >= 0, "{what}: {row} is taken back, but was not said");
+                        assert!(*count >= 0, "{what}: {row} is retracted, but was not said");
                         live.retain(|_, count| *count > 0);
                     }
                 }

@@ -857,7 +857,7 @@ fn mistakes_have_a_place_and_advice() {
     check_error(
         "SELECT bidder, count(*) FROM bids GROUP BY bidder EMIT ON WINDOW CLOSE",
         "1:1",
-        "EMIT ON WINDOW CLOSE needs results that stand, but step \"count by bidder\" updates its results",
+        "EMIT ON WINDOW CLOSE needs append-only results, but step \"count by bidder\" updates its results",
         "TUMBLE",
     );
     check_error(

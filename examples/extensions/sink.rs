@@ -38,7 +38,7 @@ impl Sink for Lines {
         Ok(Box::new(Writer { prefix: self.prefix.clone(), lines: Vec::new() }))
     }
 
-    /// What is printed cannot be taken back.
+    /// What is printed cannot be retracted.
     fn changes(&self) -> Changes {
         Changes::AppendOnly
     }

@@ -1,6 +1,6 @@
 -- Nexmark q17, auction statistics: bids and prices of each auction on each day.
 --
--- All that an aggregate over rows that only come needs is in partial results: nothing here is kept but those.
+-- The input is append-only, so the state is the accumulators alone, and no bid is kept.
 --
 --   highwater run pipelines/nexmark/q17.sql
 

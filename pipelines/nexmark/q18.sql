@@ -1,6 +1,6 @@
 -- Nexmark q18, find last bid: the last bid of each bidder on each auction.
 --
--- Deduplication: the newest row of a key counts, and takes back the one before.
+-- Deduplication: the newest row of a key counts, and retracts the one before.
 --
 --   highwater run pipelines/nexmark/q18.sql
 

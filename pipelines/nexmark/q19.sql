@@ -1,6 +1,6 @@
 -- Nexmark q19, auction top 10: the ten highest bids of each auction, numbered.
 --
--- A ranking that is kept up to date: a higher bid moves those below it on.
+-- A ranking that is kept up to date: a higher bid moves the lower ones down a place.
 --
 --   highwater run pipelines/nexmark/q19.sql
 

@@ -1,6 +1,6 @@
--- Nexmark q4, average price for a category: the mean of what the auctions of each category were won for so far.
+-- Nexmark q4, average price for a category: the mean of the winning bids of each category so far.
 --
--- An aggregate of an aggregate of a join: each new highest bid takes back what was said before.
+-- An aggregate of an aggregate of a join: each new highest bid retracts the earlier result.
 --
 --   highwater run pipelines/nexmark/q4.sql
 

@@ -1,4 +1,4 @@
--- Nexmark q5, hot items: the auctions with the most bids in the last 10 seconds, told every 2 seconds.
+-- Nexmark q5, hot items: the auctions with the most bids in the last 10 seconds, emitted every 2 seconds.
 --
 -- The bids are counted once; each window's counts are joined with the greatest of them.
 --

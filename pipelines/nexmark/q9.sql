@@ -1,6 +1,6 @@
 -- Nexmark q9, winning bids: of each auction the highest bid so far, the earliest of equal ones.
 --
--- The first row of each key of a join; a higher bid takes the one before back.
+-- The first row of each key of a join; a higher bid retracts the one before.
 --
 --   highwater run pipelines/nexmark/q9.sql
 

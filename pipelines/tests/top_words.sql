@@ -1,4 +1,4 @@
--- The three most frequent words of a minute, in one answer that stands.
+-- The three most frequent words of a minute, in one final result.
 
 USE PIPELINE '../top_words.sql';
 

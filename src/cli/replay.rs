@@ -38,7 +38,7 @@ pub struct Arguments {
     /// Show only the rows of this table
     #[arg(long, value_name = "NAME")]
     table: Option<String>,
-    /// Format of the rows [default: a table, or a changelog if rows are taken back]
+    /// Format of the rows [default: a table, or a changelog if rows are retracted]
     #[arg(long, value_enum)]
     format: Option<Format>,
     /// Worker threads
@@ -52,7 +52,7 @@ enum Format {
     Table,
     /// An object a line
     Json,
-    /// A change a line: +I[…] added, -U[…] and +U[…] replaced, -D[…] taken back
+    /// A change a line: +I[…] added, -U[…] and +U[…] replaced, -D[…] deleted
     Changelog,
 }
 

@@ -62,11 +62,11 @@ pub struct Arguments {
 /// Output format of query results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Format {
-    /// A table, or a changelog if rows are taken back
+    /// A table, or a changelog if rows are retracted
     Auto,
     /// Aligned columns
     Table,
-    /// A change a line: +I[…] added, -U[…] and +U[…] replaced, -D[…] taken back
+    /// A change a line: +I[…] added, -U[…] and +U[…] replaced, -D[…] deleted
     Changelog,
     /// An object a line
     Json,

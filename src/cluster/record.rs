@@ -357,7 +357,7 @@ pub struct Upgrade {
     pub previous: Option<Deployment>,
 }
 
-/// A change that was taken back, because it failed before its first checkpoint
+/// A change that was rolled back, because it failed before its first checkpoint
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Rollback {
     /// The deployment that has failed

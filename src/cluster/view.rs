@@ -87,7 +87,7 @@ pub struct Summary {
     /// All nodes with a process of it, that of process 0 first
     #[serde(default)]
     pub nodes: Vec<String>,
-    /// The last change, if it has failed and was taken back
+    /// The last change, if it has failed and was rolled back
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback: Option<Rollback>,
     /// Why it does not run

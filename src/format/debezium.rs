@@ -186,12 +186,12 @@ fn follow(row: &mut ColumnReader, schema: &str) {
 /// The columns `before` and `after` of changes: rows with the columns `columns` of `schema`, whose PRIMARY KEY is `key`.
 pub(super) fn sides(schema: &SchemaRef, columns: &[usize], key: &[usize]) -> Result<[FieldRef; 2]> {
     let row = schema.project(columns).map_err(|error| Error::internal(super::reason(&error)))?;
-    let side = |name, taken_back: bool| {
+    let side = |name, retracted: bool| {
         let fields = columns.iter().zip(row.fields()).map(|(column, field)| {
             let nullable = match key.contains(column) {
                 true => false,
                 // for a retraction the key is enough
-                false => field.is_nullable() || (!key.is_empty() && taken_back),
+                false => field.is_nullable() || (!key.is_empty() && retracted),
             };
             field.as_ref().clone().with_nullable(nullable)
         });

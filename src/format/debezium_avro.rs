@@ -80,8 +80,8 @@ impl Decode for DebeziumAvroDecoder {
                 // a tombstone, which follows a deletion so that the topic can drop the key
                 false => Ok((false, false)),
             };
-            let (taken_back, added) = changes.map_err(|reason| BadRecord { index, reason })?;
-            kept[0].push(taken_back);
+            let (retracted, added) = changes.map_err(|reason| BadRecord { index, reason })?;
+            kept[0].push(retracted);
             kept[1].push(added);
         }
         let before = self.rows(0, before.as_struct(), &kept[0])?;

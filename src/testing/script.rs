@@ -333,7 +333,7 @@ impl Compiler<'_> {
         let read = self.subject.source(table)?;
         let gives = read.step.source.gives();
         if is_delete && gives == Gives::Rows {
-            let error = Error::invalid(format!("rows of table '{}' are not taken back", table.name));
+            let error = Error::invalid(format!("rows of table '{}' are not retracted", table.name));
             return Err(error.help("those of a stream of changes are: one in 'format' = 'debezium-json', or with 'scan.changelog' = 'upsert'").at(table.place.clone()));
         }
         if self.ended.contains(&table.name) {
@@ -439,7 +439,7 @@ fn hold(given: &mut Vec<Batch>, batch: &Batch, read: &Read, is_delete: bool) -> 
                 }
                 None if is_delete && !read.newest() => {
                     let error = format!("table '{}' holds no row ({})", read.table.name, values.0.join(", "));
-                    return Err(Error::invalid(error).help("a row that is taken back is told by all of its columns"));
+                    return Err(Error::invalid(error).help("a retraction names all columns of its row"));
                 }
                 None => {}
             }
@@ -553,7 +553,7 @@ fn kinds(rows: &mut [Row], keyed: bool, table: &Named, place: &Excerpt) -> Resul
             other => {
                 let error = Error::invalid(format!("{other} is no kind of change")).at(place.clone());
                 return Err(error.help(format!(
-                    "rows of '{}' are taken back: each change begins with +1 or -1, or with '+I', '-U', '+U' or '-D'",
+                    "rows of '{}' are retracted: each change begins with +1 or -1, or with '+I', '-U', '+U' or '-D'",
                     table.name
                 )));
             }

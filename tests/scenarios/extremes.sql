@@ -1,4 +1,4 @@
--- Least and greatest values and distinct ones, over rows that stand and over rows that are taken back.
+-- Least and greatest values and distinct ones, over rows that stand and over rows that are retracted.
 
 CREATE TABLE t (k BIGINT, v BIGINT) WITH ('connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = '127.0.0.1:1', 'format' = 'json');
 

@@ -6,7 +6,7 @@ CREATE TABLE best (game INT, place BIGINT, player STRING, points BIGINT, PRIMARY
 -- the number first, and both of other types
 CREATE TABLE turned (place STRING, game BIGINT, player STRING, PRIMARY KEY (place, game) NOT ENFORCED) WITH (
   'connector' = 'kafka', 'topic' = 'turned', 'properties.bootstrap.servers' = 'embedded', 'format' = 'json');
--- rows that may be taken back
+-- rows that may be retracted
 CREATE TABLE sums (game INT, place BIGINT, player STRING, points BIGINT, PRIMARY KEY (game, place) NOT ENFORCED) WITH (
   'connector' = 'kafka', 'topic' = 'sums', 'properties.bootstrap.servers' = 'embedded', 'format' = 'json');
 CREATE VIEW placed AS SELECT * FROM (

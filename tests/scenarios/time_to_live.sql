@@ -1,4 +1,4 @@
--- Aggregates of rows that are taken back and whose time ends: all calls of a key see the same rows.
+-- Aggregates of rows that are retracted and whose time ends: all calls of a key see the same rows.
 
 SET 'state_ttl' = '3 s';
 

@@ -165,7 +165,7 @@ impl Layout {
         if layout.value.format.changes() {
             if let Some(column) = table.metadata.keys().next() {
                 let error = format!(
-                    "column \"{}\" is metadata, which a row that is taken back does not have",
+                    "column \"{}\" is metadata, which a row that is retracted does not have",
                     table.schema.field(*column).name()
                 );
                 return Err(options

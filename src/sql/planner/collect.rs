@@ -367,7 +367,7 @@ impl Planner<'_> {
         let input = Arc::clone(&stream.rows);
         let spec = Aggregation { input, keys: key_fields, calls: calls.into(), grouping, output, present: None };
         let reduce_spec = ReduceStep { keys, reduction: Reduction::Aggregate(Arc::new(spec)) };
-        self.reduce(&stream, reduce_spec, name, "this aggregate of rows that may be taken back", &rows)
+        self.reduce(&stream, reduce_spec, name, "this aggregate of rows that may be retracted", &rows)
     }
 
     /// Adds the partial and the final half of an aggregate over the rows of step `from`.

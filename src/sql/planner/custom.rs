@@ -15,7 +15,7 @@ impl Planner<'_> {
         let name = call.operator.name().to_owned();
         if stream.emit == Emit::Updating {
             return Err(Error::invalid(format!(
-                "{name} over {} is not supported: an operator takes rows that stand",
+                "{name} over {} is not supported: an operator takes append-only rows",
                 self.changing(stream.base)
             ))
             .help("give the GROUP BY before it a window, or end the INSERT with EMIT FINAL if the input ends"));

@@ -52,7 +52,7 @@ impl Planner<'_> {
         let source = self.steps[from].name.replacen("source ", "", 1);
         let forward = |from| vec![Input { from, route: Route::Forward }];
         let name = format!("dead letters of {source}");
-        let letters =
+        let dead_letters =
             self.step(name.clone(), Action::DeadLetters, forward(from), Arc::clone(&DEAD_LETTER), Emit::Append);
         let nullable = table.schema.fields().iter().map(|field| Arc::new(field.as_ref().clone().with_nullable(true)));
         let schema = Arc::new(Schema::new(nullable.collect::<Fields>()));
@@ -60,7 +60,7 @@ impl Planner<'_> {
         let base = self.step(
             format!("{name} for {}", table.name),
             Action::Transform(vec![stage]),
-            forward(letters),
+            forward(dead_letters),
             Arc::clone(&schema),
             Emit::Append,
         );

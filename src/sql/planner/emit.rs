@@ -16,7 +16,7 @@ impl Planner<'_> {
             _ if query.emit_on_close && updating => {
                 let step = name(retraction_origin(&self.steps, stream.base));
                 let error =
-                    format!("EMIT ON WINDOW CLOSE needs results that stand, but step \"{step}\" updates its results");
+                    format!("EMIT ON WINDOW CLOSE needs append-only results, but step \"{step}\" updates its results");
                 Err(Error::invalid(error).help(
                     "GROUP BY window_start, window_end over TUMBLE or another window function, or end the INSERT with EMIT FINAL",
                 ))

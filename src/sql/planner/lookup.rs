@@ -111,7 +111,7 @@ impl Planner<'_> {
             let changing = self.changing(left.base);
             let changing = changing.trim_end_matches(',');
             return Err(Error::invalid(format!(
-                "a lookup takes rows that stand before JOIN, not {changing}: an answer could not be taken back"
+                "a lookup takes append-only rows before JOIN, not {changing}: an answer could not be retracted"
             ))
             .help("look up before the rows are aggregated, or count in windows"));
         }

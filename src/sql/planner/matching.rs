@@ -14,7 +14,7 @@ impl Planner<'_> {
         let mut stream = self.lower(&node.input, last)?;
         if stream.emit == Emit::Updating {
             return Err(Error::invalid(format!(
-                "MATCH_RECOGNIZE over {} is not supported: it takes rows that stand",
+                "MATCH_RECOGNIZE over {} is not supported: it takes append-only rows",
                 self.changing(stream.base)
             ))
             .help("give the GROUP BY before it a window, or end the INSERT with EMIT FINAL if the input ends"));

@@ -46,8 +46,8 @@ impl Planner<'_> {
         let mut needed = with_event_time(table, needed)?;
         let mut physical: Vec<usize> = physical_columns(table, &needed)?.into_iter().collect();
         let options = &definition.options;
-        let OnError { on_bad, dead_letters: letters, share_max } = OnError::of(options)?;
-        let bad = BadRecords { on_bad, dead_letters: letters.is_some(), share_max };
+        let OnError { on_bad, dead_letters, share_max } = OnError::of(options)?;
+        let bad = BadRecords { on_bad, dead_letters: dead_letters.is_some(), share_max };
         let mut source = self.connectors.source(definition, &physical)?;
         let by_clock;
         let table = match self.expires_by_clock(table, options, source.bounded())? {
@@ -115,7 +115,7 @@ impl Planner<'_> {
         for emit_final in [false, true] {
             self.readers.insert((name.clone(), emit_final), reader.clone());
         }
-        Ok(letters.map(|into| DeadLetters { from: base, into }))
+        Ok(dead_letters.map(|into| DeadLetters { from: base, into }))
     }
 
     /// Lets scans of `name` read the source that those of `other` read.

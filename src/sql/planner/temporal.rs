@@ -76,7 +76,7 @@ impl Planner<'_> {
         if streams[0].emit == Emit::Updating {
             let changing = self.changing(streams[0].base);
             let changing = changing.trim_end_matches(',');
-            return Err(Error::invalid(format!("{what} takes rows that stand before JOIN, not {changing}"))
+            return Err(Error::invalid(format!("{what} takes append-only rows before JOIN, not {changing}"))
                 .help("join the rows before they are aggregated, or count in windows"));
         }
         let before = self.check_times(join, &streams)?;
@@ -198,7 +198,7 @@ impl Planner<'_> {
                 }
                 if streams[1].emit == Emit::Updating {
                     return Err(Error::invalid(format!(
-                        "ASOF JOIN takes rows that stand, but {table} is a stream of changes"
+                        "ASOF JOIN takes append-only rows, but {table} is a stream of changes"
                     ))
                     .help("its versions are joined by FOR SYSTEM_TIME AS OF"));
                 }
@@ -274,7 +274,7 @@ impl Planner<'_> {
                 // a retraction would end its key's version, though the key may have other rows
                 if stream.emit == Emit::Updating {
                     return Err(Error::invalid(
-                        "a view of the newest rows of keys has versions only where rows are not taken back",
+                        "a view of the newest rows of keys has versions only where rows are not retracted",
                     )
                     .help("join the table itself, by its PRIMARY KEY"));
                 }

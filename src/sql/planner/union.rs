@@ -51,7 +51,7 @@ impl Planner<'_> {
         }
         let late = streams.iter_mut().flat_map(|stream| std::mem::take(&mut stream.late)).collect();
         let retention =
-            streams[0].retention.filter(|stay| streams.iter().all(|stream| stream.retention == Some(*stay)));
+            streams[0].retention.filter(|first| streams.iter().all(|stream| stream.retention == Some(*first)));
         let base = self.step("union".into(), Action::Union, inputs, Arc::clone(&schema), emit);
         let mut stream = Stream::of_step(base, schema, emit);
         stream.roles = roles;

@@ -1,4 +1,4 @@
--- Tables that are streams of changes: rows come and are taken back, or are the newest of their key.
+-- Tables that are streams of changes: rows come and are retracted, or are the newest of their key.
 
 SET 'idle_timeout' = 'off';
 SET 'unbounded_state' = 'true';
@@ -18,7 +18,7 @@ INSERT INTO above SELECT id, balance FROM accounts JOIN limits ON accounts.owner
 INSERT INTO hourly
 SELECT window_start, count(*), max(balance) FROM tumble(accounts, at, INTERVAL '1' HOUR) GROUP BY window_start;
 
-TEST 'rows are taken back';
+TEST 'rows are retracted';
 
 INSERT INTO accounts VALUES
   (1, 'ann', 10, TIMESTAMP '2026-01-01 10:00:00'), (2, 'ann', 20, TIMESTAMP '2026-01-01 10:01:00'), (3, 'bob', 5, TIMESTAMP '2026-01-01 10:02:00');
