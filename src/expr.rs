@@ -11,6 +11,7 @@ mod function;
 mod groups;
 mod key_table;
 mod over;
+pub(crate) mod tree;
 pub mod wasm;
 
 pub use aggregate::{Accumulate, AggregateFunction};
@@ -25,7 +26,7 @@ use crate::time::format_micros;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatchOptions, new_null_array};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::{DataType, FieldRef, Schema};
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DataFusionError, ScalarValue};
 use datafusion_expr::{EmitTo, GroupsAccumulator, Operator};
 use datafusion_physical_expr::GroupsAccumulatorAdapter;
@@ -36,6 +37,7 @@ use decimal::Division;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
+use tree::Tree;
 
 /// A compiled expression: it computes one column from a batch, with a value for each row.
 #[derive(Debug, Clone)]

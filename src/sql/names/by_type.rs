@@ -2,9 +2,10 @@
 
 use super::functions::{self, type_of};
 use super::simplifier::map_expressions;
+use crate::expr::tree::Tree;
 use crate::sql::text::opaque::Opaque;
 use arrow::datatypes::DataType;
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema, Result};
 use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder};
 use datafusion_expr::{Cast, Expr, ExprSchemable};

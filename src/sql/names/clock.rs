@@ -7,11 +7,12 @@
 use super::errors::to_datafusion;
 use super::tables::{ColumnDef, TableDef, TableRead, ViewRead};
 use crate::error::Error;
+use crate::expr::tree::{Tree, rewrite_plan};
 use crate::sql::text::calls::{call, function_call, hidden};
 use crate::sql::text::types::timestamp_ltz_type;
 use crate::sql::text::walk::walk_mut;
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DataFusionError, Result, internal_err};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder, Unnest};
@@ -181,7 +182,7 @@ fn replaced(value: Expr, clock: &Column) -> Result<Expr> {
 
 /// `plan` with the clock's column, which its sources give, in place of the function.
 pub(in crate::sql) fn from_sources(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let read = plan.transform_up_with_subqueries(|node| {
+    let read = rewrite_plan(plan, |node| {
         let reads = |expr: &Expr| expr.exists(|part| Ok(is_clock(part))).unwrap_or_default();
         if !node.expressions().iter().any(reads) {
             return Ok(Transformed::no(node));

@@ -2,9 +2,10 @@
 
 use super::functions::volatile::{random_function, reads_watermark, unsupported_context};
 use crate::error::Result;
+use crate::expr::tree::Tree;
 use crate::expr::{AggregateCall, Expr, from_datafusion};
 use arrow::datatypes::{DataType, Schema};
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, ScalarValue};
 use datafusion_expr::Expr as Logical;
 use datafusion_expr::execution_props::ExecutionProps;

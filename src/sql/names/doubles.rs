@@ -2,8 +2,9 @@
 //! `coalesce(temperature, 0.0)`. DataFusion would cast both to DECIMAL(30, 15), which cannot hold large numbers and NaN.
 
 use super::simplifier::map_expressions;
+use crate::expr::tree::{Tree, rewrite_plan};
 use arrow::datatypes::DataType;
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, Result};
 use datafusion_expr::expr::{Between, Case, InList};
 use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder, Union};
@@ -13,7 +14,7 @@ use std::sync::Arc;
 /// Adds these casts to `plan`, which comes from DataFusion's planner.
 pub(in crate::sql) fn with_double_casts(plan: LogicalPlan) -> Result<LogicalPlan> {
     let plan = map_expressions(plan, value_with_double_casts)?;
-    let coerced = plan.transform_up_with_subqueries(|node| match node {
+    let coerced = rewrite_plan(plan, |node| match node {
         LogicalPlan::Union(union) => coerce_union(union),
         other => Ok(Transformed::no(other)),
     });

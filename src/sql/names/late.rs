@@ -7,11 +7,12 @@ use super::tables::ViewRead;
 use super::windows::{LateColumn, LateInto, WINDOW_COLUMNS, WindowAssign};
 use crate::connector;
 use crate::error::{Error, Result};
+use crate::expr::tree::Tree;
 use crate::plan::{event_time_type, type_name};
 use crate::sql::text::types::assignable;
 use arrow::datatypes::DataType;
 use datafusion_common::Column;
-use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_expr::logical_plan::{Extension, LogicalPlan, LogicalPlanBuilder};
 use std::sync::Arc;
 

@@ -8,6 +8,7 @@ use super::clock;
 use super::match_recognize::MatchRows;
 use super::tables::{TableDef, TableRead, ViewRead, name_by_clock};
 use super::windows::WindowAssign;
+use crate::expr::tree::rewrite_plan;
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, Result, TableReference};
 use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder, Projection, Union};
@@ -28,7 +29,7 @@ pub(in crate::sql) fn by_clock(table: &TableDef) -> TableDef {
 
 /// Rewrites `plan` so that operators by processing time read their tables by processing time.
 pub(in crate::sql) fn with_tables_by_clock(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let read = plan.transform_up_with_subqueries(|node| {
+    let read = rewrite_plan(plan, |node| {
         let all_times = times_of(&node);
         if all_times.is_empty() {
             return Ok(Transformed::no(node));

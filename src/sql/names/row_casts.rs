@@ -4,10 +4,11 @@
 
 use super::functions::Rowwise;
 use super::simplifier::map_expressions;
+use crate::expr::tree::Tree;
 use crate::sql::text::opaque::Opaque;
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, StructArray};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields};
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, Result, ScalarValue};
 use datafusion_expr::expr::ScalarFunction;
 use datafusion_expr::logical_plan::LogicalPlan;

@@ -11,10 +11,11 @@
 use super::compile::compile;
 use super::functions::{Rowwise, times};
 use crate::error::ErrorKind;
+use crate::expr::tree::{Tree, rewrite_plan};
 use crate::plan::type_name;
 use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, Schema};
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, Result, plan_err};
 use datafusion_expr::expr::{Between, InList, ScalarFunction};
 use datafusion_expr::expr_rewriter::NamePreserver;
@@ -33,7 +34,7 @@ static KEPT: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
 pub(in crate::sql) fn guarded(plan: LogicalPlan) -> Result<LogicalPlan> {
     let plan = map_expressions(plan, guarded_value)?;
     // GROUP BY and ORDER BY compare intervals, too
-    let keyed = plan.transform_up_with_subqueries(|node| match &node {
+    let keyed = rewrite_plan(plan, |node| match &node {
         LogicalPlan::Aggregate(_) | LogicalPlan::Sort(_) => changed(node, |expr, schema| {
             let aggregates = |part: &Expr| Ok(matches!(part, Expr::AggregateFunction(_)));
             Ok(match is_interval(&expr, schema) && !expr.exists(aggregates)? {
@@ -56,7 +57,7 @@ pub(super) fn map_expressions(
     plan: LogicalPlan,
     change: impl Fn(Expr, &DFSchema) -> Result<Transformed<Expr>>,
 ) -> Result<LogicalPlan> {
-    plan.transform_up_with_subqueries(|node| changed(node, &change)).map(|changed| changed.data)
+    rewrite_plan(plan, |node| changed(node, &change)).map(|changed| changed.data)
 }
 
 /// Applies `change` to the expressions of one node, which keep their names.

@@ -9,6 +9,7 @@ use super::catalog::Catalog;
 use super::late::with_own_views;
 use super::tables::{TableDef, ViewDef};
 use super::{clock, processing_time};
+use crate::expr::tree::rewrite_plan;
 use crate::sql::text::calls::{function_call, unnamed};
 use crate::sql::text::dialect::normal;
 use crate::sql::text::tokens::{ASOF_LEFT, ASOF_ON, SYSTEM_TIME};
@@ -147,7 +148,7 @@ impl UserDefinedLogicalNodeCore for TemporalJoin {
 
 /// Replaces marked joins in `plan` by [`TemporalJoin`] nodes.
 pub(in crate::sql) fn joined(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let joined = plan.transform_up_with_subqueries(|part| match part {
+    let joined = rewrite_plan(plan, |part| match part {
         LogicalPlan::Join(join) => match temporal(&join)? {
             Some(temporal) => Ok(Transformed::yes(LogicalPlan::Extension(Extension { node: Arc::new(temporal) }))),
             None => Ok(Transformed::no(LogicalPlan::Join(join))),

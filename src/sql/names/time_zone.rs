@@ -10,11 +10,12 @@ use super::functions::zones::{from_local, from_unixtime, is_to_local, to_local};
 use super::simplifier::changed;
 use crate::error::Error;
 use crate::expr::ScalarFunction as UserFunction;
+use crate::expr::tree::{Tree, rewrite_plan};
 use crate::sql::text::types::UTC;
 use arrow::array::timezone::Tz;
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion_common::config::ConfigOptions;
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema, Result};
 use datafusion_expr::expr::{Between, InSubquery, ScalarFunction};
 use datafusion_expr::logical_plan::LogicalPlan;
@@ -60,7 +61,7 @@ pub(in crate::sql) fn of(options: &ConfigOptions) -> Option<Tz> {
 pub(in crate::sql) fn localize(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
     let Some(zone) = of(options) else { return Ok(plan) };
     let outer_bounds = bounds::visible_to_subqueries(&plan)?;
-    let localized = plan.transform_up_with_subqueries(|node| {
+    let localized = rewrite_plan(plan, |node| {
         let bounds = bounds::of_inputs(&node);
         let node = changed(bounds::localize_node(node, zone)?, |expr, schema| {
             Conversions { zone, schema, bounds: &bounds, outer_bounds: &outer_bounds }.root(expr)

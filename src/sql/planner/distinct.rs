@@ -10,9 +10,10 @@ use super::stream::Stream;
 use super::{Planner, unaliased};
 use crate::error::Result;
 use crate::expr::from_datafusion;
+use crate::expr::tree::Tree;
 use crate::plan::{Emit, is_in_recursion};
 use crate::sql::names::compile::compile;
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, Result as Planned, ScalarValue};
 use datafusion_expr::expr::{AggregateFunction, AggregateFunctionParams};
 use datafusion_expr::logical_plan::{Aggregate, LogicalPlan, Union};
@@ -226,7 +227,7 @@ fn over_set(call: &Call, set: &Set, number: usize) -> Logical {
 
 /// `call` over the rows of the input, whose columns have new names.
 fn over_input(call: &Call, keys: &[Column], columns: &Columns) -> Planned<Logical> {
-    let moved = Logical::AggregateFunction(call.0.clone()).transform(|part| match &part {
+    let moved = Logical::AggregateFunction(call.0.clone()).transform_up(|part| match &part {
         Logical::Column(_) => Ok(Transformed::yes(Logical::Column(columns.known(&part)))),
         _ => Ok(Transformed::no(part)),
     })?;

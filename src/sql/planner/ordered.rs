@@ -8,12 +8,13 @@ use super::windows::assign_windows;
 use super::{Planner, bare};
 use crate::error::{Error, Result};
 use crate::expr::from_datafusion;
+use crate::expr::tree::Tree;
 use crate::operator::over_time::Past;
 use crate::operator::sort::Sort as Sorting;
 use crate::plan::{Action, Emit, Input, Reduction, Route, SortColumn};
 use arrow::datatypes::DataType;
 use datafusion_common::DFSchema;
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::tree_node::Transformed;
 use datafusion_expr::expr::Sort;
 use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::{Expr as Logical, ExprSchemable};
@@ -96,7 +97,7 @@ impl Planner<'_> {
     /// depend on the order in which rows come.
     pub(super) fn ordered(&mut self, call: &Logical, schema: &DFSchema) -> Result<Logical> {
         let mut refused = None;
-        let ordered = call.clone().transform(|part| {
+        let ordered = call.clone().transform_up(|part| {
             let Logical::AggregateFunction(mut call) = part else { return Ok(Transformed::no(part)) };
             let Some(value) = call.params.args.first() else {
                 return Ok(Transformed::no(Logical::AggregateFunction(call)));

@@ -10,12 +10,13 @@ use super::stream::{Bound, Place, ProjectBuilder, Role, Stream};
 use super::windows::assign_windows;
 use super::{Planner, bare};
 use crate::error::{Error, Result};
+use crate::expr::tree::Tree;
 use crate::expr::{Expr, from_datafusion};
 use crate::plan::{Action, AsOf, Emit, JoinKind, JoinScope, JoinSide, JoinStep, StepId};
 use crate::sql::names::tables::TableRead;
 use crate::sql::names::temporal::{Newest, TemporalJoin};
 use arrow::datatypes::{DataType, Field};
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, ScalarValue};
 use datafusion_expr::logical_plan::{Filter, LogicalPlan, LogicalPlanBuilder, Window};
 use datafusion_expr::utils::{conjunction, split_conjunction};
@@ -362,7 +363,7 @@ pub(super) fn unfiltered(plan: &LogicalPlan) -> datafusion_common::Result<(Logic
                 }
                 _ => Ok(Transformed::no(part)),
             };
-            let kept = kept.into_iter().map(|kept| kept.transform(outside).map(|kept| kept.data));
+            let kept = kept.into_iter().map(|kept| kept.transform_up(outside).map(|kept| kept.data));
             let kept = kept.collect::<datafusion_common::Result<Vec<_>>>()?;
             Ok((plan, kept))
         }

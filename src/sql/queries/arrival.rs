@@ -3,10 +3,11 @@
 //! Arrival order differs between runs, so event-time order is used instead. Without event time, the first and the last value are chosen by
 //! the epochs of their rows.
 
+use crate::expr::tree::{Tree, rewrite_plan};
 use crate::sql::names::clock;
 use crate::sql::names::tables::{TableRead, ViewRead};
 use crate::sql::names::windows::WindowAssign;
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, Result};
 use datafusion_expr::Expr;
 use datafusion_expr::expr::Sort;
@@ -22,7 +23,7 @@ const POSITIONAL: &[&str] = &["first_value", "last_value"];
 /// Adds an `ORDER BY` to the order-sensitive aggregates in `plan` that have none: by event time, or by processing time if the rows have no
 /// event time.
 pub(super) fn in_order_of_time(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let ordered = plan.transform_up_with_subqueries(|node| match &node {
+    let ordered = rewrite_plan(plan, |node| match &node {
         LogicalPlan::Aggregate(aggregate) if aggregate.aggr_expr.iter().any(|call| has_no_order(call, ORDERED)) => {
             let column = |time| Expr::Column(Column::from(aggregate.input.schema().qualified_field(time)));
             let (time, functions) = match event_time(&aggregate.input).map(column) {

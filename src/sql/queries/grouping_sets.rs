@@ -1,7 +1,8 @@
 //! Rewrites GROUP BY with several grouping sets to a plain GROUP BY. Each row comes once for each set, with NULL for the keys that are
 //! not in the set. The number of the set is one more key.
 
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use crate::expr::tree::Tree;
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, Result, ScalarValue, plan_err};
 use datafusion_expr::expr::GroupingSet;
 use datafusion_expr::logical_plan::{Aggregate, LogicalPlan};
@@ -75,7 +76,7 @@ fn expanded(aggregate: &Aggregate) -> Result<LogicalPlan> {
     let all = all.build()?;
     let column = |place: usize| Expr::Column(Column::from(all.schema().qualified_field(place)));
     let moved = |call: &Expr| {
-        call.clone().transform(|part| match &part {
+        call.clone().transform_up(|part| match &part {
             Expr::Column(name) => match columns.iter().position(|column| column == name) {
                 Some(place) => Ok(Transformed::yes(column(place))),
                 None => plan_err!("no column {name}"),

@@ -3,7 +3,8 @@
 //! The optimiser can make a join of such a query only without its LIMIT. So the rows of each `b.k` are numbered in that order, and a filter
 //! keeps the first ones.
 
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use crate::expr::tree::{Tree, rewrite_plan};
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, Result};
 use datafusion_expr::expr::Sort;
 use datafusion_expr::logical_plan::{FetchType, Limit, LogicalPlan, LogicalPlanBuilder, Projection, SkipType};
@@ -18,7 +19,7 @@ const NUMBER: &str = "number of the row";
 
 /// Replaces the LIMIT of all such queries in `plan`.
 pub(super) fn with_numbers(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let numbered = plan.transform_up_with_subqueries(|node| match &node {
+    let numbered = rewrite_plan(plan, |node| match &node {
         LogicalPlan::Limit(limit) => Ok(match numbered(limit)? {
             Some(plan) => Transformed::yes(plan),
             None => Transformed::no(node),

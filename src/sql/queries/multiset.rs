@@ -1,5 +1,6 @@
 //! `INTERSECT ALL` gives each row with the lesser of its two multiplicities, `EXCEPT ALL` with the left one minus the right one.
 
+use crate::expr::tree::rewrite_plan;
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchemaRef, JoinType, NullEquality, Result, internal_err};
 use datafusion_expr::logical_plan::{Extension, Join, LogicalPlan, LogicalPlanBuilder, UserDefinedLogicalNodeCore};
@@ -68,7 +69,7 @@ impl Multiset {
 /// Replaces the joins that DataFusion plans for `… ALL` by [`Multiset`] nodes. They are those of the operations without ALL, except that
 /// the rows of the left side are not made distinct. `plan` must not be optimised yet; only types may be coerced.
 pub(super) fn with_multisets(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let changed = plan.transform_up_with_subqueries(|node| match node {
+    let changed = rewrite_plan(plan, |node| match node {
         LogicalPlan::Join(join) if is_all(&join) => counted(join).map(Transformed::yes),
         other => Ok(Transformed::no(other)),
     });

@@ -1,7 +1,8 @@
 //! `x = ANY (query)`, `x > ALL (query)` and the like, rewritten to forms that the planner supports: `IN`, and a comparison with the least
 //! or the greatest row of the query.
 
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use crate::expr::tree::{Tree, rewrite_plan};
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, Result, ScalarValue, internal_err};
 use datafusion_expr::expr::{InSubquery, SetComparison, SetQuantifier};
 use datafusion_expr::expr_rewriter::NamePreserver;
@@ -18,7 +19,7 @@ const WHOLE: i64 = 2;
 
 /// Replaces all such comparisons in `plan`.
 pub(super) fn without_quantifiers(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let replaced = plan.transform_up_with_subqueries(|node| {
+    let replaced = rewrite_plan(plan, |node| {
         if !node.expressions().iter().any(|expr| expr.exists(is_quantified).unwrap_or_default()) {
             return Ok(Transformed::no(node));
         }

@@ -9,7 +9,8 @@
 
 use super::limited_queries::with_numbers;
 use super::quantified::without_quantifiers;
-use datafusion_common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use crate::expr::tree::{Tree, rewrite_plan};
+use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, Result, ScalarValue, internal_err, plan_err};
 use datafusion_expr::expr::{Exists, InSubquery};
 use datafusion_expr::expr_rewriter::NamePreserver;
@@ -23,7 +24,7 @@ use std::sync::Arc;
 /// Replaces subqueries in `plan` by marks where the optimiser would leave them, or give another result.
 pub(super) fn with_marks(plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<LogicalPlan> {
     let plan = with_values(with_numbers(without_quantifiers(plan)?)?)?;
-    let rewritten = plan.transform_up_with_subqueries(|node| {
+    let rewritten = rewrite_plan(plan, |node| {
         if !node.expressions().iter().any(has_subquery) {
             return Ok(Transformed::no(node));
         }
@@ -33,7 +34,9 @@ pub(super) fn with_marks(plan: LogicalPlan, config: &dyn OptimizerConfig) -> Res
                 valued(node, config).map(Transformed::yes)
             }
             LogicalPlan::Join(_) => {
-                plan_err!("IN or EXISTS with a query is not yet supported in ON: make it a condition of WHERE, or of a query in FROM")
+                plan_err!(
+                    "IN or EXISTS with a query is not yet supported in ON: make it a condition of WHERE, or of a query in FROM"
+                )
             }
             _ => plan_err!("IN or EXISTS with a query is not yet supported here: make it a column of a query in FROM"),
         }
@@ -43,7 +46,7 @@ pub(super) fn with_marks(plan: LogicalPlan, config: &dyn OptimizerConfig) -> Res
 
 /// Computes scalar subqueries before the nodes in which the optimiser would leave them.
 fn with_values(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let computed = plan.transform_up_with_subqueries(|node| {
+    let computed = rewrite_plan(plan, |node| {
         let is_value = |part: &Expr| Ok(matches!(part, Expr::ScalarSubquery(_)));
         let here = matches!(
             node,

@@ -4,10 +4,11 @@
 //! neither with a column that a volatile function has computed.
 
 use super::{columns_of, project};
+use crate::expr::tree::{Tree, rewrite_plan};
 use crate::sql::names::compile::refuse_volatile;
 use crate::sql::names::errors::to_datafusion;
 use crate::sql::names::functions::volatile::is_volatile_call;
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, Result};
 use datafusion_expr::Expr;
 use datafusion_expr::expr_rewriter::NamePreserver;
@@ -15,7 +16,7 @@ use datafusion_expr::logical_plan::LogicalPlan;
 
 /// Rewrites all filters and projections of `plan` that have such calls.
 pub(super) fn as_columns(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    plan.transform_up_with_subqueries(|node| match &node {
+    rewrite_plan(plan, |node| match &node {
         LogicalPlan::Filter(_) | LogicalPlan::Projection(_) => lifted(node),
         // the optimiser would push the condition into one side
         LogicalPlan::Join(join) => {

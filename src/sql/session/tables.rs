@@ -7,6 +7,7 @@ use crate::connector::{
 };
 use crate::error::{Error, Result, nearest};
 use crate::expr::from_datafusion;
+use crate::expr::tree::Tree;
 use crate::format::declared::with_distinct_names;
 use crate::plan::type_name;
 use crate::sql::names::errors::to_datafusion;
@@ -20,7 +21,7 @@ use crate::sql::text::settings::Dialect;
 use crate::sql::text::types::{assignable, is_event_time};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef, TimeUnit};
 use datafusion_common::DFSchema;
-use datafusion_common::tree_node::{Transformed, TreeNode};
+use datafusion_common::tree_node::Transformed;
 use datafusion_expr::planner::ContextProvider;
 use datafusion_expr::{Cast, Expr, ExprSchemable};
 use sqlparser::ast;
@@ -180,7 +181,7 @@ impl Session<'_> {
                 }
                 ColumnKind::Computed { value, at } => {
                     let (value, field) = self.computed(value, &name, &seen, *at)?;
-                    let value = value.transform(|part| match &part {
+                    let value = value.transform_up(|part| match &part {
                         Expr::Column(column) => match computed.get(column.name()) {
                             Some(inner) if random_function(inner).is_some() => {
                                 Err(to_datafusion(reads_random(column.name())))

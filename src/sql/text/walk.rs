@@ -1,7 +1,7 @@
 //! Walks over sqlparser's trees.
 //!
 //! `Visit::visit` is generic over the visitor, so each visitor would get its own copy of the walk over every kind of node: 2,000 functions
-//! and 400 kB. Here visitors are behind a pointer, and share one walk for each type that they break with.
+//! and 400 kB. Here visitors are behind a pointer, and share one walk.
 
 use sqlparser::ast::{
     Expr, ObjectName, Query, Select, Statement, TableFactor, ValueWithSpan, Visit, VisitMut, Visitor, VisitorMut,
@@ -10,28 +10,42 @@ use std::ops::ControlFlow;
 
 /// As `tree.visit(visitor)`.
 pub(in crate::sql) fn walk<B>(tree: &impl Visit, visitor: &mut dyn Visitor<Break = B>) -> ControlFlow<B> {
-    tree.visit(&mut Dynamic(visitor))
+    let mut erased = ErasedBreak { visitor, result: ControlFlow::Continue(()) };
+    let _ = tree.visit(&mut Dynamic::<dyn Visitor<Break = ()>>(&mut erased));
+    erased.result
 }
 
 /// As [`walk`], for a visitor that changes the tree.
 pub(in crate::sql) fn walk_mut<B>(tree: &mut impl VisitMut, visitor: &mut dyn VisitorMut<Break = B>) -> ControlFlow<B> {
-    tree.visit(&mut Dynamic(visitor))
+    let mut erased = ErasedBreak { visitor, result: ControlFlow::Continue(()) };
+    let _ = tree.visit(&mut Dynamic::<dyn VisitorMut<Break = ()>>(&mut erased));
+    erased.result
 }
 
 struct Dynamic<'a, V: ?Sized>(&'a mut V);
 
+/// Keeps the value that a visitor breaks with, so that the walk does not depend on its type.
+struct ErasedBreak<'a, V: ?Sized, B> {
+    visitor: &'a mut V,
+    result: ControlFlow<B>,
+}
+
 macro_rules! forward {
     ($($pre:ident $post:ident $node:ty;)*) => {
-        impl<B> Visitor for Dynamic<'_, dyn Visitor<Break = B> + '_> {
-            type Break = B;
-            $(fn $pre(&mut self, node: &$node) -> ControlFlow<B> { self.0.$pre(node) })*
-            $(fn $post(&mut self, node: &$node) -> ControlFlow<B> { self.0.$post(node) })*
+        forward!(@ Visitor: $($pre &$node; $post &$node;)*);
+        forward!(@ VisitorMut: $($pre &mut $node; $post &mut $node;)*);
+    };
+    (@ $visitor:ident: $($method:ident $node:ty;)*) => {
+        impl $visitor for Dynamic<'_, dyn $visitor<Break = ()> + '_> {
+            type Break = ();
+            $(fn $method(&mut self, node: $node) -> ControlFlow<()> { self.0.$method(node) })*
         }
 
-        impl<B> VisitorMut for Dynamic<'_, dyn VisitorMut<Break = B> + '_> {
-            type Break = B;
-            $(fn $pre(&mut self, node: &mut $node) -> ControlFlow<B> { self.0.$pre(node) })*
-            $(fn $post(&mut self, node: &mut $node) -> ControlFlow<B> { self.0.$post(node) })*
+        impl<B> $visitor for ErasedBreak<'_, dyn $visitor<Break = B> + '_, B> {
+            type Break = ();
+            $(fn $method(&mut self, node: $node) -> ControlFlow<()> {
+                self.visitor.$method(node).map_break(|value| self.result = ControlFlow::Break(value))
+            })*
         }
     };
 }

@@ -5,11 +5,11 @@
 use super::arguments::coerce_arguments;
 use super::rowwise::Rowwise;
 use crate::error::Error;
+use crate::expr::tree::Tree;
 use arrow::array::{ArrayRef, AsArray, Int32Array};
 use arrow::compute::try_binary;
 use arrow::datatypes::{DataType, Float64Type, Int64Type};
 use arrow::error::ArrowError;
-use datafusion_common::tree_node::TreeNode;
 use datafusion_common::{Result, internal_err, plan_err};
 use datafusion_expr::{Expr, ScalarUDF, Volatility};
 use std::sync::Arc;
