@@ -7,6 +7,7 @@ pub mod changes;
 pub mod coder;
 pub mod display;
 pub mod keys;
+pub mod selected;
 mod types;
 pub mod wire;
 
@@ -14,8 +15,9 @@ pub use types::type_name;
 
 use crate::error::{Error, Result};
 use arrow::array::{ArrayRef, UInt32Array};
+use arrow::buffer::ScalarBuffer;
 use arrow::compute::{cast, take_record_batch};
-use arrow::datatypes::{FieldRef, SchemaRef};
+use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use arrow::record_batch::RecordBatchOptions;
 use std::sync::Arc;
@@ -44,13 +46,28 @@ pub fn with_schema(batch: Batch, schema: &SchemaRef) -> Result<Batch> {
     if batch.schema_ref() == schema {
         return Ok(batch);
     }
+    batch_of(Arc::clone(schema), with_types(batch.columns(), schema)?, batch.num_rows())
+}
+
+/// `columns` with the types of `schema`.
+pub fn with_types(columns: &[ArrayRef], schema: &Schema) -> Result<Vec<ArrayRef>> {
     let column = |(column, field): (&ArrayRef, &FieldRef)| match column.data_type() == field.data_type() {
         true => Ok(Arc::clone(column)),
         // fields inside a list or a row may differ in whether they allow NULL
         false => cast(column, field.data_type()).map_err(from_arrow),
     };
-    let columns = batch.columns().iter().zip(schema.fields()).map(column).collect::<Result<_>>()?;
-    batch_of(Arc::clone(schema), columns, batch.num_rows())
+    columns.iter().zip(schema.fields()).map(column).collect()
+}
+
+/// True for integers and times of 64 bits.
+pub fn is_word(of: &DataType) -> bool {
+    matches!(of, DataType::Int64 | DataType::UInt64 | DataType::Timestamp(..))
+}
+
+/// The bits of each value of a column whose type [`is_word`].
+pub fn words(column: &ArrayRef) -> ScalarBuffer<u64> {
+    let data = column.to_data();
+    ScalarBuffer::new(data.buffers()[0].clone(), data.offset(), data.len())
 }
 
 /// The rows of `batch` at `indices`, in that order.

@@ -9,7 +9,6 @@ mod deep;
 mod exact;
 mod function;
 mod groups;
-mod key_table;
 mod over;
 pub(crate) mod tree;
 pub mod wasm;

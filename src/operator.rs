@@ -43,6 +43,7 @@ pub mod window_state;
 pub use custom::CustomOperator;
 
 use crate::batch::Batch;
+use crate::batch::selected::Selected;
 use crate::error::Result;
 use crate::state::Delta;
 use crate::time::{Epoch, Watermark};
@@ -51,6 +52,12 @@ use crate::time::{Epoch, Watermark};
 pub trait Operator: Send {
     /// Processes one batch of the open epoch.
     fn on_batch(&mut self, batch: Batch, out: &mut Output) -> Result<()>;
+
+    /// As [`Operator::on_batch`], for operators that need not copy all of their rows out of an exchanged batch.
+    #[doc(hidden)]
+    fn on_selected(&mut self, rows: Selected, out: &mut Output) -> Result<()> {
+        self.on_batch(rows.into_batch()?, out)
+    }
 
     /// Called when an epoch is complete, with the watermark at its end. Epochs come in order, each once.
     fn on_epoch(&mut self, _epoch: Epoch, _mark: Watermark, _out: &mut Output) -> Result<()> {
@@ -121,6 +128,12 @@ pub trait MultiInputOperator: Send {
     /// Processes one batch of the open epoch from input `port`.
     fn on_batch(&mut self, port: usize, batch: Batch, out: &mut Output) -> Result<()>;
 
+    /// As [`Operator::on_selected`].
+    #[doc(hidden)]
+    fn on_selected(&mut self, port: usize, rows: Selected, out: &mut Output) -> Result<()> {
+        self.on_batch(port, rows.into_batch()?, out)
+    }
+
     /// Called when an epoch is complete, with the watermark at its end. Epochs come in order, each once.
     fn on_epoch(&mut self, epoch: Epoch, mark: Watermark, out: &mut Output) -> Result<()>;
 
@@ -171,6 +184,10 @@ pub struct OneInput(pub Box<dyn Operator>);
 impl MultiInputOperator for OneInput {
     fn on_batch(&mut self, _: usize, batch: Batch, out: &mut Output) -> Result<()> {
         self.0.on_batch(batch, out)
+    }
+
+    fn on_selected(&mut self, _: usize, rows: Selected, out: &mut Output) -> Result<()> {
+        self.0.on_selected(rows, out)
     }
 
     fn on_epoch(&mut self, epoch: Epoch, mark: Watermark, out: &mut Output) -> Result<()> {

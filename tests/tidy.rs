@@ -364,6 +364,35 @@ fn metrics_that_deploy_names_are_documented() {
     }
 }
 
+/// Phrases that the glossary replaced, in comments, messages and documents.
+#[test]
+fn prose_uses_the_words_of_the_glossary() {
+    const REPLACED: [(&str, &str); 8] = [
+        ("taken back", "retracted"),
+        ("takes back", "retracts"),
+        ("rows that stand,", "append-only rows"),
+        ("takes rows that stand", "takes append-only rows"),
+        ("results that stand", "append-only results"),
+        ("and dealt", "assigned"),
+        ("mortal", "with a time to live"),
+        ("upkeep", "maintenance"),
+    ];
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let folders = [".", "docs", "docs/adr", "pipelines", "pipelines/nexmark"];
+    let paths = folders.iter().flat_map(|folder| fs::read_dir(root.join(folder)).unwrap());
+    let documents = paths
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|extension| extension == "md" || extension == "sql"))
+        .map(|path| (path.display().to_string(), fs::read_to_string(path).unwrap()));
+    for (path, text) in documents.chain(files_with_text()) {
+        for (number, line) in text.lines().enumerate() {
+            if let Some((phrase, better)) = REPLACED.iter().find(|(phrase, _)| line.contains(phrase)) {
+                panic!("{path}:{}: '{phrase}' is '{better}' in the glossary's terms", number + 1);
+            }
+        }
+    }
+}
+
 /// Words that the glossary replaced: whoever knows the field would have to look them up.
 #[test]
 fn code_uses_the_words_of_the_glossary() {
@@ -390,9 +419,13 @@ fn code_uses_the_words_of_the_glossary() {
     for (path, lines) in files() {
         for (number, line) in lines.iter().enumerate() {
             // texts for people are no names
-            let code: String = line.split('"').step_by(2).collect::<Vec<_>>().join(" ").to_lowercase();
-            let words = code.split(|c: char| !c.is_ascii_alphanumeric());
-            for word in words {
+            let code: String = line.split('"').step_by(2).collect::<Vec<_>>().join(" ");
+            // a capital begins a word, too, unless the name is all capitals
+            let apart = |(before, c): (char, char)| {
+                (before.is_lowercase() && c.is_uppercase()).then_some(' ').into_iter().chain([c.to_ascii_lowercase()])
+            };
+            let code: String = " ".chars().chain(code.chars()).zip(code.chars()).flat_map(apart).collect();
+            for word in code.split(|c: char| !c.is_ascii_alphanumeric()) {
                 if let Some((_, better)) = REPLACED.iter().find(|(replaced, _)| *replaced == word) {
                     panic!("{path}:{}: '{word}' is called '{better}' in the glossary's terms", number + 1);
                 }

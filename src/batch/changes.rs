@@ -69,12 +69,12 @@ pub fn consolidated(changes: &[Batch], schema: &SchemaRef) -> Result<Batch> {
     let rows = all.num_rows();
     let values = &all.columns()[..all.num_columns() - 1];
     let weights = weights(&all);
-    let mut picked: Vec<u32> = Vec::with_capacity(rows);
+    let mut selected: Vec<u32> = Vec::with_capacity(rows);
     let mut sums: Vec<i64> = Vec::with_capacity(rows);
     if values.is_empty() {
         let sum: i64 = weights.iter().sum();
         if sum != 0 {
-            picked.push(0);
+            selected.push(0);
             sums.push(sum);
         }
     } else {
@@ -82,13 +82,13 @@ pub fn consolidated(changes: &[Batch], schema: &SchemaRef) -> Result<Batch> {
         for_equal_rows(&encoded, |run| {
             let sum: i64 = run.iter().map(|key| weights[*key as u32 as usize]).sum();
             if sum != 0 {
-                picked.push(run[0] as u32);
+                selected.push(run[0] as u32);
                 sums.push(sum);
             }
         });
     }
-    let count = picked.len();
-    let mut columns = take_rows(&all, picked)?.columns().to_vec();
+    let count = selected.len();
+    let mut columns = take_rows(&all, selected)?.columns().to_vec();
     *columns.last_mut().expect("changes have a weight") = Arc::new(Int64Array::from(sums));
     batch_of(Arc::clone(schema), columns, count)
 }
@@ -98,9 +98,9 @@ pub fn consolidated(changes: &[Batch], schema: &SchemaRef) -> Result<Batch> {
 /// The other bits are the row's bytes at the first 12 positions where rows differ at all, so that sorting numbers decides nearly every
 /// comparison. A plain prefix would not: most bytes of small integers and of times are the same in all rows.
 fn for_equal_rows(rows: &Rows, mut each: impl FnMut(&[u128])) {
-    const EXAMINED_BYTES: usize = 64;
+    const PREFIX_BYTES: usize = 64;
     let Some(shortest) = rows.iter().map(|row| row.data()).min_by_key(|row| row.len()) else { return };
-    let mut differences = vec![0; shortest.len().min(EXAMINED_BYTES)];
+    let mut differences = vec![0; shortest.len().min(PREFIX_BYTES)];
     for row in rows {
         differences.iter_mut().zip(row.data().iter().zip(shortest)).for_each(|(bits, (a, b))| *bits |= a ^ b);
     }

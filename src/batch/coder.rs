@@ -2,7 +2,7 @@
 
 use super::{Batch, from_arrow};
 use crate::error::Result;
-use arrow::array::{ArrayRef, new_null_array};
+use arrow::array::{ArrayRef, BinaryArray, new_null_array};
 use arrow::compute::SortOptions;
 use arrow::datatypes::Schema;
 use arrow::row::{RowConverter, RowParser, Rows, SortField};
@@ -65,6 +65,11 @@ impl Coder {
     pub fn encode_columns(&self, columns: &[ArrayRef]) -> Result<EncodedRows> {
         let rows = (!columns.is_empty()).then(|| self.converter.convert_columns(columns).map_err(from_arrow));
         Ok(EncodedRows { rows: rows.transpose()? })
+    }
+
+    /// As [`Coder::encode_columns`], as the values of a binary column.
+    pub fn encode_to_column(&self, columns: &[ArrayRef]) -> Result<BinaryArray> {
+        self.converter.convert_columns(columns).and_then(Rows::try_into_binary).map_err(from_arrow)
     }
 
     /// Decodes `rows` into columns, in the order of the coder's columns.

@@ -5,7 +5,8 @@
 //! its seed. A value's bytes are its UTF-8 or binary content, or its little-endian memory; -0.0 counts as 0.0 and every NaN as one;
 //! NULL adds one to the hash so far. Other types are hashed in Arrow's row encoding. Never change this: stored state finds its owner by it.
 
-use super::{Batch, from_arrow, take_rows};
+use super::selected::Selected;
+use super::{Batch, from_arrow};
 use crate::error::Result;
 use arrow::array::{Array, ArrayRef, AsArray, downcast_primitive_array};
 use arrow::buffer::NullBuffer;
@@ -43,44 +44,37 @@ pub fn owner(hash: u64, workers: usize) -> usize {
 
 /// Splits `batch` by the owner of its key `columns`: worker and rows, each in input order, none empty.
 pub fn split_by_key(batch: &Batch, columns: &[usize], workers: usize) -> Result<Vec<(usize, Batch)>> {
-    if workers == 1 {
-        return Ok(vec![(0, batch.clone())]);
-    }
-    let hashes = hash_rows(batch, columns)?;
-    let owners: Vec<u32> = hashes.iter().map(|&hash| owner(hash, workers) as u32).collect();
-    let Some(&first) = owners.first() else { return Ok(Vec::new()) };
-    if owners.iter().all(|worker| *worker == first) {
-        return Ok(vec![(first as usize, batch.clone())]);
-    }
-    // one `take` in the order of owners, then slices that copy nothing
-    let (indices, ends) = sort_by_owner(&owners, workers);
-    let sorted = take_rows(batch, indices)?;
-    let shares = std::iter::once(&0).chain(&ends).zip(&ends).enumerate().filter(|(_, (start, end))| start < end);
-    Ok(shares.map(|(worker, (start, end))| (worker, sorted.slice(*start, end - start))).collect())
+    select_by_key(batch, columns, workers)?.into_iter().map(|(worker, rows)| Ok((worker, rows.into_batch()?))).collect()
 }
 
-/// The indices of rows, sorted stably by their `owners`, and where those of each worker end.
-fn sort_by_owner(owners: &[u32], workers: usize) -> (Vec<u32>, Vec<usize>) {
-    let (mut indices, mut ends, mut total) = (vec![0; owners.len() + 1], vec![0; workers], 0);
-    if workers <= 4 {
-        // A pass for each worker, without a branch. A counting sort would wait for its few counters, which every row rewrites.
-        for (worker, end) in (0..).zip(&mut ends) {
-            for (row, owner) in (0..).zip(owners) {
-                indices[total] = row;
-                total += usize::from(*owner == worker);
-            }
-            *end = total;
-        }
-    } else {
-        owners.iter().for_each(|owner| ends[*owner as usize] += 1);
-        ends.iter_mut().for_each(|count| total += std::mem::replace(count, total));
-        for (row, owner) in (0..).zip(owners) {
-            indices[ends[*owner as usize]] = row;
-            ends[*owner as usize] += 1;
-        }
+/// As [`split_by_key`], without copying the rows.
+pub fn select_by_key(batch: &Batch, columns: &[usize], workers: usize) -> Result<Vec<(usize, Selected)>> {
+    if workers == 1 {
+        return Ok(vec![(0, Selected::all(batch.clone()))]);
     }
-    indices.pop();
-    (indices, ends)
+    let owners: Vec<u32> = hash_rows(batch, columns)?.iter().map(|&hash| owner(hash, workers) as u32).collect();
+    let shares = rows_by_owner(&owners, workers).into_iter().enumerate().filter(|(_, rows)| !rows.is_empty());
+    Ok(shares.map(|(worker, rows)| (worker, Selected::new(batch.clone(), rows))).collect())
+}
+
+/// For each worker the indices of its rows.
+fn rows_by_owner(owners: &[u32], workers: usize) -> Vec<Vec<u32>> {
+    if workers > 4 {
+        let mut rows = vec![Vec::new(); workers];
+        (0..).zip(owners).for_each(|(row, owner)| rows[*owner as usize].push(row));
+        return rows;
+    }
+    // A pass for each worker, without a branch. A single pass would wait for its few counters, which every row rewrites.
+    let of_worker = |worker: u32| {
+        let (mut rows, mut count) = (vec![0; owners.len()], 0);
+        for (row, owner) in (0..).zip(owners) {
+            rows[count] = row;
+            count += usize::from(*owner == worker);
+        }
+        rows.truncate(count);
+        rows
+    };
+    (0..workers as u32).map(of_worker).collect()
 }
 
 fn mix_column(column: &ArrayRef, hashes: &mut [u64]) -> Result<()> {
@@ -148,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_keys_have_equal_hashes_whatever_their_representation() {
+    fn equal_keys_have_equal_hashes_in_any_representation() {
         let plain: ArrayRef = Arc::new(StringArray::from(vec!["a", "a longer string than twelve bytes"]));
         let views: ArrayRef = Arc::new(StringViewArray::from(vec!["a", "a longer string than twelve bytes"]));
         assert_eq!(hashes(&[plain]), hashes(&[views]));

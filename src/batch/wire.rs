@@ -6,7 +6,7 @@
 //! Decoding copies nothing where the bytes are aligned to 8.
 //!
 //! These bytes come from peers only: the data connections that carry them are made after both sides have proven the mesh's secret (see
-//! [`runtime::mesh`](crate::runtime::mesh)), and nothing more is read from a stranger. Should the bytes be wrong all the same,
+//! [`runtime::mesh`](crate::runtime::mesh)), and nothing more is read from any other. Should the bytes be wrong all the same,
 //! decoding them is an error.
 
 use super::{Batch, batch_of, from_arrow};
@@ -15,7 +15,7 @@ use arrow::array::{ArrayRef, AsArray};
 use arrow::buffer::Buffer;
 use arrow::datatypes::{DataType, SchemaRef};
 use arrow::ipc::reader::read_record_batch;
-use arrow::ipc::writer::{DictionaryTracker, IpcDataGenerator, IpcWriteContext, IpcWriteOptions};
+use arrow::ipc::writer::{DictionaryTracker, IpcDataGenerator, IpcWriteContext, IpcWriteOptions, StreamEncoder};
 use arrow::ipc::{MetadataVersion, root_as_message};
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -34,11 +34,6 @@ impl Encoder {
     /// # Errors
     /// Only for dictionary columns, which no front end makes.
     pub fn encode(&mut self, batch: &Batch) -> Result<Vec<u8>> {
-        self.encode_after(&[], batch)
-    }
-
-    /// As [`Encoder::encode`], with `header` in front, which saves the caller a copy.
-    pub fn encode_after(&mut self, header: &[u8], batch: &Batch) -> Result<Vec<u8>> {
         let batch = compact_views(batch)?;
         let mut tracker = DictionaryTracker::new(false);
         let (dictionaries, encoded) = IpcDataGenerator::default()
@@ -48,14 +43,36 @@ impl Encoder {
             return Err(Error::internal("a dictionary column cannot travel between workers"));
         }
         let length = encoded.ipc_message.len().next_multiple_of(8);
-        let mut bytes = Vec::with_capacity(header.len() + 8 + length + encoded.arrow_data.len());
-        bytes.extend_from_slice(header);
+        let mut bytes = Vec::with_capacity(8 + length + encoded.arrow_data.len());
         bytes.extend_from_slice(&(length as u32).to_le_bytes());
         bytes.extend_from_slice(&[0; 4]);
         bytes.extend_from_slice(&encoded.ipc_message);
-        bytes.resize(header.len() + 8 + length, 0);
+        bytes.resize(8 + length, 0);
         bytes.extend_from_slice(&encoded.arrow_data);
         Ok(bytes)
+    }
+}
+
+/// Encodes batches of one schema as lists of buffers, most of which are those of their columns. So only writing them copies the rows.
+pub struct VectoredEncoder(StreamEncoder);
+
+impl VectoredEncoder {
+    /// An encoder for batches of `schema`.
+    pub fn new(schema: &SchemaRef) -> Result<Self> {
+        let mut stream = StreamEncoder::try_new(schema).map_err(from_arrow)?;
+        // the first batch of a stream comes with the schema
+        stream.encode(&Batch::new_empty(Arc::clone(schema))).map_err(from_arrow)?;
+        Ok(VectoredEncoder(stream))
+    }
+
+    /// The parts of the wire form of `batch`.
+    pub fn encode(&mut self, batch: &Batch) -> Result<Vec<Buffer>> {
+        let mut parts = self.0.encode(&compact_views(batch)?).map_err(from_arrow)?;
+        let Some(&[0xff, 0xff, 0xff, 0xff, a, b, c, d]) = parts.first().map(Buffer::as_slice) else {
+            return Err(Error::internal("an IPC message does not begin with a continuation marker and its length"));
+        };
+        parts[0] = Buffer::from([a, b, c, d, 0, 0, 0, 0]);
+        Ok(parts)
     }
 }
 
@@ -80,21 +97,21 @@ pub fn compact(column: &ArrayRef) -> ArrayRef {
 
 /// Decodes a batch of `schema`.
 pub fn decode(bytes: Buffer, schema: SchemaRef) -> Result<Batch> {
-    let damaged = |what: &str| Error::internal(format!("a batch from another worker cannot be read: {what}"));
-    let length = bytes.get(..4).ok_or_else(|| damaged("it is too short"))?;
+    let corrupt = |what: &str| Error::internal(format!("a batch from another worker cannot be read: {what}"));
+    let length = bytes.get(..4).ok_or_else(|| corrupt("it is too short"))?;
     let length = u32::from_le_bytes(length.try_into().expect("four bytes were taken")) as usize;
-    let message = bytes.get(8..8 + length).ok_or_else(|| damaged("it is cut off"))?;
-    let message = root_as_message(message).map_err(|error| damaged(&error.to_string()))?;
-    let header = message.header_as_record_batch().ok_or_else(|| damaged("it is no record batch"))?;
+    let message = bytes.get(8..8 + length).ok_or_else(|| corrupt("it is cut off"))?;
+    let message = root_as_message(message).map_err(|error| corrupt(&error.to_string()))?;
+    let header = message.header_as_record_batch().ok_or_else(|| corrupt("it is no record batch"))?;
     let body = bytes.slice(8 + length);
     if usize::try_from(message.bodyLength()).is_ok_and(|length| length > body.len()) {
-        return Err(damaged("it is cut off"));
+        return Err(corrupt("it is cut off"));
     }
     // arrow's decoder returns an error for most damage, and panics for the rest
     let read = || read_record_batch(&body, header, schema, &HashMap::new(), None, &MetadataVersion::V5);
     match catch_unwind(AssertUnwindSafe(read)) {
-        Ok(read) => read.map_err(|error| damaged(&error.to_string())),
-        Err(_) => Err(damaged("its buffers are not where it says")),
+        Ok(read) => read.map_err(|error| corrupt(&error.to_string())),
+        Err(_) => Err(corrupt("its buffers are not where it says")),
     }
 }
 
@@ -104,7 +121,7 @@ mod tests {
     use arrow::array::{Int64Array, StringArray, StringViewArray};
 
     #[test]
-    fn a_slice_travels_without_the_rest_of_its_batch() {
+    fn a_slice_is_encoded_without_the_rest_of_its_batch() {
         let words: ArrayRef = Arc::new(StringArray::from_iter_values((0..10_000).map(|n| format!("word {n}"))));
         let numbers: ArrayRef = Arc::new(Int64Array::from_iter((0..10_000).map(|n| (n % 3 > 0).then_some(n))));
         let batch = Batch::try_from_iter([("word", words), ("n", numbers)]).unwrap();
@@ -112,10 +129,14 @@ mod tests {
         let bytes = Encoder::default().encode(&slice).unwrap();
         assert!(bytes.len() < 1500, "{} bytes", bytes.len());
         assert_eq!(decode(Buffer::from(bytes), batch.schema()).unwrap(), slice);
+        let parts = VectoredEncoder::new(batch.schema_ref()).unwrap().encode(&slice).unwrap();
+        let bytes = parts.iter().map(Buffer::as_slice).collect::<Vec<_>>().concat();
+        assert!(bytes.len() < 1500 && bytes.len() % 8 == 0, "{} bytes", bytes.len());
+        assert_eq!(decode(Buffer::from(bytes), batch.schema()).unwrap(), slice);
     }
 
     #[test]
-    fn a_slice_of_views_travels_without_the_buffers_of_the_rest() {
+    fn a_slice_of_views_is_encoded_without_unused_bytes() {
         let words: ArrayRef =
             Arc::new(StringViewArray::from_iter_values((0..10_000).map(|n| format!("a rather long word {n}"))));
         let batch = Batch::try_from_iter([("word", words)]).unwrap();

@@ -1,68 +1,113 @@
 //! Numbers for the distinct keys of aggregates, joins and rankings.
 
-use super::from_datafusion;
-use super::key_table::KeyTable;
-use crate::batch::from_arrow;
-use crate::error::Result;
-use arrow::array::ArrayRef;
-use arrow::datatypes::SchemaRef;
-use datafusion_expr::EmitTo;
-use datafusion_physical_plan::aggregates::group_values::{GroupValues, new_group_values};
-use datafusion_physical_plan::aggregates::order::{GroupOrdering, GroupOrderingFull};
+mod byte_keys;
+mod index;
+mod view_keys;
+
+use crate::batch::coder::Coder;
+use crate::batch::{BATCH_ROWS, from_arrow, is_word, with_types, words};
+use crate::error::{Error, Result};
+use arrow::array::{Array, ArrayData, ArrayRef, AsArray, make_array};
+use arrow::buffer::Buffer;
+use arrow::datatypes::{DataType, LargeBinaryType, LargeUtf8Type, Schema, SchemaRef, Utf8Type};
+use byte_keys::ByteKeys;
+use datafusion_common::utils::normalize_float_zero;
+use index::{Index, KEYS_MAX};
+use std::mem::take;
 use std::sync::Arc;
+use view_keys::ViewKeys;
 
 /// Numbers the distinct keys of a GROUP BY in the order in which they come, from 0.
 pub struct Groups {
     schema: SchemaRef,
-    table: Table,
+    index: Index,
+    keys: Keys,
 }
 
-enum Table {
+/// The keys by their numbers, in the cheapest form for their types.
+enum Keys {
     /// There are no key columns, and so many groups: 0 before the first row, then 1.
-    Keyless(usize),
-    /// The table for common keys, until one comes that it does not take.
-    Common(KeyTable),
-    General(Box<dyn GroupValues>),
+    None(usize),
+    /// One 64-bit integer or time, until a NULL comes.
+    Word(Vec<u64>),
+    /// Two 64-bit integers or times, until a NULL comes.
+    TwoWords(Vec<(u64, u64)>),
+    String(ByteKeys),
+    LargeString(ByteKeys),
+    StringView(ViewKeys),
+    /// Any columns, in Arrow's row format.
+    Rows(ByteKeys, Coder),
+}
+
+impl Keys {
+    fn rows(schema: &Schema) -> Result<Keys> {
+        Ok(Keys::Rows(ByteKeys::default(), Coder::new(schema, (0..schema.fields().len()).collect())?))
+    }
 }
 
 impl Groups {
     /// Starts without groups. Keys have the columns of `schema`, which may have none.
     pub fn new(schema: SchemaRef) -> Result<Self> {
-        let table = match KeyTable::new(&schema) {
-            Some(table) => Table::Common(table),
-            None if schema.fields().is_empty() => Table::Keyless(0),
-            None => Table::General(general_table(&schema, &GroupOrdering::None)?),
+        let keys = match schema.fields().iter().map(|field| field.data_type()).collect::<Vec<_>>()[..] {
+            [] => Keys::None(0),
+            [one] if is_word(one) => Keys::Word(Vec::new()),
+            [one, two] if is_word(one) && is_word(two) => Keys::TwoWords(Vec::new()),
+            [DataType::Utf8] => Keys::String(ByteKeys::default()),
+            [DataType::LargeUtf8] => Keys::LargeString(ByteKeys::default()),
+            [DataType::Utf8View] => Keys::StringView(ViewKeys::default()),
+            _ => Keys::rows(&schema)?,
         };
-        Ok(Groups { schema, table })
+        Ok(Groups { schema, index: Index::default(), keys })
     }
 
     /// Writes the group number of each of `rows` rows into `numbers`. Keys that are new get the next numbers.
-    pub fn intern(&mut self, keys: &[ArrayRef], rows: usize, numbers: &mut Vec<usize>) -> Result<()> {
-        match &mut self.table {
-            Table::Keyless(groups) => {
-                numbers.clear();
-                numbers.resize(rows, 0);
+    pub fn intern(&mut self, columns: &[ArrayRef], rows: usize, numbers: &mut Vec<usize>) -> Result<()> {
+        if self.len() + rows >= KEYS_MAX {
+            return Err(Error::invalid(format!("it holds more than {KEYS_MAX} keys on one worker"))
+                .help("run it on more workers, or lower 'state_memory' so that they go to disk"));
+        }
+        if matches!(self.keys, Keys::Word(_) | Keys::TwoWords(_))
+            && columns.iter().any(|column| column.null_count() > 0)
+        {
+            let (count, known) = (self.len(), self.drain()?);
+            self.keys = Keys::rows(&self.schema)?;
+            self.intern(&known, count, numbers)?;
+        }
+        numbers.resize(rows, 0);
+        let Groups { schema, index, keys } = self;
+        match keys {
+            Keys::None(groups) => {
+                numbers.fill(0);
                 *groups = rows.min(1).max(*groups);
             }
-            Table::Common(table) if table.accepts(keys) => table.intern(keys, numbers),
-            Table::Common(table) => {
-                // keys must keep their numbers, which only the table for ordered input promises where hashes collide
-                let mut general = general_table(&self.schema, &GroupOrdering::Full(GroupOrderingFull::new()))?;
-                general.intern(&table.drain(&self.schema).map_err(from_arrow)?, numbers).map_err(from_datafusion)?;
-                general.intern(keys, numbers).map_err(from_datafusion)?;
-                self.table = Table::General(general);
+            Keys::Word(keys) => index.intern(words(&columns[0]).iter().copied(), keys, numbers),
+            Keys::TwoWords(keys) => {
+                index.intern(words(&columns[0]).iter().copied().zip(words(&columns[1]).iter().copied()), keys, numbers);
             }
-            Table::General(table) => table.intern(keys, numbers).map_err(from_datafusion)?,
+            Keys::String(keys) => keys.intern(columns[0].as_string::<i32>(), index, numbers),
+            Keys::LargeString(keys) => keys.intern(columns[0].as_string::<i64>(), index, numbers),
+            Keys::StringView(keys) => keys.intern(columns[0].as_string_view(), index, numbers),
+            Keys::Rows(keys, coder) => {
+                // SQL groups -0.0 with 0.0
+                let columns: Vec<ArrayRef> = with_types(columns, schema)?.iter().map(normalize_float_zero).collect();
+                for (from, numbers) in (0..).step_by(BATCH_ROWS).zip(numbers.chunks_mut(BATCH_ROWS)) {
+                    let slices: Vec<ArrayRef> =
+                        columns.iter().map(|column| column.slice(from, numbers.len())).collect();
+                    keys.intern(&coder.encode_to_column(&slices)?, index, numbers);
+                }
+            }
         }
         Ok(())
     }
 
     /// The number of distinct keys.
     pub fn len(&self) -> usize {
-        match &self.table {
-            Table::Keyless(groups) => *groups,
-            Table::Common(table) => table.len(),
-            Table::General(table) => table.len(),
+        match &self.keys {
+            Keys::None(groups) => *groups,
+            Keys::Word(keys) => keys.len(),
+            Keys::TwoWords(keys) => keys.len(),
+            Keys::String(keys) | Keys::LargeString(keys) | Keys::Rows(keys, _) => keys.len(),
+            Keys::StringView(keys) => keys.len(),
         }
     }
 
@@ -71,31 +116,43 @@ impl Groups {
         self.len() == 0
     }
 
-    /// Memory in use, in bytes. May take a moment to compute.
+    /// Memory in use, in bytes.
     pub fn bytes(&self) -> usize {
-        match &self.table {
-            Table::Keyless(_) => 0,
-            Table::Common(table) => table.bytes(),
-            Table::General(table) => table.size(),
-        }
+        let keys = match &self.keys {
+            Keys::None(_) => 0,
+            Keys::Word(keys) => size_of_val(keys.as_slice()),
+            Keys::TwoWords(keys) => size_of_val(keys.as_slice()),
+            Keys::String(keys) | Keys::LargeString(keys) | Keys::Rows(keys, _) => keys.bytes(),
+            Keys::StringView(keys) => keys.bytes(),
+        };
+        keys + self.index.bytes()
     }
 
     /// Takes all keys, in the order of their groups. There are no groups afterwards.
     pub fn drain(&mut self) -> Result<Vec<ArrayRef>> {
-        match &mut self.table {
-            Table::Keyless(groups) => {
+        self.index = Index::default();
+        let column = |n: usize, words: Vec<u64>| {
+            let data = ArrayData::builder(self.schema.field(n).data_type().clone()).len(words.len());
+            data.add_buffer(Buffer::from_vec(words)).build().map(make_array).map_err(from_arrow)
+        };
+        Ok(match &mut self.keys {
+            Keys::None(groups) => {
                 *groups = 0;
-                Ok(Vec::new())
+                Vec::new()
             }
-            Table::Common(table) => table.drain(&self.schema).map_err(from_arrow),
-            Table::General(table) => {
-                let count = table.len();
-                let keys = table.emit(EmitTo::All).map_err(from_datafusion)?;
-                // with several key columns the hash table would stay allocated otherwise
-                table.clear_shrink(count);
-                Ok(keys)
+            Keys::Word(keys) => vec![column(0, take(keys))?],
+            Keys::TwoWords(keys) => {
+                let (first, second) = take(keys).into_iter().unzip();
+                vec![column(0, first)?, column(1, second)?]
             }
-        }
+            Keys::String(keys) => vec![Arc::new(take(keys).into_column::<Utf8Type>()?)],
+            Keys::LargeString(keys) => vec![Arc::new(take(keys).into_column::<LargeUtf8Type>()?)],
+            Keys::StringView(keys) => vec![Arc::new(take(keys).into_column()?)],
+            Keys::Rows(keys, coder) => {
+                let rows = take(keys).into_column::<LargeBinaryType>()?;
+                with_types(&coder.decode(rows.iter().flatten())?, &self.schema)?
+            }
+        })
     }
 
     /// The key columns.
@@ -104,24 +161,31 @@ impl Groups {
     }
 }
 
-fn general_table(schema: &SchemaRef, order: &GroupOrdering) -> Result<Box<dyn GroupValues>> {
-    new_group_values(Arc::clone(schema), order).map_err(from_datafusion)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use arrow::array::{Int64Array, TimestampMicrosecondArray};
+    use arrow::array::{
+        Float64Array, Int64Array, LargeStringArray, StringArray, StringViewArray, TimestampMicrosecondArray,
+    };
     use arrow::datatypes::{Field, Fields, Schema};
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
     use std::collections::HashMap;
 
-    /// `keys` as one column of times (`kind` 0), or as two of integers.
+    /// `keys` as columns of one of six kinds. Strings have up to 40 bytes, and some differ in trailing zeros only.
     fn columns(kind: usize, keys: &[Option<i64>]) -> Vec<ArrayRef> {
         let part = |of: fn(i64) -> i64| keys.iter().map(move |key| key.map(of));
+        let text = |key: i64| {
+            let digits = if key.div_euclid(36) == 0 { String::new() } else { key.div_euclid(36).to_string() };
+            digits + &"\0".repeat(key.rem_euclid(36) as usize)
+        };
+        let texts = keys.iter().map(|key| key.map(text));
         match kind {
             0 => vec![Arc::new(TimestampMicrosecondArray::from(keys.to_vec()).with_timezone_utc())],
+            1 => vec![Arc::new(StringArray::from_iter(texts))],
+            2 => vec![Arc::new(LargeStringArray::from_iter(texts))],
+            3 => vec![Arc::new(StringArray::from_iter(texts)), Arc::new(Int64Array::from_iter(part(|key| key % 2)))],
+            4 => vec![Arc::new(StringViewArray::from_iter(texts))],
             _ => vec![
                 Arc::new(Int64Array::from_iter(part(|key| key / 99))),
                 Arc::new(Int64Array::from_iter(part(|key| key % 99))),
@@ -130,11 +194,11 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_numbered_as_by_a_map_whichever_table_has_them() {
+    fn keys_of_all_types_are_numbered_as_by_a_map() {
         let seed: u64 = rand::rng().random();
         println!("seed {seed}");
         let mut random = StdRng::seed_from_u64(seed);
-        for kind in 0..2 {
+        for kind in 0..6 {
             let fields =
                 columns(kind, &[]).into_iter().map(|column| Field::new("key", column.data_type().clone(), true));
             let mut groups = Groups::new(Arc::new(Schema::new(fields.collect::<Fields>()))).unwrap();
@@ -142,6 +206,7 @@ mod tests {
                 let (mut known, mut distinct, mut numbers) = (HashMap::new(), Vec::new(), Vec::new());
                 for rows in [1, 2, 100, 90_000, 5000, 100] {
                     let mut keys: Vec<_> = (0..rows).map(|_| Some(random.random_range(-50_000..50_000))).collect();
+                    keys.push(Some(0));
                     keys.extend((with_null && rows == 5000).then_some(None));
                     let sliced: Vec<_> = columns(kind, &keys).iter().map(|all| all.slice(1, keys.len() - 1)).collect();
                     groups.intern(&sliced, keys.len() - 1, &mut numbers).unwrap();
@@ -153,9 +218,16 @@ mod tests {
                     };
                     assert!(numbers == keys[1..].iter().map(number).collect::<Vec<_>>(), "kind {kind}, {rows} rows");
                 }
-                assert_eq!(matches!(groups.table, Table::General(_)), with_null);
                 assert!(groups.drain().unwrap() == columns(kind, &distinct) && groups.is_empty(), "kind {kind}");
             }
         }
+    }
+
+    #[test]
+    fn both_zeros_are_one_group() {
+        let mut groups = Groups::new(Arc::new(Schema::new(vec![Field::new("key", DataType::Float64, true)]))).unwrap();
+        let mut numbers = Vec::new();
+        groups.intern(&[Arc::new(Float64Array::from(vec![-0.0, f64::NAN, 0.0, f64::NAN]))], 4, &mut numbers).unwrap();
+        assert_eq!(numbers, [0, 1, 0, 1]);
     }
 }

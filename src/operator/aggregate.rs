@@ -74,7 +74,7 @@ pub struct Aggregate {
     feed: Feed,
     schema: SchemaRef,
     /// True until the operator has emitted the one result of an input without rows, if it is to emit one.
-    answers_nothing: bool,
+    emits_empty_result: bool,
     open: BTreeMap<Span, WindowState>,
     /// Partial results of the open epoch by pane, with their number. Merged in order at its end, a window that begins and ends within the
     /// epoch is filled and closed while it is in the processor's cache, and the next one reuses its memory.
@@ -92,7 +92,7 @@ impl Aggregate {
             spec,
             feed,
             schema,
-            answers_nothing: false,
+            emits_empty_result: false,
             open: BTreeMap::new(),
             deferred: BTreeMap::new(),
             mark: Watermark::NONE,
@@ -104,7 +104,7 @@ impl Aggregate {
     /// Makes this operator emit a result for an input without rows, as SQL wants it of a GROUP BY without keys. Only one worker's operator
     /// may do so.
     pub fn with_empty_result(mut self) -> Self {
-        self.answers_nothing = self.spec.grouping == Grouping::Final && self.spec.keys.is_empty();
+        self.emits_empty_result = self.spec.grouping == Grouping::Final && self.spec.keys.is_empty();
         self
     }
 
@@ -220,8 +220,8 @@ impl Operator for Aggregate {
             self.add_pane(pane, &batches)?;
         }
         self.mark = mark;
-        if self.answers_nothing && mark == Watermark::END {
-            self.answers_nothing = false;
+        if self.emits_empty_result && mark == Watermark::END {
+            self.emits_empty_result = false;
             if self.open.is_empty() {
                 self.open.insert(Span::ALL, WindowState::of(&self.spec, GroupedAccumulators::of_nothing(&self.spec)?));
             }
@@ -258,7 +258,7 @@ impl Operator for Aggregate {
         self.mark = mark;
         self.open.retain(|span, _| span.end > mark.micros());
         // after the end of the input all results have left, that of an input without rows included
-        self.answers_nothing &= mark != Watermark::END;
+        self.emits_empty_result &= mark != Watermark::END;
         self.open.values_mut().try_for_each(WindowState::merge_restored)
     }
 

@@ -11,14 +11,14 @@ use super::join::{SLICES, TABLES};
 use super::row_store::RowStore;
 use super::{MultiInputOperator, Output};
 use crate::batch::keys::nulls_in;
-use crate::batch::{BATCH_ROWS, Batch, batch_of, from_arrow};
+use crate::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, with_types};
 use crate::error::Result;
 use crate::expr::Groups;
 use crate::plan::{JoinKind, JoinStep};
 use crate::state::{Delta, Table};
 use crate::time::{Epoch, Watermark};
 use arrow::array::{ArrayRef, BooleanArray, UInt32Array};
-use arrow::compute::{cast, filter_record_batch, take};
+use arrow::compute::{filter_record_batch, take};
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ impl AppendJoin {
 
     /// Adds rows of input `port`, given as their `keys` and `stored` columns. If they are `new`, they are paired with those of the other input.
     fn insert(&mut self, port: usize, keys: &[ArrayRef], stored: &Batch, new: bool) -> Result<()> {
-        let keys = cast_all(keys, self.keys.schema())?;
+        let keys = with_types(keys, self.keys.schema())?;
         let mut numbers = Vec::with_capacity(stored.num_rows());
         self.keys.intern(&keys, stored.num_rows(), &mut numbers)?;
         self.newest.resize(self.keys.len(), [END; 2]);
@@ -87,7 +87,7 @@ impl AppendJoin {
 
         let (side, other) = (&mut self.sides[port], 1 - port);
         let first = side.rows.rows();
-        side.rows.push_copy(stored)?;
+        side.rows.push_trimmed(stored)?;
         for (row, key) in numbers.into_iter().enumerate() {
             let newest = &mut self.newest[key];
             side.previous.push(std::mem::replace(&mut newest[port], first + row as u32));
@@ -102,7 +102,7 @@ impl AppendJoin {
     fn table(&self, port: usize, keys: Vec<ArrayRef>, stored: &Batch) -> Result<Table> {
         let schema = &self.sides[port].table;
         let mut rows =
-            batch_of(Arc::clone(schema), cast_all(&[&keys, stored.columns()].concat(), schema)?, stored.num_rows())?;
+            batch_of(Arc::clone(schema), with_types(&[&keys, stored.columns()].concat(), schema)?, stored.num_rows())?;
         if let Some(nulls) = nulls_in(&keys).filter(|_| !self.spec.nulls_equal) {
             rows = filter_record_batch(&rows, &BooleanArray::new(nulls.into_inner(), None)).map_err(from_arrow)?;
         }
@@ -161,15 +161,6 @@ impl AppendJoin {
         }
         Ok(())
     }
-}
-
-/// `columns` with the types of `schema`.
-fn cast_all(columns: &[ArrayRef], schema: &Schema) -> Result<Vec<ArrayRef>> {
-    columns
-        .iter()
-        .zip(schema.fields())
-        .map(|(column, field)| cast(column, field.data_type()).map_err(from_arrow))
-        .collect()
 }
 
 /// The type in which keys of type `of` are kept. All distinct keys are one array, which 32-bit offsets would limit to 2 GiB.
@@ -299,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn after_every_epoch_the_pairs_are_those_of_a_nested_loop() {
+    fn output_equals_a_nested_loop_after_every_epoch() {
         let seed: u64 = rand::rng().random();
         println!("seed {seed}");
         let mut random = StdRng::seed_from_u64(seed);

@@ -21,7 +21,7 @@ pub trait CustomOperator: Send + Sync {
     /// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) for columns that it cannot work with; the message points at the call.
     fn schema(&self, input: &SchemaRef) -> Result<SchemaRef>;
 
-    /// True if its operators have no state, or return all of it from [`Operator::delta`] and take it back in [`Operator::restore`].
+    /// True if its operators have no state, or return all of it from [`Operator::delta`] and rebuild it in [`Operator::restore`].
     /// Otherwise a pipeline with checkpoints refuses the operator, because a restart would lose its state.
     fn restores(&self) -> bool {
         false

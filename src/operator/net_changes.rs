@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 /// The operator that computes the net changes of each key.
 pub struct NetChanges {
-    says: ChangeMode,
+    mode: ChangeMode,
     /// The columns of a row, and the weight.
     schema: SchemaRef,
     /// The columns of a row, those of the key first.
@@ -49,7 +49,7 @@ impl NetChanges {
             RowConverter::new(columns.iter().map(field).collect()).map_err(from_arrow)
         };
         Ok(NetChanges {
-            says: spec.mode,
+            mode: spec.mode,
             schema: with_weight(schema),
             converters: [converter(key)?, converter(rest)?],
             keys: spec.key.len(),
@@ -59,7 +59,7 @@ impl NetChanges {
     }
 
     /// Computes the net changes of `rows`.
-    fn left(&self, rows: &Batch) -> Result<EpochChanges> {
+    fn net(&self, rows: &Batch) -> Result<EpochChanges> {
         let weights = rows.column(rows.num_columns() - 1).as_primitive::<Int64Type>();
         let (key, rest) = self.order.split_at(self.keys);
         let encode = |converter: &RowConverter, columns: &[usize]| {
@@ -73,27 +73,27 @@ impl NetChanges {
         sorted.sort_unstable_by(|&a, &b| {
             keys.row(a as usize).cmp(&keys.row(b as usize)).then_with(|| rest_of(a).cmp(&rest_of(b)))
         });
-        let EpochChanges { rows: mut left, mut starts } = EpochChanges::default();
+        let EpochChanges { rows: mut net, mut starts } = EpochChanges::default();
         for of_key in sorted.chunk_by(|&a, &b| keys.row(a as usize) == keys.row(b as usize)) {
-            let start = left.len();
+            let start = net.len();
             for same in of_key.chunk_by(|&a, &b| rest_of(a) == rest_of(b)) {
                 let weight: i64 = same.iter().map(|&row| weights.value(row as usize)).sum();
                 if weight != 0 {
-                    left.push((same[0], weight));
+                    net.push((same[0], weight));
                 }
             }
-            left[start..].sort_by_key(|(_, weight)| *weight > 0);
-            if self.says == ChangeMode::Newest && left.len() > start {
+            net[start..].sort_by_key(|(_, weight)| *weight > 0);
+            if self.mode == ChangeMode::Newest && net.len() > start {
                 // additions come last, so this is one if there is any
-                let last = left.pop().map(|(row, weight)| (row, weight.signum()));
-                left.truncate(start);
-                left.extend(last);
+                let last = net.pop().map(|(row, weight)| (row, weight.signum()));
+                net.truncate(start);
+                net.extend(last);
             }
-            if left.len() > start {
+            if net.len() > start {
                 starts.push(start);
             }
         }
-        Ok(EpochChanges { rows: left, starts })
+        Ok(EpochChanges { rows: net, starts })
     }
 }
 
@@ -108,13 +108,13 @@ impl Operator for NetChanges {
             return Ok(());
         }
         let rows = concat_batches(&self.schema, &std::mem::take(&mut self.rows)).map_err(from_arrow)?;
-        let EpochChanges { rows: left, starts } = self.left(&rows)?;
+        let EpochChanges { rows: net, starts } = self.net(&rows)?;
         let mut from = 0;
-        while from < left.len() {
+        while from < net.len() {
             // all changes of a key leave in one batch
-            let end = starts.iter().copied().find(|start| *start >= from + BATCH_ROWS).unwrap_or(left.len());
-            let picks: UInt32Array = left[from..end].iter().map(|(row, _)| *row).collect();
-            let weights: Int64Array = left[from..end].iter().map(|(_, weight)| *weight).collect();
+            let end = starts.iter().copied().find(|start| *start >= from + BATCH_ROWS).unwrap_or(net.len());
+            let picks: UInt32Array = net[from..end].iter().map(|(row, _)| *row).collect();
+            let weights: Int64Array = net[from..end].iter().map(|(_, weight)| *weight).collect();
             let columns = rows.columns()[..rows.num_columns() - 1].iter();
             let mut columns =
                 columns.map(|column| take(column, &picks, None).map_err(from_arrow)).collect::<Result<Vec<_>>>()?;

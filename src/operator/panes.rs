@@ -69,8 +69,8 @@ impl Windows {
 
     /// The latest of `offset`, `offset + every`, `offset + 2 * every` … that is not after `time`.
     fn grid(&self, time: Micros, every: Micros) -> Micros {
-        let turns = time.saturating_sub(self.offset).div_euclid(every);
-        turns.saturating_mul(every).saturating_add(self.offset)
+        let periods = time.saturating_sub(self.offset).div_euclid(every);
+        periods.saturating_mul(every).saturating_add(self.offset)
     }
 
     /// The length of a pane, in microseconds.
@@ -135,7 +135,7 @@ pub fn cut_by_span(rows: &Batch, starts: &[Micros], ends: &[Micros]) -> Result<V
 
 /// Makes batches for the runs of each span: slices where runs are long, one copy where rows are scattered.
 fn gather(rows: &Batch, mut runs: Vec<(Span, Range<usize>)>) -> Result<Vec<(Span, Batch)>> {
-    const ROWS_WORTH_A_SLICE: usize = 256;
+    const SLICE_ROWS_MIN: usize = 256;
     if runs.len() == 1 {
         return Ok(vec![(runs[0].0, rows.clone())]);
     }
@@ -143,7 +143,7 @@ fn gather(rows: &Batch, mut runs: Vec<(Span, Range<usize>)>) -> Result<Vec<(Span
     let mut cut = Vec::new();
     for group in runs.chunk_by(|a, b| a.0 == b.0) {
         let total: usize = group.iter().map(|(_, range)| range.len()).sum();
-        if total / group.len() >= ROWS_WORTH_A_SLICE || group.len() == 1 {
+        if total / group.len() >= SLICE_ROWS_MIN || group.len() == 1 {
             cut.extend(group.iter().map(|(span, range)| (*span, rows.slice(range.start, range.len()))));
         } else {
             let indices = group.iter().flat_map(|(_, range)| range.clone()).map(|row| row as u32).collect();

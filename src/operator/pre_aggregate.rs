@@ -25,19 +25,19 @@ const GROUPS_MAX: usize = 1 << 20;
 const GROUPS_CACHED: usize = 1 << 13;
 
 /// A worker's decision whether aggregation before the exchange pays. It costs more than it saves if keys hardly repeat within an epoch:
-/// then each row is better exchanged as a partial result of its own. One epoch of `EPOCHS_A_SAMPLE` is always aggregated and decides for
+/// then each row is better exchanged as a partial result of its own. One epoch of `EPOCHS_PER_SAMPLE` is always aggregated and decides for
 /// the others.
 #[derive(Default)]
 pub struct PreAggregation {
     /// The number of epochs until the next sample.
-    without: AtomicU32,
+    epochs_to_skip: AtomicU32,
 }
 
 /// Number of epochs from one sample to the next.
-const EPOCHS_A_SAMPLE: u32 = 16;
+const EPOCHS_PER_SAMPLE: u32 = 16;
 
-/// Aggregation pays from this many rows for each partial result on: so many times a row's exchange is what a partial result costs.
-const ROWS_FOR_A_RESULT: usize = 5;
+/// Aggregation pays if it leaves at most one partial result for this many rows.
+const ROWS_PER_RESULT_MIN: usize = 2;
 
 /// Aggregation pays if a key has one of this many rows or more: its rows would all go to one worker.
 const ROWS_OF_A_HOT_KEY: usize = 8;
@@ -46,13 +46,13 @@ impl PreAggregation {
     /// True if the next epoch's rows are exchanged without aggregation.
     fn skips(&self) -> bool {
         let step = |left: u32| left.checked_sub(1);
-        self.without.fetch_update(Ordering::Relaxed, Ordering::Relaxed, step).is_ok()
+        self.epochs_to_skip.fetch_update(Ordering::Relaxed, Ordering::Relaxed, step).is_ok()
     }
 
     /// Decides by a sample: `rows` of an epoch gave `results`. If `hot`, one of its keys has many of them.
     pub fn decide(&self, rows: usize, results: usize, hot: bool) {
-        let skipped = if !hot && rows < ROWS_FOR_A_RESULT * results { EPOCHS_A_SAMPLE - 1 } else { 0 };
-        self.without.store(skipped, Ordering::Relaxed);
+        let skipped = if !hot && rows < ROWS_PER_RESULT_MIN * results { EPOCHS_PER_SAMPLE - 1 } else { 0 };
+        self.epochs_to_skip.store(skipped, Ordering::Relaxed);
     }
 }
 
@@ -70,7 +70,7 @@ pub struct PreAggregate {
 
 /// Statistics of an epoch that decides for others.
 struct Sample {
-    decides: Arc<PreAggregation>,
+    decision: Arc<PreAggregation>,
     rows: usize,
     results: usize,
     hot: bool,
@@ -83,16 +83,16 @@ impl PreAggregate {
         Ok(PreAggregate { schema, spec, blocks: BTreeMap::new(), groups: 0, sample: None, of_rows: None })
     }
 
-    /// Makes the operator of an epoch, which aggregates if `decided` says that it pays.
-    pub fn of_an_epoch(spec: &Arc<Aggregation>, decided: &Arc<PreAggregation>) -> Result<Self> {
+    /// Makes the operator of an epoch, which aggregates if `decision` says that it pays.
+    pub fn of_an_epoch(spec: &Arc<Aggregation>, decision: &Arc<PreAggregation>) -> Result<Self> {
         let mut operator = PreAggregate::new(Arc::clone(spec))?;
         // where windows overlap, each partial result is merged into several
         if spec.overlapping() || spec.keys.is_empty() || !spec.calls.iter().all(AggregateCall::has_states_of_rows) {
             return Ok(operator);
         }
-        match decided.skips() {
+        match decision.skips() {
             true => operator.of_rows = Some(GroupedAccumulators::new(spec)?),
-            false => operator.sample = Some(Sample { decides: Arc::clone(decided), rows: 0, results: 0, hot: false }),
+            false => operator.sample = Some(Sample { decision: Arc::clone(decision), rows: 0, results: 0, hot: false }),
         }
         Ok(operator)
     }
@@ -142,8 +142,8 @@ impl Operator for PreAggregate {
 
     fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
         self.send(&[], out)?;
-        if let Some(Sample { decides, rows, results, hot }) = &self.sample {
-            decides.decide(*rows, *results, *hot);
+        if let Some(Sample { decision, rows, results, hot }) = &self.sample {
+            decision.decide(*rows, *results, *hot);
         }
         Ok(())
     }
@@ -154,14 +154,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_exchanged_where_keys_hardly_repeat_and_none_is_hot() {
-        let decided = PreAggregation::default();
-        let skipped = || (0..100).take_while(|_| decided.skips()).count();
+    fn pre_aggregation_is_skipped_for_mostly_distinct_keys_without_a_hot_one() {
+        let decision = PreAggregation::default();
+        let skipped = || (0..100).take_while(|_| decision.skips()).count();
         assert_eq!(skipped(), 0, "the first epoch is a sample");
         for (rows, results, hot, expected) in
-            [(1000, 500, false, 15), (1000, 500, true, 0), (1000, 10, false, 0), (0, 0, false, 0)]
+            [(1000, 600, false, 15), (1000, 600, true, 0), (1000, 10, false, 0), (0, 0, false, 0)]
         {
-            decided.decide(rows, results, hot);
+            decision.decide(rows, results, hot);
             assert_eq!(skipped(), expected, "{rows} rows gave {results}, hot: {hot}");
         }
     }

@@ -4,7 +4,7 @@
 //! concatenated. Nothing is removed: an operator that replaces rows copies the live ones to a new store.
 
 use crate::batch::wire::compact_views;
-use crate::batch::{BATCH_ROWS, Batch, batch_of, from_arrow};
+use crate::batch::{BATCH_ROWS, Batch, batch_of, bytes_of, from_arrow};
 use crate::error::{Error, Result};
 use arrow::array::{Array, ArrayRef};
 use arrow::compute::{concat_batches, interleave};
@@ -12,7 +12,7 @@ use arrow::datatypes::SchemaRef;
 use std::sync::Arc;
 
 /// Batches with fewer rows are concatenated with their neighbours.
-const CHUNK_ROWS_MIN: usize = BATCH_ROWS / 4;
+const CHUNK_ROWS_MIN: usize = BATCH_ROWS / 16;
 
 /// Limit of rows in a store. It leaves callers some numbers of their own, for rows that they are about to add and for "none".
 const ROWS_MAX: usize = 4_000_000_000;
@@ -50,30 +50,39 @@ impl RowStore {
         self.bytes
     }
 
-    /// Adds a copy of `rows`. A slice would keep the rest of its batch alive, and a batch from another process its network buffer.
-    pub fn push_copy(&mut self, rows: &Batch) -> Result<()> {
+    /// Adds `rows`, as a copy if they would keep much other memory alive: the rest of a sliced batch, or a network buffer.
+    pub fn push_trimmed(&mut self, rows: &Batch) -> Result<()> {
+        let bytes = bytes_of([rows]);
+        if rows.get_array_memory_size() <= bytes + bytes / 16 && rows.columns().iter().all(starts_its_buffers) {
+            return self.push(rows.clone());
+        }
         // Arrow returns a single batch as it is
         self.push(concat_batches(&self.schema, [rows, &rows.slice(0, 0)]).map_err(from_arrow)?)
     }
 
-    /// Adds `rows` with the buffers that they have.
+    /// Adds `rows`, which own their buffers.
     pub fn push(&mut self, rows: Batch) -> Result<()> {
+        let mut chunk = compact_views(&rows)?;
+        // chunks of similar length only, so that no row is copied more often than the logarithm of CHUNK_ROWS_MIN
+        while let Some(last) = self.chunks.pop_if(|last| last.num_rows() < CHUNK_ROWS_MIN.min(2 * chunk.num_rows())) {
+            self.rows = self.starts.pop().expect("each chunk has a start");
+            self.bytes -= last.get_array_memory_size();
+            chunk = concat_batches(&self.schema, [&last, &chunk]).map_err(from_arrow)?;
+        }
+        self.push_shared(chunk)
+    }
+
+    /// Adds `rows` without any copy, to a store that is dropped soon.
+    pub fn push_shared(&mut self, rows: Batch) -> Result<()> {
         if self.rows as usize + rows.num_rows() > ROWS_MAX {
             return Err(Error::invalid(format!("it holds more than {ROWS_MAX} rows on one worker"))
                 .help("run it on more workers, or SET 'state_ttl'"));
         }
-        let (mut start, mut chunk) = (self.rows, compact_views(&rows)?);
-        self.rows += rows.num_rows() as u32;
-        // chunks of similar length only, so that no row is copied more often than the logarithm of CHUNK_ROWS_MIN
-        while let Some(last) = self.chunks.pop_if(|last| last.num_rows() < CHUNK_ROWS_MIN.min(2 * chunk.num_rows())) {
-            start = self.starts.pop().expect("each chunk has a start");
-            self.bytes -= last.get_array_memory_size();
-            chunk = concat_batches(&self.schema, [&last, &chunk]).map_err(from_arrow)?;
-        }
-        if chunk.num_rows() > 0 {
-            self.bytes += chunk.get_array_memory_size();
-            self.starts.push(start);
-            self.chunks.push(chunk);
+        if rows.num_rows() > 0 {
+            self.bytes += rows.get_array_memory_size();
+            self.starts.push(self.rows);
+            self.rows += rows.num_rows() as u32;
+            self.chunks.push(rows);
         }
         Ok(())
     }
@@ -115,6 +124,12 @@ impl RowStore {
     }
 }
 
+/// False for a column that was decoded in place from a message. Arrow does not know the size of the allocation around that.
+fn starts_its_buffers(column: &ArrayRef) -> bool {
+    let data = column.to_data();
+    data.child_data().is_empty() && data.buffers().iter().all(|buffer| buffer.ptr_offset() == 0)
+}
+
 impl Selection<'_> {
     /// The rows' values in `column`.
     pub fn column(&self, column: usize) -> Result<ArrayRef> {
@@ -134,7 +149,7 @@ mod tests {
         let all = Batch::try_from_iter([("n", Arc::new(UInt32Array::from_iter_values(0..50_000)) as _)]).unwrap();
         let mut store = RowStore::new(all.schema());
         for length in [1, 0, 9000, 3, 2, 5000].into_iter().chain([7; 1000]) {
-            store.push_copy(&all.slice(store.rows() as usize, length)).unwrap();
+            store.push_trimmed(&all.slice(store.rows() as usize, length)).unwrap();
         }
         assert!(store.chunks.len() < 20, "{} chunks", store.chunks.len());
         assert!(store.bytes() < 5 * store.rows() as usize, "slices do not keep their batch: {}", store.bytes());

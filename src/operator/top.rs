@@ -9,18 +9,20 @@
 //! Rows stay in columns, and a key has a short list of their numbers. Input is collected as candidates, which are merged into these lists
 //! some batches at a time; only those that win a place are copied.
 
+pub mod local;
 mod order;
 
 use super::row_store::RowStore;
 use super::transform::with_weight;
 use super::{Operator, Output};
+use crate::batch::selected::Selected;
 use crate::batch::{BATCH_ROWS, Batch, batch_of, from_arrow};
 use crate::error::Result;
 use crate::expr::Groups;
 use crate::plan::TopStep;
 use crate::state::{Delta, Table};
 use crate::time::{Epoch, Watermark};
-use arrow::array::{ArrayRef, Int64Array, UInt64Array};
+use arrow::array::{Int64Array, UInt64Array};
 use arrow::datatypes::SchemaRef;
 use order::{Prefix, RowOrder};
 use std::cmp::Ordering;
@@ -50,8 +52,10 @@ pub struct Top {
     entries: usize,
     /// The rows of the entries, and rows that have lost their place since the last compaction.
     rows: RowStore,
-    /// The input since the last merge.
+    /// The input batches since the last merge, which may include rows of other workers.
     pending: RowStore,
+    /// The number of this worker's rows in `pending`.
+    pending_rows: u32,
     candidates: Vec<Candidate>,
     /// The keys that have candidates.
     candidate_keys: Vec<usize>,
@@ -105,6 +109,7 @@ impl Top {
             input,
             held: Vec::new(),
             entries: 0,
+            pending_rows: 0,
             candidates: Vec::new(),
             candidate_keys: Vec::new(),
             changed: Vec::new(),
@@ -113,30 +118,30 @@ impl Top {
     }
 
     /// Makes candidates of those of `rows` that come before the last row of their key, or whose key has a free place.
-    fn add(&mut self, rows: Batch) -> Result<()> {
+    fn add(&mut self, rows: &Selected) -> Result<()> {
         let Some(last_place) = self.spec.kept().checked_sub(1) else { return Ok(()) };
-        let columns: Vec<ArrayRef> = self.spec.keys.iter().map(|key| Arc::clone(rows.column(*key))).collect();
         let mut keys = Vec::with_capacity(rows.num_rows());
-        self.keys.intern(&columns, rows.num_rows(), &mut keys)?;
+        self.keys.intern(&rows.columns(&self.spec.keys)?, rows.num_rows(), &mut keys)?;
         self.held.resize_with(self.keys.len(), FirstRows::default);
-        let prefixes = self.order.prefixes(&rows)?;
+        let prefixes = self.order.prefixes(rows)?;
         let first = self.pending.rows();
-        self.pending.push(rows)?;
+        self.pending.push_shared(rows.whole_batch().clone())?;
         let (mut tied, mut tied_with) = (Vec::new(), Vec::new());
-        for (row, (&key, &prefix)) in (first..).zip(keys.iter().zip(&prefixes)) {
+        for (n, (&key, &prefix)) in keys.iter().zip(&prefixes).enumerate() {
             match self.held[key].entries.get(last_place) {
                 Some(last) if last.prefix < prefix => {}
                 Some(last) if last.prefix == prefix => {
-                    tied.push(row);
+                    tied.push(n);
                     tied_with.push(last.row);
                 }
-                _ => self.add_candidate(key, prefix, row),
+                _ => self.add_candidate(key, prefix, first + rows.index(n)),
             }
         }
-        let (new, last) = (self.order.sort_keys(&self.pending, &tied)?, self.order.sort_keys(&self.rows, &tied_with)?);
-        for (_, row) in tied.into_iter().enumerate().filter(|(n, _)| new.get(*n) < last.get(*n)) {
-            let index = (row - first) as usize;
-            self.add_candidate(keys[index], prefixes[index], row);
+        let tied_rows: Vec<u32> = tied.iter().map(|n| first + rows.index(*n)).collect();
+        let (new, last) =
+            (self.order.sort_keys(&self.pending, &tied_rows)?, self.order.sort_keys(&self.rows, &tied_with)?);
+        for (tie, n) in tied.into_iter().enumerate().filter(|(tie, _)| new.get(*tie) < last.get(*tie)) {
+            self.add_candidate(keys[n], prefixes[n], tied_rows[tie]);
         }
         Ok(())
     }
@@ -183,6 +188,7 @@ impl Top {
             }
         }
         self.candidates.clear();
+        self.pending_rows = 0;
         let pending = std::mem::replace(&mut self.pending, RowStore::new(Arc::clone(&self.input)));
         pending.batches(&winners).try_for_each(|rows| self.rows.push(rows?))?;
         self.break_ties(ties)
@@ -309,9 +315,14 @@ impl Changelog {
 }
 
 impl Operator for Top {
-    fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
-        self.add(batch)?;
-        if self.pending.rows() >= PENDING_ROWS_MAX { self.merge(true) } else { Ok(()) }
+    fn on_batch(&mut self, batch: Batch, out: &mut Output) -> Result<()> {
+        self.on_selected(Selected::all(batch), out)
+    }
+
+    fn on_selected(&mut self, rows: Selected, _: &mut Output) -> Result<()> {
+        self.add(&rows)?;
+        self.pending_rows += rows.num_rows() as u32;
+        if self.pending_rows >= PENDING_ROWS_MAX { self.merge(true) } else { Ok(()) }
     }
 
     fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
@@ -358,7 +369,7 @@ impl Operator for Top {
 
     fn restore(&mut self, saved: Delta) -> Result<()> {
         for table in saved {
-            self.add(table.into_rows(TABLE, &self.input)?)?;
+            self.add(&Selected::all(table.into_rows(TABLE, &self.input)?))?;
             self.merge(false)?;
         }
         for (key, _) in std::mem::take(&mut self.changed) {
@@ -403,10 +414,10 @@ mod tests {
         batch_of(schema(false), columns.collect(), rows.len()).unwrap()
     }
 
-    /// The rows that stand after all changes, with their row number, or 0 if they are not numbered, and their count.
-    type Standing = BTreeMap<([i64; 3], u64), i64>;
+    /// The rows that remain after all changes, with their row number, or 0 if they are not numbered, and their count.
+    type Materialized = BTreeMap<([i64; 3], u64), i64>;
 
-    fn sum(standing: &mut Standing, spec: &TopStep, out: &mut Output) {
+    fn sum(materialized: &mut Materialized, spec: &TopStep, out: &mut Output) {
         let mut signs = BTreeMap::new();
         for changes in out.drain() {
             let column = |n: usize| changes.column(n).as_primitive::<Int64Type>();
@@ -414,31 +425,31 @@ mod tests {
                 let number = if spec.numbered { changes.column(3).as_primitive::<UInt64Type>().value(row) } else { 0 };
                 let place = ([0, 1, 2].map(|n| column(n).value(row)), number);
                 assert_eq!(signs.entry(place).or_insert(*weight), weight, "{place:?} is both added and retracted");
-                let count = standing.entry(place).or_default();
+                let count = materialized.entry(place).or_default();
                 *count += weight;
                 if *count == 0 {
-                    standing.remove(&place);
+                    materialized.remove(&place);
                 }
             }
         }
     }
 
-    fn recomputed(all: &[[i64; 3]], spec: &TopStep) -> Standing {
+    fn recomputed(all: &[[i64; 3]], spec: &TopStep) -> Materialized {
         let mut by_key: BTreeMap<i64, Vec<[i64; 3]>> = BTreeMap::new();
         all.iter().for_each(|row| by_key.entry(if spec.keys.is_empty() { 0 } else { row[0] }).or_default().push(*row));
-        let mut standing = Standing::new();
+        let mut materialized = Materialized::new();
         for rows in by_key.values_mut() {
             rows.sort_by_key(|[key, score, other]| (std::cmp::Reverse(*score), *key, *other));
             for (place, row) in rows.iter().enumerate().skip(spec.skip).take(spec.limit) {
                 let number = if spec.numbered { place as u64 + 1 } else { 0 };
-                *standing.entry((*row, number)).or_default() += 1;
+                *materialized.entry((*row, number)).or_default() += 1;
             }
         }
-        standing
+        materialized
     }
 
     #[test]
-    fn at_every_epoch_the_first_rows_stand_and_deltas_make_the_operator_again() {
+    fn output_equals_recomputation_at_every_epoch_and_after_a_restore() {
         let seed: u64 = rand::rng().random();
         println!("seed {seed}");
         let mut random = StdRng::seed_from_u64(seed);
@@ -451,7 +462,7 @@ mod tests {
                 limit: random.random_range(1..6),
                 numbered: random.random(),
             };
-            let (mut all, mut standing, mut deltas) = (Vec::new(), Standing::new(), Vec::new());
+            let (mut all, mut materialized, mut deltas) = (Vec::new(), Materialized::new(), Vec::new());
             // with few scores most rows are tied or equal
             let scores = if random.random() { 40 } else { 3 };
             let mut operator = top(&spec);
@@ -462,12 +473,13 @@ mod tests {
                     let rows: Vec<[i64; 3]> = (0..random.random_range(1..20))
                         .map(|_| [random.random_range(0..5), random.random_range(0..scores), random.random_range(0..4)])
                         .collect();
-                    operator.on_batch(batch(&rows), &mut out).unwrap();
-                    all.extend(rows);
+                    let selected: Vec<u32> = (0..rows.len() as u32).filter(|_| random.random_bool(0.8)).collect();
+                    all.extend(selected.iter().map(|row| rows[*row as usize]));
+                    operator.on_selected(Selected::new(batch(&rows), selected), &mut out).unwrap();
                 }
                 operator.on_epoch(epoch, Watermark::NONE, &mut out).unwrap();
-                sum(&mut standing, &spec, &mut out);
-                assert_eq!(standing, recomputed(&all, &spec), "{spec:?} at epoch {epoch}");
+                sum(&mut materialized, &spec, &mut out);
+                assert_eq!(materialized, recomputed(&all, &spec), "{spec:?} at epoch {epoch}");
                 if random.random_bool(0.3) {
                     deltas.push(operator.delta().unwrap());
                     operator = top(&spec);

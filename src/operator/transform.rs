@@ -110,10 +110,10 @@ fn elements(lists: &ListArray) -> Result<ArrayRef> {
     if !hidden {
         return Ok(lists.values().slice(first, last - first));
     }
-    let shown = (0..lists.len())
+    let visible = (0..lists.len())
         .filter(|&row| lists.is_valid(row))
         .flat_map(|row| offsets[row] as u32..offsets[row + 1] as u32);
-    take(lists.values(), &UInt32Array::from_iter_values(shown), None).map_err(from_arrow)
+    take(lists.values(), &UInt32Array::from_iter_values(visible), None).map_err(from_arrow)
 }
 
 /// For each element the row of its list.
@@ -145,11 +145,11 @@ fn assign_windows(stage: &Stage, rows: Batch, time: usize, windows: Windows) -> 
         }
     }
     let rows = if windows.overlap() { take_rows(&rows, indices)? } else { rows };
-    let last_moments = ends.iter().map(|end| end - 1).collect();
+    let window_times = ends.iter().map(|end| end - 1).collect();
     let mut columns = rows.columns().to_vec();
     let weight = columns.pop_if(|_| rows.schema_ref().fields().last().is_some_and(|field| field.name() == WEIGHT));
     columns
-        .extend([starts, ends, last_moments].map(|times| Arc::new(TimestampMicrosecondArray::from(times)) as ArrayRef));
+        .extend([starts, ends, window_times].map(|times| Arc::new(TimestampMicrosecondArray::from(times)) as ArrayRef));
     columns.extend(weight);
     batch_of(Arc::clone(&stage.schema), columns, rows.num_rows())
 }

@@ -133,13 +133,13 @@ impl Operator for UpdatingAggregate {
         };
         let (was, is) = (there(&old_results, known), there(&results, rows));
         // aggregates that are not in the output do not count as a change
-        let shown = |results: &[ArrayRef]| {
+        let visible = |results: &[ArrayRef]| {
             let calls = results.iter().enumerate();
             let calls = calls.filter(|(call, _)| self.spec.output.contains(&OutputColumn::Call(*call)));
             calls.map(|(_, result)| Arc::clone(result)).collect::<Vec<_>>()
         };
-        let changes = Changes::between((&shown(&old_results), &was), (&shown(&results), &is))?;
-        let shown = changes.groups.len();
+        let changes = Changes::between((&visible(&old_results), &was), (&visible(&results), &is))?;
+        let emitted = changes.groups.len();
         let pick = |column: &ArrayRef, rows: Vec<u32>| take(column, &UInt32Array::from(rows), None).map_err(from_arrow);
         let changed: Vec<u32> = changes.groups.iter().map(|&group| order[group as usize]).collect();
         let keys = keys.iter().map(|key| pick(key, changed.clone())).collect::<Result<Vec<_>>>()?;
@@ -147,10 +147,10 @@ impl Operator for UpdatingAggregate {
             Some(then) => pick(&concat(&[then.as_ref(), now.as_ref()]).map_err(from_arrow)?, changes.versions.clone()),
             None => pick(now, changes.groups.clone()),
         });
-        let drained = Drained { rows: shown, keys, values: values.collect::<Result<_>>()? };
+        let drained = Drained { rows: emitted, keys, values: values.collect::<Result<_>>()? };
         let mut columns = output_columns(&self.spec, Bounds::None, drained);
         columns.push(Arc::new(Int64Array::from(changes.weights)));
-        push_sliced(batch_of(Arc::clone(&self.schema), columns, shown)?, out);
+        push_sliced(batch_of(Arc::clone(&self.schema), columns, emitted)?, out);
         Ok(())
     }
 

@@ -26,11 +26,11 @@ pub struct WindowState {
     spec: Arc<Aggregation>,
     /// Restored partial results that are not merged yet, oldest first.
     restored: Vec<Drained>,
-    held: Held,
+    layers: Layers,
 }
 
-enum Held {
-    Plain(GroupedAccumulators),
+enum Layers {
+    Plain(Box<GroupedAccumulators>),
     Tracked(Box<Tracked>),
 }
 
@@ -71,25 +71,25 @@ struct Keys {
 impl WindowState {
     /// Makes an empty state. If it is `tracked`, [`WindowState::take_delta`] returns what is new.
     pub fn new(spec: &Arc<Aggregation>, tracked: bool) -> Result<Self> {
-        let held = match tracked {
-            true => Held::Tracked(Box::new(Tracked::new(spec)?)),
-            false => Held::Plain(GroupedAccumulators::new(spec)?),
+        let layers = match tracked {
+            true => Layers::Tracked(Box::new(Tracked::new(spec)?)),
+            false => Layers::Plain(Box::new(GroupedAccumulators::new(spec)?)),
         };
-        Ok(WindowState { spec: Arc::clone(spec), restored: Vec::new(), held })
+        Ok(WindowState { spec: Arc::clone(spec), restored: Vec::new(), layers })
     }
 
     /// Makes the state that `block` has, without tracking.
     pub fn of(spec: &Arc<Aggregation>, block: GroupedAccumulators) -> Self {
-        WindowState { spec: Arc::clone(spec), restored: Vec::new(), held: Held::Plain(block) }
+        WindowState { spec: Arc::clone(spec), restored: Vec::new(), layers: Layers::Plain(Box::new(block)) }
     }
 
     /// Starts tracking: from now on [`WindowState::take_delta`] returns what is new. Present state does not count as new.
     pub fn track(&mut self) -> Result<()> {
-        if let Held::Plain(block) = &mut self.held {
+        if let Layers::Plain(block) = &mut self.layers {
             if !block.is_empty() {
                 self.restored.insert(0, block.drain_states()?);
             }
-            self.held = Held::Tracked(Box::new(Tracked::new(&self.spec)?));
+            self.layers = Layers::Tracked(Box::new(Tracked::new(&self.spec)?));
         }
         Ok(())
     }
@@ -97,9 +97,9 @@ impl WindowState {
     /// Adds input rows.
     pub fn update(&mut self, rows: &Batch) -> Result<()> {
         self.merge_restored()?;
-        match &mut self.held {
-            Held::Plain(block) => block.update(rows),
-            Held::Tracked(tracked) => {
+        match &mut self.layers {
+            Layers::Plain(block) => block.update(rows),
+            Layers::Tracked(tracked) => {
                 let keys = self.spec.evaluate_keys(rows)?;
                 tracked.place(&keys, rows.num_rows())?;
                 let places = tracked.places();
@@ -111,9 +111,9 @@ impl WindowState {
     /// Adds partial results: key columns and state columns.
     pub fn merge(&mut self, keys: &[ArrayRef], states: &[ArrayRef], rows: usize) -> Result<()> {
         self.merge_restored()?;
-        match &mut self.held {
-            Held::Plain(block) => block.merge(keys, states, rows),
-            Held::Tracked(tracked) => {
+        match &mut self.layers {
+            Layers::Plain(block) => block.merge(keys, states, rows),
+            Layers::Tracked(tracked) => {
                 tracked.place(keys, rows)?;
                 let places = tracked.places();
                 tracked.upper.merge(states, &tracked.numbers, places)
@@ -130,9 +130,9 @@ impl WindowState {
     /// Merges the partial results queued by `queue_restored`.
     pub fn merge_restored(&mut self) -> Result<()> {
         for Drained { rows, keys, values } in self.restored.drain(..).filter(|put| put.rows > 0) {
-            match &mut self.held {
-                Held::Plain(block) => block.merge(&keys, &values, rows)?,
-                Held::Tracked(tracked) => tracked.merge_lower(&keys, &values, rows)?,
+            match &mut self.layers {
+                Layers::Plain(block) => block.merge(&keys, &values, rows)?,
+                Layers::Tracked(tracked) => tracked.merge_lower(&keys, &values, rows)?,
             }
         }
         Ok(())
@@ -140,18 +140,18 @@ impl WindowState {
 
     /// Takes the partial results that are new since the last call, for a delta. None if there are none.
     pub fn take_delta(&mut self) -> Result<Option<Drained>> {
-        match &mut self.held {
-            Held::Plain(_) => Ok(None),
-            Held::Tracked(tracked) => tracked.take_delta(&self.spec.input),
+        match &mut self.layers {
+            Layers::Plain(_) => Ok(None),
+            Layers::Tracked(tracked) => tracked.take_delta(&self.spec.input),
         }
     }
 
     /// The results of all keys, in the order in which the keys came.
     pub fn into_results(mut self) -> Result<Drained> {
         self.merge_restored()?;
-        match self.held {
-            Held::Plain(mut block) => block.drain_results(),
-            Held::Tracked(mut tracked) => {
+        match self.layers {
+            Layers::Plain(mut block) => block.drain_results(),
+            Layers::Tracked(mut tracked) => {
                 let rows = tracked.groups.len();
                 let values = match tracked.fresh {
                     true => tracked.upper.results()?,
@@ -168,9 +168,9 @@ impl WindowState {
     /// Takes the partial results of all keys; the state is empty afterwards. None if it was already.
     pub fn drain(&mut self) -> Result<Option<Drained>> {
         self.merge_restored()?;
-        let drained = match &mut self.held {
-            Held::Plain(block) => block.drain_states()?,
-            Held::Tracked(tracked) => {
+        let drained = match &mut self.layers {
+            Layers::Plain(block) => block.drain_states()?,
+            Layers::Tracked(tracked) => {
                 let rows = tracked.groups.len();
                 let values = match tracked.fresh {
                     true => tracked.upper.states()?,
@@ -191,9 +191,9 @@ impl WindowState {
     /// Memory in use, in bytes.
     pub fn bytes(&self) -> usize {
         let restored = self.restored.iter().flat_map(|partials| partials.keys.iter().chain(&partials.values));
-        let held = match &self.held {
-            Held::Plain(block) => block.bytes(),
-            Held::Tracked(tracked) => {
+        let layers = match &self.layers {
+            Layers::Plain(block) => block.bytes(),
+            Layers::Tracked(tracked) => {
                 let keys = tracked.keys.chunks.iter().map(|(_, keys)| keys).chain(&tracked.keys.new).flatten();
                 keys.map(column_bytes).sum::<usize>()
                     + tracked.groups.bytes()
@@ -201,7 +201,7 @@ impl WindowState {
                     + tracked.upper.bytes()
             }
         };
-        held + restored.map(column_bytes).sum::<usize>()
+        layers + restored.map(column_bytes).sum::<usize>()
     }
 }
 
@@ -236,14 +236,14 @@ impl Tracked {
         }
         // groups are numbered in the order in which they come
         let mut next = known;
-        let mut firsts = Vec::with_capacity(self.groups.len() - known);
+        let mut first_rows = Vec::with_capacity(self.groups.len() - known);
         for (row, number) in self.numbers.iter().enumerate() {
             if *number == next {
-                firsts.push(row as u32);
+                first_rows.push(row as u32);
                 next += 1;
             }
         }
-        self.keys.add(keys, firsts)?;
+        self.keys.add(keys, first_rows)?;
         match (self.fresh, self.dense) {
             (true, _) => {}
             (false, true) => self.touched.resize(self.groups.len().div_ceil(64), 0),
@@ -319,7 +319,7 @@ impl Tracked {
         if self.changed.is_empty() {
             return Ok(None);
         }
-        self.keys.put_together()?;
+        self.keys.merge_chunks()?;
         let keys = match in_order {
             true => self.keys.all()?,
             false => self.keys.of(&self.changed)?,
@@ -347,42 +347,42 @@ impl Tracked {
 }
 
 impl Keys {
-    /// Adds the keys in the rows `firsts` of `keys`.
-    fn add(&mut self, keys: &[ArrayRef], firsts: Vec<u32>) -> Result<()> {
-        self.new_rows += firsts.len();
-        let firsts = UInt32Array::from(firsts);
-        let keys = keys.iter().map(|key| take(key, &firsts, None).map_err(from_arrow)).collect::<Result<_>>()?;
+    /// Adds the keys in the rows `first_rows` of `keys`.
+    fn add(&mut self, keys: &[ArrayRef], first_rows: Vec<u32>) -> Result<()> {
+        self.new_rows += first_rows.len();
+        let first_rows = UInt32Array::from(first_rows);
+        let keys = keys.iter().map(|key| take(key, &first_rows, None).map_err(from_arrow)).collect::<Result<_>>()?;
         self.new.push(keys);
         Ok(())
     }
 
     /// Moves new keys into the chunks, and concatenates chunks of similar length.
-    fn put_together(&mut self) -> Result<()> {
+    fn merge_chunks(&mut self) -> Result<()> {
         if self.new.is_empty() {
             return Ok(());
         }
         let new = std::mem::take(&mut self.new);
         let (mut start, mut length) = (self.rows, std::mem::take(&mut self.new_rows));
         // copies the keys, so that the batches they came in can be freed
-        let mut chunk: Vec<ArrayRef> = joined(&new)?.iter().map(compact).collect();
+        let mut chunk: Vec<ArrayRef> = concat_columns(&new)?.iter().map(compact).collect();
         self.rows += length;
         while let Some((before, keys)) = self.chunks.pop_if(|(before, _)| start - *before <= length) {
-            chunk = joined(&[keys, chunk])?;
+            chunk = concat_columns(&[keys, chunk])?;
             (start, length) = (before, length + start - before);
         }
         self.chunks.push((start, chunk));
         Ok(())
     }
 
-    /// All keys. Call [`Keys::put_together`] first.
+    /// All keys. Call [`Keys::merge_chunks`] first.
     fn all(&self) -> Result<Vec<ArrayRef>> {
         match self.chunks.as_slice() {
             [(_, only)] => Ok(only.clone()),
-            several => joined(&several.iter().map(|(_, keys)| keys.clone()).collect::<Vec<_>>()),
+            several => concat_columns(&several.iter().map(|(_, keys)| keys.clone()).collect::<Vec<_>>()),
         }
     }
 
-    /// The keys of `groups`. Call [`Keys::put_together`] first.
+    /// The keys of `groups`. Call [`Keys::merge_chunks`] first.
     fn of(&self, groups: &[usize]) -> Result<Vec<ArrayRef>> {
         if let [(_, only)] = self.chunks.as_slice() {
             let groups: UInt32Array = groups.iter().map(|group| *group as u32).collect();
@@ -402,9 +402,9 @@ impl Keys {
 }
 
 /// Concatenates pieces column by column.
-fn joined(pieces: &[Vec<ArrayRef>]) -> Result<Vec<ArrayRef>> {
+fn concat_columns(chunks: &[Vec<ArrayRef>]) -> Result<Vec<ArrayRef>> {
     let column = |column: usize| {
-        concat(&pieces.iter().map(|piece| piece[column].as_ref()).collect::<Vec<_>>()).map_err(from_arrow)
+        concat(&chunks.iter().map(|chunk| chunk[column].as_ref()).collect::<Vec<_>>()).map_err(from_arrow)
     };
-    (0..pieces.first().map_or(0, Vec::len)).map(column).collect()
+    (0..chunks.first().map_or(0, Vec::len)).map(column).collect()
 }

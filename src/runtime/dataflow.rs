@@ -11,7 +11,7 @@ use super::exchange::Router;
 use super::join_filter::JoinFilter;
 use super::local::Local;
 use super::metronome::{Orders, metronome};
-use super::operators::{StepOperator, edge_schema, merges_rows_directly};
+use super::operators::{StepOperator, edge_schema, merges_rows_directly, route_of};
 use super::publisher::publisher;
 use super::restore::operator_states;
 use super::sink::{sink, takes_insertions_only};
@@ -30,6 +30,7 @@ use crate::error::{Error, Result};
 use crate::operator::MultiInputOperator;
 use crate::operator::pre_aggregate::{PreAggregate, PreAggregation};
 use crate::operator::session::PreSessions;
+use crate::operator::top::local::LocalTop;
 use crate::operator::transform::{AddWeights, Transforms, with_weight};
 use crate::plan::{Action, Aggregation, Emit, Grouping, LookupStep, Plan, Route, SinkStep, SourceStep, StepId};
 use crate::time::{Epoch, Watermark};
@@ -196,8 +197,8 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             Grouping::Final if self.local.checkpoints.is_none() => until_the_end(rows, site, PreAggregate::new(spec)?),
             Grouping::Session { .. } => of_an_epoch(rows, site, move || PreSessions::new(Arc::clone(&spec))),
             _ => {
-                let decided = Arc::new(PreAggregation::default());
-                of_an_epoch(rows, site, move || PreAggregate::of_an_epoch(&spec, &decided))
+                let decision = Arc::new(PreAggregation::default());
+                of_an_epoch(rows, site, move || PreAggregate::of_an_epoch(&spec, &decision))
             }
         })
     }
@@ -250,13 +251,17 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let followed: Vec<u32> = sources.iter().map(|&source| source as u32).collect();
         let watermarks = Watermarks::new(&followed, self.scope.peers(), step.lateness).from(mark);
         let site = Site { input: Arc::clone(&inputs[0].1), ..self.site(id) };
-        let routes = step.inputs.iter().map(|input| &input.route);
+        let routes = (0..step.inputs.len()).map(|n| route_of(self.plan, id, n));
         let built = if self.scope.peers() == 1 || routes.clone().all(|route| *route == Route::Forward) {
             let inputs = inputs.into_iter().map(|(rows, schema)| StepInput { rows, route: Pipeline, schema });
             staged(inputs.collect(), reports, watermarks, site, state, checkpointer, self.replay_rounds)
         } else {
             let exchanged = |((rows, schema), route): ((Rows<'scope>, SchemaRef), &Route)| {
-                let router = router(route, &schema, &site);
+                let local_top = match &step.action {
+                    Action::Top(spec) => site.attempt(|| LocalTop::new(spec, &schema)),
+                    _ => None,
+                };
+                let router = router(route, &schema, &site).with_local_top(local_top);
                 StepInput { rows, route: DistributorPact(|_| router), schema }
             };
             let inputs = inputs.into_iter().zip(routes).map(exchanged).collect();

@@ -1,13 +1,16 @@
 //! Batches between workers: within a process they are passed as they are, to another process as bytes that are encoded once.
 //!
-//! Timely counts the rows of every message. So the row count is sent along with the bytes, and nothing has to be decoded for
-//! it.
+//! Timely counts the rows of every message, at the sender before it is split and at each receiver. An epoch is complete when the counts
+//! cancel, so the parts of a message must add up to it: a router neither repeats rows nor forgets those that it drops. The count is sent
+//! along with the bytes, and nothing has to be decoded for it.
 
 use super::control::RunControl;
 use super::metrics::StepCounters;
-use crate::batch::keys::split_by_key;
+use crate::batch::keys::select_by_key;
+use crate::batch::selected::Selected;
 use crate::batch::{Batch, wire, with_schema};
-use crate::error::Result;
+use crate::error::{Error, Result};
+use crate::operator::top::local::LocalTop;
 use crate::plan::Route;
 use arrow::buffer::Buffer;
 use arrow::datatypes::SchemaRef;
@@ -28,24 +31,34 @@ pub enum Packet {
     Empty,
     /// Rows from this process.
     Rows(Batch),
-    /// Rows from or for another process: `i64` row count, then the wire form of the batch, padded to 8.
+    /// This worker's share of a batch from this process.
+    Selected(Selected),
+    /// Rows for another process: their count, which includes rows that were filtered out, and the parts of their wire form.
+    Outgoing(usize, Vec<Buffer>),
+    /// Rows from another process: `i64` row count, then the wire form of the batch, padded to 8.
     Wire(Bytes),
 }
 
 impl Packet {
     /// Takes the rows out. `schema` has the columns of the edge.
     pub fn take(&mut self, schema: &SchemaRef) -> Result<Batch> {
-        match std::mem::take(self) {
-            Packet::Rows(rows) => with_schema(rows, schema),
-            Packet::Wire(bytes) => wire::decode(Buffer::from(bytes.slice(bytes.len().min(8)..)), Arc::clone(schema)),
-            Packet::Empty => Ok(Batch::new_empty(Arc::clone(schema))),
-        }
+        self.take_selected(schema)?.into_batch()
     }
 
-    fn encode(rows: &Batch, encoder: &mut wire::Encoder) -> Result<Packet> {
-        let mut bytes = encoder.encode_after(&(rows.num_rows() as i64).to_le_bytes(), rows)?;
-        bytes.resize(bytes.len().next_multiple_of(8), 0);
-        Ok(Packet::Wire(Bytes::from(bytes)))
+    /// As [`Packet::take`], without copying a share out of its batch.
+    pub fn take_selected(&mut self, schema: &SchemaRef) -> Result<Selected> {
+        Ok(Selected::all(match std::mem::take(self) {
+            Packet::Selected(rows) => return Ok(rows),
+            Packet::Rows(rows) => with_schema(rows, schema)?,
+            Packet::Wire(bytes) => wire::decode(Buffer::from(bytes.slice(bytes.len().min(8)..)), Arc::clone(schema))?,
+            Packet::Outgoing(..) => return Err(Error::internal("rows for another process have arrived in this one")),
+            Packet::Empty => Batch::new_empty(Arc::clone(schema)),
+        }))
+    }
+
+    /// The bytes that follow the row count. The distributor encodes all rows that leave the process, so other packets have none.
+    fn parts(&self) -> &[Buffer] {
+        if let Packet::Outgoing(_, parts) = self { parts } else { &[] }
     }
 }
 
@@ -54,6 +67,8 @@ impl Accountable for Packet {
         match self {
             Packet::Empty => 0,
             Packet::Rows(rows) => rows.num_rows() as i64,
+            Packet::Selected(rows) => rows.num_rows() as i64,
+            Packet::Outgoing(rows, _) => *rows as i64,
             Packet::Wire(bytes) => {
                 bytes.get(..8).map_or(0, |count| i64::from_le_bytes(count.try_into().expect("eight bytes were taken")))
             }
@@ -76,29 +91,29 @@ impl ContainerBytes for Packet {
     }
 
     fn length_in_bytes(&self) -> usize {
-        match self {
-            Packet::Wire(bytes) => bytes.len(),
-            // The distributor encodes what leaves the process, so only an empty packet can come here.
-            Packet::Rows(_) | Packet::Empty => 8,
-        }
+        8 + self.parts().iter().map(Buffer::len).sum::<usize>()
     }
 
     fn into_bytes<W: Write>(&self, writer: &mut W) {
-        let bytes: &[u8] = if let Packet::Wire(bytes) = self { bytes } else { &[0; 8] };
-        writer.write_all(bytes).expect("timely writes into memory that it has measured with length_in_bytes");
+        for bytes in
+            [&self.record_count().to_le_bytes()[..]].into_iter().chain(self.parts().iter().map(Buffer::as_slice))
+        {
+            writer.write_all(bytes).expect("timely writes into memory that it has measured with length_in_bytes");
+        }
     }
 }
 
 /// Distributes the rows of an edge to the workers, as its route says.
 pub struct Router {
-    /// `None` if every worker gets all rows.
-    route: Option<Route>,
+    route: Route,
     schema: SchemaRef,
     /// The worker that sends.
     worker: usize,
     /// The workers of this process.
     local: std::ops::Range<usize>,
-    encoder: wire::Encoder,
+    /// `None` until rows leave the process.
+    encoder: Option<wire::VectoredEncoder>,
+    local_top: Option<LocalTop>,
     control: Arc<RunControl>,
     counters: Arc<StepCounters>,
     step: String,
@@ -115,31 +130,39 @@ impl Router {
         counters: Arc<StepCounters>,
         step: String,
     ) -> Self {
-        Router { route: Some(route), schema, worker, local, encoder: wire::Encoder::default(), control, counters, step }
+        Router { route, schema, worker, local, encoder: None, local_top: None, control, counters, step }
     }
 
-    /// Sends all rows to every worker instead.
-    pub fn broadcasting(self) -> Self {
-        Router { route: None, ..self }
+    /// Filters the rows that leave the process by `local_top`.
+    pub fn with_local_top(self, local_top: Option<LocalTop>) -> Self {
+        Router { local_top, ..self }
     }
 
     fn shares(&mut self, packet: &mut Packet, workers: usize) -> Result<Vec<(usize, Packet)>> {
         let rows = packet.take(&self.schema)?;
         let shares = match &self.route {
-            Some(Route::Key(columns)) => split_by_key(&rows, columns, workers)?,
-            Some(Route::Single) => vec![(0, rows)],
-            Some(Route::Forward) => vec![(self.worker, rows)],
-            None => (0..workers).map(|worker| (worker, rows.clone())).collect(),
+            Route::Key(columns) => select_by_key(&rows, columns, workers)?,
+            Route::Single => vec![(0, Selected::all(rows))],
+            Route::Forward => vec![(self.worker, Selected::all(rows))],
         };
-        let packet = |(worker, rows): (usize, Batch)| match self.local.contains(&worker) {
-            true => Ok((worker, Packet::Rows(rows))),
-            false => {
-                let packet = Packet::encode(&rows, &mut self.encoder)?;
-                self.counters.count_exchanged(packet.length_in_bytes());
-                Ok((worker, packet))
-            }
+        shares.into_iter().map(|(worker, rows)| Ok((worker, self.packet_for(worker, rows)?))).collect()
+    }
+
+    fn packet_for(&mut self, worker: usize, mut rows: Selected) -> Result<Packet> {
+        if self.local.contains(&worker) {
+            return Ok(Packet::Selected(rows));
+        }
+        let count = rows.num_rows();
+        if let Some(local_top) = &mut self.local_top {
+            rows = local_top.filter(rows)?;
+        }
+        let encoder = match &mut self.encoder {
+            Some(encoder) => encoder,
+            none => none.insert(wire::VectoredEncoder::new(&self.schema)?),
         };
-        shares.into_iter().map(packet).collect()
+        let packet = Packet::Outgoing(count, encoder.encode(&rows.into_batch()?)?);
+        self.counters.count_exchanged(packet.length_in_bytes());
+        Ok(packet)
     }
 }
 
@@ -150,10 +173,14 @@ impl Distributor<Packet> for Router {
         stamp: &Stamp<T>,
         pushers: &mut [P],
     ) {
+        let count = packet.record_count();
         match self.shares(packet, pushers.len()) {
-            Ok(shares) => shares
-                .into_iter()
-                .for_each(|(worker, mut packet)| Message::push_at(&mut packet, stamp.clone(), &mut pushers[worker])),
+            Ok(shares) => {
+                debug_assert_eq!(shares.iter().map(|(_, share)| share.record_count()).sum::<i64>(), count);
+                for (worker, mut share) in shares {
+                    Message::push_at(&mut share, stamp.clone(), &mut pushers[worker]);
+                }
+            }
             Err(error) => self.control.fail(error.within(format!("edge into step \"{}\"", self.step))),
         }
     }

@@ -6,18 +6,31 @@
 use super::epoch_buffer::EpochBuffer;
 use super::exchange::Packet;
 use super::operators::edge_schema;
-use super::steps::{Rows, Site, router};
+use super::steps::{RowOutput, Rows, Site};
 use crate::batch::keys::hash_rows;
 use crate::batch::{Batch, take_rows};
 use crate::error::Result;
 use crate::operator::panes::event_times;
-use crate::plan::{Action, Grouping, JoinKind, JoinScope, Plan, Route, StepId, Transform};
+use crate::plan::{Action, Grouping, JoinKind, JoinScope, Plan, StepId, Transform};
 use crate::time::{Epoch, Micros};
+use arrow::datatypes::SchemaRef;
 use std::collections::BTreeMap;
-use timely::container::NoopBuilder;
-use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
+use timely::container::CapacityContainerBuilder;
+use timely::dataflow::Stream;
+use timely::dataflow::channels::pact::Pipeline;
+use timely::dataflow::operators::Operator;
 use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
+use timely::dataflow::operators::vec::Broadcast;
+
+/// A row of the build side: the end of its window, and the hash of its key.
+type Partner = (Micros, u64);
+
+/// Input of the filter.
+enum Item {
+    Rows(Batch),
+    Partner(Partner),
+}
 
 /// The filter of one input of a join.
 pub struct JoinFilter {
@@ -42,23 +55,25 @@ impl JoinFilter {
         })
     }
 
-    /// Builds the operator that filters `rows` by `partners`, the other input of the join at `site`.
-    pub fn build<'scope>(self, rows: Rows<'scope>, partners: Rows<'scope>, site: Site) -> Rows<'scope> {
+    /// Builds the operator that filters `rows` by `build_side`, the other input of the join at `site`.
+    pub fn build<'scope>(self, rows: Rows<'scope>, build_side: Rows<'scope>, site: Site) -> Rows<'scope> {
         let plan = &site.local.plan;
-        let schemas = [0, 1].map(|side| edge_schema(plan, plan.steps[site.id].inputs[side].from));
-        let broadcast = router(&Route::Forward, &schemas[1 - self.port], &site).broadcasting();
+        let schema = |side: usize| edge_schema(plan, plan.steps[site.id].inputs[side].from);
+        let partners = self.partners(build_side, schema(1 - self.port), site.clone()).broadcast();
+        let schema = schema(self.port);
         let mut builder = OperatorBuilder::new(format!("filter for {}", site.name()), rows.scope());
         let mut rows = builder.new_input(rows, Pipeline);
-        let mut partners = builder.new_input(partners, DistributorPact(|_| broadcast));
+        let mut partners = builder.new_input(partners, Pipeline);
         let (output, stream) = builder.new_output();
-        let mut output: OutputBuilder<Epoch, NoopBuilder<Packet>> = OutputBuilder::from(output);
+        let mut output: RowOutput = OutputBuilder::from(output);
         builder.build(move |_| {
-            let mut stash: EpochBuffer<(usize, Batch)> = EpochBuffer::new();
+            let mut stash: EpochBuffer<Item> = EpochBuffer::new();
             move |frontiers| {
                 let _busy = site.busy();
-                let take = |port: usize, packet: &mut Packet| site.attempt(|| Ok((port, packet.take(&schemas[port])?)));
-                rows.for_each(|message, packet| stash.of(&message).items.extend(take(self.port, packet)));
-                partners.for_each(|message, packet| stash.of(&message).items.extend(take(1 - self.port, packet)));
+                rows.for_each(|message, packet| {
+                    stash.of(&message).items.extend(site.attempt(|| packet.take(&schema)).map(Item::Rows));
+                });
+                partners.for_each(|message, some| stash.of(&message).items.extend(some.drain(..).map(Item::Partner)));
                 while let Some((_, input)) = stash.complete(frontiers) {
                     for rows in site.attempt(|| self.filter(input.items)).into_iter().flatten() {
                         output
@@ -72,41 +87,58 @@ impl JoinFilter {
         stream
     }
 
-    /// The rows of the filtered input that may have a partner. `batches` are an epoch of both inputs.
-    fn filter(&self, batches: Vec<(usize, Batch)>) -> Result<Vec<Batch>> {
-        let (batches, partners): (Vec<_>, Vec<_>) = batches.into_iter().partition(|(port, _)| *port == self.port);
-        let mut closed: BTreeMap<Micros, Vec<u64>> = BTreeMap::new();
-        for (port, rows) in &partners {
-            let ends = event_times(rows.column(self.columns[*port].1))?;
-            ends.iter()
-                .zip(self.hashes(*port, rows)?)
-                .for_each(|(end, hash)| closed.entry(*end).or_default().push(hash));
+    /// Reduces the rows of the build side, which have the columns of `schema`, to what the filter compares.
+    fn partners<'scope>(
+        &self,
+        rows: Rows<'scope>,
+        schema: SchemaRef,
+        site: Site,
+    ) -> Stream<'scope, Epoch, Vec<Partner>> {
+        let (keys, end) = self.columns[1 - self.port].clone();
+        let of_packet = move |packet: &mut Packet| -> Result<Vec<Partner>> {
+            let rows = packet.take(&schema)?;
+            Ok(event_times(rows.column(end))?.iter().copied().zip(hash_rows(&rows, &keys)?).collect())
+        };
+        rows.unary::<CapacityContainerBuilder<_>, _, _, _>(Pipeline, "partners", move |_, _| {
+            move |input, output| {
+                input.for_each(|message, packet| {
+                    output.session(&message).give_iterator(site.attempt(|| of_packet(packet)).into_iter().flatten());
+                });
+            }
+        })
+    }
+
+    /// The rows of the filtered input that may have a partner. `items` are an epoch of both inputs.
+    fn filter(&self, items: Vec<Item>) -> Result<Vec<Batch>> {
+        let (mut batches, mut closed) = (Vec::new(), BTreeMap::<Micros, Vec<u64>>::new());
+        for item in items {
+            match item {
+                Item::Rows(rows) => batches.push(rows),
+                Item::Partner((end, hash)) => closed.entry(end).or_default().push(hash),
+            }
         }
         if closed.is_empty() {
-            return Ok(batches.into_iter().map(|(_, rows)| rows).collect());
+            return Ok(batches);
         }
+        let (keys, end) = &self.columns[self.port];
         let mut kept = Vec::new();
-        for (port, rows) in batches {
-            let (hashes, mut picked, mut start) = (self.hashes(port, &rows)?, Vec::new(), 0);
-            for of_window in event_times(rows.column(self.columns[port].1))?.chunk_by(Micros::eq) {
+        for rows in batches {
+            let (hashes, mut selected, mut start) = (hash_rows(&rows, keys)?, Vec::new(), 0);
+            for of_window in event_times(rows.column(*end))?.chunk_by(Micros::eq) {
                 let (keys, end) = (closed.get(&of_window[0]), start + of_window.len() as u32);
-                picked.extend(
+                selected.extend(
                     (start..end)
                         .filter(|row| keys.is_none_or(|keys| keys.iter().any(|key| *key == hashes[*row as usize]))),
                 );
                 start = end;
             }
-            match picked.len() {
+            match selected.len() {
                 0 => {}
                 all if all == rows.num_rows() => kept.push(rows),
-                _ => kept.push(take_rows(&rows, picked)?),
+                _ => kept.push(take_rows(&rows, selected)?),
             }
         }
         Ok(kept)
-    }
-
-    fn hashes(&self, port: usize, rows: &Batch) -> Result<Vec<u64>> {
-        hash_rows(rows, &self.columns[port].0)
     }
 }
 

@@ -128,8 +128,8 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
                 }
             }
             while let Some(&(epoch, since)) = open.front().filter(|(epoch, _)| !local.probe.less_equal(epoch)) {
-                let took = local.context.clock.monotonic().saturating_sub(since);
-                local.metrics.epoch_finished(took);
+                let latency = local.context.clock.monotonic().saturating_sub(since);
+                local.metrics.epoch_finished(latency);
                 local.metrics.epochs_finished.store(epoch + 1, Relaxed);
                 open.pop_front();
                 poller.found();
@@ -188,20 +188,21 @@ struct CheckpointSchedule {
     /// something, so that readers of the output need not wait for another interval.
     last: Option<Duration>,
     /// The last epoch that was ordered to end with a checkpoint.
-    asked: Option<Epoch>,
+    requested: Option<Epoch>,
 }
 
 impl CheckpointSchedule {
     fn new(local: &Local) -> Self {
-        let begins = local.first_epoch() == 0;
-        let last = begins.then(|| local.context.clock.monotonic());
-        CheckpointSchedule { every: local.checkpoint_interval(), last, asked: None }
+        let is_first_run = local.first_epoch() == 0;
+        let last = is_first_run.then(|| local.context.clock.monotonic());
+        CheckpointSchedule { every: local.checkpoint_interval(), last, requested: None }
     }
 
     /// True if `epoch` ends with a checkpoint. A checkpoint that is due by time waits while another one is under way.
     fn ends_with_checkpoint(&mut self, epoch: Epoch, local: &Local) -> bool {
         let now = local.context.clock.monotonic();
-        let under_way = self.asked.is_some_and(|asked| local.committed.get().is_none_or(|committed| committed < asked));
+        let under_way =
+            self.requested.is_some_and(|requested| local.committed.get().is_none_or(|committed| committed < requested));
         let due = match self.every {
             None => false,
             Some(Interval::Every(every)) => match self.last {
@@ -214,7 +215,7 @@ impl CheckpointSchedule {
         if !due || local.snapshots.pending() || (under_way && matches!(self.every, Some(Interval::Every(_)))) {
             return false;
         }
-        (self.last, self.asked) = (Some(now), Some(epoch));
+        (self.last, self.requested) = (Some(now), Some(epoch));
         true
     }
 }

@@ -1,5 +1,6 @@
 //! Creates a plan's staged operators, for the workers that run them and for folding their state.
 
+use crate::connector::Delivery;
 use crate::error::Result;
 use crate::operator::aggregate::{Aggregate, Feed};
 use crate::operator::append_join::AppendJoin;
@@ -23,7 +24,9 @@ use crate::operator::transform::with_weight;
 use crate::operator::updating::UpdatingAggregate;
 use crate::operator::upsert::Upsert;
 use crate::operator::{MultiInputOperator, OneInput, Operator};
-use crate::plan::{Action, CollectionInputStep, Emit, Grouping, JoinScope, Plan, PresentEpochs, Route, Step, StepId};
+use crate::plan::{
+    Action, CollectionInputStep, Emit, Grouping, Input, JoinScope, Plan, PresentEpochs, Route, Step, StepId, Transform,
+};
 use arrow::datatypes::SchemaRef;
 use std::sync::Arc;
 
@@ -163,6 +166,44 @@ pub fn edge_schema(plan: &Plan, id: StepId) -> SchemaRef {
 pub fn merges_rows_directly(plan: &Plan, id: StepId, workers: usize) -> bool {
     match &plan.steps[id].action {
         Action::PreAggregate(spec) => workers == 1 && !spec.overlapping(),
+        _ => false,
+    }
+}
+
+/// The route that input `n` of step `id` takes. A consolidation has no state, so it needs no exchange where the rows of a key already are on
+/// one worker, whichever that is. An exactly-once sink behind it keeps the plan's route: a checkpoint may have unpublished records of a
+/// key, and only within their shard do later ones wait for them.
+pub fn route_of(plan: &Plan, id: StepId, n: usize) -> &Route {
+    let (step, Input { from, route }) = (&plan.steps[id], &plan.steps[id].inputs[n]);
+    let stages_its_rows = |reader: &Step| match &reader.action {
+        Action::Sink(sink) => sink.delivery == Delivery::ExactlyOnce && reader.inputs[0].from == id,
+        _ => false,
+    };
+    match (&step.action, route) {
+        (Action::Consolidate, Route::Key(columns))
+            if is_partitioned_by(plan, *from, columns) && !plan.steps.iter().any(stages_its_rows) =>
+        {
+            &Route::Forward
+        }
+        _ => route,
+    }
+}
+
+/// True if rows of step `id` that are equal in `columns` are known to come from the same worker.
+fn is_partitioned_by(plan: &Plan, id: StepId, columns: &[usize]) -> bool {
+    let step = &plan.steps[id];
+    match &step.action {
+        Action::Top(spec) => spec.keys.iter().all(|key| columns.contains(key)),
+        Action::Transform(stages) => {
+            let before = stages.iter().try_rfold(columns.to_vec(), |columns, stage| match &stage.transform {
+                Transform::Filter(_) => Some(columns),
+                Transform::Project(values) => {
+                    Some(columns.iter().filter_map(|column| values[*column].as_column()).collect())
+                }
+                Transform::Unnest { .. } | Transform::AssignWindows { .. } => None,
+            });
+            before.is_some_and(|columns| is_partitioned_by(plan, step.inputs[0].from, &columns))
+        }
         _ => false,
     }
 }

@@ -138,10 +138,12 @@ pub fn staged<'scope>(
                 let worked = site.attempt(|| {
                     let operator = state.operator();
                     for (port, mut packet) in stashed.packets.drain(..) {
-                        let batch = packet.take(&inputs[port].1)?;
-                        site.counters.count_input(batch.num_rows());
-                        operator.on_batch(port, batch, &mut out)?;
-                        checkpointer.as_ref().map_or(Ok(()), |keeping| keeping.write_part_early(epoch, operator))?;
+                        let rows = packet.take_selected(&inputs[port].1)?;
+                        site.counters.count_input(rows.num_rows());
+                        operator.on_selected(port, rows, &mut out)?;
+                        checkpointer
+                            .as_ref()
+                            .map_or(Ok(()), |checkpointer| checkpointer.write_part_early(epoch, operator))?;
                     }
                     if complete && !has_more {
                         mark = watermarks.complete(stashed.reports.drain(..));
