@@ -3,7 +3,7 @@ FROM rust:1-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    cargo build --locked --release --bin highwater && deploy/rootfs.sh target/release/highwater /rootfs
+    make dist && tar -xf dist/*.tar.gz -C /tmp && deploy/rootfs.sh /tmp/highwater-* /rootfs
 
 FROM scratch
 COPY --from=build /rootfs /

@@ -49,8 +49,9 @@ licences() {
 }
 licences >"$folder/THIRD-PARTY-LICENCES.txt"
 
-# the same files give the same archive
-tar --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$(git log -1 --format=%ct)" -C dist -cf - "$name" | gzip -n9 >"dist/$name.tar.gz"
+# the same files give the same archive; an image is built without the repository's history
+time=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || echo 0)}
+tar --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$time" -C dist -cf - "$name" | gzip -n9 >"dist/$name.tar.gz"
 (cd dist && sha256sum "$name.tar.gz" >"$name.tar.gz.sha256")
 rm -r "$folder"
 ls -l "dist/$name.tar.gz" | awk '{ printf "%s: %.0f MB\n", $NF, $5 / 1e6 }'
