@@ -59,7 +59,7 @@ pub fn with_types(columns: &[ArrayRef], schema: &Schema) -> Result<Vec<ArrayRef>
     columns.iter().zip(schema.fields()).map(column).collect()
 }
 
-/// True for integers and times of 64 bits.
+/// True for 64-bit integers and timestamps.
 pub fn is_word(of: &DataType) -> bool {
     matches!(of, DataType::Int64 | DataType::UInt64 | DataType::Timestamp(..))
 }

@@ -6,7 +6,7 @@
 //! Decoding copies nothing where the bytes are aligned to 8.
 //!
 //! These bytes come from peers only: the data connections that carry them are made after both sides have proven the mesh's secret (see
-//! [`runtime::mesh`](crate::runtime::mesh)), and nothing more is read from any other. Should the bytes be wrong all the same,
+//! [`runtime::mesh`](crate::runtime::mesh)), and nothing more is read from an unauthenticated one. Should the bytes be wrong all the same,
 //! decoding them is an error.
 
 use super::{Batch, batch_of, from_arrow};
@@ -53,11 +53,11 @@ impl Encoder {
     }
 }
 
-/// Encodes batches of one schema as lists of buffers, most of which are those of their columns. So only writing them copies the rows.
+/// Encodes batches of one schema for vectored writes: the parts share the columns' buffers, so encoding copies no rows.
 pub struct VectoredEncoder(StreamEncoder);
 
 impl VectoredEncoder {
-    /// An encoder for batches of `schema`.
+    /// Starts an IPC stream of `schema` and discards its schema message: receivers know the schema from the plan.
     pub fn new(schema: &SchemaRef) -> Result<Self> {
         let mut stream = StreamEncoder::try_new(schema).map_err(from_arrow)?;
         // the first batch of a stream comes with the schema

@@ -13,7 +13,7 @@ pub struct Measured {
     pub case: Case,
     /// Unit in which its rows are counted.
     pub unit: &'static str,
-    /// Number of output rows, which are those of the limits. None if there is nothing to compare.
+    /// Number of output rows that were checked against the baseline's. None if the case has no baseline.
     pub verified_rows: Option<u64>,
     /// The pipeline's runs.
     pub pipeline: Vec<Run>,
@@ -25,7 +25,7 @@ pub struct Measured {
     pub independent: Vec<Run>,
 }
 
-/// The runs of one limit.
+/// The runs of one limit: a baseline, such as a hand-written loop, that the pipeline is compared with.
 #[derive(Debug, Clone, Serialize)]
 pub struct LimitRuns {
     /// Name of the limit.
@@ -68,7 +68,7 @@ impl Measured {
         self.of_limit(limit, |usage| usage.wall_seconds)
     }
 
-    /// Throughput of `runs` as a multiple of that on one worker, if both were measured.
+    /// Wall-clock speedup of `runs` over the one-worker runs, round by round. None if either is missing.
     pub fn speedup(&self, runs: &[Run]) -> Option<Spread> {
         let ratios = self
             .one_worker
@@ -84,10 +84,10 @@ impl Measured {
     }
 }
 
-/// Seconds that each measured run of a workload without a length of its own should last: a shorter one measures starts and ends.
+/// Minimum duration of a measured run whose row count is calibrated. Start-up and shutdown dominate a shorter one.
 const SECONDS_MIN: f64 = 1.0;
 
-/// `case`, which has one worker, with so many rows that a run lasts [`SECONDS_MIN`] at each of `places`, numbers of processes and workers.
+/// Calibrates the row count of the one-worker `case`, so that a run lasts [`SECONDS_MIN`] on each `(processes, workers)` of `places`.
 pub fn with_enough_rows(mut case: Case, places: &[(usize, usize)]) -> Result<Case> {
     if matches!(case.workload, Workload::Latency | Workload::Checkpoints) {
         return Ok(case);

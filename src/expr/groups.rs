@@ -26,11 +26,11 @@ pub struct Groups {
 
 /// The keys by their numbers, in the cheapest form for their types.
 enum Keys {
-    /// There are no key columns, and so many groups: 0 before the first row, then 1.
+    /// No key columns. Holds the number of groups: 0 before the first row, then 1.
     None(usize),
-    /// One 64-bit integer or time, until a NULL comes.
+    /// One 64-bit integer or timestamp. The first NULL converts the table to [`Keys::Rows`].
     Word(Vec<u64>),
-    /// Two 64-bit integers or times, until a NULL comes.
+    /// Two 64-bit integers or timestamps. The first NULL converts the table to [`Keys::Rows`].
     TwoWords(Vec<(u64, u64)>),
     String(ByteKeys),
     LargeString(ByteKeys),

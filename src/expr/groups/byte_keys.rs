@@ -25,13 +25,13 @@ const MASKS: [u128; INLINE_MAX + 1] = {
     masks
 };
 
-/// A key. The highest byte is its length if the lower ones are its content, or [`View::LONG`] if they are its start and end in a buffer.
+/// A key in 128 bits. A short key is inline, with its length in the highest byte. A long key is a range in a buffer, tagged [`View::LONG`].
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct View(u128);
 
 impl View {
     const LONG: u128 = 0x80 << 120;
-    /// Has the length 0, and differs from the empty key.
+    /// Sentinel for NULL: length 0 with a padding bit set, so that it differs from the empty string.
     const NULL: View = View(1);
 
     #[inline]

@@ -17,7 +17,7 @@ const CHUNK_ROWS: usize = 64;
 
 /// Distinct keys by their numbers, and how the keys of input rows compare to them.
 pub trait KeyStore {
-    /// The key of an input row.
+    /// The probe key: an input row's key, or a view of it.
     type Key: Copy + Default;
 
     /// The number of distinct keys.

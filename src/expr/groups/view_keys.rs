@@ -1,6 +1,6 @@
 //! Keys of a column of string views, such as the words of a split text.
 //!
-//! The keys stay views. One of up to 12 bytes is hashed and compared as a number, and leaves as it came.
+//! The keys stay views. One of up to 12 bytes is hashed and compared as a number, and is emitted unchanged.
 
 use super::index::{Index, KeyStore};
 use crate::batch::from_arrow;
@@ -11,7 +11,7 @@ use foldhash::fast::RandomState;
 use std::hash::BuildHasher;
 use std::ops::Deref;
 
-/// Has the length 0, and differs from the empty key.
+/// Sentinel for NULL: length 0 with a padding bit set, so that it differs from the empty string.
 const NULL: u128 = 1 << 32;
 
 /// Size from which a buffer takes no more keys: views address it with 32 bits.

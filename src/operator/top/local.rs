@@ -46,9 +46,9 @@ impl LocalTop {
     }
 }
 
-/// For each of `count` keys the `n`th least of its rows' prefixes, from 0; [`Prefix::MAX`] if no more follow it.
+/// For each of `count` keys its `n`th smallest prefix, counted from 0. [`Prefix::MAX`] for a key with at most `n + 1` rows.
 fn nth_of_each_key(keys: &[usize], count: usize, prefixes: &[Prefix], n: usize) -> Vec<Prefix> {
-    // counting sort by key: each key's offset moves from the end of its rows to their start
+    // counting sort by key; buckets are filled from the back, so afterwards `offsets` has their starts
     let mut offsets = vec![0; count + 1];
     keys.iter().for_each(|key| offsets[*key] += 1);
     (1..=count).for_each(|key| offsets[key] += offsets[key - 1]);

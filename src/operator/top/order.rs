@@ -10,7 +10,7 @@ use arrow::array::{Array, ArrayRef};
 use arrow::compute::SortOptions;
 use arrow::datatypes::{DataType, Schema};
 
-/// The start of a row's sort key, in 16 bytes. Rows with different prefixes are in the order of these.
+/// An abbreviated sort key of 16 bytes. Unequal prefixes order their rows; equal ones need the whole keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Prefix(u64, u64);
 
@@ -25,9 +25,9 @@ pub struct RowOrder {
     whole: Coder,
 }
 
-/// The columns that reach into the prefix.
+/// The leading sort columns, from which a [`Prefix`] is computed.
 enum Leading {
-    /// Two integers or times, each a half of the prefix.
+    /// Two 64-bit integers or timestamps, each a half of the prefix.
     Words([(usize, SortOptions); 2]),
     /// Any columns, in Arrow's row format.
     Rows(Coder),
@@ -84,7 +84,7 @@ impl RowOrder {
     }
 }
 
-/// A number for each value of `column` that ascends in `order`. NULL has the least number or the greatest.
+/// Maps the values of `column` to unsigned integers that sort in `order`. NULL becomes 0 or `u64::MAX`.
 fn ordinals(column: &ArrayRef, order: SortOptions) -> Vec<u64> {
     let sign = u64::from(*column.data_type() != DataType::UInt64) << 63;
     let flipped = if order.descending { !sign } else { sign };
