@@ -6,6 +6,7 @@
 pub mod changes;
 pub mod coder;
 pub mod display;
+mod equal_rows;
 pub mod keys;
 pub mod selected;
 mod types;
@@ -14,9 +15,9 @@ pub mod wire;
 pub use types::type_name;
 
 use crate::error::{Error, Result};
-use arrow::array::{ArrayRef, UInt32Array};
+use arrow::array::{Array, ArrayRef, UInt32Array};
 use arrow::buffer::ScalarBuffer;
-use arrow::compute::{cast, take_record_batch};
+use arrow::compute::{SortOptions, cast, take_record_batch};
 use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use arrow::record_batch::RecordBatchOptions;
@@ -60,14 +61,26 @@ pub fn with_types(columns: &[ArrayRef], schema: &Schema) -> Result<Vec<ArrayRef>
 }
 
 /// True for 64-bit integers and timestamps.
-pub fn is_word(of: &DataType) -> bool {
+pub fn is_64_bit(of: &DataType) -> bool {
     matches!(of, DataType::Int64 | DataType::UInt64 | DataType::Timestamp(..))
 }
 
-/// The bits of each value of a column whose type [`is_word`].
-pub fn words(column: &ArrayRef) -> ScalarBuffer<u64> {
+/// The bits of each value of a column whose type [`is_64_bit`].
+pub fn bits_of(column: &ArrayRef) -> ScalarBuffer<u64> {
     let data = column.to_data();
     ScalarBuffer::new(data.buffers()[0].clone(), data.offset(), data.len())
+}
+
+/// Maps the values of `column`, whose type [`is_64_bit`], to unsigned integers that sort in `order`. NULL becomes 0 or `u64::MAX`.
+pub fn ordinals(column: &ArrayRef, order: SortOptions) -> Vec<u64> {
+    let sign = u64::from(*column.data_type() != DataType::UInt64) << 63;
+    let flipped = if order.descending { !sign } else { sign };
+    let mut ordinals: Vec<u64> = bits_of(column).iter().map(|bits| bits ^ flipped).collect();
+    if let Some(nulls) = column.nulls() {
+        let of_null = if order.nulls_first { 0 } else { u64::MAX };
+        ordinals.iter_mut().zip(nulls).filter(|(_, valid)| !valid).for_each(|(ordinal, _)| *ordinal = of_null);
+    }
+    ordinals
 }
 
 /// The rows of `batch` at `indices`, in that order.

@@ -1,21 +1,12 @@
 //! Changelogs: batches whose last column is a weight, +1 for an insertion and -1 for a retraction.
 
+use super::equal_rows::sums_of_equal_rows;
 use super::{Batch, batch_of, from_arrow, take_rows};
 use crate::error::Result;
-use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
+use arrow::array::{AsArray, Int64Array};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Int64Type, SchemaRef};
-use arrow::row::{RowConverter, Rows, SortField};
 use std::sync::Arc;
-
-/// A converter from whole rows to bytes, in which they can be compared and kept.
-///
-/// # Errors
-/// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) for a type that cannot be compared.
-pub fn row_converter(columns: &[ArrayRef]) -> Result<RowConverter> {
-    RowConverter::new(columns.iter().map(|column| SortField::new(column.data_type().clone())).collect())
-        .map_err(from_arrow)
-}
 
 /// The weight column of `changes`.
 pub fn weights(changes: &Batch) -> &[i64] {
@@ -66,59 +57,18 @@ pub fn negated(changes: &Batch) -> Result<Batch> {
 /// order of their bytes.
 pub fn consolidated(changes: &[Batch], schema: &SchemaRef) -> Result<Batch> {
     let all = concat_batches(schema, changes).map_err(from_arrow)?;
-    let rows = all.num_rows();
-    let values = &all.columns()[..all.num_columns() - 1];
-    let weights = weights(&all);
-    let mut selected: Vec<u32> = Vec::with_capacity(rows);
-    let mut sums: Vec<i64> = Vec::with_capacity(rows);
-    if values.is_empty() {
-        let sum: i64 = weights.iter().sum();
-        if sum != 0 {
-            selected.push(0);
-            sums.push(sum);
-        }
-    } else {
-        let encoded = row_converter(values)?.convert_columns(values).map_err(from_arrow)?;
-        for_equal_rows(&encoded, |run| {
-            let sum: i64 = run.iter().map(|key| weights[*key as u32 as usize]).sum();
-            if sum != 0 {
-                selected.push(run[0] as u32);
-                sums.push(sum);
-            }
-        });
-    }
-    let count = selected.len();
-    let mut columns = take_rows(&all, selected)?.columns().to_vec();
-    *columns.last_mut().expect("changes have a weight") = Arc::new(Int64Array::from(sums));
-    batch_of(Arc::clone(schema), columns, count)
-}
-
-/// Calls `each` with every run of equal `rows`, in their order. A row is given as a number whose lowest 32 bits are its index.
-///
-/// The other bits are the row's bytes at the first 12 positions where rows differ at all, so that sorting numbers decides nearly every
-/// comparison. A plain prefix would not: most bytes of small integers and of times are the same in all rows.
-fn for_equal_rows(rows: &Rows, mut each: impl FnMut(&[u128])) {
-    const PREFIX_BYTES: usize = 64;
-    let Some(shortest) = rows.iter().map(|row| row.data()).min_by_key(|row| row.len()) else { return };
-    let mut differences = vec![0; shortest.len().min(PREFIX_BYTES)];
-    for row in rows {
-        differences.iter_mut().zip(row.data().iter().zip(shortest)).for_each(|(bits, (a, b))| *bits |= a ^ b);
-    }
-    let positions: Vec<usize> = (0..differences.len()).filter(|at| differences[*at] != 0).take(12).collect();
-    let abbreviated = |row: &[u8]| positions.iter().fold(0, |key: u128, at| key << 8 | u128::from(row[*at]));
-    let mut keys: Vec<u128> = rows.iter().zip(0..).map(|(row, index)| abbreviated(row.data()) << 32 | index).collect();
-    keys.sort_unstable();
-    let row = |key: &u128| rows.row(*key as u32 as usize);
-    for tied in keys.chunk_by_mut(|a, b| a >> 32 == b >> 32) {
-        tied.sort_unstable_by_key(row);
-        tied.chunk_by(|a, b| row(a) == row(b)).for_each(&mut each);
-    }
+    let mut sums = sums_of_equal_rows(&all.columns()[..all.num_columns() - 1], weights(&all))?;
+    sums.retain(|(_, sum)| *sum != 0);
+    let mut columns = take_rows(&all, sums.iter().map(|(row, _)| *row).collect())?.columns().to_vec();
+    let summed: Vec<i64> = sums.iter().map(|(_, sum)| *sum).collect();
+    *columns.last_mut().expect("changes have a weight") = Arc::new(Int64Array::from(summed));
+    batch_of(Arc::clone(schema), columns, sums.len())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use arrow::array::StringArray;
+    use arrow::array::{ArrayRef, StringArray};
     use arrow::datatypes::{DataType, Field, Schema};
 
     fn schema() -> SchemaRef {

@@ -6,7 +6,7 @@
 //! NULL adds one to the hash so far. Other types are hashed in Arrow's row encoding. Never change this: stored state finds its owner by it.
 
 use super::selected::Selected;
-use super::{Batch, from_arrow};
+use super::{Batch, bits_of, from_arrow, is_64_bit};
 use crate::error::Result;
 use arrow::array::{Array, ArrayRef, AsArray, downcast_primitive_array};
 use arrow::buffer::NullBuffer;
@@ -92,6 +92,11 @@ fn mix_column(column: &ArrayRef, hashes: &mut [u64]) -> Result<()> {
         }};
     }
     match column.data_type() {
+        of if is_64_bit(of) && column.null_count() == 0 => {
+            for (hash, bits) in hashes.iter_mut().zip(&bits_of(column)) {
+                *hash = xxh3_64_with_seed(&bits.to_le_bytes(), *hash);
+            }
+        }
         DataType::Utf8 => mix!(column.as_string::<i32>(), value => value.as_bytes()),
         DataType::LargeUtf8 => mix!(column.as_string::<i64>(), value => value.as_bytes()),
         DataType::Utf8View => mix!(column.as_string_view(), value => value.as_bytes()),

@@ -5,7 +5,7 @@ mod index;
 mod view_keys;
 
 use crate::batch::coder::Coder;
-use crate::batch::{BATCH_ROWS, from_arrow, is_word, with_types, words};
+use crate::batch::{BATCH_ROWS, bits_of, from_arrow, is_64_bit, with_types};
 use crate::error::{Error, Result};
 use arrow::array::{Array, ArrayData, ArrayRef, AsArray, make_array};
 use arrow::buffer::Buffer;
@@ -29,9 +29,9 @@ enum Keys {
     /// No key columns. Holds the number of groups: 0 before the first row, then 1.
     None(usize),
     /// One 64-bit integer or timestamp. The first NULL converts the table to [`Keys::Rows`].
-    Word(Vec<u64>),
+    Integer(Vec<u64>),
     /// Two 64-bit integers or timestamps. The first NULL converts the table to [`Keys::Rows`].
-    TwoWords(Vec<(u64, u64)>),
+    TwoIntegers(Vec<(u64, u64)>),
     String(ByteKeys),
     LargeString(ByteKeys),
     StringView(ViewKeys),
@@ -50,8 +50,8 @@ impl Groups {
     pub fn new(schema: SchemaRef) -> Result<Self> {
         let keys = match schema.fields().iter().map(|field| field.data_type()).collect::<Vec<_>>()[..] {
             [] => Keys::None(0),
-            [one] if is_word(one) => Keys::Word(Vec::new()),
-            [one, two] if is_word(one) && is_word(two) => Keys::TwoWords(Vec::new()),
+            [one] if is_64_bit(one) => Keys::Integer(Vec::new()),
+            [one, two] if is_64_bit(one) && is_64_bit(two) => Keys::TwoIntegers(Vec::new()),
             [DataType::Utf8] => Keys::String(ByteKeys::default()),
             [DataType::LargeUtf8] => Keys::LargeString(ByteKeys::default()),
             [DataType::Utf8View] => Keys::StringView(ViewKeys::default()),
@@ -66,7 +66,7 @@ impl Groups {
             return Err(Error::invalid(format!("it holds more than {KEYS_MAX} keys on one worker"))
                 .help("run it on more workers, or lower 'state_memory' so that they go to disk"));
         }
-        if matches!(self.keys, Keys::Word(_) | Keys::TwoWords(_))
+        if matches!(self.keys, Keys::Integer(_) | Keys::TwoIntegers(_))
             && columns.iter().any(|column| column.null_count() > 0)
         {
             let (count, known) = (self.len(), self.drain()?);
@@ -80,9 +80,13 @@ impl Groups {
                 numbers.fill(0);
                 *groups = rows.min(1).max(*groups);
             }
-            Keys::Word(keys) => index.intern(words(&columns[0]).iter().copied(), keys, numbers),
-            Keys::TwoWords(keys) => {
-                index.intern(words(&columns[0]).iter().copied().zip(words(&columns[1]).iter().copied()), keys, numbers);
+            Keys::Integer(keys) => index.intern(bits_of(&columns[0]).iter().copied(), keys, numbers),
+            Keys::TwoIntegers(keys) => {
+                index.intern(
+                    bits_of(&columns[0]).iter().copied().zip(bits_of(&columns[1]).iter().copied()),
+                    keys,
+                    numbers,
+                );
             }
             Keys::String(keys) => keys.intern(columns[0].as_string::<i32>(), index, numbers),
             Keys::LargeString(keys) => keys.intern(columns[0].as_string::<i64>(), index, numbers),
@@ -104,8 +108,8 @@ impl Groups {
     pub fn len(&self) -> usize {
         match &self.keys {
             Keys::None(groups) => *groups,
-            Keys::Word(keys) => keys.len(),
-            Keys::TwoWords(keys) => keys.len(),
+            Keys::Integer(keys) => keys.len(),
+            Keys::TwoIntegers(keys) => keys.len(),
             Keys::String(keys) | Keys::LargeString(keys) | Keys::Rows(keys, _) => keys.len(),
             Keys::StringView(keys) => keys.len(),
         }
@@ -120,8 +124,8 @@ impl Groups {
     pub fn bytes(&self) -> usize {
         let keys = match &self.keys {
             Keys::None(_) => 0,
-            Keys::Word(keys) => size_of_val(keys.as_slice()),
-            Keys::TwoWords(keys) => size_of_val(keys.as_slice()),
+            Keys::Integer(keys) => size_of_val(keys.as_slice()),
+            Keys::TwoIntegers(keys) => size_of_val(keys.as_slice()),
             Keys::String(keys) | Keys::LargeString(keys) | Keys::Rows(keys, _) => keys.bytes(),
             Keys::StringView(keys) => keys.bytes(),
         };
@@ -131,17 +135,17 @@ impl Groups {
     /// Takes all keys, in the order of their groups. There are no groups afterwards.
     pub fn drain(&mut self) -> Result<Vec<ArrayRef>> {
         self.index = Index::default();
-        let column = |n: usize, words: Vec<u64>| {
-            let data = ArrayData::builder(self.schema.field(n).data_type().clone()).len(words.len());
-            data.add_buffer(Buffer::from_vec(words)).build().map(make_array).map_err(from_arrow)
+        let column = |n: usize, bits: Vec<u64>| {
+            let data = ArrayData::builder(self.schema.field(n).data_type().clone()).len(bits.len());
+            data.add_buffer(Buffer::from_vec(bits)).build().map(make_array).map_err(from_arrow)
         };
         Ok(match &mut self.keys {
             Keys::None(groups) => {
                 *groups = 0;
                 Vec::new()
             }
-            Keys::Word(keys) => vec![column(0, take(keys))?],
-            Keys::TwoWords(keys) => {
+            Keys::Integer(keys) => vec![column(0, take(keys))?],
+            Keys::TwoIntegers(keys) => {
                 let (first, second) = take(keys).into_iter().unzip();
                 vec![column(0, first)?, column(1, second)?]
             }

@@ -2,13 +2,12 @@
 
 use crate::batch::coder::{Coder, EncodedRows};
 use crate::batch::selected::Selected;
-use crate::batch::{BATCH_ROWS, is_word, words};
+use crate::batch::{BATCH_ROWS, is_64_bit, ordinals};
 use crate::error::Result;
 use crate::operator::row_store::RowStore;
 use crate::plan::{TopStep, compared};
-use arrow::array::{Array, ArrayRef};
 use arrow::compute::SortOptions;
-use arrow::datatypes::{DataType, Schema};
+use arrow::datatypes::Schema;
 
 /// An abbreviated sort key of 16 bytes. Unequal prefixes order their rows; equal ones need the whole keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,7 +27,7 @@ pub struct RowOrder {
 /// The leading sort columns, from which a [`Prefix`] is computed.
 enum Leading {
     /// Two 64-bit integers or timestamps, each a half of the prefix.
-    Words([(usize, SortOptions); 2]),
+    Integers([(usize, SortOptions); 2]),
     /// Any columns, in Arrow's row format.
     Rows(Coder),
 }
@@ -48,8 +47,8 @@ impl RowOrder {
             start < size_of::<Prefix>()
         };
         let leading = match columns.first_chunk() {
-            Some(two) if two.iter().all(|(column, _)| is_word(input.field(*column).data_type())) => {
-                Leading::Words(*two)
+            Some(two) if two.iter().all(|(column, _)| is_64_bit(input.field(*column).data_type())) => {
+                Leading::Integers(*two)
             }
             _ => Leading::Rows(Coder::ordered(input, columns.iter().copied().take_while(in_prefix).collect())?),
         };
@@ -61,7 +60,7 @@ impl RowOrder {
     pub fn prefixes(&self, rows: &Selected) -> Result<Vec<Prefix>> {
         let coder = match &self.leading {
             Leading::Rows(coder) => coder,
-            Leading::Words([first, second]) => {
+            Leading::Integers([first, second]) => {
                 let columns = rows.columns(&[first.0, second.0])?;
                 let halves = ordinals(&columns[0], first.1).into_iter().zip(ordinals(&columns[1], second.1));
                 // NULL shares its ordinal with a value, and the second column must not decide between these two
@@ -82,18 +81,6 @@ impl RowOrder {
     pub fn sort_keys(&self, store: &RowStore, numbers: &[u32]) -> Result<SortKeys> {
         store.batches(numbers).map(|rows| self.whole.encode(&rows?)).collect::<Result<_>>().map(SortKeys)
     }
-}
-
-/// Maps the values of `column` to unsigned integers that sort in `order`. NULL becomes 0 or `u64::MAX`.
-fn ordinals(column: &ArrayRef, order: SortOptions) -> Vec<u64> {
-    let sign = u64::from(*column.data_type() != DataType::UInt64) << 63;
-    let flipped = if order.descending { !sign } else { sign };
-    let mut ordinals: Vec<u64> = words(column).iter().map(|bits| bits ^ flipped).collect();
-    if let Some(nulls) = column.nulls() {
-        let of_null = if order.nulls_first { 0 } else { u64::MAX };
-        ordinals.iter_mut().zip(nulls).filter(|(_, valid)| !valid).for_each(|(ordinal, _)| *ordinal = of_null);
-    }
-    ordinals
 }
 
 impl SortKeys {
