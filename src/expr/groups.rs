@@ -151,7 +151,7 @@ impl Groups {
             }
             Keys::String(keys) => vec![Arc::new(take(keys).into_column::<Utf8Type>()?)],
             Keys::LargeString(keys) => vec![Arc::new(take(keys).into_column::<LargeUtf8Type>()?)],
-            Keys::StringView(keys) => vec![Arc::new(take(keys).into_column()?)],
+            Keys::StringView(keys) => vec![Arc::new(take(keys).into_column())],
             Keys::Rows(keys, coder) => {
                 let rows = take(keys).into_column::<LargeBinaryType>()?;
                 with_types(&coder.decode(rows.iter().flatten())?, &self.schema)?

@@ -3,8 +3,6 @@
 //! The keys stay views. One of up to 12 bytes is hashed and compared as a number, and is emitted unchanged.
 
 use super::index::{Index, KeyStore};
-use crate::batch::from_arrow;
-use crate::error::Result;
 use arrow::array::{Array, ByteView, MAX_INLINE_VIEW_LEN, StringViewArray};
 use arrow::buffer::{Buffer, NullBuffer};
 use foldhash::fast::RandomState;
@@ -51,13 +49,18 @@ impl ViewKeys {
     }
 
     /// The keys as a column, in the order of their numbers.
-    pub fn into_column(mut self) -> Result<StringViewArray> {
+    #[expect(unsafe_code, reason = "validating each key again would cost more than inserting it")]
+    pub fn into_column(mut self) -> StringViewArray {
         let nulls = self.has_null.then(|| self.views.iter().map(|view| *view != NULL).collect::<NullBuffer>());
         if self.has_null {
             self.views.iter_mut().filter(|view| **view == NULL).for_each(|view| *view = 0);
         }
         let buffers: Vec<Buffer> = self.buffers.into_iter().map(Buffer::from_vec).collect();
-        StringViewArray::try_new(self.views.into(), buffers, nulls).map_err(from_arrow)
+        // SAFETY: each view is the empty string's, an inline one of a valid column, or one that `WithInput::copy` has pointed at a copy of
+        // its bytes in these buffers. `nulls` has a bit for each.
+        let column = unsafe { StringViewArray::new_unchecked(self.views.into(), buffers, nulls) };
+        debug_assert!(column.to_data().validate_full().is_ok());
+        column
     }
 }
 
