@@ -14,6 +14,9 @@ use std::sync::Arc;
 /// Batches with fewer rows are concatenated with their neighbours.
 const CHUNK_ROWS_MIN: usize = BATCH_ROWS / 16;
 
+/// Number of rows for each entry of the directory. Few chunks begin within so many.
+const DIRECTORY_ROWS: usize = 128;
+
 /// Limit of rows in a store. It leaves callers some numbers of their own, for rows that they are about to add and for "none".
 const ROWS_MAX: usize = 4_000_000_000;
 
@@ -23,21 +26,29 @@ pub struct RowStore {
     chunks: Vec<Batch>,
     /// The number of the first row of each chunk.
     starts: Vec<u32>,
+    /// The chunk of every [`DIRECTORY_ROWS`]th row. A binary search of `starts` would cost more than reading a row does.
+    directory: Vec<u32>,
     rows: u32,
     bytes: usize,
 }
 
 /// Some rows of a store, located once for all columns that are read of them.
-pub struct Selection<'a> {
-    chunks: Vec<&'a Batch>,
-    /// For each row: its chunk in `chunks`, and its index there.
-    indices: Vec<(usize, usize)>,
+pub enum Selection<'a> {
+    /// Consecutive rows of one chunk, as in a join where each row of a batch has one partner.
+    Slice(Batch),
+    /// Any rows.
+    Scattered {
+        /// The chunks that are read.
+        chunks: Vec<&'a Batch>,
+        /// For each row: its chunk in `chunks`, and its index there.
+        indices: Vec<(usize, usize)>,
+    },
 }
 
 impl RowStore {
     /// An empty store for rows of `schema`.
     pub fn new(schema: SchemaRef) -> Self {
-        RowStore { schema, chunks: Vec::new(), starts: Vec::new(), rows: 0, bytes: 0 }
+        RowStore { schema, chunks: Vec::new(), starts: Vec::new(), directory: Vec::new(), rows: 0, bytes: 0 }
     }
 
     /// The number of rows, which is also the number that the next row gets.
@@ -81,7 +92,10 @@ impl RowStore {
         if rows.num_rows() > 0 {
             self.bytes += rows.get_array_memory_size();
             self.starts.push(self.rows);
+            // the entries of chunks that were concatenated into this one are replaced
+            self.directory.truncate((self.rows as usize).div_ceil(DIRECTORY_ROWS));
             self.rows += rows.num_rows() as u32;
+            self.directory.resize((self.rows as usize).div_ceil(DIRECTORY_ROWS), self.chunks.len() as u32);
             self.chunks.push(rows);
         }
         Ok(())
@@ -92,32 +106,45 @@ impl RowStore {
         self.starts.iter().copied().zip(&self.chunks)
     }
 
-    /// Locates the rows with these `numbers`, of which there must be at least one.
+    /// Locates the rows with these `numbers`, of which there must be at least one. Consecutive rows of one chunk will not be copied.
     pub fn select(&self, numbers: &[u32]) -> Selection<'_> {
+        let chunk = self.chunk_of(numbers[0]);
+        let (rows, offset) = (&self.chunks[chunk], (numbers[0] - self.starts[chunk]) as usize);
+        match offset + numbers.len() <= rows.num_rows() && numbers.is_sorted_by(|a, b| a + 1 == *b) {
+            true => Selection::Slice(rows.slice(offset, numbers.len())),
+            false => self.scattered(numbers),
+        }
+    }
+
+    fn scattered(&self, numbers: &[u32]) -> Selection<'_> {
         let mut chunks = Vec::new();
         // Arrow looks at every array that it is given, so it gets only the chunks that are read
         let mut selected = vec![u32::MAX; self.chunks.len()];
-        let (mut range, mut index) = (0..0, 0);
         let locate = |number: &u32| {
-            if !range.contains(number) {
-                let chunk = self.starts.partition_point(|start| start <= number) - 1;
-                if selected[chunk] == u32::MAX {
-                    selected[chunk] = chunks.len() as u32;
-                    chunks.push(&self.chunks[chunk]);
-                }
-                range = self.starts[chunk]..self.starts.get(chunk + 1).copied().unwrap_or(self.rows);
-                index = selected[chunk] as usize;
+            let chunk = self.chunk_of(*number);
+            if selected[chunk] == u32::MAX {
+                selected[chunk] = chunks.len() as u32;
+                chunks.push(&self.chunks[chunk]);
             }
-            (index, (number - range.start) as usize)
+            (selected[chunk] as usize, (number - self.starts[chunk]) as usize)
         };
         let indices = numbers.iter().map(locate).collect();
-        Selection { chunks, indices }
+        Selection::Scattered { chunks, indices }
+    }
+
+    #[inline]
+    fn chunk_of(&self, number: u32) -> usize {
+        let mut chunk = self.directory[number as usize / DIRECTORY_ROWS] as usize;
+        while self.starts.get(chunk + 1).is_some_and(|next| *next <= number) {
+            chunk += 1;
+        }
+        chunk
     }
 
     /// Copies of the rows with these `numbers`, in batches of [`BATCH_ROWS`].
     pub fn batches(&self, numbers: &[u32]) -> impl Iterator<Item = Result<Batch>> {
         numbers.chunks(BATCH_ROWS).map(|numbers| {
-            let selection = self.select(numbers);
+            let selection = self.scattered(numbers);
             let columns = (0..self.schema.fields().len()).map(|column| selection.column(column));
             batch_of(Arc::clone(&self.schema), columns.collect::<Result<_>>()?, numbers.len())
         })
@@ -133,8 +160,13 @@ fn starts_its_buffers(column: &ArrayRef) -> bool {
 impl Selection<'_> {
     /// The rows' values in `column`.
     pub fn column(&self, column: usize) -> Result<ArrayRef> {
-        let arrays: Vec<&dyn Array> = self.chunks.iter().map(|chunk| chunk.column(column).as_ref()).collect();
-        interleave(&arrays, &self.indices).map_err(from_arrow)
+        match self {
+            Selection::Slice(rows) => Ok(Arc::clone(rows.column(column))),
+            Selection::Scattered { chunks, indices } => {
+                let arrays: Vec<&dyn Array> = chunks.iter().map(|chunk| chunk.column(column).as_ref()).collect();
+                interleave(&arrays, indices).map_err(from_arrow)
+            }
+        }
     }
 }
 
@@ -156,5 +188,10 @@ mod tests {
         let numbers: Vec<u32> = (0..store.rows()).map(|n| n * 7919 % store.rows()).collect();
         let values = |rows: Result<Batch>| rows.unwrap().column(0).as_primitive::<UInt32Type>().values().to_vec();
         assert_eq!(store.batches(&numbers).flat_map(values).collect::<Vec<_>>(), numbers);
+        for start in (0..store.rows() - 40).step_by(13) {
+            let numbers: Vec<u32> = (start..start + 40).collect();
+            let column = store.select(&numbers).column(0).unwrap();
+            assert_eq!(column.as_primitive::<UInt32Type>().values()[..], numbers);
+        }
     }
 }
