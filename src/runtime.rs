@@ -34,6 +34,7 @@ mod publisher;
 pub mod replay;
 mod reservations;
 mod restore;
+mod routes;
 pub mod simulate;
 mod sink;
 mod snapshots;

@@ -1,6 +1,5 @@
 //! Creates a plan's staged operators, for the workers that run them and for folding their state.
 
-use crate::connector::Delivery;
 use crate::error::Result;
 use crate::operator::aggregate::{Aggregate, Feed};
 use crate::operator::append_join::AppendJoin;
@@ -25,7 +24,7 @@ use crate::operator::updating::UpdatingAggregate;
 use crate::operator::upsert::Upsert;
 use crate::operator::{MultiInputOperator, OneInput, Operator};
 use crate::plan::{
-    Action, CollectionInputStep, Emit, Grouping, Input, JoinScope, Plan, PresentEpochs, Route, Step, StepId, Transform,
+    Action, CollectionInputStep, Emit, Grouping, JoinScope, JoinStep, Plan, PresentEpochs, Route, Step, StepId,
 };
 use arrow::datatypes::SchemaRef;
 use std::sync::Arc;
@@ -93,10 +92,7 @@ pub fn operator_of(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Re
                 JoinScope::InWindows(windows) => Box::new(Join::new(spec, windows, of_inputs, output)),
                 JoinScope::AsOf(as_of) => Box::new(TemporalJoin::new(spec, as_of, of_inputs, output)?),
                 JoinScope::WithTable { table } => Box::new(BoundedJoin::new(spec, table, of_inputs, output)),
-                // where nothing is ever retracted, a join needs no arrangements
-                JoinScope::Always
-                    if is_append_only(plan, step) && AppendJoin::supports(&spec, [&inputs[0], &inputs[1]]) =>
-                {
+                JoinScope::Always if is_append_join(plan, step, &spec) => {
                     Box::new(AppendJoin::new(spec, [&inputs[0], &inputs[1]], output)?)
                 }
                 JoinScope::Always => return Ok(None),
@@ -139,9 +135,12 @@ pub fn operator_of(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Re
     }
 }
 
-/// True if neither `step` nor one of its inputs retracts rows.
-fn is_append_only(plan: &Plan, step: &Step) -> bool {
-    step.inputs.iter().map(|input| &plan.steps[input.from]).chain([step]).all(|step| step.emit != Emit::Updating)
+/// True if `step`, the join of `spec`, runs as an [`AppendJoin`]. Where nothing is ever retracted, a join needs no arrangements.
+pub fn is_append_join(plan: &Plan, step: &Step, spec: &JoinStep) -> bool {
+    let [left, right] = [0, 1].map(|n| &plan.steps[step.inputs[n].from]);
+    spec.scope == JoinScope::Always
+        && [left, right, step].iter().all(|step| step.emit != Emit::Updating)
+        && AppendJoin::supports(spec, [&left.schema, &right.schema])
 }
 
 /// The key columns by which the rows of a step with one input are exchanged; empty if all go to one worker.
@@ -166,44 +165,6 @@ pub fn edge_schema(plan: &Plan, id: StepId) -> SchemaRef {
 pub fn merges_rows_directly(plan: &Plan, id: StepId, workers: usize) -> bool {
     match &plan.steps[id].action {
         Action::PreAggregate(spec) => workers == 1 && !spec.overlapping(),
-        _ => false,
-    }
-}
-
-/// The route that input `n` of step `id` takes. A consolidation has no state, so it needs no exchange where the rows of a key already are on
-/// one worker, whichever that is. An exactly-once sink behind it keeps the plan's route: a checkpoint may have unpublished records of a
-/// key, and only within their shard do later ones wait for them.
-pub fn route_of(plan: &Plan, id: StepId, n: usize) -> &Route {
-    let (step, Input { from, route }) = (&plan.steps[id], &plan.steps[id].inputs[n]);
-    let stages_its_rows = |reader: &Step| match &reader.action {
-        Action::Sink(sink) => sink.delivery == Delivery::ExactlyOnce && reader.inputs[0].from == id,
-        _ => false,
-    };
-    match (&step.action, route) {
-        (Action::Consolidate, Route::Key(columns))
-            if is_partitioned_by(plan, *from, columns) && !plan.steps.iter().any(stages_its_rows) =>
-        {
-            &Route::Forward
-        }
-        _ => route,
-    }
-}
-
-/// True if rows of step `id` that are equal in `columns` are known to come from the same worker.
-fn is_partitioned_by(plan: &Plan, id: StepId, columns: &[usize]) -> bool {
-    let step = &plan.steps[id];
-    match &step.action {
-        Action::Top(spec) => spec.keys.iter().all(|key| columns.contains(key)),
-        Action::Transform(stages) => {
-            let before = stages.iter().try_rfold(columns.to_vec(), |columns, stage| match &stage.transform {
-                Transform::Filter(_) => Some(columns),
-                Transform::Project(values) => {
-                    Some(columns.iter().filter_map(|column| values[*column].as_column()).collect())
-                }
-                Transform::Unnest { .. } | Transform::AssignWindows { .. } => None,
-            });
-            before.is_some_and(|columns| is_partitioned_by(plan, step.inputs[0].from, &columns))
-        }
         _ => false,
     }
 }
