@@ -41,18 +41,19 @@ impl<'a> Scanner<'a> {
     }
 
     /// Skips white space and peeks at the next byte; `None` at the end.
+    #[inline(always)]
     pub fn next(&mut self) -> Option<u8> {
-        let bytes = self.text.as_bytes();
-        while let Some(byte) = bytes.get(self.at) {
-            match byte {
-                b' ' | b'\n' | b'\r' | b'\t' => self.at += 1,
-                other => return Some(*other),
+        loop {
+            let byte = *self.text.as_bytes().get(self.at)?;
+            if byte > b' ' || !matches!(byte, b' ' | b'\n' | b'\r' | b'\t') {
+                return Some(byte);
             }
+            self.at += 1;
         }
-        None
     }
 
     /// Consumes `byte` if it comes next.
+    #[inline(always)]
     pub fn take(&mut self, byte: u8) -> bool {
         let is_next = self.next() == Some(byte);
         self.at += usize::from(is_next);
@@ -60,6 +61,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// The error message if something other than `wanted` comes next.
+    #[cold]
     fn unexpected(&mut self, wanted: &str) -> String {
         match self.next() {
             None => "the record ends in the middle of its object".into(),
@@ -71,6 +73,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Consumes a string and returns it with its quotes.
+    #[inline(always)]
     fn string(&mut self, wanted: &str) -> Result<&'a str, String> {
         if self.next() != Some(b'"') {
             return Err(self.unexpected(wanted));
@@ -78,7 +81,7 @@ impl<'a> Scanner<'a> {
         let (start, bytes) = (self.at, self.text.as_bytes());
         let mut end = start + 1;
         loop {
-            match memchr2(b'"', b'\\', &bytes[end..]) {
+            match quote_or_backslash(&bytes[end..]) {
                 Some(found) if bytes[end + found] == b'"' => {
                     self.at = end + found + 1;
                     return Ok(&self.text[start..self.at]);
@@ -94,9 +97,19 @@ impl<'a> Scanner<'a> {
     }
 
     /// Consumes a value and returns its text.
+    #[inline(always)]
     pub fn value(&mut self) -> Result<&'a str, String> {
-        self.next();
-        let start = self.at;
+        let (first, start) = (self.next(), self.at);
+        match first {
+            Some(b'"') => return self.string("\""),
+            Some(b'{' | b'[') => self.nested()?,
+            _ => self.word()?,
+        }
+        Ok(&self.text[start..self.at])
+    }
+
+    /// Consumes an object or an array.
+    fn nested(&mut self) -> Result<(), String> {
         let mut open = Open { objects: [0; DEPTH_MAX / 64], depth: 0 };
         loop {
             match self.next() {
@@ -119,7 +132,7 @@ impl<'a> Scanner<'a> {
             }
             loop {
                 if open.depth == 0 {
-                    return Ok(&self.text[start..self.at]);
+                    return Ok(());
                 }
                 let object = open.in_object();
                 if self.take(b',') {
@@ -137,6 +150,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Consumes the name of a field and its colon; returns the name with its quotes.
+    #[inline(always)]
     pub fn name(&mut self) -> Result<&'a str, String> {
         let name = self.string("the name of a field in quotes")?;
         if self.take(b':') { Ok(name) } else { Err(self.unexpected("':'")) }
@@ -195,13 +209,36 @@ impl<'a> Scanner<'a> {
     }
 }
 
+/// The position of the first quote or backslash. Most strings are short, and end before a call of `memchr2` would pay.
+#[inline(always)]
+fn quote_or_backslash(bytes: &[u8]) -> Option<usize> {
+    const INLINE_BYTES: usize = 48;
+    // The highest bit of the first byte that equals `byte`. A borrow may set those of later bytes, too.
+    let first = |chunk: u64, byte: u8| {
+        let different = chunk ^ u64::from_le_bytes([byte; 8]);
+        different.wrapping_sub(u64::from_le_bytes([1; 8])) & !different & u64::from_le_bytes([0x80; 8])
+    };
+    let mut at = 0;
+    while let Some(chunk) = bytes[at..].first_chunk().filter(|_| at < INLINE_BYTES) {
+        let chunk = u64::from_le_bytes(*chunk);
+        match first(chunk, b'"') | first(chunk, b'\\') {
+            0 => at += 8,
+            found => return Some(at + found.trailing_zeros() as usize / 8),
+        }
+    }
+    memchr2(b'"', b'\\', &bytes[at..]).map(|found| at + found)
+}
+
 /// Decodes a string given with its quotes.
+#[inline]
 pub(crate) fn unquoted(string: &str) -> Result<Cow<'_, str>, String> {
     let inner = &string[1..string.len() - 1];
-    let Some(first) = memchr(b'\\', inner.as_bytes()) else { return Ok(Cow::Borrowed(inner)) };
-    let mut text = String::with_capacity(inner.len());
-    text.push_str(&inner[..first]);
-    let mut rest = &inner[first..];
+    if inner.as_bytes().contains(&b'\\') { unescaped(inner).map(Cow::Owned) } else { Ok(Cow::Borrowed(inner)) }
+}
+
+/// Decodes the content of a string with escapes.
+fn unescaped(mut rest: &str) -> Result<String, String> {
+    let mut text = String::with_capacity(rest.len());
     while let Some(at) = memchr(b'\\', rest.as_bytes()) {
         text.push_str(&rest[..at]);
         let escaped = rest.as_bytes()[at + 1];
@@ -226,7 +263,7 @@ pub(crate) fn unquoted(string: &str) -> Result<Cow<'_, str>, String> {
         rest = &rest[1..];
     }
     text.push_str(rest);
-    Ok(Cow::Owned(text))
+    Ok(text)
 }
 
 /// Decodes the escape at the start of `text`, `u0041` or a surrogate pair `ud842\udfb7`; returns the character and the escape's length.
@@ -328,6 +365,17 @@ mod tests {
         let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
         assert!(Scanner::new(&nested(DEPTH_MAX)).value().is_ok());
         assert!(Scanner::new(&nested(DEPTH_MAX + 1)).value().is_err());
+    }
+
+    #[test]
+    fn a_string_ends_at_its_quote_whatever_its_length() {
+        for (length, filler) in (0..70).flat_map(|length| ["!", "#", "]", "¢", "ܜ"].map(|filler| (length, filler))) {
+            for end in ["\"", "\\\"\"", "\\\\\"", "\\\"", ""] {
+                for behind in ["", ", \"#]#]#]#]\""] {
+                    check(&format!("[\"{}{end}{behind}]", filler.repeat(length)));
+                }
+            }
+        }
     }
 
     #[test]
