@@ -13,6 +13,7 @@ use arrow::buffer::{Buffer, OffsetBuffer};
 use arrow::compute::{CastOptions, cast_with_options, take};
 use arrow::datatypes::{DataType, FieldRef, Fields};
 use std::hint::select_unpredictable;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A column of events. Its number selects its stream of random words, so new columns are added at the end.
@@ -255,8 +256,8 @@ impl Generator {
             column @ C::State => self.texts(column, runs, 2, texts::state),
             column @ C::ItemName => self.texts(column, runs, 12, item_name),
             column @ C::Description => self.texts(column, runs, 52, description),
-            C::Channel => self.by_channel(runs, 10, &self.channels),
-            C::Url => self.by_channel(runs, 70, &self.urls),
+            C::Channel => self.by_channel(runs, &self.channels),
+            C::Url => self.by_channel(runs, &self.urls),
             C::PersonExtra => {
                 let streams =
                     [C::PersonName, C::Email, C::CreditCard, C::City, C::State].map(|column| self.stream(column));
@@ -333,17 +334,15 @@ impl Generator {
         text_column(runs, length, |event, text| write(stream.words(event), text))
     }
 
-    fn by_channel(&self, runs: &[Run], length: usize, texts: &Dictionary) -> ArrayRef {
+    fn by_channel(&self, runs: &[Run], texts: &Dictionary) -> ArrayRef {
         let channels = self.stream(C::Channel);
-        text_column(runs, length, |event, text| texts.append_to(text, texts::channel(channels.word(event))))
+        pieces_of(texts.bytes(), runs, |event| texts.range(texts::channel(channels.word(event))))
     }
 
     /// The column `extra`: filler that brings rows to their average size. `size` returns the bytes of the rest of a row.
     fn extras(&self, column: Column, kind: Kind, runs: &[Run], mut size: impl FnMut(u64) -> u64) -> ArrayRef {
         let (stream, average) = (self.stream(column), self.sizes[kind as usize]);
-        text_column(runs, average as usize, |event, text| {
-            texts::append(text, &self.filler, texts::filler_range(stream.word(event), size(event), average))
-        })
+        pieces_of(&self.filler, runs, |event| texts::filler_range(stream.word(event), size(event), average))
     }
 }
 
@@ -369,4 +368,35 @@ fn text_column(runs: &[Run], length: usize, mut write: impl FnMut(u64, &mut Vec<
         ends.push(i32::try_from(bytes.len()).expect("sizes are limited so that a batch is far below 2 GiB"));
     }
     Arc::new(StringArray::new(OffsetBuffer::new(ends.into()), Buffer::from_vec(bytes), None))
+}
+
+/// A column of pieces of the ASCII `text`. `piece` returns that of an event.
+fn pieces_of(text: &[u8], runs: &[Run], mut piece: impl FnMut(u64) -> Range<u32>) -> ArrayRef {
+    let mut pieces = Vec::with_capacity(rows_of(runs));
+    for run in runs {
+        pieces.extend(run.events().map(&mut piece));
+    }
+    let offsets = OffsetBuffer::<i32>::from_lengths(pieces.iter().map(Range::len));
+    let size = offsets[pieces.len()] as usize;
+    let bytes = match size <= 12 * pieces.len() {
+        true => concatenated::<16>(text, &pieces, size),
+        false => concatenated::<96>(text, &pieces, size),
+    };
+    Arc::new(StringArray::new(offsets, Buffer::from_vec(bytes), None))
+}
+
+/// The `pieces` of `text`, which have `size` bytes together. One of up to `FIXED` bytes is copied with that length and then truncated, so
+/// that no branch depends on its own.
+fn concatenated<const FIXED: usize>(text: &[u8], pieces: &[Range<u32>], size: usize) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(size + FIXED);
+    for piece in pieces {
+        let (rest, length) = (&text[piece.start as usize..], piece.len());
+        let end = bytes.len() + length;
+        match rest.first_chunk::<FIXED>() {
+            Some(chunk) if length <= FIXED => bytes.extend_from_slice(chunk),
+            _ => bytes.extend_from_slice(&rest[..length]),
+        }
+        bytes.truncate(end);
+    }
+    bytes
 }

@@ -1,6 +1,7 @@
 //! The texts of events, all ASCII: names, addresses, channels and filler.
 
 use super::random::{Stream, Words, below, below_by_upper};
+use std::hint::select_unpredictable;
 use std::ops::Range;
 
 const FIRST_NAMES: [&str; 11] =
@@ -24,20 +25,25 @@ pub const SIZE_MAX: u64 = 1 << 16;
 #[derive(Debug, Default)]
 pub struct Dictionary {
     bytes: Vec<u8>,
-    ends: Vec<u32>,
+    ranges: Vec<Range<u32>>,
 }
 
 impl Dictionary {
     fn add(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        let start = self.bytes.len() as u32;
         write(&mut self.bytes);
-        self.ends.push(self.bytes.len() as u32);
+        self.ranges.push(start..self.bytes.len() as u32);
     }
 
-    /// Appends text `number` to `text`.
+    /// The bytes of all texts.
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// Where text `number` lies in [`Dictionary::bytes`].
     #[inline(always)]
-    pub fn append_to(&self, text: &mut Vec<u8>, number: usize) {
-        let start = number.checked_sub(1).map_or(0, |before| self.ends[before] as usize);
-        append(text, &self.bytes, start..self.ends[number] as usize);
+    pub fn range(&self, number: usize) -> Range<u32> {
+        self.ranges[number].clone()
     }
 }
 
@@ -75,7 +81,7 @@ pub fn urls(stream: Stream) -> Dictionary {
 pub fn channel(word: u64) -> usize {
     let hot = CHANNELS + below_by_upper(word, HOT_CHANNELS.len() as u64);
     let numbered = below_by_upper(word, CHANNELS);
-    (if word & 1 == 1 { hot } else { numbered }) as usize
+    select_unpredictable(word & 1 == 1, hot, numbered) as usize
 }
 
 /// Random lower-case letters, from which filler is cut.
@@ -91,27 +97,12 @@ pub fn filler(stream: Stream) -> Vec<u8> {
 
 /// The part of the filler that brings a row of `size` bytes to `average` bytes on average, with a spread of a fifth.
 #[inline(always)]
-pub fn filler_range(word: u64, size: u64, average: u64) -> Range<usize> {
+pub fn filler_range(word: u64, size: u64, average: u64) -> Range<u32> {
     let Some(missing) = average.checked_sub(size) else { return 0..0 };
     let spread = (missing * 2 + 5) / 10;
     let length = missing - spread + below(word, 2 * spread);
     let start = below_by_upper(word, FILLER - length);
-    start as usize..(start + length) as usize
-}
-
-/// Appends `from[range]` to `text`. A short range is copied with a fixed length and then truncated, so that no branch
-/// depends on its length.
-#[inline(always)]
-pub fn append(text: &mut Vec<u8>, from: &[u8], range: Range<usize>) {
-    const FIXED: usize = 96;
-    match from[range.start..].first_chunk::<FIXED>() {
-        Some(chunk) if range.len() <= FIXED => {
-            let end = text.len() + range.len();
-            text.extend_from_slice(chunk);
-            text.truncate(end);
-        }
-        _ => text.extend_from_slice(&from[range]),
-    }
+    start as u32..(start + length) as u32
 }
 
 /// Appends 3 to `longest` - 1 letters, of which one in thirteen is `special`. There are no spaces at the ends.
