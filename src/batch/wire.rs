@@ -21,7 +21,8 @@ use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-/// Encodes batches, reusing its buffers.
+/// Encodes a batch of any schema into one buffer. Fingerprints of plans have a digest of these bytes (`connector/values.rs`), so they must
+/// not change. Exchanges use [`VectoredEncoder`].
 #[derive(Default)]
 pub struct Encoder {
     context: IpcWriteContext,

@@ -159,13 +159,18 @@ fn counted<'a>(counts: impl Iterator<Item = (&'a [u8], i64)>, window_end: &[Micr
 /// Returns the number of rows that arrive, which must be all.
 pub fn exchange(batches: &[Batch], workers: usize, processes: usize) -> Result<u64> {
     let schema = data::keyed_schema();
-    let mut encoder = wire::Encoder::default();
+    let mut encoder = wire::VectoredEncoder::new(&schema)?;
     let mut rows = 0;
     for (number, batch) in batches.iter().enumerate() {
         for (worker, share) in split_by_key(batch, &[0], workers)? {
             let stays = processes == 1 || worker == number % workers;
-            let arrived =
-                if stays { share } else { wire::decode(Buffer::from(encoder.encode(&share)?), Arc::clone(&schema))? };
+            let arrived = match stays {
+                true => share,
+                false => {
+                    let bytes = encoder.encode(&share)?.iter().map(Buffer::as_slice).collect::<Vec<_>>().concat();
+                    wire::decode(Buffer::from_vec(bytes), Arc::clone(&schema))?
+                }
+            };
             rows += arrived.num_rows() as u64;
         }
     }

@@ -60,28 +60,24 @@ impl Measured {
 
     /// Throughput of the pipeline as a multiple of the limit's, in the same processor time.
     pub fn of_limit_by_cpu(&self, limit: &LimitRuns) -> Spread {
-        self.of_limit(limit, |usage| usage.cpu_seconds)
+        times_as_fast(&self.pipeline, &limit.runs, |usage| usage.cpu_seconds)
     }
 
     /// Throughput of the pipeline on all its workers as a multiple of the limit's on its one thread, in the same wall-clock time.
     pub fn of_limit_by_clock(&self, limit: &LimitRuns) -> Spread {
-        self.of_limit(limit, |usage| usage.wall_seconds)
+        times_as_fast(&self.pipeline, &limit.runs, |usage| usage.wall_seconds)
     }
 
     /// Wall-clock speedup of `runs` over the one-worker runs, round by round. None if either is missing.
     pub fn speedup(&self, runs: &[Run]) -> Option<Spread> {
-        let ratios = self
-            .one_worker
-            .iter()
-            .zip(runs)
-            .map(|(one, run)| one.usage.wall_seconds / run.usage.wall_seconds.max(1e-9));
-        (ratios.len() > 0).then(|| Spread::of(ratios))
+        let measured = !runs.is_empty() && !self.one_worker.is_empty();
+        measured.then(|| times_as_fast(runs, &self.one_worker, |usage| usage.wall_seconds))
     }
+}
 
-    fn of_limit(&self, limit: &LimitRuns, seconds: fn(&ResourceUsage) -> f64) -> Spread {
-        let pairs = self.pipeline.iter().zip(&limit.runs);
-        Spread::of(pairs.map(|(own, other)| seconds(&other.usage) / seconds(&own.usage).max(1e-9)))
-    }
+/// Throughput of `runs` as a multiple of that of `others`, round by round.
+fn times_as_fast(runs: &[Run], others: &[Run], seconds: fn(&ResourceUsage) -> f64) -> Spread {
+    Spread::of(runs.iter().zip(others).map(|(run, other)| seconds(&other.usage) / seconds(&run.usage).max(1e-9)))
 }
 
 /// Minimum duration of a measured run whose row count is calibrated. Start-up and shutdown dominate a shorter one.
