@@ -399,9 +399,9 @@ impl Suite {
     }
 
     fn run_kafka(&self, show: &mut impl FnMut(&Measured)) -> Result<()> {
-        let mut topics = Topics::new(self.bootstrap.as_deref())?;
         for json in [false, true] {
             for &distinct in &self.distinct {
+                let mut topics = Topics::new(self.bootstrap.as_deref())?;
                 let mut case = self.case(Workload::Kafka, Input::Memory, 1, 1, distinct);
                 case.json = json;
                 case.input = topics.fill(&case)?;

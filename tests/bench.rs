@@ -164,6 +164,15 @@ fn each_step_of_each_format_is_measured() {
 }
 
 #[test]
+fn the_table_fits_into_100_columns() {
+    let arguments = ["bench", "word-count", "kafka", "--rows", "2000", "--distinct", "1000000", "--runs", "1"];
+    let output = Command::new(env!("CARGO_BIN_EXE_highwater")).args(arguments).output().unwrap();
+    let table = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success() && table.contains("librdkafka"), "{table}");
+    assert!(table.lines().all(|line| line.chars().count() <= 100), "{table}");
+}
+
+#[test]
 fn an_unknown_workload_is_refused() {
     let output = Command::new(env!("CARGO_BIN_EXE_highwater")).args(["bench", "word-cuont"]).output().unwrap();
     assert_eq!(output.status.code(), Some(2));

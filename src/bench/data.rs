@@ -10,7 +10,6 @@ use arrow::array::{
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use rand::{Rng, SeedableRng};
 use rand_pcg::Pcg64Mcg;
-use std::fmt::Write;
 use std::sync::Arc;
 
 /// Number of words in a line.
@@ -53,9 +52,8 @@ impl Lines {
         self.left -= 1;
         for word in 0..LINE_WORDS {
             let rank = (self.random.random::<f64>() * self.log_distinct).exp() as u64;
-            let space = if word > 0 { " " } else { "" };
-            write!(line, "{space}w{:x}", rank.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40)
-                .expect("a string takes any text");
+            line.push_str(if word > 0 { " w" } else { "w" });
+            push_hex(line, rank.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 40);
         }
         true
     }
@@ -79,6 +77,13 @@ impl Lines {
             }
             batches.push(of_columns(&lines_schema(), vec![Arc::new(lines)]));
         }
+    }
+}
+
+/// Appends `number` as `{:x}` does. Every measured process makes millions of words, and `write!` would take longer than counting them.
+fn push_hex(text: &mut String, number: u64) {
+    for digit in (0..=number.max(1).ilog2() / 4).rev() {
+        text.push(char::from(b"0123456789abcdef"[(number >> (4 * digit) & 15) as usize]));
     }
 }
 
@@ -203,6 +208,15 @@ mod tests {
         assert_eq!(text(1), text(1));
         assert_ne!(text(1), text(2));
         assert_eq!(text(1).split_whitespace().count(), 30, "whole lines");
+    }
+
+    #[test]
+    fn hexadecimal_digits_are_those_of_format() {
+        for number in [0, 1, 15, 16, 0xabc, 0x10_0000, 0xff_ffff, u64::MAX] {
+            let mut text = String::new();
+            push_hex(&mut text, number);
+            assert_eq!(text, format!("{number:x}"));
+        }
     }
 
     #[test]

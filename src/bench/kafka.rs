@@ -37,6 +37,8 @@ const ANSWER_WAIT: Duration = Duration::from_secs(30);
 const PARTITION: i32 = 0;
 
 /// A broker, and the topics that were created on it. Dropping removes them, and stops the broker if it was started here.
+///
+/// The development broker drops old records beyond 1 GiB. So inputs do not share a broker, and outputs are removed once they are checked.
 pub struct Topics {
     bootstrap: String,
     broker: Option<Child>,
@@ -110,6 +112,7 @@ impl Topics {
             let task = Task { case: Case { input, ..case.clone() }, part: Part::Pipeline { keep: false } };
             measured.pipeline.push(task.spawn()?);
             let answer = counts_in(bootstrap, &answers)?;
+            self.remove(&answers)?;
             if answer != expected {
                 let error = format!("the topic of answers holds {answer:?}, counted by hand they are {expected:?}");
                 return Err(Error::internal(error).within(case.to_string()));
@@ -146,6 +149,7 @@ impl Topics {
                         return Err(Error::internal(error).within(case.to_string()));
                     }
                 }
+                self.remove(&answers)?;
                 match part {
                     Part::Pipeline { .. } => measured.pipeline.push(run),
                     Part::Limit(_) => measured.limits[0].runs.push(run),
@@ -177,6 +181,12 @@ impl Topics {
         }
         self.made.push(name.clone());
         Ok(name)
+    }
+
+    /// Removes the topic `name`. A broker that does not allow it keeps the topic.
+    fn remove(&self, name: &str) -> Result<()> {
+        futures_executor::block_on(self.admin()?.delete_topics(&[name], &AdminOptions::new())).map_err(no_answer)?;
+        Ok(())
     }
 
     fn admin(&self) -> Result<AdminClient<DefaultClientContext>> {

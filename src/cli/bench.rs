@@ -8,7 +8,7 @@ use crate::bench::{
 use crate::error::{Error, Result};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
-use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
+use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, presets};
 use serde::Serialize;
 use serde_json::json;
 use std::fmt::Display;
@@ -162,9 +162,7 @@ fn measure_rates(arguments: &Arguments) -> Result<()> {
         println!("In parentheses: as many independent pipelines as workers, each with its share of the rows.");
     }
     if report.rows.iter().any(|row| !row.latency.is_empty()) {
-        println!(
-            "Latency: median / 99 % of epochs or of copied records; of a recovery until a commit / a visible row."
-        );
+        println!("Latency: median / 99 % of epochs or copied records; of a recovery until a commit / a visible row.");
     }
     for slower in &report.slower {
         println!("Slower than before: {slower}");
@@ -174,6 +172,9 @@ fn measure_rates(arguments: &Arguments) -> Result<()> {
 
 /// Rates below this part of the earlier one are reported.
 const SLOWER: f64 = 0.9;
+
+/// Limit of the table's width, also where the output is no terminal.
+const TABLE_WIDTH_MAX: u16 = 100;
 
 /// Collects the results for people.
 #[derive(Default)]
@@ -232,18 +233,23 @@ impl Report {
             ("of one\nworker", CellAlignment::Right, |row| &row.of_one_worker),
             ("rows/\nCPU s", CellAlignment::Right, |row| &row.by_cpu),
             ("of limit", CellAlignment::Left, |row| &row.of_limits),
-            ("memory", CellAlignment::Right, |row| &row.memory),
-            ("latency", CellAlignment::Right, |row| &row.latency),
+            ("memory,\nMiB", CellAlignment::Right, |row| &row.memory),
+            ("latency, ms", CellAlignment::Right, |row| &row.latency),
             ("of\nearlier", CellAlignment::Right, |row| &row.of_earlier),
         ];
         let columns: Vec<_> =
             columns.into_iter().filter(|(.., cell)| self.rows.iter().any(|row| !cell(row).is_empty())).collect();
         let mut table = Table::new();
         table.load_preset(presets::UTF8_HORIZONTAL_ONLY).set_content_arrangement(ContentArrangement::Dynamic);
+        table.set_width(table.width().map_or(TABLE_WIDTH_MAX, |width| width.min(TABLE_WIDTH_MAX)));
         table.set_header(columns.iter().map(|(name, ..)| *name));
         table.add_rows(self.rows.iter().map(|row| columns.iter().map(|(.., cell)| cell(row))));
         for (column, (_, alignment, _)) in table.column_iter_mut().zip(&columns) {
-            column.set_cell_alignment(*alignment);
+            column.set_padding((0, 1)).set_cell_alignment(*alignment);
+            // only the names of workloads wrap
+            if column.index > 0 {
+                column.set_constraint(ColumnConstraint::ContentWidth);
+            }
         }
         table
     }
@@ -271,7 +277,7 @@ fn speedup(measured: &Measured) -> String {
 /// Peak memory.
 fn memory(runs: &[Run]) -> String {
     let peaks = runs.iter().map(|run| run.usage.memory_peak_bytes as f64 / f64::from(1 << 20));
-    format!("{:.0} MiB", Spread::of(peaks).median)
+    format!("{:.0}", Spread::of(peaks).median)
 }
 
 fn latency(runs: &[Run]) -> String {
@@ -279,7 +285,7 @@ fn latency(runs: &[Run]) -> String {
         Spread::of(runs.iter().filter_map(|run| run.epoch_micros).map(|pair| f64::from(pick(pair)) / 1e3)).median
     };
     match runs.iter().any(|run| run.epoch_micros.is_some()) {
-        true => format!("{:.1} / {:.1} ms", millis(|pair| pair.0), millis(|pair| pair.1)),
+        true => format!("{:.1} / {:.1}", millis(|pair| pair.0), millis(|pair| pair.1)),
         false => String::new(),
     }
 }
