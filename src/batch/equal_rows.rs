@@ -1,6 +1,6 @@
 //! Finds equal rows by sorting them, in the order of Arrow's row format.
 //!
-//! What is sorted are 128-bit numbers: an abbreviated key of 96 bits, then the row's index. Whole rows are compared only where these keys tie.
+//! Sort keys have 128 bits: an abbreviated key of 96 bits, then the row's index. Whole rows are compared only where these keys tie.
 
 use super::{from_arrow, is_64_bit, ordinals};
 use crate::error::Result;
@@ -11,7 +11,7 @@ use arrow::row::{RowConverter, Rows, SortField};
 /// Bits of an abbreviated key.
 const KEY_BITS: u32 = 96;
 
-/// For each distinct row of `columns`, in ascending order: the index of one of its copies, and the sum of the `weights` of all.
+/// Groups the rows of `columns` by value. Returns `(index of a representative row, sum of weights)` for each group, in ascending order.
 pub fn sums_of_equal_rows(columns: &[ArrayRef], weights: &[i64]) -> Result<Vec<(u32, i64)>> {
     let Some(Packed { mut keys, whole }) = Packed::of(columns, weights.len()) else {
         return sums_by_encoding(columns, weights);

@@ -75,7 +75,7 @@ impl Measured {
     }
 }
 
-/// Throughput of `runs` as a multiple of that of `others`, round by round.
+/// Speedup of `runs` over the baseline `others`, paired by round.
 fn times_as_fast(runs: &[Run], others: &[Run], seconds: fn(&ResourceUsage) -> f64) -> Spread {
     Spread::of(runs.iter().zip(others).map(|(run, other)| seconds(&other.usage) / seconds(&run.usage).max(1e-9)))
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// Batches with fewer rows are concatenated with their neighbours.
 const CHUNK_ROWS_MIN: usize = BATCH_ROWS / 16;
 
-/// Number of rows for each entry of the directory. Few chunks begin within so many.
+/// Stride of the sparse index from rows to chunks. It is shorter than most chunks, so a lookup rarely scans further.
 const DIRECTORY_ROWS: usize = 128;
 
 /// Limit of rows in a store. It leaves callers some numbers of their own, for rows that they are about to add and for "none".
@@ -36,7 +36,7 @@ pub struct RowStore {
 pub enum Selection<'a> {
     /// Consecutive rows of one chunk, as in a join where each row of a batch has one partner.
     Slice(Batch),
-    /// Any rows.
+    /// Rows in any order, which are gathered from their chunks.
     Scattered {
         /// The chunks that are read.
         chunks: Vec<&'a Batch>,

@@ -1,4 +1,4 @@
-//! Leaves out exchanges of a plan that would move no row, or need not.
+//! Exchange elimination: an edge is not exchanged if its input is already partitioned as the step requires.
 //!
 //! The plan keeps them, so fingerprints and the key groups of state do not depend on what is decided here.
 
@@ -28,7 +28,7 @@ fn runs_on_any_worker(plan: &Plan, id: StepId) -> bool {
     matches!(plan.steps[id].action, Action::Consolidate) && !plan.steps.iter().any(stages_its_rows)
 }
 
-/// True if each row of step `id` is known to come from the worker that owns the key in its `columns`.
+/// True if the output of step `id` is already hash-partitioned by exactly `columns`, so that an exchange would move no row.
 fn is_at_owner(plan: &Plan, id: StepId, columns: &[usize]) -> bool {
     let step = &plan.steps[id];
     let arrives_at_owner = |input: &Input, columns: &[usize]| match &input.route {
@@ -52,7 +52,7 @@ fn is_at_owner(plan: &Plan, id: StepId, columns: &[usize]) -> bool {
     }
 }
 
-/// True if rows of step `id` that are equal in `columns` are known to come from the same worker, whichever that is.
+/// True if output rows of step `id` that are equal in `columns` are co-located, though not necessarily on the owner of their key group.
 fn is_partitioned_by(plan: &Plan, id: StepId, columns: &[usize]) -> bool {
     let step = &plan.steps[id];
     match &step.action {
@@ -88,7 +88,7 @@ mod tests {
         CREATE TABLE auction (id BIGINT, seller BIGINT) WITH ('connector' = 'nexmark');
         CREATE TABLE bid (auction BIGINT, bidder BIGINT, price BIGINT) WITH ('connector' = 'nexmark');";
 
-    /// The names of the steps whose exchange is left out, for the highest bid of each `key` among the bids joined `on` their auctions.
+    /// Plans a Top-1 by `key` over a join with the condition `on`. Returns the names of the steps whose exchange is eliminated.
     fn left_out(on: &str, key: &str, sink: &str) -> Vec<String> {
         let sql = format!(
             "{TABLES}

@@ -370,7 +370,7 @@ fn text_column(runs: &[Run], length: usize, mut write: impl FnMut(u64, &mut Vec<
     Arc::new(StringArray::new(OffsetBuffer::new(ends.into()), Buffer::from_vec(bytes), None))
 }
 
-/// A column of pieces of the ASCII `text`. `piece` returns that of an event.
+/// A string column of substrings of the ASCII `text`. `piece` maps an event to its byte range.
 fn pieces_of(text: &[u8], runs: &[Run], mut piece: impl FnMut(u64) -> Range<u32>) -> ArrayRef {
     let mut pieces = Vec::with_capacity(rows_of(runs));
     for run in runs {
@@ -385,8 +385,8 @@ fn pieces_of(text: &[u8], runs: &[Run], mut piece: impl FnMut(u64) -> Range<u32>
     Arc::new(StringArray::new(offsets, Buffer::from_vec(bytes), None))
 }
 
-/// The `pieces` of `text`, which have `size` bytes together. One of up to `FIXED` bytes is copied with that length and then truncated, so
-/// that no branch depends on its own.
+/// The `pieces` of `text`, which have `size` bytes together. A short piece is copied as `FIXED` bytes and then truncated, so
+/// that the copy does not branch on its length.
 fn concatenated<const FIXED: usize>(text: &[u8], pieces: &[Range<u32>], size: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(size + FIXED);
     for piece in pieces {

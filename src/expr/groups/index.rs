@@ -71,7 +71,7 @@ pub struct Index {
     /// The length is 2^n. The upper n bits of a key's hash choose its home slot. A slot has the rest of the hash as a tag, and the key's
     /// number plus 1 in its lower n bits; 0 is free.
     slots: Vec<u32>,
-    /// The hash of each key, by its number.
+    /// The hash of each key, by its number, kept so that a resize need not hash the keys again.
     hashes: Vec<u32>,
     hasher: RandomState,
 }

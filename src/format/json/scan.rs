@@ -213,7 +213,7 @@ impl<'a> Scanner<'a> {
 #[inline(always)]
 fn quote_or_backslash(bytes: &[u8]) -> Option<usize> {
     const INLINE_BYTES: usize = 48;
-    // The highest bit of the first byte that equals `byte`. A borrow may set those of later bytes, too.
+    // SWAR zero-byte test: sets the high bit of bytes that equal `byte`. False positives come only after the first match.
     let first = |chunk: u64, byte: u8| {
         let different = chunk ^ u64::from_le_bytes([byte; 8]);
         different.wrapping_sub(u64::from_le_bytes([1; 8])) & !different & u64::from_le_bytes([0x80; 8])
