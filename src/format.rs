@@ -31,6 +31,7 @@ pub mod protobuf;
 mod records;
 mod scalars;
 pub mod schemas;
+pub(crate) mod swar;
 pub mod text;
 
 pub use column_mapping::Missing;

@@ -354,6 +354,13 @@ pub enum Transform {
     },
 }
 
+impl Transform {
+    /// True if each input row becomes at most one output row.
+    pub(crate) fn never_repeats_rows(&self) -> bool {
+        matches!(self, Transform::Filter(_) | Transform::Project(_))
+    }
+}
+
 /// Windows whose bounds do not depend on the rows. Aligned to 1970-01-01 and `offset`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Windows {

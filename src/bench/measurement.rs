@@ -60,23 +60,23 @@ impl Measured {
 
     /// Throughput of the pipeline as a multiple of the limit's, in the same processor time.
     pub fn of_limit_by_cpu(&self, limit: &LimitRuns) -> Spread {
-        times_as_fast(&self.pipeline, &limit.runs, |usage| usage.cpu_seconds)
+        paired_speedup(&self.pipeline, &limit.runs, |usage| usage.cpu_seconds)
     }
 
     /// Throughput of the pipeline on all its workers as a multiple of the limit's on its one thread, in the same wall-clock time.
     pub fn of_limit_by_clock(&self, limit: &LimitRuns) -> Spread {
-        times_as_fast(&self.pipeline, &limit.runs, |usage| usage.wall_seconds)
+        paired_speedup(&self.pipeline, &limit.runs, |usage| usage.wall_seconds)
     }
 
     /// Wall-clock speedup of `runs` over the one-worker runs, round by round. None if either is missing.
     pub fn speedup(&self, runs: &[Run]) -> Option<Spread> {
         let measured = !runs.is_empty() && !self.one_worker.is_empty();
-        measured.then(|| times_as_fast(runs, &self.one_worker, |usage| usage.wall_seconds))
+        measured.then(|| paired_speedup(runs, &self.one_worker, |usage| usage.wall_seconds))
     }
 }
 
 /// Speedup of `runs` over the baseline `others`, paired by round.
-fn times_as_fast(runs: &[Run], others: &[Run], seconds: fn(&ResourceUsage) -> f64) -> Spread {
+fn paired_speedup(runs: &[Run], others: &[Run], seconds: fn(&ResourceUsage) -> f64) -> Spread {
     Spread::of(runs.iter().zip(others).map(|(run, other)| seconds(&other.usage) / seconds(&run.usage).max(1e-9)))
 }
 

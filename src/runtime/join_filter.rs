@@ -11,7 +11,7 @@ use crate::batch::keys::hash_rows;
 use crate::batch::{Batch, take_rows};
 use crate::error::Result;
 use crate::operator::panes::event_times;
-use crate::plan::{Action, Grouping, JoinKind, JoinScope, Plan, StepId, Transform};
+use crate::plan::{Action, Grouping, JoinKind, JoinScope, Plan, StepId};
 use crate::time::{Epoch, Micros};
 use arrow::datatypes::SchemaRef;
 use std::collections::BTreeMap;
@@ -149,7 +149,7 @@ fn has_one_row_per_window(plan: &Plan, id: StepId) -> bool {
             spec.keys.is_empty() && matches!(spec.grouping, Grouping::Windowed { .. } | Grouping::Attached { .. })
         }
         Action::Transform(stages) => {
-            stages.iter().all(|stage| matches!(stage.transform, Transform::Filter(_) | Transform::Project(_)))
+            stages.iter().all(|stage| stage.transform.never_repeats_rows())
                 && has_one_row_per_window(plan, step.inputs[0].from)
         }
         _ => false,

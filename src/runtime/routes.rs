@@ -1,6 +1,6 @@
 //! Exchange elimination: an edge is not exchanged if its input is already partitioned as the step requires.
 //!
-//! The plan keeps them, so fingerprints and the key groups of state do not depend on what is decided here.
+//! The plan keeps its exchanges, so fingerprints and the key groups of state do not depend on what is decided here.
 
 use super::operators::is_append_join;
 use crate::connector::Delivery;
@@ -10,10 +10,8 @@ use crate::plan::{Action, Input, Plan, Route, Stage, Step, StepId, Transform};
 pub fn route_of(plan: &Plan, id: StepId, n: usize) -> &Route {
     let Input { from, route } = &plan.steps[id].inputs[n];
     match route {
-        Route::Key(columns) if is_at_owner(plan, *from, columns) => &Route::Forward,
-        Route::Key(columns) if runs_on_any_worker(plan, id) && is_partitioned_by(plan, *from, columns) => {
-            &Route::Forward
-        }
+        Route::Key(columns) if is_hash_partitioned_by(plan, *from, columns) => &Route::Forward,
+        Route::Key(columns) if runs_on_any_worker(plan, id) && is_colocated_by(plan, *from, columns) => &Route::Forward,
         _ => route,
     }
 }
@@ -29,11 +27,11 @@ fn runs_on_any_worker(plan: &Plan, id: StepId) -> bool {
 }
 
 /// True if the output of step `id` is already hash-partitioned by exactly `columns`, so that an exchange would move no row.
-fn is_at_owner(plan: &Plan, id: StepId, columns: &[usize]) -> bool {
+fn is_hash_partitioned_by(plan: &Plan, id: StepId, columns: &[usize]) -> bool {
     let step = &plan.steps[id];
     let arrives_at_owner = |input: &Input, columns: &[usize]| match &input.route {
         Route::Key(keys) => keys == columns,
-        Route::Forward => is_at_owner(plan, input.from, columns),
+        Route::Forward => is_hash_partitioned_by(plan, input.from, columns),
         Route::Single => false,
     };
     match &step.action {
@@ -53,20 +51,16 @@ fn is_at_owner(plan: &Plan, id: StepId, columns: &[usize]) -> bool {
 }
 
 /// True if output rows of step `id` that are equal in `columns` are co-located, though not necessarily on the owner of their key group.
-fn is_partitioned_by(plan: &Plan, id: StepId, columns: &[usize]) -> bool {
+fn is_colocated_by(plan: &Plan, id: StepId, columns: &[usize]) -> bool {
     let step = &plan.steps[id];
     match &step.action {
         Action::Top(spec) => spec.keys.iter().all(|key| columns.contains(key)),
-        Action::Transform(stages) if stages.iter().all(keeps_rows_whole) => {
+        Action::Transform(stages) if stages.iter().all(|stage| stage.transform.never_repeats_rows()) => {
             let before: Vec<usize> = columns.iter().filter_map(|column| origin(stages, *column)).collect();
-            is_partitioned_by(plan, step.inputs[0].from, &before)
+            is_colocated_by(plan, step.inputs[0].from, &before)
         }
         _ => false,
     }
-}
-
-fn keeps_rows_whole(stage: &Stage) -> bool {
-    matches!(stage.transform, Transform::Filter(_) | Transform::Project(_))
 }
 
 /// The input column that `stages` are known to pass on unchanged as `column`.

@@ -336,13 +336,13 @@ impl Generator {
 
     fn by_channel(&self, runs: &[Run], texts: &Dictionary) -> ArrayRef {
         let channels = self.stream(C::Channel);
-        pieces_of(texts.bytes(), runs, |event| texts.range(texts::channel(channels.word(event))))
+        substring_column(texts.bytes(), runs, |event| texts.range(texts::channel(channels.word(event))))
     }
 
     /// The column `extra`: filler that brings rows to their average size. `size` returns the bytes of the rest of a row.
     fn extras(&self, column: Column, kind: Kind, runs: &[Run], mut size: impl FnMut(u64) -> u64) -> ArrayRef {
         let (stream, average) = (self.stream(column), self.sizes[kind as usize]);
-        pieces_of(&self.filler, runs, |event| texts::filler_range(stream.word(event), size(event), average))
+        substring_column(&self.filler, runs, |event| texts::filler_range(stream.word(event), size(event), average))
     }
 }
 
@@ -371,7 +371,7 @@ fn text_column(runs: &[Run], length: usize, mut write: impl FnMut(u64, &mut Vec<
 }
 
 /// A string column of substrings of the ASCII `text`. `piece` maps an event to its byte range.
-fn pieces_of(text: &[u8], runs: &[Run], mut piece: impl FnMut(u64) -> Range<u32>) -> ArrayRef {
+fn substring_column(text: &[u8], runs: &[Run], mut piece: impl FnMut(u64) -> Range<u32>) -> ArrayRef {
     let mut pieces = Vec::with_capacity(rows_of(runs));
     for run in runs {
         pieces.extend(run.events().map(&mut piece));

@@ -4,6 +4,7 @@
 //! The scanner checks the structure of objects, arrays and strings. Whether `1-2` is a number is checked by the column that reads it.
 
 use super::DEPTH_MAX;
+use crate::format::swar::equal_bytes;
 use memchr::{memchr, memchr2};
 use std::borrow::Cow;
 
@@ -213,15 +214,10 @@ impl<'a> Scanner<'a> {
 #[inline(always)]
 fn quote_or_backslash(bytes: &[u8]) -> Option<usize> {
     const INLINE_BYTES: usize = 48;
-    // SWAR zero-byte test: sets the high bit of bytes that equal `byte`. False positives come only after the first match.
-    let first = |chunk: u64, byte: u8| {
-        let different = chunk ^ u64::from_le_bytes([byte; 8]);
-        different.wrapping_sub(u64::from_le_bytes([1; 8])) & !different & u64::from_le_bytes([0x80; 8])
-    };
     let mut at = 0;
     while let Some(chunk) = bytes[at..].first_chunk().filter(|_| at < INLINE_BYTES) {
         let chunk = u64::from_le_bytes(*chunk);
-        match first(chunk, b'"') | first(chunk, b'\\') {
+        match equal_bytes(chunk, b'"') | equal_bytes(chunk, b'\\') {
             0 => at += 8,
             found => return Some(at + found.trailing_zeros() as usize / 8),
         }

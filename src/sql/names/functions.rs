@@ -48,6 +48,7 @@ pub(super) use patterns::reader;
 pub(super) use rowwise::Rowwise;
 pub(super) use times::is_length;
 
+use crate::format::swar::equal_bytes;
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, StringArray, StringViewArray};
 use arrow::buffer::{OffsetBuffer, ScalarBuffer};
 use arrow::datatypes::{DataType, Field, FieldRef};
@@ -295,15 +296,6 @@ fn chunk_at(bytes: &[u8], at: usize) -> u64 {
             u64::from_le_bytes(chunk)
         }
     }
-}
-
-/// The highest bit of each byte of `chunk` that equals `byte`.
-#[inline(always)]
-fn equal_bytes(chunk: u64, byte: u8) -> u64 {
-    const LOW: u64 = 0x7f7f_7f7f_7f7f_7f7f;
-    let different = chunk ^ u64::from_ne_bytes([byte; 8]);
-    // No carry leaves a byte: its low bits are 7, and so are those of LOW.
-    !(((different & LOW) + LOW) | different | LOW)
 }
 
 fn offset(offset: i32) -> usize {

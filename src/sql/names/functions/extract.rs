@@ -2,7 +2,8 @@
 //! for each batch; a pattern must be one. The result is NULL if there is no such substring.
 
 use super::arguments::{by_row, numbers, texts};
-use super::{equal_bytes, offset, separator_bits};
+use super::{offset, separator_bits};
+use crate::format::swar::equal_bytes;
 use arrow::array::{ArrayRef, AsArray, StringArray, StringBuilder};
 use arrow::datatypes::DataType;
 use datafusion_common::{Result, ScalarValue, exec_err, plan_err};
