@@ -21,6 +21,7 @@ mod patterns;
 mod perform;
 mod pipelines;
 mod recovery;
+mod scaling;
 mod server;
 mod supervised;
 mod task;
@@ -34,6 +35,7 @@ pub use meter::ResourceUsage;
 pub use nexmark::{queries, query};
 pub use perform::perform;
 use pipelines::{MADE_WORDS, PACE};
+pub use scaling::{EpochTraffic, Scaling};
 pub use server::IdleServer;
 pub use task::Run;
 
@@ -51,6 +53,10 @@ use task::Limit;
 
 /// Default seed of generated input.
 pub const SEED: u64 = 42;
+
+/// Names of the workloads with a report of their own. All others are a [`Workload`].
+pub const STANDALONE: [&str; 5] =
+    [Scaling::NAME, LargeState::NAME, IdleServer::NAME, ChangeStream::NAME, SinkRates::NAME];
 
 /// A workload to be measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,6 +15,12 @@ fn number(value: &Value, path: &str) -> f64 {
     value.pointer(path).and_then(Value::as_f64).unwrap_or_else(|| panic!("{path} is no number in {value}"))
 }
 
+fn assert_can_be_compared_with(results: &Value) {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, results.to_string()).unwrap();
+    highwater::bench::Earlier::read(file.path()).expect("--against takes what --json has written");
+}
+
 #[test]
 fn word_count_is_verified_and_measured_beside_its_limits() {
     let cases = bench(&["word-count", "--rows", "20000", "--distinct", "500", "--runs", "1"]);
@@ -187,9 +193,24 @@ fn idle_pipelines_are_measured_on_a_server() {
         0.0 < number(idle, "/api_median_ms") && number(idle, "/api_median_ms") < number(idle, "/api_p99_ms"),
         "{idle}"
     );
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, idle.to_string()).unwrap();
-    highwater::bench::Earlier::read(file.path()).expect("--against takes what --json has written");
+    assert_can_be_compared_with(idle);
+}
+
+#[test]
+fn the_traffic_of_an_epoch_is_counted_for_up_to_16_workers() {
+    let results = &bench(&["scaling", "--rows", "16000", "--distinct", "500"])[0];
+    assert_eq!(number(results, "/epoch_rows"), 2000.0);
+    let traffic = results["traffic"].as_array().unwrap();
+    assert_eq!(traffic.len(), 10);
+    for (query, barriers) in traffic.chunks(5).zip([1.0, 2.0]) {
+        let column = |name: &str| query.iter().map(|traffic| number(traffic, name)).collect::<Vec<_>>();
+        assert_eq!(column("/workers"), [1.0, 2.0, 4.0, 8.0, 16.0]);
+        assert_eq!(column("/barriers"), [0.0, barriers, barriers, barriers, barriers]);
+        for figure in ["/row_bytes", "/row_messages", "/control_messages"].map(column) {
+            assert!(figure[0] == 0.0 && 0.0 < figure[1] && figure[1] < figure[4], "{results}");
+        }
+    }
+    assert_can_be_compared_with(results);
 }
 
 #[test]
@@ -197,4 +218,5 @@ fn large_state_is_verified_and_restarted_from() {
     let results = &bench(&["large-state", "--rows", "50000", "--runs", "1"])[0];
     assert_eq!(number(results, "/queries/2/keys"), 25_000.0);
     assert!(number(results, "/restart_bytes") > 3e6, "{results}");
+    assert_can_be_compared_with(results);
 }

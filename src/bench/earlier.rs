@@ -1,6 +1,6 @@
 //! Results of an earlier run of the benchmarks, which were written as JSON, to compare with.
 
-use super::{Case, IdleServer, SinkRates};
+use super::{Case, STANDALONE};
 use crate::error::{Error, Result};
 use serde::Deserialize;
 use std::path::Path;
@@ -40,13 +40,12 @@ impl Earlier {
                     .help("write such a file with highwater bench --json")
             })
         };
-        // an idle server and the sinks have no case to compare
-        let is_sink = |line: &str| {
-            serde_json::from_str::<serde_json::Value>(line)
-                .is_ok_and(|line| line["case"]["workload"] == SinkRates::NAME)
+        // a report of its own has no case to compare
+        let is_report = |line: &str| {
+            let line: serde_json::Value = serde_json::from_str(line).unwrap_or_default();
+            STANDALONE.iter().any(|name| line["case"]["workload"] == *name)
         };
-        let has_rate =
-            |line: &str| !line.trim().is_empty() && serde_json::from_str::<IdleServer>(line).is_err() && !is_sink(line);
+        let has_rate = |line: &str| !line.trim().is_empty() && !is_report(line);
         let lines = text.lines().enumerate().filter(|(_, line)| has_rate(line));
         Ok(Earlier(lines.map(case).collect::<Result<_>>()?))
     }

@@ -17,6 +17,7 @@ use crate::runtime::spawn::{Assignment, Children, spawn_local};
 use crate::runtime::{self, Workers};
 use crate::time::{Clock, SystemClock};
 use std::ffi::OsString;
+use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,8 +38,10 @@ pub fn perform(text: &str) -> Result<()> {
         Part::Limit(Limit::NoCheckpoints | Limit::AtLeastOnce) => run_pipeline(&task.case, false, false)?,
         Part::Limit(limit) => run_limit(&task.case, limit)?,
     };
-    println!("{}", serde_json::to_string(&result).map_err(|error| Error::internal(error.to_string()))?);
-    Ok(())
+    let line = serde_json::to_string(&result).map_err(|error| Error::internal(error.to_string()))? + "\n";
+    // One write: the processes of a run share the output, and `println!` writes a long line and its end apart.
+    let written = std::io::stdout().write_all(line.as_bytes());
+    written.map_err(|error| Error::unavailable("the result cannot be written").caused_by(error))
 }
 
 /// Runs the pipeline of `case`. `keep` retains its output rows; `checkpoints` turns on checkpoints, if the workload measures them.
@@ -57,6 +60,7 @@ fn run_pipeline(case: &Case, keep: bool, checkpoints: bool) -> Result<ProcessRes
     let plan = pipelines::plan(case, sink, store.as_ref().map(TempDir::path))?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let (workers, children) = connect(case, &plan, &clock)?;
+    let peers = if let Workers::Mesh(mesh) = &workers { Some(mesh.peers()) } else { None };
     let meter = preparation.done()?;
     let running = runtime::start(plan, workers, None, clock)?;
     let metrics = running.metrics();
@@ -72,6 +76,7 @@ fn run_pipeline(case: &Case, keep: bool, checkpoints: bool) -> Result<ProcessRes
         answer,
         epochs: counted.epochs,
         epoch_micros: counted.epoch_micros,
+        messages: peers.map_or(0, |peers| peers.messages_received()),
         steps: metrics.costs(),
     })
 }

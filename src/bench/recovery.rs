@@ -121,7 +121,7 @@ pub fn measure(case: &Case, topics: &mut Topics, runs: usize) -> Result<Measured
         };
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         let epoch_micros = Some((micros(until_committed), micros(until_visible)));
-        measured.pipeline.push(Run { usage, epochs: 0, epoch_micros, steps: Vec::new(), answer: None });
+        measured.pipeline.push(Run { usage, epochs: 0, epoch_micros, messages: 0, steps: Vec::new(), answer: None });
         tracing::info!(keys = case.rows, ?until_committed, ?until_visible, cpu = ?cpu, state_bytes = state_bytes(&store)?, "recovered");
     }
     running.stop(&clock)?;

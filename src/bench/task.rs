@@ -79,13 +79,14 @@ pub struct ProcessResult {
     pub answer: Option<Answer>,
     pub epochs: u64,
     pub epoch_micros: Option<(u32, u32)>,
+    pub messages: u64,
     pub steps: Vec<StepCost>,
 }
 
 impl ProcessResult {
     /// The result of a run without a pipeline.
     pub fn of(usage: ResourceUsage, answer: Option<Answer>) -> Self {
-        ProcessResult { usage, answer, epochs: 0, epoch_micros: None, steps: Vec::new() }
+        ProcessResult { usage, answer, epochs: 0, epoch_micros: None, messages: 0, steps: Vec::new() }
     }
 }
 
@@ -100,6 +101,8 @@ pub struct Run {
     /// Latency: the time from a tick until its epoch is complete on all workers, or the workload's own measure. Median and 99th
     /// percentile, in microseconds.
     pub epoch_micros: Option<(u32, u32)>,
+    /// Number of messages between processes, with or without rows.
+    pub messages: u64,
     /// The work of each step of the pipeline.
     pub steps: Vec<StepCost>,
     /// The output rows, if they were kept.
@@ -146,6 +149,7 @@ impl From<ProcessResult> for Run {
             usage: result.usage,
             epochs: result.epochs,
             epoch_micros: result.epoch_micros,
+            messages: result.messages,
             steps: result.steps,
             answer: result.answer,
         }
@@ -161,6 +165,7 @@ impl Run {
             rows_in: a.rows_in + b.rows_in,
             batches_in: a.batches_in + b.batches_in,
             exchanged_bytes: a.exchanged_bytes + b.exchanged_bytes,
+            exchanged_batches: a.exchanged_batches + b.exchanged_batches,
         };
         Run {
             usage: ResourceUsage {
@@ -172,6 +177,7 @@ impl Run {
             },
             epochs: self.epochs.max(other.epochs),
             epoch_micros: self.epoch_micros.or(other.epoch_micros),
+            messages: self.messages + other.messages,
             steps: self.steps.into_iter().zip(other.steps).map(sum).collect(),
             answer: self.answer.zip(other.answer).map(|(a, b)| a.and(b)),
         }

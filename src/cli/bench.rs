@@ -1,9 +1,10 @@
 //! `highwater bench`: measures the throughput of this machine, beside that of hand-written loops.
 
+use super::print_line;
 use super::progress::short;
 use crate::bench::{
-    self, Case, ChangeStream, Earlier, IdleServer, LargeState, LimitRuns, Measured, Run, SEED, SinkRates, Spread,
-    Suite, Workload,
+    self, Case, ChangeStream, Earlier, IdleServer, LargeState, LimitRuns, Measured, Run, SEED, STANDALONE, Scaling,
+    SinkRates, Spread, Suite, Workload,
 };
 use crate::error::{Error, Result};
 use clap::Args;
@@ -16,9 +17,6 @@ use std::path::PathBuf;
 
 /// Argument that selects every workload.
 const ALL: &str = "all";
-
-/// Workloads with a report of their own.
-const STANDALONE: [&str; 4] = [LargeState::NAME, IdleServer::NAME, ChangeStream::NAME, SinkRates::NAME];
 
 /// Arguments of `bench`.
 #[derive(Debug, Args)]
@@ -72,10 +70,10 @@ pub struct Arguments {
 
 impl Arguments {
     /// Prints the `results` of a workload with a report of its own.
-    fn print(&self, workload: &str, results: &(impl Serialize + Display)) {
+    fn print(&self, workload: &str, results: &(impl Serialize + Display)) -> Result<()> {
         let mut line = json!(results);
         line["case"] = json!({ "workload": workload });
-        println!("{}", if self.json { line.to_string() } else { results.to_string() });
+        print_line(if self.json { line.to_string() } else { results.to_string() })
     }
 }
 
@@ -91,23 +89,27 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         && arguments.workloads.iter().any(|name| name == ChangeStream::NAME || name == ALL)
     {
         let rates = ChangeStream::measure(url, arguments.rows.unwrap_or(1_000_000), arguments.runs.into())?;
-        arguments.print(ChangeStream::NAME, &rates);
+        arguments.print(ChangeStream::NAME, &rates)?;
     }
     if arguments.workloads.iter().any(|name| !STANDALONE.contains(&name.as_str())) {
         measure_rates(arguments)?;
     }
+    if arguments.workloads.iter().any(|name| name == Scaling::NAME || name == ALL) {
+        let traffic = Scaling::measure(arguments.rows.unwrap_or(Scaling::ROWS), arguments.distinct[0])?;
+        arguments.print(Scaling::NAME, &traffic)?;
+    }
     if arguments.workloads.iter().any(|name| name == IdleServer::NAME || name == ALL) {
         let idle = IdleServer::measure(arguments.pipelines.into(), arguments.runs.into())?;
-        arguments.print(IdleServer::NAME, &idle);
+        arguments.print(IdleServer::NAME, &idle)?;
     }
     // not part of `all`, which must not fill a disk
     if arguments.workloads.iter().any(|name| name == LargeState::NAME) {
         let results = LargeState::measure(arguments.rows.unwrap_or(LargeState::KEYS), arguments.runs.into())?;
-        arguments.print(LargeState::NAME, &results);
+        arguments.print(LargeState::NAME, &results)?;
     }
     for url in &arguments.sink {
         let rates = SinkRates::measure(url, arguments.rows, arguments.runs.into())?;
-        arguments.print(SinkRates::NAME, &rates);
+        arguments.print(SinkRates::NAME, &rates)?;
     }
     Ok(())
 }
@@ -137,9 +139,10 @@ fn measure_rates(arguments: &Arguments) -> Result<()> {
     let earlier = arguments.against.as_deref().map(Earlier::read).transpose()?;
     if arguments.json {
         let failed = |error: serde_json::Error| Error::internal(error.to_string());
-        return suite.run(|measured| match as_json(measured, earlier.as_ref()).map_err(failed) {
-            Ok(line) => println!("{line}"),
-            Err(error) => tracing::error!("{error}"),
+        return suite.run(|measured| {
+            if let Err(error) = as_json(measured, earlier.as_ref()).map_err(failed).and_then(print_line) {
+                tracing::error!("{error}");
+            }
         });
     }
     let mut report = Report { earlier, ..Report::default() };
@@ -152,20 +155,22 @@ fn measure_rates(arguments: &Arguments) -> Result<()> {
         );
         report.add(measured);
     });
-    println!("{}", report.table());
-    println!(
+    print_line(report.table())?;
+    print_line(format_args!(
         "Medians of {} runs, seed {SEED}. Rows are words, events or records, ± half of the difference between",
         arguments.runs
-    );
-    println!("the fastest run and the slowest. Of limit: in the same processor time.");
+    ))?;
+    print_line("the fastest run and the slowest. Of limit: in the same processor time.")?;
     if report.rows.iter().any(|row| !row.of_one_worker.is_empty()) {
-        println!("In parentheses: as many independent pipelines as workers, each with its share of the rows.");
+        print_line("In parentheses: as many independent pipelines as workers, each with its share of the rows.")?;
     }
     if report.rows.iter().any(|row| !row.latency.is_empty()) {
-        println!("Latency: median / 99 % of epochs or copied records; of a recovery until a commit / a visible row.");
+        print_line(
+            "Latency: median / 99 % of epochs or copied records; of a recovery until a commit / a visible row.",
+        )?;
     }
     for slower in &report.slower {
-        println!("Slower than before: {slower}");
+        print_line(format_args!("Slower than before: {slower}"))?;
     }
     result
 }

@@ -68,6 +68,7 @@ pub struct StepCounters {
     read_bytes: AtomicU64,
     written_bytes: AtomicU64,
     exchanged_bytes: AtomicU64,
+    exchanged_batches: AtomicU64,
     errors: AtomicU64,
     late_rows: AtomicU64,
     bad_records: AtomicU64,
@@ -161,6 +162,7 @@ impl StepCounters {
             read_bytes: zero(),
             written_bytes: zero(),
             exchanged_bytes: zero(),
+            exchanged_batches: zero(),
             errors: zero(),
             late_rows: zero(),
             bad_records: zero(),
@@ -231,9 +233,10 @@ impl StepCounters {
         self.written_bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// Counts bytes of the step's input that were encoded for another process.
+    /// Counts a batch of the step's input that was encoded for another process.
     pub(super) fn count_exchanged(&self, bytes: usize) {
         self.exchanged_bytes.fetch_add(bytes as u64, Relaxed);
+        self.exchanged_batches.fetch_add(1, Relaxed);
     }
 
     /// Counts an error of the step, which ends the run.
@@ -418,6 +421,7 @@ impl Metrics {
                 rows_in: sum(|cells| &cells.rows_in),
                 batches_in: sum(|cells| &cells.batches_in),
                 exchanged_bytes: sum(|cells| &cells.exchanged_bytes),
+                exchanged_batches: sum(|cells| &cells.exchanged_batches),
             }
         };
         self.steps.iter().map(cost).collect()
@@ -495,6 +499,8 @@ pub struct StepCost {
     pub batches_in: u64,
     /// Bytes of its input that went from one process to another.
     pub exchanged_bytes: u64,
+    /// Number of the batches that held these bytes.
+    pub exchanged_batches: u64,
 }
 
 /// The counters of all processes at one moment.

@@ -15,6 +15,7 @@ use std::fmt;
 use std::io::ErrorKind::{ConnectionReset, Interrupted, WouldBlock};
 use std::io::{Read, Write};
 use std::net::Shutdown;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, Thread};
 use std::time::Duration;
@@ -41,6 +42,11 @@ impl Peers {
     /// The first failure: a lost or failed peer, or the error given to [`Peers::send_failure`].
     pub fn failure(&self) -> Option<Error> {
         self.0.failure()
+    }
+
+    /// Number of messages that the workers of other processes have sent to this one: rows and progress alike.
+    pub fn messages_received(&self) -> u64 {
+        self.0.messages_received.load(Ordering::Relaxed)
     }
 
     /// The lost peer, if the failure is that a peer went away without giving a reason.
@@ -131,6 +137,8 @@ pub(crate) struct Watch {
     pub process: usize,
     pub deadlines: Deadlines,
     pub clock: Arc<dyn Clock>,
+    /// Number of messages that have arrived on the data connections.
+    pub messages_received: AtomicU64,
     /// The first failure. It is read often, so it is outside the lock.
     failure: OnceLock<Error>,
     state: Mutex<State>,
@@ -203,7 +211,15 @@ impl Watch {
             listeners: Vec::new(),
         };
         let (state, changed) = (Mutex::new(state), Condvar::new());
-        Arc::new(Watch { process, deadlines, clock, failure: OnceLock::new(), state, changed })
+        Arc::new(Watch {
+            process,
+            deadlines,
+            clock,
+            messages_received: AtomicU64::new(0),
+            failure: OnceLock::new(),
+            state,
+            changed,
+        })
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {

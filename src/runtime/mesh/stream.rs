@@ -12,6 +12,7 @@ use std::io::{self, Read, Write};
 use std::net::Shutdown;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use timely::communication::allocator::zero_copy::stream::Stream;
 
 /// One peer's data connection, handed to timely.
@@ -43,7 +44,10 @@ impl Read for Link {
                 Ok(0) | Err(_) if self.frames.ended => return Ok(0),
                 Ok(0) => self.lost("closed the data connection".into()),
                 Ok(read) => match self.frames.follow(&buffer[..read]) {
-                    Ok(()) => return Ok(read),
+                    Ok(frames) => {
+                        self.watch.messages_received.fetch_add(frames, Relaxed);
+                        return Ok(read);
+                    }
                     Err(violation) => self.lost(format!("sent a frame that makes no sense: {violation}")),
                 },
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -112,8 +116,9 @@ impl Frames {
         Frames { workers, header: [0; HEADER], header_len: 0, left: 0, ended: false }
     }
 
-    /// Parses the next `bytes`. The error says why they cannot come from timely.
-    fn follow(&mut self, mut bytes: &[u8]) -> Result<(), String> {
+    /// Parses the next `bytes`, and returns how many frames begin in them. The error says why they cannot come from timely.
+    fn follow(&mut self, mut bytes: &[u8]) -> Result<u64, String> {
+        let mut frames = 0;
         while !bytes.is_empty() {
             if self.ended {
                 return Err("data after the end".into());
@@ -128,9 +133,10 @@ impl Frames {
             if self.header_len == HEADER {
                 self.header_len = 0;
                 self.open()?;
+                frames += u64::from(!self.ended);
             }
         }
-        Ok(())
+        Ok(frames)
     }
 
     fn open(&mut self) -> Result<(), String> {
@@ -165,12 +171,12 @@ mod tests {
     fn frames_parse_across_any_chunk_boundaries() {
         let bytes = [frame(2, 3, 100), frame(2, 4, 1), frame(3, 4, 48), frame(0, 0, 0)].concat();
         for chunk in [1, 7, 47, 48, 49, bytes.len()] {
-            let mut frames = Frames::new(2..4);
+            let (mut frames, mut counted) = (Frames::new(2..4), 0);
             for (at, part) in bytes.chunks(chunk).enumerate() {
                 assert!(!frames.ended, "piece {at} of {chunk} bytes");
-                frames.follow(part).unwrap();
+                counted += frames.follow(part).unwrap();
             }
-            assert!(frames.ended);
+            assert_eq!((frames.ended, counted), (true, 3));
         }
     }
 
