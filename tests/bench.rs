@@ -197,17 +197,17 @@ fn idle_pipelines_are_measured_on_a_server() {
 }
 
 #[test]
-fn the_traffic_of_an_epoch_is_counted_for_up_to_16_workers() {
-    let results = &bench(&["scaling", "--rows", "16000", "--distinct", "500"])[0];
+fn the_traffic_of_an_epoch_is_counted_for_each_number_of_workers() {
+    let results = &bench(&["scaling", "--processes", "1,2,4", "--rows", "16000", "--distinct", "500"])[0];
     assert_eq!(number(results, "/epoch_rows"), 2000.0);
     let traffic = results["traffic"].as_array().unwrap();
-    assert_eq!(traffic.len(), 10);
-    for (query, barriers) in traffic.chunks(5).zip([1.0, 2.0]) {
+    assert_eq!(traffic.len(), 6);
+    for (query, barriers) in traffic.chunks(3).zip([1.0, 2.0]) {
         let column = |name: &str| query.iter().map(|traffic| number(traffic, name)).collect::<Vec<_>>();
-        assert_eq!(column("/workers"), [1.0, 2.0, 4.0, 8.0, 16.0]);
-        assert_eq!(column("/barriers"), [0.0, barriers, barriers, barriers, barriers]);
+        assert_eq!(column("/workers"), [1.0, 2.0, 4.0]);
+        assert_eq!(column("/barriers"), [0.0, barriers, barriers]);
         for figure in ["/row_bytes", "/row_messages", "/control_messages"].map(column) {
-            assert!(figure[0] == 0.0 && 0.0 < figure[1] && figure[1] < figure[4], "{results}");
+            assert!(figure[0] == 0.0 && 0.0 < figure[1] && figure[1] < figure[2], "{results}");
         }
     }
     assert_can_be_compared_with(results);

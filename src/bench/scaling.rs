@@ -10,9 +10,6 @@ use crate::error::Result;
 use serde::Serialize;
 use std::fmt;
 
-/// The numbers of workers. Each is twice the one before.
-const WORKERS: [usize; 5] = [1, 2, 4, 8, 16];
-
 /// Number of epochs into which the rows are divided.
 const EPOCHS: u64 = 8;
 
@@ -21,7 +18,7 @@ const EPOCHS: u64 = 8;
 pub struct Scaling {
     /// Number of input rows of an epoch, on all workers together.
     pub epoch_rows: u64,
-    /// The traffic of each query, by ascending number of workers.
+    /// The traffic of each query, on each number of workers.
     pub traffic: Vec<EpochTraffic>,
 }
 
@@ -46,21 +43,24 @@ impl Scaling {
     /// Name of the workload on the command line.
     pub const NAME: &str = "scaling";
 
-    /// Default number of rows: an epoch of words is a full batch for each of the most workers.
-    pub const ROWS: u64 = EPOCHS * LINE_WORDS * (BATCH_ROWS * WORKERS[WORKERS.len() - 1]) as u64;
+    /// Default numbers of workers.
+    pub const WORKERS: [usize; 5] = [1, 2, 4, 8, 16];
+
+    /// Default number of rows: an epoch of words is a full batch for each of 16 workers.
+    pub const ROWS: u64 = EPOCHS * LINE_WORDS * BATCH_ROWS as u64 * 16;
 
     /// Runs word count in windows over `distinct` words, which exchanges partial counts, and a join, which exchanges all its `rows`.
     ///
     /// # Errors
     /// If a run fails.
-    pub fn measure(rows: u64, distinct: u64) -> Result<Scaling> {
+    pub fn measure(workers: &[usize], rows: u64, distinct: u64) -> Result<Scaling> {
         let epoch_rows = rows.div_ceil(EPOCHS);
         let mut traffic = Vec::new();
         for (workload, variant, input, rows_per_record) in [
             (Workload::Windowed, None, Input::Memory, LINE_WORDS),
             (Workload::Nexmark, Some("q20"), Input::Generator, 1),
         ] {
-            for processes in WORKERS {
+            for &processes in workers {
                 let split_records = epoch_rows.div_ceil(rows_per_record * processes as u64);
                 traffic.push(EpochTraffic::of(Case {
                     workload,
@@ -115,8 +115,8 @@ impl fmt::Display for Scaling {
                 let figures = traffic.figures();
                 let [bytes, messages, control] = [0, 1, 2].map(|column| match before[column] {
                     0 => format!("{}      ", figures[column]),
-                    half => {
-                        format!("{} {:>5}", figures[column], format!("x{:.1}", figures[column] as f64 / half as f64))
+                    earlier => {
+                        format!("{} {:>5}", figures[column], format!("x{:.1}", figures[column] as f64 / earlier as f64))
                     }
                 });
                 let EpochTraffic { query, workers, barriers, .. } = traffic;
@@ -124,6 +124,6 @@ impl fmt::Display for Scaling {
                 before = figures;
             }
         }
-        write!(f, "x: of half as many workers. Above 2, a figure grows faster than the workers.")
+        write!(f, "x: growth over the line above. Its limit is the growth of the workers.")
     }
 }

@@ -30,8 +30,8 @@ pub struct Arguments {
     /// Numbers of workers in one process
     #[arg(long, value_name = "N,…", value_delimiter = ',', default_values_t = [1, 2], value_parser = clap::value_parser!(u16).range(1..=1024))]
     workers: Vec<u16>,
-    /// Numbers of processes with one worker each; what is above 1 is measured beside the workers
-    #[arg(long, value_name = "N,…", value_delimiter = ',', default_values_t = [1, 2], value_parser = clap::value_parser!(u16).range(1..=1024))]
+    /// Numbers of processes with one worker each; what is above 1 is measured beside the workers [default: 1,2; 1,2,4,8,16 for scaling]
+    #[arg(long, value_name = "N,…", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..=1024))]
     processes: Vec<u16>,
     /// Rows of each run: words, rows or records [default: so many that a run lasts a second]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
@@ -69,6 +69,13 @@ pub struct Arguments {
 }
 
 impl Arguments {
+    fn processes_or(&self, default: &[usize]) -> Vec<usize> {
+        match self.processes.is_empty() {
+            true => default.to_vec(),
+            false => self.processes.iter().copied().map(usize::from).collect(),
+        }
+    }
+
     /// Prints the `results` of a workload with a report of its own.
     fn print(&self, workload: &str, results: &(impl Serialize + Display)) -> Result<()> {
         let mut line = json!(results);
@@ -95,7 +102,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         measure_rates(arguments)?;
     }
     if arguments.workloads.iter().any(|name| name == Scaling::NAME || name == ALL) {
-        let traffic = Scaling::measure(arguments.rows.unwrap_or(Scaling::ROWS), arguments.distinct[0])?;
+        let workers = arguments.processes_or(&Scaling::WORKERS);
+        let traffic = Scaling::measure(&workers, arguments.rows.unwrap_or(Scaling::ROWS), arguments.distinct[0])?;
         arguments.print(Scaling::NAME, &traffic)?;
     }
     if arguments.workloads.iter().any(|name| name == IdleServer::NAME || name == ALL) {
@@ -129,7 +137,7 @@ fn measure_rates(arguments: &Arguments) -> Result<()> {
         workloads,
         queries,
         workers: arguments.workers.iter().copied().map(usize::from).collect(),
-        processes: arguments.processes.iter().copied().map(usize::from).collect(),
+        processes: arguments.processes_or(&[1, 2]),
         rows: arguments.rows,
         distinct: arguments.distinct.clone(),
         runs: arguments.runs.into(),
