@@ -40,7 +40,7 @@ impl Earlier {
                     .help("write such a file with highwater bench --json")
             })
         };
-        // a report of its own has no case to compare
+        // standalone workloads have their own result format, with no rate to compare
         let is_report = |line: &str| {
             let line: serde_json::Value = serde_json::from_str(line).unwrap_or_default();
             STANDALONE.iter().any(|name| line["case"]["workload"] == *name)

@@ -112,7 +112,7 @@ impl Topics {
             let task = Task { case: Case { input, ..case.clone() }, part: Part::Pipeline { keep: false } };
             measured.pipeline.push(task.spawn()?);
             let answer = counts_in(bootstrap, &answers)?;
-            self.remove(&answers)?;
+            self.remove(&[&answers])?;
             if answer != expected {
                 let error = format!("the topic of answers holds {answer:?}, counted by hand they are {expected:?}");
                 return Err(Error::internal(error).within(case.to_string()));
@@ -149,7 +149,7 @@ impl Topics {
                         return Err(Error::internal(error).within(case.to_string()));
                     }
                 }
-                self.remove(&answers)?;
+                self.remove(&[&answers])?;
                 match part {
                     Part::Pipeline { .. } => measured.pipeline.push(run),
                     Part::Limit(_) => measured.limits[0].runs.push(run),
@@ -183,9 +183,9 @@ impl Topics {
         Ok(name)
     }
 
-    /// Removes the topic `name`. A broker that does not allow it keeps the topic.
-    fn remove(&self, name: &str) -> Result<()> {
-        futures_executor::block_on(self.admin()?.delete_topics(&[name], &AdminOptions::new())).map_err(no_answer)?;
+    /// Deletes the topics `names`. A broker that refuses to delete them is not an error.
+    fn remove(&self, names: &[&str]) -> Result<()> {
+        futures_executor::block_on(self.admin()?.delete_topics(names, &AdminOptions::new())).map_err(no_answer)?;
         Ok(())
     }
 
@@ -200,9 +200,9 @@ impl Drop for Topics {
             // the broker stores nothing, and its process id is not reused before it has been waited for
             let _ = broker.kill();
             let _ = broker.wait();
-        } else if let Ok(admin) = self.admin() {
+        } else {
             let names: Vec<&str> = self.made.iter().map(String::as_str).collect();
-            let _ = futures_executor::block_on(admin.delete_topics(&names, &AdminOptions::new()));
+            let _ = self.remove(&names);
         }
     }
 }

@@ -39,7 +39,7 @@ pub fn perform(text: &str) -> Result<()> {
         Part::Limit(limit) => run_limit(&task.case, limit)?,
     };
     let line = serde_json::to_string(&result).map_err(|error| Error::internal(error.to_string()))? + "\n";
-    // One write: the processes of a run share the output, and `println!` writes a long line and its end apart.
+    // All processes of a run share stdout. `println!` writes a long line and its newline separately, so lines could interleave.
     let written = std::io::stdout().write_all(line.as_bytes());
     written.map_err(|error| Error::unavailable("the result cannot be written").caused_by(error))
 }

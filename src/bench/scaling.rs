@@ -1,6 +1,6 @@
-//! The traffic of an epoch as workers are added. It is counted, not timed, so it holds for more workers than the machine has cores.
+//! Network traffic per epoch as parallelism grows. These are counts, not timings, so they can be taken with more workers than cores.
 //!
-//! Each worker is a process, so all that workers tell each other crosses a socket. An epoch has as many rows on any number of them.
+//! Each worker runs in its own process, so all communication crosses a socket. Input rows per epoch stay constant (strong scaling).
 
 use super::data::LINE_WORDS;
 use super::task::{Part, Task};
@@ -22,20 +22,20 @@ pub struct Scaling {
     pub traffic: Vec<EpochTraffic>,
 }
 
-/// What all workers send to each other for one epoch: the mean over a run.
+/// Mean network traffic per epoch, summed over all workers.
 #[derive(Debug, Clone, Serialize)]
 pub struct EpochTraffic {
-    /// Name of the query.
+    /// The workload and its variant, such as `nexmark q20`.
     pub query: String,
     /// Number of workers.
     pub workers: usize,
-    /// Bytes of rows.
+    /// Payload bytes of data messages, as serialized for the exchange.
     pub row_bytes: u64,
-    /// Number of messages with rows.
+    /// Number of data messages: one per batch sent to another process.
     pub row_messages: u64,
-    /// Number of all other messages: progress, watermarks and reports.
+    /// Number of control messages: timely's progress updates and the sources' watermark reports.
     pub control_messages: u64,
-    /// Number of steps that wait for the rows of other workers.
+    /// Number of exchanges, at each of which an epoch waits for all workers.
     pub barriers: usize,
 }
 
@@ -43,11 +43,11 @@ impl Scaling {
     /// Name of the workload on the command line.
     pub const NAME: &str = "scaling";
 
-    /// Default numbers of workers.
-    pub const WORKERS: [usize; 5] = [1, 2, 4, 8, 16];
+    /// Default degrees of parallelism.
+    pub const DEFAULT_WORKERS: [usize; 5] = [1, 2, 4, 8, 16];
 
-    /// Default number of rows: an epoch of words is a full batch for each of 16 workers.
-    pub const ROWS: u64 = EPOCHS * LINE_WORDS * BATCH_ROWS as u64 * 16;
+    /// Default input size: at 16 workers, each still reads one full batch of lines per epoch.
+    pub const DEFAULT_ROWS: u64 = EPOCHS * LINE_WORDS * BATCH_ROWS as u64 * 16;
 
     /// Runs word count in windows over `distinct` words, which exchanges partial counts, and a join, which exchanges all its `rows`.
     ///

@@ -69,6 +69,11 @@ pub struct Arguments {
 }
 
 impl Arguments {
+    /// True if `workload` or `all` was given.
+    fn selects(&self, workload: &str) -> bool {
+        self.workloads.iter().any(|name| name == workload || name == ALL)
+    }
+
     fn processes_or(&self, default: &[usize]) -> Vec<usize> {
         match self.processes.is_empty() {
             true => default.to_vec(),
@@ -93,7 +98,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         tracing::warn!("this is a debug build: what it measures says little");
     }
     if let Some(url) = &arguments.postgres
-        && arguments.workloads.iter().any(|name| name == ChangeStream::NAME || name == ALL)
+        && arguments.selects(ChangeStream::NAME)
     {
         let rates = ChangeStream::measure(url, arguments.rows.unwrap_or(1_000_000), arguments.runs.into())?;
         arguments.print(ChangeStream::NAME, &rates)?;
@@ -101,12 +106,13 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     if arguments.workloads.iter().any(|name| !STANDALONE.contains(&name.as_str())) {
         measure_rates(arguments)?;
     }
-    if arguments.workloads.iter().any(|name| name == Scaling::NAME || name == ALL) {
-        let workers = arguments.processes_or(&Scaling::WORKERS);
-        let traffic = Scaling::measure(&workers, arguments.rows.unwrap_or(Scaling::ROWS), arguments.distinct[0])?;
+    if arguments.selects(Scaling::NAME) {
+        let workers = arguments.processes_or(&Scaling::DEFAULT_WORKERS);
+        let traffic =
+            Scaling::measure(&workers, arguments.rows.unwrap_or(Scaling::DEFAULT_ROWS), arguments.distinct[0])?;
         arguments.print(Scaling::NAME, &traffic)?;
     }
-    if arguments.workloads.iter().any(|name| name == IdleServer::NAME || name == ALL) {
+    if arguments.selects(IdleServer::NAME) {
         let idle = IdleServer::measure(arguments.pipelines.into(), arguments.runs.into())?;
         arguments.print(IdleServer::NAME, &idle)?;
     }
@@ -186,7 +192,7 @@ fn measure_rates(arguments: &Arguments) -> Result<()> {
 /// Rates below this part of the earlier one are reported.
 const SLOWER: f64 = 0.9;
 
-/// Limit of the table's width, also where the output is no terminal.
+/// Maximum table width in characters. Applies to piped output, too.
 const TABLE_WIDTH_MAX: u16 = 100;
 
 /// Collects the results for people.

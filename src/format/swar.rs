@@ -1,4 +1,4 @@
-//! SWAR (SIMD within a register): tests of eight bytes at a time, for texts too short for a call of `memchr` to pay.
+//! SWAR (SIMD within a register): byte search in 64-bit words, for strings too short to amortize a call to `memchr`.
 
 /// The highest bit of each byte of `chunk` that equals `byte`.
 #[inline(always)]

@@ -499,7 +499,7 @@ pub struct StepCost {
     pub batches_in: u64,
     /// Bytes of its input that went from one process to another.
     pub exchanged_bytes: u64,
-    /// Number of the batches that held these bytes.
+    /// Number of its input batches that went from one process to another.
     pub exchanged_batches: u64,
 }
 

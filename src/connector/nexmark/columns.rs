@@ -370,11 +370,11 @@ fn text_column(runs: &[Run], length: usize, mut write: impl FnMut(u64, &mut Vec<
     Arc::new(StringArray::new(OffsetBuffer::new(ends.into()), Buffer::from_vec(bytes), None))
 }
 
-/// A string column of substrings of the ASCII `text`. `piece` maps an event to its byte range.
-fn substring_column(text: &[u8], runs: &[Run], mut piece: impl FnMut(u64) -> Range<u32>) -> ArrayRef {
+/// Builds a column with one substring of the ASCII `text` per event. `byte_range` selects it.
+fn substring_column(text: &[u8], runs: &[Run], mut byte_range: impl FnMut(u64) -> Range<u32>) -> ArrayRef {
     let mut pieces = Vec::with_capacity(rows_of(runs));
     for run in runs {
-        pieces.extend(run.events().map(&mut piece));
+        pieces.extend(run.events().map(&mut byte_range));
     }
     let offsets = OffsetBuffer::<i32>::from_lengths(pieces.iter().map(Range::len));
     let size = offsets[pieces.len()] as usize;

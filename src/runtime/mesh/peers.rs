@@ -44,7 +44,7 @@ impl Peers {
         self.0.failure()
     }
 
-    /// Number of messages that the workers of other processes have sent to this one: rows and progress alike.
+    /// Number of timely messages received from other processes, both data and progress updates.
     pub fn messages_received(&self) -> u64 {
         self.0.messages_received.load(Ordering::Relaxed)
     }

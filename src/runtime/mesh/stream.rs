@@ -43,7 +43,7 @@ impl Read for Link {
             match (&self.stream).read(buffer) {
                 Ok(0) | Err(_) if self.frames.ended => return Ok(0),
                 Ok(0) => self.lost("closed the data connection".into()),
-                Ok(read) => match self.frames.follow(&buffer[..read]) {
+                Ok(read) => match self.frames.feed(&buffer[..read]) {
                     Ok(frames) => {
                         self.watch.messages_received.fetch_add(frames, Relaxed);
                         return Ok(read);
@@ -116,8 +116,8 @@ impl Frames {
         Frames { workers, header: [0; HEADER], header_len: 0, left: 0, ended: false }
     }
 
-    /// Parses the next `bytes`, and returns how many frames begin in them. The error says why they cannot come from timely.
-    fn follow(&mut self, mut bytes: &[u8]) -> Result<u64, String> {
+    /// Parses the next chunk of the stream. Returns the number of message headers that it completes, or the protocol violation.
+    fn feed(&mut self, mut bytes: &[u8]) -> Result<u64, String> {
         let mut frames = 0;
         while !bytes.is_empty() {
             if self.ended {
@@ -174,7 +174,7 @@ mod tests {
             let (mut frames, mut counted) = (Frames::new(2..4), 0);
             for (at, part) in bytes.chunks(chunk).enumerate() {
                 assert!(!frames.ended, "piece {at} of {chunk} bytes");
-                counted += frames.follow(part).unwrap();
+                counted += frames.feed(part).unwrap();
             }
             assert_eq!((frames.ended, counted), (true, 3));
         }
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn malformed_frames_are_rejected() {
-        let check = |bytes: Vec<u8>, reason: &str| assert_eq!(Frames::new(2..4).follow(&bytes).unwrap_err(), reason);
+        let check = |bytes: Vec<u8>, reason: &str| assert_eq!(Frames::new(2..4).feed(&bytes).unwrap_err(), reason);
         check(frame(2, 5, 8), "for workers 2 to 5, here are 2..4");
         check(frame(0, 1, 8), "for workers 0 to 1, here are 2..4");
         check(frame(2, 3, u64::MAX), "18446744073709551615 bytes");
