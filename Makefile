@@ -15,7 +15,7 @@ help: ## List these targets
 
 build: ## Build the program for development
 	@tools/need.sh build
-	$(cargo) build --locked
+	$(cargo) build --locked --bin highwater
 
 demo: build ## Count words across 2 processes, on Highwater's own broker
 	@HIGHWATER=$(debug) tools/demo.sh
@@ -26,7 +26,7 @@ demo-kafka: build ## The same on a real Apache Kafka
 
 check: ## Format, lints and links of the documentation, without running anything
 	@tools/need.sh build
-	$(cargo) fmt --check
+	$(cargo) fmt --all --check
 	$(cargo) clippy --locked --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(cargo) doc --locked --no-deps
 
@@ -50,7 +50,7 @@ kills: ## Kill a server and its pipeline on a real Kafka for MINUTES=20, with SE
 
 trial: ## A cluster on network namespaces, as root: TRIAL=chaos, failover or restarts; SEED=n
 	@tools/need.sh test && tools/need.sh kafka
-	$(cargo) build --locked --release
+	$(cargo) build --locked --release --bin highwater
 	tools/cluster/trials.py $(or $(TRIAL),chaos) $(release) $(if $(SEED),--seed $(SEED))
 
 alerts: ## Check and test the alert rules in deploy/: needs promtool, which comes with Prometheus
@@ -76,12 +76,12 @@ fuzz: ## Feed a decoder until it fails or you stop it: make fuzz TARGET=log
 
 bench: ## Build for speed and measure this machine, RUNS=5 times; needs 25 GB of disk
 	@tools/need.sh build
-	$(cargo) build --locked --release
+	$(cargo) build --locked --release --bin highwater
 	@$(release) bench all large-state $(if $(RUNS),--runs $(RUNS))
 
 bench-connectors: ## Sinks and the change stream beside their bare clients, on servers of their own
 	@tools/need.sh test
-	$(cargo) build --locked --release
+	$(cargo) build --locked --release --bin highwater
 	@HIGHWATER=$(release) tools/bench-connectors.sh
 
 bench-updating: ## Results that change beside DataFusion's batch answer over the same rows, and the memory that they take

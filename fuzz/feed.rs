@@ -1,7 +1,7 @@
 //! How libFuzzer feeds a target: half of the inputs that it makes get their checksums right again, so that what is behind
 //! them is reached.
 
-pub use highwater::fuzzing;
+pub use highwater_fuzzing;
 pub use libfuzzer_sys;
 
 /// Feeds the target of this name.
@@ -9,7 +9,7 @@ pub use libfuzzer_sys;
 macro_rules! feed {
     ($name:literal) => {
         static TARGET: std::sync::LazyLock<&$crate::fuzzing::Target> =
-            std::sync::LazyLock::new(|| $crate::fuzzing::target($name).expect("src/fuzzing.rs has it"));
+            std::sync::LazyLock::new(|| $crate::fuzzing::target($name).expect("crates/fuzzing has it"));
 
         $crate::libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
             let _ = (TARGET.run)(bytes);

@@ -18,14 +18,14 @@
 //! Expressions are SQL. Errors in them are reported when the plan is made, all at once, each with the line of the program that made the
 //! step.
 
-use crate::connector::Connectors;
-use crate::error::{Error, Result};
-use crate::graph::{self, Graph, Keep, Op, Sink, Step, Values, Windows};
-use crate::plan::Plan;
-use crate::sql::Text;
-use crate::sql::fragment::{At, Fragment};
-use crate::sql::relations::{self, Column, Columns, TrailingClauseText};
 use arrow::datatypes::{Schema, SchemaRef};
+use highwater_core::error::{Error, Result};
+use highwater_plan::Connectors;
+use highwater_plan::Plan;
+use highwater_sql::Text;
+use highwater_sql::fragment::{At, Fragment};
+use highwater_sql::graph::{self, Graph, Keep, Op, Sink, Step, Values, Windows};
+use highwater_sql::relations::{self, Column, Columns, TrailingClauseText};
 use std::fmt;
 use std::panic::Location;
 
@@ -157,7 +157,7 @@ impl Pipeline {
         self
     }
 
-    /// The plan, to be run with [`runtime::start`](crate::runtime::start).
+    /// The plan, to be run with [`runtime::start`](highwater_runtime::start).
     ///
     /// # Errors
     /// Every error in the steps, as one error with the [others](Error::each) beside it; or the error of a connector.

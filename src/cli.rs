@@ -12,45 +12,40 @@
 //! | 5 | this process does not belong to the run: another plan, secret or generation |
 //! | 6 | stored checkpoints are damaged or incomplete |
 
-mod ask;
 mod bench;
 mod broker;
-mod client;
-mod context;
-mod context_file;
-mod credentials;
 mod escape;
-mod explain;
 mod generate;
-mod init;
-mod inspect;
-mod metrics;
-mod network;
-mod node;
-mod pipelines;
-mod progress;
-mod replay;
-mod run;
+pub(crate) mod local;
+mod log_filter;
+mod remote;
 mod server;
 mod shell;
 mod signals;
-mod state;
-mod stdin_lines;
-mod stop;
-mod supervise;
-mod supervised;
-mod tables;
 mod telemetry;
-mod test;
-mod top;
-mod verify;
-mod why;
 
-use crate::cluster::child;
-use crate::connector::extensions::Extensions;
-use crate::connector::redirect::Redirected;
-use crate::error::{Error, ErrorKind, Result, report};
+use crate::cli::local::verify::redirect::Redirected;
 use clap::{CommandFactory, Parser, Subcommand, ValueEnum};
+use highwater_builtin::extensions::Extensions;
+use highwater_core::error::{Error, ErrorKind, Result, report};
+use highwater_server::attempt::child;
+use local::explain;
+use local::init;
+use local::replay;
+use local::run;
+use local::run::progress;
+use local::state;
+use local::stop;
+use local::tables;
+use local::test;
+use local::verify;
+use remote::context;
+use remote::node;
+use remote::pipelines;
+use remote::top;
+use remote::why;
+use server::credentials;
+use server::inspect;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 use telemetry::Telemetry;
@@ -235,7 +230,7 @@ fn start_logging(cli: &Cli) -> Telemetry {
     // a test starts and kills many pipelines: their log lines would hide the results
     let preset = if matches!(cli.command, Command::Test(_)) { "warn" } else { DEFAULT_LOG };
     let wanted = if cli.log == DEFAULT_LOG { preset } else { &cli.log };
-    let parsed = || EnvFilter::try_new(log_filter(wanted));
+    let parsed = || EnvFilter::try_new(log_filter::directives(wanted));
     let filter = || parsed().unwrap_or_else(|_| EnvFilter::new(preset));
     let lines = tracing_subscriber::fmt::layer().with_writer(|| progress::LogLines);
     let mut layers = vec![match cli.log_format {
@@ -252,24 +247,6 @@ fn start_logging(cli: &Cli) -> Telemetry {
         tracing::warn!(error = error.to_string(), "--log {wanted} cannot be read, so it is --log {preset}");
     }
     telemetry.inspect_err(|error| tracing::warn!("no telemetry is exported: {error}")).unwrap_or_default()
-}
-
-/// The filter directives for `wanted`. A level without a target sets only the log of this program: at `debug` the lines of libraries would
-/// bury its own.
-fn log_filter(wanted: &str) -> String {
-    // a program built on this library is logged at the same level
-    let program = std::env::current_exe().ok().and_then(|path| Some(path.file_stem()?.to_str()?.replace('-', "_")));
-    let program = program.filter(|name| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'));
-    let program = program.as_deref().unwrap_or("highwater");
-    let own = |directive: &str| match directive.trim().to_lowercase().as_str() {
-        level @ ("debug" | "trace") => format!("{DEFAULT_LOG},highwater={level},{program}={level}"),
-        _ => directive.to_owned(),
-    };
-    // Cassandra's driver logs each connection at INFO
-    let is_verbose =
-        wanted.split(',').any(|level| ["info", "debug", "trace"].contains(&level.trim().to_lowercase().as_str()));
-    let quiet = (is_verbose && !wanted.contains("scylla")).then(|| "scylla=warn".to_owned());
-    wanted.split(',').map(own).chain(quiet).collect::<Vec<_>>().join(",")
 }
 
 /// True if standard error shows colours: it is a terminal, and `NO_COLOR` is not set (<https://no-color.org>).
@@ -299,6 +276,6 @@ fn exit_code(error: &Error) -> ExitCode {
         ErrorKind::Unavailable => 4,
         ErrorKind::Fenced => 5,
         ErrorKind::Corrupt => 6,
-        ErrorKind::Internal => 1,
+        _ => 1,
     })
 }

@@ -16,33 +16,24 @@
 //!         ─ format ─▶ bytes ─ connector: Shard::write ─▶ outside   complete when the outside has acknowledged it
 //! ```
 //!
-//! # The modules, in order
+//! # The modules
 //!
-//! The top-level modules are called rooms. Each imports only from those before it, which `tests/tidy.rs` checks. ARCHITECTURE.md has the
-//! reasons.
+//! This crate is the one that programs depend on. Most of its modules are those of smaller crates, which ARCHITECTURE.md describes.
 //!
-//! | room | contents |
+//! | module | contents |
 //! |---|---|
-//! | [`error`] | the error type: what went wrong, where, and what to do next |
-//! | `fail` | fault injection, for tests |
-//! | `access` | the files and variables that a definition may name on a server |
-//! | [`time`] | epochs, watermarks, reports; the only clock |
-//! | [`batch`] | Arrow batches, key groups, the wire form |
-//! | [`expr`] | compiled expressions and aggregates of DataFusion, which only this room and `sql` import; user-defined functions |
-//! | [`format`](mod@format) | bytes to batches and back: raw, JSON, CSV, Avro, Protocol Buffers, changes |
-//! | [`state`] | state of operators, as rows: deltas and key groups |
-//! | [`operator`] | operators as plain state machines, without I/O, clock or number of workers |
-//! | [`connector`] | sources and sinks: Kafka, files, generated rows, the terminal, memory |
+//! | [`sql`], [`graph`], [`builder`] | translation of SQL, of an operator graph in YAML, or of calls in Rust to a plan |
 //! | [`plan`] | the execution plan: its check, its fingerprint, its EXPLAIN |
-//! | [`sql`] | translation of SQL to a plan |
-//! | [`graph`] | translation of an operator graph in YAML to a plan |
-//! | [`builder`] | the operator graph as calls in Rust |
-//! | `checkpoint` | durable state: objects, manifests, the pipeline's log, savepoints; the only room that imports object_store |
-//! | [`runtime`] | workers, epochs, exchange, processes; the only room that imports timely |
+//! | [`runtime`] | workers, epochs, exchange, processes, and queries of materialized views |
+//! | [`connector`] | sources, sinks and lookups: Kafka, files, databases, HTTP, generated rows, the terminal, memory |
+//! | [`format`](mod@format) | bytes to batches and back: raw, JSON, CSV, Avro, Protocol Buffers, changes |
+//! | [`operator`] | operators as plain state machines, without I/O, clock or number of workers |
+//! | [`expr`] | compiled expressions and aggregates; user-defined functions |
+//! | [`batch`] | Arrow batches, key groups, the wire form |
+//! | [`state`] | state of operators, as rows: deltas and key groups |
+//! | [`time`] | epochs, watermarks, reports; the only clock |
+//! | [`error`] | the error type: what went wrong, where, and what to do next |
 //! | [`testing`] | tests of pipelines, written in SQL |
-//! | `broker` | Kafka's protocol on loopback, for development |
-//! | `bench` | benchmarks, beside hand-written loops that show the machine's limit |
-//! | `cluster` | the server: it keeps submitted pipelines running, and answers for them over HTTP |
 //! | [`cli`] | the `highwater` program |
 //!
 //! # Hello, world
@@ -78,36 +69,98 @@
 //! # }
 //! ```
 
-#![deny(unsafe_code)]
-#![warn(missing_docs)]
+pub mod builder;
+pub mod cli;
+pub mod testing;
 
 #[doc(hidden)]
-pub mod access;
-pub mod batch;
+pub use highwater_core::{access, fail};
+#[doc(inline)]
+pub use highwater_core::{batch, error, state, time, tls};
 #[doc(hidden)]
-pub mod bench;
+pub use {highwater_bench as bench, highwater_broker as broker, highwater_checkpoint as checkpoint};
+#[doc(inline)]
+pub use {highwater_format as format, highwater_plan as plan, highwater_sql as sql, highwater_sql::graph};
+
+/// Sources, sinks and lookups: their contract, and the connectors that come with Highwater.
+pub mod connector {
+    pub use crate::cli::local::verify::redirect;
+    pub use highwater_builtin::{self as builtin, blackhole, datagen, extensions, http, nexmark, print};
+    pub use highwater_connector::*;
+    pub use highwater_databases::{cassandra, database, mysql, postgres, redis};
+    pub use highwater_files::{delta, file};
+    pub use highwater_kafka as kafka;
+    pub use highwater_plan::Connectors;
+}
+
+/// Compiled expressions and aggregates, and the functions that a program adds.
+pub mod expr {
+    pub use highwater_functions::wasm;
+    pub use highwater_plan::expr::*;
+}
+
+/// Operators: their contract, and the built-in ones.
+pub mod operator {
+    pub use highwater_operator::aggregate::{
+        distinct, grouped_accumulators, late, panes, pre_aggregate, session, updating, window_state,
+        windowed as aggregate,
+    };
+    pub use highwater_operator::changes::*;
+    pub use highwater_operator::join::{append_join, as_of, bounded_join, window_join as join};
+    pub use highwater_operator::ordered::*;
+    pub use highwater_operator::rows::*;
+    pub use highwater_operator::{current_watermark, transform};
+    pub use highwater_plan::operator::*;
+}
+
+/// Runs a plan: workers, epochs, exchange, checkpoints and processes.
+///
+/// A program queries materialized views through [`Running::views`](runtime::Running::views):
+///
+/// ```
+/// use arrow::array::AsArray;
+/// use arrow::datatypes::Int64Type;
+/// use highwater::connector::builtin::Builtin;
+/// use highwater::runtime::views::Event;
+/// use highwater::runtime::{self, Workers};
+/// use highwater::sql::{self, Text};
+/// use highwater::time::SystemClock;
+/// use std::sync::Arc;
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let sql = "
+///     CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'fields.n.kind' = 'sequence', 'fields.n.end' = '999');
+///     CREATE MATERIALIZED VIEW digits AS SELECT n % 10 AS digit, count(*) AS times FROM numbers GROUP BY n % 10;
+/// ";
+/// let plan = sql::plan(Text { name: "digits", sql }, &[], &Builtin::default())?;
+/// let running = runtime::start(plan, Workers::Threads(1), None, Arc::new(SystemClock::default()))?;
+/// let views = running.views();
+/// let mut changes = views.subscribe("SELECT times FROM digits WHERE digit = 7")?;
+/// running.wait().1?;
+///
+/// let answer = views.query("SELECT count(*) AS n, sum(times) AS times FROM digits")?;
+/// assert_eq!(answer.batches[0].column(1).as_primitive::<Int64Type>().value(0), 1000);
+/// println!("as of epoch {}, watermark {}", answer.epoch, answer.watermark);
+///
+/// // first the rows at the time of the subscription, then the changes of each epoch; it ends with the pipeline
+/// let events = changes.collect::<Result<Vec<Event>, _>>()?;
+/// assert!(matches!(events.last(), Some(Event::Progress { .. })));
+/// # Ok(())
+/// # }
+/// ```
+pub mod runtime {
+    pub use highwater_runtime::checkpointing::upgrade;
+    pub use highwater_runtime::process::{control, io_thread, memory, spawn, usage};
+    pub use highwater_runtime::*;
+}
+
 #[doc(hidden)]
-pub mod broker;
-pub mod builder;
-#[doc(hidden)]
-pub mod checkpoint;
-pub mod cli;
-#[doc(hidden)]
-pub mod cluster;
-pub mod connector;
-pub mod error;
-pub mod expr;
-#[doc(hidden)]
-pub mod fail;
-pub mod format;
-#[doc(hidden)]
-pub mod fuzzing;
-pub mod graph;
-pub mod operator;
-pub mod plan;
-pub mod runtime;
-pub mod sql;
-pub mod state;
-pub mod testing;
-pub mod time;
-pub mod tls;
+pub mod cluster {
+    pub use highwater_server::api::{problem, tokens};
+    pub use highwater_server::attempt::{admin_socket, child, restarts, supervisor};
+    pub use highwater_server::cluster::{contacts, decide, log, placement, record, request, state};
+    pub use highwater_server::definition::{inspect, preview, upgrade};
+    pub use highwater_server::diagnosis::{transactions, why};
+    pub use highwater_server::model::{audit, live, members, view};
+    pub use highwater_server::{api, node as server, postgres};
+}

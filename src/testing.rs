@@ -18,13 +18,13 @@ mod subject;
 pub use compare::{Difference, Failure};
 pub use rows::Row;
 
-use crate::connector::Connectors;
-use crate::error::{Error, Result};
-use crate::plan::Action;
-use crate::sql::Text;
-use crate::sql::scenario::scenario;
 use compare::check_assertions;
 use execute::{Variant, execute};
+use highwater_core::error::{Error, Result};
+use highwater_plan::Action;
+use highwater_plan::Connectors;
+use highwater_sql::Text;
+use highwater_sql::scenario::scenario;
 use script::Script;
 use std::num::NonZeroUsize;
 use std::time::Duration;
@@ -80,7 +80,7 @@ impl Outcome {
 /// Runs the tests in `text`, whose name is the path of its file. The path of the pipeline is relative to the folder of that file.
 ///
 /// # Errors
-/// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) for whatever is wrong with the tests or their pipeline.
+/// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) for whatever is wrong with the tests or their pipeline.
 pub fn run(text: Text, options: &Options, connectors: &dyn Connectors) -> Result<Outcome> {
     let scenario = scenario(text)?;
     let subject = Subject::of(&scenario, text, connectors)?;

@@ -1,13 +1,13 @@
 //! Every decoder of stored or received bytes takes what no encoder has made: an error, and never a panic, a hang, or memory without
 //! bound.
 //!
-//! Each target of [`highwater::fuzzing`] is fed changed copies of valid inputs for two seconds, in a process of its own whose memory
+//! Each target of [`highwater_fuzzing`] is fed changed copies of valid inputs for two seconds, in a process of its own whose memory
 //! is limited. What is fed follows from the seed and the input's number. A failure says both and leaves the input in a file.
 //!
 //! `HIGHWATER_FUZZ_SECONDS` is how long each is fed, `HIGHWATER_FUZZ_SEED` repeats a run, and `HIGHWATER_FUZZ_INPUT` names a file to
 //! feed instead.
 
-use highwater::fuzzing::{TARGETS, Target, target};
+use highwater_fuzzing::{TARGETS, Target, target};
 use nix::sys::resource::{Resource, setrlimit};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;

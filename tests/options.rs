@@ -128,7 +128,7 @@ fn declarations_hold_together() {
         }
         assert!(!spec.about.is_empty() && !spec.about.contains('|'), "{}: what is it for?", spec.name);
     }
-    for connector in CONNECTORS {
+    for connector in CONNECTORS.iter() {
         let declared = connector.declared();
         let mut names: Vec<&str> = declared.iter().map(|option| &*option.name).collect();
         names.sort_unstable();

@@ -8,6 +8,7 @@ mod checkpoint;
 mod discovery;
 mod extensions;
 mod flink;
+mod flink_options;
 mod formats;
 mod found_columns;
 mod functions;

@@ -1,116 +1,96 @@
-//! Holds what no compiler holds: which room imports which, and which room names which library.
+//! Holds what no compiler holds: which crate may depend on which crates and libraries, and the order within a crate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The rooms in their order: each imports only from those before it.
-const ROOMS: [&str; 25] = [
-    "error",
-    "fail",
-    "access",
-    "tls",
-    "time",
-    "batch",
-    "expr",
-    "format",
-    "state",
-    "operator",
-    "connector",
-    "plan",
-    "sql",
-    "graph",
-    "builder",
-    "checkpoint",
-    "runtime",
-    "testing",
-    "broker",
-    "bench",
-    "cluster",
-    "cli",
-    "fuzzing",
-    "lib",
-    "main",
+/// Each crate with those that it may depend on, besides theirs. `sql`, `runtime` and the connectors are siblings: none names another.
+const CRATES: [(&str, &[&str]); 18] = [
+    ("core", &[]),
+    ("format", &["core"]),
+    ("connector", &["format"]),
+    ("kafka", &["connector"]),
+    ("files", &["connector"]),
+    ("databases", &["connector"]),
+    ("plan", &["connector"]),
+    ("builtin", &["kafka", "files", "databases", "plan"]),
+    ("functions", &["plan"]),
+    ("sql", &["functions", "operator"]),
+    ("operator", &["plan"]),
+    ("checkpoint", &["plan"]),
+    ("runtime", &["operator", "checkpoint"]),
+    ("broker", &["core"]),
+    ("pgwire", &["format"]),
+    ("server", &["runtime", "pgwire", "broker"]),
+    ("bench", &["runtime", "sql", "builtin"]),
+    ("fuzzing", &["runtime", "sql", "builtin", "broker"]),
 ];
 
-/// The stages of room `sql` in their order: each imports only from those before it. The other files of the room are ways into it: they
+/// The stages of crate `sql` in their order: each imports only from those before it. The other files of the crate are ways into it: they
 /// import from all stages, and no stage from them.
 const STAGES: [&str; 6] = ["text", "names", "queries", "planner", "session", "describe"];
 
-/// A library and the only places that may name it.
+/// A library and the only places that may name it, as [`place_of`] writes them.
 const OWNERS: &[(&str, &[&str])] = &[
-    ("rcgen", &["src/tls/authority.rs"]),
-    ("opentelemetry", &["src/cli/telemetry.rs", "src/cluster/api/trace.rs"]),
-    ("timely::", &["src/runtime.rs", "src/runtime/"]),
-    ("differential_dataflow::", &["src/runtime/"]),
-    ("rdkafka", &["src/connector/kafka/", "src/bench/kafka"]),
-    ("tokio_postgres", &["src/connector/postgres/", "src/bench/connectors/"]),
-    ("scylla::", &["src/connector/cassandra/", "src/bench/connectors/"]),
-    // builtin.rs names our module of the same name
-    ("redis::", &["src/connector/redis/", "src/connector/builtin.rs", "src/bench/connectors"]),
+    ("rcgen", &["core/tls/authority.rs"]),
+    ("opentelemetry", &["highwater/cli/telemetry.rs", "server/api/trace.rs"]),
+    ("timely::", &["runtime/"]),
+    ("differential_dataflow::", &["runtime/"]),
+    ("rdkafka", &["kafka/", "bench/kafka"]),
+    ("tokio_postgres", &["databases/postgres/", "bench/connectors/"]),
+    ("scylla::", &["databases/cassandra/", "bench/connectors/"]),
+    // builtin names our module of the same name
+    ("redis::", &["databases/redis/", "builtin/lib.rs", "bench/connectors"]),
     (
         "datafusion_",
         &[
-            "src/expr",
-            "src/sql.rs",
-            "src/sql/names",
-            "src/sql/queries",
-            "src/sql/planner",
-            "src/sql/session",
-            "src/sql/describe",
-            "src/sql/scenario",
-            "src/sql/view_query",
+            "plan/expr",
+            "functions/",
+            "sql/lib.rs",
+            "sql/names",
+            "sql/queries",
+            "sql/planner",
+            "sql/session",
+            "sql/describe",
+            "sql/scenario",
+            "sql/view_query",
         ],
     ),
     // each call site of sqlparser's walks costs seconds of every build
-    ("visit(", &["src/sql/text/walk.rs", "src/fail.rs"]),
-    ("clap::", &["src/cli.rs", "src/cli/"]),
-    ("axum::", &["src/cli/metrics.rs", "src/cluster/", "src/connector/http/listener.rs"]),
-    ("utoipa", &["src/cluster/"]),
-    ("object_store::", &["src/checkpoint/store", "src/connector/storage"]),
-    ("hdfs_native", &["src/connector/storage/clients.rs"]),
-    ("delta_kernel", &["src/connector/delta/"]),
+    ("visit(", &["sql/text/walk.rs", "core/fail.rs"]),
+    ("clap::", &["highwater/cli"]),
+    ("axum::", &["highwater/cli/local/run/metrics.rs", "server/", "pgwire/lib.rs", "builtin/http/listener.rs"]),
+    ("utoipa", &["server/"]),
+    ("object_store::", &["checkpoint/store", "files/storage"]),
+    ("hdfs_native", &["files/storage/clients.rs"]),
+    ("delta_kernel", &["files/delta/"]),
     (
         "tokio::",
         &[
-            "src/bench/connectors",
-            "src/connector/cassandra/client.rs",
-            "src/connector/http/request.rs",
-            "src/cli/metrics.rs",
-            "src/cli/client.rs",
-            "src/cluster/",
-            "src/checkpoint/store",
-            "src/connector/storage",
-            "src/connector/delta/engine.rs",
-            "src/connector/registry.rs",
-            "src/connector/http.rs",
-            "src/connector/http/listener.rs",
-            "src/connector/postgres/server.rs",
+            "bench/connectors",
+            "builtin/http",
+            "checkpoint/store",
+            "connector/registry.rs",
+            "databases/cassandra/client.rs",
+            "databases/postgres/server.rs",
+            "files/delta/engine.rs",
+            "files/storage",
+            "highwater/cli/local/run/metrics.rs",
+            "highwater/cli/remote/client.rs",
+            "pgwire/",
+            "server/",
         ],
     ),
-    ("wasmtime::", &["src/expr/wasm/sandbox.rs"]),
+    ("wasmtime::", &["functions/wasm/sandbox.rs"]),
     (
         "reqwest::",
-        &[
-            "src/bench/connectors/",
-            "src/connector/registry.rs",
-            "src/connector/http",
-            "src/cli/client.rs",
-            "src/cli/node.rs",
-            "src/cli/pipelines.rs",
-        ],
+        &["bench/connectors/", "builtin/http", "connector/registry.rs", "connector/retry.rs", "highwater/cli/remote/"],
     ),
-    ("rustyline::", &["src/cli/shell/"]),
-    ("prometheus_client::", &["src/runtime/metrics"]),
-    ("SystemTime", &["src/time.rs"]),
-    ("Instant::now", &["src/time.rs", "src/broker/"]),
-];
-
-/// Imports against the order, each with its reason.
-const EXCEPTIONS: [(&str, &str, &str); 2] = [
-    ("src/operator/", "plan", "operators run what the plan describes; the plan names none but a program's own"),
-    ("src/connector/", "plan", "sinks know the weight column by its name in the plan"),
+    ("rustyline::", &["highwater/cli/shell/"]),
+    ("prometheus_client::", &["runtime/metrics"]),
+    ("SystemTime", &["core/time.rs"]),
+    ("Instant::now", &["core/time.rs", "broker/"]),
 ];
 
 fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
@@ -129,6 +109,7 @@ fn files() -> Vec<(String, Vec<String>)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut paths = Vec::new();
     sources(&root.join("src"), &mut paths);
+    sources(&root.join("crates"), &mut paths);
     paths.sort();
     let read = |path: PathBuf| {
         let text = fs::read_to_string(&path).expect("sources are UTF-8");
@@ -138,48 +119,56 @@ fn files() -> Vec<(String, Vec<String>)> {
     paths.into_iter().map(read).collect()
 }
 
-fn room_of(path: &str) -> &str {
-    let inner = path.strip_prefix("src/").expect("only sources are looked at");
-    inner.split(['/', '.']).next().expect("a path has a first part")
+/// The crate of the file at `path`, and its path in that crate's `src`: `sql/text/walk.rs`.
+fn place_of(path: &str) -> String {
+    match path.strip_prefix("crates/") {
+        Some(inner) => inner.replacen("/src/", "/", 1),
+        None => path.replacen("src/", "highwater/", 1),
+    }
+}
+
+/// The module of the file at `path`, beginning with its crate.
+fn module_of(path: &str) -> Vec<String> {
+    let place = place_of(path);
+    place.trim_end_matches(".rs").trim_end_matches("/lib").split('/').map(str::to_owned).collect()
+}
+
+fn may_depend_on(name: &str, other: &str) -> bool {
+    let (_, below) =
+        CRATES.iter().find(|(known, _)| *known == name).unwrap_or_else(|| panic!("{name} is not in CRATES"));
+    below.iter().any(|next| *next == other || may_depend_on(next, other))
 }
 
 #[test]
-fn rooms_import_only_from_those_before_them() {
+fn crates_depend_only_on_those_below_them() {
     let mut wrong = Vec::new();
-    for (path, lines) in files() {
-        let room = room_of(&path);
-        let place = ROOMS.iter().position(|name| *name == room);
-        let place = place.unwrap_or_else(|| panic!("{path}: room \"{room}\" has no place in the order"));
-        for (number, line) in lines.iter().enumerate() {
-            for (at, _) in line.match_indices("crate::") {
-                let imported: String =
-                    line[at + 7..].chars().take_while(|c| c.is_ascii_lowercase() || *c == '_').collect();
-                let Some(other) = ROOMS.iter().position(|name| *name == imported) else { continue };
-                let excepted = EXCEPTIONS.iter().any(|(from, to, _)| path.starts_with(from) && imported == *to);
-                if other > place && !excepted {
-                    wrong.push(format!("{path}:{}: {room} imports {imported}", number + 1));
-                }
-            }
-        }
+    for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("crates")).unwrap() {
+        let folder = entry.unwrap().path();
+        let name = folder.file_name().unwrap().to_str().unwrap();
+        let manifest = fs::read_to_string(folder.join("Cargo.toml")).unwrap();
+        let (_, rest) = manifest.split_once("\n[dependencies]\n").unwrap();
+        let ours =
+            rest.lines().take_while(|line| !line.starts_with('[')).filter_map(|line| line.strip_prefix("highwater-"));
+        let others = ours.map(|line| line.split(['.', ' ']).next().unwrap());
+        wrong.extend(others.filter(|other| !may_depend_on(name, other)).map(|other| format!("{name} on {other}")));
     }
-    assert!(wrong.is_empty(), "imports against the order of rooms:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "dependencies against the order of crates: {wrong:?}");
 }
 
-/// The modules of this program that a line of `path` names by `crate::` or `super::`, as paths from the root.
+/// The modules that a line of `path` names by `crate::` or `super::`, each beginning with its crate.
 fn named_modules(path: &str, line: &str) -> Vec<Vec<String>> {
-    let own: Vec<&str> = path["src/".len()..path.len() - ".rs".len()].split('/').collect();
+    let own = module_of(path);
     let word = |text: &str| -> String { text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect() };
     let mut found = Vec::new();
     let starts = line.match_indices("crate::").chain(line.match_indices("super::"));
     for (at, _) in starts.filter(|(at, _)| !line[..*at].ends_with("::")) {
         let mut rest = &line[at..];
-        let mut base = if rest.starts_with("crate::") { Vec::new() } else { own.clone() };
+        let mut names = if rest.starts_with("crate::") { own[..1].to_vec() } else { own.clone() };
         rest = rest.strip_prefix("crate::").unwrap_or(rest);
         while let Some(outer) = rest.strip_prefix("super::") {
-            base.pop();
+            names.pop();
             rest = outer;
         }
-        let mut names: Vec<String> = base.into_iter().map(str::to_owned).collect();
         while let Some((name, inner)) = rest.split_once("::").filter(|(name, _)| word(name) == *name) {
             names.push(name.to_owned());
             rest = inner;
@@ -211,7 +200,7 @@ fn stages_of_sql_import_only_from_those_before_them() {
     let place = |stage: &str| STAGES.iter().position(|known| *known == stage);
     let mut wrong = Vec::new();
     for (path, lines) in files() {
-        let Some(inner) = path.strip_prefix("src/sql/") else { continue };
+        let Some(inner) = path.strip_prefix("crates/sql/src/") else { continue };
         let stage = inner.split(['/', '.']).next().expect("a path has a first part");
         let Some(own) = place(stage) else { continue };
         for (number, line) in with_whole_imports(&lines) {
@@ -229,7 +218,7 @@ fn stages_of_sql_import_only_from_those_before_them() {
 /// A file and those in the folder of its name are one thing: they may import each other.
 #[test]
 fn files_import_each_other_in_no_circle() {
-    let module = |path: &str| path["src/".len()..path.len() - ".rs".len()].replace('/', "::");
+    let module = |path: &str| module_of(path).join("::");
     let files = files();
     let known: BTreeSet<String> = files.iter().map(|(path, _)| module(path)).collect();
     let within = |inner: &str, outer: &str| inner.strip_prefix(outer).is_some_and(|rest| rest.starts_with("::"));
@@ -270,13 +259,13 @@ fn a_library_is_named_only_where_it_is_at_home() {
                     !line[..at]
                         .ends_with(|before: char| before.is_ascii_alphanumeric() || before == '_' || before == ':')
                 });
-                if word && !homes.iter().any(|home| path.starts_with(home)) {
+                if word && !homes.iter().any(|home| place_of(&path).starts_with(home)) {
                     wrong.push(format!("{path}:{}: {library}", number + 1));
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "libraries named outside their room:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "libraries named outside their place:\n{}", wrong.join("\n"));
 }
 
 #[test]
@@ -324,24 +313,47 @@ fn the_program_can_be_installed_from_git_and_from_its_package() {
             assert!(!declared && !manifest.with_file_name("src/main.rs").exists(), "{manifest:?} has binaries");
         }
     }
-    let packaged = paths(env!("CARGO"), &["package", "--list", "--allow-dirty", "--offline"]);
+    let mut packages = BTreeMap::new();
     for (path, text) in files_with_text() {
         for rest in ["include_str!(\"", "include_bytes!(\""].iter().flat_map(|call| text.split(call).skip(1)) {
-            let included = root.join(&path).with_file_name(rest.split('"').next().unwrap()).canonicalize().unwrap();
-            assert!(packaged.contains(&included), "{path} includes {included:?}, which is not in the package");
+            let (folder, inner) = path.split_at(path.find("src/").unwrap());
+            let list =
+                || paths(env!("CARGO"), &["package", "--list", "--allow-dirty", "--offline", "-p", &package_of(&path)]);
+            let packaged = packages.entry(folder.to_owned()).or_insert_with(list);
+            let included = without_parents(&root.join(inner).with_file_name(rest.split('"').next().unwrap()));
+            assert!(packaged.contains(&included), "{path} includes {included:?}, which is not in its package");
         }
     }
 }
 
-/// `ARCHITECTURE.md` names files of `src/` in backticks, with or without that folder.
+fn package_of(path: &str) -> String {
+    match module_of(path)[0].as_str() {
+        "highwater" => "highwater".to_owned(),
+        member => format!("highwater-{member}"),
+    }
+}
+
+/// Resolves `..` without following links: a package has a copy in the place of a link.
+fn without_parents(path: &Path) -> PathBuf {
+    let mut resolved = PathBuf::new();
+    for part in path {
+        if part == ".." {
+            resolved.pop();
+        } else {
+            resolved.push(part);
+        }
+    }
+    resolved
+}
+
+/// `ARCHITECTURE.md` names files in backticks: from the repository's root, or as `crate/file.rs`.
 #[test]
 fn files_that_the_architecture_names_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let text = fs::read_to_string(root.join("ARCHITECTURE.md")).expect("it is in the repository");
     let named = text.split('`').skip(1).step_by(2).filter(|code| code.ends_with(".rs") && code.contains('/'));
-    let missing: Vec<&str> = named
-        .filter(|path| *path != "room/thing.rs" && !root.join(path).exists() && !root.join("src").join(path).exists())
-        .collect();
+    let places: BTreeSet<String> = files().iter().map(|(path, _)| place_of(path)).collect();
+    let missing: Vec<&str> = named.filter(|path| !root.join(path).exists() && !places.contains(*path)).collect();
     assert!(missing.is_empty(), "ARCHITECTURE.md names files that are not there: {missing:?}");
 }
 

@@ -8,7 +8,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 highwater=${HIGHWATER:-${CARGO_TARGET_DIR:-target}/debug/highwater}
 kafka=${1:-}
-export HIGHWATER_LOG=${HIGHWATER_LOG:-info,highwater::connector::kafka=warn}   # not a line for each partition
+export HIGHWATER_LOG=${HIGHWATER_LOG:-info,highwater_kafka=warn}   # not a line for each partition
 work=$(mktemp -d)
 broker_pid=
 clean_up() {

@@ -32,7 +32,7 @@ licences() {
   grep -qx 'openssl-src .*' "$folder/.inside" || grep -o '^openssl-src v[^	]*' "$folder/.crates" >>"$folder/.inside" || true
   while IFS=$'\t' read -r crate licence path; do
     grep -qxF "$crate" "$folder/.inside" || continue
-    [ "${crate%% *}" != highwater ] || continue
+    [[ $path != "$PWD"/* ]] || continue
     printf '\n== %s: %s\n' "$crate" "$licence"
     while IFS= read -r file; do
       sum=$(sha256sum <"$file")

@@ -30,7 +30,7 @@ step() {
   closing+=("ok  $* ($((SECONDS - start)) s)")
 }
 
-step cargo fmt --check
+step cargo fmt --all --check
 step tools/manifests.sh schemas
 step cargo clippy --locked --all-targets -- -D warnings
 step cargo doc --locked --no-deps

@@ -1,4 +1,4 @@
-//! Feeds target `avro` of `highwater::fuzzing`.
+//! Feeds target `avro` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("avro");

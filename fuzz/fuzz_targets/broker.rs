@@ -1,4 +1,4 @@
-//! Feeds target `broker` of `highwater::fuzzing`.
+//! Feeds target `broker` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("broker");

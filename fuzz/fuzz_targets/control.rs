@@ -1,4 +1,4 @@
-//! Feeds target `control` of `highwater::fuzzing`.
+//! Feeds target `control` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("control");

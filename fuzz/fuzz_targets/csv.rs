@@ -1,4 +1,4 @@
-//! Feeds target `csv` of `highwater::fuzzing`.
+//! Feeds target `csv` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("csv");

@@ -1,4 +1,4 @@
-//! Feeds target `debezium` of `highwater::fuzzing`.
+//! Feeds target `debezium` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("debezium");

@@ -1,4 +1,4 @@
-//! Feeds target `exchange` of `highwater::fuzzing`.
+//! Feeds target `exchange` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("exchange");

@@ -1,4 +1,4 @@
-//! Feeds target `graph` of `highwater::fuzzing`.
+//! Feeds target `graph` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("graph");

@@ -1,4 +1,4 @@
-//! Feeds target `handshake` of `highwater::fuzzing`.
+//! Feeds target `handshake` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("handshake");

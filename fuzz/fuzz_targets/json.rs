@@ -1,4 +1,4 @@
-//! Feeds target `json` of `highwater::fuzzing`.
+//! Feeds target `json` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("json");

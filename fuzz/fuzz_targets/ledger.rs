@@ -1,4 +1,4 @@
-//! Feeds target `ledger` of `highwater::fuzzing`.
+//! Feeds target `ledger` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("ledger");

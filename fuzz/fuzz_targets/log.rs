@@ -1,4 +1,4 @@
-//! Feeds target `log` of `highwater::fuzzing`.
+//! Feeds target `log` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("log");

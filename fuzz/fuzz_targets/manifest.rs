@@ -1,4 +1,4 @@
-//! Feeds target `manifest` of `highwater::fuzzing`.
+//! Feeds target `manifest` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("manifest");

@@ -1,4 +1,4 @@
-//! Feeds target `marker` of `highwater::fuzzing`.
+//! Feeds target `marker` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("marker");

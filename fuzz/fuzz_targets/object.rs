@@ -1,4 +1,4 @@
-//! Feeds target `object` of `highwater::fuzzing`.
+//! Feeds target `object` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("object");

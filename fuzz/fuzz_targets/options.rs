@@ -1,4 +1,4 @@
-//! Feeds target `options` of `highwater::fuzzing`.
+//! Feeds target `options` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("options");

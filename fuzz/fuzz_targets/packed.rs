@@ -1,4 +1,4 @@
-//! Feeds target `packed` of `highwater::fuzzing`.
+//! Feeds target `packed` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("packed");

@@ -1,4 +1,4 @@
-//! Feeds target `parquet` of `highwater::fuzzing`.
+//! Feeds target `parquet` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("parquet");

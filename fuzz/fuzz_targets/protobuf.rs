@@ -1,4 +1,4 @@
-//! Feeds target `protobuf` of `highwater::fuzzing`.
+//! Feeds target `protobuf` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("protobuf");

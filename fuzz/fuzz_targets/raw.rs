@@ -1,4 +1,4 @@
-//! Feeds target `raw` of `highwater::fuzzing`.
+//! Feeds target `raw` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("raw");

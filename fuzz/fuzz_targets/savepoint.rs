@@ -1,4 +1,4 @@
-//! Feeds target `savepoint` of `highwater::fuzzing`.
+//! Feeds target `savepoint` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("savepoint");

@@ -1,4 +1,4 @@
-//! Feeds target `splits` of `highwater::fuzzing`.
+//! Feeds target `splits` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("splits");

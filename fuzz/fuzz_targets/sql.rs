@@ -1,4 +1,4 @@
-//! Feeds target `sql` of `highwater::fuzzing`.
+//! Feeds target `sql` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("sql");

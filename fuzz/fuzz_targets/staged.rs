@@ -1,4 +1,4 @@
-//! Feeds target `staged` of `highwater::fuzzing`.
+//! Feeds target `staged` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("staged");

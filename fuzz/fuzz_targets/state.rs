@@ -1,4 +1,4 @@
-//! Feeds target `state` of `highwater::fuzzing`.
+//! Feeds target `state` of `highwater_fuzzing`.
 #![no_main]
 
 highwater_fuzz::feed!("state");

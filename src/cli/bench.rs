@@ -1,15 +1,15 @@
 //! `highwater bench`: measures the throughput of this machine, beside that of hand-written loops.
 
+use super::local::run::progress::short;
 use super::print_line;
-use super::progress::short;
-use crate::bench::{
-    self, Case, ChangeStream, Earlier, IdleServer, LargeState, LimitRuns, Measured, Run, SEED, STANDALONE, Scaling,
-    SinkRates, Spread, Suite, Workload,
-};
-use crate::error::{Error, Result};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, presets};
+use highwater_bench::{
+    self as bench, Case, ChangeStream, Earlier, IdleServer, LargeState, LimitRuns, Measured, Run, SEED, STANDALONE,
+    Scaling, SinkRates, Spread, Suite, Workload,
+};
+use highwater_core::error::{Error, Result};
 use serde::Serialize;
 use serde_json::json;
 use std::fmt::Display;

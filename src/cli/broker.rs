@@ -1,8 +1,8 @@
 //! `highwater broker`: the development broker in a separate process.
 
-use crate::broker::{Broker, Config};
-use crate::error::{Error, Result};
 use clap::Args;
+use highwater_broker::{Broker, Config};
+use highwater_core::error::{Error, Result};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::path::PathBuf;

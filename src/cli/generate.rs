@@ -1,8 +1,8 @@
 //! `highwater completions` and `highwater man`: shell completions and manual pages, generated from the command line's definition.
 
-use crate::error::{Error, Result};
 use clap::{Args, Command};
 use clap_complete::Shell;
+use highwater_core::error::{Error, Result};
 use std::path::PathBuf;
 
 /// Help text: where each shell looks for the script.

@@ -1,16 +1,20 @@
 //! `highwater server`: keeps pipelines running that are submitted to it.
 
-use super::network::NetworkArguments;
+pub(super) mod credentials;
+pub(super) mod inspect;
+pub(super) mod network;
+
+use super::server::network::NetworkArguments;
 use super::signals::{DEBOUNCE_INTERVAL, FORCED_EXIT_CODE};
-use crate::access::{Policy, resolve};
-use crate::cluster::api;
-use crate::cluster::postgres;
-use crate::cluster::record::Name;
-use crate::cluster::server::{NodeOptions, Notification, Places, Server, local_path};
-use crate::cluster::supervisor;
-use crate::error::{Error, Result};
-use crate::time::{Clock, SystemClock};
 use clap::Args;
+use highwater_core::access::{Policy, resolve};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Clock, SystemClock};
+use highwater_server::api;
+use highwater_server::attempt::supervisor;
+use highwater_server::cluster::record::Name;
+use highwater_server::node::{NodeOptions, Notification, Places, Server, local_path};
+use highwater_server::postgres;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::net::TcpListener;
@@ -149,7 +153,7 @@ pub fn run(arguments: Arguments) -> Result<()> {
     let (server, notifications) = Server::open(places.clone(), node_options, network.clone(), Arc::clone(&clock))?;
     listen(&server, &clock)?;
     if let Some(listener) = sql_listener {
-        postgres::serve(Arc::clone(&server), listener, postgres::Access::of(&network))?;
+        postgres::serve(Arc::clone(&server), listener, postgres::access_of(&network))?;
     }
     api::serve(Arc::clone(&server), listener, arguments.max_connections.into())?;
     tracing::info!("server at {address}, store in {}", places.store);

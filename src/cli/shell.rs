@@ -7,23 +7,25 @@
 //! `checkpoint_store`. Otherwise a query of a table would be the pipeline's next generation, and resume from its last
 //! checkpoint.
 
+pub(super) mod ask;
 pub(super) mod prompt;
 mod sample;
+pub(super) mod stdin_lines;
 
-use super::explain::read_sql;
+use super::local::explain::read_sql;
+use super::local::run::progress::{Progress, REFRESH, count, duration};
+use super::local::tables::{describe, function_table, matching, table};
 use super::print_line;
-use super::progress::{Progress, REFRESH, count, duration};
-use super::stdin_lines::Lines;
-use super::tables::{describe, function_table, matching, table};
-use crate::broker::{self, Broker};
-use crate::connector::extensions::Extensions;
-use crate::error::{Error, Result, nearest};
-use crate::plan::Plan;
-use crate::runtime::metrics::Snapshot;
-use crate::runtime::{self, Environment, Maintenance, Workers};
-use crate::sql::{self, Relation, Request, Text};
-use crate::time::{Clock, SystemClock};
+use super::shell::stdin_lines::Lines;
 use clap::Args;
+use highwater_broker::{self as broker, Broker};
+use highwater_builtin::extensions::Extensions;
+use highwater_core::error::{Error, Result, nearest};
+use highwater_core::time::{Clock, SystemClock};
+use highwater_plan::Plan;
+use highwater_runtime::metrics::Snapshot;
+use highwater_runtime::{self as runtime, Environment, Maintenance, Workers};
+use highwater_sql::{self as sql, Relation, Request, Text};
 use prompt::Prompt;
 use sample::Sample;
 use signal_hook::consts::SIGINT;

@@ -3,11 +3,11 @@
 //! The first signal stops the run cleanly, the second one ends the process at once. Before the run has begun there is nothing to write, so
 //! the first signal ends the process, too.
 
-use super::ask::SessionControl;
-use super::supervised::Supervised;
-use crate::error::{Error, Result};
-use crate::runtime::control::RunControl;
-use crate::time::Clock;
+use super::local::run::child_process::Supervised;
+use super::shell::ask::SessionControl;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Clock;
+use highwater_runtime::process::control::RunControl;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::{self, Handle};
 use std::process::exit;
@@ -49,7 +49,7 @@ impl Signals {
     /// and process 0 acts on it.
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`](crate::error::ErrorKind::Unavailable) if the handler cannot be installed.
+    /// [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) if the handler cannot be installed.
     pub fn listen(member: bool, clock: &Arc<dyn Clock>) -> Result<Signals> {
         let mut signals = iterator::Signals::new([SIGINT, SIGTERM])
             .map_err(|error| Error::unavailable(format!("signals cannot be handled: {error}")))?;

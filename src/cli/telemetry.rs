@@ -4,7 +4,7 @@
 //! nothing. Spans have the level `debug`, so that log lines do not show them by default. Traces have them regardless of
 //! `--log`.
 
-use crate::error::{Error, Result};
+use highwater_core::error::{Error, Result};
 use opentelemetry::logs::{LogRecord, Logger, LoggerProvider, Severity};
 use opentelemetry::trace::TracerProvider;
 use opentelemetry::{Key, KeyValue};

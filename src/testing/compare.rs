@@ -4,7 +4,7 @@ use super::execute::RunResult;
 use super::rows::Row;
 use super::script::{Check, Claim, Kinds, Script, View};
 use super::subject::{Subject, Written};
-use crate::error::{Error, Excerpt};
+use highwater_core::error::{Error, Excerpt};
 use std::collections::BTreeMap;
 
 /// An assertion that does not hold.

@@ -7,13 +7,13 @@
 use super::rows::rows_of;
 use super::script::{Script, all_nullable, found};
 use super::subject::{Read, Subject};
-use crate::batch::{Batch, batch_of, take_rows};
-use crate::connector::{Context, Gives, Polled, Source, Split, SplitStart};
-use crate::error::{Error, Result};
-use crate::operator::transform::with_weight;
-use crate::time::Watermark;
 use arrow::array::{ArrayRef, Int64Array};
 use arrow::datatypes::SchemaRef;
+use highwater_connector::{Context, Gives, Polled, Source, Split, SplitStart};
+use highwater_core::batch::with_weight;
+use highwater_core::batch::{Batch, batch_of, take_rows};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Watermark;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use std::collections::BTreeMap;

@@ -1,10 +1,10 @@
 //! Rows as text, to be compared and shown.
 
-use crate::batch::Batch;
-use crate::error::{Error, Result};
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Float32Type, Float64Type};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
+use highwater_core::batch::Batch;
+use highwater_core::error::{Error, Result};
 
 /// The cells of a row in SQL notation. Floating-point numbers have twelve digits, because the last ones of a sum depend on the order of
 /// its terms.
@@ -14,7 +14,7 @@ pub struct Row(pub Vec<String>);
 /// The columns `columns` of the rows of `batch`.
 ///
 /// # Errors
-/// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) for a type that has no text.
+/// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) for a type that has no text.
 pub fn rows_of(batch: &Batch, columns: &[usize]) -> Result<Vec<Row>> {
     let mut rows = vec![Row(Vec::with_capacity(columns.len())); batch.num_rows()];
     for column in columns {

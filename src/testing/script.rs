@@ -6,19 +6,18 @@
 use super::rows::{Row, rows_of};
 use super::simulation::evaluate;
 use super::subject::{Read, Subject};
-use crate::batch::{Batch, batch_of, from_arrow, take_rows};
-use crate::connector::memory::{MemorySink, MemorySource};
-use crate::connector::{ConnectorSpec, Connectors, Gives, Sink, SinkInput, Source, Table};
-use crate::error::{Error, ErrorKind, Excerpt, Result, nearest};
-use crate::expr::ScalarFunction;
-use crate::operator::CustomOperator;
-use crate::operator::panes::event_times;
-use crate::sql::Text;
-use crate::sql::scenario::{self, Case, Named, Rows, StatementKind, TestStatement, TimeSpec};
-use crate::time::{Micros, Watermark, format_micros};
 use arrow::array::{Array, new_null_array};
 use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
+use highwater_connector::memory::{MemorySink, MemorySource};
+use highwater_connector::{Gives, Sink, SinkInput, Source, Table};
+use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows};
+use highwater_core::error::{Error, ErrorKind, Excerpt, Result, nearest};
+use highwater_core::time::{Micros, Watermark, format_micros};
+use highwater_operator::aggregate::panes::event_times;
+use highwater_plan::Connectors;
+use highwater_sql::Text;
+use highwater_sql::scenario::{self, Case, Named, Rows, StatementKind, TestStatement, TimeSpec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -128,7 +127,7 @@ impl Script {
     /// Compiles `case`, a test in `text`, for `subject`.
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`](crate::error::ErrorKind::Invalid) for every statement that does not fit the pipeline.
+    /// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) for every statement that does not fit the pipeline.
     pub fn of(case: &Case, subject: &Subject, text: Text, connectors: &dyn Connectors) -> Result<Script> {
         let wall = wall(case);
         let timed = |(name, read): (&String, &Read)| read.step.time.as_ref().map(|_| (name.clone(), Watermark::NONE));
@@ -581,8 +580,8 @@ struct Given<'a> {
 }
 
 impl Connectors for Given<'_> {
-    fn specs(&self) -> &[ConnectorSpec] {
-        self.inner.specs()
+    fn wrapped(&self) -> Option<&dyn Connectors> {
+        Some(self.inner)
     }
 
     fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
@@ -596,13 +595,5 @@ impl Connectors for Given<'_> {
 
     fn sink(&self, _: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
         Ok(Arc::new(self.answer.clone()))
-    }
-
-    fn functions(&self) -> &[ScalarFunction] {
-        self.inner.functions()
-    }
-
-    fn operators(&self) -> &[Arc<dyn CustomOperator>] {
-        self.inner.operators()
     }
 }

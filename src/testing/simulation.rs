@@ -1,11 +1,11 @@
 //! Runs plans in simulated time.
 
-use crate::error::{Error, Result};
-use crate::plan::{Action, Plan};
-use crate::runtime::Environment;
-use crate::runtime::io_thread::Offload;
-use crate::runtime::simulate::Simulated;
-use crate::time::{Clock, Micros};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Clock, Micros};
+use highwater_plan::{Action, Plan};
+use highwater_runtime::Environment;
+use highwater_runtime::process::io_thread::Offload;
+use highwater_runtime::simulate::Simulated;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -4,20 +4,16 @@
 //! its own sinks, for their errors, and once with sinks that take every change. So a test sees retractions even where a sink's format
 //! cannot express them.
 
-use crate::connector::memory::{MemorySink, MemorySource};
-use crate::connector::{
-    CONNECTOR, Changes, ConnectorSpec, Connectors, Context, Delivery, Shard, Sink, SinkInput, Source, Staging, Table,
-};
-use crate::error::{Error, Excerpt, Result, nearest};
-use crate::expr::ScalarFunction;
-use crate::format::text::decode;
-use crate::graph;
-use crate::operator::CustomOperator;
-use crate::plan::{Action, Plan, SourceStep, StepId, Tick};
-use crate::runtime::replay::written;
-use crate::sql::scenario::{Named, Pipeline, Scenario, StatementKind};
-use crate::sql::{self, Relation, RelationKind, Text};
 use arrow::datatypes::SchemaRef;
+use highwater_connector::memory::{MemorySink, MemorySource};
+use highwater_connector::{CONNECTOR, Changes, Context, Delivery, Shard, Sink, SinkInput, Source, Staging, Table};
+use highwater_core::error::{Error, Excerpt, Result, nearest};
+use highwater_format::text::decode;
+use highwater_plan::Connectors;
+use highwater_plan::{Action, Plan, SourceStep, StepId, Tick};
+use highwater_runtime::replay::written;
+use highwater_sql::scenario::{Named, Pipeline, Scenario, StatementKind};
+use highwater_sql::{self as sql, Relation, RelationKind, Text, graph};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -126,7 +122,7 @@ impl Subject {
             Some((step.table.clone(), Read { table, step: step.clone(), schema }))
         };
         let sources = plan.sources().filter_map(source).collect();
-        let sink = |found: crate::runtime::replay::Written| {
+        let sink = |found: highwater_runtime::replay::Written| {
             let key = taken.get(&found.table).map(|table| table.primary_key.clone()).unwrap_or_default();
             let written = Written { schema: found.schema, updating: found.updating, key, step: found.step };
             (found.table, written)
@@ -241,22 +237,22 @@ fn in_memory(table: &Table) -> bool {
 }
 
 impl Connectors for RecordingConnectors<'_> {
-    fn specs(&self) -> &[ConnectorSpec] {
-        self.inner.specs()
+    fn wrapped(&self) -> Option<&dyn Connectors> {
+        Some(self.inner)
     }
 
     fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
         self.read.borrow_mut().insert(table.name.clone(), table.clone());
         match self.inner.source(table, columns) {
             Err(_) if in_memory(table) => {
-                let schema = table.schema.project(columns).map_err(crate::batch::from_arrow)?;
+                let schema = table.schema.project(columns).map_err(highwater_core::batch::from_arrow)?;
                 Ok(Arc::new(MemorySource::new(Arc::new(schema), Vec::new(), 1)))
             }
             answer => answer,
         }
     }
 
-    fn lookup(&self, table: &Table, _: &[usize]) -> Result<Arc<dyn crate::connector::Lookup>> {
+    fn lookup(&self, table: &Table, _: &[usize]) -> Result<Arc<dyn highwater_connector::Lookup>> {
         let error = "a test asks no service, and what a table that is looked up answers cannot be given to it yet";
         Err(table
             .options
@@ -271,14 +267,6 @@ impl Connectors for RecordingConnectors<'_> {
             answer => answer?,
         };
         Ok(if self.all && sink.changes() != Changes::AppendOnly { Arc::new(ChangelogSink(sink)) } else { sink })
-    }
-
-    fn functions(&self) -> &[ScalarFunction] {
-        self.inner.functions()
-    }
-
-    fn operators(&self) -> &[Arc<dyn CustomOperator>] {
-        self.inner.operators()
     }
 }
 

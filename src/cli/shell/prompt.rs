@@ -1,8 +1,8 @@
 //! The shell's line editor: history, completion, statements of several lines.
 
-use crate::connector::Connectors;
-use crate::error::{Error, Result};
-use crate::sql::{self, Relation};
+use highwater_core::error::{Error, Result};
+use highwater_plan::Connectors;
+use highwater_sql::{self as sql, Relation};
 use rustyline::completion::{Completer, Pair};
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;

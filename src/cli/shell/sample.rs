@@ -1,15 +1,12 @@
 //! The sink of a shell's SELECT: prints the rows, up to a limit.
 
-use crate::batch::Batch;
-use crate::connector::blackhole::Blackhole;
-use crate::connector::extensions::Extensions;
-use crate::connector::print::FORMAT;
-use crate::connector::{
-    CONNECTOR, Changes, ConnectorSpec, Connectors, Context, OptionText, Options, Shard, Sink, SinkInput, Source, Table,
-};
-use crate::error::{Error, Result};
-use crate::expr::{AggregateFunction, ScalarFunction};
-use crate::operator::CustomOperator;
+use highwater_builtin::blackhole::Blackhole;
+use highwater_builtin::extensions::Extensions;
+use highwater_builtin::print::FORMAT;
+use highwater_connector::{CONNECTOR, Changes, Context, OptionText, Options, Shard, Sink, SinkInput, Source, Table};
+use highwater_core::batch::Batch;
+use highwater_core::error::{Error, Result};
+use highwater_plan::Connectors;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -30,16 +27,12 @@ pub struct Sample {
 }
 
 impl Connectors for Sample {
-    fn specs(&self) -> &[ConnectorSpec] {
-        self.connectors.specs()
+    fn wrapped(&self) -> Option<&dyn Connectors> {
+        Some(&self.connectors)
     }
 
     fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
         Connectors::source(&self.connectors, table, columns)
-    }
-
-    fn lookup(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn crate::connector::Lookup>> {
-        Connectors::lookup(&self.connectors, table, columns)
     }
 
     fn sink(&self, table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
@@ -53,22 +46,6 @@ impl Connectors for Sample {
         let options = Options::new(given.map(|(name, text)| (name.to_owned(), OptionText::from(text))));
         let inner = Connectors::sink(&self.connectors, &Table { options, ..table.clone() }, input)?;
         Ok(Arc::new(SampleSink { inner, limit: self.limit, printed: Arc::clone(&self.printed) }))
-    }
-
-    fn functions(&self) -> &[ScalarFunction] {
-        self.connectors.functions()
-    }
-
-    fn aggregates(&self) -> &[AggregateFunction] {
-        self.connectors.aggregates()
-    }
-
-    fn folder(&self) -> Option<&std::path::Path> {
-        self.connectors.folder()
-    }
-
-    fn operators(&self) -> &[Arc<dyn CustomOperator>] {
-        self.connectors.operators()
     }
 }
 

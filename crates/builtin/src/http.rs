@@ -1,0 +1,490 @@
+//! `http`: a table whose rows are looked up in a web service, with a `GET` request for each key.
+//!
+//! ```text
+//! 'url' = 'https://crm.example.com/customers/{name}'      {name} stands for the value of column `name`, percent-encoded
+//! ```
+//! A response is one record in the table's format; 404 and 410 mean that there is no row. If there is no response in
+//! time, or the service cannot respond now (408, 429, 5xx), the request is repeated after a pause that grows each time,
+//! or after `Retry-After`. Any other response ends the run. Messages show references in the address as they are
+//! written, not their values.
+//!
+//! A table can be [written](sink), too.
+
+mod listener;
+mod request;
+pub mod sink;
+pub mod source;
+
+pub use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
+
+use arrow::array::{ArrayRef, BinaryArray};
+use arrow::datatypes::{DataType, SchemaRef};
+use highwater_connector::key_text::{described, texts};
+use highwater_connector::lookup_options::lookup_limits;
+use highwater_connector::retry::{Failure, RetryPolicy, describe};
+use highwater_connector::{
+    Asker, Asking, Connector, ConnectorSpec, Context, Lookup, OptionSpec, Preset, Secret, Sink, SinkInput, Source,
+    Table, Takes,
+};
+use highwater_core::batch::{Batch, batch_of, from_arrow};
+use highwater_core::error::{Error, ErrorKind, Result, nearest};
+use highwater_core::time::Clock;
+use highwater_format::declared::column_called;
+use highwater_format::{Decode, Format};
+use reqwest::{StatusCode, Url};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// `url`: the address of a row.
+pub const URL: OptionSpec = OptionSpec::both(
+    "url",
+    Takes::Secret,
+    Preset::Required,
+    "the address of a row; `{column}` in it stands for the value of that column, by which the table is looked up in",
+);
+
+/// `http.authorization`: the request's header `Authorization`.
+pub const AUTHORIZATION: OptionSpec = OptionSpec::both(
+    "http.authorization",
+    Takes::Secret,
+    Preset::None(""),
+    "what the header `Authorization` says, best by reference: `Bearer ${env:TOKEN}`",
+);
+
+/// The options of the connector.
+pub const OPTIONS: &[&OptionSpec] = &[
+    &URL,
+    &AUTHORIZATION,
+    &CACHE_ROWS,
+    &CACHE_TTL,
+    &PARALLELISM,
+    &TIMEOUT,
+    &RETRIES,
+    &source::BIND,
+    &source::CERTIFICATE,
+    &source::KEY,
+    &source::BODY_BYTES,
+    &sink::METHOD,
+    &sink::HEADER,
+    &sink::BATCH_SIZE,
+    &sink::IN_FLIGHT,
+    &sink::REQUEST_TIMEOUT,
+    &sink::SUCCESS_CODES,
+    &sink::RETRY_CODES,
+];
+
+/// The connector `http`.
+pub struct HttpConnector;
+
+impl Connector for HttpConnector {
+    fn spec(&self) -> ConnectorSpec {
+        ConnectorSpec {
+            reads: true,
+            writes: true,
+            answers: true,
+            formats: &[""],
+            options: OPTIONS,
+            ..ConnectorSpec::new("http", "Services on the web, and webhooks")
+        }
+    }
+
+    fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
+        Ok(Arc::new(source::Webhook::new(table, columns)?))
+    }
+
+    fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
+        sink::new(table)
+    }
+
+    fn lookup(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
+        Ok(Arc::new(HttpLookup::new(table, columns)?))
+    }
+
+    fn is_lookup(&self, table: &Table, joined: bool) -> bool {
+        joined || source::has_key(table)
+    }
+}
+
+/// Maximum time that one request waits in all because of `Retry-After`.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(5 * 60);
+
+/// Maximum size of a response; a larger one is an error.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+
+/// A lookup table that is queried over HTTP.
+pub struct HttpLookup {
+    schema: SchemaRef,
+    key: Vec<usize>,
+    service: Arc<Service>,
+    limits: Asking,
+}
+
+/// The parts of the definition that all threads share.
+struct Service {
+    schema: SchemaRef,
+    key: Vec<usize>,
+    /// The columns that a response has, by index into `schema`.
+    values: Vec<usize>,
+    format: Format,
+    /// The address as written in the definition, for messages.
+    url: String,
+    parts: Vec<Part>,
+    authorization: Option<Secret>,
+    timeout: Duration,
+    retry: RetryPolicy,
+}
+
+/// A segment of a URL template, with columns by name.
+enum Segment {
+    Text(String),
+    /// The name in braces, and whether it is in the path, before `?`.
+    Name(String, bool),
+}
+
+/// A segment of a URL template, with columns by index.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Part {
+    Text(String),
+    /// The value of a column of the key. In a path it must not be empty, `.` or `..`; after `?` it may be anything.
+    Key {
+        place: usize,
+        in_path: bool,
+    },
+}
+
+/// The option `url` of a table, checked.
+struct Address {
+    /// The address as written in the definition, for messages.
+    url: String,
+    parts: Vec<Part>,
+    /// The columns in the template, by index into the table's.
+    columns: Vec<usize>,
+}
+
+impl Address {
+    fn read(table: &Table) -> Result<Self> {
+        let options = &table.options;
+        let Some(url) = options.unresolved(&URL) else {
+            return Err(options.name_error(&URL, Error::invalid("'url' is missing")));
+        };
+        let wrong = |reason: &str| options.wrong(&URL, reason);
+        if !url.starts_with("http://") && !url.starts_with("https://") {
+            return Err(wrong("it does not begin with http:// or https://"));
+        }
+        if url.split(['/', '?']).nth(2).is_some_and(|host| host.contains('@')) {
+            return Err(wrong("a password in an address is for all to see").help("use 'http.authorization'"));
+        }
+        let segments =
+            segments(url).map_err(|reason| wrong(&reason).help("write {column}, and nothing else in braces"))?;
+        let mut named = Vec::new();
+        for segment in &segments {
+            let Segment::Name(name, _) = segment else { continue };
+            let Some(column) = column_called(&table.schema, name) else {
+                let names = table.schema.fields().iter().map(|field| field.name().as_str());
+                let error = wrong(&format!("the table has no column '{name}'"));
+                return Err(match nearest(name, names) {
+                    Some(near) => error.help(format!("did you mean {{{near}}}?")),
+                    None => error.help("in braces stands the name of a column"),
+                });
+            };
+            if !has_one_text(table.schema.field(column).data_type()) {
+                return Err(wrong(&format!("column '{name}' is not text, a whole number, a BOOLEAN or a DATE")));
+            }
+            if !named.contains(&column) {
+                named.push(column);
+            }
+        }
+        let part = |segment: Segment| match segment {
+            Segment::Text(text) => Part::Text(text),
+            Segment::Name(name, in_path) => {
+                let known = "columns were found before";
+                let column = column_called(&table.schema, &name).expect(known);
+                Part::Key { place: named.iter().position(|other| *other == column).expect(known), in_path }
+            }
+        };
+        Ok(Address { url: url.to_owned(), parts: segments.into_iter().map(part).collect(), columns: named })
+    }
+}
+
+/// `parts` with their references resolved.
+fn resolved(parts: &[Part]) -> Result<Vec<Part>> {
+    let resolve = |part: &Part| match part {
+        Part::Text(text) => Ok(Part::Text(Secret::new(text.as_str()).reveal()?)),
+        key => Ok(key.clone()),
+    };
+    parts.iter().map(resolve).collect()
+}
+
+impl HttpLookup {
+    /// Checks the definition of `table`. Lookups return `columns` and those of the key.
+    pub fn new(table: &Table, columns: &[usize]) -> Result<Self> {
+        let options = &table.options;
+        let Address { url, parts, columns: named } = Address::read(table)?;
+        if named.is_empty() {
+            return Err(options
+                .wrong(&URL, "no column stands in it, so every row would get the same answer")
+                .help("put the key there: 'http://host/customers/{name}'"));
+        }
+        let mut wanted = [columns, &named].concat();
+        wanted.sort_unstable();
+        wanted.dedup();
+        let schema: SchemaRef = Arc::new(table.schema.project(&wanted).map_err(from_arrow)?);
+        let place = |column: &usize| wanted.iter().position(|other| other == column).expect("it is wanted");
+        let key: Vec<usize> = named.iter().map(place).collect();
+        let format = options.format("")?;
+        if format.changes() {
+            return Err(options.wrong(&highwater_connector::formats::FORMAT, "an answer is a row, not a change of one"));
+        }
+        let values: Vec<usize> = (0..schema.fields().len()).filter(|column| !key.contains(column)).collect();
+        let service = Service {
+            schema: Arc::clone(&schema),
+            key: key.clone(),
+            values,
+            format,
+            parts,
+            url,
+            authorization: options.unresolved(&AUTHORIZATION).map(Secret::new),
+            timeout: options.duration(&TIMEOUT)?,
+            retry: RetryPolicy { retries: options.whole(&RETRIES)?, retry_after_max: RETRY_AFTER_MAX },
+        };
+        // fails now if the format does not support these columns
+        service.decoder()?;
+        let limits = lookup_limits(options, 1)?;
+        Ok(HttpLookup { schema, key, service: Arc::new(service), limits })
+    }
+}
+
+impl Lookup for HttpLookup {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn key(&self) -> &[usize] {
+        &self.key
+    }
+
+    fn asking(&self) -> Asking {
+        self.limits
+    }
+
+    fn open(&self, context: &Context) -> Result<Box<dyn Asker>> {
+        let service = Arc::clone(&self.service);
+        let parts = resolved(&service.parts)?;
+        let authorization = service.authorization.as_ref().map(Secret::reveal).transpose()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let client = reqwest::Client::builder().timeout(service.timeout).build();
+        Ok(Box::new(HttpClient {
+            parts,
+            authorization,
+            decoder: service.decoder()?,
+            runtime: runtime.map_err(|error| Error::unavailable(format!("cannot ask: {error}")))?,
+            client: client.map_err(|error| Error::unavailable(describe(&error)))?,
+            clock: Arc::clone(&context.clock),
+            service,
+        }))
+    }
+}
+
+impl Service {
+    fn decoder(&self) -> Result<Box<dyn Decode>> {
+        self.format.decoder(&self.schema, &self.values)
+    }
+}
+
+/// Sends a request for each key, one after the other.
+struct HttpClient {
+    service: Arc<Service>,
+    /// The address, with its references resolved.
+    parts: Vec<Part>,
+    authorization: Option<String>,
+    decoder: Box<dyn Decode>,
+    runtime: tokio::runtime::Runtime,
+    client: reqwest::Client,
+    clock: Arc<dyn Clock>,
+}
+
+impl Asker for HttpClient {
+    fn ask(&mut self, keys: &Batch) -> Result<Vec<Batch>> {
+        (0..keys.num_rows()).map(|row| self.fetch_row(&keys.slice(row, 1))).collect()
+    }
+}
+
+impl HttpClient {
+    fn fetch_row(&mut self, key: &Batch) -> Result<Batch> {
+        let values = texts(key)?;
+        let service = Arc::clone(&self.service);
+        let place = |error: Error| error.within(format!("GET {} for {}", service.url, described(key, &values)));
+        let Some(url) = self.address(&values) else { return Ok(Batch::new_empty(Arc::clone(&self.service.schema))) };
+        let url = Url::parse(&url).map_err(|error| place(Error::invalid(format!("it is not an address: {error}"))))?;
+        let body = service.retry.run(self.clock.as_ref(), || self.send(url.clone()));
+        let body = body.map_err(|error| match error.kind() {
+            ErrorKind::Unavailable => place(error.help(
+                "look whether the service answers; 'lookup.retries' and 'lookup.timeout' say how patient the table is",
+            )),
+            _ => place(error),
+        })?;
+        self.row(key, body).map_err(place)
+    }
+
+    /// Decodes a response into the row of `key`; without `body` there is no row.
+    fn row(&mut self, key: &Batch, body: Option<Vec<u8>>) -> Result<Batch> {
+        let schema = Arc::clone(&self.service.schema);
+        let Some(body) = body else { return Ok(Batch::new_empty(schema)) };
+        let record = BinaryArray::from_iter_values([body.trim_ascii()]);
+        self.decoder.prepare(&record)?;
+        let row = self.decoder.decode(&record);
+        let row = row.map_err(|bad| {
+            let help = "an answer is one record of the table's 'format'";
+            Error::new(ErrorKind::Data, format!("the answer cannot be read: {}", bad.reason)).help(help)
+        })?;
+        let mut columns: Vec<Option<ArrayRef>> = vec![None; schema.fields().len()];
+        for (place, column) in self.service.key.iter().enumerate() {
+            columns[*column] = Some(Arc::clone(key.column(place)));
+        }
+        for (place, column) in self.service.values.iter().enumerate() {
+            columns[*column] = Some(Arc::clone(row.column(place)));
+        }
+        let columns = columns.into_iter().map(|column| column.expect("a column is of the key or of the answer"));
+        batch_of(schema, columns.collect(), 1)
+    }
+
+    /// The address for the values of a key; none if no address can name it.
+    fn address(&self, values: &[String]) -> Option<String> {
+        let mut url = String::new();
+        for part in &self.parts {
+            match part {
+                Part::Text(text) => url.push_str(text),
+                // a path has no empty names, and `.` and `..` have another meaning
+                Part::Key { place, in_path: true } if matches!(values[*place].as_str(), "" | "." | "..") => {
+                    return None;
+                }
+                Part::Key { place, .. } => encode(&values[*place], &mut url),
+            }
+        }
+        Some(url)
+    }
+
+    /// Sends the request once. Returns the body of the response; none if there is no row.
+    fn send(&self, url: Url) -> std::result::Result<Option<Vec<u8>>, Failure> {
+        self.runtime.block_on(async {
+            let mut request = self.client.get(url);
+            if let Some(authorization) = &self.authorization {
+                request = request.header("authorization", authorization);
+            }
+            let mut response = request.send().await?;
+            let status = response.status();
+            let passes = matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
+            match status {
+                StatusCode::NOT_FOUND | StatusCode::GONE | StatusCode::NO_CONTENT => return Ok(None),
+                _ if status.is_server_error() || passes => {
+                    return Err(Failure::of_status(status, response.headers(), self.clock.wall()));
+                }
+                StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+                    let error = Error::invalid(format!("it refuses to answer: {status}"));
+                    return Err(error.help("look at 'http.authorization'").into());
+                }
+                _ if !status.is_success() => {
+                    return Err(Error::invalid(format!("no answer but {status}")).help("look at 'url'").into());
+                }
+                _ => {}
+            }
+            let mut body = Vec::new();
+            while let Some(more) = response.chunk().await? {
+                body.extend_from_slice(&more);
+                if body.len() > RESPONSE_BYTES_MAX {
+                    return Err(Error::data(format!("its answer has more than {RESPONSE_BYTES_MAX} bytes")).into());
+                }
+            }
+            Ok(Some(body))
+        })
+    }
+}
+
+/// True for types whose values can be written in one way only.
+fn has_one_text(data_type: &DataType) -> bool {
+    use DataType::{Boolean, Date32, LargeUtf8, Utf8, Utf8View};
+    data_type.is_integer() || matches!(data_type, Utf8 | LargeUtf8 | Utf8View | Boolean | Date32)
+}
+
+/// Appends `value` to `url`. All bytes but letters, digits and `-._~` are percent-encoded.
+fn encode(value: &str, url: &mut String) {
+    for byte in value.bytes() {
+        match byte {
+            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => url.push(char::from(byte)),
+            _ => url.push_str(&format!("%{byte:02X}")),
+        }
+    }
+}
+
+/// Splits an address into texts and the names in braces between them. The flag of a name is true before `?`.
+fn segments(url: &str) -> std::result::Result<Vec<Segment>, String> {
+    let (mut found, mut text, mut rest) = (Vec::new(), String::new(), url);
+    let mut in_path = true;
+    while let Some(at) = rest.find(['{', '}', '?']) {
+        let (before, mark) = (&rest[..at], &rest[at..=at]);
+        text.push_str(before);
+        rest = &rest[at + 1..];
+        match mark {
+            "?" => {
+                in_path = false;
+                text.push('?');
+            }
+            "}" => return Err("a } has no { before it".into()),
+            _ => {
+                let (name, after) = rest.split_once('}').ok_or("a { has no } behind it")?;
+                rest = after;
+                // a reference to the environment or a file
+                if text.ends_with('$') {
+                    text.push_str(&format!("{{{name}}}"));
+                    continue;
+                }
+                found.push(Segment::Text(std::mem::take(&mut text)));
+                found.push(Segment::Name(name.to_owned(), in_path));
+            }
+        }
+    }
+    text.push_str(rest);
+    found.push(Segment::Text(text));
+    let host = match found.first() {
+        Some(Segment::Text(text)) => text.split_once("//").map_or("", |(_, host)| host),
+        _ => "",
+    };
+    if !host.contains(['/', '?']) && found.len() > 1 {
+        return Err("the service's own address depends on the key".into());
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_url_templates() {
+        let display = |url: &str| match segments(url) {
+            Err(reason) => reason,
+            Ok(segments) => segments
+                .into_iter()
+                .map(|segment| match segment {
+                    Segment::Text(text) => text,
+                    Segment::Name(name, true) => format!("[{name}]"),
+                    Segment::Name(name, false) => format!("<{name}>"),
+                })
+                .collect::<Vec<_>>()
+                .join("|"),
+        };
+        assert_eq!(display("http://h/a/{b}/c?d={e}"), "http://h/a/|[b]|/c?d=|<e>|");
+        assert_eq!(display("http://h/${env:A}/{b}"), "http://h/${env:A}/|[b]|");
+        assert_eq!(display("http://h/a"), "http://h/a");
+        assert_eq!(display("http://h/{a"), "a { has no } behind it");
+        assert_eq!(display("http://h/a}"), "a } has no { before it");
+        assert_eq!(display("http://{a}.h/x"), "the service's own address depends on the key");
+    }
+
+    #[test]
+    fn values_cannot_escape_their_url_segment() {
+        let mut url = String::new();
+        encode("a/../b?c=d&é %", &mut url);
+        assert_eq!(url, "a%2F..%2Fb%3Fc%3Dd%26%C3%A9%20%25");
+    }
+}

@@ -1,0 +1,536 @@
+//! `print`: rows as text on standard output or standard error.
+//!
+//! `print.format` is `table` (aligned columns under one header; columns only ever get wider), `json` (an object a line) or
+//! `changelog` (a change a line: `+I[a, 1]` inserted, `-U[a, 1]` and `+U[a, 2]` replaced, `-D[a, 2]` deleted), which is the
+//! default of an updating query. A retraction directly before an insertion counts as a replacement, if the table declares no
+//! PRIMARY KEY or both rows have the same key. In JSON the weight of a change is in `__weight`.
+//!
+//! A terminal can stop (Ctrl-S, a pager), so a dedicated thread writes. Each flush gives it one text, and the next
+//! flush waits until it is written.
+
+use arrow::array::{ArrayRef, AsArray, BinaryArray, DynComparator, make_comparator};
+use arrow::compute::{SortOptions, concat_batches};
+use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
+use arrow::util::display::{ArrayFormatter, FormatOptions};
+use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
+use highwater_connector::{
+    Changes, Connector, ConnectorSpec, Context, OptionSpec, Options, Preset, Shard, Sink, SinkInput, Table, Takes,
+};
+use highwater_core::batch::Batch;
+use highwater_core::batch::WEIGHT;
+use highwater_core::error::{Error, Result};
+use highwater_format::declared::with_names;
+use highwater_format::json::{JsonEncoder, Settings};
+use highwater_format::{Encode, out_of_range, with_field_names};
+use std::cmp::Ordering;
+use std::io::{self, ErrorKind, Write};
+use std::sync::Arc;
+
+/// A sink that prints rows on standard output.
+#[derive(Debug)]
+pub struct PrintSink {
+    schema: SchemaRef,
+    style: Style,
+    updating: bool,
+    key: Vec<usize>,
+    /// The beginning of each line; may be empty.
+    prefix: String,
+    /// True for standard error, false for standard output.
+    to_stderr: bool,
+}
+
+/// Maximum width of a column. A longer cell sticks out, so that the others need no more space.
+const WIDTH_MAX: usize = 1000;
+
+/// Layout of printed rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Style {
+    Table,
+    Json,
+    Changelog,
+}
+
+/// `print.format`: the layout of printed rows.
+pub const FORMAT: OptionSpec = OptionSpec::writing(
+    "print.format",
+    Takes::Choice(&["table", "json", "changelog"]),
+    Preset::None("`changelog` for results that change, else `table`"),
+    "how rows are shown: columns aligned, an object a line, or each change (`+I[…]` inserted, `-U[…]` and `+U[…]` replaced, `-D[…]` deleted)",
+);
+
+/// Flink's name, as is that of [`STANDARD_ERROR`].
+const IDENTIFIER: OptionSpec = OptionSpec::writing(
+    "print-identifier",
+    Takes::Text,
+    Preset::None("nothing"),
+    "what each line begins with, before `> `; rows are shown as changes then, unless `print.format` says otherwise",
+);
+
+const STANDARD_ERROR: OptionSpec = OptionSpec::writing(
+    "standard-error",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether rows go to standard error rather than to standard output",
+);
+
+/// The options of the connector.
+pub const OPTIONS: &[&OptionSpec] = &[&FORMAT, &IDENTIFIER, &STANDARD_ERROR];
+
+/// The connector `print`.
+pub struct PrintConnector;
+
+impl Connector for PrintConnector {
+    fn spec(&self) -> ConnectorSpec {
+        ConnectorSpec {
+            writes: true,
+            options: OPTIONS,
+            ..ConnectorSpec::new("print", "The terminal: rows on standard output")
+        }
+    }
+
+    fn sink(&self, table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
+        Ok(Arc::new(PrintSink::new(table, input)?))
+    }
+}
+
+impl PrintSink {
+    /// Checks the options.
+    pub fn new(table: &Table, input: &SinkInput) -> Result<Self> {
+        let prefix = table.options.text(&IDENTIFIER).filter(|identifier| !identifier.is_empty());
+        let prefix = prefix.map(|identifier| format!("{identifier}> ")).unwrap_or_default();
+        let style = match table.options.if_given(&FORMAT, Options::choice)? {
+            Some("table") => Style::Table,
+            Some("json") => Style::Json,
+            None if !input.updating && prefix.is_empty() => Style::Table,
+            _ => Style::Changelog,
+        };
+        let sink = PrintSink {
+            schema: with_names(&table.schema),
+            style,
+            updating: input.updating,
+            key: table.primary_key.clone(),
+            prefix,
+            to_stderr: table.options.flag(&STANDARD_ERROR)?,
+        };
+        Printer::new(&sink)?;
+        Ok(sink)
+    }
+}
+
+impl Sink for PrintSink {
+    fn single(&self) -> bool {
+        true
+    }
+
+    fn open(&self, _shard: usize, _shards: usize, _context: &Context) -> Result<Box<dyn Shard>> {
+        let output = if self.to_stderr { Output::start(io::stderr())? } else { Output::start(io::stdout())? };
+        Ok(Box::new(PrintShard { printer: Printer::new(self)?, rows: Vec::new(), text: Vec::new(), bytes: 0, output }))
+    }
+
+    fn changes(&self) -> Changes {
+        Changes::All
+    }
+}
+
+/// Formats `rows` as text, each line with its newline. With `changes` the last column is a weight, and the text is a
+/// changelog.
+///
+/// # Errors
+/// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) for a type that cannot be shown.
+pub fn text_of(rows: &Batch, changes: bool, json: bool) -> Result<String> {
+    let columns = rows.num_columns() - usize::from(changes);
+    let fields: Vec<_> = rows.schema().fields().iter().take(columns).cloned().collect();
+    let style = match (json, changes) {
+        (true, _) => Style::Json,
+        (false, true) => Style::Changelog,
+        (false, false) => Style::Table,
+    };
+    // the key is unknown, so no row is shown as the replacement of another
+    let sink = PrintSink {
+        schema: Arc::new(Schema::new(fields)),
+        style,
+        updating: changes,
+        key: (0..columns).collect(),
+        prefix: String::new(),
+        to_stderr: false,
+    };
+    let mut text = Vec::new();
+    Printer::new(&sink)?.print(rows, &mut text)?;
+    Ok(String::from_utf8_lossy(&text).into_owned())
+}
+
+struct PrintShard {
+    printer: Printer,
+    /// Batches that are not formatted yet.
+    rows: Vec<Batch>,
+    /// Text that the thread has not taken yet.
+    text: Vec<u8>,
+    /// Bytes of text since the last [`Shard::take_bytes`].
+    bytes: u64,
+    output: Output,
+}
+
+impl PrintShard {
+    fn show(&mut self) -> Result<()> {
+        if let Some(first) = self.rows.first() {
+            let rows = concat_batches(&first.schema(), &self.rows)
+                .map_err(|error| Error::internal(format!("batches of one sink differ: {error}")))?;
+            self.rows.clear();
+            let before = self.text.len();
+            self.printer.print(&rows, &mut self.text)?;
+            self.bytes += (self.text.len() - before) as u64;
+        }
+        Ok(())
+    }
+}
+
+impl Shard for PrintShard {
+    fn write(&mut self, rows: Batch) -> Result<()> {
+        self.rows.push(rows);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<bool> {
+        self.show()?;
+        self.output.offer(&mut self.text)?;
+        Ok(self.text.is_empty() && self.output.in_flight == 0)
+    }
+
+    fn finish(&mut self) -> Result<()> {
+        self.show()?;
+        self.output.write(std::mem::take(&mut self.text))
+    }
+
+    fn take_bytes(&mut self) -> u64 {
+        std::mem::take(&mut self.bytes)
+    }
+}
+
+/// The thread that writes to standard output.
+struct Output {
+    texts: Sender<Vec<u8>>,
+    results: Receiver<io::Result<()>>,
+    in_flight: usize,
+}
+
+impl Output {
+    fn start(mut target: impl Write + Send + 'static) -> Result<Output> {
+        let (texts, given) = bounded::<Vec<u8>>(1);
+        // One text waits, one is being written, one was written since the last offer.
+        let (sender, results) = bounded(3);
+        let write = move || {
+            for text in given {
+                if sender.send(target.write_all(&text).and_then(|()| target.flush())).is_err() {
+                    return;
+                }
+            }
+        };
+        let thread = std::thread::Builder::new().name("print".into()).spawn(write);
+        thread.map_err(|error| Error::unavailable(format!("cannot start a thread to print: {error}")))?;
+        Ok(Output { texts, results, in_flight: 0 })
+    }
+
+    /// Hands `text` to the thread, unless it is busy.
+    fn offer(&mut self, text: &mut Vec<u8>) -> Result<()> {
+        while let Ok(result) = self.results.try_recv() {
+            self.on_result(result)?;
+        }
+        if text.is_empty() {
+            return Ok(());
+        }
+        match self.texts.try_send(std::mem::take(text)) {
+            Ok(()) => self.in_flight += 1,
+            Err(TrySendError::Full(back)) => *text = back,
+            Err(TrySendError::Disconnected(_)) => return Err(closed()),
+        }
+        Ok(())
+    }
+
+    /// Hands `text` to the thread and waits until everything is written.
+    fn write(&mut self, text: Vec<u8>) -> Result<()> {
+        if !text.is_empty() {
+            self.texts.send(text).map_err(|_| closed())?;
+            self.in_flight += 1;
+        }
+        while self.in_flight > 0 {
+            let result = self.results.recv().map_err(|_| closed())?;
+            self.on_result(result)?;
+        }
+        Ok(())
+    }
+
+    fn on_result(&mut self, result: io::Result<()>) -> Result<()> {
+        self.in_flight -= 1;
+        result.map_err(|error| match error.kind() {
+            ErrorKind::BrokenPipe => closed(),
+            _ => Error::unavailable(format!("cannot write to standard output: {error}")).caused_by(error),
+        })
+    }
+}
+
+fn closed() -> Error {
+    Error::unavailable("output is closed").caused_by(io::Error::from(ErrorKind::BrokenPipe))
+}
+
+/// Formats rows as text.
+struct Printer {
+    style: Style,
+    schema: SchemaRef,
+    updating: bool,
+    key: Vec<usize>,
+    prefix: String,
+    json: Option<JsonEncoder>,
+    /// Widths of the columns in a table; empty until the header is printed.
+    widths: Vec<usize>,
+}
+
+impl Printer {
+    fn new(sink: &PrintSink) -> Result<Printer> {
+        let json = match sink.style {
+            Style::Json => {
+                let mut fields = sink.schema.fields().to_vec();
+                fields.extend(sink.updating.then(|| Arc::new(Field::new(WEIGHT, DataType::Int64, false))));
+                Some(JsonEncoder::new(&Arc::new(Schema::new(fields)), &Settings::default())?)
+            }
+            Style::Table | Style::Changelog => None,
+        };
+        let (style, updating, key, prefix) = (sink.style, sink.updating, sink.key.clone(), sink.prefix.clone());
+        Ok(Printer { style, schema: Arc::clone(&sink.schema), updating, key, prefix, json, widths: Vec::new() })
+    }
+
+    fn print(&mut self, rows: &Batch, text: &mut Vec<u8>) -> Result<()> {
+        let start = text.len();
+        match (&mut self.json, self.style) {
+            (Some(json), _) => lines(&json.encode(rows)?, text),
+            (None, Style::Changelog) => self.changelog(rows, text)?,
+            (None, _) => self.table(rows, text)?,
+        }
+        if !self.prefix.is_empty() {
+            let printed = text.split_off(start);
+            for line in printed.split_inclusive(|byte| *byte == b'\n') {
+                text.extend_from_slice(self.prefix.as_bytes());
+                text.extend_from_slice(line);
+            }
+        }
+        Ok(())
+    }
+
+    fn changelog(&self, rows: &Batch, text: &mut Vec<u8>) -> Result<()> {
+        let displayed = self.displayed(rows)?;
+        let columns = formatters(&displayed)?;
+        for (row, (change, times)) in self.changes(rows)?.into_iter().enumerate() {
+            let cells = columns.iter().map(|column| column.value(row).to_string()).collect::<Vec<_>>().join(", ");
+            for _ in 0..times {
+                text.extend_from_slice(format!("{change}[{cells}]\n").as_bytes());
+            }
+        }
+        Ok(())
+    }
+
+    fn table(&mut self, rows: &Batch, text: &mut Vec<u8>) -> Result<()> {
+        let changes = self.updating.then(|| self.changes(rows)).transpose()?;
+        let mut headers = vec!["op".to_owned(); usize::from(self.updating)];
+        headers.extend(self.schema.fields().iter().map(|field| field.name().clone()));
+        let mut columns: Vec<Vec<String>> =
+            changes.iter().map(|all| all.iter().map(|one| one.0.to_owned()).collect()).collect();
+        let displayed = self.displayed(rows)?;
+        for column in formatters(&displayed)? {
+            columns.push((0..rows.num_rows()).map(|row| visible(column.value(row).to_string())).collect());
+        }
+        let first = self.widths.is_empty();
+        self.widths.resize(headers.len(), 0);
+        for ((width, header), cells) in self.widths.iter_mut().zip(&headers).zip(&columns) {
+            let widest = cells.iter().chain([header]).map(|cell| cell.chars().count()).max().unwrap_or(0);
+            *width = widest.min(WIDTH_MAX).max(*width);
+        }
+        let mut right = vec![false; usize::from(self.updating)];
+        right.extend(self.schema.fields().iter().map(|field| field.data_type().is_numeric()));
+        let line = |cells: Vec<&str>| {
+            let pad = |((cell, width), right): ((&&str, &usize), &bool)| {
+                let space = " ".repeat(width.saturating_sub(cell.chars().count()));
+                if *right { format!("{space}{cell}") } else { format!("{cell}{space}") }
+            };
+            let cells: Vec<String> = cells.iter().zip(&self.widths).zip(&right).map(pad).collect();
+            format!("{}\n", cells.join(" | ").trim_end())
+        };
+        if first {
+            let rule: Vec<String> = self.widths.iter().map(|width| "-".repeat(*width)).collect();
+            text.extend_from_slice(line(headers.iter().map(String::as_str).collect()).as_bytes());
+            text.extend_from_slice(format!("{}\n", rule.join("-+-")).as_bytes());
+        }
+        for row in 0..rows.num_rows() {
+            let times = changes.as_ref().map_or(1, |changes| changes[row].1);
+            let displayed = line(columns.iter().map(|cells| cells[row].as_str()).collect());
+            text.extend(displayed.as_bytes().repeat(times));
+        }
+        Ok(())
+    }
+
+    /// The table's columns of `rows`, with the names of nested fields that the table declares.
+    fn displayed(&self, rows: &Batch) -> Result<Vec<ArrayRef>> {
+        let column = |(column, field): (&ArrayRef, &Arc<Field>)| match out_of_range(column) {
+            Some(reason) => Err(Error::data(format!("column \"{}\": {reason}", field.name()))),
+            None => Ok(with_field_names(column, field.data_type())),
+        };
+        rows.columns().iter().zip(self.schema.fields()).map(column).collect()
+    }
+
+    /// For each row its change (`+I`, `-U`, `+U` or `-D`), and how many times it is printed.
+    fn changes(&self, rows: &Batch) -> Result<Vec<(&'static str, usize)>> {
+        if !self.updating {
+            return Ok(vec![("+I", 1); rows.num_rows()]);
+        }
+        let weights = rows.columns().last().and_then(|column| column.as_primitive_opt::<Int64Type>());
+        let weights = weights.ok_or_else(|| Error::internal("an updating batch has no weight"))?.values();
+        let same_key = self.key_comparators(rows)?;
+        let replaces = |row: usize| {
+            row > 0
+                && weights.get(row).is_some_and(|weight| *weight == 1)
+                && weights[row - 1] == -1
+                && same_key.iter().all(|compare| compare(row - 1, row) == Ordering::Equal)
+        };
+        let change = |(row, weight): (usize, &i64)| {
+            let name = match (*weight > 0, replaces(row), replaces(row + 1)) {
+                (true, true, _) => "+U",
+                (true, false, _) => "+I",
+                (false, _, true) => "-U",
+                (false, _, false) => "-D",
+            };
+            (name, usize::try_from(weight.unsigned_abs()).unwrap_or(usize::MAX))
+        };
+        Ok(weights.iter().enumerate().map(change).collect())
+    }
+
+    fn key_comparators(&self, rows: &Batch) -> Result<Vec<DynComparator>> {
+        let compare = |column: &usize| {
+            let column: &ArrayRef = rows.column(*column);
+            make_comparator(column.as_ref(), column.as_ref(), SortOptions::default())
+        };
+        let comparators: Result<_, _> = self.key.iter().map(compare).collect();
+        comparators.map_err(|error| Error::invalid(format!("cannot compare a key: {error}")))
+    }
+}
+
+fn formatters(columns: &[ArrayRef]) -> Result<Vec<ArrayFormatter<'_>>> {
+    const OPTIONS: FormatOptions<'static> = FormatOptions::new()
+        .with_null("NULL")
+        .with_timestamp_format(Some("%Y-%m-%d %H:%M:%S%.f"))
+        .with_timestamp_tz_format(Some("%Y-%m-%d %H:%M:%S%.f%:z"));
+    let formatters = columns.iter().map(|column| ArrayFormatter::try_new(column.as_ref(), &OPTIONS));
+    formatters.collect::<Result<_, _>>().map_err(|error| Error::invalid(format!("cannot print a column: {error}")))
+}
+
+/// Escapes control characters, so that a cell stays on its line.
+fn visible(cell: String) -> String {
+    match cell.contains(char::is_control) {
+        true => {
+            cell.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
+        }
+        false => cell,
+    }
+}
+
+fn lines(records: &BinaryArray, text: &mut Vec<u8>) {
+    for record in records.iter().flatten() {
+        text.extend_from_slice(record);
+        text.push(b'\n');
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use arrow::array::{Int64Array, StringArray};
+
+    fn check(style: Style, updating: bool, key: &[usize], flushes: &[&[(&str, i64, i64)]], expected: &str) {
+        check_with("", style, updating, key, flushes, expected);
+    }
+
+    fn check_with(
+        prefix: &str,
+        style: Style,
+        updating: bool,
+        key: &[usize],
+        flushes: &[&[(&str, i64, i64)]],
+        expected: &str,
+    ) {
+        let fields = [Field::new("word", DataType::Utf8, true), Field::new("n", DataType::Int64, false)];
+        let schema = Arc::new(Schema::new(fields.to_vec()));
+        let (key, prefix) = (key.to_vec(), prefix.to_owned());
+        let sink = PrintSink { schema, style, updating, key, prefix, to_stderr: false };
+        let mut printer = Printer::new(&sink).unwrap();
+        let mut text = Vec::new();
+        for rows in flushes {
+            let words: ArrayRef =
+                Arc::new(rows.iter().map(|row| Some(row.0).filter(|word| !word.is_empty())).collect::<StringArray>());
+            let numbers: ArrayRef = Arc::new(rows.iter().map(|row| row.1).collect::<Int64Array>());
+            let weights: ArrayRef = Arc::new(rows.iter().map(|row| row.2).collect::<Int64Array>());
+            let mut columns = vec![("a", words, true), ("b", numbers, false)];
+            columns.extend(updating.then_some(("__weight", weights, false)));
+            printer.print(&Batch::try_from_iter_with_nullable(columns).unwrap(), &mut text).unwrap();
+        }
+        assert_eq!(String::from_utf8(text).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_table_has_one_header_and_columns_that_only_get_wider() {
+        let flushes: [&[_]; 3] =
+            [&[("to", 1, 1), ("", 20, 1)], &[("a\nb", 3, 1)], &[("longer", 1000, 1), ("be", 1, 1)]];
+        let expected = "word |  n\n-----+---\nto   |  1\nNULL | 20\na\\nb |  3\nlonger | 1000\nbe     |    1\n";
+        check(Style::Table, false, &[], &flushes, expected);
+        check(Style::Table, true, &[], &[&[("to", 1, -1)]], "op | word | n\n---+------+--\n-D | to   | 1\n");
+    }
+
+    #[test]
+    fn a_text_may_be_of_any_length() {
+        let long = "x".repeat(70_000);
+        let rule = format!("{}-+--", "-".repeat(WIDTH_MAX));
+        let pad = |text: &str| format!("{text:<WIDTH_MAX$}");
+        let expected = format!("{} | n\n{rule}\n{long} | 1\n{} | 2\n", pad("word"), pad("to"));
+        check(Style::Table, false, &[], &[&[(&long, 1, 1), ("to", 2, 1)]], &expected);
+    }
+
+    #[test]
+    fn changelog_shows_the_kind_of_each_change() {
+        check(Style::Changelog, false, &[], &[&[("to", 1, 1), ("", 2, 1)]], "+I[to, 1]\n+I[NULL, 2]\n");
+        let changes: [&[_]; 1] = [&[("to", 1, -1), ("to", 2, 1), ("be", 1, 1), ("be", 1, -1), ("or", 1, 2)]];
+        let expected = "-U[to, 1]\n+U[to, 2]\n+I[be, 1]\n-D[be, 1]\n+I[or, 1]\n+I[or, 1]\n";
+        check(Style::Changelog, true, &[], &changes, expected);
+        // with a key, neighbours that differ in it are two changes
+        check(Style::Changelog, true, &[0], &[&[("to", 1, -1), ("be", 1, 1)]], "-D[to, 1]\n+I[be, 1]\n");
+        check(Style::Changelog, true, &[0], &[&[("to", 1, -1), ("to", 2, 1)]], "-U[to, 1]\n+U[to, 2]\n");
+    }
+
+    #[test]
+    fn each_line_starts_with_the_identifier() {
+        let changes: [&[_]; 1] = [&[("to", 1, -1), ("to", 2, 1)]];
+        check_with("out> ", Style::Changelog, true, &[], &changes, "out> -U[to, 1]\nout> +U[to, 2]\n");
+    }
+
+    #[test]
+    fn json_has_the_weight_of_a_change() {
+        check(
+            Style::Json,
+            false,
+            &[],
+            &[&[("to", 1, 1), ("", 2, 1)]],
+            "{\"word\":\"to\",\"n\":1}\n{\"word\":null,\"n\":2}\n",
+        );
+        check(Style::Json, true, &[], &[&[("to", 1, -1)]], "{\"word\":\"to\",\"n\":1,\"__weight\":-1}\n");
+    }
+
+    #[test]
+    fn a_closed_output_is_an_error_of_its_own() {
+        struct Closed;
+        impl Write for Closed {
+            fn write(&mut self, _: &[u8]) -> io::Result<usize> {
+                Err(ErrorKind::BrokenPipe.into())
+            }
+            fn flush(&mut self) -> io::Result<()> {
+                Ok(())
+            }
+        }
+        let error = Output::start(Closed).unwrap().write(b"to be".to_vec()).unwrap_err();
+        assert_eq!(error.to_string(), "output is closed");
+    }
+}

@@ -1,0 +1,210 @@
+//! Recorded epochs that can be replayed, and the checkpoint from which a replay begins.
+//!
+//! The log of a pipeline may branch, because a user can go back to an earlier checkpoint. A range of epochs follows one
+//! branch: from its last record back, through the checkpoint that each generation restored, as far as records and
+//! manifests are kept.
+
+use crate::log::{Binding, Committed, Log, Record};
+use crate::manifest::Manifest;
+use crate::store::Store;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Epoch;
+use std::collections::BTreeMap;
+
+/// The point at which a range begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum ReplayStart {
+    /// At the oldest epoch that can be replayed.
+    #[default]
+    Oldest,
+    /// At the pipeline's first epoch.
+    Start,
+    /// After this checkpoint.
+    Checkpoint(Epoch),
+}
+
+/// Consecutive recorded epochs, for a replay.
+#[derive(Debug, Clone)]
+pub struct RecordedEpochs {
+    /// The checkpoint before the first of them; none if that is the pipeline's first epoch.
+    pub checkpoint: Option<Manifest>,
+    /// Input positions of each epoch, in order; at least one.
+    pub bindings: Vec<Binding>,
+    /// True if the input ended with the last of them.
+    pub ended: bool,
+    /// Names of the splits, by table and number, including splits that were found after the checkpoint.
+    pub names: BTreeMap<String, BTreeMap<u32, String>>,
+    /// Fingerprints of the plans that ran these epochs, each once.
+    pub fingerprints: Vec<String>,
+}
+
+impl RecordedEpochs {
+    /// Reads the epochs of the pipeline in `store` from `begin` up to epoch `until`, or up to the newest checkpoint. Writes nothing.
+    ///
+    /// # Errors
+    /// `Invalid` if the log has no record of these epochs (any more); the message says which it has. `Corrupt` for damaged objects.
+    pub fn read(store: &Store, begin: ReplayStart, until: Option<Epoch>) -> Result<RecordedEpochs> {
+        let log = Log::read(store)?;
+        let place = |error: Error| error.within(format!("checkpoint store '{}'", store.location()));
+        let end = end(&log, until).map_err(place)?;
+        let last = Manifest::read(store, &end.manifest_ref())?;
+        let (chain, whole) = chain(store, &log, end);
+        let (checkpoint, records) = match begin {
+            ReplayStart::Checkpoint(epoch) => {
+                let at = chain.iter().position(|committed| committed.epoch == epoch);
+                let at = at.ok_or_else(|| place(checkpoint_not_found(&log, &chain, epoch)))?;
+                (Some(Manifest::read(store, &chain[at].manifest_ref())?), &chain[at + 1..])
+            }
+            ReplayStart::Start | ReplayStart::Oldest if whole => (None, &chain[..]),
+            ReplayStart::Start => return Err(place(swept(&chain))),
+            ReplayStart::Oldest => (Some(Manifest::read(store, &chain[0].manifest_ref())?), &chain[1..]),
+        };
+        let mut bindings: Vec<Binding> = records.iter().flat_map(|committed| committed.bindings).cloned().collect();
+        let ended = end.ended && until.is_none_or(|until| until >= end.epoch);
+        bindings.retain(|binding| until.is_none_or(|until| binding.epoch <= until));
+        if bindings.windows(2).any(|two| two[0].epoch >= two[1].epoch) {
+            return Err(place(Error::corrupt("the log binds epochs that do not follow each other")));
+        }
+        if bindings.is_empty() {
+            let first_epoch = checkpoint.as_ref().map_or(0, |manifest| manifest.epoch);
+            let help = match oldest(&chain[..chain.len() - 1]) {
+                Some(oldest) => format!("begin with an earlier checkpoint; the oldest that is kept is {oldest}"),
+                None => "run the pipeline on: what comes after its next checkpoint can be seen again".to_owned(),
+            };
+            return Err(place(
+                Error::invalid(format!("nothing is recorded after checkpoint {first_epoch}")).help(help),
+            ));
+        }
+        let mut names: BTreeMap<String, BTreeMap<u32, String>> = BTreeMap::new();
+        // splits are added and never removed, and a later manifest may know more of their names
+        for source in last.sources.into_iter().chain(checkpoint.iter().flat_map(|manifest| manifest.sources.clone())) {
+            let known = names.entry(source.table).or_default();
+            known.extend(source.splits.into_iter().map(|split| (split.number, split.start.name)));
+        }
+        let mut fingerprints = vec![last.fingerprint];
+        fingerprints.extend(generations(&log, records));
+        fingerprints.dedup();
+        Ok(RecordedEpochs { checkpoint, bindings, ended, names, fingerprints })
+    }
+
+    /// First recorded epoch of the range.
+    pub fn first(&self) -> Epoch {
+        self.bindings.first().map_or(0, |binding| binding.epoch)
+    }
+
+    /// Last recorded epoch of the range.
+    pub fn last(&self) -> Epoch {
+        self.bindings.last().map_or(0, |binding| binding.epoch)
+    }
+}
+
+/// The checkpoint record that binds epoch `until`, or the newest one.
+fn end(log: &Log, until: Option<Epoch>) -> Result<Committed<'_>> {
+    let newest = log.latest_checkpoint().ok_or_else(|| {
+        Error::invalid("it has no checkpoint of the pipeline").help("epochs are recorded with the checkpoints of a run")
+    })?;
+    let Some(until) = until else { return Ok(newest) };
+    let has = |committed: &Committed<'_>| committed.bindings.iter().any(|binding| binding.epoch == until);
+    log.checkpoints().rev().find(has).ok_or_else(|| {
+        let known = log.checkpoints().flat_map(|committed| committed.bindings);
+        let known: Vec<Epoch> = known.map(|binding| binding.epoch).collect();
+        let error = Error::invalid(format!("epoch {until} is not recorded"));
+        match (known.iter().min(), known.iter().max()) {
+            (Some(first), Some(last)) => error.help(format!("epochs {first} to {last} are")),
+            _ => error,
+        }
+    })
+}
+
+/// The checkpoint records that lead to `end`, in order; true if they go back to the pipeline's first epoch.
+fn chain<'a>(store: &Store, log: &'a Log, end: Committed<'a>) -> (Vec<Committed<'a>>, bool) {
+    let mut chain = vec![end];
+    let whole = loop {
+        match before(store, log, chain[chain.len() - 1]) {
+            Before::Checkpoint(committed) => chain.push(committed),
+            Before::Nothing => break true,
+            Before::Unknown => break false,
+        }
+    };
+    chain.reverse();
+    (chain, whole)
+}
+
+/// True if the state of `committed`, the first checkpoint of its generation, was imported from a savepoint.
+fn imported(store: &Store, committed: Committed<'_>) -> bool {
+    let folder = format!("g{}/import/", committed.generation);
+    match Manifest::read(store, &committed.manifest_ref()) {
+        Ok(manifest) => manifest.state_objects().any(|object| object.path.starts_with(&folder)),
+        // the manifest is gone, so nothing is known of the epochs before
+        Err(_) => true,
+    }
+}
+
+enum Before<'a> {
+    Checkpoint(Committed<'a>),
+    /// `committed` has the pipeline's first epoch.
+    Nothing,
+    /// The checkpoint before is not kept.
+    Unknown,
+}
+
+/// The checkpoint that `committed` follows.
+fn before<'a>(store: &Store, log: &'a Log, committed: Committed<'a>) -> Before<'a> {
+    // only a pipeline that begins without state has epoch 0
+    if committed.bindings.first().is_some_and(|binding| binding.epoch == 0) {
+        return Before::Nothing;
+    }
+    let of =
+        |epoch: Epoch, number: u64| log.checkpoints().rev().find(|known| known.number < number && known.epoch == epoch);
+    for (number, record) in log.records().iter().rev().filter(|(number, _)| *number < committed.number) {
+        match record {
+            Record::Checkpoint { generation, epoch, .. } if *generation == committed.generation => {
+                return of(*epoch, number + 1).map_or(Before::Unknown, Before::Checkpoint);
+            }
+            Record::Start { generation, restores, .. } if *generation == committed.generation => {
+                if imported(store, committed) {
+                    return Before::Unknown;
+                }
+                return match restores {
+                    None => Before::Nothing,
+                    Some(epoch) => of(*epoch, *number).map_or(Before::Unknown, Before::Checkpoint),
+                };
+            }
+            _ => {}
+        }
+    }
+    Before::Unknown
+}
+
+/// Plan fingerprints of the generations that wrote `records`, as far as their starts are kept.
+fn generations(log: &Log, records: &[Committed<'_>]) -> Vec<String> {
+    let has_records = |generation: u64| records.iter().any(|committed| committed.generation == generation);
+    let starts = log.records().iter().filter_map(|(_, record)| match record {
+        Record::Start { generation, fingerprint, .. } if has_records(*generation) => Some(fingerprint.clone()),
+        _ => None,
+    });
+    starts.collect()
+}
+
+fn oldest(chain: &[Committed<'_>]) -> Option<Epoch> {
+    chain.first().map(|committed| committed.epoch)
+}
+
+fn checkpoint_not_found(log: &Log, chain: &[Committed<'_>], epoch: Epoch) -> Error {
+    let known: Vec<String> = chain.iter().map(|committed| committed.epoch.to_string()).collect();
+    let error = match log.checkpoint(epoch) {
+        Some(_) => Error::invalid(format!("checkpoint {epoch} does not lead to the last epoch that is asked for")),
+        None => Error::invalid(format!("checkpoint {epoch} is not kept")),
+    };
+    error.help(format!("these are, and lead there: {}", known.join(", ")))
+}
+
+fn swept(chain: &[Committed<'_>]) -> Error {
+    let error = Error::invalid("the log does not know the pipeline's first epochs any more");
+    match oldest(chain) {
+        Some(oldest) => {
+            error.help(format!("the oldest checkpoint that is kept is {oldest}; 'checkpoint_retain' says how many are"))
+        }
+        None => error,
+    }
+}

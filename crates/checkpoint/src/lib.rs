@@ -1,0 +1,31 @@
+//! Durable state of a pipeline: objects in a store, and one log that records which of them are committed.
+//!
+//! ```text
+//! <store>/<pipeline>/log/00000000000000000042.json        the pipeline's log: numbered records, each created once
+//! <store>/<pipeline>/gc/00000000000000000030.json         boundary: records up to it may be deleted; the last one counts
+//! <store>/<pipeline>/g7/e1042/manifest-<hash>.json        manifest of a checkpoint
+//! <store>/<pipeline>/g7/e1042/…                           objects that workers wrote for it; later checkpoints share them
+//! <store>/<pipeline>/savepoints/<name>/…                  a savepoint: a checkpoint with all of its objects
+//! <store>/<pipeline>/control/…                            requests to a running generation
+//! ```
+//! The store needs only four operations: create if absent, read, list, delete. So the log is the only thing that two
+//! processes can contend for, and its order resolves all races. A checkpoint is committed when its record is in the
+//! log. The `Start` record of a newer generation fences the older ones.
+//!
+//! Stored bytes are not trusted: their size is limited, their checksum is compared before they are parsed, and paths in them cannot leave
+//! the pipeline's folder. A damaged or missing object is [`ErrorKind::Corrupt`](highwater_core::error::ErrorKind::Corrupt), with the object's name.
+
+pub mod control;
+pub mod decide;
+pub mod history;
+pub mod journal;
+pub mod log;
+pub mod manifest;
+pub mod object;
+mod pack;
+pub mod savepoint;
+pub mod seal;
+pub mod spilled;
+pub mod sstable;
+pub mod store;
+pub mod sweep;

@@ -1,0 +1,155 @@
+//! The manifest of a checkpoint: its objects, source positions, watermarks, and what the sinks have published.
+
+use crate::object::{ObjectRef, checked};
+use crate::seal::{checksum, seal, unseal};
+use crate::spilled::SpilledState;
+use crate::store::Store;
+use highwater_connector::SplitStart;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Epoch, Micros, Watermark};
+use serde::{Deserialize, Serialize};
+use std::collections::HashSet;
+
+/// Version of the format.
+pub const VERSION: u32 = 1;
+
+/// Version of a manifest with spilled state, which a program that knows only the first must refuse.
+pub const VERSION_WITH_RUNS: u32 = 2;
+
+/// The contents of a checkpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    /// Version of the format: [`VERSION`] or [`VERSION_WITH_RUNS`].
+    pub version: u32,
+    /// The generation that took it.
+    pub generation: u64,
+    /// The last epoch whose rows are in the checkpoint.
+    pub epoch: Epoch,
+    /// Number of workers of that generation.
+    pub workers: u32,
+    /// The plan's fingerprint, in hex digits.
+    pub fingerprint: String,
+    /// The steps that have a state or a watermark.
+    pub steps: Vec<StepState>,
+    /// Positions of the sources.
+    pub sources: Vec<SourceState>,
+    /// Progress of the sinks that publish after the commit, as far as it was known.
+    pub sinks: Vec<SinkState>,
+    /// Objects with state, in the order in which they are restored.
+    pub state: Vec<ObjectRef>,
+    /// State that is in sorted runs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spilled: Vec<SpilledState>,
+    /// Objects whose records are not all published; some may be in `state`, too.
+    pub outputs: Vec<ObjectRef>,
+    /// Time of the checkpoint, by the wall clock.
+    pub created: Micros,
+}
+
+/// A step with a state or a watermark.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StepState {
+    /// Name of the step in the plan.
+    pub name: String,
+    /// Identity, in hex digits: decides whether a step of another plan can restore this state.
+    pub identity: String,
+    /// The step's watermark.
+    pub watermark: Watermark,
+}
+
+/// Position of a source that has been read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceState {
+    /// Table of the source.
+    pub table: String,
+    /// Splits of the source, in order of their numbers.
+    pub splits: Vec<SplitState>,
+}
+
+/// Position of a split that has been read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SplitState {
+    /// Number of the split within its source.
+    pub number: u32,
+    /// Position from which to continue.
+    pub start: SplitStart,
+    /// Watermark of the split.
+    pub watermark: Watermark,
+    /// True if the split was idle, and so left out of the source's watermark.
+    pub idle: bool,
+}
+
+/// Progress of a sink that publishes after the commit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SinkState {
+    /// Step of the sink.
+    pub step: String,
+    /// Table of the sink.
+    pub table: String,
+    /// By shard: the last checkpoint whose records were all published.
+    pub shards: Vec<Option<Epoch>>,
+}
+
+/// Reference to a manifest.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ManifestRef {
+    /// Path below the pipeline's folder.
+    pub path: String,
+    /// Checksum, in 64 hex digits.
+    pub blake3: String,
+    /// Size in bytes.
+    pub bytes: u64,
+}
+
+impl Manifest {
+    /// The distinct objects with state: deltas, bases and SSTables.
+    pub fn state_objects(&self) -> impl Iterator<Item = &ObjectRef> {
+        // workers share SSTables after their number has changed
+        let mut seen = HashSet::new();
+        self.state
+            .iter()
+            .chain(self.spilled.iter().flat_map(SpilledState::objects).filter(move |object| seen.insert(&object.path)))
+    }
+
+    /// All objects. One with both state and records comes twice.
+    pub fn objects(&self) -> impl Iterator<Item = &ObjectRef> {
+        self.state_objects().chain(&self.outputs)
+    }
+
+    /// All references to objects, to change their paths.
+    pub(crate) fn objects_mut(&mut self) -> impl Iterator<Item = &mut ObjectRef> {
+        self.state
+            .iter_mut()
+            .chain(self.spilled.iter_mut().flat_map(SpilledState::objects_mut))
+            .chain(&mut self.outputs)
+    }
+
+    /// Writes the manifest. It is committed once a record of the log refers to it.
+    pub fn write(&self, store: &Store) -> Result<ManifestRef> {
+        let bytes = seal(self)?;
+        let blake3 = checksum(&bytes);
+        // after a failed append the manifest of an epoch may be written again, with other contents
+        let path = format!("g{}/e{}/manifest-{}.json", self.generation, self.epoch, &blake3[..16]);
+        let written = ManifestRef { path, blake3, bytes: bytes.len() as u64 };
+        store.put(&written.path, bytes)?;
+        Ok(written)
+    }
+
+    /// Reads the manifest that a record of the log refers to.
+    ///
+    /// # Errors
+    /// `Corrupt` if it is missing or differs from what was written.
+    pub fn read(store: &Store, known: &ManifestRef) -> Result<Manifest> {
+        let bytes = checked(store, &known.path, known.bytes, &known.blake3)?;
+        Manifest::parse(&bytes).map_err(|error| store.about(&known.path, error))
+    }
+
+    /// Parses a manifest.
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Manifest> {
+        let manifest: Manifest = unseal(bytes)?;
+        match manifest.version {
+            VERSION | VERSION_WITH_RUNS => Ok(manifest),
+            other => Err(Error::corrupt(format!("it has version {other}, and this program knows {VERSION_WITH_RUNS}"))),
+        }
+    }
+}

@@ -1,0 +1,334 @@
+//! The options that choose and configure a format.
+
+use crate::options::{NamedOption, OptionSpec, Options, Preset, Takes};
+use crate::registry;
+use highwater_core::error::{Error, Result};
+use highwater_format::{FileFormat, Format, avro, avro_messages, debezium_avro, json, parquet, protobuf};
+use std::path::Path;
+
+/// Description of a format.
+#[derive(Debug, Clone, Copy)]
+pub struct FormatSpec {
+    /// Name of the format, as in `'format' = '…'`.
+    pub name: &'static str,
+    /// Description of a record in one sentence, without its full stop.
+    pub about: &'static str,
+    /// The format's own options.
+    pub options: &'static [&'static OptionSpec],
+}
+
+/// The formats that come with Highwater.
+pub const FORMATS: &[FormatSpec] = &[
+    FormatSpec {
+        name: "raw",
+        about: "The record is the value of the one column, STRING or BYTES; also called `text`",
+        options: &[],
+    },
+    FormatSpec {
+        name: "json",
+        about: "An object a record, columns by name",
+        options: &[&JSON_NULLS, &JSON_TIMESTAMPS, &JSON_DIALECT],
+    },
+    FormatSpec {
+        name: "debezium-json",
+        about: "A change of a row a record, as Debezium writes them: `before`, `after` and `op`; a table of this format is an updating stream",
+        options: &[&DEBEZIUM_TIMESTAMPS, &DEBEZIUM_DIALECT],
+    },
+    FormatSpec {
+        name: "csv",
+        about: "Fields by position, or by the header of their file",
+        options: &[&CSV_DELIMITER, &CSV_QUOTE, &CSV_NO_QUOTE, &CSV_ESCAPE, &CSV_NULL, &CSV_COMMENTS],
+    },
+    FormatSpec {
+        name: "parquet",
+        about: "Files of columns in groups of rows, found by name; for connector `file`",
+        options: &[&PARQUET_COMPRESSION, &PARQUET_GROUP_BYTES],
+    },
+    FormatSpec {
+        name: "avro",
+        about: "Values of Avro, columns by name: in topics one a record, bare or with a schema registry; in files object containers",
+        options: &[&AVRO_CODEC, &AVRO_SCHEMA, &AVRO_RECORD],
+    },
+    FormatSpec {
+        name: "debezium-avro",
+        about: "The same as `debezium-json` in Avro, with the options of `avro`; for topics",
+        options: &[],
+    },
+    FormatSpec {
+        name: "protobuf",
+        about: "A message of Protocol Buffers a record, columns by name, bare or with a schema registry; for topics",
+        options: &[&PROTOBUF_DESCRIPTOR, &PROTOBUF_MESSAGE],
+    },
+];
+
+/// `format`: the encoding of records.
+// not `Required`: if records have a key and a value, the options for these parts are enough
+pub const FORMAT: OptionSpec = OptionSpec::both(
+    "format",
+    Takes::Name(
+        "format",
+        &["json", "csv", "raw", "text", "debezium-json", "parquet", "avro", "debezium-avro", "protobuf"],
+    ),
+    Preset::None(""),
+    "how records are written",
+);
+
+const JSON_NULLS: OptionSpec = OptionSpec::writing(
+    "json.encode.nulls",
+    Takes::Flag,
+    Preset::Is("true"),
+    "whether NULL is written, rather than left out",
+);
+
+const JSON_TIMESTAMPS: OptionSpec = OptionSpec::writing(
+    "json.timestamp-format.standard",
+    Takes::Choice(&["SQL", "ISO-8601"]),
+    Preset::Is("SQL"),
+    "how timestamps are written: with a space or a `T` in the middle",
+);
+
+/// The default is that of the pipeline's `dialect`.
+const JSON_DIALECT: OptionSpec = OptionSpec::both(
+    "json.dialect",
+    Takes::Choice(&["highwater", "flink"]),
+    Preset::Is("highwater"),
+    "how values are written: `flink` has BYTES in base64 rather than hexadecimal digits, and `Z` behind a TIMESTAMP_LTZ; the default in a pipeline with `SET 'dialect' = 'flink'`",
+);
+
+/// As [`JSON_DIALECT`].
+const DEBEZIUM_DIALECT: OptionSpec = OptionSpec { name: "debezium-json.dialect", ..JSON_DIALECT };
+
+const DEBEZIUM_TIMESTAMPS: OptionSpec = OptionSpec::writing(
+    "debezium-json.timestamp-format.standard",
+    Takes::Choice(&["SQL", "ISO-8601"]),
+    Preset::Is("SQL"),
+    "how timestamps are written: with a space or a `T` in the middle",
+);
+
+const CSV_DELIMITER: OptionSpec = OptionSpec::both(
+    "csv.delimiter",
+    Takes::Form("a character"),
+    Preset::Is(","),
+    "what stands between fields; `\\t` is a tab",
+);
+
+const CSV_QUOTE: OptionSpec = OptionSpec::both(
+    "csv.quote-character",
+    Takes::Form("a character"),
+    Preset::Is("\""),
+    "what stands around a field that has delimiters, quotes or newlines in it",
+);
+
+const CSV_NO_QUOTE: OptionSpec = OptionSpec::both(
+    "csv.disable-quote-character",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether a quote is a letter like others: as in many files with tabs",
+);
+
+const CSV_ESCAPE: OptionSpec = OptionSpec::both(
+    "csv.escape-character",
+    Takes::Form("a character"),
+    Preset::None("a quote in quotes is written twice"),
+    "what stands before a quote in quotes: `\\` in files of Spark",
+);
+
+const CSV_NULL: OptionSpec = OptionSpec::both("csv.null", Takes::Text, Preset::Is(""), "the text that stands for NULL");
+
+const CSV_COMMENTS: OptionSpec = OptionSpec::both(
+    "csv.allow-comments",
+    Takes::Flag,
+    Preset::Is("false"),
+    "in files: whether a line that begins with `#` is passed over",
+);
+
+/// `parquet.compression`: the codec of pages.
+pub const PARQUET_COMPRESSION: OptionSpec = OptionSpec::writing(
+    "parquet.compression",
+    Takes::Choice(&["zstd", "snappy", "gzip", "none"]),
+    Preset::Is("zstd"),
+    "how pages are compressed",
+);
+
+/// `parquet.row-group.bytes`: the size of row groups.
+pub const PARQUET_GROUP_BYTES: OptionSpec = OptionSpec::writing(
+    "parquet.row-group.bytes",
+    Takes::Bytes,
+    Preset::Is("64 MiB"),
+    "the size of a row group, which each file that is being written keeps in memory",
+);
+
+const AVRO_CODEC: OptionSpec = OptionSpec::writing(
+    "avro.codec",
+    Takes::Choice(&["snappy", "deflate", "zstandard", "null"]),
+    Preset::Is("snappy"),
+    "in files: how blocks are compressed; only `snappy` has a checksum",
+);
+
+const AVRO_SCHEMA: OptionSpec = OptionSpec::both(
+    "avro.schema",
+    Takes::Text,
+    Preset::None("the one that follows from the columns"),
+    "in topics: the schema by which records are written, and read where they name none",
+);
+
+const AVRO_RECORD: OptionSpec = OptionSpec::both(
+    "avro.record-name",
+    Takes::Text,
+    Preset::Is("record"),
+    "in topics: what the record of a schema that follows from the columns is called, such as `com.example.Order`",
+);
+
+const PROTOBUF_DESCRIPTOR: OptionSpec = OptionSpec::both(
+    "protobuf.descriptor",
+    Takes::Text,
+    Preset::None("a message that follows from the columns"),
+    "a file that declares the message: a `.proto` file, or a set of descriptors as `protoc --descriptor_set_out` writes it",
+);
+
+const PROTOBUF_MESSAGE: OptionSpec = OptionSpec::both(
+    "protobuf.message",
+    Takes::Text,
+    Preset::None("the only one in the file"),
+    "the message's full name, such as `com.example.Order`",
+);
+
+/// The options that choose and configure a format, with `prefix` before their names.
+pub(crate) fn declared(prefix: &str) -> impl Iterator<Item = NamedOption<'static>> {
+    // a part of a record needs a format of its own only if the connector requires it
+    let own = FORMATS.iter().flat_map(|format| format.options).copied();
+    [&FORMAT].into_iter().chain(own).chain(registry::OPTIONS.iter().copied()).map(move |spec| spec.under(prefix))
+}
+
+impl Options {
+    /// Reads the options for writing Parquet.
+    pub fn parquet_settings(&self, prefix: &str) -> Result<parquet::Settings> {
+        let group_bytes = self.bytes(PARQUET_GROUP_BYTES.under(prefix))?;
+        if group_bytes == 0 {
+            return Err(self.wrong(PARQUET_GROUP_BYTES.under(prefix), "a row group has at least one byte"));
+        }
+        let compression = match self.choice(PARQUET_COMPRESSION.under(prefix))? {
+            "none" => parquet::Compression::None,
+            "snappy" => parquet::Compression::Snappy,
+            "gzip" => parquet::Compression::Gzip,
+            _ => parquet::Compression::Zstd,
+        };
+        Ok(parquet::Settings { compression, group_bytes })
+    }
+
+    /// True if option `{prefix}format` is given.
+    pub fn has_format(&self, prefix: &str) -> bool {
+        self.is_given(FORMAT.under(prefix))
+    }
+
+    /// The format of records that option `{prefix}format` names, with its settings from `{prefix}json.…`, `{prefix}csv.…`
+    /// and so on. The prefix is empty, or `key.` or `value.` if records have these two parts.
+    pub fn format(&self, prefix: &str) -> Result<Format> {
+        let avro = ["avro", "debezium-avro"].into_iter().find(|name| self.text(FORMAT.under(prefix)) == Some(name));
+        if let Some(name) = avro {
+            let schema = self.text(AVRO_SCHEMA.under(prefix)).map(str::to_owned);
+            let record = match schema {
+                Some(_) => "record".to_owned(),
+                None => self.required(AVRO_RECORD.under(prefix))?.to_owned(),
+            };
+            let registry = registry::named(self, prefix)?;
+            let avro = avro_messages::Settings { schema, record, registry };
+            return Ok(match name {
+                "avro" => Format::Avro(avro),
+                _ => Format::DebeziumAvro(debezium_avro::Settings { avro, key: Vec::new() }),
+            });
+        }
+        if self.text(FORMAT.under(prefix)) == Some("protobuf") {
+            let registry = registry::named(self, prefix)?;
+            let message = match self.text(PROTOBUF_DESCRIPTOR.under(prefix)) {
+                Some(path) => {
+                    let name = self.text(PROTOBUF_MESSAGE.under(prefix));
+                    let declared = protobuf::DeclaredMessage::read(Path::new(path), name);
+                    Some(declared.map_err(|error| self.value_error(PROTOBUF_DESCRIPTOR.under(prefix), error))?)
+                }
+                None => None,
+            };
+            return Ok(Format::Protobuf(protobuf::Settings { message, registry }));
+        }
+        match self.file_format(prefix)? {
+            FileFormat::Records(format) => Ok(format),
+            FileFormat::Parquet(_) | FileFormat::Avro(_) => {
+                let option = FORMAT.under(prefix);
+                let name = self.text(option.clone()).unwrap_or_default();
+                let wrong = format!("format '{name}' is one of files, and here are records");
+                Err(self.value_error(option, Error::invalid(wrong)).help(
+                    "use it with connector 'file'; records can be json, csv, raw, debezium-json, debezium-avro, avro or protobuf",
+                ))
+            }
+        }
+    }
+
+    /// `option` as one ASCII character.
+    fn character<'s>(&self, option: impl Into<NamedOption<'s>>) -> Result<u8> {
+        let option = option.into();
+        match self.required(option.clone())?.as_bytes() {
+            br"\t" => Ok(b'\t'),
+            [byte] if byte.is_ascii() && !matches!(byte, b'\n' | b'\r') => Ok(*byte),
+            _ => Err(self.wrong(option, "not one ASCII character other than a newline")),
+        }
+    }
+
+    /// The format of files that option `{prefix}format` names, with its settings.
+    pub fn file_format(&self, prefix: &str) -> Result<FileFormat> {
+        let name = self.required(FORMAT.under(prefix))?;
+        FORMAT.takes.check(name).map_err(|error| self.value_error(FORMAT.under(prefix), error))?;
+        match name {
+            "parquet" => return Ok(FileFormat::Parquet(self.parquet_settings(prefix)?)),
+            "avro" => {
+                let codec = match self.choice(AVRO_CODEC.under(prefix))? {
+                    "null" => avro::Codec::Null,
+                    "deflate" => avro::Codec::Deflate,
+                    "zstandard" => avro::Codec::Zstandard,
+                    _ => avro::Codec::Snappy,
+                };
+                return Ok(FileFormat::Avro(avro::Settings { codec }));
+            }
+            _ => {}
+        }
+        if matches!(name, "protobuf" | "debezium-avro") {
+            let wrong = format!("format '{name}' is one of records in topics, and a file is no such");
+            return Err(self
+                .value_error(FORMAT.under(prefix), Error::invalid(wrong))
+                .help("files can be json, csv, raw, parquet or avro"));
+        }
+        let mut format = Format::named(name)?;
+        match &mut format {
+            Format::Raw | Format::Avro(_) | Format::DebeziumAvro(_) | Format::Protobuf(_) => {}
+            Format::Json(json) => {
+                json.nulls = self.flag(JSON_NULLS.under(prefix))?;
+                json.iso_timestamps = self.choice(JSON_TIMESTAMPS.under(prefix))? == "ISO-8601";
+                json.flink = self.choice(JSON_DIALECT.under(prefix))? == "flink";
+            }
+            Format::DebeziumJson(debezium) => {
+                let iso_timestamps = self.choice(DEBEZIUM_TIMESTAMPS.under(prefix))? == "ISO-8601";
+                let flink = self.choice(DEBEZIUM_DIALECT.under(prefix))? == "flink";
+                debezium.json = json::Settings { nulls: true, iso_timestamps, flink };
+            }
+            Format::Csv(csv) => {
+                csv.delimiter = self.character(CSV_DELIMITER.under(prefix))?;
+                csv.quote = match self.flag(CSV_NO_QUOTE.under(prefix))? {
+                    true if self.is_given(CSV_QUOTE.under(prefix)) => {
+                        let wrong = self.wrong(CSV_QUOTE.under(prefix), "quotes are switched off");
+                        return Err(wrong.help("leave one of the two options out"));
+                    }
+                    true => None,
+                    false => Some(self.character(CSV_QUOTE.under(prefix))?),
+                };
+                // a quote escaped by a quote is a doubled quote, which is read without this option
+                csv.escape =
+                    self.if_given(CSV_ESCAPE.under(prefix), Options::character)?.filter(|own| csv.quote != Some(*own));
+                if csv.quote == Some(csv.delimiter) || csv.escape == Some(csv.delimiter) {
+                    return Err(self.wrong(CSV_DELIMITER.under(prefix), "it is the quote or the escape character, too"));
+                }
+                csv.null = self.required(CSV_NULL.under(prefix))?.to_owned();
+                csv.comments = self.flag(CSV_COMMENTS.under(prefix))?;
+            }
+        }
+        Ok(FileFormat::Records(format))
+    }
+}

@@ -1,0 +1,723 @@
+//! Connectors: how tables are read from and written to external systems.
+//!
+//! A [`Source`] or [`Sink`] is a table's definition, checked and immutable, the same in every process. What it opens is
+//! local to one worker: a [`Split`] is a part of a source that is read in order, a [`Shard`] is one worker's part of a sink.
+//!
+//! ```text
+//! Source ── splits(), later discover() on worker 0 ──▶ names, assigned to workers ── open() ──▶ Split ── poll() ──▶ batches
+//! Sink   ── open() on each worker ─▶ Shard ── write() … flush() ──▶ epoch written
+//! ```
+//! A [`Lookup`] is a third kind of table: it is queried by key while the pipeline runs, on dedicated threads. No call
+//! may block the worker for longer than a few milliseconds, except `splits`, `open` and `finish`.
+
+pub mod bad;
+pub mod flink;
+pub mod memory;
+pub mod retry;
+pub mod values;
+
+pub mod background;
+pub mod chunks;
+pub mod formats;
+pub mod idempotent;
+pub mod key_text;
+pub mod lookup_options;
+pub mod metadata;
+pub mod options;
+pub mod registry;
+mod secret;
+
+pub use formats::{FORMATS, FormatSpec};
+pub use metadata::{MetadataColumn, MetadataSpec, find as find_metadata};
+pub use options::{NamedOption, OptionSpec, OptionText, Options, Preset, Side, Takes};
+pub use secret::Secret;
+
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use bad::{Origin, Refused};
+use highwater_core::batch::Batch;
+use highwater_core::error::{Error, Result, nearest};
+use highwater_core::time::{Clock, Epoch, Watermark};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A table that is read.
+pub trait Source: Send + Sync {
+    /// The columns that are read from the external system, without computed ones.
+    fn schema(&self) -> SchemaRef;
+    /// True if the input ends by itself.
+    fn bounded(&self) -> bool;
+    /// Whether the rows are final, a changelog or upserts. It decides which columns the splits' batches have.
+    fn gives(&self) -> Gives {
+        Gives::Rows
+    }
+    /// True if the source reads from the broker called `embedded`, which the process has to start.
+    fn embedded(&self) -> bool {
+        false
+    }
+    /// A hash of the rows, if they are in the definition itself. It is a part of the plan's identity: two tables with
+    /// the same columns and other rows differ by it.
+    fn digest(&self) -> Option<[u8; 32]> {
+        None
+    }
+    /// Lists the splits that exist now. Each name holds all that is needed to open the split on another machine: for a
+    /// topic, the partition with its start and end offsets. Called once, on worker 0; the order of the names is the order of
+    /// the splits.
+    fn splits(&self, context: &Context) -> Result<Vec<String>>;
+    /// Like [`Source::splits`], for a pipeline that reads its input again from `rewind`. None if the source cannot choose where it
+    /// begins: it is then read as at a first start.
+    fn rewound_splits(&self, _rewind: highwater_core::time::Rewind, _context: &Context) -> Result<Option<Vec<String>>> {
+        Ok(None)
+    }
+    /// As [`Source::splits`], and called instead of it, for a pipeline that will resume from checkpoints. The source
+    /// may reserve something for `owner` in the external system, such as a replication slot. Called again if the run
+    /// dies before its first checkpoint.
+    fn reserve(&self, _owner: &Owner, context: &Context) -> Result<Vec<String>> {
+        self.splits(context)
+    }
+    /// Undoes [`Source::reserve`] when the pipeline's state is removed. `splits` are those of the last checkpoint, if
+    /// there is one. Returns a description of what was removed.
+    fn release(&self, _owner: &Owner, _splits: &[SplitStart], _context: &Context) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+    /// The phase in which the split called `split` is read.
+    fn phase(&self, _split: &str) -> Phase {
+        Phase::Any
+    }
+    /// The source's guarantee in a pipeline with or without checkpoints, as a line for EXPLAIN.
+    fn guarantee(&self, _checkpoints: bool) -> Option<String> {
+        None
+    }
+    /// The interval between searches for new splits. None: the splits of [`Source::splits`] are all there will be.
+    fn discovery_interval(&self) -> Option<Duration> {
+        None
+    }
+    /// Lists the splits that were added since `known` were listed, named as by [`Source::splits`]. Called for worker 0
+    /// on a dedicated thread, so it may block. The new splits are opened while the others are read.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) to be called again later; any other error ends the
+    /// run.
+    fn discover(&self, _known: &[String], _context: &Context) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+    /// Checks after a restart that each split can be resumed from its recorded position, and returns the splits to
+    /// open. Called on worker 0 before anything is opened.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) if the next rows are gone, or if the split was replaced
+    /// by another of the same name: waiting does not help. The error says how much is missing. With `accept_gap`,
+    /// reading continues after the gap instead.
+    fn resume(&self, splits: Vec<SplitStart>, _accept_gap: bool, _context: &Context) -> Result<Vec<SplitStart>> {
+        Ok(splits)
+    }
+    /// Opens the splits that one worker reads, at the start or when new ones are found. Returns them in the order of
+    /// `splits`.
+    fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>>;
+    /// Reports the progress of `pipeline` to the external system, for monitoring tools: a consumer group's offsets, for
+    /// example. None if there is no such place, or if the table's options turn it off. The pipeline never reads it
+    /// back.
+    fn follower(&self, _pipeline: &str) -> Option<Box<dyn Follower>> {
+        None
+    }
+}
+
+/// Identifies a table of a pipeline in its checkpoint store: at most 48 of `[a-z0-9_]`, which begin with the pipeline's name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Owner(String);
+
+impl Owner {
+    /// The identity of `table` in `pipeline`, whose checkpoints are at the absolute location `store`.
+    pub fn new(store: &str, pipeline: &str, table: &str) -> Self {
+        let plain = |letter: char| if letter.is_ascii_alphanumeric() { letter.to_ascii_lowercase() } else { '_' };
+        let name: String = format!("{pipeline}_{table}").chars().map(plain).take(35).collect();
+        let hash = blake3::hash([store, pipeline, table].join("\0").as_bytes()).to_hex();
+        Owner(format!("{name}_{}", &hash[..12]))
+    }
+
+    /// The identity as text.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+/// The order among the splits of a source that begins with a snapshot of a database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Phase {
+    /// The split is read from the start of the run.
+    Any,
+    /// A part of a snapshot, which does not outlive the run. No checkpoint is taken until all such splits have ended.
+    Snapshot,
+    /// The split is first polled in an epoch after the snapshot's last one. It holds the watermark back until then, and begins
+    /// with the highest one of the snapshot.
+    AfterSnapshot,
+}
+
+/// Confirms to the external system that rows are durable. It must not block. See [`Split::acknowledgement`].
+pub type Acknowledgement = Box<dyn FnOnce()>;
+
+/// Reports to the external system how far committed checkpoints have read. See [`Source::follower`].
+pub trait Follower: Send {
+    /// Called after each commit of a checkpoint. `splits` are all splits that were ever read, each with the position of its
+    /// next row. Runs on a thread that may wait for some seconds; the next call makes up for one that was missed.
+    ///
+    /// # Errors
+    /// They are logged and do not end the run.
+    fn committed(&mut self, splits: &[SplitStart], context: &Context) -> Result<()>;
+}
+
+/// Whether a source's rows are final, a changelog or upserts. In each case a batch has one row for each record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Gives {
+    /// Rows that are never retracted. Batches have the columns of [`Source::schema`].
+    Rows,
+    /// A changelog: batches have the columns of [`change::schema`](highwater_format::change::schema) over those of
+    /// [`Source::schema`]. If the table has a PRIMARY KEY, the newest row of each key counts: a change may then come twice,
+    /// and a retraction needs only the key.
+    Changes,
+    /// Upserts: the newest row of each PRIMARY KEY counts. Batches have the columns of [`Source::schema`], the key's among
+    /// them, and a weight as the last column: +1 for the key's new row, -1 if the key is deleted; then only the key's
+    /// columns count. All records of a key are in one split.
+    Upserts,
+}
+
+impl Gives {
+    /// True if only the newest row of each `key` (the PRIMARY KEY) is kept, regardless of the changelog's earlier rows.
+    pub fn newest(self, key: &[usize]) -> bool {
+        match self {
+            Gives::Rows => false,
+            Gives::Changes => !key.is_empty(),
+            Gives::Upserts => true,
+        }
+    }
+}
+
+/// A split of a source, and the position at which to start reading it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SplitStart {
+    /// The name that [`Source::splits`] or [`Source::discover`] gave it, followed by its [cursor](SplitStart::cursor) if it
+    /// has one.
+    pub name: String,
+    /// The value of [`Split::position`] after the last row that was processed. None: start at the position in the name.
+    pub position: Option<u64>,
+}
+
+impl SplitStart {
+    /// The split from its start.
+    pub fn whole(name: impl Into<String>) -> Self {
+        SplitStart { name: name.into(), position: None }
+    }
+
+    /// Separates name and cursor: ASCII's unit separator.
+    const SEPARATOR: &str = " \u{1f}";
+
+    /// The name without the cursor, which is the same in every checkpoint.
+    pub fn id(&self) -> &str {
+        self.name.split_once(Self::SEPARATOR).map_or(&self.name, |(id, _)| id)
+    }
+
+    /// The value of [`Split::cursor`] at `position`.
+    pub fn cursor(&self) -> Option<&str> {
+        self.position.and(self.name.split_once(Self::SEPARATOR)).map(|(_, cursor)| cursor)
+    }
+
+    /// Replaces the cursor.
+    pub fn set_cursor(&mut self, cursor: &str) {
+        self.name = [self.id(), cursor].join(Self::SEPARATOR);
+    }
+}
+
+/// A part of a source, read in order by one worker: a partition, or a range of a file.
+pub trait Split {
+    /// Reads at most `rows_max` rows. Never waits for rows to arrive.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Data`](highwater_core::error::ErrorKind::Data) for a bad record, with its place (topic, partition and
+    /// offset, or file and line) and the reason; [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) when
+    /// the source is gone permanently.
+    fn poll(&mut self, rows_max: usize) -> Result<Polled>;
+    /// The position of the next row: an offset, a line. A split that is opened with it as [`SplitStart::position`] continues
+    /// with that row.
+    fn position(&self) -> u64;
+    /// The place of the next row in the external system, where one number cannot hold it: a transaction and a row in
+    /// it. Checkpoints keep it beside the position; see [`SplitStart::cursor`].
+    fn cursor(&self) -> Option<String> {
+        None
+    }
+    /// Called at the end of each epoch. The result is run once all rows polled so far are in a committed checkpoint or, in a
+    /// pipeline without checkpoints, written by all sinks. It is dropped if the run fails before. None if neither position nor
+    /// cursor has moved since the last call.
+    fn acknowledgement(&mut self) -> Option<Acknowledgement> {
+        None
+    }
+    /// The origin of row `row` of the last polled batch, for messages: `topic "words", partition 2, offset 17`.
+    fn place(&self, row: usize) -> String;
+    /// The origin of row `row` of the last polled batch, in separate fields.
+    fn origin(&self, row: usize) -> Origin {
+        Origin { place: self.place(row), ..Origin::default() }
+    }
+    /// The raw record of row `row` of the last polled batch, if it is still in memory.
+    fn record(&self, _row: usize) -> Option<Vec<u8>> {
+        None
+    }
+    /// The bad records that the last call of [`Split::poll`] skipped. The connector finds in the
+    /// table's options how to treat them, by [`OnError`](bad::OnError).
+    fn take_refused(&mut self) -> Vec<Refused> {
+        Vec::new()
+    }
+    /// Hands the last polled batch back to its sender, because of the bad row that `error` is about. False if the split cannot,
+    /// so that the error ends the run.
+    fn reject(&mut self, _error: &Error) -> bool {
+        false
+    }
+    /// True if no more rows are known to wait, so that the split may count as idle. False while a slow broker or an open
+    /// transaction holds rows back.
+    fn caught_up(&self) -> bool {
+        true
+    }
+    /// A watermark that the source itself promises. The split's watermark is the later of this one and the one that follows
+    /// from its rows. It never goes back. Except in tests it is a function of the position, so that a replay of recorded
+    /// epochs sees the same.
+    fn watermark(&self) -> Watermark {
+        Watermark::NONE
+    }
+    /// True if positions may have gaps, so that the next row may come later than [`Split::position`]: offsets of
+    /// records that are invisible to readers.
+    fn skips(&self) -> bool {
+        false
+    }
+    /// The number of rows that wait to be read, if the external system reports it.
+    fn lag_rows(&self) -> Option<u64> {
+        None
+    }
+    /// The bytes of a database's log that follow the last acknowledged change.
+    fn lag_bytes(&self) -> Option<u64> {
+        None
+    }
+}
+
+/// The result of [`Split::poll`].
+#[derive(Debug)]
+pub enum Polled {
+    /// Rows of the source's schema. The batch is empty only if all records were bad.
+    Rows {
+        /// The rows, in order.
+        rows: Batch,
+        /// Size of the records in bytes, as they were read from outside.
+        bytes: usize,
+    },
+    /// No rows at the moment.
+    Pending,
+    /// The end of the split: no rows will ever come again.
+    Ended,
+}
+
+/// A table that is written.
+pub trait Sink: Send + Sync {
+    /// True if one worker must write all rows: to a terminal, or to a single file.
+    fn single(&self) -> bool;
+    /// Opens shard `shard` of `shards`. A [single](Sink::single) sink is opened as shard 0 of 1, on one worker.
+    fn open(&self, shard: usize, shards: usize, context: &Context) -> Result<Box<dyn Shard>>;
+    /// The kinds of changes that the sink accepts from an updating query.
+    fn changes(&self) -> Changes;
+    /// True if the sink writes to the broker called `embedded`, which the process has to start.
+    fn embedded(&self) -> bool {
+        false
+    }
+    /// The exactly-once side of the sink; none if it can only be written at least once.
+    fn staging(&self) -> Option<&dyn Staging> {
+        None
+    }
+    /// The places at which open transactions, of any writer, keep readers from seeing later rows:
+    /// `topic "counts", partition 2, offset 17`. Called only while the pipeline is being inspected, on a thread that
+    /// may wait for some seconds.
+    fn open_transactions(&self, _context: &Context) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+}
+
+/// Writes a sink exactly once, in two phases. First rows are staged: they become final *records*, which the checkpoint
+/// of their epoch keeps. After its commit the records are published, with a marker in the external system that records
+/// the progress. After a restart the next publisher continues after the marker.
+///
+/// ```text
+/// rows ── Stager::stage ─▶ records ── checkpoint committed ─▶ Publisher::publish ─▶ outside, with a marker
+/// ```
+pub trait Staging: Send + Sync {
+    /// The mechanism, for messages: `transactions`, `files that appear whole`.
+    fn how(&self) -> &'static str;
+    /// True if the external system keeps no marker. A new publisher then reports nothing as
+    /// [published](Publisher::published), and gets all records again whose publication no checkpoint has recorded.
+    /// Repeating a record must be harmless, or recognisable outside.
+    fn repeats(&self) -> bool {
+        false
+    }
+    /// The columns of the staged records. They hold everything that is written outside.
+    fn records(&self) -> SchemaRef;
+    /// Opens the stager of worker `shard` of `shards`. It must refuse rows that the external system would refuse.
+    fn stager(&self, shard: usize, shards: usize, context: &Context) -> Result<Box<dyn Stager>>;
+    /// Opens the publisher of one shard. It fences earlier publishers of that shard, which can publish no more, and undoes
+    /// what they left unfinished. Called on a thread that may wait.
+    fn publisher(&self, shard: &ShardName, context: &Context) -> Result<Box<dyn Publisher>>;
+}
+
+/// Identifies a shard of a sink, the same in every run of the pipeline.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct ShardName {
+    /// Name of the pipeline, `[A-Za-z0-9_-]{1,64}`.
+    pub pipeline: String,
+    /// Distinguishes the pipeline from an earlier one of the same name: 16 hex digits, made with its first checkpoint.
+    pub incarnation: String,
+    /// Name of the table.
+    pub table: String,
+    /// Number of the worker whose rows the shard takes.
+    pub shard: usize,
+}
+
+/// Turns rows into the final records of a sink.
+pub trait Stager: Send {
+    /// Returns the records of `rows`, in the order in which they are to be published.
+    fn stage(&mut self, rows: Batch) -> Result<Batch>;
+}
+
+/// Publishes the records of committed checkpoints, in their order, each once.
+pub trait Publisher: Send {
+    /// The last checkpoint whose records are all published, by the marker in the external system; none before the first.
+    fn published(&self) -> Option<Epoch>;
+    /// Publishes all records of checkpoint `epoch`, of which there may be none. `epoch` is later than
+    /// [`Publisher::published`] and than that of any call before. May block, and may hold records back until more have
+    /// come.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) if it is unknown whether the records arrived,
+    /// or [`ErrorKind::Fenced`](highwater_core::error::ErrorKind::Fenced) if another publisher has taken over. Then a new
+    /// publisher is opened and recovers the progress. Any other error ends the run.
+    fn publish(&mut self, epoch: Epoch, records: &mut dyn Iterator<Item = Result<Batch>>) -> Result<()>;
+    /// True while [`Publisher::publish`] holds records back, because their file is not complete.
+    fn has_open_file(&self) -> bool {
+        false
+    }
+    /// Publishes the records that [`Publisher::publish`] held back. `ended` is true if no more records will ever come.
+    fn finish(&mut self, _ended: bool) -> Result<()> {
+        Ok(())
+    }
+    /// The records for which [`Publisher::publish`] failed because the external system will never accept them; none if
+    /// they cannot be identified.
+    fn refused(&self) -> Option<RefusedRecords> {
+        None
+    }
+    /// Makes later calls of [`Publisher::publish`] skip `records`, which then count as published. Called only with records
+    /// that a publisher of the same sink has [refused](Publisher::refused).
+    fn leave_out(&mut self, _records: &RefusedRecords) {}
+}
+
+/// Records of a checkpoint that the external system will never accept.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RefusedRecords {
+    /// Epoch of the checkpoint.
+    pub epoch: Epoch,
+    /// Numbers of the records, counted from 0 among all records of the shard in that checkpoint.
+    pub numbers: BTreeSet<u64>,
+}
+
+/// Delivery guarantee of a sink.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Delivery {
+    /// Rows are written as they come. After a restart, rows since the last checkpoint are written again.
+    AtLeastOnce,
+    /// Rows are written once, after the commit of their checkpoint. A sink that [repeats](Staging::repeats) may write the same
+    /// records again.
+    ExactlyOnce,
+}
+
+/// The kinds of changes that a sink accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Changes {
+    /// Insertions only. An updating query cannot be written to the sink.
+    AppendOnly,
+    /// Upserts without deletions: the sink gets insertions only, and the newest row of a key replaces the one before it.
+    Upsert,
+    /// Upserts by PRIMARY KEY, with deletions. If the query never deletes a key, the sink gets insertions only, which
+    /// replace each other. Otherwise it gets one change for each key and epoch, with the weight in the last column: +1 for
+    /// the new row, or -1 with the old row if there is no new one.
+    Keyed,
+    /// The full changelog, with the weight in the last column: +1 for an insertion, -1 for a retraction.
+    All,
+    /// The full changelog, with the changes of each epoch consolidated: opposite changes cancel out, and a row that replaces
+    /// another of its PRIMARY KEY follows it in the same batch.
+    Paired,
+}
+
+/// A part of a sink, written by one worker.
+pub trait Shard {
+    /// Takes rows. The shard may buffer them until it is flushed.
+    fn write(&mut self, rows: Batch) -> Result<()>;
+    /// Sends the rows that were written and returns true once all of them are acknowledged. Called until it returns true,
+    /// and at the end of each epoch even if there were no rows. Never waits.
+    fn flush(&mut self) -> Result<bool>;
+    /// The last error of the external system, while the shard retries the write that [`Shard::flush`] waits for.
+    fn retried_error(&self) -> Option<String> {
+        None
+    }
+    /// Completes the output after the last flush, at the end of the input or when the pipeline is stopped.
+    fn finish(&mut self) -> Result<()> {
+        Ok(())
+    }
+    /// The number of bytes sent since the last call, in the size they have outside; always 0 if it is unknown.
+    fn take_bytes(&mut self) -> u64 {
+        0
+    }
+}
+
+/// A table that is queried by key while a pipeline runs. Its rows may change from one query to the next.
+///
+/// ```text
+/// keys of a batch ── cache misses ─▶ Asker::ask, on threads that may wait ─▶ rows, and into the cache
+/// ```
+pub trait Lookup: Send + Sync {
+    /// The columns of the table's rows.
+    fn schema(&self) -> SchemaRef;
+    /// The columns by which the table is queried, by index into [`Lookup::schema`]. A key has a value for each, in this
+    /// order.
+    fn key(&self) -> &[usize];
+    /// Limits on parallel requests and on the cache.
+    fn asking(&self) -> Asking;
+    /// Opens a client for one of the threads that send requests.
+    fn open(&self, context: &Context) -> Result<Box<dyn Asker>>;
+}
+
+/// Limits on the requests and the cache of a [`Lookup`], for each worker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Asking {
+    /// Maximum number of requests in flight.
+    pub parallelism: usize,
+    /// Maximum number of keys in a request.
+    pub keys_max: usize,
+    /// Maximum number of keys in the cache, including keys that have no rows.
+    pub cache_rows: usize,
+    /// Time to live of a key in the cache. None: until the cache is full.
+    pub cache_ttl: Option<Duration>,
+}
+
+/// Sends lookup requests, on a thread that may wait.
+pub trait Asker {
+    /// Fetches the rows of `keys`. Returns one batch for each key, in the order of `keys`; it is empty if the key has
+    /// no rows. Waits for the response, and retries where that may help.
+    ///
+    /// # Errors
+    /// They end the run: [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) if all retries fail,
+    /// [`ErrorKind::Data`](highwater_core::error::ErrorKind::Data) if a response cannot be read. Both name the key.
+    fn ask(&mut self, keys: &Batch) -> Result<Vec<Batch>>;
+}
+
+/// The parts of a running process that connectors use.
+#[derive(Clone)]
+pub struct Context {
+    /// Address of the development broker that is used for `embedded`, if the pipeline has one.
+    pub embedded_broker: Option<String>,
+    /// The process's clock. Connectors must use no other.
+    pub clock: Arc<dyn Clock>,
+    /// Number of workers in all processes together.
+    pub workers: usize,
+}
+
+/// A table as its definition declares it: the input of a connector.
+#[derive(Debug, Clone)]
+pub struct Table {
+    /// Name of the table in the definition.
+    pub name: String,
+    /// The columns that are read or written, in order: physical and METADATA columns, without computed ones.
+    pub schema: SchemaRef,
+    /// The METADATA columns, by index into `schema`.
+    pub metadata: BTreeMap<usize, MetadataColumn>,
+    /// The columns of PRIMARY KEY, by index into `schema`; empty without one.
+    pub primary_key: Vec<usize>,
+    /// True if the key is declared `NOT ENFORCED`: it is taken as unique, even if that cannot be proven.
+    pub key_trusted: bool,
+    /// The options in WITH (…), `connector` included.
+    pub options: Options,
+}
+
+impl Table {
+    /// A table with the bytes of each record as its only column.
+    pub fn of_records(name: &str, options: Options) -> Table {
+        Table {
+            name: name.to_owned(),
+            schema: Arc::new(Schema::new(vec![Field::new("value", DataType::Binary, true)])),
+            metadata: BTreeMap::new(),
+            primary_key: Vec::new(),
+            key_trusted: false,
+            options,
+        }
+    }
+}
+
+/// Description of a connector: its name, abilities and options.
+#[derive(Debug, Clone, Copy)]
+pub struct ConnectorSpec {
+    /// Name of the connector, as in `'connector' = '…'`.
+    pub name: &'static str,
+    /// Description in one sentence, without its full stop.
+    pub about: &'static str,
+    /// True if its tables can be read.
+    pub reads: bool,
+    /// True if its tables can be written.
+    pub writes: bool,
+    /// True if its tables can be used for lookups: see [`Lookup`].
+    pub answers: bool,
+    /// The METADATA columns that its tables may declare.
+    pub metadata: &'static [MetadataSpec],
+    /// The prefixes that `format` and the formats' options may have; empty for a connector without formats.
+    pub formats: &'static [&'static str],
+    /// The connector's own options, without those of formats and those of all tables.
+    pub options: &'static [&'static OptionSpec],
+}
+
+/// `connector`: the connector of the table.
+pub const CONNECTOR: OptionSpec =
+    OptionSpec::both("connector", Takes::Text, Preset::Required, "where the rows of the table are");
+
+/// Maximum time that a split may be without rows before it counts as idle.
+pub const IDLE_TIMEOUT: OptionSpec = OptionSpec::reading(
+    "scan.watermark.idle-timeout",
+    Takes::DurationOrOff,
+    Preset::None("the setting `idle_timeout`"),
+    "after how long without data a split is left out of the watermark",
+);
+
+/// Behavior of the watermark while all splits are idle.
+pub const WHEN_ALL_IDLE: OptionSpec = OptionSpec::reading(
+    "scan.watermark.when-all-idle",
+    Takes::Choice(&["hold", "wall_clock"]),
+    Preset::None("the setting `when_all_idle`"),
+    "what the watermark does when every split is silent",
+);
+
+/// Maximum time by which event times may be ahead of the clock.
+pub const MAX_FUTURE: OptionSpec = OptionSpec::reading(
+    "scan.watermark.max-future",
+    Takes::Duration,
+    Preset::None("the setting `max_future`"),
+    "how far ahead of the clock event time may be",
+);
+
+/// Retention of rows in state.
+pub const STATE_TTL: OptionSpec = OptionSpec::reading(
+    "state.ttl",
+    Takes::DurationOrOff,
+    Preset::None("the setting `state_ttl`"),
+    "how long rows count in joins, rankings and aggregates without windows, by event time",
+);
+
+/// Delivery guarantee of a sink: see [`Delivery`].
+pub const DELIVERY: OptionSpec = OptionSpec::writing(
+    "delivery",
+    Takes::Choice(&["at-least-once", "exactly-once"]),
+    Preset::None("`exactly-once` where the pipeline has a `checkpoint_store` and the connector can"),
+    "whether rows leave as they come, or when their checkpoint is committed and then once",
+);
+
+/// The options that tables of all connectors have.
+pub const TABLE_OPTIONS: &[&OptionSpec] =
+    &[&CONNECTOR, &IDLE_TIMEOUT, &WHEN_ALL_IDLE, &MAX_FUTURE, &STATE_TTL, &bad::ON_ERROR, &bad::MAX_SHARE, &DELIVERY];
+
+impl ConnectorSpec {
+    /// A connector without abilities and options, as the base of a struct update (`..`).
+    pub const fn new(name: &'static str, about: &'static str) -> Self {
+        ConnectorSpec {
+            name,
+            about,
+            reads: false,
+            writes: false,
+            answers: false,
+            formats: &[],
+            options: &[],
+            metadata: &[],
+        }
+    }
+
+    /// All options that a table of this connector may have: its own, its formats' and those of all tables.
+    pub fn declared(&self) -> Vec<NamedOption<'static>> {
+        let formats = self.formats.iter().flat_map(|prefix| formats::declared(prefix));
+        self.options
+            .iter()
+            .map(|spec| NamedOption::from(*spec))
+            .chain(formats)
+            .chain(TABLE_OPTIONS.iter().map(|spec| NamedOption::from(*spec)))
+            .collect()
+    }
+}
+
+/// The error for an unknown connector name.
+pub fn unknown_connector(options: &Options, name: &str, known: &[&str]) -> Error {
+    let error = Error::invalid(format!("unknown connector '{name}'"));
+    let error = match nearest(name, known.iter().copied()) {
+        _ if let Some(hint) = flink::instead_of_connector(name) => error.help(hint),
+        Some(near) => error.help(format!("did you mean '{near}'?")),
+        None => error.help(format!("the connectors are {}", known.join(", "))),
+    };
+    options.at_value(&CONNECTOR, error)
+}
+
+/// A kind of table, as `'connector' = '…'` names it. The built-in connectors and those that a program adds implement this alike.
+pub trait Connector: Send + Sync {
+    /// Name, abilities and options of the connector. Undeclared options are refused, and so are values that an option does
+    /// not take.
+    fn spec(&self) -> ConnectorSpec;
+    /// Checks the definition of a table that is read, and returns its source. Called only if the spec has `reads`.
+    ///
+    /// `columns` are the columns of `table.schema` that the pipeline needs, by index and in order; there may be none. A
+    /// source that can skip columns reads only these. The columns of its [`Source::schema`] are matched by name.
+    fn source(&self, table: &Table, _columns: &[usize]) -> Result<Arc<dyn Source>> {
+        Err(Error::internal(format!("connector of table \"{}\" says that it reads, but does not", table.name)))
+    }
+    /// Checks the definition of a lookup table. Called only if the spec has `answers`. `columns` are as for
+    /// [`Connector::source`], but the [`Lookup::schema`] must also have those of the key.
+    fn lookup(&self, table: &Table, _columns: &[usize]) -> Result<Arc<dyn Lookup>> {
+        Err(Error::internal(format!("connector of table \"{}\" says that it answers, but does not", table.name)))
+    }
+    /// Checks the definition of a table that is written. Called only if the spec has `writes`.
+    fn sink(&self, table: &Table, _input: &SinkInput) -> Result<Arc<dyn Sink>> {
+        Err(Error::internal(format!("connector of table \"{}\" says that it writes, but does not", table.name)))
+    }
+    /// True if `table` is a lookup table and not a source. Called only if the spec has both `reads` and `answers`. `joined` is
+    /// true if a query joins the table `FOR SYSTEM_TIME AS OF PROCTIME()`.
+    fn is_lookup(&self, _table: &Table, _joined: bool) -> bool {
+        false
+    }
+    /// Looks at the external system, to infer the columns of a table that declares none. Reads about `records` of each split.
+    fn sample(&self, _options: &Options, _records: usize, _context: &Context) -> Result<Sample> {
+        Ok(Sample::Nameless)
+    }
+}
+
+/// What an external system shows of a table's columns.
+pub enum Sample {
+    /// The columns of self-describing data.
+    Columns(SchemaRef),
+    /// The schema of the records, in Avro's JSON.
+    Avro(String),
+    /// Some records in JSON.
+    Records(Vec<Vec<u8>>),
+    /// The records have no field names.
+    Nameless,
+}
+
+/// The rows that a query writes to a sink.
+#[derive(Debug, Clone)]
+pub struct SinkInput {
+    /// The columns of the rows, without the weight. They match the table's columns by position.
+    pub schema: SchemaRef,
+    /// True if the query is updating: rows may be retracted later.
+    pub updating: bool,
+}
+
+/// The error for a table whose `connector` this build lacks.
+pub fn not_built(options: &Options, connector: &str) -> Error {
+    let error = options.wrong(&CONNECTOR, format!("this build of Highwater has no connector '{connector}'"));
+    error.help(format!(
+        "build it with the cargo feature '{connector}', which is on unless --no-default-features is given"
+    ))
+}

@@ -1,0 +1,9 @@
+//! What every other crate of Highwater builds on: errors, time, batches of rows and the form of state.
+
+pub mod access;
+pub mod batch;
+pub mod error;
+pub mod fail;
+pub mod state;
+pub mod time;
+pub mod tls;

@@ -1,0 +1,137 @@
+//! `cassandra`: tables of Cassandra and ScyllaDB.
+//!
+//! A record gets its write timestamp when it is staged, and the checkpoint keeps it. Of two writes the server keeps the one with
+//! the later timestamp, in whatever order they arrive. So a record that is repeated, by a new run or by an old one that was frozen,
+//! neither replaces a newer row nor brings a deleted one back, and the sink needs neither a marker nor fencing.
+
+#[cfg(feature = "cassandra")]
+mod client;
+#[cfg(feature = "cassandra")]
+mod decode;
+#[cfg(feature = "cassandra")]
+mod encode;
+#[cfg(feature = "cassandra")]
+pub mod lookup;
+#[cfg(feature = "cassandra")]
+pub mod sink;
+#[cfg(feature = "cassandra")]
+mod target;
+#[cfg(feature = "cassandra")]
+mod timestamps;
+#[cfg(feature = "cassandra")]
+mod wire;
+#[cfg(feature = "cassandra")]
+mod write;
+
+use crate::database;
+use highwater_connector::{
+    Connector, ConnectorSpec, Lookup, OptionSpec, Preset, Sink, SinkInput, Table, Takes, lookup_options,
+};
+use highwater_core::error::Result;
+use std::sync::Arc;
+
+/// `hosts`: the contact points.
+pub const HOSTS: OptionSpec = OptionSpec::both(
+    "hosts",
+    Takes::Text,
+    Preset::Required,
+    "some nodes of the cluster, `host` or `host:9042`, with `,` between them",
+);
+
+/// `keyspace`: the keyspace of the table.
+pub const KEYSPACE: OptionSpec =
+    OptionSpec::both("keyspace", Takes::Text, Preset::Required, "the keyspace of the table");
+
+/// `table-name`: the table in the keyspace.
+pub const TABLE_NAME: OptionSpec =
+    OptionSpec::both("table-name", Takes::Text, Preset::Required, "the table there, in the letters that it has there");
+
+/// `datacenter`: the local datacenter.
+pub const DATACENTER: OptionSpec =
+    OptionSpec::both("datacenter", Takes::Text, Preset::None("the only one"), "the datacenter whose nodes are asked");
+
+/// `consistency`: the consistency level.
+pub const CONSISTENCY: OptionSpec = OptionSpec::both(
+    "consistency",
+    Takes::Choice(&["LOCAL_QUORUM", "LOCAL_ONE", "ONE", "TWO", "THREE", "QUORUM", "EACH_QUORUM", "ALL"]),
+    Preset::Is("LOCAL_QUORUM"),
+    "how many replicas must answer",
+);
+
+/// `sink.batch.size`: the maximum number of rows in a request.
+pub const BATCH_SIZE: OptionSpec = OptionSpec::writing(
+    "sink.batch.size",
+    Takes::Whole(1, 1000),
+    Preset::Is("50"),
+    "how many rows an unlogged batch may have; with 1 each row goes straight to a replica",
+);
+
+/// `lookup.key`: the columns by which the table is looked up.
+pub const LOOKUP_KEY: OptionSpec = OptionSpec::reading(
+    "lookup.key",
+    Takes::Form("columns"),
+    Preset::None("the `PRIMARY KEY`"),
+    "the columns by which rows are looked up, with `;` between them: the partition key, and perhaps the first clustering columns",
+);
+
+/// The options of the connector.
+pub const OPTIONS: &[&OptionSpec] = &[
+    &HOSTS,
+    &KEYSPACE,
+    &TABLE_NAME,
+    &DATACENTER,
+    &CONSISTENCY,
+    &database::USERNAME,
+    &database::PASSWORD,
+    &database::SSL_MODE,
+    &database::SSL_CA,
+    &database::SSL_CERTIFICATE,
+    &database::SSL_KEY,
+    &database::TTL,
+    &BATCH_SIZE,
+    &LOOKUP_KEY,
+    &lookup_options::CACHE_ROWS,
+    &lookup_options::CACHE_TTL,
+    &lookup_options::PARALLELISM,
+    &lookup_options::TIMEOUT,
+    &lookup_options::RETRIES,
+];
+
+/// The connector `cassandra`.
+pub struct CassandraConnector;
+
+impl Connector for CassandraConnector {
+    fn spec(&self) -> ConnectorSpec {
+        ConnectorSpec {
+            writes: true,
+            answers: true,
+            options: OPTIONS,
+            ..ConnectorSpec::new("cassandra", "Tables of Cassandra and ScyllaDB")
+        }
+    }
+
+    fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
+        sink(table)
+    }
+
+    fn lookup(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
+        lookup(table, columns)
+    }
+}
+
+/// The sink that `table` describes. The server is not contacted yet.
+pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
+    #[cfg(feature = "cassandra")]
+    return sink::new(table);
+    #[cfg(not(feature = "cassandra"))]
+    Err(highwater_connector::not_built(&table.options, "cassandra"))
+}
+
+/// The lookup that `table` describes. Its rows have `columns` and the key columns.
+#[cfg_attr(not(feature = "cassandra"), allow(unused_variables))]
+pub fn lookup(table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
+    #[cfg(feature = "cassandra")]
+    return lookup::new(table, columns);
+    #[cfg(not(feature = "cassandra"))]
+    Err(highwater_connector::not_built(&table.options, "cassandra"))
+}

@@ -1,0 +1,185 @@
+//! A session with a cluster: contact points, TLS, the login, and the meaning of its errors.
+
+use super::{CONSISTENCY, DATACENTER, HOSTS, KEYSPACE, TABLE_NAME};
+use crate::database::tls::{CERTIFICATE_HELP, Tls};
+use crate::database::{PASSWORD, USERNAME};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use highwater_connector::{Options, Secret};
+use highwater_core::error::{Error, Result};
+use scylla::client::execution_profile::ExecutionProfile;
+use scylla::client::session::Session;
+use scylla::client::session_builder::SessionBuilder;
+use scylla::errors::{DbError, ExecutionError, PrepareError, RequestAttemptError};
+use scylla::statement::Consistency;
+use scylla::statement::prepared::PreparedStatement;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Runtime;
+
+/// Maximum time to open a session, or to prepare a statement.
+const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Maximum number of requests that a caller has in flight.
+const IN_FLIGHT: usize = 32;
+
+/// Connection settings of a table. The password is resolved for each session.
+pub(super) struct Cluster {
+    hosts: String,
+    pub(super) keyspace: String,
+    pub(super) table: String,
+    datacenter: Option<String>,
+    consistency: Consistency,
+    login: Option<(String, Secret)>,
+    tls: Tls,
+}
+
+impl Cluster {
+    pub(super) fn read(options: &Options) -> Result<Self> {
+        let hosts = options.required(&HOSTS)?.to_owned();
+        if hosts.contains(['/', '@', ';']) || hosts.split(',').any(|host| host.trim().is_empty()) {
+            return Err(options.wrong(&HOSTS, "it is no list of hosts").help("write 'one:9042,two:9042'"));
+        }
+        let login = |password| options.required(&USERNAME).map(|user| (user.to_owned(), Secret::new(password)));
+        Ok(Cluster {
+            hosts,
+            keyspace: options.required(&KEYSPACE)?.to_owned(),
+            table: options.required(&TABLE_NAME)?.to_owned(),
+            datacenter: options.text(&DATACENTER).map(str::to_owned),
+            consistency: match options.choice(&CONSISTENCY)? {
+                "LOCAL_ONE" => Consistency::LocalOne,
+                "ONE" => Consistency::One,
+                "TWO" => Consistency::Two,
+                "THREE" => Consistency::Three,
+                "QUORUM" => Consistency::Quorum,
+                "EACH_QUORUM" => Consistency::EachQuorum,
+                "ALL" => Consistency::All,
+                _ => Consistency::LocalQuorum,
+            },
+            login: options.unresolved(&PASSWORD).map(login).transpose()?,
+            tls: Tls::read(options)?,
+        })
+    }
+
+    /// Adds table and hosts to `error`.
+    pub(super) fn locate(&self, error: Error) -> Error {
+        error.within(format!("{}.{} at {}", self.keyspace, self.table, self.hosts))
+    }
+
+    /// Opens a session whose requests may take `timeout`.
+    pub(super) fn connect(&self, timeout: Duration) -> Result<Client> {
+        let profile = ExecutionProfile::builder().consistency(self.consistency).request_timeout(Some(timeout));
+        let mut builder = SessionBuilder::new()
+            .known_nodes(self.hosts.split(',').map(str::trim))
+            .keyspaces_to_fetch([&self.keyspace])
+            .default_execution_profile_handle(profile.build().into_handle())
+            .tls_context(self.tls.connector(false)?);
+        if let Some((user, password)) = &self.login {
+            builder = builder.user(user, password.reveal()?);
+        }
+        if let Some(datacenter) = &self.datacenter {
+            builder = builder.prefer_datacenter(datacenter.clone());
+        }
+        // the driver needs a thread between requests, too: it sends keepalives and follows the topology
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name("cassandra").enable_all().build();
+        let runtime = runtime.map_err(|error| Error::unavailable(format!("cannot connect: {error}")))?;
+        let session = set_up(&runtime, builder.build())?.map_err(|error| connection_error(error.to_string()))?;
+        self.check_datacenter(&session)?;
+        Ok(Client { session: Arc::new(session), runtime })
+    }
+
+    fn check_datacenter(&self, session: &Session) -> Result<()> {
+        let state = session.get_cluster_state();
+        let known: BTreeSet<&str> =
+            state.get_nodes_info().iter().filter_map(|node| node.datacenter.as_deref()).collect();
+        let wrong = match self.datacenter.as_deref() {
+            Some(name) if !known.is_empty() && !known.contains(name) => format!("there is no datacenter '{name}'"),
+            None if known.len() > 1 => "the cluster has several datacenters".to_owned(),
+            _ => return Ok(()),
+        };
+        Err(Error::invalid(wrong).help(format!("set 'datacenter' to one of {}", Vec::from_iter(known).join(", "))))
+    }
+}
+
+/// A blocking session.
+pub(super) struct Client {
+    pub(super) session: Arc<Session>,
+    runtime: Runtime,
+}
+
+impl Client {
+    pub(super) fn prepare(&self, statement: &str) -> Result<PreparedStatement> {
+        set_up(&self.runtime, self.session.prepare(statement))?.map_err(|error| match error {
+            PrepareError::AllAttemptsFailed { first_attempt } => error_of(first_attempt.into()),
+            other => connection_error(other.to_string()),
+        })
+    }
+
+    /// Runs `requests`, several at once, until one fails. Returns their responses in order.
+    pub(super) fn run_all<T>(&self, requests: impl Iterator<Item = impl Future<Output = Result<T>>>) -> Result<Vec<T>> {
+        self.runtime.block_on(stream::iter(requests).buffered(IN_FLIGHT).try_collect())
+    }
+
+    /// As [`Client::run_all`], but in any order and on the driver's thread, which saves two wakeups for each request.
+    pub(super) fn spawn_all<T: Send + 'static>(
+        &self,
+        requests: impl Iterator<Item = impl Future<Output = Result<T>> + Send + 'static> + Send + 'static,
+    ) -> Result<Vec<T>> {
+        let task = self.runtime.spawn(stream::iter(requests).buffer_unordered(IN_FLIGHT).try_collect::<Vec<T>>());
+        self.runtime.block_on(task).map_err(|error| Error::internal(error.to_string()))?
+    }
+
+    /// The time by the clock of a node, in milliseconds since 1970.
+    pub(super) fn now_ms(&self) -> Result<i64> {
+        let query =
+            self.session.query_unpaged("SELECT toUnixTimestamp(now()) FROM system.local WHERE key = 'local'", ());
+        let rows = self.runtime.block_on(query).map_err(error_of)?.into_rows_result().map_err(unreadable)?;
+        Ok(rows.first_row::<(i64,)>().map_err(unreadable)?.0)
+    }
+}
+
+fn set_up<T>(runtime: &Runtime, step: impl Future<Output = T>) -> Result<T> {
+    let done = runtime.block_on(async { tokio::time::timeout(SETUP_TIMEOUT, Box::pin(step)).await });
+    done.map_err(|_| Error::unavailable(format!("no answer within {} s", SETUP_TIMEOUT.as_secs())))
+}
+
+/// The error for a response that the driver cannot parse.
+pub(super) fn unreadable(error: impl std::fmt::Display) -> Error {
+    Error::invalid(format!("the answer cannot be read: {error}"))
+}
+
+/// Converts the error of a request.
+pub(super) fn error_of(error: ExecutionError) -> Error {
+    match error {
+        ExecutionError::LastAttemptError(RequestAttemptError::DbError(kind, text)) => match kind {
+            DbError::Invalid | DbError::SyntaxError | DbError::ConfigError => Error::invalid(text),
+            DbError::Unauthorized => {
+                Error::invalid(text).help("GRANT MODIFY to write the table, SELECT to look up in it")
+            }
+            DbError::Unavailable { .. } => {
+                Error::unavailable(text).help("look at the nodes, at the keyspace's replication and at 'consistency'")
+            }
+            _ => Error::unavailable(text),
+        },
+        ExecutionError::BadQuery(error) => Error::invalid(error.to_string()),
+        other => connection_error(other.to_string()),
+    }
+}
+
+/// True if the server has rejected a request for its content.
+pub(super) fn is_rejection(error: &ExecutionError) -> bool {
+    matches!(error, ExecutionError::LastAttemptError(RequestAttemptError::DbError(DbError::Invalid, _)))
+}
+
+/// Classifies a failed connection by its message, because the driver wraps the cause in many different ways.
+fn connection_error(text: String) -> Error {
+    // a login also fails while the replicas that have the roles are down
+    if text.contains("Authentication") && !text.contains("Unable to perform") {
+        Error::invalid(text).help("look at 'username' and 'password'")
+    } else if text.contains("certificate") {
+        Error::invalid(text).help(CERTIFICATE_HELP)
+    } else {
+        Error::unavailable(text).help("look at 'hosts', and whether the cluster wants TLS: 'ssl.mode'")
+    }
+}

@@ -1,0 +1,97 @@
+//! Stages rows. A record has each column serialized for the server, the weight, and the write timestamp.
+
+use super::BATCH_SIZE;
+use super::client::Cluster;
+use super::target::Target;
+use super::timestamps::Timestamps;
+use super::write::{RowWriter, SinkTable};
+use crate::database;
+use arrow::array::{ArrayRef, Int64Array};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use highwater_connector::chunks::newest;
+use highwater_connector::idempotent::{Destination, IdempotentSink, Writer};
+use highwater_connector::key_text::describe_key;
+use highwater_connector::{Changes, Context, ShardName, Sink, Stager, Table};
+use highwater_core::batch::WEIGHT;
+use highwater_core::batch::{Batch, batch_of, take_rows};
+use highwater_core::error::{Error, Result};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Validates the options of `table`.
+pub(super) fn new(table: &Table) -> Result<Arc<dyn Sink>> {
+    Ok(Arc::new(IdempotentSink {
+        connector: "cassandra",
+        how: "a repeated write keeps its timestamp, so it changes nothing",
+        changes: if table.primary_key.is_empty() { Changes::AppendOnly } else { Changes::Keyed },
+        records: records(&table.schema),
+        destination: Arc::new(SinkTable {
+            cluster: Cluster::read(&table.options)?,
+            schema: Arc::clone(&table.schema),
+            key: table.primary_key.clone(),
+            ttl_seconds: database::ttl(&table.options, Duration::from_secs(1))?,
+            batch_rows: table.options.whole(&BATCH_SIZE)?,
+        }),
+    }))
+}
+
+fn records(schema: &Schema) -> SchemaRef {
+    let values = schema.fields().iter().map(|field| Field::new(field.name(), DataType::Binary, true));
+    let own = [WEIGHT, "[timestamp]"].map(|name| Field::new(name, DataType::Int64, false));
+    Arc::new(Schema::new(values.chain(own).collect::<Vec<_>>()))
+}
+
+impl Destination for SinkTable {
+    fn stager(self: Arc<Self>, context: &Context) -> Result<Box<dyn Stager>> {
+        let stager = database::at_start(context.clock.as_ref(), || {
+            let (client, target, key) = self.connect()?;
+            let timestamps = Timestamps::new(&client, target.has_lists(), &context.clock)?;
+            Ok(RowStager { table: Arc::clone(&self), records: records(&self.schema), target, key, timestamps })
+        });
+        Ok(Box::new(stager.map_err(|error| self.cluster.locate(error))?))
+    }
+
+    fn writer(self: Arc<Self>, _: Option<&ShardName>, context: &Context) -> Result<Box<dyn Writer>> {
+        Ok(Box::new(RowWriter::new(&self, context.clock.as_ref()).map_err(|error| self.cluster.locate(error))?))
+    }
+}
+
+struct RowStager {
+    table: Arc<SinkTable>,
+    records: SchemaRef,
+    target: Target,
+    /// The columns of the server's primary key.
+    key: Vec<usize>,
+    timestamps: Timestamps,
+}
+
+impl Stager for RowStager {
+    fn stage(&mut self, rows: Batch) -> Result<Batch> {
+        let count = rows.num_rows();
+        let mut columns =
+            self.encode(&rows).map_err(|error| self.table.cluster.locate(self.first_error(&rows).unwrap_or(error)))?;
+        let constant = |value| Arc::new(Int64Array::from_value(value, count)) as ArrayRef;
+        // without deletions there is no weight
+        columns.push(rows.columns().get(columns.len()).cloned().unwrap_or_else(|| constant(1)));
+        columns.push(constant(self.timestamps.next()));
+        let records = batch_of(Arc::clone(&self.records), columns, count)?;
+        // of two writes with one timestamp the server keeps the deletion or the greater value, not the later one
+        take_rows(&records, newest(&records, &self.key)?)
+    }
+}
+
+impl RowStager {
+    fn encode(&self, rows: &Batch) -> Result<Vec<ArrayRef>> {
+        let column = |index| Ok(Arc::new(self.target.encode(index, rows.column(index))?) as ArrayRef);
+        (0..self.target.columns.len()).map(column).collect()
+    }
+
+    /// The error of the first row that cannot be serialized, with its key.
+    fn first_error(&self, rows: &Batch) -> Option<Error> {
+        (0..rows.num_rows()).map(|row| rows.slice(row, 1)).find_map(|row| {
+            let error =
+                self.encode(&row).err()?.help("change such values in the query, or leave their rows out with WHERE");
+            Some(error.within(describe_key(&row.project(&self.key).ok()?)))
+        })
+    }
+}

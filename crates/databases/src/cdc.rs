@@ -1,0 +1,72 @@
+//! Change data capture: the parts that the sources of all databases share.
+//!
+//! ```text
+//! snapshot or log ─ a thread of the split ─▶ JSON records in a Feed ─ bounded queue ─▶ FeedSplit::poll ─▶ batches
+//! ```
+//! Rows pass through format `json`, so all types, `on_error` and dead letters work as for any other table. A split's
+//! position counts its records; its [`Cursor`] locates the next one in the database's log.
+
+mod feed;
+mod layout;
+
+pub(crate) use feed::{Feed, FeedSplit};
+pub(crate) use layout::{Layout, write_json, write_text};
+
+use highwater_connector::{Phase, SplitStart};
+use highwater_core::error::{Error, Result};
+use std::fmt;
+use std::str::FromStr;
+
+/// The first words of the names of splits: a part of the snapshot, the changes after it, and the split without rows that holds the
+/// watermark back where no changes follow. Words of the form `key=value` come next.
+pub(crate) const SNAPSHOT: &str = "snapshot";
+pub(crate) const CHANGES: &str = "changes";
+pub(crate) const END: &str = "end";
+
+/// Advice for a pipeline whose state no longer matches the table.
+pub(crate) const START_OVER: &str = "begin with a new snapshot after `highwater state rm FILE --all`";
+
+/// The phase of the split called `name`.
+pub(crate) fn phase(name: &str) -> Phase {
+    if name.starts_with(SNAPSHOT) { Phase::Snapshot } else { Phase::AfterSnapshot }
+}
+
+/// The value of `key` in the name of `split`.
+pub(crate) fn field<T: FromStr>(split: &SplitStart, key: &str) -> Result<T> {
+    let value = split.id().split(' ').find_map(|word| word.strip_prefix(key)?.strip_prefix('='));
+    value.and_then(|value| value.parse().ok()).ok_or_else(|| foreign(split))
+}
+
+fn foreign(split: &SplitStart) -> Error {
+    Error::invalid(format!("split \"{}\" of the checkpoint is not of this connector", split.id()))
+        .help("give the table another name, so that it is read from its start")
+}
+
+/// A position in a database's log. Reading can begin only with a transaction, and a checkpoint may fall in the middle of one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Cursor {
+    /// The offset at which to request the log.
+    pub offset: u64,
+    /// The number of records of the transaction at `offset` that were read already.
+    pub skip: u64,
+}
+
+impl Cursor {
+    pub fn at(offset: u64) -> Self {
+        Cursor { offset, skip: 0 }
+    }
+
+    /// The cursor at which a split of changes continues.
+    pub fn of(split: &SplitStart) -> Result<Self> {
+        let Some(text) = split.cursor() else { return field(split, "from").map(Cursor::at) };
+        let parse =
+            |(offset, skip): (&str, &str)| Some(Cursor { offset: offset.parse().ok()?, skip: skip.parse().ok()? });
+        text.split_once('+').and_then(parse).ok_or_else(|| foreign(split))
+    }
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}+{}", self.offset, self.skip)
+    }
+}

@@ -1,0 +1,151 @@
+//! The columns and changes that are read of a table, and their form as JSON records: `{"before": {…}, "after": {…}}`, or the row
+//! alone if none is ever retracted.
+
+use super::START_OVER;
+use crate::scan::{CHANGES, HEARTBEAT, TRUNCATE};
+use arrow::datatypes::{Field, Schema, SchemaRef};
+use highwater_connector::bad::{OnError, RecordDecoder};
+use highwater_connector::{Gives, Table};
+use highwater_core::batch::from_arrow;
+use highwater_core::error::{Error, Result};
+use highwater_format::bad_records::OnBad;
+use highwater_format::declared::DeclaredField;
+use highwater_format::{Format, change};
+use serde::de::IgnoredAny;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The part of a table's definition that is the same for all databases.
+pub struct Layout {
+    /// The columns that are read.
+    pub schema: SchemaRef,
+    /// The columns that a retraction needs, by index into `schema`: the PRIMARY KEY, or all if there is none.
+    pub identity: Vec<usize>,
+    pub has_key: bool,
+    /// False if only insertions are read.
+    pub retracts: bool,
+    pub heartbeat: Duration,
+    ignores_truncate: bool,
+    on_bad: OnBad,
+    /// `"name":` for each column.
+    labels: Vec<String>,
+}
+
+impl Layout {
+    /// Reads the options of `table`, of which `columns` are needed. `follows` is false if only a snapshot is read.
+    pub fn new(table: &Table, columns: &[usize], follows: bool) -> Result<Self> {
+        let options = &table.options;
+        let retracts = options.choice(&CHANGES)? == "all" && follows;
+        let key: &[usize] = if retracts { &table.primary_key } else { &[] };
+        let mut wanted = [columns, key].concat();
+        wanted.sort_unstable();
+        wanted.dedup();
+        if wanted.is_empty() {
+            // SELECT needs a column, even if rows are only counted
+            wanted.push(0);
+        }
+        let schema = Arc::new(table.schema.project(&wanted).map_err(from_arrow)?);
+        let label = |field: &Arc<Field>| format!("{}:", serde_json::Value::from(DeclaredField::of(field).name));
+        let layout = Layout {
+            identity: (0..wanted.len()).filter(|place| key.is_empty() || key.contains(&wanted[*place])).collect(),
+            has_key: !key.is_empty(),
+            retracts,
+            heartbeat: options.duration(&HEARTBEAT)?,
+            ignores_truncate: options.choice(&TRUNCATE)? == "ignore" || !retracts,
+            on_bad: OnError::of(options)?.on_bad,
+            labels: schema.fields().iter().map(label).collect(),
+            schema,
+        };
+        // fails now if rows cannot have these columns
+        layout.decoder()?;
+        Ok(layout)
+    }
+
+    pub fn gives(&self) -> Gives {
+        if self.retracts { Gives::Changes } else { Gives::Rows }
+    }
+
+    pub(super) fn decoder(&self) -> Result<RecordDecoder> {
+        let nullable = self.schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true));
+        let schema = match self.retracts {
+            true => change::schema(&Schema::new(nullable.collect::<Vec<_>>())),
+            false => Arc::clone(&self.schema),
+        };
+        let all: Vec<usize> = (0..schema.fields().len()).collect();
+        Ok(RecordDecoder::new(Format::named("json")?.decoder(&schema, &all)?, self.on_bad))
+    }
+
+    /// Writes the record of a change. `value` writes one column of a row.
+    pub fn write<R: ?Sized>(
+        &self,
+        out: &mut Vec<u8>,
+        (before, after): (Option<&R>, Option<&R>),
+        value: impl Fn(&mut Vec<u8>, &R, usize) -> Result<()>,
+    ) -> Result<()> {
+        let object = |out: &mut Vec<u8>, row: &R, columns: &mut dyn Iterator<Item = usize>| -> Result<()> {
+            for (place, column) in columns.enumerate() {
+                out.push(if place == 0 { b'{' } else { b',' });
+                out.extend_from_slice(self.labels[column].as_bytes());
+                value(out, row, column)?;
+            }
+            out.push(b'}');
+            Ok(())
+        };
+        let mut all = 0..self.labels.len();
+        if let (false, Some(row)) = (self.retracts, after) {
+            return object(out, row, &mut all);
+        }
+        out.push(b'{');
+        if let Some(row) = before {
+            out.extend_from_slice(b"\"before\":");
+            object(out, row, &mut self.identity.iter().copied())?;
+            out.extend(after.map(|_| b','));
+        }
+        if let Some(row) = after {
+            out.extend_from_slice(b"\"after\":");
+            object(out, row, &mut all)?;
+        }
+        out.push(b'}');
+        Ok(())
+    }
+
+    /// Fails for a TRUNCATE of the table, unless it is to be ignored.
+    pub fn on_truncate(&self) -> Result<()> {
+        match self.ignores_truncate {
+            true => Ok(()),
+            false => Err(Error::invalid("the table was truncated, and the log does not say which rows it had")
+                .help(format!("{START_OVER}, or keep these rows with 'scan.truncate' = 'ignore'"))),
+        }
+    }
+
+    /// The error for changes that lack column `column`.
+    pub fn missing(&self, column: usize) -> Error {
+        let name = DeclaredField::of(self.schema.field(column)).name;
+        Error::invalid(format!("its changes have no column \"{name}\": it was dropped, renamed, or added after them"))
+            .help(format!("read these changes without the column, or {START_OVER}"))
+    }
+}
+
+/// Writes `text` as a JSON string. The decoder checks that it is UTF-8.
+pub fn write_text(out: &mut Vec<u8>, mut text: &[u8]) {
+    out.push(b'"');
+    while let Some(at) = text.iter().position(|byte| matches!(byte, b'"' | b'\\' | ..b' ')) {
+        out.extend_from_slice(&text[..at]);
+        match text[at] {
+            b'\n' => out.extend_from_slice(b"\\n"),
+            control @ ..b' ' => out.extend_from_slice(format!("\\u{control:04x}").as_bytes()),
+            other => out.extend_from_slice(&[b'\\', other]),
+        }
+        text = &text[at + 1..];
+    }
+    out.extend_from_slice(text);
+    out.push(b'"');
+}
+
+/// Writes `text` as it is if it is JSON, else as a string, which the decoder refuses with the column's name.
+pub fn write_json(out: &mut Vec<u8>, text: &[u8]) {
+    match serde_json::from_slice::<IgnoredAny>(text) {
+        Ok(_) => out.extend_from_slice(text),
+        Err(_) => write_text(out, text),
+    }
+}

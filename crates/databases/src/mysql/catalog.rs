@@ -1,0 +1,179 @@
+//! A table and the binary log as the server describes them, and the checks that changes can be followed.
+
+use super::server::{Server, query};
+use crate::cdc::{Layout, START_OVER};
+use highwater_core::error::{Error, Result};
+use highwater_format::declared::{DeclaredField, same_name};
+use mysql::{Conn, Row};
+use std::collections::BTreeMap;
+use tracing::warn;
+
+const OF_TABLE: &str = "table_schema = DATABASE() AND table_name = ?";
+
+/// The settings with which the log has whole rows and the names of their columns.
+const SETTINGS: [(&str, &str); 4] = [
+    ("binlog_format", "ROW"),
+    ("binlog_row_image", "FULL"),
+    ("binlog_row_metadata", "FULL"),
+    ("binlog_row_value_options", ""),
+];
+
+/// The character sets whose texts in the log are UTF-8, or bytes.
+pub(super) const UNCONVERTED: [&str; 5] = ["utf8mb4", "utf8mb3", "utf8", "ascii", "binary"];
+
+/// The definition of a table that is read.
+pub(super) struct SourceTable {
+    pub server: Server,
+    pub name: String,
+    pub layout: Layout,
+}
+
+/// The table as defined on the server.
+pub(super) struct Relation {
+    pub database: String,
+    pub name: String,
+    engine: Option<String>,
+    /// Name, type and character set of each column that is read.
+    pub columns: Vec<(String, String, Option<String>)>,
+}
+
+/// `name` quoted for SQL.
+pub(super) fn quoted(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
+}
+
+impl Relation {
+    pub(super) fn describe(conn: &mut Conn, table: &SourceTable) -> Result<Self> {
+        let tables = format!("SELECT table_schema, table_name, engine FROM information_schema.tables WHERE {OF_TABLE}");
+        let Some((database, name, engine)) = query(conn, &tables, (&table.name,))?.pop() else {
+            return Err(Error::invalid("there is no such table, or this user may not see it")
+                .help("'table-name' names one table of the database in 'url'; it is no pattern"));
+        };
+        let columns = format!(
+            "SELECT column_name, column_type, character_set_name FROM information_schema.columns WHERE {OF_TABLE}"
+        );
+        let known: Vec<(String, String, Option<String>)> = query(conn, &columns, (&table.name,))?;
+        let columns = table.layout.schema.fields().iter().map(|field| {
+            let declared = DeclaredField::of(field).name;
+            known.iter().find(|(name, ..)| same_name(name, &declared)).cloned().ok_or_else(|| {
+                let names: Vec<&str> = known.iter().map(|(name, ..)| name.as_str()).collect();
+                Error::invalid(format!("there is no column \"{declared}\""))
+                    .help(format!("its columns are {}", names.join(", ")))
+            })
+        });
+        Ok(Relation { database, name, engine, columns: columns.collect::<Result<_>>()? })
+    }
+
+    pub(super) fn select(&self) -> String {
+        let columns: Vec<String> = self.columns.iter().map(|(name, ..)| quoted(name)).collect();
+        format!("SELECT {} FROM {}", columns.join(", "), quoted(&self.name))
+    }
+
+    /// Fails if the log would lack something that is read.
+    pub(super) fn check_logged(&self, conn: &mut Conn) -> Result<()> {
+        check_settings(conn)?;
+        if self.engine.as_deref() != Some("InnoDB") {
+            return Err(Error::invalid("only tables of InnoDB have snapshots that fit a place in the log")
+                .help("read it once, with 'scan.startup.mode' = 'snapshot'"));
+        }
+        for (name, kind, charset) in &self.columns {
+            if let Some(charset) = charset.as_deref().filter(|set| *set != "latin1" && !UNCONVERTED.contains(set)) {
+                return Err(unknown_charset(name, charset));
+            }
+            // the library decodes their negative values wrongly
+            if matches!(kind.as_str(), "time(1)" | "time(2)") {
+                return Err(Error::invalid(format!("changes of column \"{name}\", a {kind}, cannot be read"))
+                    .help("make it a TIME(3), or leave it out"));
+            }
+        }
+        let cascades = "SELECT constraint_name FROM information_schema.referential_constraints \
+            WHERE constraint_schema = DATABASE() AND table_name = ? \
+            AND (delete_rule IN ('CASCADE', 'SET NULL') OR update_rule IN ('CASCADE', 'SET NULL'))";
+        for key in query::<String>(conn, cascades, (&self.name,))? {
+            warn!(table = self.name, key, "the log does not have the changes that this foreign key cascades");
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn unknown_charset(column: &str, charset: &str) -> Error {
+    Error::invalid(format!("changes of column \"{column}\" cannot be read in character set {charset}"))
+        .help("convert it to utf8mb4, or leave it out")
+}
+
+fn check_settings(conn: &mut Conn) -> Result<()> {
+    let show = "SHOW GLOBAL VARIABLES WHERE variable_name LIKE 'binlog%' OR variable_name IN ('log_bin', 'version')";
+    let settings: BTreeMap<String, String> = query::<(String, String)>(conn, show, ())?.into_iter().collect();
+    let value = |name: &str| settings.get(name).map_or("", String::as_str);
+    if value("version").contains("MariaDB") || value("binlog_row_metadata").is_empty() {
+        return Err(Error::invalid(format!("changes are read from MySQL 8.0 or newer, not from {}", value("version")))
+            .help("let Debezium write them to a topic: 'connector' = 'kafka', 'format' = 'debezium-json'"));
+    }
+    if value("log_bin") != "ON" {
+        return Err(Error::invalid("the server has no binary log").help("start it with --log-bin"));
+    }
+    match SETTINGS.iter().find(|(name, wanted)| value(name) != *wanted) {
+        Some((name, wanted)) => Err(Error::invalid(format!("the server's {name} is {}", value(name)))
+            .help(format!("SET PERSIST {name} = '{wanted}'"))),
+        None => Ok(()),
+    }
+}
+
+/// The files of the binary log. An offset in it has the number of a file in its upper half, and a position in the lower one.
+pub(super) struct LogFiles {
+    /// `server_uuid`: offsets mean nothing on another server.
+    pub server: String,
+    /// Name and size of each file, by its number.
+    files: BTreeMap<u32, (String, u64)>,
+}
+
+/// The position of a file's first event.
+pub(super) const FILE_START: u32 = 4;
+
+pub(super) fn offset(file: u32, position: u32) -> u64 {
+    u64::from(file) << 32 | u64::from(position)
+}
+
+/// The number in `binlog.000017`.
+pub(super) fn file_number(name: &str) -> Option<u32> {
+    name.rsplit_once('.')?.1.parse().ok()
+}
+
+impl LogFiles {
+    pub(super) fn list(conn: &mut Conn) -> Result<Self> {
+        let file = |row: Row| {
+            let name: String = row.get_opt(0)?.ok()?;
+            Some((file_number(&name)?, (name, row.get_opt(1)?.ok()?)))
+        };
+        let files = query(conn, "SHOW BINARY LOGS", ())?.into_iter().filter_map(file).collect();
+        Ok(LogFiles { server: query(conn, "SELECT @@server_uuid", ())?.pop().unwrap_or_default(), files })
+    }
+
+    pub(super) fn start(&self) -> u64 {
+        self.files.keys().next().map_or(0, |number| offset(*number, FILE_START))
+    }
+
+    pub(super) fn end(&self) -> Result<u64> {
+        let last = self.files.last_key_value();
+        let end = last.and_then(|(number, (_, size))| Some(offset(*number, u32::try_from(*size).ok()?)));
+        end.ok_or_else(|| Error::unavailable("the binary log is about to begin a new file"))
+    }
+
+    /// The number of bytes from offset `from` to the end.
+    pub(super) fn bytes_after(&self, from: u64) -> u64 {
+        let sizes = self.files.range((from >> 32) as u32..).map(|(_, (_, size))| size);
+        sizes.sum::<u64>().saturating_sub((from as u32).into())
+    }
+
+    /// The file and the position of `offset` in the log of `server`.
+    pub(super) fn find(&self, server: &str, offset: u64) -> Result<(&str, u32)> {
+        let (number, position) = ((offset >> 32) as u32, offset as u32);
+        let what = match self.files.get(&number) {
+            _ if server != self.server => "it is another server than the one that was read",
+            Some((name, size)) if u64::from(position) <= *size => return Ok((name, position)),
+            _ => "the binary log was purged or reset",
+        };
+        Err(Error::invalid(format!("{what}: the changes from file {number}, position {position} on are lost"))
+            .help(format!("{START_OVER}, or go on without them by --accept-gap")))
+    }
+}

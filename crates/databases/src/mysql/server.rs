@@ -1,0 +1,177 @@
+//! Connections to a server: its address, encryption, time limits, and what its errors mean for the caller.
+
+use super::{PASSWORD, URL, USERNAME};
+use crate::cdc::START_OVER;
+use highwater_connector::{Options, Secret};
+use highwater_core::access;
+use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::time::Clock;
+use mysql::prelude::{FromRow, Queryable};
+use mysql::{Conn, DriverError, Opts, OptsBuilder, Params, SslOpts};
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Maximum time for a connection, and that a server may be unavailable when a pipeline starts.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Timeout for a response from the server.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The largest event that a server sends.
+const PACKET_BYTES_MAX: usize = 1 << 30;
+
+/// Values must not depend on the server's defaults, slow sinks may hold a reader up, and writers queue behind a lock that is waited for.
+const SETTINGS: &str = "\
+SET NAMES utf8mb4, time_zone = '+00:00', sql_mode = '', net_write_timeout = 86400, lock_wait_timeout = 10, autocommit = 1";
+
+/// Connection settings of a database. References to secrets are resolved for each connection.
+pub(super) struct Server {
+    url: Secret,
+    username: Option<String>,
+    password: Option<Secret>,
+}
+
+struct Address {
+    options: Opts,
+    tls: Option<SslOpts>,
+    /// True if a server without TLS is accepted, too.
+    allows_plaintext: bool,
+}
+
+impl Server {
+    pub(super) fn read(options: &Options) -> Result<Self> {
+        let url = Secret::new(options.unresolved(&URL).unwrap_or_default());
+        if !url.is_reference() {
+            let address = Address::parse(&url.reveal()?).map_err(|error| options.value_error(&URL, error))?;
+            if address.options.get_pass().is_some() {
+                let error = options.wrong(&URL, "a password in an address is for all to see");
+                return Err(error.help("write 'password' = '${env:MYSQL_PWD}'"));
+            }
+        }
+        let password = options.unresolved(&PASSWORD).map(Secret::new);
+        Ok(Server { url, username: options.text(&USERNAME).map(str::to_owned), password })
+    }
+
+    fn address(&self) -> Result<Address> {
+        Address::parse(&self.url.reveal()?).map_err(|error| error.within("option 'url'"))
+    }
+
+    /// Host and database, for messages.
+    pub(super) fn display(&self) -> Result<String> {
+        let options = self.address()?.options;
+        let database = options.get_db_name().unwrap_or_default();
+        Ok(format!("{}:{}/{database}", options.get_ip_or_hostname(), options.get_tcp_port()))
+    }
+
+    pub(super) fn connect(&self) -> Result<Conn> {
+        let Address { options, tls, allows_plaintext } = self.address()?;
+        if let Some(path) = tls.as_ref().and_then(SslOpts::root_cert_path) {
+            access::check_secret(path)?;
+            path.metadata()
+                .map_err(|error| Error::invalid(format!("file '{}' cannot be read: {error}", path.display())))?;
+        }
+        let password = self.password.as_ref().map(Secret::reveal).transpose()?;
+        let builder = OptsBuilder::from_opts(options.clone())
+            .user(self.username.as_deref().or(options.get_user()))
+            .pass(password.as_deref().or(options.get_pass()))
+            .prefer_socket(false)
+            .tcp_connect_timeout(Some(CONNECT_TIMEOUT))
+            .read_timeout(Some(RESPONSE_TIMEOUT))
+            .write_timeout(Some(RESPONSE_TIMEOUT))
+            .max_allowed_packet(Some(PACKET_BYTES_MAX))
+            .init(vec![SETTINGS]);
+        match Conn::new(builder.clone().ssl_opts(tls)) {
+            Err(mysql::Error::DriverError(DriverError::TlsNotSupported)) if allows_plaintext => Conn::new(builder),
+            connected => connected,
+        }
+        .map_err(error_of)
+    }
+
+    /// Connects, and waits for a server that is about to start.
+    pub(super) fn connect_at_start(&self, clock: &dyn Clock) -> Result<Conn> {
+        let deadline = clock.monotonic() + CONNECT_TIMEOUT;
+        loop {
+            match self.connect() {
+                Err(error) if error.kind() == ErrorKind::Unavailable && clock.monotonic() < deadline => {
+                    clock.sleep(RETRY_PAUSE)
+                }
+                connected => return connected,
+            }
+        }
+    }
+}
+
+impl Address {
+    fn parse(url: &str) -> Result<Self> {
+        let url = url.strip_prefix("jdbc:").unwrap_or(url);
+        let (base, query) = url.split_once('?').unwrap_or((url, ""));
+        let options = Opts::from_url(base).ok().filter(|options| options.get_db_name().is_some());
+        let options = options.ok_or_else(|| {
+            Error::invalid("it is no address of a database of MySQL").help("write 'mysql://host:3306/database'")
+        })?;
+        let (mut mode, mut authority) = (None, None);
+        for (name, value) in form_urlencoded::parse(query.as_bytes()) {
+            match &*name {
+                "ssl-mode" | "sslMode" => mode = Some(value.to_uppercase()),
+                "ssl-ca" => authority = Some(PathBuf::from(&*value)),
+                _ => {
+                    return Err(
+                        Error::invalid(format!("there is no parameter '{name}'")).help("there are ssl-mode and ssl-ca")
+                    );
+                }
+            }
+        }
+        let mode = mode.as_deref().unwrap_or(if authority.is_some() { "VERIFY_CA" } else { "PREFERRED" });
+        let tls = SslOpts::default().with_root_cert_path(authority);
+        let tls = match mode {
+            "DISABLED" => None,
+            "PREFERRED" | "REQUIRED" => Some(tls.with_danger_accept_invalid_certs(true)),
+            "VERIFY_CA" => Some(tls.with_danger_skip_domain_validation(true)),
+            "VERIFY_IDENTITY" => Some(tls),
+            _ => {
+                return Err(Error::invalid(format!("there is no ssl-mode '{mode}'"))
+                    .help("it is one of DISABLED, PREFERRED, REQUIRED, VERIFY_CA, VERIFY_IDENTITY"));
+            }
+        };
+        Ok(Address { options, tls, allows_plaintext: mode == "PREFERRED" })
+    }
+}
+
+/// The rows of a statement. The library's own methods panic if a value has another type.
+pub(super) fn query<T: FromRow>(conn: &mut Conn, statement: &str, parameters: impl Into<Params>) -> Result<Vec<T>> {
+    let rows = match parameters.into() {
+        Params::Empty => conn.query_opt(statement),
+        parameters => conn.exec_opt(statement, parameters),
+    };
+    rows.map_err(error_of)?.into_iter().map(|row| row.map_err(|error| Error::invalid(error.to_string()))).collect()
+}
+
+/// Converts an error of the client library.
+pub(super) fn error_of(error: mysql::Error) -> Error {
+    let refusal = match error {
+        mysql::Error::MySqlError(refusal) => refusal,
+        mysql::Error::DriverError(DriverError::TlsNotSupported) => {
+            return Error::invalid("the server does not support TLS").help("look at ssl-mode in 'url'");
+        }
+        mysql::Error::TlsError(error) if error.to_string().contains("certificate") => {
+            return Error::invalid(error.to_string()).help("look at ssl-mode and ssl-ca in 'url'");
+        }
+        mysql::Error::DriverError(error) => return Error::unavailable(error.to_string()),
+        other => return Error::unavailable(other.to_string()),
+    };
+    let invalid = Error::invalid(refusal.message.as_str());
+    match refusal.code {
+        1045 => invalid.help("look at 'username' and 'password'; to read changes the user needs REPLICATION SLAVE"),
+        1044 | 1142 | 1143 | 1227 => invalid.help(
+            "the user needs SELECT and LOCK TABLES on the database, REPLICATION SLAVE and REPLICATION CLIENT on *.*",
+        ),
+        1205 => Error::unavailable(refusal.message)
+            .help("a snapshot waits for open transactions that have written the table"),
+        1236 => invalid.help(format!("if the log was purged, {START_OVER}, or go on with --accept-gap")),
+        // the host, a connection without TLS, or a setting is refused
+        1130 | 1193 | 3159 => invalid,
+        _ if refusal.state.starts_with("42") => invalid,
+        _ => Error::unavailable(refusal.message),
+    }
+}

@@ -1,0 +1,174 @@
+//! A table that is read: a snapshot, then the changes that were committed after it.
+//!
+//! The table is locked against writers for the moment in which the snapshot begins and the end of the log is noted. Connections cannot
+//! share a snapshot, so it is one split.
+
+use super::catalog::{LogFiles, Relation, SourceTable, quoted};
+use super::server::{Server, error_of};
+use super::{STARTUP_MODE, TABLE_NAME, binlog, values};
+use crate::cdc::{self, CHANGES, Cursor, END, Feed, FeedSplit, Layout, SNAPSHOT, field};
+use arrow::datatypes::SchemaRef;
+use highwater_connector::{Context, Gives, Phase, Source, Split, SplitStart, Table};
+use highwater_core::error::{Error, Result};
+use mysql::Conn;
+use mysql::prelude::Queryable;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tracing::warn;
+
+/// A table that is read.
+pub(super) struct MysqlSource {
+    table: Arc<SourceTable>,
+    /// Whether a snapshot is read, and whether changes are.
+    copies: bool,
+    follows: bool,
+    /// The connection that has the snapshot, on its way to the first split. Worker 0 both lists the splits and opens that one.
+    snapshot: Mutex<Option<Conn>>,
+}
+
+impl MysqlSource {
+    pub(super) fn new(table: &Table, columns: &[usize]) -> Result<Self> {
+        let options = &table.options;
+        let mode = options.choice(&STARTUP_MODE)?;
+        let (copies, follows) = (mode != "latest-offset", mode != "snapshot");
+        let (server, layout) = (Server::read(options)?, Layout::new(table, columns, follows)?);
+        if layout.retracts && !layout.has_key {
+            return Err(Error::invalid("a table whose updates and deletions are read needs a PRIMARY KEY")
+                .help("declare PRIMARY KEY (…) NOT ENFORCED, or read only new rows with 'scan.changes' = 'inserts'"));
+        }
+        let table = Arc::new(SourceTable { server, name: options.required(&TABLE_NAME)?.to_owned(), layout });
+        Ok(MysqlSource { table, copies, follows, snapshot: Mutex::default() })
+    }
+
+    fn place(&self) -> Result<String> {
+        Ok(format!("table {} at {}", self.table.name, self.table.server.display()?))
+    }
+
+    /// Runs `work` on a new connection, and adds table and server to its error.
+    fn connected<T>(&self, context: &Context, work: impl FnOnce(Conn) -> Result<T>) -> Result<T> {
+        let place = self.place()?;
+        self.table.server.connect_at_start(context.clock.as_ref()).and_then(work).map_err(|error| error.within(place))
+    }
+
+    fn snapshot(&self) -> MutexGuard<'_, Option<Conn>> {
+        self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The lock ends with `conn`.
+    fn list(&self, mut conn: Conn) -> Result<Vec<String>> {
+        let relation = Relation::describe(&mut conn, &self.table)?;
+        if !self.follows {
+            return Ok(vec![SNAPSHOT.to_owned(), END.to_owned()]);
+        }
+        relation.check_logged(&mut conn)?;
+        let mut names = Vec::new();
+        if self.copies {
+            let mut reader = self.table.server.connect()?;
+            reader
+                .query_drop("SET max_execution_time = 0, transaction_isolation = 'REPEATABLE-READ'")
+                .map_err(error_of)?;
+            conn.query_drop(format!("LOCK TABLES {} READ", quoted(&relation.name))).map_err(error_of)?;
+            reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY").map_err(error_of)?;
+            *self.snapshot() = Some(reader);
+            names.push(SNAPSHOT.to_owned());
+        }
+        let log = LogFiles::list(&mut conn)?;
+        names.push(changes_from(&log, log.end()?));
+        Ok(names)
+    }
+
+    fn open_split(&self, split: &SplitStart, context: &Context) -> Result<Box<dyn Split>> {
+        let (table, layout, place) = (Arc::clone(&self.table), &self.table.layout, self.place()?);
+        match split.id() {
+            SNAPSHOT => {
+                // without changes to follow, and in a replay, the table is read as it is now
+                let conn = self.snapshot().take().map_or_else(|| self.connected(context, Ok), Ok)?;
+                FeedSplit::open(split, &place, layout, context, move |feed| read_snapshot(conn, &table, feed))
+            }
+            END => FeedSplit::open(split, &place, layout, context, |feed| feed.end(|_| ())),
+            _ => {
+                let server: String = field(split, "server")?;
+                let read = move |feed: &mut Feed| feed.reconnecting(|feed| binlog::session(&table, &server, feed));
+                FeedSplit::open(split, &place, layout, context, read)
+            }
+        }
+    }
+}
+
+/// The name of the split of changes.
+fn changes_from(log: &LogFiles, offset: u64) -> String {
+    format!("{CHANGES} server={} from={offset}", log.server)
+}
+
+fn read_snapshot(mut conn: Conn, table: &SourceTable, feed: &mut Feed) -> Result<()> {
+    let (select, layout) = (Relation::describe(&mut conn, table)?.select(), &table.layout);
+    // a result that is dropped early would read the rest of the table first
+    let mut rows = std::mem::ManuallyDrop::new(conn.exec_iter(select, ()).map_err(error_of)?);
+    for row in &mut *rows {
+        let row = row.map_err(error_of)?;
+        feed.push(|out| {
+            layout.write(out, (None, Some(&row)), |out, row, column| {
+                let (remote, local) =
+                    (row.columns_ref()[column].column_type(), layout.schema.field(column).data_type());
+                values::write(out, &row[column], remote, local);
+                Ok(())
+            })
+        })?;
+        feed.flush_if_due(|_| ())?;
+    }
+    feed.end(|_| ())
+}
+
+fn resume_changes(log: &LogFiles, split: &mut SplitStart, accept_gap: bool) -> Result<()> {
+    let (server, offset) = (field::<String>(split, "server")?, Cursor::of(split)?.offset);
+    match log.find(&server, offset) {
+        Err(error) if accept_gap => {
+            let purged = server == log.server && offset < log.start();
+            split.name = changes_from(log, if purged { log.start() } else { log.end()? });
+            warn!(%error, "goes on after a gap");
+            Ok(())
+        }
+        found => found.map(drop),
+    }
+}
+
+impl Source for MysqlSource {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.table.layout.schema)
+    }
+
+    fn bounded(&self) -> bool {
+        !self.follows
+    }
+
+    fn gives(&self) -> Gives {
+        self.table.layout.gives()
+    }
+
+    fn phase(&self, split: &str) -> Phase {
+        cdc::phase(split)
+    }
+
+    fn guarantee(&self, checkpoints: bool) -> Option<String> {
+        let first = if self.copies { "a consistent snapshot, then " } else { "" };
+        Some(match (self.follows, checkpoints) {
+            (false, _) => "one consistent snapshot".to_owned(),
+            (true, true) => format!("{first}changes exactly once, while the server keeps its binary log"),
+            (true, false) => format!("{first}changes from the binary log; each run begins anew"),
+        })
+    }
+
+    fn splits(&self, context: &Context) -> Result<Vec<String>> {
+        self.connected(context, |conn| self.list(conn))
+    }
+
+    fn resume(&self, mut splits: Vec<SplitStart>, accept_gap: bool, context: &Context) -> Result<Vec<SplitStart>> {
+        for split in splits.iter_mut().filter(|split| split.name.starts_with(CHANGES)) {
+            self.connected(context, |mut conn| resume_changes(&LogFiles::list(&mut conn)?, split, accept_gap))?;
+        }
+        Ok(splits)
+    }
+
+    fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
+        splits.iter().map(|split| self.open_split(split, context)).collect()
+    }
+}

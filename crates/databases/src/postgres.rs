@@ -1,0 +1,217 @@
+//! `postgres`: tables of PostgreSQL, and of databases that speak its protocol and its SQL.
+//!
+//! ```text
+//! rows ─ stage ─▶ records in the checkpoint ─ committed ─▶ one transaction: BEGIN, the shard's marker, rows …, COMMIT
+//! ```
+//! The marker is a row in a table of its own, in the same database, so rows and marker become visible together: that is what
+//! makes it exactly once. Without checkpoints the same statements write rows as they come.
+//!
+//! As a source, a table is a snapshot followed by its changes, which come from a replication slot.
+//!
+//! As a lookup table, it is queried for many keys at once.
+//!
+//! All values of a column travel as one array (`INSERT … SELECT … FROM unnest($1, $2, …)`), so a statement has thousands of rows.
+
+#[cfg(feature = "postgres")]
+mod catalog;
+#[cfg(feature = "postgres")]
+pub mod lookup;
+#[cfg(feature = "postgres")]
+mod parameters;
+#[cfg(feature = "postgres")]
+mod pgoutput;
+#[cfg(feature = "postgres")]
+mod publish;
+#[cfg(feature = "postgres")]
+mod replication;
+#[cfg(feature = "postgres")]
+mod server;
+#[cfg(feature = "postgres")]
+pub mod sink;
+#[cfg(feature = "postgres")]
+mod slot;
+#[cfg(feature = "postgres")]
+mod snapshot;
+#[cfg(feature = "postgres")]
+pub mod source;
+#[cfg(feature = "postgres")]
+mod target;
+#[cfg(feature = "postgres")]
+mod values;
+#[cfg(feature = "postgres")]
+mod wire;
+#[cfg(feature = "postgres")]
+mod write;
+
+use crate::scan::{CHANGES, HEARTBEAT, TRUNCATE};
+use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
+use highwater_connector::{
+    Connector, ConnectorSpec, Lookup, OptionSpec, Preset, Sink, SinkInput, Source, Table, Takes,
+};
+use highwater_core::error::Result;
+use std::sync::Arc;
+
+/// `url`: the address of the database.
+pub const URL: OptionSpec = OptionSpec::both(
+    "url",
+    Takes::Secret,
+    Preset::Required,
+    "the address of the database: `postgres://host:5432/database`, or as JDBC has it; behind `?` may stand `sslmode` and other parameters of libpq",
+);
+
+/// `table-name`: the table in the database.
+pub const TABLE_NAME: OptionSpec = OptionSpec::both(
+    "table-name",
+    Takes::Text,
+    Preset::Required,
+    "the table there, `orders` or `sales.orders`, in the letters that it has there",
+);
+
+/// `username`: the role that connects.
+pub const USERNAME: OptionSpec =
+    OptionSpec::both("username", Takes::Text, Preset::None("the one in `url`"), "the role that connects");
+
+/// `password`: the password of the role.
+pub const PASSWORD: OptionSpec = OptionSpec::both(
+    "password",
+    Takes::Secret,
+    Preset::None(""),
+    "its password, best by reference: `${env:PGPASSWORD}` or `${file:/run/secrets/postgres}`",
+);
+
+/// `sink.progress-table`: the table that has the markers.
+pub const PROGRESS_TABLE: OptionSpec = OptionSpec::writing(
+    "sink.progress-table",
+    Takes::Text,
+    Preset::None("`highwater_progress` beside the table"),
+    "to write exactly once: the table that keeps how far that has come; created if it is missing",
+);
+
+/// `lookup.key`: the columns by which the table is looked up.
+pub const LOOKUP_KEY: OptionSpec = OptionSpec::reading(
+    "lookup.key",
+    Takes::Form("columns"),
+    Preset::None("the `PRIMARY KEY`"),
+    "the columns by which rows are looked up, with `;` between them; several rows may have the same",
+);
+
+/// `scan.startup.mode`: where reading begins.
+pub const STARTUP_MODE: OptionSpec = OptionSpec::reading(
+    "scan.startup.mode",
+    Takes::Choice(&["initial", "snapshot", "latest-offset", "committed-offset"]),
+    Preset::None("`initial`"),
+    "the table's rows and then its changes, the rows alone, changes from now on, or the changes that wait in slot `slot.name`",
+);
+
+/// `scan.bounded.mode`: where reading ends.
+pub const BOUNDED_MODE: OptionSpec = OptionSpec::reading(
+    "scan.bounded.mode",
+    Takes::Choice(&["unbounded", "latest-offset"]),
+    Preset::Is("unbounded"),
+    "with `latest-offset` the input ends with what was committed when the pipeline first started",
+);
+
+/// `slot.name`: the replication slot.
+pub const SLOT_NAME: OptionSpec = OptionSpec::reading(
+    "slot.name",
+    Takes::Text,
+    Preset::None("`highwater_PIPELINE_TABLE_HASH`"),
+    "the replication slot, one for each table that is read; created if it is missing",
+);
+
+/// `publication.name`: the publication that has the table.
+pub const PUBLICATION_NAME: OptionSpec = OptionSpec::reading(
+    "publication.name",
+    Takes::Text,
+    Preset::None("`highwater_TABLE_OID`"),
+    "a publication that has the table; created if it is missing",
+);
+
+/// The options of the connector.
+pub const OPTIONS: &[&OptionSpec] = &[
+    &URL,
+    &TABLE_NAME,
+    &USERNAME,
+    &PASSWORD,
+    &STARTUP_MODE,
+    &BOUNDED_MODE,
+    &CHANGES,
+    &TRUNCATE,
+    &SLOT_NAME,
+    &PUBLICATION_NAME,
+    &HEARTBEAT,
+    &PROGRESS_TABLE,
+    &LOOKUP_KEY,
+    &CACHE_ROWS,
+    &CACHE_TTL,
+    &PARALLELISM,
+    &TIMEOUT,
+    &RETRIES,
+];
+
+/// The connector `postgres`.
+pub struct PostgresConnector;
+
+impl Connector for PostgresConnector {
+    fn spec(&self) -> ConnectorSpec {
+        ConnectorSpec {
+            reads: true,
+            writes: true,
+            answers: true,
+            options: OPTIONS,
+            ..ConnectorSpec::new("postgres", "Tables of PostgreSQL")
+        }
+    }
+
+    fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
+        source(table, columns)
+    }
+
+    fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
+        sink(table)
+    }
+
+    fn lookup(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
+        lookup(table, columns)
+    }
+
+    fn is_lookup(&self, table: &Table, joined: bool) -> bool {
+        joined && table.options.text(&STARTUP_MODE).is_none()
+    }
+}
+
+/// The source that `table` describes. Its rows have `columns` and the key columns.
+#[cfg(feature = "postgres")]
+pub fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
+    Ok(Arc::new(source::PostgresSource::new(table, columns)?))
+}
+
+/// Rejects `table`: this build lacks the cargo feature `postgres`.
+#[cfg(not(feature = "postgres"))]
+pub fn source(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Source>> {
+    Err(highwater_connector::not_built(&table.options, "postgres"))
+}
+
+/// The sink that `table` describes.
+#[cfg(feature = "postgres")]
+pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
+    Ok(Arc::new(sink::PostgresSink::new(table)?))
+}
+
+/// Rejects `table`: this build lacks the cargo feature `postgres`.
+#[cfg(not(feature = "postgres"))]
+pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
+    Err(highwater_connector::not_built(&table.options, "postgres"))
+}
+
+/// The lookup that `table` describes. Its rows have `columns` and the key columns.
+#[cfg(feature = "postgres")]
+pub fn lookup(table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
+    lookup::new(table, columns)
+}
+
+/// Rejects `table`: this build lacks the cargo feature `postgres`.
+#[cfg(not(feature = "postgres"))]
+pub fn lookup(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Lookup>> {
+    Err(highwater_connector::not_built(&table.options, "postgres"))
+}

@@ -1,0 +1,206 @@
+//! A table that is read, as the server's catalog has it, and the checks that its changes can be followed.
+
+use super::server::{Address, Client, Server, has_code};
+use super::target::{TableName, Target, quoted};
+use super::values::Conversion;
+use super::wire::Wire;
+use crate::cdc::{Layout, START_OVER};
+use highwater_core::error::{Error, ErrorKind, Result};
+use tokio_postgres::error::SqlState;
+use tracing::{info, warn};
+
+const RELATION: &str = "\
+SELECT oid, relkind::text, relname::text, current_setting('server_version_num')::int, session_user::text \
+FROM pg_class WHERE oid = to_regclass($1)";
+
+/// The table `$1` and its partitions, as `c`.
+const TREE: &str = "pg_class c WHERE (c.oid = $1 OR c.oid IN (SELECT relid FROM pg_partition_tree($1::oid)))";
+
+/// The columns of the index that is the replica identity of `c`.
+const IDENTITY: &str = "\
+ARRAY(SELECT a.attname::text FROM pg_index i JOIN pg_attribute a ON a.attrelid = c.oid \
+  AND a.attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1]) WHERE i.indrelid = c.oid AND i.indimmediate \
+  AND CASE c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END)";
+
+/// Row filters came with PostgreSQL 15, so their column is looked up by name.
+const PUBLISHED: &str = "\
+SELECT p.pubinsert AND (NOT $3 OR p.pubupdate AND p.pubdelete AND p.pubtruncate) AND to_jsonb(t) ->> 'rowfilter' IS NULL \
+FROM pg_publication p JOIN pg_publication_tables t USING (pubname) JOIN pg_namespace n ON n.nspname = t.schemaname \
+JOIN pg_class c ON c.relnamespace = n.oid AND c.relname = t.tablename WHERE p.pubname::text = $1 AND c.oid = $2";
+
+/// The definition of a table that is read.
+pub(super) struct SourceTable {
+    pub server: Server,
+    pub name: TableName,
+    pub publication: Option<String>,
+    pub layout: Layout,
+}
+
+/// The table as defined on the server.
+pub(super) struct Relation {
+    pub oid: u32,
+    /// Schema and name, quoted for SQL.
+    pub name: String,
+    /// Name and conversion of each column that is read.
+    pub columns: Vec<(String, Conversion)>,
+    pub publication: String,
+    /// `relkind`: `r` for a table, `p` for a partitioned one.
+    pub kind: String,
+    version: i32,
+    address: Address,
+}
+
+impl Relation {
+    pub(super) fn describe(client: &Client, table: &SourceTable) -> Result<Self> {
+        let schema = &table.layout.schema;
+        let target = Target::for_source(client, &table.name, schema)?;
+        let name = target.name.sql();
+        let row = client.query(RELATION, &[&name])?.pop().ok_or_else(|| Error::invalid("the table was dropped"))?;
+        let oid: u32 = row.get(0);
+        let columns = target.columns.into_iter().zip(schema.fields());
+        let columns =
+            columns.map(|(remote, local)| (remote.name, Conversion::between(&remote.base, local.data_type())));
+        let publication = table.publication.clone().unwrap_or_else(|| {
+            let plain = row.get::<_, &str>(2).chars().filter(|letter| letter.is_ascii_alphanumeric() || *letter == '_');
+            let kind = if table.layout.retracts { "" } else { "_inserts" };
+            format!("highwater_{}_{oid}{kind}", plain.take(32).collect::<String>().to_lowercase())
+        });
+        let mut address = table.server.address()?;
+        if address.config.get_user().is_none() {
+            address.config.user(row.get::<_, &str>(4));
+        }
+        Ok(Relation {
+            oid,
+            name,
+            columns: columns.collect(),
+            publication,
+            kind: row.get(1),
+            version: row.get(3),
+            address,
+        })
+    }
+
+    /// Opens a connection for a snapshot.
+    pub(super) fn connect(&self) -> Result<Wire> {
+        Wire::connect(&self.address, false)
+    }
+
+    /// Opens a connection for replication, which the server shows as `application`.
+    pub(super) fn connect_replication(&mut self, application: &str) -> Result<Wire> {
+        self.address.config.application_name(application);
+        Wire::connect(&self.address, true).map_err(|error| match (error.kind(), error.advice()) {
+            (ErrorKind::Invalid, None) => error.help("to read changes the role needs ALTER ROLE … REPLICATION"),
+            _ => error,
+        })
+    }
+
+    /// The number of pages of the table, or of its largest partition; 0 if ranges of pages cannot be scanned.
+    pub(super) fn pages(&self, client: &Client) -> Result<u64> {
+        if self.version < 140_000 {
+            return Ok(0);
+        }
+        let query = format!("SELECT max(pg_relation_size(c.oid)) / current_setting('block_size')::int FROM {TREE}");
+        let pages = client.query(&query, &[&self.oid])?.pop().and_then(|row| row.get::<_, Option<i64>>(0));
+        Ok(pages.unwrap_or_default().unsigned_abs())
+    }
+
+    /// A query that returns true if the table's files were replaced after the transaction's snapshot, in which it then
+    /// looks empty.
+    pub(super) fn rewritten_query(&self) -> String {
+        let tree = TREE.replace("$1", &self.oid.to_string());
+        format!("SELECT bool_or(c.relfilenode NOT IN (0, pg_relation_filenode(c.oid))) FROM {tree}")
+    }
+
+    /// Fails if the log would lack something that `layout` needs.
+    pub(super) fn check_logged(&self, client: &Client, layout: &Layout) -> Result<()> {
+        if client.query("SELECT WHERE current_setting('wal_level') = 'logical'", &[])?.is_empty() {
+            return Err(Error::invalid("the server's wal_level is not 'logical', so its log has no rows")
+                .help("ALTER SYSTEM SET wal_level = logical, and restart it"));
+        }
+        let unlogged = client.query(&format!("SELECT FROM {TREE} AND c.relpersistence <> 'p'"), &[&self.oid])?;
+        if !unlogged.is_empty() || !matches!(self.kind.as_str(), "r" | "p") {
+            return Err(Error::invalid("the log has no changes of views, foreign tables and unlogged tables")
+                .help("read it once, with 'scan.startup.mode' = 'snapshot'"));
+        }
+        let names: Vec<&String> = self.columns.iter().map(|(name, _)| name).collect();
+        let generated = "SELECT attname::text FROM pg_attribute WHERE attrelid = $1 AND attgenerated <> '' AND attname::text = ANY ($2)";
+        if let Some(row) = client.query(generated, &[&self.oid, &names])?.first() {
+            let name: &str = row.get(0);
+            return Err(Error::invalid(format!("column \"{name}\" is GENERATED, so changes do not have it"))
+                .help("declare it as a computed column here"));
+        }
+        if layout.retracts { self.check_identity(client, layout) } else { Ok(()) }
+    }
+
+    /// Must pass before the table is published: the server refuses all updates of a published table without a replica identity.
+    fn check_identity(&self, client: &Client, layout: &Layout) -> Result<()> {
+        let query = format!(
+            "SELECT c.oid::regclass::text, {IDENTITY}, coalesce(pg_relation_size(c.reltoastrelid) > 0, false) \
+             FROM {TREE} AND c.relreplident <> 'f'"
+        );
+        for row in client.query(&query, &[&self.oid])? {
+            let (table, logged): (&str, Vec<String>) = (row.get(0), row.get(1));
+            if !layout.has_key || !layout.identity.iter().all(|column| logged.contains(&self.columns[*column].0)) {
+                return Err(no_identity(table, &logged));
+            }
+            if row.get(2) {
+                warn!(
+                    table,
+                    "an update that keeps a large value of a column that is read will end the pipeline: set REPLICA IDENTITY FULL"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_publication(&self, client: &Client) -> Result<bool> {
+        Ok(!client.query("SELECT FROM pg_publication WHERE pubname::text = $1", &[&self.publication])?.is_empty())
+    }
+
+    pub(super) fn create_publication(&self, client: &Client, layout: &Layout) -> Result<()> {
+        let statement = format!(
+            "CREATE PUBLICATION {} FOR TABLE ONLY {} WITH (publish = '{}'{})",
+            quoted(&self.publication),
+            self.name,
+            if layout.retracts { "insert, update, delete, truncate" } else { "insert" },
+            if self.kind == "p" { ", publish_via_partition_root = true" } else { "" },
+        );
+        match client.run(&statement) {
+            Ok(()) => info!(publication = self.publication, "created"),
+            // another pipeline created it concurrently
+            Err(_) if self.has_publication(client)? => {}
+            Err(error) if has_code(&error, &SqlState::INSUFFICIENT_PRIVILEGE) => {
+                return Err(error.help(format!("let the table's owner run: {statement}")));
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Fails if the publication leaves changes of the table out. The stream would omit them without an error.
+    pub(super) fn check_published(&self, client: &Client, layout: &Layout) -> Result<()> {
+        let name = &self.publication;
+        match client.query(PUBLISHED, &[name, &self.oid, &layout.retracts])?.first().map(|row| row.get(0)) {
+            Some(true) => Ok(()),
+            Some(false) => Err(Error::invalid(format!("publication \"{name}\" leaves rows or kinds of changes out"))
+                .help("name one without WHERE that publishes insert, update, delete and truncate")),
+            None => Err(Error::invalid(format!(
+                "the table is not in publication \"{name}\", or one of them was dropped"
+            ))
+            .help(format!(
+                "'publication.name' must name one that has it, with publish_via_partition_root if it has partitions; \
+                     if changes were missed, {START_OVER}"
+            ))),
+        }
+    }
+}
+
+/// The error for a table whose log has only the columns `logged` of old rows.
+pub(super) fn no_identity(table: &str, logged: &[String]) -> Error {
+    let other = match logged {
+        [] => "read only new rows with 'scan.changes' = 'inserts'".to_owned(),
+        _ => format!("declare PRIMARY KEY ({}) NOT ENFORCED here", logged.join(", ")),
+    };
+    Error::invalid("the log does not say enough about the rows that are updated or deleted")
+        .help(format!("ALTER TABLE {table} REPLICA IDENTITY FULL, or {other}"))
+}

@@ -1,0 +1,133 @@
+//! The values of a column as one parameter: an array in PostgreSQL's binary format.
+
+use arrow::array::{Array, ArrayRef, AsArray, BinaryArray};
+use arrow::compute::cast;
+use arrow::datatypes::{
+    DataType, Date32Type, Field, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, Schema,
+    Time64MicrosecondType, TimestampMicrosecondType, UInt8Type, UInt16Type, UInt32Type,
+};
+use bytes::{BufMut, BytesMut};
+use highwater_core::batch::{batch_of, from_arrow};
+use highwater_core::error::Result;
+use highwater_format::Format;
+use std::sync::Arc;
+use tokio_postgres::types::{IsNull, Kind, ToSql, Type, to_sql_checked};
+
+/// From 1970, where our times begin, to 2000, where PostgreSQL's do.
+const DAYS: i32 = 10_957;
+const MICROS: i64 = 946_684_800_000_000;
+
+/// The name of the only field in the JSON objects that stand for nested values.
+pub(super) const NESTED: &str = "v";
+
+/// The type of the array that has the values of a column of `data_type`, after [`Values::new`].
+pub(super) fn array_type(data_type: &DataType) -> &'static str {
+    match data_type {
+        DataType::Boolean => "boolean[]",
+        DataType::Int8 | DataType::Int16 | DataType::UInt8 => "smallint[]",
+        DataType::Int32 | DataType::UInt16 => "integer[]",
+        DataType::Int64 | DataType::UInt32 => "bigint[]",
+        DataType::Float32 => "real[]",
+        DataType::Float64 => "double precision[]",
+        DataType::Binary => "bytea[]",
+        DataType::Date32 => "date[]",
+        DataType::Time64(_) => "time[]",
+        DataType::Timestamp(_, None) => "timestamp[]",
+        DataType::Timestamp(_, Some(_)) => "timestamptz[]",
+        _ => "text[]",
+    }
+}
+
+/// The values of a column, as a parameter.
+#[derive(Debug)]
+pub(super) struct Values(ArrayRef);
+
+impl Values {
+    /// The values of `column`. Numbers that PostgreSQL has no binary array of become text, nested values JSON objects with
+    /// the field [`NESTED`].
+    pub(super) fn new(column: &ArrayRef) -> Result<Self> {
+        Ok(Values(match column.data_type() {
+            DataType::Decimal128(..) | DataType::UInt64 => cast(column, &DataType::Utf8).map_err(from_arrow)?,
+            nested if nested.is_nested() => {
+                let schema = Arc::new(Schema::new(vec![Field::new(NESTED, nested.clone(), true)]));
+                let rows = batch_of(Arc::clone(&schema), vec![Arc::clone(column)], column.len())?;
+                let objects = Format::named("json")?.encoder(&schema)?.encode(&rows)?;
+                let object = |row| column.is_valid(row).then(|| objects.value(row));
+                Arc::new((0..column.len()).map(object).collect::<BinaryArray>())
+            }
+            _ => Arc::clone(column),
+        }))
+    }
+}
+
+impl ToSql for Values {
+    fn to_sql(
+        &self,
+        array: &Type,
+        out: &mut BytesMut,
+    ) -> std::result::Result<IsNull, Box<dyn std::error::Error + Sync + Send>> {
+        let Kind::Array(element) = array.kind() else { return Err(format!("{array} is no array").into()) };
+        let column = &self.0;
+        // one dimension, whose index begins with 1
+        out.put_i32(1);
+        out.put_i32(i32::from(column.null_count() > 0));
+        out.put_u32(element.oid());
+        out.put_i32(i32::try_from(column.len())?);
+        out.put_i32(1);
+        match column.data_type() {
+            DataType::Boolean => put(out, column.as_boolean().iter(), |out, value| out.put_u8(value.into())),
+            DataType::Int8 => {
+                put(out, column.as_primitive::<Int8Type>().iter(), |out, value| out.put_i16(value.into()))
+            }
+            DataType::UInt8 => {
+                put(out, column.as_primitive::<UInt8Type>().iter(), |out, value| out.put_i16(value.into()));
+            }
+            DataType::Int16 => put(out, column.as_primitive::<Int16Type>().iter(), BufMut::put_i16),
+            DataType::UInt16 => {
+                put(out, column.as_primitive::<UInt16Type>().iter(), |out, value| out.put_i32(value.into()));
+            }
+            DataType::Int32 => put(out, column.as_primitive::<Int32Type>().iter(), BufMut::put_i32),
+            DataType::UInt32 => {
+                put(out, column.as_primitive::<UInt32Type>().iter(), |out, value| out.put_i64(value.into()));
+            }
+            DataType::Int64 => put(out, column.as_primitive::<Int64Type>().iter(), BufMut::put_i64),
+            DataType::Float32 => put(out, column.as_primitive::<Float32Type>().iter(), BufMut::put_f32),
+            DataType::Float64 => put(out, column.as_primitive::<Float64Type>().iter(), BufMut::put_f64),
+            DataType::Date32 => {
+                put(out, column.as_primitive::<Date32Type>().iter(), |out, days| {
+                    out.put_i32(days.saturating_sub(DAYS))
+                });
+            }
+            DataType::Time64(_) => put(out, column.as_primitive::<Time64MicrosecondType>().iter(), BufMut::put_i64),
+            DataType::Timestamp(..) => {
+                put(out, column.as_primitive::<TimestampMicrosecondType>().iter(), |out, time| {
+                    out.put_i64(time.saturating_sub(MICROS));
+                })
+            }
+            DataType::Utf8 => put(out, column.as_string::<i32>().iter(), |out, text| out.put_slice(text.as_bytes())),
+            DataType::Binary => put(out, column.as_binary::<i32>().iter(), BufMut::put_slice),
+            other => return Err(format!("there is no array of {other}").into()),
+        }
+        Ok(IsNull::No)
+    }
+
+    fn accepts(_: &Type) -> bool {
+        true
+    }
+
+    to_sql_checked!();
+}
+
+/// Writes each value after its length, which for NULL is -1.
+fn put<T>(out: &mut BytesMut, values: impl Iterator<Item = Option<T>>, write: impl Fn(&mut BytesMut, T)) {
+    for value in values {
+        let at = out.len();
+        out.put_i32(-1);
+        if let Some(value) = value {
+            write(out, value);
+            let length =
+                i32::try_from(out.len() - at - 4).expect("a value is smaller than a message, which has 1 GiB at most");
+            out[at..at + 4].copy_from_slice(&length.to_be_bytes());
+        }
+    }
+}

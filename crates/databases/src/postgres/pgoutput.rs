@@ -1,0 +1,145 @@
+//! Turns the messages of pgoutput, version 1, into records. Transactions come whole, in the order of their commits:
+//!
+//! ```text
+//! (Begin (Relation | Insert | Update | Delete | Truncate)* Commit)*
+//! ```
+//! A Relation comes before the first change of a table on a connection, and again after the table was altered.
+
+use super::catalog::{Relation, no_identity};
+use super::wire::{Fields, malformed};
+use crate::cdc::{Feed, Layout, START_OVER};
+use highwater_core::error::{Error, Result};
+use tracing::warn;
+
+/// A column's value in a change.
+#[derive(Clone, Copy)]
+enum Cell<'a> {
+    Value(Option<&'a [u8]>),
+    /// A large value (TOAST) that an update has kept, and that the new row leaves out.
+    Unchanged,
+}
+
+/// A column in a Relation message.
+struct Column {
+    /// Index in the rows of changes.
+    place: usize,
+    /// Type and type modifier.
+    kind: u64,
+}
+
+/// Decodes the messages of one connection.
+pub(super) struct Decoder<'a> {
+    relation: &'a Relation,
+    layout: &'a Layout,
+    /// The columns that are read.
+    columns: Vec<Column>,
+    pub in_transaction: bool,
+}
+
+impl<'a> Decoder<'a> {
+    pub(super) fn new(relation: &'a Relation, layout: &'a Layout) -> Self {
+        Decoder { relation, layout, columns: Vec::new(), in_transaction: false }
+    }
+
+    pub(super) fn on_message(&mut self, mut fields: Fields, feed: &mut Feed) -> Result<()> {
+        match fields.u8()? {
+            b'B' => {
+                // the LSN of the commit record: a connection that starts there gets this transaction first
+                feed.begin(fields.u64()?);
+                self.in_transaction = true;
+            }
+            b'C' => {
+                let (_flags, _commit, end) = (fields.u8()?, fields.u64()?, fields.u64()?);
+                feed.advance(end);
+                self.in_transaction = false;
+            }
+            b'T' => {
+                let (tables, _options) = (fields.u32()?, fields.u8()?);
+                for _ in 0..tables {
+                    if fields.u32()? == self.relation.oid {
+                        self.layout.on_truncate()?;
+                    }
+                }
+            }
+            b'R' if fields.u32()? == self.relation.oid => self.on_relation(fields)?,
+            b'U' | b'D' if !self.layout.retracts => {}
+            b'I' | b'U' | b'D' if fields.u32()? == self.relation.oid => {
+                feed.push(|out| self.write_change(fields, out))?
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Finds the columns by their names, so that other columns may be added or dropped.
+    fn on_relation(&mut self, mut fields: Fields) -> Result<()> {
+        let (_schema, _name, identity) = (fields.name()?, fields.name()?, fields.u8()?);
+        let (mut all, mut logged) = (Vec::new(), Vec::new());
+        for _ in 0..fields.u16()? {
+            let (flags, name) = (fields.u8()?, String::from_utf8_lossy(fields.name()?));
+            logged.extend((flags & 1 == 1).then(|| name.to_string()));
+            all.push((name, fields.u64()?));
+        }
+        let before = std::mem::take(&mut self.columns);
+        for (column, (name, _)) in self.relation.columns.iter().enumerate() {
+            let place = all.iter().position(|(other, _)| other == name).ok_or_else(|| self.layout.missing(column))?;
+            let kind = all[place].1;
+            if before.get(column).is_some_and(|before| before.kind != kind) {
+                let table = &self.relation.name;
+                warn!(table, column = name, "its type has changed; rows that were read keep their old values");
+            }
+            self.columns.push(Column { place, kind });
+        }
+        let is_logged = |column: &usize| logged.contains(&self.relation.columns[*column].0);
+        let has_identity = identity == b'f' || (self.layout.has_key && self.layout.identity.iter().all(is_logged));
+        if self.layout.retracts && !has_identity { Err(no_identity(&self.relation.name, &logged)) } else { Ok(()) }
+    }
+
+    fn write_change(&self, mut fields: Fields, out: &mut Vec<u8>) -> Result<()> {
+        let (mut before, mut after) = (None, None);
+        while !fields.0.is_empty() {
+            match fields.u8()? {
+                b'K' | b'O' => before = Some(tuple(&mut fields)?),
+                b'N' => after = Some(tuple(&mut fields)?),
+                _ => return Err(malformed()),
+            }
+        }
+        self.layout.write(out, (before.as_deref(), after.as_deref()), |out, row, column| {
+            let (name, conversion) = &self.relation.columns[column];
+            let place = self.columns.get(column).ok_or_else(malformed)?.place;
+            match (row.get(place).ok_or_else(malformed)?, before.as_ref().and_then(|before| before.get(place))) {
+                (Cell::Value(value), _) | (_, Some(Cell::Value(value @ Some(_)))) => conversion.write(out, *value),
+                _ => return Err(self.left_out(name, row)),
+            }
+            Ok(())
+        })
+    }
+
+    /// The error for an unchanged value that the old row lacks, too.
+    fn left_out(&self, name: &str, row: &[Cell]) -> Error {
+        let key = self.layout.identity.iter().filter_map(|column| {
+            let Cell::Value(Some(value)) = row.get(self.columns[*column].place)? else { return None };
+            Some(format!("{} = {}", self.relation.columns[*column].0, String::from_utf8_lossy(value)))
+        });
+        let key = key.collect::<Vec<_>>().join(", ");
+        let table = &self.relation.name;
+        Error::invalid(format!(
+            "an update of the row with {key} leaves out the large, unchanged value of column \"{name}\""
+        ))
+        .help(format!("do not read the column, or ALTER TABLE {table} REPLICA IDENTITY FULL and {START_OVER}"))
+    }
+}
+
+fn tuple<'a>(fields: &mut Fields<'a>) -> Result<Vec<Cell<'a>>> {
+    let count = fields.u16()?;
+    let mut cells = Vec::with_capacity(count.into());
+    for _ in 0..count {
+        cells.push(match fields.u8()? {
+            b'n' => Cell::Value(None),
+            b't' => Cell::Value(fields.value()?),
+            b'u' => Cell::Unchanged,
+            _ => return Err(malformed()),
+        });
+    }
+    Ok(cells)
+}

@@ -1,0 +1,213 @@
+//! Streams a table's changes from a slot, and confirms the slot as checkpoints are committed.
+
+use super::catalog::{Relation, SourceTable};
+use super::pgoutput::Decoder;
+use super::server::Client;
+use super::slot::{Slot, log_end};
+use super::target::quoted;
+use super::wire::{Fields, Wire, timeout_error};
+use crate::cdc::{CHANGES, Feed, START_OVER, field};
+use highwater_connector::SplitStart;
+use highwater_core::error::{Error, ErrorKind, Result};
+use std::time::Duration;
+use tokio_postgres::types::PgLsn;
+
+/// Interval between status updates, without which the server ends the connection.
+const STATUS_EVERY: Duration = Duration::from_secs(1);
+
+/// Interval at which the slot's lag and the publication are looked up.
+const MONITOR_EVERY: Duration = Duration::from_secs(5);
+
+/// Maximum time without a message, though each status update asks for one.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// 2000-01-01, from which PostgreSQL counts time.
+const EPOCH_MICROS: i64 = 946_684_800_000_000;
+
+/// The split of changes, as its name describes it.
+pub(super) struct Stream {
+    pub slot: String,
+    /// The `application_name` of the connections that read the slot for this pipeline.
+    pub reader: String,
+    pub oid: u32,
+    pub from: u64,
+    /// Transactions that commit here or later are not read.
+    pub until: Option<u64>,
+    /// True if the pipeline has checkpoints, so that the slot moves with them.
+    pub owned: bool,
+}
+
+impl Stream {
+    pub(super) fn of(split: &SplitStart) -> Result<Self> {
+        let slot: String = field(split, "slot")?;
+        Ok(Stream {
+            reader: field(split, "reader").unwrap_or_else(|_| slot.clone()),
+            slot,
+            oid: field(split, "table")?,
+            from: field(split, "from")?,
+            until: field(split, "until").ok(),
+            owned: field(split, "owned")?,
+        })
+    }
+
+    pub(super) fn name(&self) -> String {
+        let Stream { slot, reader, oid, from, until, owned } = self;
+        let mut name = format!("{CHANGES} slot={slot} table={oid} owned={owned} from={from}");
+        name.extend(until.map(|until| format!(" until={until}")));
+        name.extend((reader != slot).then(|| format!(" reader={reader}")));
+        name
+    }
+
+    /// True if the slot lives only as long as the connection that has created it.
+    fn is_temporary(&self) -> bool {
+        !self.owned && self.slot == self.reader
+    }
+
+    /// Reads until the split is dropped. `exporter` is the connection that has exported the snapshot, in the run that took it.
+    pub(super) fn read(&self, table: &SourceTable, exporter: Option<Wire>, feed: &mut Feed) -> Result<()> {
+        if let Some(wire) = exporter.filter(|_| self.is_temporary()) {
+            return self.session(table, Some(wire), &mut false, feed).map_err(|error| match error.kind() {
+                ErrorKind::Unavailable => error.help("SET 'checkpoint_store' for a slot that outlives its connection"),
+                _ => error,
+            });
+        }
+        let mut takes_over = true;
+        feed.reconnecting(|feed| self.session(table, None, &mut takes_over, feed))
+    }
+
+    /// Reads over one connection. Only the first one `takes_over`, or a fenced generation would take the slot back from its successor.
+    fn session(&self, table: &SourceTable, wire: Option<Wire>, takes_over: &mut bool, feed: &mut Feed) -> Result<()> {
+        let client = table.server.connect(&table.name.display())?;
+        let mut relation = Relation::describe(&client, table)?;
+        if relation.oid != self.oid {
+            return Err(Error::invalid("it is another table than the one that was read before").help(START_OVER));
+        }
+        relation.check_published(&client, &table.layout)?;
+        let (slot, offset) = (Slot { client: &client, name: &self.slot }, feed.cursor().offset);
+        slot.check(offset)?;
+        if *takes_over {
+            slot.await_free(Some(&self.reader), feed.clock.as_ref())?;
+        }
+        let mut wire = wire.map_or_else(|| relation.connect_replication(&self.reader), Ok)?;
+        wire.run(&format!(
+            "START_REPLICATION SLOT {} LOGICAL {} (proto_version '1', publication_names '{}')",
+            quoted(&self.slot),
+            PgLsn::from(offset),
+            quoted(&relation.publication).replace('\'', "''"),
+        ))?;
+        *takes_over = false;
+        // from now on no other connection can move the slot
+        slot.check(offset)?;
+        let mut session = Session {
+            stream: self,
+            table,
+            relation: &relation,
+            client: &client,
+            wire,
+            confirmed: 0,
+            status_due: Duration::ZERO,
+            monitor_due: Duration::ZERO,
+        };
+        let result = session.read(feed);
+        if feed.is_closed() { session.send_status(feed) } else { result }
+    }
+}
+
+/// A connection on which replication has started, and an ordinary one beside it.
+struct Session<'a> {
+    stream: &'a Stream,
+    table: &'a SourceTable,
+    relation: &'a Relation,
+    client: &'a Client,
+    wire: Wire,
+    /// The last acknowledgement that this connection has passed on.
+    confirmed: u64,
+    status_due: Duration,
+    monitor_due: Duration,
+}
+
+impl Session<'_> {
+    fn read(&mut self, feed: &mut Feed) -> Result<()> {
+        let mut decoder = Decoder::new(self.relation, &self.table.layout);
+        let (backlog_end, mut idle) = (log_end(self.client)?, Duration::ZERO);
+        while !feed.is_closed() {
+            if self.stream.until.is_some_and(|until| feed.cursor().offset >= until) {
+                return self.end(feed);
+            }
+            match self.wire.next(feed.poll_timeout())? {
+                Some((b'd', body)) => {
+                    idle = Duration::ZERO;
+                    self.on_data(Fields(&body), &mut decoder, feed)?;
+                }
+                Some((b'c' | b'C', _)) => return Err(Error::unavailable("the server is shutting down")),
+                Some(_) => {}
+                None if idle > IDLE_TIMEOUT => return Err(timeout_error(IDLE_TIMEOUT)),
+                None => idle += feed.poll_timeout(),
+            }
+            feed.set_caught_up(!decoder.in_transaction && feed.cursor().offset >= backlog_end);
+            // an error while the queue is full comes again in the next line
+            feed.flush_if_due(|feed| drop(self.keep_alive(feed)))?;
+            self.keep_alive(feed)?;
+        }
+        Ok(())
+    }
+
+    fn on_data(&mut self, mut fields: Fields, decoder: &mut Decoder, feed: &mut Feed) -> Result<()> {
+        match fields.u8()? {
+            b'w' => {
+                let (_start, _end, _time) = (fields.u64()?, fields.u64()?, fields.u64()?);
+                decoder.on_message(fields, feed)
+            }
+            b'k' => {
+                let (decoded, _time, wants_reply) = (fields.u64()?, fields.u64()?, fields.u8()? == 1);
+                if !decoder.in_transaction {
+                    feed.advance(decoded);
+                }
+                if wants_reply { self.send_status(feed) } else { Ok(()) }
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Ends a bounded split, and stays connected to confirm its last checkpoint.
+    fn end(&mut self, feed: &mut Feed) -> Result<()> {
+        feed.end(|feed| drop(self.keep_alive(feed)))?;
+        while self.stream.owned && !feed.is_closed() {
+            self.wire.next(feed.poll_timeout())?;
+            self.keep_alive(feed)?;
+        }
+        Ok(())
+    }
+
+    /// Does the periodic work that is due.
+    fn keep_alive(&mut self, feed: &Feed) -> Result<()> {
+        let now = feed.clock.monotonic();
+        if now >= self.status_due || feed.acknowledged() > self.confirmed {
+            self.send_status(feed)?;
+            self.status_due = now + STATUS_EVERY;
+        }
+        if now >= self.monitor_due {
+            if let Some(confirmed) = (Slot { client: self.client, name: &self.stream.slot }).confirmed()? {
+                feed.set_lag_bytes(log_end(self.client)?.saturating_sub(confirmed));
+            }
+            self.relation.check_published(self.client, &self.table.layout)?;
+            self.monitor_due = now + MONITOR_EVERY;
+        }
+        Ok(())
+    }
+
+    fn send_status(&mut self, feed: &Feed) -> Result<()> {
+        let acknowledged = feed.acknowledged();
+        let moves = acknowledged > self.confirmed && (self.stream.owned || self.stream.is_temporary());
+        // A server that shuts down waits until all it has sent is flushed or, if that LSN is 0, received. So the
+        // flushed LSN is sent only when it moves.
+        let flushed = if moves { acknowledged } else { 0 };
+        let mut status = vec![b'r'];
+        status.extend([feed.cursor().offset, flushed, flushed].into_iter().flat_map(u64::to_be_bytes));
+        status.extend((feed.clock.wall() - EPOCH_MICROS).to_be_bytes());
+        // asks for a reply, which tells how far the log is decoded
+        status.push(1);
+        self.confirmed = acknowledged;
+        self.wire.send_data(&status)
+    }
+}

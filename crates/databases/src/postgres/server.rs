@@ -1,0 +1,349 @@
+//! Connections to a server: its address, encryption, time limits, and what its errors mean for the caller.
+
+use super::{PASSWORD, URL, USERNAME};
+use form_urlencoded::parse;
+use highwater_connector::{OptionSpec, Options, Secret};
+use highwater_core::access;
+use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::time::Clock;
+use native_tls::{Certificate, Identity, TlsConnector};
+use postgres_native_tls::MakeTlsConnector;
+use std::future::Future;
+use std::time::Duration;
+use tokio::runtime::Runtime;
+use tokio::time::timeout;
+use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::ToSql;
+use tokio_postgres::{Config, Row, Statement, ToStatement};
+
+/// Maximum time until a host has accepted a connection and its password.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum time that a statement may take, unless it is set. A stalled server keeps its connections open, so nothing
+/// else notices it.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Idle time after which a connection is probed: firewalls drop connections that are idle between two checkpoints.
+pub(super) const KEEPALIVE: Duration = Duration::from_secs(30);
+
+/// Connection settings of a database. References to secrets are resolved for each connection.
+#[derive(Clone)]
+pub(super) struct Server {
+    url: Secret,
+    username: Option<String>,
+    password: Option<Secret>,
+}
+
+impl Server {
+    /// Reads the server from the options of a table.
+    pub(super) fn read(options: &Options) -> Result<Self> {
+        let written = |option: &OptionSpec| {
+            let found = options.all().find(|(name, _)| *name == option.name);
+            options.text(option).and(found.map(|(_, option)| Secret::new(option.text.clone())))
+        };
+        let Some(url) = written(&URL) else { return Err(options.name_error(&URL, Error::invalid("'url' is missing"))) };
+        if !url.is_reference() {
+            let address = Address::parse(&url.reveal()?).map_err(|error| options.value_error(&URL, error))?;
+            if address.config.get_password().is_some() {
+                let error = options.wrong(&URL, "a password in an address is for all to see");
+                return Err(error.help("write 'password' = '${env:PGPASSWORD}'"));
+            }
+        }
+        Ok(Server { url, username: options.text(&USERNAME).map(str::to_owned), password: written(&PASSWORD) })
+    }
+
+    /// Connects. `subject` names the table in messages.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unavailable`] if the server does not respond now; [`ErrorKind::Invalid`] if it refuses this client.
+    pub(super) fn connect(&self, subject: &str) -> Result<Client> {
+        let address = self.address()?;
+        let place = format!("{subject} at {}", address.display());
+        Client::connect(&address, place.clone()).map_err(|error| error.within(place))
+    }
+
+    /// The address with role and password.
+    pub(super) fn address(&self) -> Result<Address> {
+        let mut address = Address::parse(&self.url.reveal()?).map_err(|error| error.within("option 'url'"))?;
+        if let Some(username) = &self.username {
+            address.config.user(username);
+        }
+        if let Some(password) = &self.password {
+            address.config.password(password.reveal()?);
+        }
+        Ok(address)
+    }
+
+    /// Connects, and waits for a server that is about to start.
+    pub(super) fn connect_at_start(&self, subject: &str, clock: &dyn Clock) -> Result<Client> {
+        crate::database::at_start(clock, || self.connect(subject))
+    }
+}
+
+/// An address, with the parameters that are not the library's own.
+pub(super) struct Address {
+    pub(super) config: Config,
+    /// `sslmode`, with libpq's values.
+    mode: String,
+    /// Files in PEM: `sslrootcert`, `sslcert`, `sslkey`.
+    authority: Option<String>,
+    certificate: Option<String>,
+    key: Option<String>,
+}
+
+impl Address {
+    fn parse(url: &str) -> Result<Self> {
+        let bare = url.strip_prefix("jdbc:").unwrap_or(url);
+        if !bare.starts_with("postgres://") && !bare.starts_with("postgresql://") {
+            let error = Error::invalid("it is no address of PostgreSQL");
+            return Err(error.help(match bare.len() < url.len() {
+                true => "other databases can be filled from a topic, by Kafka Connect",
+                false => "write 'postgres://host:5432/database'",
+            }));
+        }
+        let (base, query) = bare.split_once('?').unwrap_or((bare, ""));
+        let (mut mode, mut authority, mut certificate, mut key) = (None, None, None, None);
+        let mut others = Vec::new();
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+            let Some((name, value)) = parse(pair.as_bytes()).next() else { continue };
+            match &*name {
+                "sslmode" => mode = Some(value.into_owned()),
+                "sslrootcert" => authority = Some(value.into_owned()),
+                "sslcert" => certificate = Some(value.into_owned()),
+                "sslkey" => key = Some(value.into_owned()),
+                _ => others.push(pair),
+            }
+        }
+        let text = format!("{base}?{}", others.join("&"));
+        let mut config: Config = text.trim_end_matches('?').parse().map_err(|error| {
+            let error = Error::invalid(reason(&error));
+            error.help("write 'postgres://host:5432/database', and parameters of libpq behind a ?")
+        })?;
+        let mode = mode.unwrap_or_else(|| "prefer".to_owned());
+        config.ssl_mode(match mode.as_str() {
+            "disable" => SslMode::Disable,
+            "allow" | "prefer" => SslMode::Prefer,
+            "require" | "verify-ca" | "verify-full" => SslMode::Require,
+            _ => {
+                let error = Error::invalid(format!("there is no sslmode '{mode}'"));
+                return Err(error.help("it is one of disable, prefer, require, verify-ca, verify-full"));
+            }
+        });
+        if certificate.is_some() != key.is_some() {
+            return Err(Error::invalid("sslcert and sslkey belong together: one of them is missing"));
+        }
+        config.keepalives_idle(KEEPALIVE).tcp_user_timeout(KEEPALIVE);
+        if config.get_application_name().is_none() {
+            config.application_name("highwater");
+        }
+        Ok(Address { config, mode, authority, certificate, key })
+    }
+
+    /// The client's side of encryption. As in libpq a certificate is checked only in the verifying modes, or if there
+    /// is an authority to check it by.
+    pub(super) fn tls(&self) -> Result<TlsConnector> {
+        let mut builder = TlsConnector::builder();
+        let verified = self.mode.starts_with("verify") || (self.mode == "require" && self.authority.is_some());
+        // to read the system's authorities takes longer than to connect
+        builder.danger_accept_invalid_certs(!verified).disable_built_in_roots(!verified);
+        builder.danger_accept_invalid_hostnames(self.mode != "verify-full");
+        let wrong = |path: &str, error: native_tls::Error| {
+            Error::invalid(format!("file '{path}' has no certificate or key that can be used: {error}"))
+        };
+        if let Some(path) = self.authority.as_deref().filter(|path| *path != "system") {
+            for authority in Certificate::stack_from_pem(&read(path)?).map_err(|error| wrong(path, error))? {
+                builder.add_root_certificate(authority);
+            }
+            builder.disable_built_in_roots(true);
+        }
+        if let (Some(certificate), Some(key)) = (&self.certificate, &self.key) {
+            let identity = Identity::from_pkcs8(&read(certificate)?, &read(key)?).map_err(|error| {
+                wrong(key, error).help("the key is in PKCS #8: `openssl pkcs8 -topk8 -nocrypt -in old.key` makes one")
+            })?;
+            builder.identity(identity);
+        }
+        builder.build().map_err(|error| Error::invalid(format!("TLS: {error}")))
+    }
+
+    /// Hosts and database, for messages.
+    pub(super) fn display(&self) -> String {
+        let ports = self.config.get_ports();
+        let host = |(number, host): (usize, &Host)| {
+            let port = ports.get(number).or(ports.first()).copied().unwrap_or(5432);
+            match host {
+                Host::Tcp(name) => format!("{name}:{port}"),
+                Host::Unix(path) => path.display().to_string(),
+            }
+        };
+        let hosts: Vec<String> = self.config.get_hosts().iter().enumerate().map(host).collect();
+        format!("{}/{}", hosts.join(","), self.config.get_dbname().unwrap_or_default())
+    }
+}
+
+fn read(path: &str) -> Result<Vec<u8>> {
+    access::check_secret(path.as_ref())?;
+    std::fs::read(path).map_err(|error| Error::invalid(format!("file '{path}' cannot be read: {error}")))
+}
+
+/// A blocking connection. It is driven only during a call.
+pub(super) struct Client {
+    client: tokio_postgres::Client,
+    runtime: Runtime,
+    place: String,
+    /// Maximum time that a statement may take.
+    timeout: Duration,
+}
+
+impl Client {
+    fn connect(address: &Address, place: String) -> Result<Self> {
+        let tls = MakeTlsConnector::new(address.tls()?);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| Error::unavailable(format!("cannot connect: {error}")))?;
+        let limit = CONNECT_TIMEOUT * u32::try_from(address.config.get_hosts().len()).unwrap_or(1);
+        let connected = runtime.block_on(async { timeout(limit, address.config.connect(tls)).await });
+        let (client, connection) = match connected {
+            Ok(connected) => connected.map_err(error_of)?,
+            Err(_) => return Err(Error::unavailable(format!("no answer within {} s", limit.as_secs()))),
+        };
+        // a connection error is returned by the pending call
+        runtime.spawn(async move { drop(connection.await) });
+        let client = Client { client, runtime, place, timeout: RESPONSE_TIMEOUT };
+        // times without a zone are in UTC, and what is acknowledged must outlive a crash of the server
+        client.run(
+            "SET TimeZone TO 'UTC'; \
+             SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'",
+        )?;
+        Ok(client)
+    }
+
+    /// Table, host and database, for messages.
+    pub(super) fn place(&self) -> &str {
+        &self.place
+    }
+
+    /// Sets the maximum time that a statement may take.
+    pub(super) fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
+    }
+
+    fn wait<T>(&self, response: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T> {
+        match self.runtime.block_on(async { timeout(self.timeout, response).await }) {
+            Ok(response) => response.map_err(error_of),
+            Err(_) => Err(Error::unavailable(format!("no answer within {}", humantime::format_duration(self.timeout)))),
+        }
+    }
+
+    /// Runs statements without parameters.
+    pub(super) fn run(&self, statements: &str) -> Result<()> {
+        self.wait(self.client.batch_execute(statements))
+    }
+
+    pub(super) fn prepare(&self, statement: &str) -> Result<Statement> {
+        self.wait(self.client.prepare(statement))
+    }
+
+    /// Runs a prepared statement. Returns the number of rows that it has changed.
+    pub(super) fn execute(&self, statement: &Statement, parameters: &[&(dyn ToSql + Sync)]) -> Result<u64> {
+        self.wait(self.client.execute(statement, parameters))
+    }
+
+    /// Runs a statement and returns its rows.
+    pub(super) fn query<S: ToStatement + ?Sized>(
+        &self,
+        statement: &S,
+        parameters: &[&(dyn ToSql + Sync)],
+    ) -> Result<Vec<Row>> {
+        self.wait(self.client.query(statement, parameters))
+    }
+}
+
+/// Converts an error of the client library.
+fn error_of(error: tokio_postgres::Error) -> Error {
+    let converted = match error.as_db_error() {
+        Some(refusal) => server_error(refusal.code(), refusal.message(), refusal.detail(), refusal.hint()),
+        None => {
+            let reason = reason(&error);
+            let credentials = reason.contains("password missing") || reason.contains("authentication error");
+            let encryption = reason.contains("certificate") || reason.contains("does not support TLS");
+            match (credentials, encryption) {
+                (true, _) => Error::invalid(reason).help("write 'username' and 'password'"),
+                (_, true) => Error::invalid(reason).help("look at sslmode and sslrootcert in 'url'"),
+                _ => Error::unavailable(reason),
+            }
+        }
+    };
+    converted.caused_by(error)
+}
+
+/// The message of an error with its causes: the library's own says only that something failed.
+fn reason(error: &tokio_postgres::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = std::error::Error::source(error);
+    while let Some(next) = cause {
+        let more = next.to_string();
+        if !text.contains(&more) {
+            text = format!("{text}: {more}");
+        }
+        cause = next.source();
+    }
+    text
+}
+
+/// Converts an error that the server has sent. Its kind follows from the class of its SQLSTATE.
+pub(super) fn server_error(code: &SqlState, message: &str, detail: Option<&str>, hint: Option<&str>) -> Error {
+    let kind = match code.code().get(..2).unwrap_or_default() {
+        // data exceptions, constraint violations, row limits, and errors of triggers and views
+        "21" | "22" | "23" | "44" | "54" | "P0" => ErrorKind::Data,
+        "0A" | "28" | "3D" | "3F" | "42" => ErrorKind::Invalid,
+        _ => ErrorKind::Unavailable,
+    };
+    let mut text = message.to_owned();
+    if let Some(detail) = detail {
+        text = format!("{text}: {}", detail.trim_end_matches('.'));
+    }
+    let error = Error::new(kind, text);
+    match *code {
+        SqlState::INVALID_PASSWORD | SqlState::INVALID_AUTHORIZATION_SPECIFICATION => {
+            error.help("look at 'username' and 'password', and at the server's pg_hba.conf")
+        }
+        SqlState::INVALID_CATALOG_NAME => error.help("the last part of 'url' is the name of the database"),
+        SqlState::READ_ONLY_SQL_TRANSACTION => {
+            error.help("it is a standby: name all hosts in 'url', and add target_session_attrs=read-write")
+        }
+        SqlState::TOO_MANY_CONNECTIONS => error.help("each worker has a connection for each table that it writes"),
+        _ => match hint {
+            Some(hint) => error.help(hint),
+            None => error,
+        },
+    }
+}
+
+/// True if `error` is the server's, with this code.
+pub(super) fn has_code(error: &Error, code: &SqlState) -> bool {
+    let cause = std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<tokio_postgres::Error>());
+    cause.and_then(tokio_postgres::Error::code) == Some(code)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_libpq_and_jdbc_urls() {
+        let check = |url: &str, expected: &str| {
+            let found = match Address::parse(url) {
+                Ok(address) => format!("{} {}", address.display(), address.mode),
+                Err(error) => format!("error: {error}"),
+            };
+            assert_eq!(found, expected, "{url}");
+        };
+        check("postgres://db/shop", "db:5432/shop prefer");
+        check("jdbc:postgresql://db:5433/shop?sslmode=verify-full&connect_timeout=3", "db:5433/shop verify-full");
+        check("postgres://ann@a:1,b:2/shop?target_session_attrs=read-write", "a:1,b:2/shop prefer");
+        check("jdbc:mysql://db/shop", "error: it is no address of PostgreSQL");
+        check("postgres://db/shop?sslmode=on", "error: there is no sslmode 'on'");
+        check("postgres://db/shop?sslcert=a.pem", "error: sslcert and sslkey belong together: one of them is missing");
+        check("postgres://db/shop?colour=red", "error: invalid connection string: unknown option `colour`");
+    }
+}

@@ -1,0 +1,126 @@
+//! Replication slots, which keep the server's log for a pipeline.
+//!
+//! A slot is confirmed only up to the cursor of a committed checkpoint. So one that is ahead of the cursor was moved or
+//! replaced by another client, and the server would silently leave changes out.
+
+use super::server::Client;
+use super::wire::{Wire, malformed};
+use crate::cdc::START_OVER;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Clock;
+use std::time::Duration;
+use tokio_postgres::types::PgLsn;
+use tracing::info;
+
+/// `wal_status` and `conflicting` came with PostgreSQL 13 and 16, so they are looked up by name.
+const STATE: &str = "\
+SELECT s.confirmed_flush_lsn, \
+  (s.restart_lsn IS NULL OR to_jsonb(s) ->> 'wal_status' = 'lost' OR to_jsonb(s) ->> 'conflicting' = 'true') IS TRUE, \
+  (s.plugin = 'pgoutput' AND s.database = current_database()) IS TRUE, s.active_pid, coalesce(a.application_name, '') \
+FROM pg_replication_slots s LEFT JOIN pg_stat_activity a ON a.pid = s.active_pid WHERE s.slot_name::text = $1";
+
+/// The time for which a slot that is in use is waited for: the server notices a little late that a reader has gone.
+const FREE_TIMEOUT: Duration = Duration::from_secs(10);
+const FREE_POLL: Duration = Duration::from_millis(100);
+
+/// A slot, which need not exist.
+pub(super) struct Slot<'a> {
+    pub client: &'a Client,
+    pub name: &'a str,
+}
+
+struct State {
+    confirmed: u64,
+    invalidated: bool,
+    /// Process id and application of the connection that reads the slot.
+    reader: Option<(i32, String)>,
+}
+
+impl Slot<'_> {
+    fn state(&self) -> Result<Option<State>> {
+        let Some(row) = self.client.query(STATE, &[&self.name])?.pop() else { return Ok(None) };
+        if !row.get::<_, bool>(2) {
+            return Err(self.error("is not one of pgoutput in this database").help("choose another 'slot.name'"));
+        }
+        Ok(Some(State {
+            confirmed: row.get::<_, Option<PgLsn>>(0).map_or(0, u64::from),
+            invalidated: row.get(1),
+            reader: row.get::<_, Option<i32>>(3).map(|pid| (pid, row.get(4))),
+        }))
+    }
+
+    fn error(&self, what: &str) -> Error {
+        Error::invalid(format!("replication slot \"{}\" {what}", self.name))
+    }
+
+    /// The LSN from which the slot can be read; none if it is missing or invalidated.
+    pub(super) fn confirmed(&self) -> Result<Option<u64>> {
+        Ok(self.state()?.filter(|state| !state.invalidated).map(|state| state.confirmed))
+    }
+
+    /// Fails unless the slot has all changes from `offset` on.
+    pub(super) fn check(&self, offset: u64) -> Result<()> {
+        let what = match self.state()? {
+            None => "is gone, as after a failover".to_owned(),
+            Some(state) if state.invalidated => "was invalidated, as by max_slot_wal_keep_size".to_owned(),
+            Some(state) if state.confirmed > offset => {
+                format!("was moved to {} by a later checkpoint or another reader", PgLsn::from(state.confirmed))
+            }
+            Some(_) if log_end(self.client)? < offset => "is on a server whose log ends too early".to_owned(),
+            Some(_) => return Ok(()),
+        };
+        Err(self
+            .error(&format!("{what}: the changes from {} on are lost", PgLsn::from(offset)))
+            .help(format!("{START_OVER}, or go on without them by --accept-gap")))
+    }
+
+    /// Creates the slot unless it can be read already. Returns the LSN from which it can be read.
+    pub(super) fn ensure(&self, wire: &mut Wire) -> Result<u64> {
+        if let Some(confirmed) = self.confirmed()? {
+            return Ok(confirmed);
+        }
+        self.remove()?;
+        let (offset, _) = create(wire, self.name, "LOGICAL pgoutput NOEXPORT_SNAPSHOT")?;
+        info!(slot = self.name, "created; the server keeps its log for it until `highwater state rm FILE --all`");
+        Ok(offset)
+    }
+
+    /// Drops the slot. False if there was none.
+    pub(super) fn remove(&self) -> Result<bool> {
+        let query = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name::text = $1";
+        Ok(!self.client.query(query, &[&self.name])?.is_empty())
+    }
+
+    /// Waits until the slot is inactive. A connection of application `own` is an earlier one of this pipeline, and is ended.
+    pub(super) fn await_free(&self, own: Option<&str>, clock: &dyn Clock) -> Result<()> {
+        let start = clock.monotonic();
+        while let Some((pid, application)) = self.state()?.and_then(|state| state.reader) {
+            let is_own = Some(application.as_str()) == own;
+            if clock.monotonic() - start > FREE_TIMEOUT {
+                let error = self.error(&format!("is in use by process {pid} ({application})"));
+                return Err(match is_own {
+                    true => Error::unavailable(error.message()),
+                    false => error.help("stop that reader; each table of each pipeline needs a 'slot.name' of its own"),
+                });
+            }
+            if is_own {
+                self.client.query("SELECT pg_terminate_backend($1)", &[&pid])?;
+            }
+            clock.sleep(FREE_POLL);
+        }
+        Ok(())
+    }
+}
+
+/// Creates a slot of this `kind`. Returns its LSN, and the name of the snapshot at that LSN if one is exported.
+pub(super) fn create(wire: &mut Wire, name: &str, kind: &str) -> Result<(u64, String)> {
+    let [_, offset, snapshot] = wire.query(&format!("CREATE_REPLICATION_SLOT \"{name}\" {kind}"))?;
+    Ok((offset.parse::<PgLsn>().map_err(|_| malformed())?.into(), snapshot))
+}
+
+/// The end of the server's log.
+pub(super) fn log_end(client: &Client) -> Result<u64> {
+    let query =
+        "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END";
+    Ok(client.query(query, &[])?.first().ok_or_else(malformed)?.get::<_, PgLsn>(0).into())
+}

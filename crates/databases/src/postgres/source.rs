@@ -1,0 +1,253 @@
+//! A table that is read: a snapshot, then the changes that were committed after it.
+//!
+//! ```text
+//! publication ─▶ the pipeline's slot ─▶ a temporary slot, which exports the snapshot of its place in the log
+//!                        │                        └─▶ splits of the snapshot, on all workers
+//!                        └─▶ the split of changes, from that place on
+//! ```
+//! The snapshot has a slot of its own so that a run which follows a killed one takes a new snapshot without dropping anything. Without
+//! checkpoints the temporary slot is the only one.
+
+use super::catalog::{Relation, SourceTable};
+use super::replication::Stream;
+use super::server::{Client, Server};
+use super::slot::{self, Slot, log_end};
+use super::snapshot::{self, Scan};
+use super::target::TableName;
+use super::wire::Wire;
+use super::{BOUNDED_MODE, PUBLICATION_NAME, SLOT_NAME, STARTUP_MODE, TABLE_NAME};
+use crate::cdc::{self, CHANGES, Cursor, END, FeedSplit, Layout, SNAPSHOT};
+use arrow::datatypes::SchemaRef;
+use highwater_connector::{Context, Gives, Owner, Phase, Source, Split, SplitStart, Table};
+use highwater_core::access;
+use highwater_core::error::{Error, ErrorKind, Result};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tracing::warn;
+
+/// See [`STARTUP_MODE`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Startup {
+    Initial,
+    Snapshot,
+    Latest,
+    Committed,
+}
+
+/// A table that is read.
+pub(super) struct PostgresSource {
+    table: Arc<SourceTable>,
+    startup: Startup,
+    bounded: bool,
+    slot: Option<String>,
+    /// The connection that keeps the snapshot alive, on its way to the first split. Worker 0 both lists the splits and opens that one.
+    exporter: Mutex<Option<Wire>>,
+    /// True in a replay, whose snapshot is gone. It reads the table as it is now.
+    replays: AtomicBool,
+}
+
+impl PostgresSource {
+    pub(super) fn new(table: &Table, columns: &[usize]) -> Result<Self> {
+        let options = &table.options;
+        let bounded = options.choice(&BOUNDED_MODE)? == "latest-offset";
+        let startup = match options.if_given(&STARTUP_MODE, |options, option| options.choice(option))? {
+            Some("snapshot") => Startup::Snapshot,
+            Some("committed-offset") => options.required(&SLOT_NAME).map(|_| Startup::Committed)?,
+            Some("latest-offset") if bounded => {
+                return Err(options.wrong(&BOUNDED_MODE, "the input would end where it begins"));
+            }
+            Some("latest-offset") => Startup::Latest,
+            _ if bounded => Startup::Snapshot,
+            _ => Startup::Initial,
+        };
+        let slot = options.text(&SLOT_NAME).map(str::to_owned);
+        let is_plain = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_');
+        if slot.as_ref().is_some_and(|name| !(1..64).contains(&name.len()) || !name.bytes().all(is_plain)) {
+            return Err(options.wrong(&SLOT_NAME, "the name of a slot has 1 to 63 small letters, digits and _"));
+        }
+        let table = Arc::new(SourceTable {
+            server: Server::read(options)?,
+            name: TableName::read(options, &TABLE_NAME)?,
+            publication: options.text(&PUBLICATION_NAME).map(str::to_owned),
+            layout: Layout::new(table, columns, startup != Startup::Snapshot)?,
+        });
+        let bounded = bounded || startup == Startup::Snapshot;
+        Ok(PostgresSource { table, startup, bounded, slot, exporter: Mutex::default(), replays: false.into() })
+    }
+
+    /// Runs `work` on a new connection, and adds table and server to its error.
+    fn connected<T>(&self, context: &Context, work: impl FnOnce(&Client) -> Result<T>) -> Result<T> {
+        let client = self.table.server.connect_at_start(&self.table.name.display(), context.clock.as_ref())?;
+        work(&client).map_err(|error| error.within(client.place()))
+    }
+
+    fn exporter(&self) -> MutexGuard<'_, Option<Wire>> {
+        self.exporter.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn list(&self, client: &Client, owner: Option<&Owner>, context: &Context) -> Result<Vec<String>> {
+        let mut relation = Relation::describe(client, &self.table)?;
+        // a preview may not create the publication
+        let previews =
+            access::is_read_only() && self.startup == Startup::Initial && !relation.has_publication(client)?;
+        let (first, snapshot) = if self.startup == Startup::Snapshot || previews {
+            let mut wire = relation.connect()?;
+            let [id] = wire.query(&format!("{}; SELECT pg_export_snapshot()", snapshot::BEGIN))?;
+            *self.exporter() = Some(wire);
+            (END.to_owned(), Some(id))
+        } else {
+            self.publish(client, &relation)?;
+            let (stream, id) = self.begin_stream(client, &mut relation, owner, context)?;
+            (stream.name(), id)
+        };
+        let mut names = vec![first];
+        if let Some(id) = snapshot {
+            names.extend(snapshot::splits(&id, relation.pages(client)?, context.workers));
+        }
+        Ok(names)
+    }
+
+    fn publish(&self, client: &Client, relation: &Relation) -> Result<()> {
+        let layout = &self.table.layout;
+        relation.check_logged(client, layout)?;
+        // a new publication would not cover the changes that wait in a slot
+        if self.startup != Startup::Committed && !access::is_read_only() && !relation.has_publication(client)? {
+            relation.create_publication(client, layout)?;
+        }
+        relation.check_published(client, layout)
+    }
+
+    /// Creates the slots. Returns the split of changes, and the name of the snapshot if one comes before them.
+    fn begin_stream(
+        &self,
+        client: &Client,
+        relation: &mut Relation,
+        owner: Option<&Owner>,
+        context: &Context,
+    ) -> Result<(Stream, Option<String>)> {
+        let temporary = format!("highwater_temporary_{:016x}", rand::random::<u64>());
+        let (reader, owned) = (owner.map_or_else(|| temporary.clone(), reader_of), owner.is_some());
+        let name = self.slot.clone().filter(|_| owned || self.startup == Startup::Committed).unwrap_or(reader.clone());
+        let slot = Slot { client, name: &name };
+        let (from, snapshot) = if self.startup == Startup::Committed {
+            let missing = Error::invalid(format!("replication slot \"{name}\" is missing or invalidated")).help(
+                "'committed-offset' reads a slot that exists; the other values of 'scan.startup.mode' create one",
+            );
+            (slot.confirmed()?.ok_or(missing)?, None)
+        } else {
+            let mut wire = relation.connect_replication(&reader)?;
+            if owned {
+                slot.await_free(Some(&reader), context.clock.as_ref())?;
+                slot.ensure(&mut wire)?;
+            }
+            let (from, id) = slot::create(&mut wire, &temporary, "TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT")?;
+            *self.exporter() = Some(wire);
+            (from, (self.startup == Startup::Initial).then_some(id))
+        };
+        let until = self.bounded.then(|| log_end(client)).transpose()?;
+        Ok((Stream { slot: name, reader, oid: relation.oid, from, until, owned }, snapshot))
+    }
+
+    fn resume_stream(&self, client: &Client, split: &mut SplitStart, accept_gap: bool) -> Result<()> {
+        let stream = Stream::of(split)?;
+        let slot = Slot { client, name: &stream.slot };
+        match slot.check(Cursor::of(split)?.offset) {
+            Err(error) if accept_gap && stream.owned && error.kind() == ErrorKind::Invalid => {
+                let mut wire = Relation::describe(client, &self.table)?.connect_replication(&stream.reader)?;
+                split.set_cursor(&Cursor::at(slot.ensure(&mut wire)?).to_string());
+                warn!(%error, "goes on after a gap");
+                Ok(())
+            }
+            checked => checked,
+        }
+    }
+
+    fn open_split(&self, split: &SplitStart, context: &Context) -> Result<Box<dyn Split>> {
+        let (table, layout) = (Arc::clone(&self.table), &self.table.layout);
+        let place = format!("{} at {}", table.name.display(), table.server.address()?.display());
+        if split.name.starts_with(SNAPSHOT) {
+            let (imported, follow) = (!self.replays.load(Relaxed), self.startup != Startup::Snapshot);
+            let scan = self.connected(context, |client| {
+                Scan::open(Relation::describe(client, &table)?, split, imported, follow)
+            })?;
+            return FeedSplit::open(split, &place, layout, context, move |feed| scan.read(&table.layout, feed));
+        }
+        let stream = (split.name != END).then(|| Stream::of(split)).transpose()?;
+        let exporter = self.exporter().take();
+        FeedSplit::open(split, &place, layout, context, move |feed| match stream {
+            Some(stream) => stream.read(&table, exporter, feed),
+            None => feed.end(|_| ()),
+        })
+    }
+}
+
+/// The application name of the connections of `owner`, and the default name of its slot.
+fn reader_of(owner: &Owner) -> String {
+    format!("highwater_{}", owner.as_str())
+}
+
+impl Source for PostgresSource {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.table.layout.schema)
+    }
+
+    fn bounded(&self) -> bool {
+        self.bounded
+    }
+
+    fn gives(&self) -> Gives {
+        self.table.layout.gives()
+    }
+
+    fn phase(&self, split: &str) -> Phase {
+        cdc::phase(split)
+    }
+
+    fn guarantee(&self, checkpoints: bool) -> Option<String> {
+        let slot = match (self.startup, checkpoints) {
+            (Startup::Snapshot, _) => return Some("one consistent snapshot".to_owned()),
+            (_, true) => "exactly once, from a slot that is confirmed after each checkpoint",
+            (Startup::Committed, false) => "from a slot that is never confirmed",
+            (_, false) => "from a temporary slot, until its connection ends",
+        };
+        let first = if self.startup == Startup::Initial { "a consistent snapshot, then " } else { "" };
+        Some(format!("{first}changes {slot}"))
+    }
+
+    fn splits(&self, context: &Context) -> Result<Vec<String>> {
+        self.connected(context, |client| self.list(client, None, context))
+    }
+
+    fn reserve(&self, owner: &Owner, context: &Context) -> Result<Vec<String>> {
+        self.connected(context, |client| self.list(client, Some(owner).filter(|_| !access::is_read_only()), context))
+    }
+
+    fn release(&self, owner: &Owner, splits: &[SplitStart], context: &Context) -> Result<Vec<String>> {
+        if matches!(self.startup, Startup::Snapshot | Startup::Committed) {
+            return Ok(Vec::new());
+        }
+        let saved = splits.iter().find_map(|split| Stream::of(split).ok()).map(|stream| stream.slot);
+        let name = saved.or(self.slot.clone()).unwrap_or_else(|| reader_of(owner));
+        self.connected(context, |client| {
+            let slot = Slot { client, name: &name };
+            slot.await_free(None, context.clock.as_ref())?;
+            Ok(Vec::from_iter(slot.remove()?.then(|| format!("replication slot {name} of {}", client.place()))))
+        })
+    }
+
+    fn resume(&self, mut splits: Vec<SplitStart>, accept_gap: bool, context: &Context) -> Result<Vec<SplitStart>> {
+        for split in &mut splits {
+            if split.name.starts_with(CHANGES) {
+                self.connected(context, |client| self.resume_stream(client, split, accept_gap))?;
+            }
+            // no checkpoint has an unfinished snapshot
+            self.replays.fetch_or(split.name.starts_with(SNAPSHOT), Relaxed);
+        }
+        Ok(splits)
+    }
+
+    fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
+        splits.iter().map(|split| self.open_split(split, context)).collect()
+    }
+}

@@ -1,0 +1,172 @@
+//! `delta`: tables of Delta Lake, in a directory, an object store or HDFS.
+//!
+//! ```text
+//! source: snapshot, then commits ─▶ a split for each data file ─▶ Parquet without the rows of its deletion vector
+//! sink:   rows ─▶ Parquet files ─▶ the log's next version, created if absent: `add` for each file, `txn` as the marker
+//! ```
+//! Delta's kernel library replays the log, reads data files and writes the log's checkpoints. Commits are written here: they
+//! only append, and a commit that loses a race needs to look at the commits in between, not at a new snapshot.
+
+#[cfg(feature = "delta")]
+mod commit;
+#[cfg(feature = "delta")]
+mod engine;
+#[cfg(feature = "delta")]
+mod layout;
+#[cfg(feature = "delta")]
+mod log;
+#[cfg(feature = "delta")]
+mod read;
+#[cfg(feature = "delta")]
+pub mod sink;
+#[cfg(feature = "delta")]
+pub mod source;
+#[cfg(feature = "delta")]
+mod split;
+#[cfg(feature = "delta")]
+mod statistics;
+
+#[cfg(not(feature = "delta"))]
+pub use not_built::{columns, sink, source};
+#[cfg(feature = "delta")]
+pub use sink::sink;
+pub use source::{columns, source};
+
+use crate::file::sink::{OPEN_MAX, ROLLING_BYTES};
+use crate::{file, storage};
+use highwater_connector::formats::{PARQUET_COMPRESSION, PARQUET_GROUP_BYTES};
+use highwater_connector::{
+    Connector, ConnectorSpec, Context, OptionSpec, Options, Preset, Sample, Sink, SinkInput, Source, Table, Takes,
+};
+use highwater_core::error::Result;
+use std::sync::Arc;
+
+const PATH: OptionSpec = OptionSpec::both(
+    "path",
+    Takes::Text,
+    Preset::Required,
+    "the directory of the table; local, or a URL that begins with `s3://`, `gs://`, `az://` or `hdfs://`",
+);
+
+const FOLLOW: OptionSpec = OptionSpec::reading(
+    "scan.follow",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether the rows of later commits are read as they come",
+);
+
+const FOLLOW_INTERVAL: OptionSpec = OptionSpec::reading(
+    "scan.follow.interval",
+    Takes::Duration,
+    Preset::Is("1 s"),
+    "how often `scan.follow` looks for new commits",
+);
+
+const VERSION: OptionSpec = OptionSpec::reading(
+    "versionAsOf",
+    Takes::Whole(0, i64::MAX as i128),
+    Preset::None("the latest"),
+    "the version whose snapshot is read",
+);
+
+const STARTING_VERSION: OptionSpec = OptionSpec::reading(
+    "startingVersion",
+    Takes::Form("number or `latest`"),
+    Preset::None(""),
+    "the first commit that `scan.follow` reads, instead of a snapshot; `latest` is the next one",
+);
+
+const IGNORE_DELETES: OptionSpec = OptionSpec::reading(
+    "ignoreDeletes",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether `scan.follow` skips commits that only remove files",
+);
+
+const SKIP_CHANGES: OptionSpec = OptionSpec::reading(
+    "skipChangeCommits",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether `scan.follow` skips all commits that delete or update rows",
+);
+
+const IGNORE_CHANGES: OptionSpec = OptionSpec::reading(
+    "ignoreChanges",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether `scan.follow` reads the files that deletes and updates rewrite; their unchanged rows come again",
+);
+
+const ROLLING_INTERVAL: OptionSpec = OptionSpec::writing(
+    "sink.rolling.interval",
+    Takes::DurationOrOff,
+    Preset::Is("1 min"),
+    "how long a worker collects rows for one commit",
+);
+
+/// The options of the connector.
+pub const OPTIONS: &[&OptionSpec] =
+    &storage::options::appended_to::<{ OWN_OPTIONS.len() + storage::options::OPTIONS.len() }>(OWN_OPTIONS);
+
+/// The connector `delta`.
+pub struct DeltaConnector;
+
+impl Connector for DeltaConnector {
+    fn spec(&self) -> ConnectorSpec {
+        ConnectorSpec {
+            reads: true,
+            writes: true,
+            options: OPTIONS,
+            ..ConnectorSpec::new("delta", "Tables of Delta Lake")
+        }
+    }
+
+    fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
+        source(table, columns)
+    }
+
+    fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
+        sink(table)
+    }
+
+    fn sample(&self, options: &Options, _: usize, _: &Context) -> Result<Sample> {
+        columns(options).map(Sample::Columns)
+    }
+}
+
+const OWN_OPTIONS: &[&OptionSpec] = &[
+    &PATH,
+    &FOLLOW,
+    &FOLLOW_INTERVAL,
+    &VERSION,
+    &STARTING_VERSION,
+    &IGNORE_DELETES,
+    &SKIP_CHANGES,
+    &IGNORE_CHANGES,
+    &file::PARTITION,
+    &ROLLING_BYTES,
+    &ROLLING_INTERVAL,
+    &OPEN_MAX,
+    &PARQUET_COMPRESSION,
+    &PARQUET_GROUP_BYTES,
+];
+
+/// Rejects all tables: this build lacks the cargo feature `delta`.
+#[cfg(not(feature = "delta"))]
+mod not_built {
+    use highwater_connector::{Options, Sink, Source, Table};
+    use highwater_core::error::Result;
+    use std::sync::Arc;
+
+    pub fn source(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Source>> {
+        Err(highwater_connector::not_built(&table.options, "delta"))
+    }
+
+    pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
+        Err(highwater_connector::not_built(&table.options, "delta"))
+    }
+
+    pub fn columns(options: &Options) -> Result<arrow::datatypes::SchemaRef> {
+        Err(highwater_connector::not_built(options, "delta"))
+    }
+}

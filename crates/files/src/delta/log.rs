@@ -1,0 +1,162 @@
+//! Reads a table's log: snapshots through Delta Kernel, single commits as JSON.
+
+use super::engine::{Kernel, ROOT};
+use crate::storage::{Location, Storage};
+use arrow::json::writer::{LineDelimited, WriterBuilder};
+use delta_kernel::engine::arrow_data::EngineDataArrowExt;
+use delta_kernel::{KernelError, Snapshot, SnapshotRef, Version};
+use highwater_core::batch::from_arrow;
+use highwater_core::error::{Error, Result};
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// The log of one table.
+pub(super) struct Log {
+    pub storage: Storage,
+    /// Key of the table's directory, with its slash.
+    pub directory: String,
+    pub kernel: Kernel,
+}
+
+/// A line of a commit, with the fields that matter here.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Action {
+    pub add: Option<Add>,
+    pub remove: Option<Remove>,
+    #[serde(default)]
+    pub txn: Value,
+    #[serde(default)]
+    pub commit_info: Value,
+    meta_data: Option<IgnoredAny>,
+    protocol: Option<IgnoredAny>,
+}
+
+impl Action {
+    /// True if the action changes the table's schema, properties or features.
+    pub fn alters_table(&self) -> bool {
+        self.meta_data.is_some() || self.protocol.is_some()
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Add {
+    #[serde(flatten)]
+    pub file: DataFile,
+    /// False for a compaction.
+    pub data_change: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Remove {
+    pub data_change: bool,
+}
+
+/// The fields of an `add` action that are needed to read its file.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct DataFile {
+    /// A URL, relative to the table.
+    pub path: String,
+    pub size: u64,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub partition_values: BTreeMap<String, Option<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deletion_vector: Option<Value>,
+}
+
+/// A data file as Delta Kernel's scan describes it.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ScanRow {
+    #[serde(flatten)]
+    file: DataFile,
+    modification_time: i64,
+    file_constant_values: ConstantValues,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ConstantValues {
+    partition_values: Option<BTreeMap<String, Option<String>>>,
+}
+
+impl Log {
+    pub fn open(location: &Location) -> Result<Log> {
+        let (storage, directory) = (location.connect()?, location.directory());
+        Ok(Log { kernel: Kernel::new(&storage, &directory)?, storage, directory })
+    }
+
+    /// Adds the table's place to `error`.
+    pub fn locate(&self, error: Error) -> Error {
+        error.within(self.storage.place(&self.directory))
+    }
+
+    /// The latest snapshot; none if there is no table.
+    pub fn latest(&self) -> Result<Option<SnapshotRef>> {
+        self.kernel.call(|engine| match Snapshot::builder_for(ROOT).build(engine) {
+            Err(KernelError::EmptyLog) => Ok(None),
+            other => other.map(Some),
+        })
+    }
+
+    /// The snapshot of `version`, or the latest one.
+    pub fn snapshot(&self, version: Option<Version>) -> Result<SnapshotRef> {
+        let missing = || Error::invalid("there is no Delta table").help("'path' is the directory that has _delta_log");
+        match version {
+            Some(version) => self.kernel.call(|engine| Snapshot::builder_for(ROOT).at_version(version).build(engine)),
+            None => self.latest()?.ok_or_else(|| self.locate(missing())),
+        }
+    }
+
+    /// The data files of `snapshot`, the oldest first.
+    pub fn files(&self, snapshot: SnapshotRef) -> Result<Vec<DataFile>> {
+        let mut json = WriterBuilder::new().with_explicit_nulls(true).build::<_, LineDelimited>(Vec::new());
+        self.kernel.call(|engine| {
+            for found in snapshot.scan_builder().build()?.scan_metadata(engine)? {
+                let mut files = found?.scan_files.apply_selection_vector().try_into_record_batch()?;
+                files.remove_column(files.schema().index_of("stats")?);
+                json.write(&files)?;
+            }
+            Ok(())
+        })?;
+        json.finish().map_err(from_arrow)?;
+        let mut rows: Vec<ScanRow> = parse_lines(&json.into_inner()).map_err(|error| self.locate(error))?;
+        rows.sort_by(|a, b| (a.modification_time, &a.file.path).cmp(&(b.modification_time, &b.file.path)));
+        let file = |row: ScanRow| DataFile {
+            partition_values: row.file_constant_values.partition_values.unwrap_or_default(),
+            ..row.file
+        };
+        Ok(rows.into_iter().map(file).collect())
+    }
+
+    /// The versions from `first` on whose commits the log has, in order.
+    pub fn versions_from(&self, first: Version) -> Result<Vec<Version>> {
+        let log = format!("{}_delta_log/", self.directory);
+        let objects = self.storage.list(&log, Some(&format!("{log}{first:020}")))?;
+        Ok(objects
+            .iter()
+            .filter_map(|object| object.key.strip_prefix(&log)?.strip_suffix(".json")?.parse().ok())
+            .collect())
+    }
+
+    pub fn commit_key(&self, version: Version) -> String {
+        format!("{}_delta_log/{version:020}.json", self.directory)
+    }
+
+    /// The actions of a commit; none if the log does not have it.
+    pub fn commit(&self, version: Version) -> Result<Option<Vec<Action>>> {
+        let key = self.commit_key(version);
+        let actions = self.storage.get(&key, None)?.map(|(_, content)| parse_lines(&content)).transpose();
+        actions.map_err(|error| error.within(self.storage.place(&key)))
+    }
+}
+
+fn parse_lines<T: DeserializeOwned>(text: &[u8]) -> Result<Vec<T>> {
+    let lines = serde_json::Deserializer::from_slice(text).into_iter().collect::<Result<_, _>>();
+    lines.map_err(|error| Error::invalid(format!("the log is damaged: {error}")))
+}

@@ -1,0 +1,262 @@
+//! Lists the data files of a snapshot, and then those that commits add.
+//!
+//! The names of the splits are all that a checkpoint keeps, so each name has the table's id and the next commit to read. A split
+//! without a file records that for an empty snapshot, and for commits without rows.
+
+use super::log::{Action, DataFile, Log};
+use super::read::Projection;
+use super::split::{DeltaSplit, Scan};
+use super::{FOLLOW, FOLLOW_INTERVAL, IGNORE_CHANGES, IGNORE_DELETES, PATH, SKIP_CHANGES, STARTING_VERSION, VERSION};
+use crate::file::PARTITION;
+use crate::file::file_split::END;
+use crate::file::partition::unescape;
+use crate::storage::Location;
+use crate::storage::budget::Budgets;
+use arrow::datatypes::{Schema, SchemaRef};
+use delta_kernel::engine::arrow_conversion::TryFromKernel;
+use delta_kernel::{Snapshot, Version};
+use highwater_connector::{Context, Options, Source, Split, SplitStart, Table};
+use highwater_core::batch::from_arrow;
+use highwater_core::error::{Error, Result};
+use serde::{Deserialize, Serialize};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// Maximum number of commits that one search for new splits reads.
+const COMMITS_MAX: u64 = 1000;
+
+/// The source that `table` describes.
+pub fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
+    let options = &table.options;
+    // The log defines how the table is partitioned; a declaration may repeat it.
+    options.text(&PARTITION);
+    let scan = Scan {
+        location: Location::of(options, &PATH)?,
+        version: options.if_given(&VERSION, Options::whole)?,
+        schema: Arc::new(table.schema.project(columns).map_err(from_arrow)?),
+        projection: OnceLock::new(),
+    };
+    let follow = options.flag(&FOLLOW)?.then(|| Follow::of(options)).transpose()?;
+    Ok(Arc::new(DeltaSource {
+        scan: Arc::new(scan),
+        follow,
+        budgets: Budgets::default(),
+        resumed: false.into(),
+        accept_gap: false.into(),
+    }))
+}
+
+/// The columns of the table, for a definition that declares none.
+pub fn columns(options: &Options) -> Result<SchemaRef> {
+    let snapshot = Log::open(&Location::of(options, &PATH)?)?.snapshot(options.if_given(&VERSION, Options::whole)?)?;
+    Schema::try_from_kernel(snapshot.schema().as_ref()).map(Arc::new).map_err(from_arrow)
+}
+
+struct DeltaSource {
+    scan: Arc<Scan>,
+    follow: Option<Follow>,
+    budgets: Budgets,
+    /// Set from a restart until the first search for commits: [`Source::resume`] does not see the splits that have ended.
+    resumed: AtomicBool,
+    accept_gap: AtomicBool,
+}
+
+/// The options for following the log.
+struct Follow {
+    interval: Duration,
+    start: Start,
+    ignore_deletes: bool,
+    skip_changes: bool,
+    ignore_changes: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Start {
+    Snapshot,
+    Latest,
+    Commit(Version),
+}
+
+impl Follow {
+    fn of(options: &Options) -> Result<Follow> {
+        if options.is_given(&VERSION) {
+            return Err(options.wrong(&VERSION, "one version cannot be followed").help("use 'startingVersion'"));
+        }
+        let start = match options.text(&STARTING_VERSION) {
+            None => Start::Snapshot,
+            Some("latest") => Start::Latest,
+            Some(text) => Start::Commit(
+                text.parse().map_err(|_| options.wrong(&STARTING_VERSION, "it is neither a version nor 'latest'"))?,
+            ),
+        };
+        Ok(Follow {
+            interval: options.duration(&FOLLOW_INTERVAL)?,
+            start,
+            ignore_deletes: options.flag(&IGNORE_DELETES)?,
+            skip_changes: options.flag(&SKIP_CHANGES)?,
+            ignore_changes: options.flag(&IGNORE_CHANGES)?,
+        })
+    }
+
+    /// The files with the new rows of a commit.
+    fn files(&self, version: Version, actions: Vec<Action>) -> Result<Vec<DataFile>> {
+        let removes = actions.iter().filter_map(|action| action.remove.as_ref()).any(|remove| remove.data_change);
+        let added = actions.into_iter().filter_map(|action| action.add).filter(|add| add.data_change);
+        let added: Vec<DataFile> = added.map(|add| add.file).collect();
+        if removes && self.skip_changes {
+            return Ok(Vec::new());
+        }
+        if !removes || self.ignore_changes || (self.ignore_deletes && added.is_empty()) {
+            return Ok(added);
+        }
+        Err(Error::invalid(format!(
+            "version {version} deletes or updates rows, and only appended rows can be followed"
+        ))
+        .help("set 'skipChangeCommits' = 'true' to skip such commits, or 'ignoreChanges' = 'true' to read their files"))
+    }
+}
+
+/// The name of a split, as JSON.
+#[derive(Serialize, Deserialize)]
+struct SplitName {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    file: Option<DataFile>,
+    /// The first version that was not read when the split was found.
+    next: Version,
+    table: String,
+}
+
+impl SplitName {
+    /// The names of the splits of `files`; at least one.
+    fn all(files: Vec<DataFile>, next: Version, table: &str) -> Vec<String> {
+        let name = |file| {
+            serde_json::to_string(&SplitName { file, next, table: table.to_owned() }).expect("its keys are strings")
+        };
+        if files.is_empty() { vec![name(None)] } else { files.into_iter().map(Some).map(name).collect() }
+    }
+
+    fn parse(name: &str) -> Result<SplitName> {
+        serde_json::from_str(name).map_err(|_| Error::invalid(format!("'{name}' is no split of a Delta table")))
+    }
+}
+
+fn id_of(snapshot: &Snapshot) -> &str {
+    snapshot.table_configuration().metadata().id()
+}
+
+impl DeltaSource {
+    /// Checks that the table is still the one with `id`, and that the columns that are read have not changed.
+    fn check_table(&self, log: &Log, id: &str) -> Result<()> {
+        let snapshot = log.snapshot(self.scan.version)?;
+        if id != id_of(&snapshot) {
+            let error = Error::invalid("the table was replaced by another").help("read it with a new pipeline");
+            return Err(log.locate(error));
+        }
+        let now = Projection::new(log, &snapshot, &self.scan.schema)?;
+        let same = |known: &Projection| {
+            let mut pairs = known.columns.iter().zip(&now.columns);
+            pairs.all(|((_, a), (_, b))| {
+                (a.name(), a.data_type(), a.is_nullable()) == (b.name(), b.data_type(), b.is_nullable())
+            })
+        };
+        match same(self.scan.projection(log)?) {
+            true => Ok(()),
+            false => {
+                Err(log.locate(Error::invalid("columns that are read have changed").help("start the pipeline again")))
+            }
+        }
+    }
+
+    /// The new files of commit `version`.
+    fn files_of(&self, log: &Log, follow: &Follow, id: &str, version: Version) -> Result<Vec<DataFile>> {
+        let actions = log.commit(version)?.ok_or_else(|| {
+            let help =
+                "accept the gap to go on with the oldest commit, and raise the table's delta.logRetentionDuration";
+            log.locate(Error::invalid(format!("the log no longer has version {version}")).help(help))
+        })?;
+        if actions.iter().any(Action::alters_table) {
+            self.check_table(log, id)?;
+        }
+        follow.files(version, actions).map_err(|error| log.locate(error))
+    }
+}
+
+impl Source for DeltaSource {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.scan.schema)
+    }
+
+    fn bounded(&self) -> bool {
+        self.follow.is_none()
+    }
+
+    fn discovery_interval(&self) -> Option<Duration> {
+        self.follow.as_ref().map(|follow| follow.interval)
+    }
+
+    fn splits(&self, _context: &Context) -> Result<Vec<String>> {
+        let log = Log::open(&self.scan.location)?;
+        let snapshot = log.snapshot(self.scan.version)?;
+        let projection = Projection::new(&log, &snapshot, &self.scan.schema)?;
+        self.scan.projection.get_or_init(|| projection);
+        let (table, latest) = (id_of(&snapshot).to_owned(), snapshot.version());
+        let (next, files) = match self.follow.as_ref().map_or(Start::Snapshot, |follow| follow.start) {
+            Start::Snapshot => (latest + 1, log.files(snapshot)?),
+            Start::Latest => (latest + 1, Vec::new()),
+            Start::Commit(version) if version <= latest + 1 => (version, Vec::new()),
+            Start::Commit(version) => {
+                return Err(log.locate(Error::invalid(format!(
+                    "'startingVersion' is {version}, but the latest version is {latest}"
+                ))));
+            }
+        };
+        Ok(SplitName::all(files, next, &table))
+    }
+
+    fn discover(&self, known: &[String], _context: &Context) -> Result<Vec<String>> {
+        let (Some(follow), Some(newest)) = (&self.follow, known.last()) else { return Ok(Vec::new()) };
+        let SplitName { next, table, .. } = SplitName::parse(newest)?;
+        let log = Log::open(&self.scan.location)?;
+        // The listing has the last commit that was read, unless the log was cleaned up or deleted.
+        let versions = log.versions_from(next.saturating_sub(1))?;
+        if versions.is_empty() || self.resumed.load(Relaxed) {
+            self.check_table(&log, &table)?;
+        }
+        let first = versions.first().filter(|_| self.accept_gap.load(Relaxed)).map_or(next, |oldest| next.max(*oldest));
+        let end = versions.last().map_or(first, |latest| latest + 1).min(first + COMMITS_MAX);
+        let mut files = Vec::new();
+        for version in first..end {
+            files.extend(self.files_of(&log, follow, &table, version)?);
+        }
+        self.resumed.store(false, Relaxed);
+        self.accept_gap.store(false, Relaxed);
+        Ok(if end > next { SplitName::all(files, end, &table) } else { Vec::new() })
+    }
+
+    fn resume(&self, mut splits: Vec<SplitStart>, accept_gap: bool, _context: &Context) -> Result<Vec<SplitStart>> {
+        self.resumed.store(true, Relaxed);
+        self.accept_gap.store(accept_gap, Relaxed);
+        let Some(first) = splits.first() else { return Ok(splits) };
+        let log = Log::open(&self.scan.location)?;
+        self.check_table(&log, &SplitName::parse(&first.name)?.table)?;
+        // `accept_gap` skips data files that were deleted. Without it, reading one fails the run.
+        for split in splits.iter_mut().filter(|_| accept_gap) {
+            if let Some(file) = SplitName::parse(&split.name)?.file
+                && log.storage.head(&format!("{}{}", log.directory, unescape(&file.path)))?.is_none()
+            {
+                split.position = Some(END);
+            }
+        }
+        Ok(splits)
+    }
+
+    fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
+        let open = |start: &SplitStart| -> Result<Box<dyn Split>> {
+            let file = SplitName::parse(&start.name)?.file;
+            let permit = self.budgets.permit(file.as_ref().map_or(0, |file| file.size));
+            Ok(Box::new(DeltaSplit::new(&self.scan, file, start.position.unwrap_or(0), permit, &context.clock)))
+        };
+        splits.iter().map(open).collect()
+    }
+}

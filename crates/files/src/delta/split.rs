@@ -1,0 +1,165 @@
+//! The split of one data file. Delta Kernel's reader blocks, so it runs on a dedicated thread, a few batches ahead.
+//!
+//! A position is the number of rows that were returned; deleted rows do not count.
+
+use super::log::{DataFile, Log};
+use super::read::{FileReader, Projection};
+use crate::file::file_split::END;
+use crate::storage::budget::Permit;
+use crate::storage::{Location, retry_pause};
+use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
+use highwater_connector::{Polled, Split};
+use highwater_core::batch::{Batch, bytes_of};
+use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::time::Clock;
+use std::sync::{Arc, OnceLock};
+use tracing::warn;
+
+/// Number of batches that a thread reads ahead.
+const BATCHES_AHEAD: usize = 4;
+
+/// The table that the splits of a source read.
+pub(super) struct Scan {
+    pub location: Location,
+    pub version: Option<u64>,
+    pub schema: arrow::datatypes::SchemaRef,
+    pub projection: OnceLock<Projection>,
+}
+
+impl Scan {
+    /// The columns that are read, as the table had them at the first call.
+    pub fn projection(&self, log: &Log) -> Result<&Projection> {
+        if let Some(projection) = self.projection.get() {
+            return Ok(projection);
+        }
+        let projection = Projection::new(log, &*log.snapshot(self.version)?, &self.schema)?;
+        Ok(self.projection.get_or_init(|| projection))
+    }
+}
+
+/// A message of the reading thread.
+enum Message {
+    Rows(Batch),
+    /// The store is unavailable. By sending this the thread detects whether its split still exists.
+    Retrying,
+    Done(Result<()>),
+}
+
+pub(super) struct DeltaSplit {
+    place: String,
+    permit: Permit,
+    /// The work of the thread, until it is started.
+    task: Option<Task>,
+    messages: Option<Receiver<Message>>,
+    rest: Option<Batch>,
+    /// The position before the last poll, and after it.
+    before: u64,
+    position: u64,
+}
+
+impl DeltaSplit {
+    /// Reads `file` from `position` on. A split without a file has no rows.
+    pub fn new(
+        scan: &Arc<Scan>,
+        file: Option<DataFile>,
+        position: u64,
+        permit: Permit,
+        clock: &Arc<dyn Clock>,
+    ) -> Self {
+        let place = format!("file \"{}\"", file.as_ref().map_or("_delta_log", |file| &file.path));
+        let task = |file| Task { scan: Arc::clone(scan), file, position, clock: Arc::clone(clock) };
+        let task = file.filter(|_| position != END).map(task);
+        DeltaSplit { place, permit, task, messages: None, rest: None, before: position, position }
+    }
+
+    fn receive(&mut self) -> Result<Option<Message>> {
+        if let Some(task) = self.task.take() {
+            let (sender, messages) = bounded(BATCHES_AHEAD);
+            let thread = std::thread::Builder::new().name("read delta".into()).spawn(move || task.run(&sender));
+            thread.map_err(|error| Error::unavailable(format!("cannot start a thread: {error}")))?;
+            self.messages = Some(messages);
+        }
+        if let Some(rest) = self.rest.take() {
+            return Ok(Some(Message::Rows(rest)));
+        }
+        match self.messages.as_ref().map_or(Ok(Message::Done(Ok(()))), Receiver::try_recv) {
+            Err(TryRecvError::Disconnected) => {
+                Err(Error::internal("the thread that reads it has ended").within(&self.place))
+            }
+            message => Ok(message.ok()),
+        }
+    }
+}
+
+impl Split for DeltaSplit {
+    fn poll(&mut self, rows_max: usize) -> Result<Polled> {
+        if !self.permit.acquire() {
+            return Ok(Polled::Pending);
+        }
+        match self.receive()? {
+            None | Some(Message::Retrying) => Ok(Polled::Pending),
+            Some(Message::Done(outcome)) => {
+                outcome.map_err(|error| error.within(&self.place))?;
+                (self.messages, self.position) = (None, END);
+                self.permit.release();
+                Ok(Polled::Ended)
+            }
+            Some(Message::Rows(rows)) => {
+                let length = rows.num_rows().min(rows_max.max(1));
+                self.rest = (length < rows.num_rows()).then(|| rows.slice(length, rows.num_rows() - length));
+                (self.before, self.position) = (self.position, self.position + length as u64);
+                let rows = rows.slice(0, length);
+                Ok(Polled::Rows { bytes: bytes_of([&rows]).max(length), rows })
+            }
+        }
+    }
+
+    fn position(&self) -> u64 {
+        self.position
+    }
+
+    fn place(&self, row: usize) -> String {
+        format!("{}, row {}", self.place, self.before.saturating_add(row as u64 + 1))
+    }
+
+    fn caught_up(&self) -> bool {
+        self.position == END
+    }
+}
+
+struct Task {
+    scan: Arc<Scan>,
+    file: DataFile,
+    /// Number of rows that were sent, in this run or an earlier one.
+    position: u64,
+    clock: Arc<dyn Clock>,
+}
+
+impl Task {
+    fn run(mut self, sender: &Sender<Message>) {
+        for failures in 0.. {
+            match self.read(sender) {
+                Err(error) if error.kind() == ErrorKind::Unavailable && sender.send(Message::Retrying).is_ok() => {
+                    warn!(%error, "cannot read now; trying again");
+                    self.clock.sleep(retry_pause(failures));
+                }
+                outcome => return drop(sender.send(Message::Done(outcome))),
+            }
+        }
+    }
+
+    fn read(&mut self, sender: &Sender<Message>) -> Result<()> {
+        let log = Log::open(&self.scan.location)?;
+        let mut reader = FileReader::open(&log, self.scan.projection(&log)?, &self.file)?;
+        let mut read = 0;
+        while let Some(rows) = reader.next()? {
+            read += rows.num_rows() as u64;
+            let new = read.saturating_sub(self.position) as usize;
+            if new > 0 && sender.send(Message::Rows(rows.slice(rows.num_rows() - new, new))).is_err() {
+                break;
+            }
+            self.position = self.position.max(read);
+        }
+        Ok(())
+    }
+}

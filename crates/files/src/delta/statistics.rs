@@ -1,0 +1,73 @@
+//! The statistics of a data file, by which readers skip it. They come from the file's Parquet footer.
+
+use crate::file::upload::{Part, temporary_error};
+use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::compute::{SortOptions, sort_limit};
+use arrow::datatypes::{DataType, Schema, TimestampMicrosecondType};
+use arrow::util::display::array_value_to_string;
+use highwater_core::error::{Error, Result};
+use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
+use parquet::errors::ParquetError;
+use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
+use serde_json::json;
+use std::io::{self, Read, Seek, SeekFrom};
+
+/// Number of columns with statistics, as in other writers.
+const COLUMNS_MAX: usize = 32;
+
+/// The `stats` of the `add` action for `part`, which has the columns `schema`.
+pub(super) fn statistics(part: &mut Part, schema: &Schema) -> Result<String> {
+    let footer = footer(&mut part.content).map_err(temporary_error)?;
+    let text = ParquetMetaDataReader::decode_metadata(&footer).and_then(|footer| to_json(&footer, schema));
+    text.map_err(|error| Error::internal(format!("the statistics of a file cannot be read: {error}")))
+}
+
+fn footer(file: &mut (impl Read + Seek)) -> io::Result<Vec<u8>> {
+    // A file ends with the footer, its length, and four magic bytes.
+    let mut length = [0; 4];
+    file.seek(SeekFrom::End(-8))?;
+    file.read_exact(&mut length)?;
+    let mut footer = vec![0; u32::from_le_bytes(length) as usize];
+    file.seek(SeekFrom::End(-8 - footer.len() as i64))?;
+    file.read_exact(&mut footer)?;
+    Ok(footer)
+}
+
+/// The JSON is put together as text, because decimals must keep all their digits.
+fn to_json(footer: &ParquetMetaData, schema: &Schema) -> Result<String, ParquetError> {
+    let (mut minima, mut maxima, mut nulls) = (Vec::new(), Vec::new(), Vec::new());
+    let (file, groups) = (footer.file_metadata(), footer.row_groups());
+    for field in schema.fields().iter().take(COLUMNS_MAX).filter(|field| !field.data_type().is_nested()) {
+        let column = StatisticsConverter::try_new(field.name(), schema, file.schema_descr())?;
+        let entry = |value: String| format!("{}:{value}", json!(field.name()));
+        minima.extend(bound(&column.row_group_mins(groups)?, false).map(entry));
+        maxima.extend(bound(&column.row_group_maxes(groups)?, true).map(entry));
+        nulls.push(entry(column.row_group_null_counts(groups)?.iter().flatten().sum::<u64>().to_string()));
+    }
+    let [minima, maxima, nulls] = [minima, maxima, nulls].map(|entries| entries.join(","));
+    let rows = file.num_rows();
+    Ok(format!(r#"{{"numRecords":{rows},"minValues":{{{minima}}},"maxValues":{{{maxima}}},"nullCount":{{{nulls}}}}}"#))
+}
+
+/// A lower or `upper` bound of `values`, as JSON; none if Delta has no form for it.
+fn bound(values: &ArrayRef, upper: bool) -> Option<String> {
+    let value = sort_limit(values, Some(SortOptions { descending: upper, nulls_first: false }), Some(1)).ok()?;
+    if value.is_empty() || value.is_null(0) {
+        return None;
+    }
+    let text = array_value_to_string(&value, 0).ok()?;
+    // Years beyond 0 to 9999 have a sign, which readers do not parse.
+    let time = |text: String| text.starts_with(|c: char| c.is_ascii_digit()).then(|| json!(text).to_string());
+    match value.data_type() {
+        DataType::Utf8 => Some(json!(text).to_string()),
+        DataType::Date32 => time(text),
+        DataType::Timestamp(_, zone) => {
+            let micros = value.as_primitive_opt::<TimestampMicrosecondType>()?.value(0);
+            let millis = micros.checked_add(if upper { 999 } else { 0 })?.div_euclid(1000);
+            let moment = chrono::DateTime::from_timestamp_millis(millis)?.format("%Y-%m-%dT%H:%M:%S%.3f");
+            time(format!("{moment}{}", if zone.is_some() { "Z" } else { "" }))
+        }
+        DataType::Float32 | DataType::Float64 => text.parse::<f64>().is_ok_and(f64::is_finite).then_some(text),
+        kind => (kind.is_numeric() || *kind == DataType::Boolean).then_some(text),
+    }
+}

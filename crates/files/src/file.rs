@@ -1,0 +1,643 @@
+//! `file`: reads and writes files. Each file is read once, up to the end that it had when reading began.
+//!
+//! `path` is a file, a glob or `-` for standard input. A file is one split, or several of `split.bytes` where it can be cut:
+//! at newlines if they always end a record, between the row groups of Parquet, between the blocks of Avro. Input that cannot
+//! be read from an offset (standard input, a pipe, a compressed file) is one split.
+//!
+//! A `path` that is a URL names files in an object store or in HDFS: see `objects` and `sink::objects`.
+//!
+//! With `scan.follow` a file of lines is one split without an end, and each file that is added later is a new split.
+//!
+//! ```text
+//! FileSource ── splits: files, cut ──▶ names (FileSplit) ── open ──▶ LinesSplit (records)  or  RowsSplit (Parquet, Avro)
+//! FileSink ── FileShard ──▶ Part: hidden until it is complete
+//!          └─ FileStager ──▶ rows in checkpoints ──▶ FilePublisher: files of whole checkpoints, once
+//! ```
+
+#[doc(hidden)]
+pub mod block;
+#[doc(hidden)]
+pub mod file_split;
+mod find;
+#[doc(hidden)]
+pub mod handle;
+pub(crate) mod lines;
+mod objects;
+pub(crate) mod partition;
+mod rows;
+pub mod sample;
+pub mod sink;
+#[doc(hidden)]
+pub mod stream;
+mod unpack;
+pub(crate) mod upload;
+
+pub use partition::METADATA;
+pub use sink::FileSink;
+
+use crate::storage::{self, is_url};
+use arrow::datatypes::{DataType, Schema, SchemaRef};
+use file_split::{END, FileSplit, Part};
+use handle::{FileHandle, Identity, OpenFiles, PrefixHash};
+use highwater_connector::bad::{OnError, RecordDecoder};
+use highwater_connector::formats::FORMAT;
+use highwater_connector::{
+    Connector, ConnectorSpec, Context, Gives, OptionSpec, Options, Polled, Preset, Sample, Sink, SinkInput, Source,
+    Split, SplitStart, Table, Takes,
+};
+use highwater_core::access;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Clock, Micros};
+use highwater_format::bad_records::OnBad;
+use highwater_format::parquet::Footer;
+use highwater_format::{FileCompression, FileFormat, Format, Missing, ReadAt};
+use lines::{Blocks, Input, LinesSplit};
+use partition::{Partition, PartitionedSplit};
+use rows::{Footers, RowRange, RowsSplit};
+use std::cell::Cell;
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use stream::Stream;
+
+const PATH: OptionSpec = OptionSpec::both(
+    "path",
+    Takes::Text,
+    Preset::Required,
+    "to read: a file, a glob such as `logs/**/*.txt`, a directory with all that is below it if it ends with `/`, or `-` for standard input; to write: a file, or a directory if it ends with `/`; local, or a URL that begins with `s3://`, `gs://`, `az://` or `hdfs://`",
+);
+
+const CSV_HEADER: OptionSpec = OptionSpec::both(
+    "csv.header",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether the first line of each file has the names of the columns: they are read by them, in any order and case",
+);
+
+const SPLIT_BYTES: OptionSpec = OptionSpec::reading(
+    "split.bytes",
+    Takes::Bytes,
+    Preset::None("a 16th of the file, from 4 to 64 MiB"),
+    "how much of a file one split has, where it can be cut: at newlines that always end a record, between row groups or blocks",
+);
+
+/// Bounds without `split.bytes`: there are enough splits for all workers, none is too small to be worth it, and none so
+/// large that at the end the other workers wait for it.
+const SPLITS_A_FILE: u64 = 16;
+const SPLIT_BYTES_MIN: u64 = 4 << 20;
+const SPLIT_BYTES_MAX: u64 = 64 << 20;
+
+const MISSING_COLUMNS: OptionSpec = OptionSpec::reading(
+    "scan.missing-columns",
+    Takes::Choice(&["fail", "null"]),
+    Preset::Is("fail"),
+    "what a column is that a file of Parquet or Avro does not have: an error, or NULL",
+);
+
+const COMPRESSION: OptionSpec = OptionSpec::reading(
+    "compression",
+    Takes::Choice(&["auto", "none", "gzip", "zstd", "lz4"]),
+    Preset::Is("auto"),
+    "how files of records are compressed; `auto` goes by their names: `.gz`, `.zst`, `.lz4`",
+);
+
+const FOLLOW: OptionSpec = OptionSpec::reading(
+    "scan.follow",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether what is appended to a file of lines, and files that come later, are read as they come",
+);
+
+const FOLLOW_INTERVAL: OptionSpec = OptionSpec::reading(
+    "scan.follow.interval",
+    Takes::Duration,
+    Preset::Is("1 s"),
+    "how often `scan.follow` looks for new files",
+);
+
+/// PARTITIONED BY in the declaration has the same effect.
+pub(crate) const PARTITION: OptionSpec = OptionSpec::both(
+    "partition.by",
+    Takes::Form("columns"),
+    Preset::None(""),
+    "the columns, with `;` between them, that are in the names of directories rather than in the files; `PARTITIONED BY (…)` after the columns says the same",
+);
+
+/// Options of the connector, without those of its format.
+pub const OPTIONS: &[&OptionSpec] =
+    &storage::options::appended_to::<{ OWN_OPTIONS.len() + storage::options::OPTIONS.len() }>(OWN_OPTIONS);
+
+/// The connector `file`.
+pub struct FileConnector;
+
+impl Connector for FileConnector {
+    fn spec(&self) -> ConnectorSpec {
+        ConnectorSpec {
+            reads: true,
+            writes: true,
+            metadata: METADATA,
+            formats: &[""],
+            options: OPTIONS,
+            ..ConnectorSpec::new("file", "Files, read once or written")
+        }
+    }
+
+    fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
+        source(table, columns)
+    }
+
+    fn sink(&self, table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
+        sink(table, input)
+    }
+
+    fn sample(&self, options: &Options, records: usize, context: &Context) -> Result<Sample> {
+        sample::columns(options, records, context)
+    }
+}
+
+const OWN_OPTIONS: &[&OptionSpec] = &[
+    &PATH,
+    &CSV_HEADER,
+    &SPLIT_BYTES,
+    &COMPRESSION,
+    &MISSING_COLUMNS,
+    &FOLLOW,
+    &FOLLOW_INTERVAL,
+    &PARTITION,
+    &sink::OVERWRITE,
+    &sink::ROLLING_BYTES,
+    &sink::ROLLING_INTERVAL,
+    &sink::OPEN_MAX,
+    &sink::COMPRESSION,
+];
+
+/// The source that `table` describes: of local files, or of files in a store.
+pub fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
+    Ok(match table.options.text(&PATH).is_some_and(is_url) {
+        true => Arc::new(objects::ObjectSource::new(table, columns)?),
+        false => Arc::new(FileSource::new(table, columns)?),
+    })
+}
+
+/// The sink that `table` describes: of local files, or of files in a store.
+pub fn sink(table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
+    Ok(match table.options.text(&PATH).is_some_and(is_url) {
+        true => Arc::new(sink::objects::ObjectSink::new(table, input.updating)?),
+        false => Arc::new(FileSink::new(table)?.of_rows(input.updating)),
+    })
+}
+
+/// Refuses a local `path` that the access policy forbids.
+fn check_access(options: &Options) -> Result<()> {
+    access::check_file(options.required(&PATH)?.as_ref()).map_err(|error| options.value_error(&PATH, error))
+}
+
+/// Reads the format, with the options that only files have.
+fn format_of(options: &Options) -> Result<FileFormat> {
+    let mut format = options.file_format("")?;
+    if let FileFormat::Records(Format::Csv(csv)) = &mut format {
+        csv.header = options.flag(&CSV_HEADER)?;
+    }
+    Ok(format)
+}
+
+/// Reads which columns are not stored in the files: those in names of directories, and METADATA.
+fn partition_of(table: &Table) -> Result<Partition> {
+    let directories = match table.options.text(&PARTITION) {
+        None => Ok(Partition::default()),
+        Some(text) => {
+            Partition::parse(text, &table.schema).map_err(|error| table.options.value_error(&PARTITION, error))
+        }
+    };
+    Ok(directories?.with_metadata(&table.metadata))
+}
+
+/// Refuses columns that are not stored in the files if these hold a changelog: a retraction has no other columns.
+fn check_changelog_columns(partition: &Partition, table: &Table) -> Result<()> {
+    match partition.is_empty() {
+        true => Ok(()),
+        false => {
+            let wrong = "files of changes have all columns of their rows";
+            let option = if table.options.is_given(&PARTITION) { &PARTITION } else { &FORMAT };
+            Err(table.options.wrong(option, wrong).help("leave PARTITIONED BY and columns of METADATA out"))
+        }
+    }
+}
+
+/// A table that reads files.
+#[derive(Debug)]
+pub struct FileSource {
+    path: String,
+    format: FileFormat,
+    /// Compression; none: by the name of each file.
+    compression: Option<FileCompression>,
+    /// The table's columns, and the indexes of those that are read.
+    table: SchemaRef,
+    columns: Vec<usize>,
+    schema: SchemaRef,
+    partition: Partition,
+    /// The columns that files have, the indexes of those that are read, and their schema.
+    inner: SchemaRef,
+    inner_columns: Vec<usize>,
+    inner_schema: SchemaRef,
+    /// Size of a split; none: by the size of the file.
+    split_bytes: Option<u64>,
+    missing: Missing,
+    follow: bool,
+    /// Interval between searches for new files; none if there is no need to search.
+    discovery_interval: Option<Duration>,
+    on_bad: OnBad,
+}
+
+impl FileSource {
+    /// Checks the options.
+    pub fn new(table: &Table, columns: &[usize]) -> Result<Self> {
+        check_access(&table.options)?;
+        Self::from_options(table, columns)
+    }
+
+    /// Checks the options that do not depend on where the files are.
+    fn from_options(table: &Table, columns: &[usize]) -> Result<Self> {
+        let options = &table.options;
+        let mut format = format_of(options)?;
+        let split_bytes = options.if_given(&SPLIT_BYTES, Options::bytes)?;
+        if split_bytes == Some(0) {
+            return Err(options.wrong(&SPLIT_BYTES, "a split has at least one byte"));
+        }
+        let path = options.required(&PATH)?;
+        let partition = partition_of(table)?;
+        let inner = partition.rest(&table.schema);
+        let kept: Vec<usize> = (0..table.schema.fields().len()).filter(|index| !partition.has(*index)).collect();
+        let inner_columns: Vec<usize> = columns.iter().filter_map(|column| kept.binary_search(column).ok()).collect();
+        let project = |schema: &SchemaRef, columns: &[usize]| {
+            let fields = columns.iter().map(|column| Arc::clone(&schema.fields()[*column]));
+            Arc::new(Schema::new(fields.collect::<Vec<_>>()))
+        };
+        let mut missing = Missing::Refused;
+        let mut compression = None;
+        match &mut format {
+            FileFormat::Records(format) => {
+                if format.changes() {
+                    check_changelog_columns(&partition, table)?;
+                }
+                *format = format.clone().with_key(&table.primary_key);
+                format.decoder(&inner, &inner_columns)?;
+                compression = match options.choice(&COMPRESSION)? {
+                    "auto" => None,
+                    "gzip" => Some(FileCompression::Gzip),
+                    "zstd" => Some(FileCompression::Zstd),
+                    "lz4" => Some(FileCompression::Lz4),
+                    _ => Some(FileCompression::None),
+                };
+            }
+            _ if path == "-" => {
+                let help = "read a file, or a format of lines";
+                return Err(options.wrong(&PATH, "files of rows are not read from standard input").help(help));
+            }
+            _ if options.choice(&MISSING_COLUMNS)? == "null" => missing = Missing::Null,
+            _ => {}
+        }
+        let follow = options.flag(&FOLLOW)?;
+        let many = path.ends_with('/') || find::has_wildcard(path);
+        let help = "follow a directory or a glob, or a file of lines";
+        if follow && path == "-" {
+            return Err(options.wrong(&FOLLOW, "standard input is read to its end in any case").help(help));
+        }
+        let grows = match &format {
+            FileFormat::Records(_) => {
+                compression.unwrap_or_else(|| FileCompression::of_name(path)) == FileCompression::None
+            }
+            FileFormat::Parquet(_) | FileFormat::Avro(_) => false,
+        };
+        if follow && !many && !grows {
+            return Err(options.wrong(&FOLLOW, "a file of this kind does not grow").help(help));
+        }
+        let interval = if follow && many { Some(options.duration(&FOLLOW_INTERVAL)?) } else { None };
+        Ok(FileSource {
+            path: path.to_owned(),
+            format,
+            compression,
+            table: Arc::clone(&table.schema),
+            columns: columns.to_vec(),
+            schema: project(&table.schema, columns),
+            partition,
+            inner_schema: project(&inner, &inner_columns),
+            inner,
+            inner_columns,
+            split_bytes,
+            missing,
+            follow,
+            discovery_interval: interval,
+            on_bad: OnError::of(options)?.on_bad,
+        })
+    }
+
+    /// Size of a split in a file of `size` bytes. It depends on nothing else, so that a run on more workers reads the same
+    /// splits.
+    fn step(&self, size: u64) -> u64 {
+        self.split_bytes.unwrap_or_else(|| (size / SPLITS_A_FILE).clamp(SPLIT_BYTES_MIN, SPLIT_BYTES_MAX))
+    }
+
+    /// The files that match `path` now.
+    fn files(&self) -> Result<Vec<PathBuf>> {
+        let files = find::files(&self.path)?;
+        match files.is_empty() && self.discovery_interval.is_none() {
+            true => Err(Error::unavailable(format!("no file matches '{}'", self.path))),
+            false => Ok(files),
+        }
+    }
+
+    fn file_splits(&self, path: &Path) -> Result<Vec<FileSplit>> {
+        let name = path.to_str().ok_or_else(|| Error::invalid(format!("the name of file {path:?} is not UTF-8")))?;
+        let metadata = fs::metadata(path).map_err(|error| unreadable(path, &error))?;
+        if metadata.is_dir() {
+            let what = Error::invalid("it is a directory").within(place_of(name));
+            return Err(what.help(format!("to read the files in it, set 'path' = '{}/*'", name.trim_end_matches('/'))));
+        }
+        let records = match &self.format {
+            FileFormat::Records(format) => Some(format),
+            FileFormat::Parquet(_) | FileFormat::Avro(_) => None,
+        };
+        if !metadata.is_file() {
+            // Not opened here: if a reader closes a pipe, its writer takes that for the end.
+            return match records {
+                Some(_) => Ok(vec![FileSplit::stream(name)]),
+                None => {
+                    Err(Error::invalid("it is no regular file, which a format of rows needs").within(place_of(name)))
+                }
+            };
+        }
+        let size = metadata.len();
+        let prefix_hash = File::open(path).and_then(|file| PrefixHash::of(&file, size));
+        let prefix_hash = prefix_hash.map_err(|error| unreadable(path, &error))?;
+        let identity = Some(Identity::of(&metadata));
+        let file_split = |part| FileSplit { path: name.into(), part, identity, prefix_hash };
+        let compression = self.compression.unwrap_or_else(|| FileCompression::of_name(name));
+        if records.is_some() && compression != FileCompression::None {
+            return Ok(vec![file_split(Part::Compressed { compression, size })]);
+        }
+        if self.follow && records.is_some() {
+            return Ok(vec![file_split(Part::Followed)]);
+        }
+        if let FileFormat::Parquet(_) = self.format {
+            let file: Arc<dyn ReadAt> = Arc::new(FileHandle::new(name, size, &Arc::default()));
+            let groups = Footer::read(&file).map_err(|error| error.within(place_of(name)))?.group_bytes();
+            return Ok(runs(&groups, self.step(size))
+                .map(|(start, end)| file_split(Part::Groups { start, end, size }))
+                .collect());
+        }
+        Ok(self.cut_by_bytes(size).into_iter().map(file_split).collect())
+    }
+
+    /// The parts of an uncompressed file of `size` bytes; at least one.
+    fn cut_by_bytes(&self, size: u64) -> Vec<Part> {
+        let step = match &self.format {
+            FileFormat::Records(format) if !format.framing().is_splittable() => u64::MAX,
+            _ => self.step(size),
+        };
+        let part = |number: u64| {
+            let (start, end) = (number * step, (number + 1).saturating_mul(step).min(size));
+            match self.format {
+                FileFormat::Records(_) => Part::Bytes { start, end, size },
+                FileFormat::Parquet(_) | FileFormat::Avro(_) => Part::Blocks { start, end, size },
+            }
+        };
+        (0..size.div_ceil(step).max(1)).map(part).collect()
+    }
+
+    /// Opens `file_split` at `position`, with the columns that files have. `handle` opens its file, given the size.
+    fn decoder(
+        &self,
+        file_split: &FileSplit,
+        position: Option<u64>,
+        handle: &dyn Fn(u64) -> FileHandle,
+        shared: &Shared,
+    ) -> Result<Box<dyn Split>> {
+        let FileSplit { ref path, part, identity, .. } = *file_split;
+        let Shared { files, footers, buffer, clock } = shared;
+        let name = file_split.name();
+        Ok(match &self.format {
+            FileFormat::Records(format) => {
+                let begin = position.unwrap_or(0);
+                let (start, input) = match part {
+                    Part::Stream if begin > 0 => {
+                        return Err(Error::internal(format!("'{name}' cannot be read on")));
+                    }
+                    Part::Stream => {
+                        (0, Input::Stream(Stream::start(path, self.compression.unwrap_or(FileCompression::None))?))
+                    }
+                    Part::Compressed { compression, size } => {
+                        (0, Input::Stream(Stream::packed(handle(size), compression, begin)))
+                    }
+                    Part::Followed => {
+                        let identity = identity.expect("the name of a file that is followed has its identity");
+                        let file = FileHandle::followed(path, identity, begin, files);
+                        (0, Input::File(Blocks::followed(file, clock, buffer)))
+                    }
+                    Part::Bytes { start, end, size } => (start, Input::File(Blocks::new(handle(size), end, buffer))),
+                    Part::Blocks { .. } | Part::Groups { .. } => {
+                        return Err(Error::internal(format!("'{name}' has no lines")));
+                    }
+                };
+                let mut decoder = format.decoder(&self.inner, &self.inner_columns)?;
+                let bounds = (start, position.unwrap_or(start));
+                if matches!(format, Format::Csv(csv) if csv.header) && bounds.1 > 0 {
+                    // the header was read before, or is in another split
+                    let input = match part {
+                        Part::Compressed { compression, size } => {
+                            Input::Stream(Stream::packed(handle(size), compression, 0))
+                        }
+                        Part::Bytes { size, .. } => Input::File(Blocks::new(handle(size), size, buffer)),
+                        _ => Input::File(Blocks::new(handle(bounds.1), bounds.1, buffer)),
+                    };
+                    let named = lines::header(input, format.framing())
+                        .and_then(|header| header.map_or(Ok(true), |header| decoder.header(&header)));
+                    named.map_err(|error| error.within(place_of(path)))?;
+                }
+                let record_decoder = RecordDecoder::new(decoder, self.on_bad);
+                let text = *format != Format::Raw || *self.inner.field(0).data_type() != DataType::Binary;
+                Box::new(LinesSplit::new(path.clone(), input, bounds, format, text, record_decoder))
+            }
+            FileFormat::Parquet(_) | FileFormat::Avro(_) => {
+                let (share, size) = match part {
+                    Part::Blocks { start, end, size } => (RowRange::Bytes(start..end), size),
+                    Part::Groups { start, end, size } => (RowRange::Groups(start as usize..end as usize), size),
+                    _ => {
+                        return Err(Error::internal(format!("'{name}' has no rows")));
+                    }
+                };
+                Box::new(RowsSplit {
+                    file: Arc::new(handle(size)),
+                    path: path.clone(),
+                    range: share,
+                    schema: Arc::clone(&self.inner_schema),
+                    missing: self.missing,
+                    footers: Rc::clone(footers),
+                    state: rows::State::at(position.unwrap_or(0)),
+                })
+            }
+        })
+    }
+
+    /// Adds the partition and METADATA columns of the file at `path` to the rows of `split`.
+    fn with_constants(&self, split: Box<dyn Split>, path: &str, modified: Option<Micros>) -> Result<Box<dyn Split>> {
+        if self.partition.is_empty() {
+            return Ok(split);
+        }
+        Ok(Box::new(PartitionedSplit::new(
+            split,
+            path,
+            modified,
+            &self.partition,
+            &self.table,
+            &self.columns,
+            &self.schema,
+        )?))
+    }
+}
+
+/// Resources that the splits of a worker share.
+#[derive(Clone)]
+struct Shared {
+    files: Arc<OpenFiles>,
+    footers: Footers,
+    buffer: Rc<Cell<Vec<u8>>>,
+    clock: Arc<dyn Clock>,
+}
+
+impl Shared {
+    fn new(context: &Context) -> Shared {
+        Shared {
+            files: Arc::default(),
+            footers: Rc::default(),
+            buffer: Rc::default(),
+            clock: Arc::clone(&context.clock),
+        }
+    }
+}
+
+/// Groups row groups of these sizes into runs of about `bytes`. A run is given by its first row group and the one after its
+/// last.
+fn runs(groups: &[u64], bytes: u64) -> impl Iterator<Item = (u64, u64)> {
+    let mut start = 0;
+    std::iter::from_fn(move || {
+        let first = start;
+        let mut sum = 0_u64;
+        while start < groups.len() && (sum == 0 || sum.saturating_add(groups[start]) <= bytes) {
+            sum = sum.saturating_add(groups[start]).max(1);
+            start += 1;
+        }
+        (start > first).then_some((first as u64, start as u64))
+    })
+}
+
+impl Source for FileSource {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn bounded(&self) -> bool {
+        !self.follow
+    }
+
+    fn gives(&self) -> Gives {
+        match &self.format {
+            FileFormat::Records(format) if format.changes() => Gives::Changes,
+            _ => Gives::Rows,
+        }
+    }
+
+    fn discovery_interval(&self) -> Option<Duration> {
+        self.discovery_interval
+    }
+
+    fn discover(&self, known: &[String], _context: &Context) -> Result<Vec<String>> {
+        let known = known.iter().map(|name| {
+            FileSplit::parse(name).map(|file_split| (file_split.path, (file_split.part, file_split.identity)))
+        });
+        let known = known.collect::<Result<HashMap<_, _>>>()?;
+        let mut names = Vec::new();
+        for path in self.files()? {
+            match path.to_str().and_then(|path| known.get(path)) {
+                None => names.extend(self.file_splits(&path)?.iter().map(FileSplit::name)),
+                Some((Part::Followed, identity)) => {
+                    // The file may have been deleted since, which its split will notice.
+                    let now = fs::metadata(&path).map(|metadata| Identity::of(&metadata));
+                    if now.is_ok_and(|now| Some(now) != *identity) {
+                        return Err(Error::invalid(handle::REPLACED)
+                            .within(place_of(&path.to_string_lossy()))
+                            .help(lines::FOLLOW_HELP));
+                    }
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(names)
+    }
+
+    fn splits(&self, _context: &Context) -> Result<Vec<String>> {
+        if self.path == "-" {
+            return Ok(vec![FileSplit::stream("-").name()]);
+        }
+        let mut names = Vec::new();
+        for path in self.files()? {
+            names.extend(self.file_splits(&path)?.iter().map(FileSplit::name));
+        }
+        Ok(names)
+    }
+
+    fn resume(&self, splits: Vec<SplitStart>, accept_gap: bool, _context: &Context) -> Result<Vec<SplitStart>> {
+        let resume = |split: SplitStart| FileSplit::parse(&split.name)?.resume(split.position, accept_gap);
+        splits.into_iter().map(resume).collect()
+    }
+
+    fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
+        let shared = Shared::new(context);
+        let mut opened: Vec<Box<dyn Split>> = Vec::with_capacity(splits.len());
+        for SplitStart { name, position } in splits {
+            let file_split = FileSplit::parse(name)?;
+            if position.is_some_and(|position| file_split.ended_at(position)) {
+                opened.push(Box::new(Ended { path: file_split.path }));
+                continue;
+            }
+            let handle = |size| FileHandle::new(&file_split.path, size, &shared.files);
+            let split = self.decoder(&file_split, *position, &handle, &shared)?;
+            opened.push(self.with_constants(split, &file_split.path, partition::modified(&file_split.path))?);
+        }
+        Ok(opened)
+    }
+}
+
+/// A split that was read to its end before.
+struct Ended {
+    path: String,
+}
+
+impl Split for Ended {
+    fn poll(&mut self, _rows_max: usize) -> Result<Polled> {
+        Ok(Polled::Ended)
+    }
+
+    fn position(&self) -> u64 {
+        END
+    }
+
+    fn place(&self, _row: usize) -> String {
+        place_of(&self.path)
+    }
+}
+
+fn unreadable(path: &Path, error: &io::Error) -> Error {
+    Error::unavailable(format!("cannot read it: {error}")).within(place_of(&path.to_string_lossy()))
+}
+
+fn place_of(path: &str) -> String {
+    match path {
+        "-" => "standard input".into(),
+        path => format!("file \"{path}\""),
+    }
+}

@@ -1,0 +1,124 @@
+//! Finds the files that `path` names: one, those that match a glob, or all below a directory.
+
+use super::unreadable;
+use crate::storage::{Location, Object};
+use highwater_core::access;
+use highwater_core::error::{Error, Result};
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Component, Path, PathBuf};
+
+/// Prefixes of the files that Spark, Hive and similar systems write next to the data of a directory.
+const METADATA_PREFIXES: [&str; 8] = [
+    "_SUCCESS",
+    "_temporary",
+    "_metadata",
+    "_common_metadata",
+    "_committed_",
+    "_started_",
+    "_spark_metadata",
+    "_delta_log",
+];
+
+/// The files, sorted; there may be none.
+pub(super) fn files(path: &str) -> Result<Vec<PathBuf>> {
+    access::check_file(path.as_ref())?;
+    let files = matching(path)?;
+    for file in &files {
+        // a link may lead out of the directory
+        access::check_file(file)?;
+        if access::is_read_only() && file.metadata().is_ok_and(|found| found.file_type().is_fifo()) {
+            return Err(Error::invalid(format!(
+                "'{}' is a pipe, from which a preview would take rows away",
+                file.display()
+            ))
+            .help("declare its columns and submit the pipeline, or preview a file with some of its rows"));
+        }
+    }
+    Ok(files)
+}
+
+fn matching(path: &str) -> Result<Vec<PathBuf>> {
+    // Flink's path is a file or a directory: it is translated with a slash at its end
+    let path = path.strip_suffix('/').filter(|path| Path::new(path).is_file()).unwrap_or(path);
+    let literal = Path::new(path);
+    let below = path.ends_with('/') && literal.is_dir();
+    if !below && (literal.exists() || !has_wildcard(path)) {
+        return Ok(vec![literal.to_path_buf()]);
+    }
+    let pattern = match below {
+        true => format!("{}**/*", glob::Pattern::escape(path)),
+        false => path.to_owned(),
+    };
+    // files that do not have their final name yet are hidden
+    let visible = glob::MatchOptions { require_literal_leading_dot: true, ..glob::MatchOptions::new() };
+    let found = glob::glob_with(&pattern, visible)
+        .map_err(|error| Error::invalid(format!("option 'path': '{path}' is not a glob: {}", error.msg)))?;
+    let (fixed, includes_metadata) = match below {
+        true => (parts(literal).count(), false),
+        false => {
+            let fixed = parts(literal).take_while(|part| !has_wildcard(part)).count();
+            (fixed, parts(literal).skip(fixed).any(|part| part.starts_with('_')))
+        }
+    };
+    let is_metadata = |path: &Path| {
+        parts(path).skip(fixed).any(|part| METADATA_PREFIXES.iter().any(|prefix| part.starts_with(prefix)))
+    };
+    let mut files = Vec::new();
+    for entry in found {
+        let path = entry.map_err(|error| unreadable(error.path(), error.error()))?;
+        if !path.is_dir() && (includes_metadata || !is_metadata(&path)) {
+            files.push(path);
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+/// The objects that `location` names, sorted; there may be none. Listings skip empty objects, which often stand for directories.
+pub(super) fn objects(location: &Location) -> Result<Vec<Object>> {
+    let (storage, key) = (location.connect()?, location.key.as_str());
+    let (directory, pattern) = match key.find(['*', '?', '[']) {
+        Some(wildcard) => {
+            let (directory, pattern) = key.split_at(key[..wildcard].rfind('/').map_or(0, |slash| slash + 1));
+            (directory.to_owned(), if pattern.ends_with('/') { format!("{pattern}**/*") } else { pattern.to_owned() })
+        }
+        None => (location.directory(), "**/*".to_owned()),
+    };
+    let is_file = !has_wildcard(key) && !key.is_empty() && !key.ends_with('/');
+    if is_file && let Some(object) = storage.head(key)?.filter(|object| object.size > 0) {
+        return Ok(vec![object]);
+    }
+    let mut objects = storage.list(&directory, None)?;
+    if objects.is_empty() && !has_wildcard(key) && !key.is_empty() {
+        // Flink's path is a file or a directory: it is translated with a slash at its end
+        return Ok(storage.head(key)?.filter(|object| is_file || object.size > 0).into_iter().collect());
+    }
+    let matches = matcher(&pattern)?;
+    objects.retain(|object| object.size > 0 && object.key.strip_prefix(&directory).is_some_and(&matches));
+    Ok(objects)
+}
+
+/// A test for the names of data files that match the glob `pattern`.
+fn matcher(pattern: &str) -> Result<impl Fn(&str) -> bool> {
+    let glob = glob::Pattern::new(pattern)
+        .map_err(|error| Error::invalid(format!("option 'path': '{pattern}' is not a glob: {}", error.msg)))?;
+    let visible =
+        glob::MatchOptions { require_literal_leading_dot: true, require_literal_separator: true, case_sensitive: true };
+    let includes_metadata = pattern.split('/').any(|part| part.starts_with('_'));
+    Ok(move |name: &str| {
+        let is_metadata = name.split('/').any(|part| METADATA_PREFIXES.iter().any(|prefix| part.starts_with(prefix)));
+        // `._COPYING_` marks an unfinished upload of `hdfs dfs -put`
+        glob.matches_with(name, visible) && (includes_metadata || !is_metadata) && !name.ends_with("._COPYING_")
+    })
+}
+
+/// True if `path` can name more than one file.
+pub(super) fn has_wildcard(path: &str) -> bool {
+    path.contains(['*', '?', '['])
+}
+
+/// The names in `path`, without a leading `.`, which a pattern may have but the paths that it finds do not.
+fn parts(path: &Path) -> impl Iterator<Item = String> {
+    let named = path.components().filter(|part| !matches!(part, Component::CurDir));
+    named.map(|part| part.as_os_str().to_string_lossy().into_owned())
+}

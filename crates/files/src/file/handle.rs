@@ -1,0 +1,179 @@
+//! Open files for reading: a bounded number of them, whatever the number of splits.
+//!
+//! A [`Handle`] is a file by name. It is opened when bytes are read, and closed when too many others are open. When it is
+//! opened again it must be the same file: one that was replaced meanwhile is an error.
+
+use crate::storage::download::Download;
+use highwater_format::ReadAt;
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::UNIX_EPOCH;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Maximum number of open files for each worker and source. The usual limit of a process is 1024.
+const OPEN_MAX: usize = 128;
+
+/// The message for a followed file in whose place there is another one.
+pub(crate) const REPLACED: &str = "another file was put in its place while it was followed";
+
+/// The error message for a file whose content was replaced in place.
+pub(crate) const REWRITTEN: &str = "it was written anew: what was read of it is not there any more";
+
+/// Open files, the one that was used last at the end.
+#[derive(Debug, Default)]
+pub struct OpenFiles(Mutex<VecDeque<(PathBuf, Arc<File>)>>);
+
+impl OpenFiles {
+    fn get(&self, path: &Path, opened: &OnceLock<Identity>) -> io::Result<Arc<File>> {
+        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(place) = open.iter().rposition(|(name, _)| name == path) {
+            let found = open.remove(place).expect("the place was just found");
+            let file = Arc::clone(&found.1);
+            open.push_back(found);
+            return Ok(file);
+        }
+        let file = Arc::new(File::open(path)?);
+        let identity = Identity::of(&file.metadata()?);
+        if *opened.get_or_init(|| identity) != identity {
+            return Err(io::Error::other("it was replaced while it was read"));
+        }
+        if open.len() == OPEN_MAX {
+            open.pop_front();
+        }
+        open.push_back((path.to_owned(), Arc::clone(&file)));
+        Ok(file)
+    }
+}
+
+/// Identifies a file under its name: its inode and, because inodes are used again, the time of its creation in nanoseconds
+/// since 1970, or 0 if that is unknown. Not the device, whose number may change when it is mounted again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Identity(pub u64, pub u128);
+
+impl Identity {
+    pub fn of(metadata: &Metadata) -> Self {
+        let creation = metadata.created().ok().and_then(|creation| creation.duration_since(UNIX_EPOCH).ok());
+        Identity(metadata.ino(), creation.unwrap_or_default().as_nanos())
+    }
+}
+
+/// A hash of a file's first bytes, 4096 at most. It shows that a file was rewritten, which its [`Identity`] does not.
+/// `bytes` is 0 if the hash is unknown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct PrefixHash {
+    pub bytes: u64,
+    pub hash: u64,
+}
+
+impl PrefixHash {
+    const BYTES_MAX: u64 = 4096;
+
+    /// Hashes the beginning of `file`, which has at least `size` bytes.
+    pub fn of(file: &File, size: u64) -> io::Result<PrefixHash> {
+        let mut bytes = vec![0; size.min(Self::BYTES_MAX) as usize];
+        file.read_exact_at(&mut bytes, 0)?;
+        Ok(PrefixHash { bytes: bytes.len() as u64, hash: if bytes.is_empty() { 0 } else { xxh3_64(&bytes) } })
+    }
+
+    /// True if `file` still has this beginning.
+    pub fn is_of(self, file: &File) -> io::Result<bool> {
+        Ok(PrefixHash::of(file, self.bytes)? == self)
+    }
+}
+
+/// True if a line begins at byte `position` of `file`.
+pub(crate) fn is_line_start(file: &File, position: u64) -> io::Result<bool> {
+    let mut before = [b'\n'];
+    if position > 0 {
+        file.read_exact_at(&mut before, position - 1)?;
+    }
+    Ok(before == [b'\n'])
+}
+
+/// A file that had `size` bytes when it was listed.
+#[derive(Debug)]
+pub struct FileHandle {
+    path: PathBuf,
+    size: u64,
+    /// The file's identity when it was first opened.
+    opened: OnceLock<Identity>,
+    files: Arc<OpenFiles>,
+    /// Set for a file in a store.
+    download: Option<Arc<Download>>,
+}
+
+impl FileHandle {
+    pub fn new(path: &str, size: u64, files: &Arc<OpenFiles>) -> Self {
+        FileHandle { path: path.into(), size, opened: OnceLock::new(), files: Arc::clone(files), download: None }
+    }
+
+    /// A file in a store.
+    pub fn remote(download: &Arc<Download>) -> Self {
+        FileHandle { download: Some(Arc::clone(download)), ..FileHandle::new("", download.size(), &Arc::default()) }
+    }
+
+    /// Follows the file that had `identity` when it was listed, from byte `position` on.
+    pub fn followed(path: &str, identity: Identity, position: u64, files: &Arc<OpenFiles>) -> Self {
+        FileHandle { opened: OnceLock::from(identity), ..FileHandle::new(path, position, files) }
+    }
+}
+
+/// Change of a followed file since the last check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FileChange {
+    /// The file has not changed.
+    Same,
+    /// The file has grown.
+    Grown,
+    /// The file was deleted.
+    Deleted,
+}
+
+impl FileHandle {
+    /// Checks how long the file is now.
+    ///
+    /// # Errors
+    /// If the file was replaced, or has become shorter: which bytes it has lost is unknown.
+    pub fn check_size(&mut self) -> io::Result<FileChange> {
+        let metadata = match fs::metadata(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(FileChange::Deleted),
+            other => other?,
+        };
+        let identity = Identity::of(&metadata);
+        if *self.opened.get_or_init(|| identity) != identity {
+            return Err(io::Error::other(REPLACED));
+        }
+        let before = std::mem::replace(&mut self.size, metadata.len());
+        match metadata.len().cmp(&before) {
+            Ordering::Equal => Ok(FileChange::Same),
+            Ordering::Greater => Ok(FileChange::Grown),
+            Ordering::Less => {
+                Err(io::Error::other(format!("it was followed for {before} bytes and has only {} now", metadata.len())))
+            }
+        }
+    }
+}
+
+impl ReadAt for FileHandle {
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        if let Some(download) = &self.download {
+            return download.read_exact_at(buffer, offset);
+        }
+        let file = self.files.get(&self.path, &self.opened)?;
+        file.read_exact_at(buffer, offset).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => {
+                io::Error::other(format!("it had {} bytes when reading began and has fewer now", self.size))
+            }
+            _ => error,
+        })
+    }
+}

@@ -1,0 +1,406 @@
+//! Reads records that end with a newline, and cuts a file of them into splits.
+//!
+//! A split of the bytes `[start, end]` has the records that start after the first newline at or after `start`, up to the one
+//! that starts at `end` or covers it. The first split of a file has those from byte 0 on. So each record is in one split,
+//! wherever the cuts are.
+//!
+//! A file is read in blocks from an offset, and only that offset is kept between two polls. A file that is followed ends
+//! only when it is deleted: until then its last line waits for its newline.
+//!
+//! The position of a split is the offset of its next record: in the file, or in the decompressed text. A split that is not
+//! the first of its file starts at a byte that may be within a record, and its first record starts after that byte. So a
+//! position after `start` is always that of a record.
+
+use super::block::{BLOCK_BYTES, ReadResult, too_long};
+use super::file_split::END;
+use super::handle::{FileChange, FileHandle, REWRITTEN};
+use super::place_of;
+use super::stream::Stream;
+use highwater_connector::bad::{Origin, RecordDecoder, Refused};
+use highwater_connector::{Polled, Split};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Clock;
+use highwater_format::{BYTE_ORDER_MARK, Format, Framing, RECORD_BYTES_MAX, ReadAt, Records};
+use memchr::{memchr, memchr_iter};
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval between checks whether a followed file has grown.
+const SIZE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const FOLLOW_HELP: &str = "append to a file that is followed, or give what comes a new name";
+/// When a followed file has grown, this many bytes before the position are compared with those that were read before.
+const SEEN_BYTES: usize = 1 << 10;
+
+/// A split of a file of lines.
+pub(super) struct LinesSplit {
+    path: String,
+    input: Input,
+    framing: Framing,
+    decoder: RecordDecoder,
+    /// Offset of the next record, once `aligned`.
+    offset: u64,
+    /// False until the first newline is found, in a split that may start within a record.
+    aligned: bool,
+    /// Number of lines before `offset`. Unknown in a later split of a file, and in one that was read in part before a
+    /// restart.
+    lines: Option<u64>,
+    /// At the file's start there may be a byte order mark, if it is text, and a header.
+    skip_mark: bool,
+    may_be_header: bool,
+    /// For each record of the last poll the number of its line, or its offset if lines are not counted.
+    marks: Vec<u64>,
+    ended: bool,
+}
+
+impl LinesSplit {
+    /// Reads the records of `input`, whose first byte is `start`, from `position` on. `text` is false for records of any
+    /// bytes.
+    pub fn new(
+        path: String,
+        input: Input,
+        (start, position): (u64, u64),
+        format: &Format,
+        text: bool,
+        decoder: RecordDecoder,
+    ) -> Self {
+        LinesSplit {
+            path,
+            input,
+            framing: format.framing(),
+            decoder,
+            offset: position,
+            aligned: start == 0 || position > start,
+            lines: (position == 0).then_some(0),
+            skip_mark: position == 0 && text,
+            may_be_header: position == 0 && matches!(format, Format::Csv(_)),
+            marks: Vec::new(),
+            ended: false,
+        }
+    }
+}
+
+impl Split for LinesSplit {
+    fn poll(&mut self, rows_max: usize) -> Result<Polled> {
+        self.decoder.forget();
+        loop {
+            let (bytes, length, at_end) =
+                match self.input.take(self.offset).map_err(|e| e.within(place_of(&self.path)))? {
+                    ReadResult::Bytes { bytes, length, at_end } => (bytes, length, at_end),
+                    ReadResult::Pending => return Ok(Polled::Pending),
+                    ReadResult::Ended => {
+                        self.ended = true;
+                        return Ok(Polled::Ended);
+                    }
+                };
+            self.lines = self.lines.or_else(|| self.input.lines_skipped());
+            let cut = self.cut(&bytes[..length], at_end, rows_max.max(1));
+            let (records, consumed) = cut.map_err(|e| e.within(self.place_of_record(0)))?;
+            let full = records.len() >= rows_max;
+            self.input.return_buffer(bytes, consumed, full).map_err(|e| e.within(self.place_of_record(0)))?;
+            if records.is_empty() {
+                continue;
+            }
+            let rows = self.decoder.decode(records.finish());
+            let rows = rows.map_err(|bad| Error::data(bad.reason).within(self.place_of_record(bad.index)))?;
+            return Ok(Polled::Rows { rows, bytes: consumed });
+        }
+    }
+
+    fn position(&self) -> u64 {
+        if self.ended { END } else { self.offset }
+    }
+
+    fn caught_up(&self) -> bool {
+        !self.input.is_skipping()
+    }
+
+    fn place(&self, row: usize) -> String {
+        self.place_of_record(self.decoder.record_map().record_of(row))
+    }
+
+    fn record(&self, row: usize) -> Option<Vec<u8>> {
+        self.decoder.record(self.decoder.record_map().record_of(row))
+    }
+
+    fn take_refused(&mut self) -> Vec<Refused> {
+        let bad = self.decoder.take_bad();
+        let origin = |record| Origin { place: self.place_of_record(record), ..Origin::default() };
+        Refused::all(bad, |record| (self.decoder.record(record), origin(record)))
+    }
+}
+
+impl LinesSplit {
+    fn place_of_record(&self, record: usize) -> String {
+        let (unit, next) = match self.lines {
+            Some(lines) => ("line", lines + 1),
+            None => ("byte", self.offset),
+        };
+        format!("{}, {unit} {}", place_of(&self.path), self.marks.get(record).copied().unwrap_or(next))
+    }
+
+    /// Cuts at most `rows_max` records off `bytes`, which begin at `offset`, and moves `offset` after them.
+    fn cut(&mut self, bytes: &[u8], at_end: bool, rows_max: usize) -> Result<(Records, usize)> {
+        self.marks.clear();
+        let mut at = 0;
+        if !self.aligned {
+            let newline = memchr(b'\n', bytes);
+            self.aligned = newline.is_some();
+            at = newline.map_or(bytes.len(), |newline| newline + 1);
+            self.offset += at as u64;
+            return Ok((Records::default(), at));
+        }
+        if self.skip_mark {
+            if let Some(error) = encoding_error(bytes) {
+                return Err(error);
+            }
+            at = if bytes.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 };
+        }
+        let mut records = Records::with_capacity(rows_max.min(bytes.len()), bytes.len());
+        let owned = self.input.record_start_max(self.offset);
+        let mut consumed = 0;
+        while records.len() < rows_max && at as u64 <= owned {
+            let Some(file_split) = self.framing.first(&bytes[at..], at_end) else {
+                consumed = if at_end { bytes.len() } else { consumed };
+                break;
+            };
+            let mark = self.lines.map_or(self.offset + at as u64, |lines| lines + 1);
+            if file_split.record.len() > RECORD_BYTES_MAX {
+                self.marks = vec![mark];
+                return Err(too_long());
+            }
+            if !self.framing.skips(file_split.record) {
+                self.marks.push(mark);
+                if std::mem::take(&mut self.may_be_header) && self.decoder.header(file_split.record)? {
+                    self.marks.clear();
+                } else {
+                    records.push(file_split.record);
+                }
+            }
+            if let Some(lines) = &mut self.lines {
+                *lines += match self.framing {
+                    Framing::Lines { .. } => 1,
+                    Framing::Quoted { .. } => memchr_iter(b'\n', &bytes[at..at + file_split.length]).count() as u64,
+                };
+            }
+            at += file_split.length;
+            consumed = at;
+            self.skip_mark = false;
+        }
+        self.offset += consumed as u64;
+        Ok((records, consumed))
+    }
+}
+
+/// The error for a file whose first `bytes` show that it is not text in UTF-8.
+fn encoding_error(bytes: &[u8]) -> Option<Error> {
+    let (what, help) = match bytes {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
+            ("it is written in UTF-32", "convert it: iconv -f UTF-32 -t UTF-8")
+        }
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..=255, 0, 1..=255, 0, ..] | [0, 1..=255, 0, 1..=255, ..] => {
+            ("it is written in UTF-16", "convert it: iconv -f UTF-16 -t UTF-8")
+        }
+        [0x1f, 0x8b, ..] => ("it is compressed with gzip", "set 'compression' = 'gzip', or let its name end with .gz"),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => {
+            ("it is compressed with zstd", "set 'compression' = 'zstd', or let its name end with .zst")
+        }
+        [0x04, 0x22, 0x4d, 0x18, ..] => {
+            ("it is compressed with lz4", "set 'compression' = 'lz4', or let its name end with .lz4")
+        }
+        [b'B', b'Z', b'h', b'1'..=b'9', b'1', b'A', b'Y', ..] => {
+            ("it is compressed with bzip2", "unpack it, or compress it with gzip, zstd or lz4")
+        }
+        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => {
+            ("it is compressed with xz", "unpack it, or compress it with gzip, zstd or lz4")
+        }
+        [b'P', b'K', 3, 4, ..] => ("it is a ZIP archive, as a spreadsheet is one", "save the sheet as CSV"),
+        [0xd0, 0xcf, 0x11, 0xe0, ..] => ("it is an Excel workbook", "save the sheet as CSV"),
+        [b'P', b'A', b'R', b'1', 0x15, ..] => ("it is a Parquet file", "set 'format' = 'parquet'"),
+        [b'O', b'b', b'j', 1, ..] => ("it is a file of Avro", "set 'format' = 'avro'"),
+        _ => return None,
+    };
+    Some(Error::data(what).help(help))
+}
+
+/// Reads the header of a file, which is the first record of `input`, for a split that starts after it.
+pub(super) fn header(mut input: Input, framing: Framing) -> Result<Option<Vec<u8>>> {
+    loop {
+        let (bytes, length, at_end) = match input.take(0)? {
+            ReadResult::Bytes { bytes, length, at_end } => (bytes, length, at_end),
+            ReadResult::Pending => continue,
+            ReadResult::Ended => return Ok(None),
+        };
+        let mut rest = &bytes[..length];
+        rest = rest.strip_prefix(BYTE_ORDER_MARK).unwrap_or(rest);
+        while let Some(file_split) = framing.first(rest, at_end) {
+            if !framing.skips(file_split.record) {
+                return Ok(Some(file_split.record.to_vec()));
+            }
+            rest = &rest[file_split.length..];
+        }
+        if at_end {
+            return Ok(None);
+        }
+        input.return_buffer(bytes, 0, false)?;
+    }
+}
+
+/// Source of a split's bytes.
+pub(super) enum Input {
+    /// A file, or a range of one.
+    File(Blocks),
+    /// Input that can only be read once, from its start.
+    Stream(Stream),
+}
+
+impl Input {
+    fn take(&mut self, offset: u64) -> Result<ReadResult> {
+        match self {
+            Input::File(blocks) => blocks.take(offset),
+            Input::Stream(stream) => stream.take(),
+        }
+    }
+
+    /// Returns the buffer of [`Input::take`], of which `consumed` bytes are used up. `full` if they were enough for all rows
+    /// of a poll.
+    fn return_buffer(&mut self, bytes: Vec<u8>, consumed: usize, full: bool) -> Result<()> {
+        match self {
+            Input::File(blocks) => blocks.return_buffer(bytes, consumed, full),
+            Input::Stream(stream) => stream.return_buffer(bytes, consumed),
+        }
+    }
+
+    /// True while a stream skips what was read before a restart.
+    fn is_skipping(&self) -> bool {
+        matches!(self, Input::Stream(stream) if stream.is_skipping())
+    }
+
+    /// Number of lines that were skipped, if they are counted.
+    fn lines_skipped(&self) -> Option<u64> {
+        match self {
+            Input::File(_) => None,
+            Input::Stream(stream) => Some(stream.lines_skipped()),
+        }
+    }
+
+    /// Maximum distance from `offset`, in bytes, at which a record of this split may start.
+    fn record_start_max(&self, offset: u64) -> u64 {
+        match self {
+            Input::File(blocks) => blocks.end - offset,
+            Input::Stream(_) => u64::MAX,
+        }
+    }
+}
+
+/// A file that is read in blocks.
+pub(super) struct Blocks {
+    file: FileHandle,
+    /// The last byte at which a record of this split may start.
+    end: u64,
+    block_bytes: usize,
+    follow: Option<Follow>,
+    /// A buffer that all splits of a worker use in turn, each during its poll.
+    buffer: Rc<Cell<Vec<u8>>>,
+}
+
+/// State of a file that is followed.
+struct Follow {
+    clock: Arc<dyn Clock>,
+    /// Time of the last check.
+    last_check: Option<Duration>,
+    /// Number of bytes after the last complete record, up to the end that the file had.
+    partial: u64,
+    /// The last bytes before the position; `None` until some were read.
+    seen: Option<Vec<u8>>,
+    deleted: bool,
+}
+
+impl Blocks {
+    /// The part of `file` that ends at `end`.
+    pub fn new(file: FileHandle, end: u64, buffer: &Rc<Cell<Vec<u8>>>) -> Self {
+        Blocks { file, end, block_bytes: BLOCK_BYTES, follow: None, buffer: Rc::clone(buffer) }
+    }
+
+    /// All of `file`, and what will be appended to it.
+    pub fn followed(file: FileHandle, clock: &Arc<dyn Clock>, buffer: &Rc<Cell<Vec<u8>>>) -> Self {
+        let follow = Follow { clock: Arc::clone(clock), last_check: None, partial: 0, seen: None, deleted: false };
+        Blocks { follow: Some(follow), ..Blocks::new(file, u64::MAX, buffer) }
+    }
+
+    fn take(&mut self, offset: u64) -> Result<ReadResult> {
+        if let Some(follow) = self.follow.as_mut().filter(|follow| !follow.deleted)
+            && offset + follow.partial >= self.file.size()
+        {
+            let now = follow.clock.monotonic();
+            if follow.last_check.is_some_and(|checked_at| now.saturating_sub(checked_at) < SIZE_CHECK_INTERVAL) {
+                return Ok(ReadResult::Pending);
+            }
+            follow.last_check = Some(now);
+            match self.file.check_size() {
+                Ok(FileChange::Grown) => self.compare(offset)?,
+                Ok(FileChange::Same) => return Ok(ReadResult::Pending),
+                Ok(FileChange::Deleted) => follow.deleted = true,
+                Err(error) => {
+                    return Err(Error::unavailable(error.to_string()).help(FOLLOW_HELP));
+                }
+            }
+        }
+        if offset > self.end || offset >= self.file.size() {
+            return Ok(ReadResult::Ended);
+        }
+        let rest = self.file.size() - offset;
+        let length = usize::try_from(rest).unwrap_or(usize::MAX).min(self.block_bytes);
+        let mut bytes = self.buffer.take();
+        if bytes.len() < length {
+            bytes.resize(length, 0);
+        }
+        self.file
+            .read_exact_at(&mut bytes[..length], offset)
+            .map_err(|error| Error::unavailable(format!("cannot read at byte {offset}: {error}")).caused_by(error))?;
+        let grows = self.follow.as_ref().is_some_and(|follow| !follow.deleted);
+        if let Some(follow) = &mut self.follow {
+            follow.partial = if length as u64 == rest { rest } else { 0 };
+        }
+        Ok(ReadResult::Bytes { bytes, length, at_end: length as u64 == rest && !grows })
+    }
+
+    /// Checks that a file that has grown still has the bytes that were read before `offset`, and was not rewritten.
+    fn compare(&mut self, offset: u64) -> Result<()> {
+        let Some(follow) = &mut self.follow else { return Ok(()) };
+        let length = follow.seen.as_ref().map_or(SEEN_BYTES, Vec::len);
+        let length = length.min(usize::try_from(offset).unwrap_or(usize::MAX));
+        let mut existing = vec![0; length];
+        self.file.read_exact_at(&mut existing, offset - length as u64).map_err(|error| {
+            Error::unavailable(format!("cannot read before byte {offset}: {error}")).caused_by(error)
+        })?;
+        match *follow.seen.get_or_insert_with(|| existing.clone()) == existing {
+            true => Ok(()),
+            false => Err(Error::unavailable(REWRITTEN).help(FOLLOW_HELP)),
+        }
+    }
+
+    fn return_buffer(&mut self, mut bytes: Vec<u8>, consumed: usize, full: bool) -> Result<()> {
+        let waits = self.follow.as_ref().map_or(0, |follow| follow.partial);
+        if let Some(follow) = self.follow.as_mut().filter(|_| consumed > 0) {
+            follow.partial = 0;
+            let seen = follow.seen.get_or_insert_default();
+            seen.extend_from_slice(&bytes[consumed.saturating_sub(SEEN_BYTES)..consumed]);
+            seen.drain(..seen.len().saturating_sub(SEEN_BYTES));
+        }
+        self.block_bytes = match consumed {
+            0 if waits > RECORD_BYTES_MAX as u64 => return Err(too_long()),
+            0 if waits > 0 => self.block_bytes,
+            0 if self.block_bytes > RECORD_BYTES_MAX => return Err(too_long()),
+            0 => self.block_bytes * 2,
+            // Rows are short: what is read beyond them is read again.
+            _ if full => (consumed + consumed / 4).clamp(BLOCK_BYTES / 32, BLOCK_BYTES),
+            _ => BLOCK_BYTES,
+        };
+        bytes.truncate(self.block_bytes.max(BLOCK_BYTES));
+        bytes.shrink_to(2 * BLOCK_BYTES);
+        self.buffer.set(bytes);
+        Ok(())
+    }
+}

@@ -1,0 +1,176 @@
+//! Encodes rows into parts that are uploaded whole, for files in stores and for Delta tables.
+//!
+//! ```text
+//! rows ─▶ Parts: an open part for each partition ─▶ complete Part ── Destination::upload … Destination::commit
+//! ```
+//! A part grows in memory, and then in a temporary file without a name, which no crash leaves behind. So a store that
+//! is unavailable breaks no open upload, and a failed upload can be repeated.
+
+mod publisher;
+mod shard;
+
+pub(crate) use publisher::UploadPublisher;
+pub(crate) use shard::{UploadShard, commits_each_epoch};
+
+use super::sink::Rolling;
+use crate::storage::Storage;
+use highwater_core::batch::Batch;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Clock, Epoch};
+use highwater_format::WriteFile;
+use std::collections::BTreeMap;
+use std::io::{self, Seek, Write};
+use std::sync::Arc;
+use std::time::Duration;
+use tempfile::SpooledTempFile;
+
+/// Size at which a part moves from memory to a temporary file.
+const MEMORY_BYTES: usize = 1 << 20;
+
+/// The directories and the format of a table's files.
+pub(crate) trait Layout: Send + Sync {
+    /// The rows that belong into each directory, with only the columns that are stored in files.
+    fn distribute(&self, rows: &Batch) -> Result<BTreeMap<String, Batch>>;
+    /// A writer for the next file.
+    fn writer(&self) -> Result<Box<dyn WriteFile>>;
+}
+
+/// Receives the parts of one shard.
+pub(crate) trait Destination: Send {
+    /// Stores a part.
+    fn upload(&mut self, part: &mut Part) -> Result<()>;
+    /// Makes the parts since the last commit visible. They have all rows up to checkpoint `epoch`, if there are checkpoints.
+    fn commit(&mut self, epoch: Option<Epoch>) -> Result<()>;
+    /// True if the end of the input needs a commit even without rows.
+    fn needs_commit(&self) -> bool {
+        false
+    }
+}
+
+/// The content of a file.
+pub struct Part {
+    /// The partition's directory, with a slash at its end; empty without partitions.
+    pub directory: String,
+    pub content: SpooledTempFile,
+    pub size: u64,
+}
+
+impl Part {
+    /// Writes the part to `key`.
+    pub fn upload(&mut self, storage: &Storage, key: &str) -> Result<()> {
+        self.content.rewind().map_err(temporary_error)?;
+        storage.upload(key, &mut self.content, self.size)
+    }
+
+    fn append(&mut self, bytes: &[u8]) -> Result<()> {
+        self.size += bytes.len() as u64;
+        self.content.write_all(bytes).map_err(temporary_error)
+    }
+}
+
+pub(crate) fn temporary_error(error: io::Error) -> Error {
+    Error::unavailable(format!("cannot use a temporary file in {}: {error}", std::env::temp_dir().display()))
+        .help("make room there, or set TMPDIR")
+}
+
+/// The parts of a shard since its last commit.
+pub(crate) struct Parts {
+    layout: Arc<dyn Layout>,
+    /// None for a single file.
+    rolling: Option<Rolling>,
+    clock: Arc<dyn Clock>,
+    open: BTreeMap<String, OpenPart>,
+    complete: Vec<Part>,
+    writes: u64,
+    /// Time of the first row since the last commit.
+    since: Option<Duration>,
+    /// True if a part has reached `sink.rolling.bytes`.
+    full: bool,
+}
+
+struct OpenPart {
+    part: Part,
+    writer: Box<dyn WriteFile>,
+    /// Number of its last write, to find the part that was written longest ago.
+    written: u64,
+}
+
+impl Parts {
+    pub fn new(layout: Arc<dyn Layout>, rolling: Option<Rolling>, clock: &Arc<dyn Clock>) -> Parts {
+        let clock = Arc::clone(clock);
+        Parts {
+            layout,
+            rolling,
+            clock,
+            open: BTreeMap::new(),
+            complete: Vec::new(),
+            writes: 0,
+            since: None,
+            full: false,
+        }
+    }
+
+    fn write(&mut self, rows: &Batch) -> Result<()> {
+        if rows.num_rows() == 0 {
+            return Ok(());
+        }
+        self.since.get_or_insert(self.clock.monotonic());
+        for (directory, rows) in self.layout.distribute(rows)? {
+            let mut open = self.open.remove(&directory).map_or_else(|| self.begin(&directory), Ok)?;
+            self.writes += 1;
+            open.written = self.writes;
+            open.writer.write(&rows)?;
+            open.part.append(&open.writer.take()?)?;
+            if self.rolling.as_ref().is_some_and(|rolling| open.writer.size() >= rolling.bytes) {
+                self.full = true;
+                self.close(open)?;
+            } else {
+                self.open.insert(directory, open);
+            }
+        }
+        Ok(())
+    }
+
+    fn begin(&mut self, directory: &str) -> Result<OpenPart> {
+        if self.rolling.as_ref().is_some_and(|rolling| self.open.len() >= rolling.open_max) {
+            let oldest = self.open.iter().min_by_key(|(_, open)| open.written).map(|(directory, _)| directory.clone());
+            if let Some(oldest) = oldest.and_then(|directory| self.open.remove(&directory)) {
+                self.close(oldest)?;
+            }
+        }
+        let part = Part { directory: directory.to_owned(), content: SpooledTempFile::new(MEMORY_BYTES), size: 0 };
+        Ok(OpenPart { part, writer: self.layout.writer()?, written: 0 })
+    }
+
+    fn close(&mut self, OpenPart { mut part, writer, .. }: OpenPart) -> Result<()> {
+        part.append(&writer.finish()?)?;
+        self.complete.push(part);
+        Ok(())
+    }
+
+    /// Completes all parts, for a commit.
+    fn close_all(&mut self) -> Result<()> {
+        if self.is_single() && self.open.is_empty() {
+            // There is a file even if there are no rows.
+            let empty = self.begin("")?;
+            self.close(empty)?;
+        }
+        (self.since, self.full) = (None, false);
+        std::mem::take(&mut self.open).into_values().try_for_each(|open| self.close(open))
+    }
+
+    fn is_single(&self) -> bool {
+        self.rolling.is_none()
+    }
+
+    fn has_rows(&self) -> bool {
+        self.since.is_some()
+    }
+
+    /// True if the rolling policy asks for a commit.
+    fn is_due(&self) -> bool {
+        let age = self.since.map(|since| self.clock.monotonic().saturating_sub(since));
+        let interval = self.rolling.as_ref().and_then(|rolling| rolling.interval);
+        self.full || age.zip(interval).is_some_and(|(age, interval)| age >= interval)
+    }
+}

@@ -1,0 +1,5 @@
+//! The connectors `file` and `delta`, over directories, object stores and HDFS.
+
+pub mod delta;
+pub mod file;
+mod storage;

@@ -1,0 +1,276 @@
+//! Object stores, HDFS and directories behind one blocking interface, for the connectors `file` and `delta`.
+//!
+//! ```text
+//! 'path' and options ─▶ Location: checked, secrets unresolved ── connect ─▶ Storage: list, get, create, upload, rename, delete
+//! ```
+//! A *key* is the path of an object within its bucket or file system, without a leading slash. An error is
+//! [`Unavailable`](highwater_core::error::ErrorKind::Unavailable) if a later attempt may succeed.
+
+pub mod budget;
+mod clients;
+pub mod download;
+mod location;
+pub mod options;
+
+pub use location::{Location, is_url};
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use highwater_core::access;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Micros;
+use object_store::path::Path;
+use object_store::{GetOptions, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
+use std::io::Read;
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::runtime::{Handle, Runtime};
+use tokio::sync::Semaphore;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Time limit of a request, with the client's own retries.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(180);
+/// Size of the parts of a multipart upload, unless the object would have more than `UPLOAD_PARTS_MAX`.
+const UPLOAD_PART_BYTES: u64 = 16 << 20;
+const UPLOAD_PARTS_MAX: u64 = 10_000;
+/// Maximum number of concurrent requests that read ahead, for each client.
+const DOWNLOADS_MAX: usize = 16;
+
+/// The client of a bucket or file system. Clones share its connections.
+#[derive(Clone)]
+pub struct Storage {
+    store: Arc<dyn ObjectStore>,
+    /// The text before a key in a URL: `s3://bucket/`, or `/` for the local file system.
+    origin: String,
+    runtime: Handle,
+    downloads: Arc<Semaphore>,
+}
+
+/// An object as it was listed.
+#[derive(Debug, Clone)]
+pub struct Object {
+    pub key: String,
+    pub size: u64,
+    pub modified: Micros,
+    /// Hash of the ETag; 0 if the store gave none.
+    pub tag: u64,
+}
+
+impl Object {
+    fn of(meta: &ObjectMeta) -> Object {
+        // Azure quotes an ETag in headers, but not in listings.
+        let tag = meta.e_tag.as_ref().map_or(0, |tag| xxh3_64(tag.trim_matches('"').as_bytes()));
+        Object { key: meta.location.to_string(), size: meta.size, modified: meta.last_modified.timestamp_micros(), tag }
+    }
+
+    /// True if `other` has the same content, as far as size and ETag show.
+    pub fn is_same(&self, other: &Object) -> bool {
+        self.size == other.size && (self.tag == other.tag || self.tag == 0 || other.tag == 0)
+    }
+}
+
+impl Storage {
+    fn new(store: Arc<dyn ObjectStore>, origin: String) -> Result<Storage> {
+        Ok(Storage { store, origin, runtime: runtime()?, downloads: Arc::new(Semaphore::new(DOWNLOADS_MAX)) })
+    }
+
+    /// The URL of `key`, or its path if it is local.
+    pub fn url(&self, key: &str) -> String {
+        format!("{}{key}", self.origin)
+    }
+
+    /// The place of `key` in messages.
+    pub fn place(&self, key: &str) -> String {
+        format!("\"{}\"", self.url(key))
+    }
+
+    /// The objects at any depth below `directory`, sorted by key; with `after`, only those with a greater key.
+    pub fn list(&self, directory: &str, after: Option<&str>) -> Result<Vec<Object>> {
+        let _entered = self.runtime.enter();
+        let prefix = self.path(directory)?;
+        let mut listing = match after {
+            Some(after) => self.store.list_with_offset(Some(&prefix), &self.path(after)?),
+            None => self.store.list(Some(&prefix)),
+        };
+        let mut objects = Vec::new();
+        while let Some(meta) = self.wait("list", directory, async { listing.next().await.transpose() })? {
+            objects.push(Object::of(&meta));
+        }
+        objects.sort_by(|a, b| a.key.cmp(&b.key));
+        Ok(objects)
+    }
+
+    /// The object at `key`, if there is one.
+    pub fn head(&self, key: &str) -> Result<Option<Object>> {
+        let path = self.path(key)?;
+        let meta = self.wait("read", key, async { optional(self.store.head(&path).await) })?;
+        Ok(meta.as_ref().map(Object::of))
+    }
+
+    /// The object at `key` with its content, or with `range` of it.
+    pub fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Option<(Object, Bytes)>> {
+        self.wait("read", key, self.fetch(&self.path(key)?, range))
+    }
+
+    async fn fetch(&self, path: &Path, range: Option<Range<u64>>) -> object_store::Result<Option<(Object, Bytes)>> {
+        match optional(self.store.get_opts(path, GetOptions::new().with_range(range)).await)? {
+            Some(found) => Ok(Some((Object::of(&found.meta), found.bytes().await?))),
+            None => Ok(None),
+        }
+    }
+
+    /// Creates an object atomically. False if `key` is taken, perhaps by an earlier attempt of this call.
+    pub fn create(&self, key: &str, content: Bytes) -> Result<bool> {
+        let path = self.path(key)?;
+        self.wait("write", key, async {
+            match self.store.put_opts(&path, content.into(), PutMode::Create.into()).await {
+                Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+                other => other.map(|_| true),
+            }
+        })
+    }
+
+    /// Refuses a store that ignores the condition of [`Storage::create`]. `key` must exist, with `content`.
+    pub fn check_conditional_writes(&self, key: &str, content: Bytes) -> Result<()> {
+        match self.create(key, content)? {
+            false => Ok(()),
+            true => Err(Error::invalid("the store overwrites an object that it is asked to create only if absent")
+                .within(self.place(key))
+                .help("commits need conditional writes (If-None-Match): upgrade the server")),
+        }
+    }
+
+    /// Writes an object of `size` bytes, which appears whole and replaces any other at `key`.
+    pub fn upload(&self, key: &str, content: &mut dyn Read, size: u64) -> Result<()> {
+        let path = self.path(key)?;
+        if size <= UPLOAD_PART_BYTES {
+            return self.wait("write", key, self.store.put(&path, read(content, size)?.into())).map(drop);
+        }
+        let mut upload = self.wait("write", key, self.store.put_multipart(&path))?;
+        self.upload_parts(key, upload.as_mut(), content, size).inspect_err(|_| {
+            // The first error is the one to report.
+            let _ = self.wait("write", key, upload.abort());
+        })
+    }
+
+    fn upload_parts(
+        &self,
+        key: &str,
+        upload: &mut dyn MultipartUpload,
+        content: &mut dyn Read,
+        size: u64,
+    ) -> Result<()> {
+        let step = UPLOAD_PART_BYTES.max(size.div_ceil(UPLOAD_PARTS_MAX));
+        for start in (0..size).step_by(step as usize) {
+            let part = read(content, step.min(size - start))?;
+            self.wait("write", key, async { upload.put_part(part.into()).await })?;
+        }
+        self.wait("write", key, upload.complete()).map(drop)
+    }
+
+    /// Moves an object. In a bucket that is a copy within the store, and a deletion.
+    pub fn rename(&self, from: &str, to: &str) -> Result<()> {
+        self.wait("write", to, self.store.rename(&self.path(from)?, &self.path(to)?))
+    }
+
+    /// Deletes an object, if it exists.
+    pub fn delete(&self, key: &str) -> Result<()> {
+        let path = self.path(key)?;
+        self.wait("delete", key, async { optional(self.store.delete(&path).await) }).map(drop)
+    }
+
+    fn path(&self, key: &str) -> Result<Path> {
+        if self.origin == "/" {
+            // a link may lead out of the table's directory
+            access::check_file(self.url(key).as_ref())?;
+        }
+        Path::parse(key).map_err(|error| Error::invalid(error.to_string()).within(self.place(key)))
+    }
+
+    fn wait<T>(&self, verb: &str, key: &str, request: impl Future<Output = object_store::Result<T>>) -> Result<T> {
+        let _entered = self.runtime.enter();
+        futures_executor::block_on(timed(verb, request)).map_err(|error| error.within(self.place(key)))
+    }
+}
+
+/// The runtime on which the connections of all clients live.
+pub fn runtime() -> Result<Handle> {
+    static RUNTIME: OnceLock<std::io::Result<Runtime>> = OnceLock::new();
+    let start = || tokio::runtime::Builder::new_multi_thread().thread_name("storage").enable_all().build();
+    match RUNTIME.get_or_init(start) {
+        Ok(runtime) => Ok(runtime.handle().clone()),
+        Err(error) => Err(Error::unavailable(format!("no threads for connections: {error}"))),
+    }
+}
+
+/// The pause after `failures` failed attempts in a row: it doubles from 0.1 s up to 6.4 s.
+pub fn retry_pause(failures: u32) -> Duration {
+    Duration::from_millis(100 << failures.min(6))
+}
+
+/// 16 random hex digits, for names that no other writer uses.
+pub fn unique_token() -> String {
+    use rand::{Rng, SeedableRng};
+    format!("{:016x}", rand::rngs::StdRng::from_os_rng().random::<u64>())
+}
+
+fn read(content: &mut dyn Read, length: u64) -> Result<Vec<u8>> {
+    let mut bytes = vec![0; length as usize];
+    content
+        .read_exact(&mut bytes)
+        .map_err(|error| Error::unavailable(format!("cannot read a temporary file: {error}")))?;
+    Ok(bytes)
+}
+
+fn optional<T>(result: object_store::Result<T>) -> object_store::Result<Option<T>> {
+    match result {
+        Err(object_store::Error::NotFound { .. }) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+async fn timed<T>(verb: &str, request: impl Future<Output = object_store::Result<T>>) -> Result<T> {
+    match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
+        Ok(result) => result.map_err(|error| classify(verb, &error)),
+        Err(_) => Err(Error::unavailable(format!("cannot {verb} it: no answer in {} s", REQUEST_TIMEOUT.as_secs()))),
+    }
+}
+
+/// Patterns of permanent errors, with advice. The clients report most of them as text only.
+const PERMANENT: &[(&[&str], &str)] = &[
+    (&["NoSuchBucket", "ContainerNotFound"], "create the bucket, or correct 'path'"),
+    (&["redirect without LOCATION", "AuthorizationHeaderMalformed"], "set 's3.region' to the region of the bucket"),
+    (
+        &[
+            "401 Unauthorized",
+            "403 Forbidden",
+            "ExpiredToken",
+            "InvalidToken",
+            "AccessControlException",
+            "Permission denied",
+        ],
+        "check the credentials: a source lists and reads, a sink also writes and deletes",
+    ),
+    (&["certificate verify failed"], "give the certificate of the server's authority as 'storage.ca-certificate'"),
+    (&["416 Range", "Wanted range"], "a file must not be replaced while it is read"),
+    (&["501 Not Implemented"], "the server must support conditional writes, copies and multipart uploads"),
+    (&["ParentNotDirectoryException", "Not a directory", "InvalidBucketName", "KeyTooLong"], "correct 'path'"),
+];
+
+fn classify(verb: &str, error: &object_store::Error) -> Error {
+    let mut text = format!("cannot {verb} it");
+    for cause in std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source()) {
+        let cause = clients::describe(cause).replace('\n', " ");
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    match PERMANENT.iter().find(|(signs, _)| signs.iter().any(|sign| text.contains(sign))) {
+        Some((_, hint)) => Error::invalid(text).help(*hint),
+        None if matches!(error, object_store::Error::InvalidPath { .. }) => {
+            Error::invalid(text).help("rename that object")
+        }
+        None => Error::unavailable(text),
+    }
+}

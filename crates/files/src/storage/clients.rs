@@ -1,0 +1,343 @@
+//! Makes the client of a store from options and environment variables.
+//!
+//! The clients of buckets query the cloud's metadata service when they have no credentials. So each gets a complete set
+//! or is not made, unless the table enables that service. They never read the environment themselves: a variable that
+//! the access policy forbids counts as unset.
+
+use super::options::*;
+use highwater_connector::{OptionSpec, Options, Secret};
+use highwater_core::access;
+use highwater_core::error::{Error, Result};
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::local::LocalFileSystem;
+use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A server lends the identity of its machine to definitions if it lets them read this variable, which need not be set.
+const INSTANCE_PERMISSION: &str = "HIGHWATER_INSTANCE_CREDENTIALS";
+
+/// The kind of a store, with the parts of the URL that its client needs.
+#[derive(Clone)]
+pub(super) enum Service {
+    Local,
+    S3 { bucket: String },
+    Google { bucket: String },
+    Azure { container: String, host: Option<String> },
+    Hdfs { url: Option<String> },
+}
+
+/// A configuration key of a client, the option that sets it, and the variables that do otherwise.
+struct Setting(&'static str, Option<&'static OptionSpec>, &'static [&'static str]);
+
+/// Values by configuration key.
+type Config = BTreeMap<&'static str, String>;
+
+/// The settings of one cloud's client.
+struct Cloud {
+    general: &'static [Setting],
+    credentials: &'static [Setting],
+    /// The sets of `credentials` that are complete.
+    logins: &'static [&'static [&'static str]],
+    /// Settings for the metadata service.
+    instance: &'static [Setting],
+    hint: &'static str,
+}
+
+const S3: Cloud = Cloud {
+    general: &[
+        Setting("endpoint", Some(&S3_ENDPOINT), &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]),
+        Setting("region", Some(&S3_REGION), &["AWS_REGION", "AWS_DEFAULT_REGION"]),
+    ],
+    credentials: &[
+        Setting("access_key_id", Some(&S3_ACCESS_KEY), &["AWS_ACCESS_KEY_ID"]),
+        Setting("secret_access_key", Some(&S3_SECRET_KEY), &["AWS_SECRET_ACCESS_KEY"]),
+        Setting("session_token", Some(&S3_SESSION_TOKEN), &["AWS_SESSION_TOKEN"]),
+        Setting("web_identity_token_file", None, &["AWS_WEB_IDENTITY_TOKEN_FILE"]),
+        Setting("role_arn", None, &["AWS_ROLE_ARN"]),
+    ],
+    logins: &[&["access_key_id", "secret_access_key"], &["web_identity_token_file", "role_arn"]],
+    instance: &[
+        Setting("metadata_endpoint", None, &["AWS_EC2_METADATA_SERVICE_ENDPOINT"]),
+        Setting("container_credentials_relative_uri", None, &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"]),
+        Setting("container_credentials_full_uri", None, &["AWS_CONTAINER_CREDENTIALS_FULL_URI"]),
+        Setting("container_authorization_token_file", None, &["AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"]),
+    ],
+    hint: "set 's3.access-key' and 's3.secret-key', or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+};
+
+const GOOGLE: Cloud = Cloud {
+    general: &[Setting("base_url", Some(&GS_ENDPOINT), &["GOOGLE_BASE_URL"])],
+    credentials: &[
+        Setting("service_account_key", Some(&GS_KEY), &["GOOGLE_SERVICE_ACCOUNT_KEY"]),
+        Setting("service_account", None, &["GOOGLE_SERVICE_ACCOUNT"]),
+        Setting("application_credentials", None, &["GOOGLE_APPLICATION_CREDENTIALS"]),
+    ],
+    logins: &[&["service_account_key"], &["service_account"], &["application_credentials"]],
+    instance: &[],
+    hint: "set 'gs.service-account-key', or GOOGLE_APPLICATION_CREDENTIALS",
+};
+
+const AZURE: Cloud = Cloud {
+    general: &[
+        Setting("endpoint", Some(&AZURE_ENDPOINT), &["AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"]),
+        Setting("account_name", Some(&AZURE_ACCOUNT), &["AZURE_STORAGE_ACCOUNT_NAME", "AZURE_STORAGE_ACCOUNT"]),
+    ],
+    credentials: &[
+        Setting("account_key", Some(&AZURE_KEY), &["AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_KEY"]),
+        Setting("sas_token", Some(&AZURE_SAS), &["AZURE_STORAGE_SAS_TOKEN"]),
+        Setting("client_id", None, &["AZURE_CLIENT_ID"]),
+        Setting("tenant_id", None, &["AZURE_TENANT_ID"]),
+        Setting("client_secret", None, &["AZURE_CLIENT_SECRET"]),
+        Setting("federated_token_file", None, &["AZURE_FEDERATED_TOKEN_FILE"]),
+    ],
+    logins: &[
+        &["account_key"],
+        &["sas_token"],
+        &["client_id", "tenant_id", "client_secret"],
+        &["client_id", "tenant_id", "federated_token_file"],
+    ],
+    instance: &[
+        Setting("msi_endpoint", None, &["IDENTITY_ENDPOINT"]),
+        Setting("client_id", None, &["AZURE_CLIENT_ID"]),
+    ],
+    hint: "set 'azure.account-key' or 'azure.sas-token', or AZURE_STORAGE_ACCOUNT_KEY",
+};
+
+/// The options of a table for its store, with their references unresolved.
+#[derive(Clone)]
+pub(super) struct ClientSettings {
+    service: Service,
+    given: BTreeMap<String, Secret>,
+}
+
+impl ClientSettings {
+    /// Reads the options of `service`. Those of other stores stay unread, so they are reported as without effect.
+    pub fn of(service: Service, options: &Options) -> Result<ClientSettings> {
+        let prefixes: &[&str] = match service {
+            Service::Local => &[],
+            Service::S3 { .. } => &["storage.", "s3."],
+            Service::Google { .. } => &["storage.", "gs."],
+            Service::Azure { .. } => &["storage.", "azure."],
+            Service::Hdfs { .. } if cfg!(feature = "hdfs") => &["hdfs."],
+            Service::Hdfs { .. } => return Err(hdfs_not_built()),
+        };
+        let mut given = BTreeMap::new();
+        for spec in OPTIONS.iter().filter(|spec| prefixes.iter().any(|prefix| spec.name.starts_with(prefix))) {
+            given.extend(
+                options.each(spec).map(|(part, value)| (spec.of(part).name.into_owned(), Secret::new(&value.text))),
+            );
+        }
+        Ok(ClientSettings { service, given })
+    }
+
+    /// Makes the client. No request is sent.
+    pub fn client(&self) -> Result<Arc<dyn ObjectStore>> {
+        match &self.service {
+            Service::Local => Ok(Arc::new(LocalFileSystem::new().with_fsync(true))),
+            Service::S3 { bucket } => self.s3(bucket),
+            Service::Google { bucket } => self.google(bucket),
+            Service::Azure { container, host } => self.azure(container, host.as_deref()),
+            Service::Hdfs { url } => self.hdfs(url.as_deref()),
+        }
+    }
+
+    fn s3(&self, bucket: &str) -> Result<Arc<dyn ObjectStore>> {
+        let mut config = self.config(&S3)?;
+        if self.option(&S3_PATH_STYLE)?.as_deref() == Some("false") {
+            config.insert("virtual_hosted_style_request", "true".into());
+            if let Some(endpoint) = config.get_mut("endpoint") {
+                *endpoint = checked("endpoint", endpoint.replacen("://", &format!("://{bucket}."), 1))?;
+            }
+        }
+        let mut builder = AmazonS3Builder::new().with_bucket_name(bucket).with_client_options(self.http()?);
+        for (key, value) in config {
+            builder = builder.with_config(key.parse().map_err(invalid)?, value);
+        }
+        Ok(Arc::new(builder.with_retry(retry()).build().map_err(invalid)?))
+    }
+
+    fn google(&self, bucket: &str) -> Result<Arc<dyn ObjectStore>> {
+        let mut config = self.config(&GOOGLE)?;
+        if config.contains_key("skip_signature") {
+            // Without a token the client reads the credentials of gcloud in the home directory.
+            config.insert("bearer_token", String::new());
+        }
+        let mut builder = GoogleCloudStorageBuilder::new().with_bucket_name(bucket).with_client_options(self.http()?);
+        for (key, value) in config {
+            builder = builder.with_config(key.parse().map_err(invalid)?, value);
+        }
+        Ok(Arc::new(builder.with_retry(retry()).build().map_err(invalid)?))
+    }
+
+    fn azure(&self, container: &str, host: Option<&str>) -> Result<Arc<dyn ObjectStore>> {
+        let mut config = self.config(&AZURE)?;
+        if let Some(host) = host {
+            config.insert("account_name", host.split('.').next().unwrap_or(host).to_owned());
+            if host.contains('.') {
+                config.entry("endpoint").or_insert(format!("https://{}", host.replacen(".dfs.", ".blob.", 1)));
+            }
+        }
+        if !config.contains_key("account_name") {
+            return Err(Error::invalid("the storage account is not named").help("set 'azure.account-name'"));
+        }
+        let mut builder = MicrosoftAzureBuilder::new().with_container_name(container).with_client_options(self.http()?);
+        for (key, value) in config {
+            builder = builder.with_config(key.parse().map_err(invalid)?, value);
+        }
+        Ok(Arc::new(builder.with_retry(retry()).build().map_err(invalid)?))
+    }
+
+    #[cfg(feature = "hdfs")]
+    fn hdfs(&self, url: Option<&str>) -> Result<Arc<dyn ObjectStore>> {
+        // This client reads its variables itself, so a forbidden one cannot count as unset.
+        let read = [
+            "HADOOP_CONF_DIR",
+            "HADOOP_HOME",
+            "HADOOP_TOKEN_FILE_LOCATION",
+            "HADOOP_USER_NAME",
+            "HADOOP_PROXY_USER",
+            "KRB5CCNAME",
+        ];
+        read.into_iter().filter(|name| std::env::var_os(name).is_some()).try_for_each(access::check_variable)?;
+        // Hadoop's default of 15 attempts would hide a wrong address for minutes.
+        let mut properties = BTreeMap::from([("dfs.client.failover.max.attempts", "4".to_owned())]);
+        for (name, value) in &self.given {
+            if let Some(name) = name.strip_prefix(HDFS_PROPERTIES.name.trim_end_matches('*')) {
+                properties.insert(name, value.reveal()?);
+            }
+        }
+        if properties.contains_key("hadoop.security.authentication") {
+            // Kerberos finds the process's tickets even if this variable is unset.
+            access::check_variable("KRB5CCNAME")?;
+        }
+        let mut builder = hdfs_native::ClientBuilder::new().with_config(properties).with_io_runtime(super::runtime()?);
+        if let Some(url) = url {
+            builder = builder.with_url(url);
+        }
+        if let Some(user) = self.option(&HDFS_USER)? {
+            builder = builder.with_user(user);
+        }
+        let help = "write 'hdfs://host:port/path', or name a service that the files in HADOOP_CONF_DIR describe";
+        let client = builder.build().map_err(|error| Error::invalid(describe(&error)).help(help))?;
+        Ok(Arc::new(hdfs_native_object_store::HdfsObjectStore::new(client)))
+    }
+
+    #[cfg(not(feature = "hdfs"))]
+    fn hdfs(&self, _url: Option<&str>) -> Result<Arc<dyn ObjectStore>> {
+        Err(hdfs_not_built())
+    }
+
+    fn config(&self, cloud: &Cloud) -> Result<Config> {
+        let mut config = variables(cloud.general, is_allowed);
+        config.extend(self.options(cloud.general)?);
+        config.extend(match self.option(&CREDENTIALS)?.as_deref() {
+            Some("anonymous") => Config::from([("skip_signature", "true".into())]),
+            Some("instance") if is_allowed(INSTANCE_PERMISSION) => variables(cloud.instance, |_| true),
+            Some("instance") => {
+                return Err(Error::invalid("the server does not let pipelines use the credentials of its machine")
+                    .help(format!("start it with `--env {INSTANCE_PERMISSION}`")));
+            }
+            _ => self.keys(cloud)?,
+        });
+        config.into_iter().map(|(key, value)| Ok((key, checked(key, value)?))).collect()
+    }
+
+    /// A complete set of credentials. Options and variables are not mixed: they may belong to different identities.
+    fn keys(&self, cloud: &Cloud) -> Result<Config> {
+        let mut keys = self.options(cloud.credentials)?;
+        if keys.is_empty() {
+            keys = variables(cloud.credentials, is_allowed);
+        }
+        if cloud.logins.iter().any(|login| login.iter().all(|key| keys.contains_key(key))) {
+            return Ok(keys);
+        }
+        let hidden = cloud.credentials.iter().flat_map(|setting| setting.2).any(|name| !is_allowed(name));
+        let server = if hidden { ", which the server must allow with `--env`" } else { "" };
+        Err(Error::invalid(if keys.is_empty() { "there are no credentials" } else { "the credentials are incomplete" })
+            .help(format!("{}{server}; or 'storage.credentials' = 'instance' or 'anonymous'", cloud.hint)))
+    }
+
+    fn http(&self) -> Result<ClientOptions> {
+        // Only an endpoint that is written with http:// goes without TLS.
+        let options = ClientOptions::new().with_allow_http(true).with_timeout(Duration::from_secs(120));
+        let Some(pem) = self.option(&CA_CERTIFICATE)? else { return Ok(options) };
+        match Certificate::from_pem_bundle(pem.as_bytes()) {
+            Ok(all) if !all.is_empty() => Ok(all.into_iter().fold(options, ClientOptions::with_root_certificate)),
+            _ => Err(Error::invalid("option 'storage.ca-certificate' has no certificate in PEM")
+                .help("refer to a file: '${file:ca.pem}'")),
+        }
+    }
+
+    fn options(&self, settings: &[Setting]) -> Result<Config> {
+        let mut config = Config::new();
+        for Setting(key, spec, _) in settings {
+            let Some(spec) = spec else { continue };
+            config.extend(self.option(spec)?.map(|value| (*key, value)));
+        }
+        Ok(config)
+    }
+
+    fn option(&self, spec: &OptionSpec) -> Result<Option<String>> {
+        let value = self.given.get(spec.name).map(Secret::reveal).transpose();
+        value.map_err(|error| error.about(format!("option '{}'", spec.name)))
+    }
+}
+
+fn is_allowed(variable: &str) -> bool {
+    access::check_variable(variable).is_ok()
+}
+
+fn variables(settings: &[Setting], allowed: fn(&str) -> bool) -> Config {
+    let value = |name: &&str| std::env::var(name).ok().filter(|value| allowed(name) && !value.is_empty());
+    settings.iter().filter_map(|Setting(key, _, names)| Some((*key, names.iter().find_map(value)?))).collect()
+}
+
+/// Refuses a value that cannot be in a URL or a header, on which the clients panic.
+fn checked(key: &str, value: String) -> Result<String> {
+    let valid = match key {
+        "endpoint" | "base_url" => {
+            let url = url::Url::parse(&if value.contains("://") { value } else { format!("https://{value}") }).ok();
+            let url = url.filter(|url| matches!(url.scheme(), "http" | "https") && url.password().is_none());
+            let url = url.filter(|url| url.as_str().parse::<hyper::Uri>().is_ok());
+            let wrong =
+                || Error::invalid("the endpoint is no URL of a server").help("write it as in 'https://host:9000'");
+            return url.map(|url| url.as_str().trim_end_matches('/').to_owned()).ok_or_else(wrong);
+        }
+        "region" | "account_name" => value.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)),
+        "service_account_key" => true,
+        _ => !value.contains(char::is_control),
+    };
+    valid
+        .then_some(value)
+        .ok_or_else(|| Error::invalid(format!("the {} has an invalid character", key.replace('_', " "))))
+}
+
+/// Retries within one request. Sources and sinks wait out longer outages themselves, and report them.
+fn retry() -> RetryConfig {
+    RetryConfig { max_retries: 4, retry_timeout: Duration::from_secs(15), ..RetryConfig::default() }
+}
+
+fn invalid(error: object_store::Error) -> Error {
+    Error::invalid(error.to_string())
+}
+
+fn hdfs_not_built() -> Error {
+    Error::invalid("this build of Highwater has no client for HDFS").help("build it with the cargo feature 'hdfs'")
+}
+
+/// The text of a client's error. The HDFS client leaves the reason out of its own.
+pub(super) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
+    #[cfg(feature = "hdfs")]
+    match error.downcast_ref() {
+        Some(hdfs_native::HdfsError::RPCError(class, trace) | hdfs_native::HdfsError::FatalRPCError(class, trace)) => {
+            return format!("{class}: {}", trace.lines().next().unwrap_or_default());
+        }
+        Some(hdfs_native::HdfsError::IOError(_)) | None => {}
+        Some(other) => return format!("{other:?}"),
+    }
+    error.to_string()
+}

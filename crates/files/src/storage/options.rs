@@ -1,0 +1,140 @@
+//! Options of tables in object stores and HDFS. Those of S3 have Flink's names.
+
+use highwater_connector::{OptionSpec, Preset, Takes};
+
+pub(super) const CREDENTIALS: OptionSpec = OptionSpec::both(
+    "storage.credentials",
+    Takes::Choice(&["keys", "instance", "anonymous"]),
+    Preset::Is("keys"),
+    "how to log in to a bucket: with keys from options or variables, as the cloud's metadata service says, or not at all",
+);
+
+pub(super) const CA_CERTIFICATE: OptionSpec = OptionSpec::both(
+    "storage.ca-certificate",
+    Takes::Secret,
+    Preset::None(""),
+    "certificates in PEM that a bucket's endpoint is trusted by, beside those of the system: `${file:ca.pem}`",
+);
+
+pub(super) const S3_ENDPOINT: OptionSpec = OptionSpec::both(
+    "s3.endpoint",
+    Takes::Text,
+    Preset::None("`AWS_ENDPOINT_URL`, or Amazon's"),
+    "the URL of a server that speaks S3",
+);
+
+pub(super) const S3_REGION: OptionSpec = OptionSpec::both(
+    "s3.region",
+    Takes::Text,
+    Preset::None("`AWS_REGION`, or `us-east-1`"),
+    "the region of an S3 bucket",
+);
+
+pub(super) const S3_PATH_STYLE: OptionSpec = OptionSpec::both(
+    "s3.path.style.access",
+    Takes::Flag,
+    Preset::Is("true"),
+    "whether an S3 bucket is named in the path of requests rather than in their host",
+);
+
+pub(super) const S3_ACCESS_KEY: OptionSpec = OptionSpec::both(
+    "s3.access-key",
+    Takes::Secret,
+    Preset::None("`AWS_ACCESS_KEY_ID`"),
+    "the id of an access key for S3",
+);
+
+pub(super) const S3_SECRET_KEY: OptionSpec = OptionSpec::both(
+    "s3.secret-key",
+    Takes::Secret,
+    Preset::None("`AWS_SECRET_ACCESS_KEY`"),
+    "the secret of the access key for S3",
+);
+
+pub(super) const S3_SESSION_TOKEN: OptionSpec = OptionSpec::both(
+    "s3.session-token",
+    Takes::Secret,
+    Preset::None("`AWS_SESSION_TOKEN`"),
+    "the token of a temporary access key for S3",
+);
+
+pub(super) const GS_ENDPOINT: OptionSpec =
+    OptionSpec::both("gs.endpoint", Takes::Text, Preset::None("Google's"), "the URL of Google Cloud Storage");
+
+pub(super) const GS_KEY: OptionSpec = OptionSpec::both(
+    "gs.service-account-key",
+    Takes::Secret,
+    Preset::None("`GOOGLE_APPLICATION_CREDENTIALS`"),
+    "the JSON key of a Google service account: `${file:key.json}`",
+);
+
+pub(super) const AZURE_ENDPOINT: OptionSpec = OptionSpec::both(
+    "azure.endpoint",
+    Takes::Text,
+    Preset::None("that of the account"),
+    "the URL of Azure Blob Storage",
+);
+
+pub(super) const AZURE_ACCOUNT: OptionSpec = OptionSpec::both(
+    "azure.account-name",
+    Takes::Text,
+    Preset::None("the one in `path`, or `AZURE_STORAGE_ACCOUNT_NAME`"),
+    "the storage account in Azure",
+);
+
+pub(super) const AZURE_KEY: OptionSpec = OptionSpec::both(
+    "azure.account-key",
+    Takes::Secret,
+    Preset::None("`AZURE_STORAGE_ACCOUNT_KEY`"),
+    "a key of the storage account in Azure",
+);
+
+pub(super) const AZURE_SAS: OptionSpec = OptionSpec::both(
+    "azure.sas-token",
+    Takes::Secret,
+    Preset::None("`AZURE_STORAGE_SAS_TOKEN`"),
+    "a shared access signature for Azure",
+);
+
+pub(super) const HDFS_USER: OptionSpec = OptionSpec::both(
+    "hdfs.user",
+    Takes::Text,
+    Preset::None("`HADOOP_USER_NAME`, or the user of the process"),
+    "the user in HDFS",
+);
+
+pub(super) const HDFS_PROPERTIES: OptionSpec = OptionSpec::both(
+    "hdfs.properties.*",
+    Takes::Text,
+    Preset::None("the files in `HADOOP_CONF_DIR`"),
+    "a property of the HDFS client, such as `dfs.ha.namenodes.prod`",
+);
+
+/// The options of all stores.
+pub const OPTIONS: &[&OptionSpec] = &[
+    &CREDENTIALS,
+    &CA_CERTIFICATE,
+    &S3_ENDPOINT,
+    &S3_REGION,
+    &S3_PATH_STYLE,
+    &S3_ACCESS_KEY,
+    &S3_SECRET_KEY,
+    &S3_SESSION_TOKEN,
+    &GS_ENDPOINT,
+    &GS_KEY,
+    &AZURE_ENDPOINT,
+    &AZURE_ACCOUNT,
+    &AZURE_KEY,
+    &AZURE_SAS,
+    &HDFS_USER,
+    &HDFS_PROPERTIES,
+];
+
+/// A connector's `own` options, followed by [`OPTIONS`]. `N` is their total number.
+pub const fn appended_to<const N: usize>(own: &[&'static OptionSpec]) -> [&'static OptionSpec; N] {
+    let mut all = [&CREDENTIALS; N];
+    let (first, second) = all.split_at_mut(own.len());
+    first.copy_from_slice(own);
+    second.copy_from_slice(OPTIONS);
+    all
+}

@@ -1,0 +1,285 @@
+//! `json`: one object in each record; columns are found by name.
+//!
+//! Reading: a column is the field with its name, as the table declares it or else in another case. A field that is missing or null is NULL.
+//! Unknown fields are ignored. If a field is repeated, the last one counts. A timestamp is RFC 3339 (`2024-05-01T12:00:00Z`), SQL text
+//! (`2024-05-01 12:00:00.5`) or a number since 1970 in the column's own unit: microseconds for TIMESTAMP(6), milliseconds for TIMESTAMP(3).
+//! BYTES are hexadecimal digits, or with `json.dialect` = `flink` base64. Numbers and booleans may come as strings, and any value becomes text in a STRING column. A record has
+//! exactly one object, nested at most [`DEPTH_MAX`] deep.
+//!
+//! Writing: one object a row, without a newline in it. NULL is written (`"a":null`) as Flink does, unless `json.encode.nulls` is false.
+//! Timestamps are written as Flink does, `2024-05-01 12:00:00.5`, or with `json.timestamp-format.standard` = `ISO-8601` as
+//! `2024-05-01T12:00:00.5`; with a time zone they end in its offset. With `json.dialect` = `flink` other values are as Flink writes them,
+//! too.
+
+pub(crate) mod columns;
+mod flink;
+pub mod scan;
+
+use crate::column_mapping::with_field_names;
+use crate::declared::{DeclaredField, same_name, with_names};
+use crate::scalars::out_of_range;
+use crate::{BYTE_ORDER_MARK, BadRecord, CONVERT, Decode, Encode, RECORD_BYTES_MAX, in_batches, reason, warn_once};
+use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatchOptions, StructArray};
+use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
+use arrow::json::EncoderOptions;
+use arrow::json::writer::make_encoder;
+use columns::{ColumnReader, Mismatch, ValuesByName, earlier};
+use highwater_core::batch::Batch;
+use highwater_core::error::{Error, Result};
+use scan::{Scanner, unquoted};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Limit of nesting for arrays and objects. Deeper ones are refused, because the code that reads and prints them is recursive.
+pub const DEPTH_MAX: usize = 512;
+
+/// Number of a record's fields that a warning names at most.
+const WARNING_NAMES_MAX: usize = 20;
+
+/// Settings of the format.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settings {
+    /// True if NULL is written, false if its field is left out.
+    pub nulls: bool,
+    /// True if timestamps have a `T` between date and time, false for a space.
+    pub iso_timestamps: bool,
+    /// True for values as Flink reads and writes them: BYTES in base64, a TIMESTAMP_LTZ with `Z`.
+    pub flink: bool,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Settings { nulls: true, iso_timestamps: false, flink: false }
+    }
+}
+
+/// Decodes JSON objects into rows.
+pub struct JsonDecoder {
+    /// The columns that are read.
+    schema: SchemaRef,
+    parts: Vec<ColumnReader>,
+    /// The names of the table's other columns.
+    others: Vec<String>,
+    /// True once the first records have been checked for fields of the table.
+    known: bool,
+}
+
+impl JsonDecoder {
+    /// Makes a decoder for the columns `columns` of `schema`.
+    pub fn new(schema: &SchemaRef, columns: &[usize], settings: &Settings) -> Result<Self> {
+        let read = Arc::new(schema.project(columns).map_err(|error| Error::internal(reason(&error)))?);
+        let reader = |field| ColumnReader::new(field).map(|reader| reader.with_base64(settings.flink));
+        let parts = read.fields().iter().map(reader).collect::<Result<_, _>>();
+        let others = schema.fields().iter().enumerate().filter(|(column, _)| !columns.contains(column));
+        Ok(JsonDecoder {
+            schema: read,
+            parts: parts.map_err(|mismatch| Error::invalid(format!("format 'json': {mismatch}")))?,
+            others: others.map(|(_, field)| DeclaredField::of(field).name).collect(),
+            known: false,
+        })
+    }
+
+    /// Reads the records of `range`. A value that does not fit is NULL if `lenient`.
+    fn read(&mut self, records: &BinaryArray, range: Range<usize>, lenient: bool) -> Result<Batch, BadRecord> {
+        let mut found = ValuesByName::new(self.parts.iter().map(|part| part.name.as_str()), range.len());
+        let (mut end, mut bad, mut known) = (range.len(), None, self.known || self.parts.is_empty());
+        for (row, index) in range.clone().enumerate() {
+            let read = match records.is_valid(index) {
+                true => object(records.value(index), |name, value| {
+                    known |= found.take(row, name, value);
+                    Ok(())
+                }),
+                false => tombstone(&self.schema),
+            };
+            if let Err(reason) = read {
+                (end, bad) = (row, Some(BadRecord { index, reason }));
+                break;
+            }
+        }
+        // earlier records may still have values that do not fit
+        let (mut columns, mut first) = (Vec::with_capacity(self.parts.len()), None);
+        for (part, values) in self.parts.iter().zip(&found.values) {
+            match part.column(&values[..end], lenient) {
+                Ok(column) => columns.push(column),
+                Err(mut mismatch) => {
+                    mismatch.path.insert(0, part.name.clone());
+                    first = earlier(first, mismatch);
+                }
+            }
+        }
+        if let Some(mismatch) = first {
+            return Err(BadRecord { index: range.start + mismatch.row, reason: explain(&mismatch) });
+        }
+        if let Some(bad) = bad {
+            return Err(bad);
+        }
+        if !known && let Some(index) = range.clone().find(|index| records.is_valid(*index)) {
+            self.warn_if_no_known_field(records.value(index));
+        }
+        self.known = true;
+        let options = RecordBatchOptions::new().with_row_count(Some(range.len()));
+        let rows = Batch::try_new_with_options(Arc::clone(&self.schema), columns, &options);
+        rows.map_err(|error| BadRecord { index: range.start, reason: reason(&error) })
+    }
+
+    /// Warns if `record` has no column of the table at all: most likely it is in another format.
+    fn warn_if_no_known_field(&self, record: &[u8]) {
+        let (mut names, mut all_unknown) = (Vec::new(), true);
+        let read = object(record, |name, _| {
+            let name = unquoted(name)?;
+            all_unknown &= !self.others.iter().any(|other| same_name(other, &name));
+            names.push(name.into_owned());
+            Ok(())
+        });
+        if read.is_err() || !all_unknown || names.is_empty() {
+            return;
+        }
+        let columns: Vec<&str> = self.parts.iter().map(|part| part.name.as_str()).collect();
+        if names.len() > WARNING_NAMES_MAX {
+            names.truncate(WARNING_NAMES_MAX);
+            names.push("…".into());
+        }
+        let advice = match ["payload", "schema"].iter().all(|part| names.iter().any(|name| name == part)) {
+            true => {
+                "; in an envelope of Kafka Connect they are in \"payload\": declare that as a ROW, or read changes as 'debezium-json'"
+            }
+            false => "",
+        };
+        warn_once(format!(
+            "no column of the table is in its records, so {} is NULL: their fields are {}{advice}",
+            columns.join(", "),
+            names.join(", ")
+        ));
+    }
+}
+
+impl Decode for JsonDecoder {
+    fn decode(&mut self, records: &BinaryArray) -> Result<Batch, BadRecord> {
+        let schema = Arc::clone(&self.schema);
+        in_batches(&schema, records.len(), |range| self.read(records, range, false))
+    }
+
+    fn decode_leniently(&mut self, record: &[u8]) -> Option<Batch> {
+        self.read(&BinaryArray::from_iter_values([record]), 0..1, true).ok()
+    }
+}
+
+/// Calls `each` with the name (in quotes) and the value of each field of a record, which must be one object.
+pub(crate) fn object<'a>(
+    record: &'a [u8],
+    each: impl FnMut(&'a str, &'a str) -> Result<(), String>,
+) -> Result<(), String> {
+    if record.len() > RECORD_BYTES_MAX {
+        return Err(format!("the record has {} bytes, more than {RECORD_BYTES_MAX}", record.len()));
+    }
+    let record = record.strip_prefix(BYTE_ORDER_MARK).unwrap_or(record);
+    let text = std::str::from_utf8(record)
+        .map_err(|error| format!("not UTF-8 at byte {} of the record: {CONVERT}", error.valid_up_to()))?;
+    let mut scanner = Scanner::new(text);
+    match scanner.next() {
+        None => Err("the record is empty".into()),
+        Some(b'{') if text.trim() == "{" => {
+            Err("an object that goes on in the next line: write each on one line (jq -c . FILE)".into())
+        }
+        Some(b'{') => scanner.object(each),
+        Some(b'[') => Err("an array, not an object: write each element on a line of its own (jq -c '.[]' FILE)".into()),
+        Some(_) => Err("not an object".into()),
+    }?;
+    match scanner.next() {
+        None => Ok(()),
+        Some(_) if text.contains('\r') && !text.contains('\n') => {
+            Err("its lines end with a carriage return alone: write newlines (tr '\\r' '\\n')".into())
+        }
+        Some(_) => Err("more than one value in the record".into()),
+    }
+}
+
+/// A tombstone becomes a row of NULLs, which is an error if a column of `schema` is NOT NULL.
+pub(crate) fn tombstone(schema: &Schema) -> Result<(), String> {
+    match schema.fields().iter().find(|field| !field.is_nullable()) {
+        Some(field) => Err(format!("no value, but column \"{}\" is NOT NULL", DeclaredField::of(field).name)),
+        None => Ok(()),
+    }
+}
+
+/// The error message for a value that does not fit, with the path of its column.
+pub(crate) fn explain(mismatch: &Mismatch) -> String {
+    let mut text = mismatch.reason.clone();
+    // A record may be long; an error message should not be.
+    if let Some((end, _)) = text.char_indices().nth(200) {
+        text.truncate(end);
+        text.push('…');
+    }
+    match mismatch.path.is_empty() {
+        true => text,
+        false => format!("column \"{}\": {text}", mismatch.path.join(".")),
+    }
+}
+
+/// Encodes rows as JSON objects.
+pub struct JsonEncoder {
+    fields: Fields,
+    options: EncoderOptions,
+}
+
+impl JsonEncoder {
+    /// Makes an encoder for rows with the columns of `schema`.
+    pub fn new(schema: &SchemaRef, settings: &Settings) -> Result<Self> {
+        let named = with_names(schema);
+        let fields = named.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
+        let mut options = EncoderOptions::default().with_explicit_nulls(settings.nulls);
+        if !settings.iso_timestamps {
+            options = options
+                .with_timestamp_format("%Y-%m-%d %H:%M:%S%.f".into())
+                .with_timestamp_tz_format("%Y-%m-%d %H:%M:%S%.f%:z".into());
+        }
+        if settings.flink {
+            let encoders = flink::FlinkEncoders { iso_timestamps: settings.iso_timestamps };
+            options = options.with_encoder_factory(Arc::new(encoders));
+        }
+        let encoder = JsonEncoder { fields, options };
+        encoder.objects(
+            &Batch::new_empty(Arc::new(Schema::new(encoder.fields.clone()))),
+            &mut Vec::new(),
+            &mut Vec::new(),
+        )?;
+        Ok(encoder)
+    }
+
+    fn objects(&self, rows: &Batch, bytes: &mut Vec<u8>, ends: &mut Vec<usize>) -> Result<()> {
+        let mismatch = |error| Error::invalid(format!("format 'json' cannot write these columns: {}", reason(&error)));
+        let own = rows.columns().iter().zip(&self.fields);
+        if let Some((_, field, reason)) =
+            own.clone().find_map(|(column, field)| out_of_range(column).map(|reason| (column, field, reason)))
+        {
+            return Err(Error::data(format!("column \"{}\": {reason}", field.name())));
+        }
+        let columns: Vec<ArrayRef> = own.map(|(column, field)| with_field_names(column, field.data_type())).collect();
+        let objects =
+            StructArray::try_new_with_length(self.fields.clone(), columns, None, rows.num_rows()).map_err(mismatch)?;
+        let root = Arc::new(Field::new("row", objects.data_type().clone(), false));
+        let mut encoder = make_encoder(&root, &objects, &self.options).map_err(mismatch)?;
+        for row in 0..rows.num_rows() {
+            encoder.encode(row, bytes);
+            ends.push(bytes.len());
+        }
+        Ok(())
+    }
+}
+
+impl Encode for JsonEncoder {
+    fn encode(&mut self, rows: &Batch) -> Result<BinaryArray> {
+        let (mut bytes, mut ends) = (Vec::new(), Vec::with_capacity(rows.num_rows()));
+        self.objects(rows, &mut bytes, &mut ends)?;
+        crate::records::array(bytes, &ends)
+    }
+}
+
+/// Each of `rows` as a JSON object, written with the default settings.
+///
+/// # Errors
+/// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) for a type that JSON cannot hold.
+pub fn objects_of(rows: &Batch) -> Result<Vec<String>> {
+    let objects = JsonEncoder::new(&rows.schema(), &Settings::default())?.encode(rows)?;
+    Ok(objects.iter().map(|object| String::from_utf8_lossy(object.unwrap_or_default()).into_owned()).collect())
+}

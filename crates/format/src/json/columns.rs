@@ -1,0 +1,493 @@
+//! Builds Arrow columns from JSON text.
+//!
+//! Each column is built from its values in all records at once; so are the fields of a ROW, the elements of an ARRAY, and the keys and
+//! values of a MAP.
+
+mod wrapped;
+
+use super::scan::{Scanner, compact, unquoted};
+use crate::declared::{DeclaredField, same_name};
+use crate::{scalars, warn_once};
+use arrow::array::timezone::Tz;
+use arrow::array::{
+    Array, ArrayRef, ArrowPrimitiveType, AsArray, BinaryArray, BooleanArray, ListArray, MapArray, NullArray,
+    PrimitiveBuilder, StringArray, StructArray, TimestampMicrosecondArray,
+};
+use arrow::buffer::{NullBuffer, OffsetBuffer};
+use arrow::datatypes::*;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use highwater_core::batch::type_name;
+use std::borrow::Cow;
+use std::str::FromStr;
+use std::sync::Arc;
+
+/// Advice for decimals that Kafka Connect wrote as bytes.
+const DECIMAL_BYTES: &str =
+    "if it stands for bytes, keep the schemas in the records, or set decimal.handling.mode = string in Debezium";
+
+/// The JSON text of one field in each record; `None` where it is missing or null.
+pub(crate) type Values<'a> = Vec<Option<&'a str>>;
+
+/// The first value of a column that does not fit its type.
+#[derive(Debug)]
+pub(crate) struct Mismatch {
+    /// Index of the value in the column.
+    pub row: usize,
+    /// The names of the fields that it is nested in, outermost first.
+    pub path: Vec<String>,
+    pub reason: String,
+}
+
+impl Mismatch {
+    fn at(row: usize, reason: impl Into<String>) -> Self {
+        Mismatch { row, path: Vec::new(), reason: reason.into() }
+    }
+}
+
+/// Reads one column, or one nested part of a column.
+#[derive(Debug, Clone)]
+pub(crate) struct ColumnReader {
+    /// The name that the table declares.
+    pub name: String,
+    /// Name and type of the Arrow column.
+    pub field: FieldRef,
+    pub encoding: Encoding,
+    /// True if BYTES are base64, false for hexadecimal digits.
+    base64: bool,
+    /// Readers of the nested parts of its type.
+    parts: Vec<ColumnReader>,
+}
+
+/// The encoding of a value that its column's type alone does not determine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Encoding {
+    /// Numbers are times in this unit.
+    Unit(TimeUnit),
+    /// Strings are base64 of the unscaled value of a DECIMAL with this scale, as Kafka Connect writes it.
+    Unscaled(i8),
+}
+
+impl ColumnReader {
+    /// A reader for columns like `field`.
+    ///
+    /// # Errors
+    /// Names the column if JSON has no values of its type.
+    pub fn new(field: &FieldRef) -> Result<ColumnReader, String> {
+        ColumnReader::declared(field, &DeclaredField::of(field))
+    }
+
+    fn declared(field: &FieldRef, declared: &DeclaredField) -> Result<ColumnReader, String> {
+        use DataType as T;
+        let kind = field.data_type();
+        let known = kind.is_integer()
+            || kind.is_nested()
+            || matches!(
+                kind,
+                T::Null | T::Boolean | T::Float32 | T::Float64 | T::Utf8 | T::Binary | T::Date32 | T::Decimal128(..)
+            )
+            || matches!(kind, T::Timestamp(TimeUnit::Microsecond, _) | T::Time64(TimeUnit::Microsecond));
+        let parts = crate::declared::parts(kind);
+        if !known || (kind.is_nested() && !matches!(kind, T::Struct(_) | T::List(_) | T::Map(..))) {
+            return Err(format!("column \"{}\" of type {} cannot be read", declared.name, type_name(kind)));
+        }
+        let parts =
+            parts.into_iter().zip(&declared.parts).map(|(field, declared)| ColumnReader::declared(field, declared));
+        Ok(ColumnReader {
+            name: declared.name.clone(),
+            field: Arc::clone(field),
+            encoding: Encoding::Unit(declared.unit()),
+            base64: false,
+            parts: parts.collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// Sets whether BYTES are base64 rather than hexadecimal digits.
+    pub fn with_base64(self, base64: bool) -> Self {
+        let parts = self.parts.into_iter().map(|part| part.with_base64(base64)).collect();
+        ColumnReader { base64, parts, ..self }
+    }
+
+    /// The readers of a ROW's fields.
+    pub fn fields_mut(&mut self) -> &mut [ColumnReader] {
+        &mut self.parts
+    }
+
+    /// Builds the column of `values`. A value that does not fit is NULL if `lenient`.
+    ///
+    /// # Errors
+    /// The first value that does not fit, or is missing in a NOT NULL column.
+    pub fn column(&self, values: &[Option<&str>], lenient: bool) -> Result<ArrayRef, Mismatch> {
+        let mut first = match self.checked_column(values, lenient) {
+            Ok(column) => return Ok(column),
+            Err(mismatch) => mismatch,
+        };
+        // types, NULLs and nested parts are checked one after the other, so an earlier value may fail a later check
+        while let Err(earlier) = self.checked_column(&values[..first.row], lenient) {
+            first = earlier;
+        }
+        Err(first)
+    }
+
+    /// As [`ColumnReader::column`], but the error is any of the values that do not fit.
+    fn checked_column(&self, values: &[Option<&str>], lenient: bool) -> Result<ArrayRef, Mismatch> {
+        let column = self.nullable_column(values, lenient)?;
+        match column.nulls().filter(|nulls| !self.field.is_nullable() && nulls.null_count() > 0) {
+            Some(nulls) => {
+                let row = nulls.iter().position(|valid| !valid).unwrap_or_default();
+                Err(Mismatch::at(row, "NULL, but it is NOT NULL"))
+            }
+            None => Ok(column),
+        }
+    }
+
+    fn nullable_column(&self, values: &[Option<&str>], lenient: bool) -> Result<ArrayRef, Mismatch> {
+        use DataType as T;
+        let kind = self.field.data_type();
+        let given = (values, lenient);
+        match kind {
+            T::Null => Ok(Arc::new(NullArray::new(values.len()))),
+            T::Int8 => self.numbers::<Int8Type>(given, scalars::whole),
+            T::Int16 => self.numbers::<Int16Type>(given, scalars::whole),
+            T::Int32 => self.numbers::<Int32Type>(given, scalars::whole),
+            T::Int64 => self.numbers::<Int64Type>(given, scalars::whole),
+            T::UInt8 => self.numbers::<UInt8Type>(given, scalars::whole),
+            T::UInt16 => self.numbers::<UInt16Type>(given, scalars::whole),
+            T::UInt32 => self.numbers::<UInt32Type>(given, scalars::whole),
+            T::UInt64 => self.numbers::<UInt64Type>(given, scalars::whole),
+            T::Float32 => self.numbers::<Float32Type>(given, scalars::real),
+            T::Float64 => self.numbers::<Float64Type>(given, scalars::real),
+            T::Decimal128(precision, scale) => {
+                self.numbers::<Decimal128Type>(given, |text| scalars::decimal(text, *precision, *scale))
+            }
+            T::Date32 => self.times::<Date32Type>(given, scalars::date, |text, _| scalars::date_of_number(text)),
+            T::Time64(_) => self.times::<Time64MicrosecondType>(given, scalars::time, scalars::time_of_number),
+            T::Timestamp(_, zone) => {
+                let offset = Tz::from_str(zone.as_deref().unwrap_or("+00:00"));
+                let offset = offset.map_err(|error| Mismatch::at(0, error.to_string()))?;
+                let read = |text: &str| scalars::timestamp(text, &offset);
+                let column = self.times::<TimestampMicrosecondType>(given, read, scalars::timestamp_of_number)?;
+                self.warn_about_unit(values, column.as_primitive());
+                Ok(column)
+            }
+            T::Boolean => {
+                let read = |value: &str| scalar(value).and_then(|text| scalars::boolean(&text));
+                let read = |value: &str| read(value).ok_or_else(|| unreadable(value, kind));
+                Ok(Arc::new(each(values, lenient, read).collect::<Result<BooleanArray, _>>()?))
+            }
+            T::Utf8 => Ok(Arc::new(each(values, lenient, text).collect::<Result<StringArray, _>>()?)),
+            T::Binary => {
+                let bytes = if self.base64 { from_base64 } else { from_hex };
+                let read = |value: &str| bytes(value).ok_or_else(|| unreadable(value, kind));
+                Ok(Arc::new(each(values, lenient, read).collect::<Result<BinaryArray, _>>()?))
+            }
+            T::List(item) => {
+                let (inner, lengths, nulls) = self.elements(values, lenient)?;
+                let inner =
+                    self.parts[0].checked_column(&inner, lenient).map_err(|mismatch| mismatch.of_element(&lengths))?;
+                let list =
+                    ListArray::try_new(Arc::clone(item), OffsetBuffer::from_lengths(lengths), inner, Some(nulls));
+                list.map(|list| Arc::new(list) as ArrayRef).map_err(|error| Mismatch::at(0, error.to_string()))
+            }
+            T::Map(entries, ordered) => self.map(entries, *ordered, values, lenient),
+            T::Struct(fields) => self.rows(fields, values, lenient),
+            other => Err(Mismatch::at(0, format!("no value is {}", type_name(other)))),
+        }
+    }
+
+    /// Builds a column of numbers, each of which `read` gets as text.
+    fn numbers<T: ArrowPrimitiveType>(
+        &self,
+        (values, lenient): (&[Option<&str>], bool),
+        read: impl Fn(&str) -> Option<T::Native>,
+    ) -> Result<ArrayRef, Mismatch> {
+        let kind = self.field.data_type();
+        primitive::<T>(values, kind, lenient, |value| {
+            let text = match self.encoding {
+                Encoding::Unscaled(scale) if is_string(value) => wrapped::unscaled(value, scale.into()).map(Cow::Owned),
+                _ if value.starts_with('{') => wrapped::number(value),
+                _ => scalar(value),
+            };
+            text.and_then(|text| read(&text)).ok_or_else(|| match kind {
+                DataType::Decimal128(..) if wrapped::unscaled(value, 0).is_some() => {
+                    format!("{}; {DECIMAL_BYTES}", unreadable(value, kind))
+                }
+                _ => unreadable(value, kind),
+            })
+        })
+    }
+
+    /// Builds a column of dates or times: strings by `of_text`, numbers in the column's unit by `of_number`.
+    fn times<T: ArrowPrimitiveType>(
+        &self,
+        (values, lenient): (&[Option<&str>], bool),
+        of_text: impl Fn(&str) -> Option<T::Native>,
+        of_number: impl Fn(&str, TimeUnit) -> Result<T::Native, String>,
+    ) -> Result<ArrayRef, Mismatch> {
+        let kind = self.field.data_type();
+        let unit = match self.encoding {
+            Encoding::Unit(unit) => unit,
+            Encoding::Unscaled(_) => TimeUnit::Microsecond,
+        };
+        let read = |value: &str, unit| match value.as_bytes()[0] {
+            b'"' => of_text(&unquoted(value)?).ok_or_else(|| unreadable(value, kind)),
+            b'0'..=b'9' | b'-' => of_number(value, unit),
+            _ => Err(unreadable(value, kind)),
+        };
+        primitive::<T>(values, kind, lenient, |value| match wrapped::date(value) {
+            Some(date) => read(&date, TimeUnit::Millisecond),
+            None => read(value, unit),
+        })
+    }
+
+    /// Warns if a number is a time in 1970, but not at its very start: most likely it has another unit.
+    fn warn_about_unit(&self, values: &[Option<&str>], timestamps: &TimestampMicrosecondArray) {
+        const HOUR: i64 = 3_600_000_000;
+        let Some(first) = values.iter().position(Option::is_some) else { return };
+        let number = values[first].is_some_and(|value| value.starts_with(|c: char| c.is_ascii_digit()));
+        if number && timestamps.is_valid(first) && (HOUR / 4..365 * 24 * HOUR).contains(&timestamps.value(first)) {
+            warn_once(format!(
+                "the numbers in column \"{}\" are times in 1970: declare the precision that they have, TIMESTAMP(3) for milliseconds",
+                self.name
+            ));
+        }
+    }
+
+    /// Flattens lists: all their elements, the length of each list, and which lists are not NULL.
+    fn elements<'a>(
+        &self,
+        values: &[Option<&'a str>],
+        lenient: bool,
+    ) -> Result<(Values<'a>, Vec<usize>, NullBuffer), Mismatch> {
+        let (mut inner, mut lengths, mut valid) =
+            (Vec::new(), Vec::with_capacity(values.len()), Vec::with_capacity(values.len()));
+        for (row, value) in values.iter().enumerate() {
+            let before = inner.len();
+            let list = value.filter(|value| value.starts_with('['));
+            if list.is_none() && value.is_some() && !lenient {
+                return Err(Mismatch::at(row, format!("expected a list, found {}", value.unwrap_or_default())));
+            }
+            if let Some(list) = list {
+                let read = Scanner::new(list).array(|element| inner.push(non_null(element)));
+                read.expect("its form was checked when the record was split into values");
+            }
+            lengths.push(inner.len() - before);
+            valid.push(list.is_some());
+        }
+        Ok((inner, lengths, valid.into()))
+    }
+
+    fn map(
+        &self,
+        entries: &FieldRef,
+        ordered: bool,
+        values: &[Option<&str>],
+        lenient: bool,
+    ) -> Result<ArrayRef, Mismatch> {
+        let (mut keys, mut inner, mut lengths) = (Vec::new(), Vec::new(), Vec::with_capacity(values.len()));
+        let objects: Vec<Option<&str>> = objects(values, lenient)?;
+        for object in &objects {
+            let before = keys.len();
+            for_fields(*object, |name, value| {
+                keys.push(Some(name));
+                inner.push(non_null(value));
+            });
+            lengths.push(keys.len() - before);
+        }
+        let of_entry = |mismatch: Mismatch| mismatch.of_element(&lengths);
+        let keys = self.parts[0].checked_column(&keys, false).map_err(of_entry)?;
+        let inner = self.parts[1].checked_column(&inner, lenient).map_err(of_entry)?;
+        let DataType::Struct(pair) = entries.data_type() else { return Err(Mismatch::at(0, "a map without entries")) };
+        let nulls: NullBuffer = objects.iter().map(Option::is_some).collect();
+        let made = StructArray::try_new(pair.clone(), vec![keys, inner], None).and_then(|pairs| {
+            MapArray::try_new(Arc::clone(entries), OffsetBuffer::from_lengths(lengths), pairs, Some(nulls), ordered)
+        });
+        made.map(|map| Arc::new(map) as ArrayRef).map_err(|error| Mismatch::at(0, error.to_string()))
+    }
+
+    fn rows(&self, fields: &Fields, values: &[Option<&str>], lenient: bool) -> Result<ArrayRef, Mismatch> {
+        let objects = objects(values, lenient)?;
+        let mut found = ValuesByName::new(self.parts.iter().map(|part| part.name.as_str()), values.len());
+        for (row, object) in objects.iter().enumerate() {
+            for_fields(*object, |name, value| {
+                found.take(row, name, value);
+            });
+        }
+        let mut columns = Vec::with_capacity(fields.len());
+        let mut first: Option<Mismatch> = None;
+        for (part, values) in self.parts.iter().zip(&found.values) {
+            match part.column_of_rows(values, &objects, lenient) {
+                Ok(column) => columns.push(column),
+                Err(mut mismatch) => {
+                    mismatch.path.insert(0, part.name.clone());
+                    first = earlier(first, mismatch);
+                }
+            }
+        }
+        if let Some(mismatch) = first {
+            return Err(mismatch);
+        }
+        let nulls: NullBuffer = objects.iter().map(Option::is_some).collect();
+        let rows = StructArray::try_new_with_length(fields.clone(), columns, Some(nulls), values.len());
+        rows.map(|rows| Arc::new(rows) as ArrayRef).map_err(|error| Mismatch::at(0, error.to_string()))
+    }
+
+    /// Builds the column of a field of `rows`. Only where the row itself is not NULL must a NOT NULL field have a value.
+    fn column_of_rows(
+        &self,
+        values: &[Option<&str>],
+        rows: &[Option<&str>],
+        lenient: bool,
+    ) -> Result<ArrayRef, Mismatch> {
+        let column = self.nullable_column(values, lenient)?;
+        let lacks = |row: &usize| rows[*row].is_some() && column.is_null(*row);
+        match (0..values.len()).find(lacks).filter(|_| !self.field.is_nullable()) {
+            Some(row) => Err(Mismatch::at(row, "NULL, but it is NOT NULL")),
+            None => Ok(column),
+        }
+    }
+}
+
+impl Mismatch {
+    /// Turns the index of an element into that of its list or map; `lengths` has the number of elements of each.
+    fn of_element(mut self, lengths: &[usize]) -> Self {
+        let mut end = 0;
+        let holds = |length: &usize| {
+            end += length;
+            self.row < end
+        };
+        self.row = lengths.iter().position(holds).unwrap_or_default();
+        self
+    }
+}
+
+/// The mismatch with the smaller row; `first` if both rows are equal.
+pub(crate) fn earlier(first: Option<Mismatch>, mismatch: Mismatch) -> Option<Mismatch> {
+    first.filter(|first| first.row <= mismatch.row).or(Some(mismatch))
+}
+
+/// Sorts the fields of objects into columns by name.
+pub(crate) struct ValuesByName<'a, 'n> {
+    names: Vec<&'n str>,
+    pub values: Vec<Values<'a>>,
+    /// For each column the last row, counted from 1, with a field of exactly its name.
+    exact: Vec<usize>,
+    /// The column to try first: fields mostly come in the order of the columns.
+    next: usize,
+}
+
+impl<'a, 'n> ValuesByName<'a, 'n> {
+    pub fn new(names: impl Iterator<Item = &'n str>, rows: usize) -> Self {
+        let names: Vec<&str> = names.collect();
+        ValuesByName { values: vec![vec![None; rows]; names.len()], exact: vec![0; names.len()], names, next: 0 }
+    }
+
+    /// Stores field `name` (in quotes) of row `row` in the column with this name, or else with this name in another case. Of a repeated
+    /// field the last one counts. Returns false if there is no such column.
+    pub fn take(&mut self, row: usize, name: &str, value: &'a str) -> bool {
+        let Ok(name) = unquoted(name) else { return false };
+        let around = (self.next..self.names.len()).chain(0..self.next);
+        let exact = around.clone().find(|column| self.names[*column] == name);
+        let like = || around.clone().find(|column| same_name(self.names[*column], &name));
+        let Some(column) = exact.or_else(like) else { return false };
+        self.next = column + 1;
+        if exact.is_some() {
+            self.exact[column] = row + 1;
+        }
+        if exact.is_some() || self.exact[column] != row + 1 {
+            self.values[column][row] = non_null(value);
+        }
+        true
+    }
+}
+
+/// None for JSON's null, otherwise `value`.
+pub(crate) fn non_null(value: &str) -> Option<&str> {
+    Some(value).filter(|value| *value != "null")
+}
+
+/// Checks that all `values` are objects. If `lenient`, other values become None instead.
+fn objects<'a>(values: &[Option<&'a str>], lenient: bool) -> Result<Values<'a>, Mismatch> {
+    let is_object = |value: &&str| value.starts_with('{');
+    match values.iter().position(|value| value.is_some_and(|value| !is_object(&value))) {
+        Some(row) if !lenient => {
+            Err(Mismatch::at(row, format!("expected an object, found {}", values[row].unwrap_or_default())))
+        }
+        _ => Ok(values.iter().map(|value| value.filter(is_object)).collect()),
+    }
+}
+
+fn for_fields<'a>(object: Option<&'a str>, mut each: impl FnMut(&'a str, &'a str)) {
+    let Some(object) = object else { return };
+    let read = Scanner::new(object).object(|name, value| {
+        each(name, value);
+        Ok(())
+    });
+    read.expect("its form was checked when the record was split into values");
+}
+
+/// Parses each value that is there with `read`. If `lenient`, a value that cannot be parsed becomes None.
+fn each<'a, T>(
+    values: &'a [Option<&'a str>],
+    lenient: bool,
+    read: impl Fn(&'a str) -> Result<T, String>,
+) -> impl Iterator<Item = Result<Option<T>, Mismatch>> {
+    values.iter().enumerate().map(move |(row, value)| match value.map(&read) {
+        None => Ok(None),
+        Some(Ok(made)) => Ok(Some(made)),
+        Some(Err(_)) if lenient => Ok(None),
+        Some(Err(reason)) => Err(Mismatch::at(row, reason)),
+    })
+}
+
+fn primitive<T: ArrowPrimitiveType>(
+    values: &[Option<&str>],
+    kind: &DataType,
+    lenient: bool,
+    read: impl Fn(&str) -> Result<T::Native, String>,
+) -> Result<ArrayRef, Mismatch> {
+    let mut column = PrimitiveBuilder::<T>::with_capacity(values.len()).with_data_type(kind.clone());
+    for value in each(values, lenient, read) {
+        column.append_option(value?);
+    }
+    Ok(Arc::new(column.finish()))
+}
+
+/// A value as text: the content of a string, the JSON of anything else.
+fn text(value: &str) -> Result<Cow<'_, str>, String> {
+    if is_string(value) { unquoted(value) } else { Ok(compact(value)) }
+}
+
+fn is_string(value: &str) -> bool {
+    value.starts_with('"')
+}
+
+/// The content of a string, or the JSON of a number or a word; `None` for objects and arrays.
+fn scalar(value: &str) -> Option<Cow<'_, str>> {
+    match value.as_bytes()[0] {
+        b'"' => unquoted(value).ok(),
+        b'{' | b'[' => None,
+        _ => Some(Cow::Borrowed(value)),
+    }
+}
+
+/// The error message for a `value` that is not of type `kind`.
+fn unreadable(value: &str, kind: &DataType) -> String {
+    scalars::unreadable(&compact(value), kind)
+}
+
+/// Reads a string in base64.
+fn from_base64(value: &str) -> Option<Vec<u8>> {
+    let text = is_string(value).then(|| unquoted(value).ok()).flatten()?;
+    BASE64_STANDARD.decode(text.as_bytes()).ok()
+}
+
+/// Reads a string of hexadecimal digits.
+fn from_hex(value: &str) -> Option<Vec<u8>> {
+    let text = is_string(value).then(|| unquoted(value).ok()).flatten()?;
+    let pair = |pair: &[u8]| match pair {
+        [high, low] => Some((char::from(*high).to_digit(16)? * 16 + char::from(*low).to_digit(16)?) as u8),
+        _ => None,
+    };
+    text.as_bytes().chunks(2).map(pair).collect()
+}

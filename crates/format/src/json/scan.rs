@@ -1,0 +1,406 @@
+//! Finds where the values of a JSON text begin and end, without decoding them.
+//!
+//! Columns decode their values later, by type: numbers keep all their digits, and fields that no column wants cost no more than this scan.
+//! The scanner checks the structure of objects, arrays and strings. Whether `1-2` is a number is checked by the column that reads it.
+
+use super::DEPTH_MAX;
+use crate::swar::equal_bytes;
+use memchr::{memchr, memchr2};
+use std::borrow::Cow;
+
+/// A position in a JSON text.
+pub struct Scanner<'a> {
+    text: &'a str,
+    at: usize,
+}
+
+/// The stack of open arrays and objects; a set bit is an object.
+struct Open {
+    objects: [u64; DEPTH_MAX / 64],
+    depth: usize,
+}
+
+impl Open {
+    fn push(&mut self, object: bool) -> Result<(), String> {
+        if self.depth == DEPTH_MAX {
+            return Err(format!("arrays and objects are nested more than {DEPTH_MAX} deep"));
+        }
+        let (word, bit) = (self.depth / 64, 1 << (self.depth % 64));
+        self.objects[word] = if object { self.objects[word] | bit } else { self.objects[word] & !bit };
+        self.depth += 1;
+        Ok(())
+    }
+
+    fn in_object(&self) -> bool {
+        self.depth > 0 && self.objects[(self.depth - 1) / 64] & (1 << ((self.depth - 1) % 64)) != 0
+    }
+}
+
+impl<'a> Scanner<'a> {
+    /// Begins at the start of `text`.
+    pub fn new(text: &'a str) -> Self {
+        Scanner { text, at: 0 }
+    }
+
+    /// Skips white space and peeks at the next byte; `None` at the end.
+    #[inline(always)]
+    pub fn next(&mut self) -> Option<u8> {
+        loop {
+            let byte = *self.text.as_bytes().get(self.at)?;
+            if byte > b' ' || !matches!(byte, b' ' | b'\n' | b'\r' | b'\t') {
+                return Some(byte);
+            }
+            self.at += 1;
+        }
+    }
+
+    /// Consumes `byte` if it comes next.
+    #[inline(always)]
+    pub fn take(&mut self, byte: u8) -> bool {
+        let is_next = self.next() == Some(byte);
+        self.at += usize::from(is_next);
+        is_next
+    }
+
+    /// The error message if something other than `wanted` comes next.
+    #[cold]
+    fn unexpected(&mut self, wanted: &str) -> String {
+        match self.next() {
+            None => "the record ends in the middle of its object".into(),
+            Some(_) => {
+                let found = self.text[self.at..].chars().next().unwrap_or_default();
+                format!("expected {wanted}, found '{}' at byte {}", found.escape_debug(), self.at)
+            }
+        }
+    }
+
+    /// Consumes a string and returns it with its quotes.
+    #[inline(always)]
+    fn string(&mut self, wanted: &str) -> Result<&'a str, String> {
+        if self.next() != Some(b'"') {
+            return Err(self.unexpected(wanted));
+        }
+        let (start, bytes) = (self.at, self.text.as_bytes());
+        let mut end = start + 1;
+        loop {
+            match quote_or_backslash(&bytes[end..]) {
+                Some(found) if bytes[end + found] == b'"' => {
+                    self.at = end + found + 1;
+                    return Ok(&self.text[start..self.at]);
+                }
+                // whatever is escaped, its first byte does not end the string
+                Some(found) if end + found + 1 < bytes.len() => end += found + 2,
+                _ => {
+                    self.at = bytes.len();
+                    return Err(self.unexpected("\""));
+                }
+            }
+        }
+    }
+
+    /// Consumes a value and returns its text.
+    #[inline(always)]
+    pub fn value(&mut self) -> Result<&'a str, String> {
+        let (first, start) = (self.next(), self.at);
+        match first {
+            Some(b'"') => return self.string("\""),
+            Some(b'{' | b'[') => self.nested()?,
+            _ => self.word()?,
+        }
+        Ok(&self.text[start..self.at])
+    }
+
+    /// Consumes an object or an array.
+    fn nested(&mut self) -> Result<(), String> {
+        let mut open = Open { objects: [0; DEPTH_MAX / 64], depth: 0 };
+        loop {
+            match self.next() {
+                Some(byte @ (b'{' | b'[')) => {
+                    self.at += 1;
+                    open.push(byte == b'{')?;
+                    // an empty object or array ends at once
+                    if !self.take(if byte == b'{' { b'}' } else { b']' }) {
+                        if byte == b'{' {
+                            self.name()?;
+                        }
+                        continue;
+                    }
+                    open.depth -= 1;
+                }
+                Some(b'"') => {
+                    self.string("\"")?;
+                }
+                _ => self.word()?,
+            }
+            loop {
+                if open.depth == 0 {
+                    return Ok(());
+                }
+                let object = open.in_object();
+                if self.take(b',') {
+                    if object {
+                        self.name()?;
+                    }
+                    break;
+                }
+                if !self.take(if object { b'}' } else { b']' }) {
+                    return Err(self.unexpected(if object { "',' or '}'" } else { "',' or ']'" }));
+                }
+                open.depth -= 1;
+            }
+        }
+    }
+
+    /// Consumes the name of a field and its colon; returns the name with its quotes.
+    #[inline(always)]
+    pub fn name(&mut self) -> Result<&'a str, String> {
+        let name = self.string("the name of a field in quotes")?;
+        if self.take(b':') { Ok(name) } else { Err(self.unexpected("':'")) }
+    }
+
+    /// Consumes a number, `true`, `false` or `null`, or one of the numbers that JSON does not have but Python writes.
+    fn word(&mut self) -> Result<(), String> {
+        const WORDS: [&str; 6] = ["true", "false", "null", "NaN", "Infinity", "-Infinity"];
+        let rest = &self.text.as_bytes()[self.at..];
+        let length = rest.iter().position(|byte| !matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E'));
+        let length = match length.unwrap_or(rest.len()) {
+            length @ 1.. if matches!(rest[0], b'0'..=b'9' | b'-') && rest[length - 1].is_ascii_digit() => length,
+            _ => WORDS.iter().find(|word| rest.starts_with(word.as_bytes())).map_or(0, |word| word.len()),
+        };
+        self.at += length;
+        if length == 0 { Err(self.unexpected("a value")) } else { Ok(()) }
+    }
+
+    /// Consumes an object; calls `each` with the name (in quotes) and the value of every field.
+    pub fn object(&mut self, mut each: impl FnMut(&'a str, &'a str) -> Result<(), String>) -> Result<(), String> {
+        if !self.take(b'{') {
+            return Err(self.unexpected("'{'"));
+        }
+        if self.take(b'}') {
+            return Ok(());
+        }
+        loop {
+            let name = self.name()?;
+            each(name, self.value()?)?;
+            if self.take(b'}') {
+                return Ok(());
+            }
+            if !self.take(b',') {
+                return Err(self.unexpected("',' or '}'"));
+            }
+        }
+    }
+
+    /// Consumes an array; calls `each` with every element.
+    pub fn array(&mut self, mut each: impl FnMut(&'a str)) -> Result<(), String> {
+        if !self.take(b'[') {
+            return Err(self.unexpected("'['"));
+        }
+        if self.take(b']') {
+            return Ok(());
+        }
+        loop {
+            each(self.value()?);
+            if self.take(b']') {
+                return Ok(());
+            }
+            if !self.take(b',') {
+                return Err(self.unexpected("',' or ']'"));
+            }
+        }
+    }
+}
+
+/// The position of the first quote or backslash. Most strings are short, and end before a call of `memchr2` would pay.
+#[inline(always)]
+fn quote_or_backslash(bytes: &[u8]) -> Option<usize> {
+    const INLINE_BYTES: usize = 48;
+    let mut at = 0;
+    while let Some(chunk) = bytes[at..].first_chunk().filter(|_| at < INLINE_BYTES) {
+        let chunk = u64::from_le_bytes(*chunk);
+        match equal_bytes(chunk, b'"') | equal_bytes(chunk, b'\\') {
+            0 => at += 8,
+            found => return Some(at + found.trailing_zeros() as usize / 8),
+        }
+    }
+    memchr2(b'"', b'\\', &bytes[at..]).map(|found| at + found)
+}
+
+/// Decodes a string given with its quotes.
+#[inline]
+pub fn unquoted(string: &str) -> Result<Cow<'_, str>, String> {
+    let inner = &string[1..string.len() - 1];
+    if inner.as_bytes().contains(&b'\\') { unescaped(inner).map(Cow::Owned) } else { Ok(Cow::Borrowed(inner)) }
+}
+
+/// Decodes the content of a string with escapes.
+fn unescaped(mut rest: &str) -> Result<String, String> {
+    let mut text = String::with_capacity(rest.len());
+    while let Some(at) = memchr(b'\\', rest.as_bytes()) {
+        text.push_str(&rest[..at]);
+        let escaped = rest.as_bytes()[at + 1];
+        rest = &rest[at + 1..];
+        text.push(match escaped {
+            b'"' | b'\\' | b'/' => escaped.into(),
+            b'b' => '\u{8}',
+            b'f' => '\u{c}',
+            b'n' => '\n',
+            b'r' => '\r',
+            b't' => '\t',
+            b'u' => {
+                let (letter, length) = letter(rest).ok_or_else(|| {
+                    format!("\\{} is no character", rest.chars().take("ud842\\udfb7".len()).collect::<String>())
+                })?;
+                rest = &rest[length..];
+                text.push(letter);
+                continue;
+            }
+            _ => return Err(format!("\\{} stands for nothing", rest.chars().next().unwrap_or_default())),
+        });
+        rest = &rest[1..];
+    }
+    text.push_str(rest);
+    Ok(text)
+}
+
+/// Decodes the escape at the start of `text`, `u0041` or a surrogate pair `ud842\udfb7`; returns the character and the escape's length.
+fn letter(text: &str) -> Option<(char, usize)> {
+    let code = |from: usize| {
+        let digits = text.get(from..from + 4).filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()))?;
+        u16::from_str_radix(digits, 16).ok()
+    };
+    let first = code(1)?;
+    if let Some(letter) = char::from_u32(first.into()) {
+        return Some((letter, 5));
+    }
+    let second = text.get(5..7).filter(|between| *between == "\\u").and_then(|_| code(7))?;
+    char::decode_utf16([first, second]).next()?.ok().map(|letter| (letter, 11))
+}
+
+/// Removes the white space outside strings.
+pub(super) fn compact(value: &str) -> Cow<'_, str> {
+    if !value.bytes().any(|byte| matches!(byte, b' ' | b'\n' | b'\r' | b'\t')) {
+        return Cow::Borrowed(value);
+    }
+    let (mut text, mut rest) = (String::with_capacity(value.len()), value);
+    while !rest.is_empty() {
+        let length = match rest.as_bytes()[0] {
+            b'"' => Scanner::new(rest).string("\"").map_or(rest.len(), str::len),
+            _ => memchr(b'"', rest.as_bytes()).unwrap_or(rest.len()),
+        };
+        let (part, behind) = rest.split_at(length);
+        match part.starts_with('"') {
+            true => text.push_str(part),
+            false => text.extend(part.chars().filter(|c| !c.is_ascii_whitespace())),
+        }
+        rest = behind;
+    }
+    Cow::Owned(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Compares the scanner with `serde_json` on `text`.
+    fn check(text: &str) {
+        let mut scanner = Scanner::new(text);
+        let own = scanner.value().and_then(|value| match scanner.next() {
+            None => Ok(value),
+            Some(_) => Err("more".into()),
+        });
+        let expected = serde_json::from_str::<serde_json::Value>(text);
+        assert_eq!(own.is_ok(), expected.is_ok(), "{text:?}: {own:?} {expected:?}");
+        if let (Ok(own), Ok(expected)) = (own, expected) {
+            assert_eq!(compact(own).parse::<serde_json::Value>().unwrap(), expected);
+            if let serde_json::Value::String(text) = expected {
+                assert_eq!(unquoted(own).unwrap(), text);
+            }
+        }
+    }
+
+    #[test]
+    fn scanner_matches_serde_json() {
+        for text in [
+            "1",
+            "-1.5e+3",
+            "true",
+            "null",
+            "\"\"",
+            "\"a\\\"b\"",
+            "[]",
+            "{}",
+            "[1, 2]",
+            "{\"a\": [{}], \"b\": {\"c\": null}}",
+            "\"\\ud842\\udfb7\\u91ce \\u0041\\n\"",
+            "",
+            "{",
+            "[",
+            "[1",
+            "[1,",
+            "[1,]",
+            "{\"a\"",
+            "{\"a\":",
+            "{\"a\":1",
+            "{\"a\":1,}",
+            "{a:1}",
+            "[1}",
+            "{\"a\":1]",
+            "\"a",
+            "\"a\\\"",
+            "tru",
+            "nul",
+            "e5",
+            "[1 2]",
+            "{\"a\" 1}",
+            "1 2",
+            "\u{7f}",
+            "é",
+        ] {
+            check(text);
+        }
+        let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
+        assert!(Scanner::new(&nested(DEPTH_MAX)).value().is_ok());
+        assert!(Scanner::new(&nested(DEPTH_MAX + 1)).value().is_err());
+    }
+
+    #[test]
+    fn a_string_ends_at_its_quote_whatever_its_length() {
+        for (length, filler) in (0..70).flat_map(|length| ["!", "#", "]", "¢", "ܜ"].map(|filler| (length, filler))) {
+            for end in ["\"", "\\\"\"", "\\\\\"", "\\\"", ""] {
+                for behind in ["", ", \"#]#]#]#]\""] {
+                    check(&format!("[\"{}{end}{behind}]", filler.repeat(length)));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn nan_and_infinity_are_accepted() {
+        for text in ["NaN", "Infinity", "-Infinity"] {
+            assert_eq!(Scanner::new(text).value(), Ok(text));
+        }
+        assert!(Scanner::new("-").value().is_err() && Scanner::new("-Inf").value().is_err());
+    }
+
+    #[test]
+    fn lone_surrogate_is_rejected() {
+        for text in [
+            "\"\\ud842\"",
+            "\"\\ud842x\"",
+            "\"\\ud842\\u0041\"",
+            "\"\\udfb7\\ud842\"",
+            "\"\\u12\"",
+            "\"\\u+123\"",
+            "\"\\x\"",
+        ] {
+            assert!(unquoted(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn compact_keeps_whitespace_in_strings() {
+        assert_eq!(compact("{ \"a b\" :\n [ 1 , \"c \\\" d\" ] }"), "{\"a b\":[1,\"c \\\" d\"]}");
+        assert_eq!(compact("{\"a\":1}"), "{\"a\":1}");
+    }
+}

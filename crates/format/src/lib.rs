@@ -1,0 +1,289 @@
+//! Formats: they decode bytes into batches and encode batches as bytes. There is one file for each format. A bad record is returned as a
+//! value, [`BadRecord`].
+//!
+//! Records are a [`BinaryArray`] with one value for each record, null for a tombstone. A format handles many records at a time, because
+//! decoding them one by one is slow.
+//!
+//! ```text
+//! byte stream ── Framing::first ──▶ records ── Decode ──▶ batch          batch ── Encode ──▶ records
+//! ```
+//! A [`Format`] is a set of checked settings. The decoders and encoders that it makes are bound to a schema and belong to one worker.
+
+pub mod avro;
+pub mod avro_messages;
+mod avro_names;
+pub mod change;
+pub mod column_mapping;
+pub mod csv;
+pub mod debezium;
+pub mod debezium_avro;
+pub mod declared;
+mod file_format;
+pub mod json;
+mod lines;
+mod messages;
+mod objects;
+pub mod parquet;
+pub mod raw;
+
+pub mod bad_records;
+pub mod protobuf;
+mod records;
+mod scalars;
+pub mod schemas;
+pub mod swar;
+pub mod text;
+
+pub use column_mapping::Missing;
+pub use column_mapping::with_field_names;
+pub use file_format::FileFormat;
+pub use lines::FileCompression;
+pub use objects::{FileStream, ReadAt, ReadRows, WriteFile};
+pub use records::{Framing, RECORD_BYTES_MAX, Records, SkippedLines};
+pub use scalars::out_of_range;
+
+use arrow::array::BinaryArray;
+use arrow::compute::concat_batches;
+use arrow::datatypes::SchemaRef;
+use arrow::error::ArrowError;
+use highwater_core::batch::{BATCH_ROWS, Batch};
+use highwater_core::error::{Error, Result, nearest};
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// Decodes records into rows of a fixed schema.
+pub trait Decode: Send {
+    /// Fetches what is needed to decode `records`, such as schemas from a registry. They are decoded next. May block until an external
+    /// service answers.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) if there is no answer. Errors in a record are left to
+    /// [`Decode::decode`].
+    fn prepare(&mut self, _records: &BinaryArray) -> Result<()> {
+        Ok(())
+    }
+    /// Examines the first record of a file, before the others. Returns true if it is a header, which names the columns and is not a row.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Data`](highwater_core::error::ErrorKind::Data) if it should be a header of the table and is not, with the most likely cause.
+    fn header(&mut self, _record: &[u8]) -> Result<bool> {
+        Ok(false)
+    }
+    /// Decodes each record into one row, in order.
+    ///
+    /// # Errors
+    /// The first record that cannot be read, with the reason. The decoder can be used again afterwards.
+    fn decode(&mut self, records: &BinaryArray) -> Result<Batch, BadRecord>;
+    /// Decodes a bad record as far as possible, with NULL where a value does not fit its column. None if nothing can be read.
+    fn decode_leniently(&mut self, _record: &[u8]) -> Option<Batch> {
+        None
+    }
+    /// True if no value of a bad record can be read.
+    fn is_unreadable(&mut self, record: &[u8]) -> bool {
+        self.decode_leniently(record).is_none()
+    }
+}
+
+/// Encodes rows of a fixed schema as records.
+pub trait Encode: Send {
+    /// Encodes each row as one record, in order.
+    fn encode(&mut self, rows: &Batch) -> Result<BinaryArray>;
+}
+
+/// A record that a format cannot read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BadRecord {
+    /// Index of the record among those given.
+    pub index: usize,
+    /// The reason, without the record's place: `expected a number in column "price", found "cheap"`.
+    pub reason: String,
+}
+
+/// The names that [`Format::named`] accepts, the usual spelling first.
+const NAMES: [&str; 8] = ["json", "csv", "raw", "text", "debezium-json", "debezium-avro", "avro", "protobuf"];
+
+/// A format of records, with its settings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Format {
+    /// One column, which has the whole record.
+    Raw,
+    /// One JSON object in each record.
+    Json(json::Settings),
+    /// Fields between delimiters.
+    Csv(csv::Settings),
+    /// One change of a row in each record, in JSON.
+    DebeziumJson(debezium::Settings),
+    /// One change of a row in each record, in Avro.
+    DebeziumAvro(debezium_avro::Settings),
+    /// One Avro value in each record.
+    Avro(avro_messages::Settings),
+    /// One Protocol Buffers message in each record.
+    Protobuf(protobuf::Settings),
+}
+
+impl Format {
+    /// The format called `name`, with its default settings. `text` is another name for `raw`.
+    pub fn named(name: &str) -> Result<Format> {
+        match name {
+            "json" => Ok(Format::Json(json::Settings::default())),
+            "csv" => Ok(Format::Csv(csv::Settings::default())),
+            "raw" | "text" => Ok(Format::Raw),
+            "protobuf" => Ok(Format::Protobuf(protobuf::Settings::default())),
+            "avro" => Ok(Format::Avro(avro_messages::Settings::default())),
+            "debezium-json" => Ok(Format::DebeziumJson(debezium::Settings::default())),
+            "debezium-avro" => Ok(Format::DebeziumAvro(debezium_avro::Settings::default())),
+            _ => Err(Error::invalid(format!("unknown format '{name}'")).help(match nearest(name, NAMES) {
+                Some(near) => format!("did you mean '{near}'?"),
+                None => format!("the formats are {}", NAMES.join(", ")),
+            })),
+        }
+    }
+
+    /// True if the format's records are [changes](change) of rows.
+    pub fn changes(&self) -> bool {
+        matches!(self, Format::DebeziumJson(_) | Format::DebeziumAvro(_))
+    }
+
+    /// Sets the columns of the PRIMARY KEY, for formats that use it.
+    pub fn with_key(self, key: &[usize]) -> Format {
+        match self {
+            Format::DebeziumJson(settings) => {
+                Format::DebeziumJson(debezium::Settings { key: key.to_vec(), ..settings })
+            }
+            Format::DebeziumAvro(settings) => {
+                Format::DebeziumAvro(debezium_avro::Settings { key: key.to_vec(), ..settings })
+            }
+            other => other,
+        }
+    }
+
+    /// Sets the topic, and the `part` of its records (`key` or `value`), for formats that derive the subject of a schema from them.
+    pub fn with_topic(mut self, topic: &str, part: &'static str) -> Format {
+        if let Format::Avro(avro_messages::Settings { registry: Some(registry), .. })
+        | Format::DebeziumAvro(debezium_avro::Settings {
+            avro: avro_messages::Settings { registry: Some(registry), .. },
+            ..
+        })
+        | Format::Protobuf(protobuf::Settings { registry: Some(registry), .. }) = &mut self
+        {
+            registry.topic = (topic.to_owned(), part);
+        }
+        self
+    }
+
+    /// Makes a decoder of records that have the columns of `schema`. It returns the columns `columns`, given by index, in order and
+    /// possibly none; or, if records are changes, the columns of [`change::schema`].
+    pub fn decoder(&self, schema: &SchemaRef, columns: &[usize]) -> Result<Box<dyn Decode>> {
+        Ok(match self {
+            Format::Raw => Box::new(raw::RawDecoder::new(schema, columns)?),
+            Format::Json(settings) => Box::new(json::JsonDecoder::new(schema, columns, settings)?),
+            Format::Csv(settings) => Box::new(csv::CsvDecoder::new(schema, columns, settings)?),
+            Format::DebeziumJson(settings) => Box::new(debezium::DebeziumDecoder::new(schema, columns, settings)?),
+            Format::DebeziumAvro(settings) => {
+                Box::new(debezium_avro::DebeziumAvroDecoder::new(schema, columns, settings)?)
+            }
+            Format::Avro(settings) => Box::new(avro_messages::AvroDecoder::new(schema, columns, settings)?),
+            Format::Protobuf(settings) => Box::new(protobuf::ProtobufDecoder::new(schema, columns, settings)?),
+        })
+    }
+
+    /// Makes an encoder of rows with the columns of `schema`, or of changes of such rows. Columns of a batch are matched by position, not
+    /// by name.
+    pub fn encoder(&self, schema: &SchemaRef) -> Result<Box<dyn Encode>> {
+        let schema = &declared::with_names(schema);
+        Ok(match self {
+            Format::Raw => Box::new(raw::RawEncoder::new(schema)?),
+            Format::Json(settings) => Box::new(json::JsonEncoder::new(schema, settings)?),
+            Format::Csv(settings) => Box::new(csv::CsvEncoder::new(schema, settings)?),
+            Format::DebeziumJson(settings) => Box::new(debezium::DebeziumEncoder::new(schema, settings)?),
+            Format::DebeziumAvro(settings) => {
+                let inner = avro_messages::AvroEncoder::new(&debezium_avro::envelope(schema), &settings.avro)?;
+                Box::new(debezium::DebeziumEncoder::with(Box::new(inner)))
+            }
+            Format::Avro(settings) => Box::new(avro_messages::AvroEncoder::new(schema, settings)?),
+            Format::Protobuf(settings) => Box::new(protobuf::ProtobufEncoder::new(schema, settings)?),
+        })
+    }
+
+    /// Rule by which a byte stream is split into records.
+    pub fn framing(&self) -> Framing {
+        match self {
+            Format::Raw => Framing::Lines { skips: SkippedLines::Nothing },
+            Format::Json(_) | Format::DebeziumJson(_) => Framing::Lines { skips: SkippedLines::Blank },
+            Format::Csv(settings) => settings.framing(),
+            // a placeholder: files of these formats are containers, not streams of records
+            Format::Avro(_) | Format::DebeziumAvro(_) | Format::Protobuf(_) => {
+                Framing::Lines { skips: SkippedLines::Nothing }
+            }
+        }
+    }
+
+    /// The file extension, without the dot.
+    pub fn extension(&self) -> &'static str {
+        match self {
+            Format::Raw => "txt",
+            Format::Json(_) | Format::DebeziumJson(_) => "jsonl",
+            Format::Csv(_) => "csv",
+            Format::Avro(_) | Format::DebeziumAvro(_) => "avro",
+            Format::Protobuf(_) => "pb",
+        }
+    }
+}
+
+/// The byte order mark that some programs write before text, to say that it is UTF-8.
+pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// Advice for text that is not UTF-8.
+const CONVERT: &str = "convert it, perhaps with iconv -f WINDOWS-1252 -t UTF-8";
+
+/// Logs a warning only once in this process, because every decoder of a table notices the same problem.
+fn warn_once(text: String) {
+    static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    if !warned.contains(&text) {
+        tracing::warn!("{text}");
+        warned.insert(text);
+    }
+}
+
+/// Decodes `records` records in ranges of at most [`BATCH_ROWS`], which is a decoder's capacity.
+fn in_batches(
+    schema: &SchemaRef,
+    records: usize,
+    mut decode: impl FnMut(Range<usize>) -> Result<Batch, BadRecord>,
+) -> Result<Batch, BadRecord> {
+    match records {
+        0 => Ok(Batch::new_empty(Arc::clone(schema))),
+        1..=BATCH_ROWS => decode(0..records),
+        _ => {
+            let starts = (0..records).step_by(BATCH_ROWS);
+            let parts =
+                starts.map(|start| decode(start..(start + BATCH_ROWS).min(records))).collect::<Result<Vec<_>, _>>()?;
+            Ok(concat_batches(schema, &parts).expect("the parts have one schema"))
+        }
+    }
+}
+
+/// Finds the first bad record in `range`, which must have one. The binary search decodes about twice as many records as there are.
+fn first_bad(range: Range<usize>, mut decode: impl FnMut(Range<usize>) -> Result<(), String>) -> BadRecord {
+    let Range { mut start, mut end } = range;
+    while end - start > 1 {
+        let middle = start + (end - start) / 2;
+        match decode(start..middle) {
+            Ok(()) => start = middle,
+            Err(_) => end = middle,
+        }
+    }
+    let reason = decode(start..end).err().unwrap_or_else(|| "the record cannot be read among its neighbours".into());
+    BadRecord { index: start, reason }
+}
+
+/// Arrow's message, without the name of the error's kind.
+fn reason(error: &ArrowError) -> String {
+    match error {
+        ArrowError::JsonError(text) | ArrowError::CsvError(text) | ArrowError::ParseError(text) => text.clone(),
+        ArrowError::InvalidArgumentError(text) => text.clone(),
+        other => other.to_string(),
+    }
+}

@@ -1,0 +1,430 @@
+//! `parquet`: columns in row groups.
+//!
+//! Reading takes only the needed columns, one row group at a time, so that workers can share a file. The types are those of the file's own
+//! schema; an Arrow schema that another program has embedded is ignored.
+//!
+//! Writing completes a row group when it has `parquet.row-group.bytes`. The default compression is zstd at its first level: the files are
+//! about a third smaller than with snappy, and every current reader knows it.
+
+use crate::column_mapping::{ColumnMapping, Missing, refuse_types, renamed};
+use crate::objects::{Failure, FileStream, ReadAt, ReadRows, WriteFile, guarded, too_few};
+use ::parquet::arrow::arrow_reader::{
+    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder,
+};
+use ::parquet::arrow::arrow_writer::ArrowWriterOptions;
+use ::parquet::arrow::{ArrowWriter, ProjectionMask};
+use ::parquet::basic::{Compression as Codec, GzipLevel, Type as PhysicalType, ZstdLevel};
+use ::parquet::errors::ParquetError;
+use ::parquet::file::properties::WriterProperties;
+use ::parquet::file::reader::{ChunkReader, Length};
+use ::parquet::schema::types::ColumnDescPtr;
+use arrow::datatypes::{DataType, FieldRef, Fields, IntervalUnit, Schema, SchemaRef, TimeUnit};
+use bytes::Bytes;
+use highwater_core::batch::{BATCH_ROWS, Batch};
+use highwater_core::error::{Error, Result};
+use std::io::{self, BufReader};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Number of bytes that are read ahead in a column chunk.
+const READ_AHEAD_BYTES: usize = 64 << 10;
+/// Maximum number of rows in a row group, whatever its size: readers keep something in memory for each row.
+const GROUP_ROWS_MAX: usize = 1 << 20;
+
+/// Settings for writing Parquet files.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settings {
+    /// The compression of pages.
+    pub compression: Compression,
+    /// Size of a row group, in encoded bytes.
+    pub group_bytes: u64,
+}
+
+/// The compression of pages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Compression {
+    /// No compression.
+    None,
+    /// Fast, with a low compression ratio.
+    Snappy,
+    /// Slow, and supported by every reader.
+    Gzip,
+    /// Fast, with a high compression ratio.
+    Zstd,
+}
+
+/// The footer of a Parquet file, with its schema and the places of its row groups.
+#[derive(Debug, Clone)]
+pub struct Footer(ArrowReaderMetadata);
+
+impl Footer {
+    /// Reads the footer of `file`.
+    pub fn read(file: &Arc<dyn ReadAt>) -> Result<Footer> {
+        let options = || ArrowReaderOptions::new().with_skip_arrow_metadata(true);
+        let footer = guarded(|| ArrowReaderMetadata::load(&Chunks(Arc::clone(file)), options()))?;
+        match with_old_times(&footer) {
+            None => Ok(Footer(footer)),
+            Some(schema) => {
+                let metadata = Arc::clone(footer.metadata());
+                guarded(|| ArrowReaderMetadata::try_new(metadata, options().with_schema(schema))).map(Footer)
+            }
+        }
+    }
+
+    /// The columns of the file.
+    pub fn schema(&self) -> SchemaRef {
+        Arc::clone(self.0.schema())
+    }
+
+    /// The stored size of each row group, in bytes.
+    pub fn group_bytes(&self) -> Vec<u64> {
+        let bytes = |group: &::parquet::file::metadata::RowGroupMetaData| group.compressed_size().max(0) as u64;
+        self.0.metadata().row_groups().iter().map(bytes).collect()
+    }
+
+    /// The row groups that begin in `bytes` of a file of `size` bytes. Ranges that cover the file get each row group once.
+    pub fn groups_in(&self, bytes: Range<u64>, size: u64) -> Range<usize> {
+        // Sums of sizes ascend even where a writer has recorded wrong offsets.
+        let start =
+            |sum: &mut u64, group| Some(std::mem::replace(sum, sum.saturating_add(group)).min(size.saturating_sub(1)));
+        let starts: Vec<u64> = self.group_bytes().into_iter().scan(0, start).collect();
+        starts.partition_point(|start| *start < bytes.start)..starts.partition_point(|start| *start < bytes.end)
+    }
+
+    /// The bytes that a [`ParquetReader`] of these row groups and columns reads.
+    pub fn column_chunks(&self, groups: Range<usize>, table: &SchemaRef, missing: Missing) -> Result<Vec<Range<u64>>> {
+        let fit = ColumnMapping::new(self.0.schema().fields(), table, missing)?;
+        let is_read = |leaf| fit.reads().contains(&self.0.parquet_schema().get_column_root_idx(leaf));
+        let chunks = self.0.metadata().row_groups()[groups].iter().flat_map(|group| group.columns().iter().enumerate());
+        let ranges = chunks.filter(|(leaf, _)| is_read(*leaf)).map(|(_, chunk)| {
+            let start = chunk.dictionary_page_offset().unwrap_or(chunk.data_page_offset()).max(0) as u64;
+            start..start.saturating_add(chunk.compressed_size().max(0) as u64 + READ_AHEAD_BYTES as u64)
+        });
+        Ok(ranges.collect())
+    }
+}
+
+/// The schema of a file with INT96 times, which Spark and Hive wrote for a long time, with these times in microseconds. Arrow would read
+/// them in nanoseconds, which cannot hold years after 2262. None if the file has no such times.
+fn with_old_times(footer: &ArrowReaderMetadata) -> Option<SchemaRef> {
+    fn retyped(field: &FieldRef, leaves: &mut impl Iterator<Item = bool>) -> FieldRef {
+        let inner = |fields: &Fields, leaves: &mut _| fields.iter().map(|field| retyped(field, leaves)).collect();
+        let data_type = match field.data_type() {
+            DataType::Struct(fields) => DataType::Struct(inner(fields, leaves)),
+            DataType::List(item) => DataType::List(retyped(item, leaves)),
+            DataType::Map(entries, ordered) => DataType::Map(retyped(entries, leaves), *ordered),
+            other => match leaves.next() {
+                Some(true) => DataType::Timestamp(TimeUnit::Microsecond, None),
+                _ => other.clone(),
+            },
+        };
+        Arc::new(field.as_ref().clone().with_data_type(data_type))
+    }
+    let old = |column: &ColumnDescPtr| column.physical_type() == PhysicalType::INT96;
+    let columns = footer.parquet_schema().columns();
+    if !columns.iter().any(old) {
+        return None;
+    }
+    // both schemas have their leaves in the same order
+    let mut leaves = columns.iter().map(old);
+    let fields = footer.schema().fields().iter().map(|field| retyped(field, &mut leaves)).collect::<Fields>();
+    Some(Arc::new(Schema::new(fields)))
+}
+
+/// Reads some row groups of a file.
+pub struct ParquetReader {
+    file: Chunks,
+    footer: Footer,
+    fit: ColumnMapping,
+    columns: ProjectionMask,
+    groups: Range<usize>,
+    /// The reader of the current row group; its number is `group`.
+    open: Option<ParquetRecordBatchReader>,
+    group: usize,
+    /// Rows of the current row group that were read or skipped: before the last batch, and including it.
+    before: u64,
+    read: u64,
+}
+
+impl ParquetReader {
+    /// Makes a reader of the row groups `groups`, as rows of `table`.
+    pub fn new(
+        file: Arc<dyn ReadAt>,
+        footer: Footer,
+        groups: Range<usize>,
+        table: &SchemaRef,
+        missing: Missing,
+    ) -> Result<ParquetReader> {
+        let available = footer.0.metadata().num_row_groups();
+        if groups.end > available {
+            return Err(Error::unavailable(format!("it has {available} row groups, fewer than when it was listed")));
+        }
+        let fit = ColumnMapping::new(footer.0.schema().fields(), table, missing)?;
+        let columns = ProjectionMask::roots(footer.0.parquet_schema(), fit.reads().iter().copied());
+        Ok(ParquetReader { file: Chunks(file), footer, fit, columns, groups, open: None, group: 0, before: 0, read: 0 })
+    }
+
+    fn rows_of(&self, group: usize) -> u64 {
+        self.footer.0.metadata().row_group(group).num_rows().max(0) as u64
+    }
+
+    /// Opens the next row group and skips its first `skip` rows; false if there is none.
+    fn open_next(&mut self, skip: u64) -> Result<bool> {
+        let Some(group) = self.groups.next() else { return Ok(false) };
+        (self.group, self.before, self.read) = (group, skip, skip);
+        let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(self.file.clone(), self.footer.0.clone())
+            .with_projection(self.columns.clone())
+            .with_row_groups(vec![group])
+            .with_batch_size(BATCH_ROWS);
+        let builder = match skip {
+            0 => builder,
+            rows => builder.with_offset(rows as usize),
+        };
+        self.open = Some(guarded(|| builder.build()).map_err(|error| error.within(format!("row group {group}")))?);
+        Ok(true)
+    }
+}
+
+impl ReadRows for ParquetReader {
+    fn skip(&mut self, rows: u64) -> Result<()> {
+        let mut rest = rows;
+        while rest > 0 {
+            if self.groups.is_empty() {
+                return Err(too_few(rows - rest, rows));
+            }
+            let available = self.rows_of(self.groups.start);
+            if available > rest {
+                self.open_next(rest)?;
+                break;
+            }
+            self.groups.start += 1;
+            rest -= available;
+        }
+        Ok(())
+    }
+
+    fn next(&mut self) -> Result<Option<Batch>> {
+        loop {
+            let Some(open) = &mut self.open else {
+                match self.open_next(0)? {
+                    true => continue,
+                    false => return Ok(None),
+                }
+            };
+            let group = format!("row group {}", self.group);
+            let next = guarded(|| open.next().transpose().map_err(ParquetError::from));
+            let Some(rows) = next.map_err(|error| error.within(group.clone()))? else {
+                let promised = self.rows_of(self.group);
+                if self.read != promised {
+                    let wrong = format!("it ends after {} of {promised} rows", self.read);
+                    return Err(Error::data(wrong).within(group));
+                }
+                self.open = None;
+                continue;
+            };
+            self.before = self.read;
+            self.read += rows.num_rows() as u64;
+            if rows.num_rows() > 0 {
+                let mapped = self.fit.apply(rows.columns(), rows.num_rows());
+                return mapped.map(Some).map_err(|bad| Error::data(bad.reason).within(self.place(bad.index)));
+            }
+        }
+    }
+
+    fn place(&self, row: usize) -> String {
+        format!("row group {}, row {}", self.group, self.before + row as u64 + 1)
+    }
+}
+
+/// Writes rows into a Parquet file.
+pub struct ParquetWriter {
+    schema: SchemaRef,
+    writer: ArrowWriter<Vec<u8>>,
+}
+
+impl ParquetWriter {
+    /// Makes a writer for rows with the columns of `schema`.
+    pub fn new(schema: &SchemaRef, settings: &Settings) -> Result<ParquetWriter> {
+        refuse_types("parquet", schema, |data_type| {
+            matches!(data_type, DataType::Interval(IntervalUnit::MonthDayNano))
+                .then_some("write a number of seconds or days")
+        })?;
+        let compression = match settings.compression {
+            Compression::None => Codec::UNCOMPRESSED,
+            Compression::Snappy => Codec::SNAPPY,
+            Compression::Gzip => Codec::GZIP(GzipLevel::default()),
+            Compression::Zstd => Codec::ZSTD(ZstdLevel::default()),
+        };
+        let properties = WriterProperties::builder()
+            .set_created_by(concat!("highwater ", env!("CARGO_PKG_VERSION")).into())
+            .set_compression(compression)
+            .set_max_row_group_bytes(Some(usize::try_from(settings.group_bytes).unwrap_or(usize::MAX)))
+            .set_max_row_group_row_count(Some(GROUP_ROWS_MAX))
+            .build();
+        let options = ArrowWriterOptions::new().with_properties(properties).with_skip_arrow_metadata(true);
+        let writer = ArrowWriter::try_new_with_options(Vec::new(), Arc::clone(schema), options)
+            .map_err(|error| Error::invalid(format!("format 'parquet': {}", reason(&error))))?;
+        Ok(ParquetWriter { schema: Arc::clone(schema), writer })
+    }
+}
+
+impl WriteFile for ParquetWriter {
+    fn write(&mut self, rows: &Batch) -> Result<()> {
+        self.writer.write(&renamed(rows, &self.schema)?).map_err(write_error)
+    }
+
+    fn take(&mut self) -> Result<Vec<u8>> {
+        self.writer.sync().map_err(|error| write_error(error.into()))?;
+        Ok(std::mem::take(self.writer.inner_mut()))
+    }
+
+    fn size(&self) -> u64 {
+        (self.writer.bytes_written() + self.writer.in_progress_size()) as u64
+    }
+
+    fn finish(self: Box<Self>) -> Result<Vec<u8>> {
+        self.writer.into_inner().map_err(write_error)
+    }
+}
+
+fn write_error(error: ParquetError) -> Error {
+    Error::internal(format!("format 'parquet': {}", reason(&error)))
+}
+
+/// A file with the traits that the library's reader needs.
+#[derive(Clone)]
+struct Chunks(Arc<dyn ReadAt>);
+
+impl Length for Chunks {
+    fn len(&self) -> u64 {
+        self.0.size()
+    }
+}
+
+impl ChunkReader for Chunks {
+    type T = BufReader<FileStream>;
+
+    fn get_read(&self, start: u64) -> ::parquet::errors::Result<Self::T> {
+        Ok(BufReader::with_capacity(READ_AHEAD_BYTES, FileStream::at(Arc::clone(&self.0), start)))
+    }
+
+    fn get_bytes(&self, start: u64, length: usize) -> ::parquet::errors::Result<Bytes> {
+        if start.checked_add(length as u64).is_none_or(|end| end > self.0.size()) {
+            return Err(ParquetError::EOF(format!("it points to {length} bytes at {start}, beyond its end")));
+        }
+        let mut bytes = vec![0; length];
+        self.0.read_exact_at(&mut bytes, start)?;
+        Ok(bytes.into())
+    }
+}
+
+impl From<ParquetError> for Failure {
+    fn from(error: ParquetError) -> Self {
+        let text = reason(&error);
+        Failure(match error {
+            ParquetError::External(cause) if cause.is::<io::Error>() => {
+                Error::unavailable(format!("cannot read it: {cause}"))
+            }
+            ParquetError::NYI(_) => Error::data(format!("it has what is not supported: {text}")),
+            _ => Error::data(format!("it is corrupt, or no Parquet file: {text}")),
+        })
+    }
+}
+
+/// The library's message, without the name of the error's kind.
+fn reason(error: &ParquetError) -> String {
+    match error {
+        ParquetError::General(text)
+        | ParquetError::NYI(text)
+        | ParquetError::EOF(text)
+        | ParquetError::ArrowError(text) => text.trim_end_matches('.').to_owned(),
+        other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::declared::DeclaredField;
+    use ::parquet::data_type::{Int96, Int96Type};
+    use ::parquet::file::writer::SerializedFileWriter;
+    use ::parquet::schema::parser::parse_message_type;
+    use arrow::array::{ArrayRef, AsArray, Decimal128Array, Int64Array};
+    use arrow::datatypes::{Decimal128Type, Field, Int64Type, TimestampMicrosecondType};
+
+    struct InMemory(Vec<u8>);
+
+    impl ReadAt for InMemory {
+        fn size(&self) -> u64 {
+            self.0.len() as u64
+        }
+
+        fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+            buffer.copy_from_slice(&self.0[offset as usize..][..buffer.len()]);
+            Ok(())
+        }
+    }
+
+    fn read(file: Vec<u8>, table: Schema) -> Batch {
+        let file: Arc<dyn ReadAt> = Arc::new(InMemory(file));
+        let footer = Footer::read(&file).unwrap();
+        let groups = 0..footer.group_bytes().len();
+        let mut reader = ParquetReader::new(file, footer, groups, &Arc::new(table), Missing::Refused).unwrap();
+        reader.next().unwrap().unwrap()
+    }
+
+    #[test]
+    fn int96_timestamps_cover_all_years() {
+        let schema = Arc::new(parse_message_type("message m { required int64 n; optional int96 validTo; }").unwrap());
+        let mut writer = SerializedFileWriter::new(Vec::new(), schema, Arc::default()).unwrap();
+        let mut group = writer.next_row_group().unwrap();
+        let mut numbers = group.next_column().unwrap().unwrap();
+        numbers.typed::<::parquet::data_type::Int64Type>().write_batch(&[1, 2], None, None).unwrap();
+        numbers.close().unwrap();
+        let mut times = group.next_column().unwrap().unwrap();
+        // 9999-12-31, and an hour after the beginning of 1900: nanoseconds of a day, and Julian days
+        let time = |nanos: u64, day: u32| {
+            let mut time = Int96::new();
+            time.set_data(nanos as u32, (nanos >> 32) as u32, day);
+            time
+        };
+        let values = [time(0, 5_373_484), time(3_600_000_000_000, 2_415_021)];
+        times.typed::<Int96Type>().write_batch(&values, Some(&[1, 1]), None).unwrap();
+        times.close().unwrap();
+        group.close().unwrap();
+        let kind = DataType::Timestamp(TimeUnit::Microsecond, None);
+        let declared = DeclaredField { name: "validTo".into(), precision: Some(3), parts: Vec::new() };
+        let table = Schema::new(vec![declared.on(Field::new("validto", kind, true))]);
+        let rows = read(writer.into_inner().unwrap(), table);
+        assert_eq!(rows.schema().field(0).name(), "validto");
+        let times = rows.column(0).as_primitive::<TimestampMicrosecondType>();
+        assert_eq!(times.values(), &[253_402_214_400_000_000, -2_208_985_200_000_000]);
+    }
+
+    #[test]
+    fn decimals_with_more_digits_are_rounded_as_cast_does() {
+        let prices = Decimal128Array::from(vec![10_999, -5, 4]).with_precision_and_scale(10, 3).unwrap();
+        let rows = Batch::try_from_iter([("price", Arc::new(prices) as ArrayRef)]).unwrap();
+        let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), None).unwrap();
+        writer.write(&rows).unwrap();
+        let table = Schema::new(vec![Field::new("price", DataType::Decimal128(10, 2), true)]);
+        let found = read(writer.into_inner().unwrap(), table);
+        assert_eq!(found.column(0).as_primitive::<Decimal128Type>().values(), &[1100, -1, 0]);
+    }
+
+    #[test]
+    fn all_page_codecs_are_read() {
+        let numbers: ArrayRef = Arc::new((0..3000).collect::<Int64Array>());
+        let rows = Batch::try_from_iter([("n", numbers)]).unwrap();
+        for codec in [Codec::LZ4, Codec::LZ4_RAW, Codec::BROTLI(Default::default()), Codec::SNAPPY] {
+            let properties = WriterProperties::builder().set_compression(codec).build();
+            let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), Some(properties)).unwrap();
+            writer.write(&rows).unwrap();
+            let found = read(writer.into_inner().unwrap(), rows.schema().as_ref().clone());
+            assert_eq!(
+                found.column(0).as_primitive::<Int64Type>().values(),
+                rows.column(0).as_primitive::<Int64Type>().values()
+            );
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! Schemas of messages, and the prefix with which a message names its schema.
+//!
+//! In Confluent's wire format a message is a zero byte, the id of its schema as a big-endian `u32`, and the encoded value. A registry has
+//! the schemas by id. It is queried before records are decoded, so that decoding itself never waits.
+
+use arrow::array::{Array, BinaryArray};
+use highwater_core::error::{Error, ErrorKind, Result};
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+
+/// The first byte of the prefix.
+const MAGIC: u8 = 0;
+
+/// Length of the prefix, in bytes.
+pub const FRAME_BYTES: usize = 5;
+
+/// The language of a schema.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Language {
+    /// Avro's JSON.
+    Avro,
+    /// A `.proto` file.
+    Protobuf,
+    /// Anything else.
+    Other,
+}
+
+/// A schema in a registry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RegisteredSchema {
+    /// The language of the text.
+    pub language: Language,
+    /// The text.
+    pub text: String,
+    /// The texts that it refers to, directly or indirectly, with the names that it uses for them.
+    pub references: Vec<(String, String)>,
+}
+
+/// A schema registry: schemas by id.
+pub trait SchemaRegistry: Send + Sync {
+    /// Returns the schema with this id; None if the registry has none. May block until the registry answers.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unavailable`] if the registry does not answer.
+    fn schema(&self, id: u32) -> Result<Option<Arc<RegisteredSchema>>>;
+    /// Returns the id of `schema` under `subject`. May register it, and block until the registry answers.
+    ///
+    /// # Errors
+    /// If the schema is not registered and may not be, or is incompatible with earlier ones of the subject.
+    fn id_of(&self, subject: &str, schema: &RegisteredSchema) -> Result<u32>;
+}
+
+/// The strategy for naming a subject.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SubjectNameStrategy {
+    /// By the topic and the part of its records: `orders-value`.
+    TopicName,
+    /// By the record type: `com.example.Order`.
+    RecordName,
+    /// By topic and record type: `orders-com.example.Order`.
+    TopicRecordName,
+}
+
+/// The registry for the messages of one table, and how its subjects are named.
+#[derive(Clone)]
+pub struct Registry {
+    /// The registry.
+    pub schemas: Arc<dyn SchemaRegistry>,
+    /// The strategy for naming subjects.
+    pub naming: SubjectNameStrategy,
+    /// The subject, if the table sets it.
+    pub subject: Option<String>,
+    /// The topic, and the part of its records that has the messages: `key` or `value`.
+    pub topic: (String, &'static str),
+}
+
+impl Registry {
+    /// The subject of messages of type `record`.
+    pub fn subject_of(&self, record: &str) -> String {
+        let (topic, part) = &self.topic;
+        match (&self.subject, self.naming) {
+            (Some(subject), _) => subject.clone(),
+            (None, SubjectNameStrategy::TopicName) => format!("{topic}-{part}"),
+            (None, SubjectNameStrategy::RecordName) => record.to_owned(),
+            (None, SubjectNameStrategy::TopicRecordName) => format!("{topic}-{record}"),
+        }
+    }
+
+    /// Returns the id of `schema`, with which messages of type `record` are written.
+    pub fn id_of(&self, record: &str, schema: &RegisteredSchema) -> Result<u32> {
+        let subject = self.subject_of(record);
+        self.schemas.id_of(&subject, schema).map_err(|error| error.within(format!("subject \"{subject}\"")))
+    }
+}
+
+impl PartialEq for Registry {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.schemas, &other.schemas)
+            && (self.naming, &self.subject, &self.topic) == (other.naming, &other.subject, &other.topic)
+    }
+}
+
+impl Eq for Registry {}
+
+impl fmt::Debug for Registry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Registry").field("naming", &self.naming).field("subject", &self.subject).finish_non_exhaustive()
+    }
+}
+
+/// Splits a message in Confluent's wire format into the id of its schema and the rest.
+pub fn split_schema_id(message: &[u8]) -> Result<(u32, &[u8]), String> {
+    match message.split_first_chunk::<FRAME_BYTES>() {
+        Some(([MAGIC, id @ ..], rest)) => Ok((u32::from_be_bytes(*id), rest)),
+        Some(_) => Err("it does not open with the number of its schema (a 0 and 4 bytes)".into()),
+        None => Err(format!("{} bytes are too few for the number of its schema", message.len())),
+    }
+}
+
+/// The prefix of a message with this schema id.
+pub fn frame(id: u32) -> [u8; FRAME_BYTES] {
+    let [a, b, c, d] = id.to_be_bytes();
+    [MAGIC, a, b, c, d]
+}
+
+/// Objects made from schemas, such as decoders, by schema id.
+pub(crate) struct SchemaCache<T> {
+    /// The object for each schema, or the reason why the schema cannot be used, which is permanent.
+    made: HashMap<u32, Result<T, String>>,
+    /// The reason why a schema could not be fetched. It is requested again with the next records, because it may be registered by then.
+    missing: HashMap<u32, String>,
+}
+
+impl<T> Default for SchemaCache<T> {
+    fn default() -> Self {
+        SchemaCache { made: HashMap::new(), missing: HashMap::new() }
+    }
+}
+
+impl<T> SchemaCache<T> {
+    /// Fetches the schemas of `records` that are not known yet from `registry`, and calls `make` for each. They must be in `language`.
+    pub(crate) fn fetch(
+        &mut self,
+        records: &BinaryArray,
+        registry: &Registry,
+        language: Language,
+        make: impl Fn(u32, &RegisteredSchema) -> Result<T, String>,
+    ) -> Result<()> {
+        self.missing.clear();
+        let mut last = None;
+        for record in records.iter().flatten() {
+            let Ok((id, _)) = split_schema_id(record) else { continue };
+            if last == Some(id) || self.made.contains_key(&id) || self.missing.contains_key(&id) {
+                last = Some(id);
+                continue;
+            }
+            let found = match registry.schemas.schema(id) {
+                Ok(Some(found)) => found,
+                Ok(None) => {
+                    self.missing.insert(id, format!("the registry has no schema {id}"));
+                    continue;
+                }
+                Err(error) if error.kind() == ErrorKind::Data => {
+                    self.missing.insert(id, format!("schema {id}: {error}"));
+                    continue;
+                }
+                Err(error) => return Err(error.within(format!("schema {id}"))),
+            };
+            let made = match found.language == language {
+                true => make(id, &found).map_err(|reason| format!("schema {id}: {reason}")),
+                false => Err(format!("schema {id} is not in {language:?}")),
+            };
+            self.made.insert(id, made);
+        }
+        Ok(())
+    }
+
+    /// The object for schema `id`, or the reason why there is none.
+    pub(crate) fn get(&mut self, id: u32) -> Result<&mut T, String> {
+        match self.made.get_mut(&id) {
+            Some(Ok(made)) => Ok(made),
+            Some(Err(reason)) => Err(reason.clone()),
+            None => Err(self.missing.get(&id).cloned().unwrap_or_else(|| format!("schema {id} is not known"))),
+        }
+    }
+
+    /// Sets the object for schema `id` without asking a registry. Messages without an id use 0.
+    pub(crate) fn set(&mut self, id: u32, made: T) {
+        self.made.insert(id, Ok(made));
+    }
+}
+
+/// Records grouped by schema id, up to the first one whose id cannot be read. The id is 0 for messages without one.
+pub(crate) struct Grouped {
+    /// Schema ids, each with the indexes of its records.
+    pub groups: Vec<(u32, Vec<usize>)>,
+    /// Indexes of the records without a value.
+    pub empty: Vec<usize>,
+    /// The first record whose schema id cannot be read.
+    pub bad: Option<crate::BadRecord>,
+}
+
+impl Grouped {
+    /// Groups the `records` in `range`. `framed` is true if they begin with a schema id.
+    pub(crate) fn of(records: &BinaryArray, range: std::ops::Range<usize>, framed: bool) -> Grouped {
+        let mut found = Grouped { groups: Vec::new(), empty: Vec::new(), bad: None };
+        for index in range {
+            if records.is_null(index) {
+                found.empty.push(index);
+                continue;
+            }
+            let id = match framed {
+                false => 0,
+                true => match split_schema_id(records.value(index)) {
+                    Ok((id, _)) => id,
+                    Err(reason) => {
+                        found.bad = Some(crate::BadRecord { index, reason });
+                        break;
+                    }
+                },
+            };
+            match found.groups.iter_mut().find(|(own, _)| *own == id) {
+                Some((_, records)) => records.push(index),
+                None => found.groups.push((id, vec![index])),
+            }
+        }
+        found
+    }
+}
+
+/// The error for columns or a schema that the format cannot read or write.
+pub(crate) fn unsupported_schema(format: &str, reason: impl fmt::Display) -> Error {
+    Error::invalid(format!("format '{format}': {reason}"))
+}

@@ -1,0 +1,4 @@
+//! Functions of numbers.
+
+pub mod decimals;
+pub(crate) mod numbers;

@@ -1,0 +1,97 @@
+//! Functions whose values do not follow from their arguments: random ones, and `current_watermark`.
+//!
+//! They are volatile, so the optimiser does not fold them. Only filters, projections and computed columns can call them.
+
+use crate::arguments::coerce_arguments;
+use crate::rowwise::Rowwise;
+use arrow::array::{ArrayRef, AsArray, Int32Array};
+use arrow::compute::try_binary;
+use arrow::datatypes::{DataType, Float64Type, Int64Type};
+use arrow::error::ArrowError;
+use datafusion_common::{Result, internal_err, plan_err};
+use datafusion_expr::{Expr, ScalarUDF, Volatility};
+use highwater_core::error::Error;
+use highwater_plan::expr::tree::Tree;
+use std::sync::Arc;
+
+const RANDOM: [&str; 2] = ["random", "uuid"];
+const WATERMARK: &str = "current_watermark";
+
+pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
+    let types = |arguments: &[DataType]| match arguments {
+        [time @ DataType::Timestamp(..)] => Ok((arguments.to_vec(), time.clone())),
+        _ => plan_err!("current_watermark takes the column that WATERMARK FOR names"),
+    };
+    let watermark = Rowwise::new(WATERMARK, types, |_, _| internal_err!("the watermark is added by a step"))
+        .documented(
+            "current_watermark(event_time)",
+            "The watermark that the row meets; NULL until there is one.",
+            "ts > current_watermark(ts)",
+        );
+    vec![watermark.partial().volatile().planned()]
+}
+
+/// The hidden function `rand_integer(bound, fraction)`, which scales the result of `random()`.
+pub(crate) fn hidden(name: &str) -> Option<Arc<ScalarUDF>> {
+    let types = |given: &[DataType]| {
+        coerce_arguments("rand_integer", given, &[DataType::Int64, DataType::Float64], 0, DataType::Int32)
+    };
+    (name == "rand_integer").then(|| Rowwise::new("rand_integer", types, scaled).planned())
+}
+
+fn scaled(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
+    let scale = |bound: i64, fraction: f64| match i32::try_from(bound) {
+        Ok(bound @ 1..) => Ok((f64::from(bound) * fraction) as i32),
+        _ => Err(ArrowError::ComputeError(format!("the bound of rand_integer is 1 to {}, not {bound}", i32::MAX))),
+    };
+    let numbers: Int32Array =
+        try_binary(columns[0].as_primitive::<Int64Type>(), columns[1].as_primitive::<Float64Type>(), scale)?;
+    Ok(Arc::new(numbers))
+}
+
+/// A user-defined function may have one of these names, but is never volatile.
+fn is_call(expr: &Expr, name: &str) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if call.name() == name && call.func.signature().volatility == Volatility::Volatile)
+}
+
+fn calls(expr: &Expr, name: &str) -> bool {
+    expr.exists(|part| Ok(is_call(part, name))).unwrap_or_default()
+}
+
+/// True if `expr` itself is a call of one of these functions.
+pub fn is_volatile_call(expr: &Expr) -> bool {
+    RANDOM.into_iter().chain([WATERMARK]).any(|name| is_call(expr, name))
+}
+
+/// The name of a random function that `expr` calls.
+pub fn random_function(expr: &Expr) -> Option<&'static str> {
+    RANDOM.into_iter().find(|name| calls(expr, name))
+}
+
+/// True if `expr` calls `current_watermark`.
+pub fn reads_watermark(expr: &Expr) -> bool {
+    calls(expr, WATERMARK)
+}
+
+/// The argument of `expr`, if that is a call of `current_watermark`.
+pub fn watermark_argument(expr: &Expr) -> Option<&Expr> {
+    match expr {
+        Expr::ScalarFunction(call) if is_call(expr, WATERMARK) => call.args.first(),
+        _ => None,
+    }
+}
+
+/// The error for a call of `function` outside of filters and projections.
+pub fn unsupported_context(function: &str) -> Error {
+    Error::invalid(format!("{function}() cannot be called here: it is not a function of the rows")).help(
+        "call it in the SELECT list or the WHERE of a pipeline's query, such as one in FROM, and use that column here",
+    )
+}
+
+/// The error for a call of `function` over a changelog.
+pub fn over_changelog(function: &str) -> Error {
+    Error::invalid(format!(
+        "{function}() cannot be called over rows that change: a retraction would get another value than its row"
+    ))
+    .help("call it while the rows are append-only, before they are grouped or ranked; for an id, hash the key: md5(…)")
+}

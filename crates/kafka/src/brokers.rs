@@ -1,0 +1,83 @@
+//! The brokers that a client knows, and its recovery when it knows none.
+//!
+//! librdkafka 2.12 drops every broker that a metadata response does not list, the bootstrap addresses included, and a
+//! cluster whose brokers are all fenced lists none. It returns to the bootstrap addresses only at the moment when the
+//! last broker goes down, and misses that moment while a dropped broker is still being destroyed. The client then has
+//! no broker to contact, forever and without an error.
+//!
+//! rdkafka has no call that adds addresses, so this file calls librdkafka itself.
+#![allow(unsafe_code)]
+
+use rdkafka::client::{Client, ClientContext};
+use rdkafka::statistics::Broker;
+use serde::Deserialize;
+use serde::de::{Deserializer, MapAccess, Visitor};
+use std::collections::BTreeMap;
+use std::ffi::CString;
+use std::fmt;
+use std::time::Duration;
+
+/// The brokers in a client's statistics.
+#[derive(Deserialize)]
+pub(crate) struct Brokers {
+    #[serde(deserialize_with = "newest_of_each_name")]
+    brokers: Vec<Broker>,
+}
+
+impl Brokers {
+    /// True if every broker that is needed is connected. The state `INIT` alone is ambiguous: a broker that is gone has
+    /// it between two attempts, and one that was never needed has it, too.
+    pub(crate) fn are_connected(&self) -> bool {
+        // bootstrap addresses have negative ids
+        let brokers = || self.brokers.iter().filter(|broker| broker.nodeid >= 0);
+        let is_unused = |broker: &Broker| broker.state == "INIT" && broker.toppars.is_empty();
+        brokers().any(is_up) && brokers().all(|broker| is_up(broker) || is_unused(broker))
+    }
+
+    /// True if a broker with partitions of this client has sent nothing for longer than `timeout`.
+    pub(crate) fn is_any_unresponsive(&self, timeout: Duration) -> bool {
+        let is_unresponsive =
+            |broker: &Broker| u128::try_from(broker.rxidle).is_ok_and(|idle| idle > timeout.as_micros());
+        self.brokers.iter().any(|broker| !broker.toppars.is_empty() && is_unresponsive(broker))
+    }
+
+    /// True if the client has neither a bootstrap address nor a connection for metadata. A coordinator's connection is not used for that.
+    pub(crate) fn need_bootstrap(&self) -> bool {
+        !self.brokers.iter().any(|broker| broker.source == "configured" || broker.source == "learned" && is_up(broker))
+    }
+}
+
+fn is_up(broker: &Broker) -> bool {
+    broker.state == "UP"
+}
+
+/// A dropped broker stays in the statistics while records from it are queued: behind its successor, and under the same name.
+fn newest_of_each_name<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<Broker>, D::Error> {
+    struct FirstWins;
+
+    impl<'de> Visitor<'de> for FirstWins {
+        type Value = Vec<Broker>;
+
+        fn expecting(&self, f: &mut fmt::Formatter) -> fmt::Result {
+            f.write_str("brokers by name")
+        }
+
+        fn visit_map<M: MapAccess<'de>>(self, mut entries: M) -> Result<Vec<Broker>, M::Error> {
+            let mut brokers = BTreeMap::new();
+            while let Some((name, broker)) = entries.next_entry::<String, Broker>()? {
+                brokers.entry(name).or_insert(broker);
+            }
+            Ok(brokers.into_values().collect())
+        }
+    }
+
+    input.deserialize_map(FirstWins)
+}
+
+/// Gives `client` bootstrap addresses. It connects to one within a second, and drops them again when it has metadata.
+pub(crate) fn add_bootstrap<C: ClientContext>(client: &Client<C>, addresses: &str) {
+    // no client can be created with such addresses
+    let Ok(addresses) = CString::new(addresses) else { return };
+    // SAFETY: the client is alive throughout, and the call copies the text.
+    unsafe { rdkafka_sys::rd_kafka_brokers_add(client.native_ptr(), addresses.as_ptr()) };
+}

@@ -1,0 +1,411 @@
+//! Shared by consumers and producers: the events that librdkafka reports, and the first requests to a cluster.
+
+use crate::brokers::{Brokers, add_bootstrap};
+use crate::oauth::Tokens;
+use highwater_connector::Context;
+use highwater_core::error::{Error, Result, nearest};
+use rdkafka::client::{Client, ClientContext, OAuthToken};
+use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::consumer::ConsumerContext;
+use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode as Code};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+use tracing::{debug, info, warn};
+
+/// Maximum time that a cluster may take to answer when a pipeline starts.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum time for which a broker's metadata may lack an existing topic, because the broker lags or was suspended.
+pub(crate) const METADATA_LAG_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Like [`METADATA_LAG_TIMEOUT`], for a topic that a user has named, who may have mistyped it and waits for the
+/// response. Also for access rights, which are granted topic by topic and reach the brokers in the same way.
+const NAMED_TOPIC_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Maximum time until a topic that the broker creates on demand appears.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Timeout of one request. Between two of them a refused password is noticed.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Pause between two requests.
+const POLL_PAUSE: Duration = Duration::from_millis(50);
+
+/// Time for which a fetch response may be late, beyond the time for which the broker may delay an empty response.
+const FETCH_GRACE: Duration = Duration::from_secs(3);
+
+/// Default of the maximum time for which a broker may delay an empty fetch response.
+const FETCH_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// Keeps what librdkafka reports in events: the errors of its calls say no more than "broker transport failure".
+#[derive(Default)]
+pub struct ClientMonitor {
+    state: Mutex<State>,
+    /// The bootstrap addresses of the client.
+    bootstrap: String,
+    tokens: Option<Tokens>,
+    /// Time without a fetch response after which a broker counts as unresponsive; none for the default.
+    fetch_timeout: Option<Duration>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The newest reason why a broker could not be reached.
+    reason: Option<String>,
+    /// True while brokers may be unreachable. The statistics show when they respond again.
+    is_unreachable: bool,
+    /// True if a broker that is read from has sent nothing for a while: its connection may be half-open.
+    unresponsive: bool,
+    /// True if the newest statistics show no broker that could be asked for metadata.
+    needs_bootstrap: bool,
+    /// A permanent error, and its hint.
+    permanent_error: Option<(String, &'static str)>,
+    /// True if librdkafka has reported an error of a topic.
+    topic_error: bool,
+    end_requests: EndRequests,
+}
+
+/// Counts of a producer's requests to end a transaction, from the log lines of `debug=protocol`.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct EndRequests {
+    sent: u64,
+    completed: u64,
+}
+
+impl EndRequests {
+    /// True if a request was answered since `before`, and none can still be on its way to a broker.
+    pub(crate) fn are_settled_since(self, before: EndRequests) -> bool {
+        self.completed > before.completed && self.completed == self.sent
+    }
+}
+
+/// Advice for the cases in which client and broker refuse each other.
+const CREDENTIALS_HELP: &str =
+    "check 'properties.security.protocol', 'properties.sasl.mechanism', 'properties.sasl.username' and '….password'";
+const CA_HELP: &str = "check that 'properties.ssl.ca.pem' is the authority of the broker's certificate, which must have the broker's name";
+const TOKEN_HELP: &str = "check 'properties.sasl.oauthbearer.token'";
+const CLIENT_CERTIFICATE_HELP: &str = "check 'properties.ssl.certificate.pem' and 'properties.ssl.key.pem'";
+
+/// The start of librdkafka's message, before the reason.
+const TOKEN_ERROR_PREFIX: &str = "Failed to acquire SASL OAUTHBEARER token: ";
+
+impl ClientMonitor {
+    /// Watches a client that authenticates with `tokens`, if there are any.
+    pub(crate) fn new(bootstrap: &str, tokens: Option<Tokens>) -> Self {
+        ClientMonitor { bootstrap: bootstrap.to_owned(), tokens, ..ClientMonitor::default() }
+    }
+
+    /// Lets brokers hold back an empty response for `wait`, if it is given, before they count as unresponsive.
+    pub(crate) fn with_retry_timeout(self, wait: Option<Duration>) -> Self {
+        ClientMonitor { fetch_timeout: wait.map(|wait| wait + FETCH_GRACE), ..self }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("nothing panics while it holds this lock")
+    }
+
+    /// True while a broker is known to be unreachable.
+    pub(crate) fn is_unreachable(&self) -> bool {
+        self.state().is_unreachable
+    }
+
+    /// True while a broker that is read from is unresponsive: its last response may be out of date.
+    pub(crate) fn unresponsive(&self) -> bool {
+        self.state().unresponsive
+    }
+
+    /// The newest reason why a broker could not be reached.
+    pub(crate) fn reason(&self) -> Option<String> {
+        self.state().reason.clone()
+    }
+
+    pub(crate) fn end_requests(&self) -> EndRequests {
+        self.state().end_requests
+    }
+
+    /// True once after librdkafka has reported an error of a topic. Such an error is no message in a partition's own queue,
+    /// only a line in the log, so the topic's metadata has to be requested to learn what is wrong.
+    pub(crate) fn take_topic_error(&self) -> bool {
+        std::mem::take(&mut self.state().topic_error)
+    }
+
+    /// Gives `client` its bootstrap addresses again if it has [lost all brokers](crate::brokers). A client that outlives failed requests
+    /// must call this after it has polled its events.
+    pub(crate) fn rebootstrap<C: ClientContext>(&self, client: &Client<C>) {
+        if std::mem::take(&mut self.state().needs_bootstrap) {
+            self.force_rebootstrap(client);
+        }
+    }
+
+    /// As [`ClientMonitor::rebootstrap`], for a client without statistics. Harmless if it still has brokers.
+    pub(crate) fn force_rebootstrap<C: ClientContext>(&self, client: &Client<C>) {
+        debug!("kafka: trying the bootstrap addresses");
+        add_bootstrap(client, &self.bootstrap);
+    }
+
+    /// Fails on a permanent error: the cluster rejects this client.
+    pub(crate) fn check(&self) -> Result<()> {
+        match &self.state().permanent_error {
+            None => Ok(()),
+            Some((reason, hint)) => Err(Error::invalid(reason.clone()).help(*hint)),
+        }
+    }
+}
+
+impl ClientContext for ClientMonitor {
+    const ENABLE_REFRESH_OAUTH_TOKEN: bool = true;
+
+    fn generate_oauth_token(&self, _: Option<&str>) -> std::result::Result<OAuthToken, Box<dyn std::error::Error>> {
+        match &self.tokens {
+            Some(tokens) => Ok(tokens.next()?),
+            None => Err("there is no 'properties.sasl.oauthbearer.token'".into()),
+        }
+    }
+
+    fn error(&self, error: KafkaError, reason: &str) {
+        let mut state = self.state();
+        match error.rdkafka_error_code() {
+            Some(Code::Authentication | Code::SaslAuthenticationFailed | Code::UnsupportedSASLMechanism) => {
+                state.permanent_error = Some(match reason.strip_prefix(TOKEN_ERROR_PREFIX) {
+                    Some(reason) => (format!("there is no token to show: {reason}"), TOKEN_HELP),
+                    None => (format!("the broker refuses this client: {reason}"), CREDENTIALS_HELP),
+                });
+            }
+            // librdkafka's own advice names properties that tables do not have
+            Some(Code::SSL) if reason.contains("certificate verify failed") => {
+                let reason = reason.split(", verify that ssl.ca.location").next().unwrap_or(reason);
+                state.permanent_error = Some((format!("the broker is not trusted: {reason}"), CA_HELP));
+            }
+            Some(Code::SSL | Code::BrokerTransportFailure) if refuses_certificate(reason) => {
+                let reason = reason.split(" (see ssl.key.location").next().unwrap_or(reason);
+                state.permanent_error =
+                    Some((format!("the broker refuses this client: {reason}"), CLIENT_CERTIFICATE_HELP));
+            }
+            // librdkafka looks for the group's coordinator, which we never need
+            Some(Code::GroupAuthorizationFailed) => return,
+            // adds nothing to the errors of the single brokers
+            Some(Code::AllBrokersDown) if state.reason.is_some() => {}
+            _ => state.reason = Some(reason.to_owned()),
+        }
+        if !state.is_unreachable {
+            state.is_unreachable = true;
+            warn!(reason, "kafka: a broker is out of reach; waiting for it");
+        }
+    }
+
+    fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
+        // Errors of brokers are also reported to `error`, with the same words and a code; those of topics only here.
+        match facility {
+            "ERROR" => self.state().topic_error = true,
+            "SEND" if message.contains("Sent EndTxnRequest") => self.state().end_requests.sent += 1,
+            "RECV" if message.contains("Received EndTxnResponse") => self.state().end_requests.completed += 1,
+            _ => {}
+        }
+        debug!(?level, facility, "librdkafka: {message}");
+    }
+
+    fn stats_raw(&self, statistics: &[u8]) {
+        let Ok(brokers) = serde_json::from_slice::<Brokers>(statistics) else { return };
+        let timeout = self.fetch_timeout.unwrap_or(FETCH_WAIT_MAX + FETCH_GRACE);
+        let mut state = self.state();
+        state.needs_bootstrap = brokers.need_bootstrap();
+        state.unresponsive = state.needs_bootstrap || brokers.is_any_unresponsive(timeout);
+        if state.is_unreachable && brokers.are_connected() {
+            state.is_unreachable = false;
+            info!("kafka: the brokers answer again");
+        }
+    }
+}
+
+/// True if the broker does not accept this client's certificate. Since TLS 1.3 it reports that after the handshake, and
+/// librdkafka takes that for a lost connection.
+fn refuses_certificate(reason: &str) -> bool {
+    reason.contains(" alert ")
+        && ["certificate", "unknown ca", "handshake failure"].iter().any(|of| reason.contains(of))
+}
+
+impl ConsumerContext for ClientMonitor {}
+
+/// Whether a topic is expected to exist when its partitions are requested.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Presence {
+    /// The topic exists: it was created, listed or read before. A broker that reports it as unknown has stale metadata.
+    Known,
+    /// The request may create it, if the brokers are configured so.
+    OnDemand,
+    /// A user has named it. It may have been created a moment ago.
+    Named,
+}
+
+/// A client with its events, for requests to the cluster.
+pub(crate) struct ClusterClient<'a, C: ClientContext> {
+    /// The client.
+    pub client: &'a Client<C>,
+    /// State that the client's events have left.
+    pub monitor: &'a ClientMonitor,
+    /// Handles the events that wait.
+    pub poll_events: &'a dyn Fn(),
+}
+
+impl<C: ClientContext> ClusterClient<'_, C> {
+    /// Requests the numbers of `topic`'s partitions, in order.
+    ///
+    /// # Errors
+    /// If there is no response, with the newest reason. If there is no such topic, with the nearest name; for
+    /// [`Presence::Known`] that is [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable).
+    pub(crate) fn partitions(
+        &self,
+        topic: &str,
+        presence: Presence,
+        brokers: &str,
+        context: &Context,
+    ) -> Result<Vec<i32>> {
+        let start = context.clock.monotonic();
+        loop {
+            let metadata = self.request(brokers, context, |wait| self.client.fetch_metadata(Some(topic), wait))?;
+            let described = metadata.topics().iter().find(|described| described.name() == topic);
+            let code = described.and_then(|described| described.error()).map(Code::from);
+            if code.is_none() {
+                let partitions = described.iter().flat_map(|described| described.partitions());
+                let mut partitions: Vec<i32> = partitions.map(|partition| partition.id()).collect();
+                partitions.sort_unstable();
+                if !partitions.is_empty() {
+                    return Ok(partitions);
+                }
+            }
+            let waited = context.clock.monotonic() - start;
+            match code {
+                Some(Code::LeaderNotAvailable) if waited >= METADATA_LAG_TIMEOUT => {
+                    return Err(Error::unavailable("it has no leader now").help("see that all brokers run"));
+                }
+                Some(Code::LeaderNotAvailable) => {}
+                None | Some(Code::UnknownTopicOrPartition | Code::UnknownTopic) => match presence {
+                    Presence::Known if waited >= METADATA_LAG_TIMEOUT => {
+                        return Err(Error::unavailable(format!("{brokers} do not know it yet, or not any more")));
+                    }
+                    Presence::OnDemand if waited >= CREATION_TIMEOUT => return Err(self.missing(topic, brokers)),
+                    Presence::Named if waited >= NAMED_TOPIC_TIMEOUT => return Err(self.missing(topic, brokers)),
+                    _ => {}
+                },
+                Some(Code::TopicAuthorizationFailed) if waited < NAMED_TOPIC_TIMEOUT => {}
+                Some(code) => return Err(refused(code)),
+            }
+            std::thread::sleep(POLL_PAUSE);
+        }
+    }
+
+    /// Repeats a request until it gets a response. The closure's parameter is the timeout.
+    ///
+    /// # Errors
+    /// If there is no response within [`RESPONSE_TIMEOUT`], or the cluster refuses this client.
+    pub(crate) fn request<T>(
+        &self,
+        brokers: &str,
+        context: &Context,
+        send: impl Fn(Duration) -> KafkaResult<T>,
+    ) -> Result<T> {
+        let start = context.clock.monotonic();
+        (self.poll_events)(); // it may ask for a token before it can ask for anything else
+        loop {
+            let left = || RESPONSE_TIMEOUT.saturating_sub(context.clock.monotonic() - start);
+            let response = send(left().clamp(POLL_PAUSE, REQUEST_TIMEOUT));
+            (self.poll_events)();
+            self.monitor.check()?;
+            match response {
+                Ok(response) => return Ok(response),
+                Err(_) if !left().is_zero() => std::thread::sleep(POLL_PAUSE),
+                Err(error) => return Err(self.unavailable(brokers, error)),
+            }
+        }
+    }
+
+    fn unavailable(&self, brokers: &str, error: KafkaError) -> Error {
+        let unresponsive = matches!(
+            error.rdkafka_error_code(),
+            Some(Code::BrokerTransportFailure | Code::OperationTimedOut | Code::AllBrokersDown | Code::Resolve)
+        );
+        let reason = self.monitor.reason().filter(|_| unresponsive).unwrap_or_else(|| error.to_string());
+        Error::unavailable(format!("{brokers} gave no answer within {} s: {reason}", RESPONSE_TIMEOUT.as_secs()))
+            .help(match ["127.0.0.1", "localhost", "[::1]"].iter().any(|local| brokers.contains(local)) {
+                true => "start a broker there; `highwater broker` runs one for development",
+                false => {
+                    "see that a broker listens there and that it advertises an address which can be reached from here"
+                }
+            })
+            .caused_by(error)
+    }
+
+    fn missing(&self, topic: &str, brokers: &str) -> Error {
+        let error = Error::invalid(format!("there is no such topic at {brokers}"));
+        let Ok(metadata) = self.client.fetch_metadata(None, REQUEST_TIMEOUT) else { return error };
+        let names: Vec<&str> =
+            metadata.topics().iter().map(|described| described.name()).filter(|name| !name.starts_with("__")).collect();
+        error.help(match nearest(topic, names.iter().copied()) {
+            Some(near) => format!("did you mean \"{near}\"?"),
+            None if names.is_empty() => "create it; the cluster has no topics yet".to_owned(),
+            None => format!("create it, or name one of the {} that are there", names.len()),
+        })
+    }
+}
+
+/// The error for a request that the broker refuses permanently.
+pub(crate) fn refused(code: Code) -> Error {
+    let error = Error::invalid(format!("the broker refuses: {code}"));
+    match code {
+        Code::TopicAuthorizationFailed => error.help("let this user read or write the topic (an ACL at the broker)"),
+        _ => error,
+    }
+}
+
+/// The error for a client that could not be created: properties that do not fit each other, or a feature that was left out.
+pub(crate) fn not_created(error: KafkaError) -> Error {
+    let reason = match &error {
+        KafkaError::ClientCreation(reason) => reason.clone(),
+        KafkaError::ClientConfig(_, reason, name, _) => format!("'properties.{name}': {reason}"),
+        other => other.to_string(),
+    };
+    Error::invalid(format!("librdkafka does not accept this configuration: {reason}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rdkafka::statistics::{Broker, Statistics, TopicPartition};
+
+    /// Statistics with brokers in these states, the first of which has a partition of ours.
+    fn statistics(states: &[&str]) -> Vec<u8> {
+        let broker = |(id, state): (usize, &&str)| {
+            let partition = TopicPartition { topic: "t".into(), partition: 0 };
+            let toppars = (id == 0).then(|| ("t-0".to_owned(), partition)).into_iter().collect();
+            (id.to_string(), Broker { nodeid: id as i32, state: (*state).to_owned(), toppars, ..Broker::default() })
+        };
+        let brokers = states.iter().enumerate().map(broker).collect();
+        serde_json::to_vec(&Statistics { brokers, ..Statistics::default() }).unwrap()
+    }
+
+    #[test]
+    fn commit_is_ambiguous_until_all_requests_complete() {
+        let (sent, completed) = (("SEND", "Sent EndTxnRequest (v1"), ("RECV", "Received EndTxnResponse (v1"));
+        let is_settled = |lines: &[(&str, &str)]| {
+            let monitor = ClientMonitor::default();
+            lines.iter().for_each(|(facility, line)| monitor.log(RDKafkaLogLevel::Debug, facility, line));
+            monitor.end_requests().are_settled_since(EndRequests::default())
+        };
+        assert!(is_settled(&[sent, completed]) && is_settled(&[sent, completed, sent, completed]));
+        assert!(!is_settled(&[sent, sent, completed]) && !is_settled(&[]));
+    }
+
+    #[test]
+    fn reconnecting_broker_is_still_unreachable() {
+        let monitor = ClientMonitor::default();
+        monitor.error(KafkaError::Global(Code::BrokerTransportFailure), "gone");
+        let after = |states: &[&str]| {
+            monitor.stats_raw(&statistics(states));
+            !monitor.is_unreachable()
+        };
+        for states in [&["INIT"][..], &["TRY_CONNECT"], &["INIT", "UP"], &["UP", "DOWN"], &["INIT", "INIT"]] {
+            assert!(!after(states), "{states:?}");
+        }
+        assert!(after(&["UP", "INIT"]), "the other has no partition of ours, and so no connection");
+    }
+}

@@ -1,0 +1,103 @@
+//! Kafka topics as tables, through librdkafka.
+//!
+//! Sources never join a consumer group, though checkpoints may commit offsets to one for monitoring. Worker 0 looks up
+//! every partition with its start and end offsets, the runtime distributes the partitions, and each worker assigns its
+//! own to one consumer. So a split is a pure function of its name, and nothing rebalances. Sinks choose the partition
+//! of each record here, and hand records over grouped by partition.
+//!
+//! ```text
+//! source: topics ─ config ─▶ ranges {topic, partition, start, end} ─ consume ─▶ records ─ formats ─▶ rows
+//! sink:   rows ─ formats ─▶ keys, values, headers ─ partitioner ─▶ runs of one partition ─▶ librdkafka ─▶ delivery reports
+//! ```
+//! Errors of brokers are of two kinds. Transient ones (a connection, an election) are waited out, and logged when they
+//! begin and end. Permanent ones (a wrong password, a topic that is gone, records that were deleted) end the pipeline,
+//! with their place.
+
+mod brokers;
+pub mod client;
+mod config;
+#[doc(hidden)]
+pub mod consume;
+mod create;
+mod ids;
+mod limits;
+mod metadata;
+mod oauth;
+mod partitioner;
+pub mod progress;
+mod record;
+pub mod sample;
+mod settings;
+mod sink;
+pub mod source;
+#[doc(hidden)]
+pub mod staged;
+mod topics;
+mod transactions;
+
+pub use metadata::METADATA;
+pub use sink::KafkaSink;
+pub use source::KafkaSource;
+
+use highwater_connector::{
+    Connector, ConnectorSpec, Context, OptionSpec, Options, Sample, Sink, SinkInput, Source, Table,
+};
+use highwater_core::error::Result;
+use std::sync::Arc;
+
+/// Options of the connector, without those of its formats.
+pub const OPTIONS: &[&OptionSpec] = &[
+    &topics::TOPIC,
+    &topics::PATTERN,
+    &topics::DISCOVERY,
+    &config::BOOTSTRAP,
+    &source::STARTUP_MODE,
+    &source::STARTUP_FALLBACK,
+    &source::STARTUP_TIMESTAMP,
+    &source::STARTUP_OFFSETS,
+    &source::BOUNDED_MODE,
+    &source::BOUNDED_TIMESTAMP,
+    &source::BOUNDED_OFFSETS,
+    &source::follow::COMMIT,
+    &record::KEY_FIELDS,
+    &record::KEY_PREFIX,
+    &record::VALUE_INCLUDE,
+    &record::CHANGELOG,
+    &sink::PARTITIONER,
+    &sink::COMPRESSION,
+    &progress::TOPIC,
+    &sink::publish::BYTES,
+    &create::CREATE,
+    &create::PARTITIONS,
+    &create::REPLICATION,
+    &create::CONFIG,
+    &config::PROPERTIES,
+];
+
+/// The connector `kafka`.
+pub struct KafkaConnector;
+
+impl Connector for KafkaConnector {
+    fn spec(&self) -> ConnectorSpec {
+        ConnectorSpec {
+            reads: true,
+            writes: true,
+            metadata: METADATA,
+            formats: &["", "value.", "key."],
+            options: OPTIONS,
+            ..ConnectorSpec::new("kafka", "Topics of Apache Kafka, or of the development broker")
+        }
+    }
+
+    fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
+        Ok(Arc::new(KafkaSource::new(table, columns)?))
+    }
+
+    fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
+        Ok(Arc::new(KafkaSink::new(table)?))
+    }
+
+    fn sample(&self, options: &Options, records: usize, context: &Context) -> Result<Sample> {
+        sample::of_table(options, records, context)
+    }
+}

@@ -1,0 +1,260 @@
+//! The progress of a sink that is written exactly once: markers in a topic of their own, next to the one that is written.
+//!
+//! Each transaction ends with a marker of its shard. So once a producer has claimed a shard's transactional id, its
+//! predecessor has no open transaction, and the shard's last committed marker records what is published. The markers of
+//! shard `s` are in partition `s` modulo the number of partitions. If partitions were added later, older markers are
+//! found where they are.
+//!
+//! The topic is read up to the *high watermark*, which includes aborted and open records. As long as the last stable offset
+//! is behind it, another client's open transaction may hide a committed marker.
+
+use crate::client::{ClientMonitor, ClusterClient, Presence, not_created, refused};
+use crate::config::Connection;
+use crate::consume::{PartitionQueue, QueueItem};
+use crate::create::Creation;
+use crate::ids::TopicId;
+use crate::settings::settings_of;
+use crate::topics::topic_name;
+use highwater_connector::{Context, OptionSpec, Options, Preset, ShardName, Takes};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Epoch, PollInterval};
+use rdkafka::client::ClientContext;
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::error::RDKafkaErrorCode as Code;
+use rdkafka::{Offset, TopicPartitionList};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(crate) const TOPIC: OptionSpec = OptionSpec::writing(
+    "sink.progress-topic",
+    Takes::Text,
+    Preset::None("`highwater.PIPELINE.TABLE.progress`"),
+    "to write exactly once: the topic that keeps how far that has come; compacted, created if it is missing",
+);
+
+/// Minimum number of partitions of a new topic, so that there are some for workers that are added later.
+const PARTITIONS_MIN: usize = 8;
+
+/// Maximum time that another client's open transaction may hide markers. The broker ends it at the latest after
+/// `transaction.timeout.ms`, 60 s for ours, and looks every 10 s.
+const OPEN_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The last record of a transaction: it records what is published with it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Marker {
+    /// The checkpoint whose records the transaction has.
+    pub epoch: Epoch,
+    /// Number of the transaction among those of the checkpoint, from 0.
+    pub chunk: u64,
+    /// Number of the checkpoint's records that are published, with those of this transaction.
+    pub rows_done: u64,
+    /// True if these are all records of the checkpoint.
+    pub last: bool,
+    /// Id of the topic to which the records were written.
+    pub topic_id: TopicId,
+}
+
+impl Marker {
+    /// The last checkpoint that is published completely, as far as this marker shows.
+    pub fn published(&self) -> Option<Epoch> {
+        match self.last {
+            true => Some(self.epoch),
+            false => self.epoch.checked_sub(1),
+        }
+    }
+}
+
+/// The topic for markers that `options` name; none if they name none.
+pub(crate) fn named(options: &Options, written: &str) -> Result<Option<String>> {
+    let Some(text) = options.text(&TOPIC) else { return Ok(None) };
+    let name = topic_name(options, &TOPIC, text)?;
+    match name == written {
+        true => Err(options.wrong(&TOPIC, "it is the topic that is written").help("name another one, or none")),
+        false => Ok(Some(name)),
+    }
+}
+
+/// The topic for the markers of a table that names none. If the table's name has characters that a topic's name may not
+/// have, a hash of it is added, so that two tables never share a topic.
+pub(crate) fn default_name(shard: &ShardName) -> String {
+    let allowed = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' };
+    let mut table: String = shard.table.chars().map(allowed).take(120).collect();
+    if table != shard.table {
+        table = format!("{table}-{}", &blake3::hash(shard.table.as_bytes()).to_hex()[..8]);
+    }
+    format!("highwater.{}.{table}.progress", shard.pipeline)
+}
+
+/// The key of a shard's markers.
+pub(crate) fn key(shard: &ShardName) -> String {
+    format!("{}/{}/{}", shard.incarnation, shard.table, shard.shard)
+}
+
+/// The topic that has a sink's markers.
+pub(crate) struct Progress<'a> {
+    pub(crate) topic: &'a str,
+    pub(crate) connection: &'a Connection,
+    pub(crate) context: &'a Context,
+}
+
+impl Progress<'_> {
+    /// Creates the topic if it is missing, and checks that it keeps its records. Returns the number of its partitions.
+    pub(crate) fn prepare<C: ClientContext>(&self, cluster: &ClusterClient<C>, shard: usize) -> Result<usize> {
+        let partitions = PARTITIONS_MIN.max(self.context.workers).max(shard + 1);
+        let creation = Creation::compacted(partitions);
+        creation.create(self.topic, cluster, self.connection, self.context).map_err(|error| {
+            error.help(format!(
+                "create it with {partitions} partitions and cleanup.policy=compact, and let this user read, write and describe it"
+            ))
+        })?;
+        let brokers = self.connection.address(self.context);
+        let partitions = cluster.partitions(self.topic, Presence::Known, &brokers, self.context)?;
+        let Some(settings) = settings_of(self.topic, self.connection, self.context)? else {
+            return Ok(partitions.len());
+        };
+        let setting = |name: &str| settings.get(name).map_or("", String::as_str);
+        let has_retention = setting("retention.ms") != "-1" || setting("retention.bytes") != "-1";
+        if setting("cleanup.policy").split(',').any(|policy| policy.trim() == "delete") && has_retention {
+            return Err(Error::invalid(format!(
+                "its cleanup.policy is '{}': it would forget what was published",
+                setting("cleanup.policy")
+            ))
+            .help("set its cleanup.policy to compact"));
+        }
+        Ok(partitions.len())
+    }
+
+    /// The last committed marker with this key, from the partition for `shard` or else from another one. No transaction that
+    /// was begun under the key may be open.
+    pub(crate) fn last_marker<C: ClientContext>(
+        &self,
+        cluster: &ClusterClient<C>,
+        shard: usize,
+        partitions: usize,
+        key: &str,
+    ) -> Result<Option<Marker>> {
+        let own = shard % partitions;
+        for partition in std::iter::once(own).chain((0..partitions).filter(|partition| *partition != own)) {
+            let partition = i32::try_from(partition).expect("a topic has fewer partitions");
+            let found = self.last_in(cluster, partition, key);
+            if let Some(marker) = found.map_err(|error| error.within(format!("partition {partition}")))? {
+                return Ok(Some(marker));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The last committed marker with this key in one partition. The client of `line` must read uncommitted records, too.
+    fn last_in<C: ClientContext>(
+        &self,
+        cluster: &ClusterClient<C>,
+        partition: i32,
+        key: &str,
+    ) -> Result<Option<Marker>> {
+        let (topic, brokers) = (self.topic, self.connection.address(self.context));
+        let fetch = |wait| cluster.client.fetch_watermarks(topic, partition, wait);
+        let (low, bound) = cluster.request(&brokers, self.context, fetch)?;
+        if low >= bound {
+            return Ok(None);
+        }
+        let consumer = Arc::new(self.consumer()?);
+        let wrong = |reason: String| Error::internal(format!("librdkafka does not read it: {reason}"));
+        let mut queue =
+            PartitionQueue::new(&consumer, topic, partition).ok_or_else(|| wrong("no such partition".into()))?;
+        let mut assignment = TopicPartitionList::with_capacity(1);
+        let offset = assignment.add_partition_offset(topic, partition, Offset::Offset(low));
+        offset.and_then(|()| consumer.assign(&assignment)).map_err(|error| wrong(error.to_string()))?;
+        let (clock, mut position, mut last) = (&self.context.clock, low, None);
+        let start = clock.monotonic();
+        let mut interval = PollInterval::default();
+        while position < bound {
+            match queue.next() {
+                Some(QueueItem::Record(record)) => {
+                    position = record.offset() + 1;
+                    interval.reset();
+                    if record.key() == Some(key.as_bytes()) {
+                        let value = record.value().unwrap_or_default();
+                        last = serde_json::from_slice(value).map_err(|error| {
+                            let error = Error::invalid(format!("offset {}: this is no marker: {error}", position - 1));
+                            error.help("let nobody else write to this topic")
+                        })?;
+                    }
+                    continue;
+                }
+                Some(QueueItem::End { offset }) => {
+                    position = position.max(offset);
+                    continue;
+                }
+                Some(QueueItem::Error { code: code @ Code::TopicAuthorizationFailed, .. }) => {
+                    return Err(refused(code));
+                }
+                Some(QueueItem::Error { code: Code::AutoOffsetReset | Code::OffsetOutOfRange, reason }) => {
+                    return Err(Error::unavailable(format!("it changes while it is read: {reason}")));
+                }
+                Some(QueueItem::Error { .. }) => {}
+                None => {
+                    // a poll with so short a timeout would spin
+                    std::thread::sleep(interval.next(clock.monotonic()));
+                    let _ = consumer.poll(Duration::ZERO);
+                    consumer.context().check()?;
+                    position = position.max(queue.position().unwrap_or(low));
+                }
+            }
+            if clock.monotonic() - start > OPEN_TRANSACTION_TIMEOUT {
+                return Err(Error::unavailable(format!(
+                    "it can be read up to offset {position} of {bound} only: a transaction has been open for {} s, or its broker is out of reach",
+                    OPEN_TRANSACTION_TIMEOUT.as_secs()
+                ))
+                .help("kafka-transactions.sh find-hanging shows who has it open"));
+            }
+        }
+        Ok(last)
+    }
+
+    fn consumer(&self) -> Result<BaseConsumer<ClientMonitor>> {
+        let config = self.connection.client(
+            self.context,
+            &[
+                // `assign` needs a group, though this client never commits offsets
+                ("group.id", "highwater"),
+                ("enable.auto.commit", "false"),
+                ("enable.auto.offset.store", "false"),
+                ("auto.offset.reset", "error"),
+                ("enable.partition.eof", "true"),
+                ("isolation.level", "read_committed"),
+                ("fetch.queue.backoff.ms", "10"),
+                ("fetch.wait.max.ms", "50"),
+            ],
+        )?;
+        config.create_with_context(self.connection.monitor(self.context)).map_err(not_created)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shard(table: &str) -> ShardName {
+        ShardName { pipeline: "p".into(), incarnation: "00ff".into(), table: table.into(), shard: 3 }
+    }
+
+    #[test]
+    fn default_topic_names_are_valid_and_distinct() {
+        assert_eq!(default_name(&shard("counts")), "highwater.p.counts.progress");
+        let names = ["größe", "grö_e", &"x".repeat(300), "a b"].map(|table| default_name(&shard(table)));
+        for (at, name) in names.iter().enumerate() {
+            assert!(name.len() <= 249 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b)));
+            assert!(!names[..at].contains(name));
+        }
+        assert_eq!(key(&shard("counts")), "00ff/counts/3");
+    }
+
+    #[test]
+    fn half_a_checkpoint_is_not_published() {
+        let marker = |epoch, last| Marker { epoch, chunk: 0, rows_done: 7, last, topic_id: "x".into() };
+        assert_eq!(marker(5, true).published(), Some(5));
+        assert_eq!(marker(5, false).published(), Some(4));
+        assert_eq!(marker(0, false).published(), None);
+    }
+}

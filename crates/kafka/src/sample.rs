@@ -1,0 +1,157 @@
+//! Samples the newest records of a topic, for schema inference.
+
+use crate::config::BOOTSTRAP;
+use crate::source::{KafkaSource, PartitionRange};
+use crate::topics::TOPIC;
+use arrow::array::AsArray;
+use highwater_connector::registry::{self, URL};
+use highwater_connector::{Context, OptionText, Options, Polled, Sample, Source, SplitStart, Table};
+use highwater_core::batch::BATCH_ROWS;
+use highwater_core::error::{Error, Result, nearest};
+use highwater_format::Format;
+use highwater_format::schemas::{Language, RegisteredSchema, split_schema_id};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Maximum time to wait for records.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time in which a broker must accept a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The result of [`newest`].
+pub enum Found {
+    /// The values of its newest records.
+    Records(Vec<Vec<u8>>),
+    /// The topic does not exist; these are the names of those that do.
+    Missing(Vec<String>),
+}
+
+/// Samples a table with `options`: its schema from the options or the registry, or else the newest `records` of its first topic.
+pub(crate) fn of_table(options: &Options, records: usize, context: &Context) -> Result<Sample> {
+    let part = if options.has_format("value.") { "value." } else { "" };
+    let (registry, schema) = match options.format(part)? {
+        Format::Raw | Format::Csv(_) => return Ok(Sample::Nameless),
+        Format::Json(_) | Format::DebeziumJson(_) => (None, None),
+        Format::Avro(settings) => (settings.registry, settings.schema),
+        Format::DebeziumAvro(settings) => (settings.avro.registry, settings.avro.schema),
+        Format::Protobuf(_) => {
+            let error = Error::invalid("the columns of Protocol Buffers are declared");
+            return Err(error.help("write them after its name, by the names of the message's fields"));
+        }
+    };
+    if let Some(schema) = schema {
+        return Ok(Sample::Avro(schema.to_string()));
+    }
+    let (brokers, topic) = place_of(options)?;
+    if !is_reachable(brokers) {
+        return Err(Error::unavailable(format!("{brokers} does not answer")));
+    }
+    let records = match newest_of(options, records as u64, context)? {
+        Found::Records(records) => records,
+        Found::Missing(there) => {
+            let error = Error::invalid(format!("there is no topic \"{topic}\" yet"));
+            return Err(match nearest(topic, there.iter().map(String::as_str)) {
+                Some(near) => error.help(format!("did you mean '{near}'?")),
+                None => error,
+            });
+        }
+    };
+    let Some(newest) = records.last() else {
+        return Err(Error::data(format!("topic \"{topic}\" has no records yet")));
+    };
+    let Some(registry) = registry else {
+        return Ok(Sample::Records(records));
+    };
+    let (id, _) = split_schema_id(newest).map_err(Error::data)?;
+    let schema = registry.schemas.schema(id)?;
+    let schema = schema.ok_or_else(|| Error::invalid(format!("the schema registry has no schema {id}")))?;
+    match schema.language {
+        Language::Avro => Ok(Sample::Avro(schema.text.clone())),
+        _ => Err(Error::invalid(format!("schema {id} is not in Avro"))),
+    }
+}
+
+/// True if one of the addresses in `brokers` accepts a connection.
+pub fn is_reachable(brokers: &str) -> bool {
+    let mut addresses = brokers.split(',').filter_map(|broker| broker.trim().to_socket_addrs().ok()).flatten();
+    addresses.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
+}
+
+/// The addresses of the brokers, and the first topic, that the options of a table name.
+///
+/// # Errors
+/// If the options lack one of them.
+pub fn place_of(options: &Options) -> Result<(&str, &str)> {
+    let topics = options.required(&TOPIC)?;
+    Ok((options.required(&BOOTSTRAP)?, topics.split(';').next().unwrap_or(topics).trim()))
+}
+
+/// The values of the newest records of the first topic of a table with `options`. As [`newest`].
+pub fn newest_of(options: &Options, records: u64, context: &Context) -> Result<Found> {
+    let connection = options.all().filter(|(name, _)| name.starts_with("properties."));
+    let connection = connection.map(|(name, option)| (name.to_owned(), option.clone()));
+    read(place_of(options)?.1, connection, records, context)
+}
+
+/// The values of the newest records of `topic` at `brokers`, at most `records` of each partition.
+///
+/// # Errors
+/// [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) if no broker answers; and all errors with which a broker
+/// refuses.
+pub fn newest(brokers: &str, topic: &str, records: u64, context: &Context) -> Result<Found> {
+    read(topic, [(BOOTSTRAP.name.to_owned(), brokers.into())], records, context)
+}
+
+fn read(
+    topic: &str,
+    connection: impl IntoIterator<Item = (String, OptionText)>,
+    records: u64,
+    context: &Context,
+) -> Result<Found> {
+    let own = [("topic", topic), ("scan.bounded.mode", "latest-offset"), ("format", "raw")];
+    let own = own.map(|(name, value)| (name.to_owned(), value.into()));
+    let table = Table::of_records(topic, Options::new(connection.into_iter().chain(own)));
+    let source = KafkaSource::new(&table, &[0])?;
+    let topics: Vec<String> = source.with_consumer(context, |requests| {
+        // a request for one topic might create it, if the broker is configured so
+        let metadata = requests
+            .cluster
+            .request(&requests.brokers, context, |wait| requests.cluster.client.fetch_metadata(None, wait))?;
+        Ok(metadata.topics().iter().map(|existing| existing.name().to_owned()).collect())
+    })?;
+    if !topics.iter().any(|existing| existing == topic) {
+        return Ok(Found::Missing(topics));
+    }
+    let mut starts = Vec::new();
+    for name in source.splits(context)? {
+        let range = PartitionRange::named(&name)?;
+        let end = range.end.unwrap_or(range.start);
+        let from = end.saturating_sub_unsigned(records).max(range.start);
+        starts.push(SplitStart { name, position: u64::try_from(from).ok() });
+    }
+    let (mut values, start) = (Vec::new(), context.clock.monotonic());
+    for mut split in source.open(&starts, context)? {
+        while context.clock.monotonic().saturating_sub(start) < READ_TIMEOUT {
+            match split.poll(BATCH_ROWS)? {
+                Polled::Rows { rows, .. } => {
+                    values.extend(rows.column(0).as_binary::<i32>().iter().flatten().map(<[u8]>::to_vec));
+                }
+                Polled::Pending => std::thread::sleep(Duration::from_millis(1)),
+                Polled::Ended => break,
+            }
+        }
+    }
+    Ok(Found::Records(values))
+}
+
+/// The schema with id `id` in the registry at `url`.
+///
+/// # Errors
+/// If there is no such schema, or the registry does not respond.
+pub fn registered(url: &str, id: u32) -> Result<Arc<RegisteredSchema>> {
+    let options = Options::new([(URL.name.to_owned(), url.into())]);
+    let registry = registry::named(&options, "")?.ok_or_else(|| Error::internal("a registry without a URL"))?;
+    registry.schemas.schema(id)?.ok_or_else(|| Error::invalid(format!("schema registry {url}: it has no schema {id}")))
+}

@@ -1,0 +1,602 @@
+//! Publishes the records of committed checkpoints exactly once, in transactions that end with a marker.
+//!
+//! ```text
+//! open:    init_transactions ─▶ last marker ─▶ ids of both topics        the predecessor is fenced, what it left open is undone
+//! publish: begin ─▶ records … marker ─▶ drained ─▶ commit  ─▶ …          one or more times for a checkpoint
+//! ```
+//! A marker records how many records of its checkpoint are published, so a checkpoint that was published in part
+//! continues at the right record. After any error the outcome is unknown, and also after a commit that librdkafka may
+//! have sent twice, because it was slow or a request got no response: a late second request would end the next
+//! transaction. The publisher then does nothing more, and a new one, with another producer epoch, reads the marker. A
+//! commit into a deleted topic succeeds, so the ids of the topics are requested repeatedly.
+
+use super::{Deliveries, KafkaSink};
+use crate::client::{ClusterClient, EndRequests, REQUEST_TIMEOUT, RESPONSE_TIMEOUT};
+use crate::ids::{NO_ID, TopicId, known_ids, topic_ids};
+use crate::limits::{is_about_records, refusal};
+use crate::progress::{self, Marker, Progress};
+use crate::settings::Settings;
+use crate::staged::Staged;
+use highwater_connector::{Context, OptionSpec, Preset, Publisher, RefusedRecords, ShardName, Takes};
+use highwater_core::batch::Batch;
+use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::fail;
+use highwater_core::time::{Clock, Epoch, PollInterval};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tracing::{debug, info, warn};
+
+pub const BYTES: OptionSpec = OptionSpec::writing(
+    "sink.transaction.bytes",
+    Takes::Bytes,
+    Preset::Is("8 MiB"),
+    "to write exactly once: what one transaction holds; what a checkpoint has beyond that becomes visible in further ones, in order",
+);
+
+/// Time after which a transaction takes no more records.
+const TRANSACTION_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// Time after which the broker ends the transaction of an unresponsive publisher.
+const TRANSACTION_TIMEOUT_MS: &str = "60000";
+
+/// Maximum time to claim the transactional id of a new publisher: the coordinator may be loading, or finishing its
+/// predecessor's transaction.
+const INIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Timeout of one attempt to claim it.
+const INIT_TRY: Duration = Duration::from_secs(10);
+
+/// Maximum age of the topics' ids, after which they are requested again.
+const IDS_AGE: Duration = Duration::from_secs(3);
+
+/// Maximum time to wait for the abort of a transaction.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The value with which markers are sent, to recognize them in delivery reports. A record has its number in the checkpoint
+/// plus 1.
+const MARKER: usize = 0;
+
+/// Pause before another attempt.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Progress of the shards as this process has last seen it, to detect a cluster that has lost data.
+pub(super) type Histories = Arc<Mutex<BTreeMap<String, History>>>;
+
+/// Publishing progress of a shard, and the ids of the topics.
+#[derive(Debug, Clone)]
+pub(super) struct History {
+    /// The last marker's epoch, and how many records of it are published.
+    reached: (Epoch, u64),
+    written: TopicId,
+    progress: TopicId,
+}
+
+fn histories(shared: &Histories) -> MutexGuard<'_, BTreeMap<String, History>> {
+    shared.lock().expect("nothing panics while it holds this lock")
+}
+
+/// Publishes one shard.
+pub(super) struct TopicPublisher {
+    topic: String,
+    progress: String,
+    /// Partition of the progress topic that has this shard's markers.
+    partition: i32,
+    key: String,
+    producer: BaseProducer<Deliveries>,
+    written_id: TopicId,
+    progress_id: TopicId,
+    ids_fetched_at: Duration,
+    bytes_max: usize,
+    /// Maximum time for a commit: after a longer one, a second request for it may still be on its way.
+    commit_wait: Duration,
+    transaction_timeout: Duration,
+    /// Time after which the open transaction is given up, whatever librdkafka reports or fails to report.
+    deadline: Duration,
+    /// Time after which the open transaction is so slow that the producer may have lost all brokers.
+    rebootstrap_at: Cell<Duration>,
+    /// The last marker that is committed.
+    marker: Option<Marker>,
+    /// The last checkpoint that is published completely, as far as markers show; without records there is none.
+    published: Option<Epoch>,
+    /// True after a failure: it is unknown what was published. Also true while records are being published.
+    is_poisoned: bool,
+    /// The checkpoint that is being published, or was last.
+    epoch: Epoch,
+    /// Records that are skipped, by checkpoint, because brokers refuse them permanently.
+    left_out: BTreeMap<Epoch, BTreeSet<u64>>,
+    histories: Histories,
+    clock: Arc<dyn Clock>,
+    /// Maximum batch size of this producer, and access to the topic's settings, which may have changed.
+    batch_bytes: usize,
+    settings: Settings,
+    /// See [`KafkaSink::unbatched`].
+    unbatched: Arc<AtomicBool>,
+}
+
+/// The open transaction.
+struct Transaction {
+    started: Duration,
+    bytes: usize,
+    rows: u64,
+}
+
+impl TopicPublisher {
+    /// Fences the shard's earlier publisher and continues after its last marker.
+    pub(super) fn new(sink: &KafkaSink, shard: &ShardName, context: &Context) -> Result<Self> {
+        let ShardName { pipeline, incarnation, table, shard: number } = shard;
+        let transactional_id = format!("highwater.{pipeline}.{incarnation}.{table}.{number}");
+        let mut defaults = vec![
+            ("transactional.id", transactional_id.as_str()),
+            ("transaction.timeout.ms", TRANSACTION_TIMEOUT_MS),
+            ("retry.backoff.ms", "10"),
+            // The end of a transaction is silently sent again when a connection closes, and only log lines show that.
+            // Not those of "broker": while a broker is missing from the metadata they come in a busy loop, ahead of all
+            // delivery reports.
+            ("debug", "protocol"),
+            // statistics are not read between checkpoints
+            ("statistics.interval.ms", "0"),
+            // makes the offsets of watermarks include open transactions; for a producer librdkafka uses it for nothing else
+            ("isolation.level", "read_uncommitted"),
+        ];
+        // only this timeout detects a broker that is gone without closing its connection
+        let socket_timeout = sink.connection.socket_timeout(TRANSACTION_TIMEOUT_MS);
+        defaults.extend(socket_timeout.as_deref().map(|millis| ("socket.timeout.ms", millis)));
+        let (mut config, mut producer) = sink.producer(context, &defaults, None)?;
+        let progress = sink.progress_topic.clone().unwrap_or_else(|| progress::default_name(shard));
+        let in_progress = |error: Error| error.within(format!("progress topic \"{progress}\""));
+        let markers = Progress { topic: &progress, connection: &sink.connection, context };
+        let partitions = {
+            let poll_events = || (0..32).for_each(|_| producer.poll(Duration::ZERO));
+            let cluster = ClusterClient {
+                client: producer.client(),
+                monitor: &producer.context().monitor,
+                poll_events: &poll_events,
+            };
+            markers.prepare(&cluster, *number).map_err(in_progress)?
+        };
+        // with a limit of one byte, each record is a batch of its own
+        let most = match sink.unbatched.load(Ordering::Relaxed) {
+            true => Some(1),
+            false => sink.limits(&config, context)?.topic,
+        };
+        if most.is_some_and(|most| most < super::property(&config, "batch.size")) {
+            (config, producer) = sink.producer(context, &defaults, most)?;
+        }
+        let poll_events = || (0..32).for_each(|_| producer.poll(Duration::ZERO));
+        let cluster = ClusterClient {
+            client: producer.client(),
+            monitor: &producer.context().monitor,
+            poll_events: &poll_events,
+        };
+        init(&producer, &transactional_id, &cluster, context)?;
+        let key = progress::key(shard);
+        let marker = markers.last_marker(&cluster, *number, partitions, &key).map_err(in_progress)?;
+        let brokers = sink.connection.address(context);
+        let ids = |topics: &[&str]| cluster.request(&brokers, context, |wait| topic_ids(cluster.client, topics, wait));
+        let place = |error: Error| error.within(format!("topic \"{}\"", sink.topic));
+        if marker.is_none() {
+            sink.partitions(&cluster, context).map_err(place)?;
+        }
+        let found = known_ids(context.clock.as_ref(), || ids(&[&sink.topic, &progress]))?;
+        let known = || histories(&sink.histories).get(&key).cloned();
+        let [Some(written_id), Some(progress_id)] = &found[..] else {
+            let missing = if found[0].is_none() { &sink.topic } else { &progress };
+            return Err(match marker.is_some() || known().is_some() {
+                true => lost(missing, "it is gone"),
+                // nothing was published, so nothing can be lost
+                false => Error::unavailable("the brokers do not know it yet").within(format!("topic \"{missing}\"")),
+            });
+        };
+        if let Some(marker) = marker.as_ref().filter(|marker| marker.topic_id != *written_id) {
+            let reason = format!("it was deleted and created again since checkpoint {} was published", marker.epoch);
+            return Err(lost(&sink.topic, &reason));
+        }
+        let socket_timeout = config.get("socket.timeout.ms").and_then(|millis| millis.parse().ok()).unwrap_or(60_000);
+        let reached = marker.as_ref().map_or((0, 0), |marker| (marker.epoch, marker.rows_done));
+        let history = History { reached, written: written_id.clone(), progress: progress_id.clone() };
+        if let Some(before) = known() {
+            before.check(&history, &sink.topic, &progress)?;
+        }
+        let published = marker.as_ref().and_then(Marker::published);
+        info!(topic = sink.topic, shard = number, published, "kafka: publishes");
+        let partition = i32::try_from(number % partitions).expect("a topic has fewer partitions");
+        let publisher = TopicPublisher {
+            topic: sink.topic.clone(),
+            partition,
+            key,
+            written_id: written_id.clone(),
+            progress_id: progress_id.clone(),
+            ids_fetched_at: context.clock.monotonic(),
+            bytes_max: sink.transaction_bytes,
+            commit_wait: Duration::from_millis(socket_timeout).mul_f64(0.8),
+            transaction_timeout: Duration::from_millis(super::property(&config, "transaction.timeout.ms") as u64),
+            deadline: Duration::MAX,
+            rebootstrap_at: Cell::new(Duration::MAX),
+            marker,
+            published,
+            is_poisoned: false,
+            epoch: 0,
+            left_out: BTreeMap::new(),
+            histories: Arc::clone(&sink.histories),
+            clock: Arc::clone(&context.clock),
+            batch_bytes: super::property(&config, "batch.size"),
+            settings: sink.settings(context),
+            unbatched: Arc::clone(&sink.unbatched),
+            progress: progress.clone(),
+            producer,
+        };
+        publisher.remember(history);
+        Ok(publisher)
+    }
+
+    fn remember(&self, history: History) {
+        histories(&self.histories).insert(self.key.clone(), history);
+    }
+
+    fn records(&mut self, epoch: Epoch, records: &mut dyn Iterator<Item = Result<Batch>>) -> Result<()> {
+        let started = self.marker.clone().filter(|marker| marker.epoch == epoch);
+        if let Some(marker) = self.marker.as_ref().filter(|marker| !marker.last && marker.epoch < epoch) {
+            warn!(
+                topic = self.topic,
+                epoch = marker.epoch,
+                rows = marker.rows_done,
+                "kafka: a checkpoint was published in part, and no more of it comes"
+            );
+        }
+        let skip = started.as_ref().map_or(0, |marker| marker.rows_done);
+        let mut chunk = started.map_or(0, |marker| marker.chunk + 1);
+        let (mut seen, mut open) = (0, None::<Transaction>);
+        let left_out = self.left_out.get(&epoch).cloned().unwrap_or_default();
+        for batch in records {
+            let batch = batch?;
+            let staged = Staged::of(&batch)?;
+            let first = usize::try_from(skip.saturating_sub(seen)).unwrap_or(usize::MAX).min(staged.rows());
+            seen += first as u64;
+            for row in first..staged.rows() {
+                if left_out.contains(&seen) {
+                    seen += 1;
+                    continue;
+                }
+                // a full transaction is committed only when another record follows, so that the last one is not empty
+                if let Some(full) = open.take_if(|open| self.is_full(open)) {
+                    self.commit(full, Marker { epoch, chunk, rows_done: seen, last: false, topic_id: String::new() })?;
+                    chunk += 1;
+                }
+                let open = match &mut open {
+                    Some(open) => open,
+                    none => none.insert(self.begin()?),
+                };
+                self.send(&staged, row, seen)?;
+                (open.bytes, open.rows) = (open.bytes + staged.bytes(row), open.rows + 1);
+                seen += 1;
+            }
+            if open.is_some() {
+                fail::point("publish.mid")?;
+            }
+        }
+        if seen < skip {
+            return Err(Error::internal(format!(
+                "checkpoint {epoch} has {seen} records for this shard, but {skip} of it are published"
+            )));
+        }
+        if open.is_none() && (skip > 0 || !left_out.is_empty()) {
+            open = Some(self.begin()?);
+        }
+        match open {
+            None => Ok(()),
+            Some(open) => {
+                self.commit(open, Marker { epoch, chunk, rows_done: seen, last: true, topic_id: String::new() })
+            }
+        }
+    }
+
+    fn is_full(&self, open: &Transaction) -> bool {
+        // the clock is read only for every 256th record
+        open.bytes >= self.bytes_max
+            || open.rows % 256 == 255 && self.clock.monotonic() - open.started >= TRANSACTION_AGE_MAX
+    }
+
+    fn begin(&mut self) -> Result<Transaction> {
+        self.producer.begin_transaction().map_err(|error| self.failure(error))?;
+        fail::point("publish.begun")?;
+        // librdkafka's own timeouts come first, because they have a reason
+        self.deadline = self.clock.monotonic() + self.transaction_timeout + RESPONSE_TIMEOUT;
+        self.rebootstrap_at.set(self.clock.monotonic() + REQUEST_TIMEOUT);
+        Ok(Transaction { started: self.clock.monotonic(), bytes: 0, rows: 0 })
+    }
+
+    /// Sends row `row` of `staged`, which is record `number` of the checkpoint.
+    fn send(&self, staged: &Staged, row: usize, number: u64) -> Result<()> {
+        let delivery_tag = usize::try_from(number).map_or(MARKER, |number| number + 1);
+        let record = BaseRecord::<[u8], [u8], usize>::with_opaque_to(&self.topic, delivery_tag);
+        let mut record = record.partition(staged.partition(row));
+        record.payload = staged.value(row);
+        record.key = staged.key(row);
+        record.timestamp = staged.timestamp(row);
+        record.headers = staged.headers(row);
+        self.hand_over(record)
+    }
+
+    /// Hands a record to librdkafka; waits while its queue is full.
+    fn hand_over(&self, mut record: BaseRecord<[u8], [u8], usize>) -> Result<()> {
+        let mut interval = PollInterval::default();
+        loop {
+            match self.producer.send(record) {
+                Ok(()) => return Ok(()),
+                Err((KafkaError::MessageProduction(Code::QueueFull), refused)) => record = refused,
+                Err((error, _)) => return Err(self.failure(error)),
+            }
+            self.pause(&mut interval)?;
+        }
+    }
+
+    /// Sends `marker` and commits the open transaction.
+    fn commit(&mut self, open: Transaction, mut marker: Marker) -> Result<()> {
+        marker.topic_id.clone_from(&self.written_id);
+        let value = serde_json::to_vec(&marker).map_err(|error| Error::internal(error.to_string()))?;
+        let record = BaseRecord::with_opaque_to(&self.progress, MARKER).partition(self.partition);
+        self.hand_over(record.key(self.key.as_bytes()).payload(&value[..]))?;
+        // With records in flight, commit_transaction would wait for at least 100 ms. Each flush wakes all threads of librdkafka, so a slow
+        // broker on the same machine gets slower still if it is called too often.
+        let mut interval = PollInterval::default();
+        while self.producer.flush(Duration::ZERO).is_err() {
+            self.pause(&mut interval)?;
+        }
+        self.check_deliveries()?;
+        fail::point("publish.flushed")?;
+        let (start, before) = (self.clock.monotonic(), self.end_requests());
+        self.producer.commit_transaction(self.commit_wait).map_err(|error| self.failure(error))?;
+        let elapsed = self.clock.monotonic() - start;
+        if elapsed > self.commit_wait || !self.end_requests().are_settled_since(before) {
+            let error = format!("a commit took {elapsed:.1?} and may have been sent twice");
+            return Err(Error::unavailable(error).within(self.place()));
+        }
+        fail::point("publish.committed")?;
+        debug!(topic = self.topic, epoch = marker.epoch, rows = open.rows, took = ?elapsed, "kafka: published");
+        let reached = (marker.epoch, marker.rows_done);
+        self.remember(History { reached, written: self.written_id.clone(), progress: self.progress_id.clone() });
+        self.marker = Some(marker);
+        self.check_topics()
+    }
+
+    /// Checks by their ids that the topics were not replaced, unless that was done within [`IDS_AGE`].
+    fn check_topics(&mut self) -> Result<()> {
+        if self.clock.monotonic() - self.ids_fetched_at < IDS_AGE {
+            return Ok(());
+        }
+        let topics = [self.topic.as_str(), self.progress.as_str()];
+        let fetch = || topic_ids(self.producer.client(), &topics, REQUEST_TIMEOUT);
+        let found = match known_ids(self.clock.as_ref(), fetch) {
+            Ok(found) => found,
+            Err(error) => {
+                debug!("kafka: the topics' ids cannot be read now: {error}");
+                return Ok(());
+            }
+        };
+        let known = [&self.written_id, &self.progress_id];
+        let other = topics.iter().zip(known).zip(&found).find(|((_, known), found)| found.as_ref() != Some(known));
+        match other {
+            None => {}
+            Some(((topic, _), Some(_))) => return Err(lost(topic, "it was deleted and created again")),
+            Some(((topic, _), None)) => return Err(lost(topic, "it is gone")),
+        }
+        self.ids_fetched_at = self.clock.monotonic();
+        Ok(())
+    }
+
+    /// Sleeps for a moment and handles librdkafka's events. A poll with so short a timeout would spin.
+    fn pause(&self, interval: &mut PollInterval) -> Result<()> {
+        std::thread::sleep(interval.next(self.clock.monotonic()));
+        self.poll_events();
+        self.check_deliveries()?;
+        let now = self.clock.monotonic();
+        if now > self.rebootstrap_at.get() {
+            self.rebootstrap_at.set(now + REQUEST_TIMEOUT);
+            self.producer.context().monitor.force_rebootstrap(self.producer.client());
+        }
+        match now > self.deadline {
+            true => Err(Error::unavailable("records are not acknowledged within the timeout of their transaction")
+                .within(self.place())),
+            false => Ok(()),
+        }
+    }
+
+    fn poll_events(&self) {
+        (0..32).for_each(|_| self.producer.poll(Duration::ZERO));
+    }
+
+    /// Handles all events that wait. Only for times without records in flight, which librdkafka counts together with events.
+    fn drain_events(&self) {
+        (0..self.producer.in_flight_count()).for_each(|_| self.producer.poll(Duration::ZERO));
+    }
+
+    fn end_requests(&self) -> EndRequests {
+        self.drain_events();
+        self.producer.context().monitor.end_requests()
+    }
+
+    /// Fails if a record was not delivered, with the first such error, or if the cluster refuses this client.
+    fn check_deliveries(&self) -> Result<()> {
+        let deliveries = self.producer.context();
+        match deliveries.failed() {
+            Some((code, _)) => Err(self.failure(KafkaError::MessageProduction(code))),
+            None => deliveries.monitor.check(),
+        }
+    }
+
+    fn failure(&self, error: KafkaError) -> Error {
+        // the broker's own error for a record is more precise than librdkafka's
+        let reported = self.producer.context().failed().map(|(code, _)| code);
+        let fatal = self.producer.client().fatal_error().map(|(code, _)| code);
+        let codes = [reported, fatal, error.rdkafka_error_code()];
+        let is_fenced = |code: &Code| matches!(code, Code::Fenced | Code::ProducerFenced | Code::InvalidProducerEpoch);
+        let failure = match codes.iter().flatten().find(|code| !matches!(code, Code::Fatal)).copied() {
+            _ if codes.iter().flatten().any(is_fenced) => Error::new(
+                ErrorKind::Fenced,
+                "another publishes this shard, or the broker has ended a transaction that was open for too long",
+            ),
+            Some(code @ Code::MessageSizeTooLarge) => match self.settings.batch_bytes() {
+                // the next publisher makes smaller ones
+                Some(most) if most < self.batch_bytes => {
+                    Error::unavailable("the topic takes only smaller batches than before")
+                }
+                None if self.batch_bytes > 1 => {
+                    self.disable_batching("the topic takes smaller batches, and does not say how small")
+                }
+                _ => refusal(code).expect("a record that is too large stays so"),
+            },
+            // brokers without topic ids are so old that they may refuse a whole batch without saying for which record
+            Some(code) if is_about_records(code) && self.batch_bytes > 1 && self.written_id == NO_ID => {
+                self.disable_batching("the broker refuses some records, and does not say which")
+            }
+            code => code.and_then(refusal).unwrap_or_else(|| {
+                let reason = self.producer.context().monitor.reason().map(|reason| format!(": {reason}"));
+                let what = code.map_or_else(|| error.to_string(), |code| code.to_string());
+                Error::unavailable(format!("it is not known what is published: {what}{}", reason.unwrap_or_default()))
+            }),
+        };
+        failure.caused_by(error).within(self.place())
+    }
+
+    /// Makes later publishers send each record in a batch of its own, and returns an error with `reason`.
+    fn disable_batching(&self, reason: &str) -> Error {
+        self.unbatched.store(true, Ordering::Relaxed);
+        Error::unavailable(format!("{reason}: records are sent one by one from now on"))
+    }
+
+    /// Aborts the open transaction, which holds back readers, unless that takes too long.
+    fn abort(&self) {
+        let start = self.clock.monotonic();
+        while let Err(KafkaError::Transaction(error)) = self.producer.abort_transaction(RETRY_PAUSE) {
+            if !error.is_retriable() || self.clock.monotonic() - start >= ABORT_TIMEOUT {
+                return;
+            }
+            // the abort waits until the reports of the dropped records are handled
+            self.poll_events();
+        }
+    }
+
+    fn place(&self) -> String {
+        format!("topic \"{}\"", self.topic)
+    }
+}
+
+impl Publisher for TopicPublisher {
+    fn published(&self) -> Option<Epoch> {
+        self.published
+    }
+
+    fn publish(&mut self, epoch: Epoch, records: &mut dyn Iterator<Item = Result<Batch>>) -> Result<()> {
+        if self.is_poisoned {
+            return Err(Error::unavailable("this publisher has failed before").within(self.place()));
+        }
+        (self.is_poisoned, self.epoch) = (true, epoch);
+        // events since the last checkpoint: a token to renew, a lost connection
+        self.drain_events();
+        self.check_topics()?;
+        if let Err(error) = self.records(epoch, records) {
+            // otherwise the next publisher aborts the transaction, and it comes at once
+            if !matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Fenced) {
+                self.abort();
+            }
+            return Err(error);
+        }
+        // a checkpoint without records leaves no marker, so a new publisher reports the checkpoint before it
+        if self.marker.as_ref().is_some_and(|marker| marker.epoch == epoch && marker.last) {
+            self.published = Some(epoch);
+        }
+        self.is_poisoned = false;
+        Ok(())
+    }
+
+    fn refused(&self) -> Option<RefusedRecords> {
+        let refused = self.producer.context().refused().into_iter().filter(|opaque| *opaque != MARKER);
+        let numbers: BTreeSet<u64> = refused.map(|number| number as u64 - 1).collect();
+        (!numbers.is_empty()).then_some(RefusedRecords { epoch: self.epoch, numbers })
+    }
+
+    fn leave_out(&mut self, records: &RefusedRecords) {
+        self.left_out.entry(records.epoch).or_default().extend(&records.numbers);
+    }
+}
+
+impl History {
+    /// Fails if the cluster reports less progress `now` than before, or other topics.
+    fn check(&self, now: &History, written: &str, progress: &str) -> Result<()> {
+        if self.written != now.written {
+            return Err(lost(written, "it was deleted and created again"));
+        }
+        if self.progress != now.progress {
+            return Err(lost(progress, "it was deleted and created again"));
+        }
+        if self.reached > now.reached {
+            let ((epoch, rows), (now, rows_now)) = (self.reached, now.reached);
+            let reason = format!(
+                "it says that checkpoint {now} is published up to record {rows_now}, and said {epoch}, record {rows}, before"
+            );
+            return Err(lost(progress, &reason));
+        }
+        Ok(())
+    }
+}
+
+fn lost(topic: &str, reason: &str) -> Error {
+    Error::invalid(format!("sink history lost: {reason}")).within(format!("topic \"{topic}\"")).help(
+        "what was published cannot be told any more; to write everything anew, remove the pipeline's checkpoints or rename the pipeline",
+    )
+}
+
+/// Claims the transactional id: this fences its earlier owner and finishes the transaction that it left open.
+fn init(
+    producer: &BaseProducer<Deliveries>,
+    transactional_id: &str,
+    cluster: &ClusterClient<Deliveries>,
+    context: &Context,
+) -> Result<()> {
+    let start = context.clock.monotonic();
+    loop {
+        let left = INIT_TIMEOUT.saturating_sub(context.clock.monotonic() - start);
+        let result = producer.init_transactions(left.min(INIT_TRY));
+        (cluster.poll_events)();
+        cluster.monitor.check()?;
+        let Err(error) = result else { return Ok(()) };
+        let place = |error: Error| error.within(format!("transactional id \"{transactional_id}\""));
+        let may_pass = match &error {
+            KafkaError::Transaction(error) => error.is_retriable() && !error.is_fatal(),
+            _ => false,
+        };
+        let code = error.rdkafka_error_code().unwrap_or(Code::Fail);
+        let failure = match code {
+            Code::CoordinatorLoadInProgress | Code::ConcurrentTransactions | Code::OperationTimedOut
+                if !left.is_zero() =>
+            {
+                std::thread::sleep(RETRY_PAUSE);
+                continue;
+            }
+            _ if may_pass && !left.is_zero() => {
+                std::thread::sleep(RETRY_PAUSE);
+                continue;
+            }
+            Code::TransactionalIdAuthorizationFailed => Error::invalid(format!("the broker refuses: {code}"))
+                .help("let this user Describe and Write transactional ids with the prefix 'highwater.' (ACLs at the broker)"),
+            Code::InvalidTransactionTimeout => {
+                Error::invalid(format!("the broker refuses: {code}")).help(format!(
+                    "raise transaction.max.timeout.ms of the brokers, or lower 'properties.transaction.timeout.ms' from {TRANSACTION_TIMEOUT_MS}"
+                ))
+            }
+            Code::Fenced | Code::ProducerFenced | Code::InvalidProducerEpoch => {
+                Error::new(ErrorKind::Fenced, "another publisher of this shard came at the same time")
+            }
+            _ => {
+                let reason = cluster.monitor.reason().map(|reason| format!(": {reason}")).unwrap_or_default();
+                Error::unavailable(format!("the brokers do not give it{reason}"))
+            }
+        };
+        return Err(place(failure).caused_by(error));
+    }
+}

@@ -1,0 +1,124 @@
+//! The topics of a table: named ones, or all whose name matches a pattern, new ones included.
+
+use crate::client::ClusterClient;
+use highwater_connector::{Context, OptionSpec, Options, Preset, Takes};
+use highwater_core::error::{Error, Result};
+use rdkafka::client::ClientContext;
+use regex::Regex;
+use std::time::Duration;
+
+// not `Required`: a source may have a pattern instead
+pub(crate) const TOPIC: OptionSpec = OptionSpec::both(
+    "topic",
+    Takes::Text,
+    Preset::None(""),
+    "which topic; to read, several with `;` between them; to write, it must exist, unless `topic.create` or the broker makes it",
+);
+
+pub(crate) const PATTERN: OptionSpec = OptionSpec::reading(
+    "topic-pattern",
+    Takes::Form("a regular expression"),
+    Preset::None(""),
+    "instead of `topic`: every topic whose whole name fits this regular expression; internal ones, `__…`, only if it starts so",
+);
+
+pub(crate) const DISCOVERY: OptionSpec = OptionSpec::reading(
+    "scan.topic-partition-discovery.interval",
+    Takes::DurationOrOff,
+    Preset::Is("5 min"),
+    "how often to look for new partitions and topics, which are read from their beginning; or `off`. A table with an end does not look",
+);
+
+/// The topics that a source reads.
+#[derive(Debug, Clone)]
+pub(crate) enum Topics {
+    /// Topics by name.
+    Named(Vec<String>),
+    /// Topics whose whole name matches `pattern`. Internal ones, `__…`, match only if its `text` starts so.
+    Matching { pattern: Regex, text: String },
+}
+
+impl Topics {
+    pub(crate) fn read(options: &Options) -> Result<Self> {
+        match (options.text(&TOPIC), options.text(&PATTERN)) {
+            (Some(_), Some(_)) => Err(options.wrong(&PATTERN, "the topic is given, too").help("leave one of them out")),
+            (None, None) => Err(options.required(&TOPIC).err().unwrap_or_else(|| Error::internal("no topic"))),
+            (Some(names), None) => {
+                let names: Vec<String> =
+                    names.split(';').map(|name| topic_name(options, &TOPIC, name)).collect::<Result<_>>()?;
+                match names.iter().enumerate().find(|(at, name)| names[..*at].contains(name)) {
+                    Some((_, name)) => Err(options.wrong(&TOPIC, format!("\"{name}\" is given twice"))),
+                    None => Ok(Topics::Named(names)),
+                }
+            }
+            (None, Some(text)) => match Regex::new(&format!("^(?:{text})$")) {
+                Ok(pattern) => Ok(Topics::Matching { pattern, text: text.to_owned() }),
+                Err(error) => {
+                    let reason = error.to_string();
+                    let last = reason.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned();
+                    Err(options.wrong(&PATTERN, format!("'{text}' is no regular expression: {last}")))
+                }
+            },
+        }
+    }
+
+    /// The topic, if there is exactly one and no pattern.
+    pub(crate) fn only(&self) -> Option<&str> {
+        match self {
+            Topics::Named(names) if names.len() == 1 => names.first().map(String::as_str),
+            _ => None,
+        }
+    }
+
+    /// The topics that exist now, in order; named ones are not checked.
+    pub(crate) fn now<C: ClientContext>(
+        &self,
+        cluster: &ClusterClient<C>,
+        brokers: &str,
+        context: &Context,
+    ) -> Result<Vec<String>> {
+        let (pattern, text) = match self {
+            Topics::Named(names) => return Ok(names.clone()),
+            Topics::Matching { pattern, text } => (pattern, text),
+        };
+        let metadata = cluster.request(brokers, context, |wait| cluster.client.fetch_metadata(None, wait))?;
+        let internal = text.starts_with("__");
+        let fits = |name: &&str| pattern.is_match(name) && (internal || !name.starts_with("__"));
+        let mut names: Vec<String> =
+            metadata.topics().iter().map(|topic| topic.name()).filter(fits).map(str::to_owned).collect();
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    /// The error for a pattern that matches no topic, if the source does not wait for new ones.
+    pub(crate) fn none(&self, brokers: &str) -> Error {
+        let text = match self {
+            Topics::Named(names) => names.join(";"),
+            Topics::Matching { text, .. } => text.clone(),
+        };
+        Error::invalid(format!("no topic at {brokers} fits the pattern '{text}'"))
+            .help("correct 'topic-pattern', which has to fit the whole name, or create a topic")
+    }
+}
+
+/// Interval between searches for new partitions and topics; none if the table is `bounded`, or if the search is off.
+pub(crate) fn discovery_interval(options: &Options, bounded: bool) -> Result<Option<Duration>> {
+    let interval = options.duration_or_off(&DISCOVERY)?;
+    if interval.is_some_and(|interval| interval.is_zero()) {
+        return Err(options.wrong(&DISCOVERY, "it cannot be zero").help("write 'off' not to look"));
+    }
+    Ok(interval.filter(|_| !bounded))
+}
+
+/// Checks that `text` is a valid name for a topic.
+pub(crate) fn topic_name(options: &Options, option: &OptionSpec, text: &str) -> Result<String> {
+    let name = text.trim();
+    let fits =
+        (1..=249).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b));
+    match fits && name != "." && name != ".." {
+        true => Ok(name.to_owned()),
+        false => Err(options
+            .wrong(option, format!("'{name}' is not a topic's name"))
+            .help("letters, digits, '.', '_' and '-', at most 249")),
+    }
+}

@@ -1,0 +1,11 @@
+//! GROUP BY and DISTINCT: in windows, in sessions and without windows.
+
+pub mod distinct;
+pub mod grouped_accumulators;
+pub mod late;
+pub mod panes;
+pub mod pre_aggregate;
+pub mod session;
+pub mod updating;
+pub mod window_state;
+pub mod windowed;

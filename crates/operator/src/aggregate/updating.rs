@@ -1,0 +1,231 @@
+//! GROUP BY without windows: the results that changed leave at the end of each epoch, as a changelog.
+//!
+//! A key whose result changed leaves as its old result with weight -1 and its new one with weight +1; if the result is the same, nothing
+//! leaves. Where rows can be retracted, aggregates are weighted sums, one of them counts the rows of a key, and a key without rows has no
+//! result. The output does not depend on the order of the epoch's rows. State: the partial results of every key, in [`Segments`]; each
+//! epoch writes those of the keys that changed in it. A delta has the newest partial results of each key that changed since the last delta;
+//! they replace earlier ones.
+
+use super::grouped_accumulators::{Drained, GroupedAccumulators};
+use super::windowed::{Bounds, Feed, output_columns, push_sliced};
+use crate::rows::segments::Segments;
+use arrow::array::{ArrayRef, AsArray, Int64Array, UInt32Array};
+use arrow::compute::{concat, concat_batches, take};
+use arrow::datatypes::{Int64Type, SchemaRef};
+use arrow::row::{RowConverter, SortField};
+use highwater_core::batch::with_weight;
+use highwater_core::batch::{Batch, batch_of, bytes_of, from_arrow};
+use highwater_core::error::Result;
+use highwater_core::state::{Delta, Table};
+use highwater_core::time::{Epoch, Watermark};
+use highwater_plan::expr::{Accumulators, Groups};
+use highwater_plan::operator::{Operator, Output};
+use highwater_plan::{Aggregation, OutputColumn};
+use std::sync::Arc;
+
+/// Name of the table in a delta.
+const TABLE: &str = "results";
+
+/// The operator for GROUP BY without windows.
+pub struct UpdatingAggregate {
+    spec: Arc<Aggregation>,
+    feed: Feed,
+    /// The output's columns and the weight.
+    schema: SchemaRef,
+    /// Partial results of the open epoch.
+    changes: GroupedAccumulators,
+    keys: Groups,
+    /// Partial results, by key number.
+    states: Segments,
+    /// Keys that changed since the last delta, in the order in which `states` notes their numbers; None if the pipeline takes no deltas.
+    changed: Option<Vec<Batch>>,
+}
+
+impl UpdatingAggregate {
+    /// Makes the operator of `spec`, whose results have the columns of `schema`, followed by the weight. `feed` says whether it reads rows
+    /// or partial results.
+    pub fn new(spec: Arc<Aggregation>, feed: Feed, schema: &SchemaRef) -> Result<Self> {
+        Ok(UpdatingAggregate {
+            feed,
+            schema: with_weight(schema),
+            changes: GroupedAccumulators::new(&spec)?,
+            keys: Groups::new(spec.key_schema())?,
+            states: Segments::default(),
+            changed: None,
+            spec,
+        })
+    }
+
+    /// Notes the keys that change for the first time since the last delta. `order` has the row in `keys` and `numbers` the key number of
+    /// each changed key.
+    fn note_keys(&mut self, keys: &[ArrayRef], order: &[u32], numbers: &[usize]) -> Result<()> {
+        let Some(changed) = &mut self.changed else { return Ok(()) };
+        let fresh = order.iter().zip(numbers).filter(|(_, number)| !self.states.is_changed(**number as u32));
+        let rows: UInt32Array = fresh.map(|(row, _)| *row).collect();
+        if !rows.is_empty() {
+            let keys = keys.iter().map(|key| take(key, &rows, None).map_err(from_arrow)).collect::<Result<_>>()?;
+            changed.push(batch_of(Arc::clone(self.keys.schema()), keys, rows.len())?);
+        }
+        Ok(())
+    }
+
+    /// Makes a delta of `keys` and the partial results of their `numbers`.
+    fn table(&self, keys: &[ArrayRef], numbers: impl ExactSizeIterator<Item = usize>) -> Result<Delta> {
+        let rows = numbers.len();
+        if rows == 0 {
+            return Ok(Delta::default());
+        }
+        let columns = keys.iter().cloned().chain(self.states.get(numbers)?).collect();
+        let schema = self.spec.partial_schema()?;
+        let states = batch_of(Arc::clone(&schema), columns, rows)?;
+        Ok(Table::of_batches(TABLE, &schema, &[states], self.spec.partial_keys())?.into_iter().collect())
+    }
+
+    fn results_of(&self, states: &[ArrayRef], rows: usize) -> Result<Vec<ArrayRef>> {
+        let mut accumulators = Accumulators::new(&self.spec.calls)?;
+        accumulators.merge(states, &(0..rows).collect::<Vec<_>>(), rows)?;
+        accumulators.results()
+    }
+}
+
+impl Operator for UpdatingAggregate {
+    fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
+        match self.feed {
+            Feed::Rows => self.changes.update(&batch),
+            Feed::Partials => {
+                let (keys, states) = batch.columns().split_at(self.spec.keys.len());
+                self.changes.merge(keys, states, batch.num_rows())
+            }
+        }
+    }
+
+    fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
+        if self.changes.is_empty() {
+            return Ok(());
+        }
+        let Drained { rows, keys, values: fresh } = self.changes.drain_states()?;
+        let mut numbers = Vec::new();
+        self.keys.intern(&keys, rows, &mut numbers)?;
+        // Keys that already have results come first: accumulators assume that a group that is new in a call has a row in that call.
+        let (mut order, new): (Vec<u32>, Vec<u32>) =
+            (0..rows as u32).partition(|&row| numbers[row as usize] < self.states.numbers());
+        let known = order.len();
+        order.extend(new);
+        let mut groups = vec![0; rows];
+        order.iter().enumerate().for_each(|(group, &row)| groups[row as usize] = group);
+        let numbers: Vec<usize> = order.iter().map(|&row| numbers[row as usize]).collect();
+        let before = self.states.get(numbers[..known].iter().copied())?;
+
+        let mut accumulators = Accumulators::new(&self.spec.calls)?;
+        if known > 0 {
+            accumulators.merge(&before, &(0..known).collect::<Vec<_>>(), known)?;
+        }
+        accumulators.merge(&fresh, &groups, rows)?;
+        let after = accumulators.states()?;
+        let results = self.results_of(&after, rows)?;
+        let old_results = if known == 0 { Vec::new() } else { self.results_of(&before, known)? };
+        self.note_keys(&keys, &order, &numbers)?;
+        self.states.put(numbers.iter().map(|&number| number as u32).collect(), after)?;
+
+        let there = |results: &[ArrayRef], groups: usize| match self.spec.present {
+            Some(call) if groups > 0 => results[call].as_primitive::<Int64Type>().iter().map(|n| n > Some(0)).collect(),
+            _ => vec![true; groups],
+        };
+        let (was, is) = (there(&old_results, known), there(&results, rows));
+        // aggregates that are not in the output do not count as a change
+        let visible = |results: &[ArrayRef]| {
+            let calls = results.iter().enumerate();
+            let calls = calls.filter(|(call, _)| self.spec.output.contains(&OutputColumn::Call(*call)));
+            calls.map(|(_, result)| Arc::clone(result)).collect::<Vec<_>>()
+        };
+        let changes = Changes::between((&visible(&old_results), &was), (&visible(&results), &is))?;
+        let emitted = changes.groups.len();
+        let pick = |column: &ArrayRef, rows: Vec<u32>| take(column, &UInt32Array::from(rows), None).map_err(from_arrow);
+        let changed: Vec<u32> = changes.groups.iter().map(|&group| order[group as usize]).collect();
+        let keys = keys.iter().map(|key| pick(key, changed.clone())).collect::<Result<Vec<_>>>()?;
+        let values = results.iter().enumerate().map(|(n, now)| match old_results.get(n) {
+            Some(then) => pick(&concat(&[then.as_ref(), now.as_ref()]).map_err(from_arrow)?, changes.versions.clone()),
+            None => pick(now, changes.groups.clone()),
+        });
+        let drained = Drained { rows: emitted, keys, values: values.collect::<Result<_>>()? };
+        let mut columns = output_columns(&self.spec, Bounds::None, drained);
+        columns.push(Arc::new(Int64Array::from(changes.weights)));
+        push_sliced(batch_of(Arc::clone(&self.schema), columns, emitted)?, out);
+        Ok(())
+    }
+
+    fn track(&mut self) {
+        self.states.track();
+        self.changed.get_or_insert_default();
+    }
+
+    fn delta(&mut self) -> Result<Delta> {
+        let keys = self.changed.as_mut().map(std::mem::take).unwrap_or_default();
+        let numbers = self.states.take_changes();
+        let keys = concat_batches(self.keys.schema(), &keys).map_err(from_arrow)?;
+        self.table(keys.columns(), numbers.into_iter().map(|number| number as usize))
+    }
+
+    fn restore(&mut self, saved: Delta) -> Result<()> {
+        let schema = self.spec.partial_schema()?;
+        for table in saved {
+            let rows = table.into_rows(TABLE, &schema)?;
+            let (keys, states) = rows.columns().split_at(self.spec.keys.len());
+            let mut numbers = Vec::new();
+            self.keys.intern(keys, rows.num_rows(), &mut numbers)?;
+            self.states.restore(numbers.into_iter().map(|number| number as u32).collect(), states.to_vec())?;
+        }
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> Result<Delta> {
+        let rows = self.keys.len();
+        let keys = self.keys.drain()?;
+        self.table(&keys, 0..rows)
+    }
+
+    fn state_bytes(&self) -> usize {
+        self.keys.bytes() + self.states.bytes() + self.changes.bytes() + bytes_of(self.changed.iter().flatten())
+    }
+}
+
+/// The changelog of an epoch. For each row: the key's group, the place of its result among the old results followed by the new ones, and
+/// the weight.
+struct Changes {
+    groups: Vec<u32>,
+    versions: Vec<u32>,
+    weights: Vec<i64>,
+}
+
+impl Changes {
+    /// Compares the old results with the new ones. Each side has the results by group, and whether each group has any rows. Groups with old
+    /// results come first.
+    fn between((old, was): (&[ArrayRef], &[bool]), (new, is): (&[ArrayRef], &[bool])) -> Result<Changes> {
+        let known = was.len();
+        let fields = new.iter().map(|column| SortField::new(column.data_type().clone())).collect();
+        let converter = RowConverter::new(fields).map_err(from_arrow)?;
+        let comparable = known > 0 && !new.is_empty();
+        let encode = |columns: &[ArrayRef]| converter.convert_columns(columns).map_err(from_arrow);
+        let encoded = if comparable { Some((encode(old)?, encode(new)?)) } else { None };
+        let mut changes = Changes { groups: Vec::new(), versions: Vec::new(), weights: Vec::new() };
+        let mut push = |group: usize, version: usize, weight: i64| {
+            changes.groups.push(group as u32);
+            changes.versions.push(version as u32);
+            changes.weights.push(weight);
+        };
+        for (group, now) in is.iter().enumerate() {
+            let before = was.get(group).copied().unwrap_or(false);
+            let same = || encoded.as_ref().is_none_or(|(old, new)| old.row(group) == new.row(group));
+            if before && *now && same() {
+                continue;
+            }
+            if before {
+                push(group, group, -1);
+            }
+            if *now {
+                push(group, known + group, 1);
+            }
+        }
+        Ok(changes)
+    }
+}

@@ -1,0 +1,370 @@
+//! GROUP BY in windows, or over a whole bounded input.
+//!
+//! The aggregation has two halves, around the exchange. [`PreAggregate`] makes the partial results of one epoch. [`Aggregate`] merges them
+//! by key and emits a window's results in the epoch whose watermark reaches its end, windows in the order of their ends. A row is late when
+//! every window that it belongs to closed in an *earlier* epoch, so an epoch's output does not depend on the order of its rows. State: keys
+//! and accumulators of each open window, in [`WindowState`]. A delta has the partial results, by window, of the rows that came since the
+//! last delta. A GROUP BY without windows over a bounded input is one window that never ends.
+//!
+//! [`PreAggregate`]: super::pre_aggregate::PreAggregate
+
+use super::grouped_accumulators::{Drained, GroupedAccumulators};
+use super::panes::{Span, cut_by_pane, cut_by_span, event_times};
+use super::window_state::WindowState;
+use arrow::array::{ArrayRef, AsArray, TimestampMicrosecondArray};
+use arrow::datatypes::{Int64Type, SchemaRef};
+use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow};
+use highwater_core::error::{Error, Result};
+use highwater_core::state::{Delta, Table};
+use highwater_core::time::{Epoch, Micros, Watermark};
+use highwater_plan::operator::{Operator, Output};
+use highwater_plan::{Aggregation, Grouping, OutputColumn};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Name of the table in a delta.
+const TABLE: &str = "partials";
+
+/// From this many keys on a window has a table of a delta to itself: copying so many is not worth having fewer tables.
+const LARGE: usize = 1 << 15;
+
+/// Number of partial results of a pane from which they no longer wait for the end of their epoch.
+const DEFERRED_ROWS_MAX: usize = 1 << 15;
+
+/// Maximum number of rows in a batch of results.
+pub const RESULT_ROWS: usize = 4 * BATCH_ROWS;
+
+/// Makes a batch of partial results with the columns of `schema`. If `windowed`, the bounds of their window are the first columns.
+pub(crate) fn partials_of(span: Span, drained: Drained, windowed: bool, schema: &SchemaRef) -> Result<Batch> {
+    let Drained { rows, keys, values } = drained;
+    let mut columns = Vec::with_capacity(schema.fields().len());
+    if windowed {
+        columns.extend([constant(span.start, rows), constant(span.end, rows)]);
+    }
+    columns.extend(keys.into_iter().chain(values));
+    batch_of(Arc::clone(schema), columns, rows)
+}
+
+/// The key columns and the state columns of partial results.
+fn keys_and_states<'a>(spec: &Aggregation, partials: &'a Batch) -> (&'a [ArrayRef], &'a [ArrayRef]) {
+    partials.columns()[if spec.windowed() { 2 } else { 0 }..].split_at(spec.keys.len())
+}
+
+/// Splits partial results by window; without windows they stay one piece.
+fn cut_partials(spec: &Aggregation, partials: Batch) -> Result<Vec<(Span, Batch)>> {
+    match spec.windowed() {
+        true => cut_by_span(&partials, &event_times(partials.column(0))?, &event_times(partials.column(1))?),
+        false if partials.num_rows() == 0 => Ok(Vec::new()),
+        false => Ok(vec![(Span::ALL, partials)]),
+    }
+}
+
+/// The kind of rows that an [`Aggregate`] reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feed {
+    /// Input rows, if nothing is aggregated before the exchange.
+    Rows,
+    /// Partial results, made before the exchange.
+    Partials,
+}
+
+/// The half after the exchange: merges partial results, and emits those of the windows that the watermark closes.
+pub struct Aggregate {
+    spec: Arc<Aggregation>,
+    feed: Feed,
+    schema: SchemaRef,
+    /// True until the operator has emitted the one result of an input without rows, if it is to emit one.
+    emits_empty_result: bool,
+    open: BTreeMap<Span, WindowState>,
+    /// Partial results of the open epoch by pane, with their number. Merged in order at its end, a window that begins and ends within the
+    /// epoch is filled and closed while it is in the processor's cache, and the next one reuses its memory.
+    deferred: BTreeMap<Span, (usize, Vec<Batch>)>,
+    /// The watermark of the last complete epoch: windows that end at or before it have closed.
+    mark: Watermark,
+    late_rows: u64,
+    tracked: bool,
+}
+
+impl Aggregate {
+    /// Makes the operator of `spec`, whose results have the columns of `schema`. `feed` says whether it reads rows or partial results.
+    pub fn new(spec: Arc<Aggregation>, feed: Feed, schema: SchemaRef) -> Self {
+        Aggregate {
+            spec,
+            feed,
+            schema,
+            emits_empty_result: false,
+            open: BTreeMap::new(),
+            deferred: BTreeMap::new(),
+            mark: Watermark::NONE,
+            late_rows: 0,
+            tracked: false,
+        }
+    }
+
+    /// Makes this operator emit a result for an input without rows, as SQL wants it of a GROUP BY without keys. Only one worker's operator
+    /// may do so.
+    pub fn with_empty_result(mut self) -> Self {
+        self.emits_empty_result = self.spec.grouping == Grouping::Final && self.spec.keys.is_empty();
+        self
+    }
+
+    fn add(&mut self, span: Span, rows: &Batch) -> Result<()> {
+        let spans: Vec<Span> = match self.spec.grouping {
+            Grouping::Windowed { windows, .. } => windows.covering(span).collect(),
+            _ => vec![span],
+        };
+        let mut taken = false;
+        for span in spans {
+            if span.end <= self.mark.micros() && self.spec.windowed() {
+                continue;
+            }
+            taken = true;
+            let window_state = window_state(&mut self.open, span, &self.spec, self.tracked)?;
+            match self.feed {
+                Feed::Rows => window_state.update(rows)?,
+                Feed::Partials => {
+                    let (keys, states) = keys_and_states(&self.spec, rows);
+                    window_state.merge(keys, states, rows.num_rows())?;
+                }
+            }
+        }
+        if !taken {
+            self.late_rows += match self.feed {
+                Feed::Rows => rows.num_rows() as u64,
+                Feed::Partials => rows_in_partials(&self.spec, rows)?,
+            };
+        }
+        Ok(())
+    }
+
+    /// Adds partial results of `pane`, now or at the end of the epoch.
+    fn defer(&mut self, pane: Span, partials: Batch) -> Result<()> {
+        if self.open.contains_key(&pane) {
+            return self.add(pane, &partials);
+        }
+        let (rows, batches) = self.deferred.entry(pane).or_default();
+        *rows += partials.num_rows();
+        batches.push(partials);
+        if *rows < DEFERRED_ROWS_MAX {
+            return Ok(());
+        }
+        let (_, batches) = self.deferred.remove(&pane).unwrap_or_default();
+        self.add_pane(pane, &batches)
+    }
+
+    /// Adds batches of partial results of `pane`. If several windows cover it, those of all workers are combined first.
+    fn add_pane(&mut self, pane: Span, batches: &[Batch]) -> Result<()> {
+        if batches.len() == 1 || !self.spec.overlapping() {
+            return batches.iter().try_for_each(|partials| self.add(pane, partials));
+        }
+        let mut combined = GroupedAccumulators::new(&self.spec)?;
+        for partials in batches {
+            let (keys, states) = keys_and_states(&self.spec, partials);
+            combined.merge(keys, states, partials.num_rows())?;
+        }
+        self.add(pane, &partials_of(pane, combined.drain_states()?, true, batches[0].schema_ref())?)
+    }
+
+    /// Emits the results of the windows that end at or before `until`.
+    fn close(&mut self, until: Micros, out: &mut Output) -> Result<()> {
+        while let Some(entry) = self.open.first_entry() {
+            if entry.key().end > until {
+                break;
+            }
+            let (span, window_state) = entry.remove_entry();
+            let drained = window_state.into_results()?;
+            let rows = drained.rows;
+            push_sliced(
+                batch_of(Arc::clone(&self.schema), output_columns(&self.spec, Bounds::One(span), drained), rows)?,
+                out,
+            );
+        }
+        Ok(())
+    }
+
+    /// Makes a delta of the partial results that `of_window` returns for each open window.
+    fn delta_of(&mut self, of_window: impl Fn(&mut WindowState) -> Result<Option<Drained>>) -> Result<Delta> {
+        let (schema, windowed) = (self.spec.partial_schema()?, self.spec.windowed());
+        let (mut delta, mut small, mut until) = (Vec::new(), Vec::new(), None);
+        for (span, window_state) in &mut self.open {
+            let Some(partials) = of_window(window_state)? else { continue };
+            let rows = partials_of(*span, partials, windowed, &schema)?;
+            let end = windowed.then_some(span.end);
+            if rows.num_rows() < LARGE {
+                small.push(rows);
+                until = until.max(end);
+            } else {
+                delta.push(Table { until: end, ..Table::new(TABLE, rows, self.spec.partial_keys()) });
+            }
+        }
+        let small = Table::of_batches(TABLE, &schema, &small, self.spec.partial_keys())?;
+        delta.extend(small.map(|table| Table { until, ..table }));
+        Ok(delta)
+    }
+}
+
+impl Operator for Aggregate {
+    fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
+        match self.feed {
+            Feed::Rows => cut_rows(&self.spec, &batch)?.into_iter().try_for_each(|(pane, rows)| self.add(pane, &rows)),
+            Feed::Partials => {
+                cut_partials(&self.spec, batch)?.into_iter().try_for_each(|(pane, rows)| self.defer(pane, rows))
+            }
+        }
+    }
+
+    fn on_epoch(&mut self, _: Epoch, mark: Watermark, out: &mut Output) -> Result<()> {
+        for (pane, (_, batches)) in std::mem::take(&mut self.deferred) {
+            // a window that ends before this pane does gets nothing from it or from those that follow
+            self.close(mark.micros().min(pane.end.saturating_sub(1)), out)?;
+            self.add_pane(pane, &batches)?;
+        }
+        self.mark = mark;
+        if self.emits_empty_result && mark == Watermark::END {
+            self.emits_empty_result = false;
+            if self.open.is_empty() {
+                self.open.insert(Span::ALL, WindowState::of(&self.spec, GroupedAccumulators::of_nothing(&self.spec)?));
+            }
+        }
+        self.close(mark.micros(), out)
+    }
+
+    fn take_late_rows(&mut self) -> u64 {
+        std::mem::take(&mut self.late_rows)
+    }
+
+    fn track(&mut self) {
+        self.tracked = true;
+    }
+
+    fn delta(&mut self) -> Result<Delta> {
+        if self.tracked { self.delta_of(WindowState::take_delta) } else { Ok(Delta::default()) }
+    }
+
+    fn restore(&mut self, saved: Delta) -> Result<()> {
+        let schema = self.spec.partial_schema()?;
+        let first = if self.spec.windowed() { 2 } else { 0 };
+        let places: Vec<usize> = (first..schema.fields().len()).collect();
+        for table in saved {
+            for (span, partials) in cut_partials(&self.spec, table.into_rows(TABLE, &schema)?)? {
+                let partials = partials.project(&places).map_err(from_arrow)?;
+                window_state(&mut self.open, span, &self.spec, self.tracked)?.queue_restored(&partials);
+            }
+        }
+        Ok(())
+    }
+
+    fn restored(&mut self, mark: Watermark) -> Result<()> {
+        self.mark = mark;
+        self.open.retain(|span, _| span.end > mark.micros());
+        // after the end of the input all results have left, that of an input without rows included
+        self.emits_empty_result &= mark != Watermark::END;
+        self.open.values_mut().try_for_each(WindowState::merge_restored)
+    }
+
+    fn snapshot(&mut self) -> Result<Delta> {
+        self.delta_of(WindowState::drain)
+    }
+
+    fn state_bytes(&self) -> usize {
+        self.open.values().map(WindowState::bytes).sum()
+    }
+}
+
+/// The state of the window `span`, which is opened if it is not open yet.
+fn window_state<'a>(
+    open: &'a mut BTreeMap<Span, WindowState>,
+    span: Span,
+    spec: &Arc<Aggregation>,
+    tracked: bool,
+) -> Result<&'a mut WindowState> {
+    let window_state = match open.entry(span) {
+        std::collections::btree_map::Entry::Occupied(entry) => entry.into_mut(),
+        std::collections::btree_map::Entry::Vacant(entry) => entry.insert(WindowState::new(spec, tracked)?),
+    };
+    if tracked {
+        window_state.track()?;
+    }
+    Ok(window_state)
+}
+
+/// The windows that results belong to.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Bounds<'a> {
+    /// Results without windows.
+    None,
+    /// One window for all results.
+    One(Span),
+    /// A window for each result.
+    Each(&'a [Span]),
+}
+
+impl Bounds<'_> {
+    /// The column of the windows' starts.
+    pub fn starts(self, rows: usize) -> ArrayRef {
+        self.column(rows, |span| span.start)
+    }
+
+    /// The column of the windows' ends.
+    pub fn ends(self, rows: usize) -> ArrayRef {
+        self.column(rows, |span| span.end)
+    }
+
+    fn column(self, rows: usize, bound: impl Fn(Span) -> Micros) -> ArrayRef {
+        match self {
+            Bounds::None => constant(0, rows),
+            Bounds::One(span) => constant(bound(span), rows),
+            Bounds::Each(spans) => {
+                Arc::new(TimestampMicrosecondArray::from_iter_values(spans.iter().map(|span| bound(*span))))
+            }
+        }
+    }
+}
+
+/// The output columns, in the plan's order.
+pub(crate) fn output_columns(spec: &Aggregation, bounds: Bounds, drained: Drained) -> Vec<ArrayRef> {
+    let Drained { rows, keys, values } = drained;
+    let column = |column: &OutputColumn| match *column {
+        OutputColumn::Key(n) => Arc::clone(&keys[n]),
+        OutputColumn::Call(n) => Arc::clone(&values[n]),
+        OutputColumn::WindowStart => bounds.starts(rows),
+        OutputColumn::WindowEnd => bounds.ends(rows),
+        OutputColumn::WindowTime => bounds.column(rows, |span| span.end - 1),
+    };
+    spec.output.iter().map(column).collect()
+}
+
+/// Splits input rows by pane or window; without windows they stay one piece.
+pub(crate) fn cut_rows(spec: &Aggregation, rows: &Batch) -> Result<Vec<(Span, Batch)>> {
+    match spec.grouping {
+        Grouping::Windowed { time, windows } => cut_by_pane(rows, &event_times(rows.column(time))?, windows),
+        Grouping::Attached { start, end } => {
+            cut_by_span(rows, &event_times(rows.column(start))?, &event_times(rows.column(end))?)
+        }
+        Grouping::Session { .. } => Err(Error::internal("sessions are not cut by time")),
+        Grouping::Final | Grouping::Updating => Ok(vec![(Span::ALL, rows.clone())]),
+    }
+}
+
+/// The number of input rows behind partial results. It is exact only for windowed aggregations, which always count their rows.
+pub(crate) fn rows_in_partials(spec: &Aggregation, partials: &Batch) -> Result<u64> {
+    let mut column = if spec.windowed() { 2 } else { 0 } + spec.keys.len();
+    for call in spec.calls.iter() {
+        if call.counts_rows() {
+            let counts = partials.column(column).as_primitive::<Int64Type>();
+            return Ok(arrow::compute::sum(counts).unwrap_or(0) as u64);
+        }
+        column += call.state_fields()?.len();
+    }
+    Ok(partials.num_rows() as u64)
+}
+
+fn constant(micros: Micros, rows: usize) -> ArrayRef {
+    Arc::new(TimestampMicrosecondArray::from_value(micros, rows))
+}
+
+pub(crate) fn push_sliced(batch: Batch, out: &mut Output) {
+    for from in (0..batch.num_rows()).step_by(RESULT_ROWS) {
+        out.push(batch.slice(from, RESULT_ROWS.min(batch.num_rows() - from)));
+    }
+}

@@ -1,0 +1,11 @@
+//! Operators that make, reduce or keep changelogs.
+
+pub mod changelog;
+pub mod collection_input;
+pub mod consolidate;
+pub mod emit_at_end;
+pub mod emit_on_close;
+pub mod expire;
+pub mod net_changes;
+pub mod passing;
+pub mod upsert;

@@ -1,0 +1,232 @@
+//! Feeds rows into collections, and keeps them as the collections' state.
+//!
+//! Checkpoints do not have what collections compute; it is computed again from their input rows. So this operator's state is the sum of all
+//! rows that it has passed on. In memory it holds only the changes since the last delta and, with a time to live, the rows that have not
+//! expired. A delta has the changes since the last one.
+
+use super::changelog::ChangelogState;
+use crate::aggregate::panes::event_times;
+use arrow::datatypes::SchemaRef;
+use highwater_core::batch::changes::{added, consolidated, negated, present_rows};
+use highwater_core::batch::with_weight;
+use highwater_core::batch::{Batch, bytes_of, take_rows};
+use highwater_core::error::Result;
+use highwater_core::state::Delta;
+use highwater_core::time::{Epoch, Micros, Watermark};
+use highwater_plan::operator::{Operator, Output};
+use highwater_plan::{CollectionInputStep, PresentEpochs, Ttl};
+use std::collections::BTreeMap;
+
+/// Number of buckets by event time into which a time to live is divided.
+const PARTS: Micros = 16;
+
+/// The operator that feeds rows into collections.
+pub struct CollectionInput {
+    /// Rows passed on since the last delta, and restored rows until [`Operator::replay_restored`] emits them.
+    changelog: ChangelogState,
+    /// True if input rows have weights.
+    updating: bool,
+    expiring: Option<ExpiringRows>,
+    /// True if rows are retracted one epoch after the one in which they expire, so that they are joined with all rows of that epoch.
+    delays_retraction: bool,
+}
+
+/// Rows with a time to live.
+pub(crate) struct ExpiringRows {
+    ttl: Ttl,
+    pub mark: Watermark,
+    /// Rows that have not expired, in buckets by event time; see [`PARTS`].
+    held: BTreeMap<Micros, Vec<Batch>>,
+    late_rows: u64,
+}
+
+impl CollectionInput {
+    /// Makes the operator for rows with the columns of `schema`, followed by a weight if they are `updating`. `keys` are the columns by
+    /// which rows are routed.
+    pub fn new(schema: &SchemaRef, updating: bool, keys: Vec<usize>, input_spec: &CollectionInputStep) -> Self {
+        CollectionInput {
+            changelog: ChangelogState::new(with_weight(schema), keys),
+            updating,
+            expiring: input_spec.ttl.map(ExpiringRows::new),
+            delays_retraction: input_spec.presence == PresentEpochs::Through,
+        }
+    }
+
+    fn pass(&mut self, changes: Batch, out: &mut Output) {
+        self.changelog.note(&changes);
+        out.push(changes);
+    }
+}
+
+impl ExpiringRows {
+    /// Starts without rows.
+    pub fn new(ttl: Ttl) -> Self {
+        ExpiringRows { ttl, mark: Watermark::NONE, held: BTreeMap::new(), late_rows: 0 }
+    }
+
+    /// True if a row with event time `time`, in microseconds, has expired at the watermark.
+    fn is_expired(&self, time: Micros) -> bool {
+        self.mark.micros() >= time.saturating_add(self.ttl.keep)
+    }
+
+    /// Holds the rows of `changes` that are not late, and returns them. Counts the others.
+    pub fn admit(&mut self, changes: Batch) -> Result<Batch> {
+        let times = event_times(changes.column(self.ttl.time))?.to_vec();
+        let in_time = |row: &u32| self.mark.micros() < times[*row as usize].saturating_add(self.ttl.admit);
+        let in_time: Vec<u32> = (0..times.len() as u32).filter(in_time).collect();
+        self.late_rows += (times.len() - in_time.len()) as u64;
+        let changes = if in_time.len() == times.len() { changes } else { take_rows(&changes, in_time)? };
+        self.hold(&changes)?;
+        Ok(changes)
+    }
+
+    /// Holds restored rows that have not expired at the watermark, and returns the others.
+    pub fn restored(&mut self, rows: &Batch) -> Result<Batch> {
+        let (expired, live) = self.split_expired(rows)?;
+        self.hold(&live)?;
+        Ok(expired)
+    }
+
+    /// Splits rows into expired ones and others.
+    fn split_expired(&self, rows: &Batch) -> Result<(Batch, Batch)> {
+        let times = event_times(rows.column(self.ttl.time))?;
+        let (expired, live): (Vec<u32>, Vec<u32>) =
+            (0..rows.num_rows() as u32).partition(|row| self.is_expired(times[*row as usize]));
+        Ok((take_rows(rows, expired)?, take_rows(rows, live)?))
+    }
+
+    /// The number of late rows since the last call.
+    pub fn take_late_rows(&mut self) -> u64 {
+        std::mem::take(&mut self.late_rows)
+    }
+
+    fn hold(&mut self, changes: &Batch) -> Result<()> {
+        let times = event_times(changes.column(self.ttl.time))?;
+        let size = (self.ttl.keep / PARTS).max(1);
+        let mut parts: BTreeMap<Micros, Vec<u32>> = BTreeMap::new();
+        for (row, time) in times.iter().enumerate() {
+            parts.entry(time.div_euclid(size)).or_default().push(row as u32);
+        }
+        for (part, rows) in parts {
+            self.held.entry(part).or_default().push(take_rows(changes, rows)?);
+        }
+        Ok(())
+    }
+
+    /// Removes and returns the expired rows.
+    pub fn take_expired(&mut self, schema: &SchemaRef) -> Result<Vec<Batch>> {
+        let size = (self.ttl.keep / PARTS).max(1);
+        let mut dead = Vec::new();
+        while let Some(entry) = self.held.first_entry() {
+            let start = entry.key().saturating_mul(size);
+            if self.mark.micros() < start.saturating_add(self.ttl.keep) {
+                break;
+            }
+            let part = *entry.key();
+            let rows = consolidated(&entry.remove(), schema)?;
+            let (expired, live) = self.split_expired(&rows)?;
+            dead.push(expired);
+            if live.num_rows() > 0 {
+                self.held.insert(part, vec![live]);
+                break;
+            }
+        }
+        Ok(dead)
+    }
+
+    /// The rows that are held.
+    pub fn rows(&self) -> Vec<Batch> {
+        self.held.values().flatten().cloned().collect()
+    }
+
+    /// Memory in use, in bytes.
+    pub fn bytes(&self) -> usize {
+        bytes_of(self.held.values().flatten())
+    }
+}
+
+impl Operator for CollectionInput {
+    fn on_batch(&mut self, batch: Batch, out: &mut Output) -> Result<()> {
+        let changes = match self.updating {
+            true => batch.clone(),
+            // rows of an append-only input need no weights
+            false if self.expiring.is_none() && !self.changelog.tracks() => {
+                out.push(batch);
+                return Ok(());
+            }
+            false => added(&batch, self.changelog.schema())?,
+        };
+        match &mut self.expiring {
+            Some(expiring) => {
+                let changes = expiring.admit(changes)?;
+                self.pass(changes, out);
+            }
+            None if self.updating => self.pass(changes, out),
+            None => {
+                out.push(batch);
+                self.changelog.note(&changes);
+            }
+        }
+        Ok(())
+    }
+
+    fn on_epoch(&mut self, _: Epoch, mark: Watermark, out: &mut Output) -> Result<()> {
+        let Some(expiring) = &mut self.expiring else { return Ok(()) };
+        // the end of the input expires no rows
+        let mark = if mark == Watermark::END { expiring.mark } else { mark };
+        if !self.delays_retraction {
+            expiring.mark = mark;
+        }
+        let dead = expiring.take_expired(self.changelog.schema())?;
+        expiring.mark = mark;
+        dead.iter().try_for_each(|dead| negated(dead).map(|dead| self.pass(dead, out)))
+    }
+
+    fn take_late_rows(&mut self) -> u64 {
+        self.expiring.as_mut().map_or(0, ExpiringRows::take_late_rows)
+    }
+
+    fn track(&mut self) {
+        self.changelog.track();
+    }
+
+    fn delta(&mut self) -> Result<Delta> {
+        self.changelog.delta()
+    }
+
+    fn restore(&mut self, saved: Delta) -> Result<()> {
+        self.changelog.restore(saved)
+    }
+
+    fn restored(&mut self, mark: Watermark) -> Result<()> {
+        let rows = self.changelog.restored()?;
+        if let Some(expiring) = &mut self.expiring {
+            expiring.mark = mark;
+            // expired ones are retracted in the next epoch
+            expiring.hold(&rows)?;
+        }
+        Ok(())
+    }
+
+    fn replay_restored(&mut self, out: &mut Output) -> Result<()> {
+        for rows in self.changelog.take_restored() {
+            if self.updating || self.expiring.is_some() {
+                out.push(rows);
+                continue;
+            }
+            out.push(present_rows(&rows)?);
+        }
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> Result<Delta> {
+        match &self.expiring {
+            Some(expiring) => self.changelog.table(&expiring.rows()),
+            None => self.changelog.snapshot(),
+        }
+    }
+
+    fn state_bytes(&self) -> usize {
+        self.changelog.bytes() + self.expiring.as_ref().map_or(0, ExpiringRows::bytes)
+    }
+}

@@ -1,0 +1,41 @@
+//! Consolidates the changes of each epoch: rows that are added and retracted within it are dropped.
+//!
+//! No state is kept from one epoch to the next.
+
+use crate::aggregate::windowed::push_sliced;
+use arrow::datatypes::SchemaRef;
+use highwater_core::batch::Batch;
+use highwater_core::batch::changes::{consolidated, with_unit_weights};
+use highwater_core::batch::with_weight;
+use highwater_core::error::Result;
+use highwater_core::time::{Epoch, Watermark};
+use highwater_plan::operator::{Operator, Output};
+
+/// The operator that consolidates changes.
+pub struct Consolidate {
+    /// The columns of a row and the weight.
+    schema: SchemaRef,
+    changes: Vec<Batch>,
+}
+
+impl Consolidate {
+    /// Makes the operator for changes of rows with the columns of `schema`.
+    pub fn new(schema: &SchemaRef) -> Self {
+        Consolidate { schema: with_weight(schema), changes: Vec::new() }
+    }
+}
+
+impl Operator for Consolidate {
+    fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
+        self.changes.push(batch);
+        Ok(())
+    }
+
+    fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
+        let changes = std::mem::take(&mut self.changes);
+        if !changes.is_empty() {
+            push_sliced(with_unit_weights(consolidated(&changes, &self.schema)?)?, out);
+        }
+        Ok(())
+    }
+}

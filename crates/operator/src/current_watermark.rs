@@ -1,0 +1,61 @@
+//! Adds the current watermark as a column: the one at the end of the previous epoch, which also decides which rows are late.
+//!
+//! It is the same on all workers and for all rows of an epoch. The runtime restores it, so the operator has no state of its own.
+
+use arrow::array::{ArrayRef, TimestampMicrosecondArray};
+use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
+use highwater_core::batch::event_time_type;
+use highwater_core::batch::{Batch, batch_of};
+use highwater_core::error::Result;
+use highwater_core::time::{Epoch, Watermark};
+use highwater_plan::operator::{CustomOperator, Operator, Output};
+use std::sync::Arc;
+
+/// The definition of the step. Its last column is NULL until there is a watermark.
+pub struct CurrentWatermark;
+
+impl CustomOperator for CurrentWatermark {
+    fn name(&self) -> &str {
+        "current_watermark"
+    }
+
+    fn schema(&self, input: &SchemaRef) -> Result<SchemaRef> {
+        let watermark = Arc::new(Field::new("current watermark", event_time_type(), true));
+        Ok(Arc::new(Schema::new(input.fields().iter().cloned().chain([watermark]).collect::<Fields>())))
+    }
+
+    fn restores(&self) -> bool {
+        true
+    }
+
+    fn operator(&self, input: &SchemaRef) -> Result<Box<dyn Operator>> {
+        Ok(Box::new(AddWatermark { schema: self.schema(input)?, mark: Watermark::NONE }))
+    }
+}
+
+struct AddWatermark {
+    schema: SchemaRef,
+    mark: Watermark,
+}
+
+impl Operator for AddWatermark {
+    fn on_batch(&mut self, batch: Batch, out: &mut Output) -> Result<()> {
+        let rows = batch.num_rows();
+        let marks: ArrayRef = Arc::new(match self.mark.moment() {
+            Some(mark) => TimestampMicrosecondArray::from_value(mark, rows),
+            None => TimestampMicrosecondArray::new_null(rows),
+        });
+        out.push(batch_of(Arc::clone(&self.schema), [batch.columns(), &[marks]].concat(), rows)?);
+        Ok(())
+    }
+
+    fn on_epoch(&mut self, _: Epoch, mark: Watermark, _: &mut Output) -> Result<()> {
+        self.mark = mark;
+        Ok(())
+    }
+
+    fn restored(&mut self, mark: Watermark) -> Result<()> {
+        self.mark = mark;
+        Ok(())
+    }
+}

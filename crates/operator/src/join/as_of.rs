@@ -1,0 +1,515 @@
+//! Temporal join: each row of the first input is joined with the version of its key that the second input had at the row's time.
+//!
+//! A version is valid from its event time to that of the next version of its key. A row of the first input waits until the watermark, the
+//! lesser of both inputs', has passed its time. By then all versions that it may match have arrived, except late ones, and it is emitted
+//! with the newest of them, or without any. So the output does not depend on which input was read faster. A row of the first input is late
+//! when the watermark had passed its time in an *earlier* epoch. A late version is valid from the watermark on, unless there is a newer
+//! one.
+//!
+//! Where versions can be retracted, a version that is replaced in the same epoch ends where the new one begins. A key without a row at the
+//! end of an epoch has no version for rows whose time the watermark has not passed by then. Of several versions with the same key and time
+//! the one with the greatest columns counts, but never a retracted one if there is another.
+//!
+//! State: the waiting rows, and for each key the version that is valid at the watermark and all later ones. A delta has the rows that came
+//! since the last delta and still wait, and all versions of each key that changed.
+
+use super::window_join::SLICES;
+use crate::aggregate::panes::event_times;
+use crate::rows::segments::Segments;
+use crate::rows::waiting::{Waiting, pending_rows};
+use arrow::array::{ArrayRef, AsArray, UInt32Array, new_null_array};
+use arrow::buffer::NullBuffer;
+use arrow::compute::{concat_batches, take};
+use arrow::datatypes::{Int64Type, Schema, SchemaRef};
+use arrow::row::{RowConverter, SortField};
+use hashbrown::{HashMap, HashSet};
+use highwater_core::batch::coder::{Coder, EncodedRows};
+use highwater_core::batch::keys::nulls_in;
+use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, take_rows};
+use highwater_core::error::Result;
+use highwater_core::state::{Delta, Table};
+use highwater_core::time::{Epoch, Micros, Watermark};
+use highwater_plan::operator::{MultiInputOperator, Output};
+use highwater_plan::{AsOf, JoinKind, JoinStep, Route};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// Names of the tables in a delta: waiting rows, versions of keys, and keys without versions.
+pub const WAITING: &str = "waiting";
+const VERSIONS: &str = "versions";
+const DELETED: &str = "gone";
+
+/// A key's columns in Arrow's row encoding; empty if the join has no key columns.
+type Key = Arc<[u8]>;
+
+/// The temporal join operator (`FOR SYSTEM_TIME AS OF`).
+pub struct TemporalJoin {
+    spec: Arc<JoinStep>,
+    as_of: AsOf,
+    /// The columns of both inputs, without weights.
+    inputs: [SchemaRef; 2],
+    schema: SchemaRef,
+    /// Encodes the key columns of the second input.
+    keys: Coder,
+    waiting: Waiting,
+    /// Rows of the second input in the open epoch.
+    pending: Vec<Batch>,
+    versions: Versions,
+    /// Keys whose last row was retracted. Their versions are removed once the rows of the epoch have been emitted.
+    ending: Vec<Key>,
+    /// Rows whose time the watermark has passed, ready to be emitted.
+    ready: VecDeque<Batch>,
+    /// The watermark of the last complete epoch.
+    mark: Watermark,
+    /// True once all rows of that epoch have been emitted and the versions that it made obsolete are removed.
+    settled: bool,
+    /// Changes since the last delta; None if the pipeline takes no deltas.
+    unsaved: Option<Unsaved>,
+    late_rows: u64,
+}
+
+#[derive(Default)]
+struct Unsaved {
+    rows: Vec<Batch>,
+    keys: BTreeSet<Key>,
+}
+
+impl TemporalJoin {
+    /// Makes the operator of `spec` over rows of `inputs`, the second one with its weight column if versions can be retracted. The output
+    /// has the columns of `schema`.
+    pub fn new(spec: Arc<JoinStep>, as_of: AsOf, inputs: [SchemaRef; 2], schema: SchemaRef) -> Result<Self> {
+        let [left, mut right] = inputs;
+        if as_of.changes {
+            let columns: Vec<usize> = (0..right.fields().len() - 1).collect();
+            right = Arc::new(right.project(&columns).map_err(from_arrow)?);
+        }
+        Ok(TemporalJoin {
+            keys: Coder::new(&right, spec.sides[1].keys.clone())?,
+            versions: Versions::new(&right)?,
+            inputs: [left, right],
+            spec,
+            as_of,
+            schema,
+            waiting: Waiting::default(),
+            pending: Vec::new(),
+            ending: Vec::new(),
+            ready: VecDeque::new(),
+            mark: Watermark::NONE,
+            settled: true,
+            unsaved: None,
+            late_rows: 0,
+        })
+    }
+
+    /// The keys of `rows`, which are of input `side`.
+    fn keys_of(&self, rows: &Batch, side: usize) -> Result<Keys> {
+        let columns = self.spec.sides[side].keys.iter().map(|column| Arc::clone(rows.column(*column)));
+        Keys::new(&self.keys, &columns.collect::<Vec<_>>())
+    }
+
+    /// Applies the epoch's rows of the second input to the versions.
+    fn apply_versions(&mut self) -> Result<()> {
+        let Some(first) = self.pending.first() else { return Ok(()) };
+        let rows = concat_batches(&first.schema(), &std::mem::take(&mut self.pending)).map_err(from_arrow)?;
+        let times = event_times(rows.column(self.as_of.times[1]))?;
+        let keys = self.keys_of(&rows, 1)?;
+        let weights = self.as_of.changes.then(|| rows.column(rows.num_columns() - 1).as_primitive::<Int64Type>());
+        let weight = |row: u32| weights.map_or(1, |weights| weights.value(row as usize));
+        let mut sorted: Vec<u32> = (0..rows.num_rows() as u32).filter(|row| keys.get(*row).is_some()).collect();
+        sorted.sort_unstable_by(|&a, &b| {
+            keys.get(a).cmp(&keys.get(b)).then_with(|| times[a as usize].cmp(&times[b as usize]))
+        });
+        let columns = &rows.columns()[..self.inputs[1].fields().len()];
+        let (mut selected, mut numbers) = (Vec::new(), Vec::new());
+        for of_key in sorted.chunk_by(|&a, &b| keys.get(a) == keys.get(b)) {
+            let key: Key = keys.get(of_key[0]).expect("rows without a key are left out").into();
+            let existed = i64::from(self.versions.of(&key).is_some());
+            for same in of_key.chunk_by(|&a, &b| times[a as usize] == times[b as usize]) {
+                let time = times[same[0] as usize];
+                if let Some(row) = self.versions.newest_of(&key, time, same, weight, columns)? {
+                    selected.push(row);
+                    numbers.push(self.versions.number(&key, time));
+                }
+            }
+            if existed + of_key.iter().map(|row| weight(*row)).sum::<i64>() <= 0 {
+                self.ending.push(Arc::clone(&key));
+            }
+            if let Some(unsaved) = &mut self.unsaved {
+                unsaved.keys.insert(key);
+            }
+        }
+        let selected = take_rows(&rows, selected)?;
+        self.versions.rows.put(numbers, selected.columns()[..self.inputs[1].fields().len()].to_vec())
+    }
+
+    /// Joins `rows` of the first input, whose time the watermark has passed, with their versions.
+    fn join_versions(&self, rows: &Batch) -> Result<Batch> {
+        let times = event_times(rows.column(self.as_of.times[0]))?;
+        let keys = self.keys_of(rows, 0)?;
+        let (mut found, mut numbers) = (Vec::new(), Vec::new());
+        for row in 0..rows.num_rows() as u32 {
+            let version = keys.get(row).and_then(|key| self.versions.at(key, times[row as usize], self.as_of.before));
+            if let Some(number) = version {
+                found.push(row);
+                numbers.push(number as usize);
+            }
+        }
+        let mut met = self.versions.rows.get(numbers.iter().copied())?;
+        if let Some(condition) = self.spec.condition.as_ref().filter(|_| !found.is_empty()) {
+            let picks = UInt32Array::from(found.clone());
+            let read = |&(side, column): &(usize, usize)| match side {
+                0 => take(rows.column(column), &picks, None).map_err(from_arrow),
+                _ => Ok(Arc::clone(&met[column])),
+            };
+            let columns = condition.reads.iter().map(read).collect::<Result<Vec<_>>>()?;
+            let holds = condition.expr.holds(&batch_of(Arc::clone(&condition.schema), columns, found.len())?)?;
+            let kept: Vec<u32> = (0..found.len() as u32).filter(|&n| holds[n as usize]).collect();
+            if kept.len() < found.len() {
+                found = kept.iter().map(|&n| found[n as usize]).collect();
+                let kept = UInt32Array::from(kept);
+                met = met.iter().map(|column| take(column, &kept, None).map_err(from_arrow)).collect::<Result<_>>()?;
+            }
+        }
+        let has_unmatched = self.spec.kind == JoinKind::Left && found.len() < rows.num_rows();
+        let count = if has_unmatched { rows.num_rows() } else { found.len() };
+        let whole = found.len() == rows.num_rows();
+        let picks = UInt32Array::from(found.clone());
+        let mut places = vec![None; if has_unmatched { count } else { 0 }];
+        if has_unmatched {
+            found.iter().enumerate().for_each(|(n, &row)| places[row as usize] = Some(n as u32));
+        }
+        let places = UInt32Array::from(places);
+        let [left, right] = &self.spec.sides;
+        let mut columns = Vec::with_capacity(self.schema.fields().len());
+        for &column in &left.output {
+            columns.push(match has_unmatched || whole {
+                true => Arc::clone(rows.column(column)),
+                false => take(rows.column(column), &picks, None).map_err(from_arrow)?,
+            });
+        }
+        for &column in &right.output {
+            columns.push(match met.get(column) {
+                Some(met) if has_unmatched => take(met, &places, None).map_err(from_arrow)?,
+                Some(met) => Arc::clone(met),
+                // no row has matched a version
+                None => new_null_array(self.inputs[1].field(column).data_type(), count),
+            });
+        }
+        batch_of(Arc::clone(&self.schema), columns, count)
+    }
+
+    /// Removes versions that no later row can match.
+    fn settle(&mut self) -> Result<()> {
+        self.settled = true;
+        for key in std::mem::take(&mut self.ending) {
+            self.versions.remove(&key)?;
+        }
+        self.versions.forget(self.mark.micros(), self.as_of.before)
+    }
+
+    fn route(&self, side: usize) -> Vec<usize> {
+        match self.spec.route(side) {
+            Route::Key(columns) => columns,
+            Route::Forward | Route::Single => Vec::new(),
+        }
+    }
+
+    /// Makes a delta of waiting rows and the versions of `keys`; keys without versions are listed as deleted.
+    fn delta_of<'a>(&self, waiting: &[Batch], keys: impl Iterator<Item = &'a Key>) -> Result<Delta> {
+        let (mut deleted, mut numbers) = (Vec::new(), Vec::new());
+        for key in keys {
+            match self.versions.of(key) {
+                Some(versions) => numbers.extend(versions.iter().map(|version| version.number as usize)),
+                None => deleted.push(key),
+            }
+        }
+        let mut delta = Delta::new();
+        if !deleted.is_empty() {
+            let schema = Arc::new(self.inputs[1].project(&self.spec.sides[1].keys).map_err(from_arrow)?);
+            let rows =
+                batch_of(Arc::clone(&schema), self.keys.decode(deleted.iter().map(|key| &***key))?, deleted.len())?;
+            delta.push(Table::new(DELETED, rows, (0..schema.fields().len()).collect()));
+        }
+        if !numbers.is_empty() {
+            let columns = self.versions.rows.get(numbers.iter().copied())?;
+            let rows = batch_of(Arc::clone(&self.inputs[1]), columns, numbers.len())?;
+            delta.push(Table::new(VERSIONS, rows, self.route(1)));
+        }
+        delta.extend(Table::of_batches(WAITING, &self.inputs[0], waiting, self.route(0))?);
+        Ok(delta)
+    }
+}
+
+impl MultiInputOperator for TemporalJoin {
+    fn on_batch(&mut self, port: usize, batch: Batch, _: &mut Output) -> Result<()> {
+        if port == 1 {
+            self.pending.push(batch);
+            return Ok(());
+        }
+        let late = |time: &Micros| *time < self.mark.micros();
+        let times = event_times(batch.column(self.as_of.times[0]))?;
+        let count = times.iter().filter(|time| late(time)).count();
+        self.late_rows += count as u64;
+        let batch = match count {
+            0 => batch,
+            _ => take_rows(&batch, (0..times.len() as u32).filter(|row| !late(&times[*row as usize])).collect())?,
+        };
+        if let Some(unsaved) = &mut self.unsaved {
+            unsaved.rows.push(batch.clone());
+        }
+        self.waiting.arrived.push(batch);
+        Ok(())
+    }
+
+    fn on_epoch(&mut self, _: Epoch, mark: Watermark, _: &mut Output) -> Result<()> {
+        self.mark = mark;
+        self.apply_versions()?;
+        self.waiting.pass(mark.micros(), self.as_of.times[0], &mut self.ready)?;
+        if let Some(unsaved) = &mut self.unsaved {
+            let rows: usize = unsaved.rows.iter().map(Batch::num_rows).sum();
+            if rows > 2 * self.waiting.rows() + BATCH_ROWS {
+                unsaved.rows = pending_rows(&unsaved.rows, mark.micros(), self.as_of.times[0])?;
+            }
+        }
+        self.settled = false;
+        Ok(())
+    }
+
+    fn emit_next(&mut self, out: &mut Output) -> Result<bool> {
+        for _ in 0..SLICES {
+            let Some(batch) = self.ready.pop_front() else { break };
+            let rows = batch.slice(0, BATCH_ROWS.min(batch.num_rows()));
+            if rows.num_rows() < batch.num_rows() {
+                self.ready.push_front(batch.slice(rows.num_rows(), batch.num_rows() - rows.num_rows()));
+            }
+            out.push(self.join_versions(&rows)?);
+        }
+        if !self.ready.is_empty() {
+            return Ok(true);
+        }
+        if !self.settled {
+            self.settle()?;
+        }
+        Ok(false)
+    }
+
+    fn take_late_rows(&mut self) -> u64 {
+        std::mem::take(&mut self.late_rows)
+    }
+
+    fn track(&mut self) {
+        self.unsaved.get_or_insert_default();
+    }
+
+    fn delta(&mut self) -> Result<Delta> {
+        let unsaved = self.unsaved.as_mut().map(std::mem::take).unwrap_or_default();
+        let waiting = pending_rows(&unsaved.rows, self.mark.micros(), self.as_of.times[0])?;
+        self.delta_of(&waiting, unsaved.keys.iter())
+    }
+
+    fn restore(&mut self, saved: Delta) -> Result<()> {
+        let deleted = Arc::new(self.inputs[1].project(&self.spec.sides[1].keys).map_err(from_arrow)?);
+        let mut versions = Vec::new();
+        for table in saved {
+            match table.name.as_str() {
+                DELETED => {
+                    let rows = table.into_rows(DELETED, &deleted)?;
+                    let keys = Keys::new(&self.keys, rows.columns())?;
+                    for row in 0..rows.num_rows() as u32 {
+                        keys.get(row).map_or(Ok(()), |key| self.versions.remove(key))?;
+                    }
+                }
+                VERSIONS => versions.push(table.into_rows(VERSIONS, &self.inputs[1])?),
+                _ => self.waiting.arrived.push(table.into_rows(WAITING, &self.inputs[0])?),
+            }
+        }
+        // a delta has all versions of a key that it names: they replace the key's earlier ones
+        let mut encoded = Vec::with_capacity(versions.len());
+        for rows in versions {
+            let keys = self.keys_of(&rows, 1)?;
+            for row in 0..rows.num_rows() as u32 {
+                keys.get(row).map_or(Ok(()), |key| self.versions.remove(key))?;
+            }
+            encoded.push((rows, keys));
+        }
+        for (rows, keys) in encoded {
+            let times = event_times(rows.column(self.as_of.times[1]))?;
+            let mut numbers = Vec::with_capacity(rows.num_rows());
+            for (row, time) in (0..).zip(times.iter()) {
+                let key: Key = keys.get(row).unwrap_or_default().into();
+                numbers.push(self.versions.number(&key, *time));
+            }
+            self.versions.rows.put(numbers, rows.columns().to_vec())?;
+        }
+        Ok(())
+    }
+
+    fn restored(&mut self, mark: Watermark) -> Result<()> {
+        self.mark = mark;
+        // rows whose time the watermark had passed were emitted before the checkpoint
+        self.waiting.pass(mark.micros(), self.as_of.times[0], &mut VecDeque::new())?;
+        self.settle()
+    }
+
+    fn snapshot(&mut self) -> Result<Delta> {
+        let waiting = std::mem::take(&mut self.waiting).into_batches();
+        let keys: BTreeSet<Key> = self.versions.keys.keys().cloned().collect();
+        self.delta_of(&waiting, keys.iter())
+    }
+
+    fn state_bytes(&self) -> usize {
+        self.waiting.bytes()
+            + self.versions.rows.bytes()
+            + self.versions.keys.capacity() * size_of::<(Key, Vec<Version>)>()
+    }
+}
+
+/// The encoded keys of some rows.
+struct Keys {
+    rows: EncodedRows,
+    nulls: Option<NullBuffer>,
+}
+
+impl Keys {
+    fn new(coder: &Coder, columns: &[ArrayRef]) -> Result<Self> {
+        Ok(Keys { rows: coder.encode_columns(columns)?, nulls: nulls_in(columns) })
+    }
+
+    /// The key of `row`; None if one of its columns is NULL.
+    fn get(&self, row: u32) -> Option<&[u8]> {
+        match &self.nulls {
+            Some(nulls) if nulls.is_null(row as usize) => None,
+            _ => Some(self.rows.row(row as usize)),
+        }
+    }
+}
+
+/// A version that is valid from `time` on. `number` is the place of its row in [`Versions::rows`].
+#[derive(Clone, Copy)]
+struct Version {
+    time: Micros,
+    number: u32,
+}
+
+/// The versions of each key.
+struct Versions {
+    /// The versions of each key, in the order of their times, which are distinct. No list is empty.
+    keys: HashMap<Key, Vec<Version>, foldhash::fast::FixedState>,
+    rows: Segments,
+    /// Encodes whole rows, to compare them.
+    values: RowConverter,
+    /// Numbers that can be used again. All numbers from `next` on are unused, too.
+    free: Vec<u32>,
+    next: u32,
+    /// By start time: the keys with a version that begins then and replaces an earlier one.
+    replaced: BTreeMap<Micros, HashSet<Key, foldhash::fast::FixedState>>,
+}
+
+impl Versions {
+    fn new(schema: &Schema) -> Result<Self> {
+        let fields = schema.fields().iter().map(|field| SortField::new(field.data_type().clone()));
+        Ok(Versions {
+            keys: HashMap::default(),
+            rows: Segments::default(),
+            values: RowConverter::new(fields.collect()).map_err(from_arrow)?,
+            free: Vec::new(),
+            next: 0,
+            replaced: BTreeMap::new(),
+        })
+    }
+
+    fn of(&self, key: &[u8]) -> Option<&[Version]> {
+        self.keys.get(key).map(Vec::as_slice)
+    }
+
+    /// The number of the version of `key` that is valid at `time`, or just before it if `before`.
+    fn at(&self, key: &[u8], time: Micros, before: bool) -> Option<u32> {
+        let versions = self.of(key)?;
+        let count = versions.partition_point(|version| if before { version.time < time } else { version.time <= time });
+        Some(versions[count.checked_sub(1)?].number)
+    }
+
+    /// Picks the row that becomes the version of `key` at `time` from the epoch's rows `same`, which all have that key and time. None if
+    /// the present version stays, or if no row is added. `weight` gives the weight of a row.
+    fn newest_of(
+        &self,
+        key: &[u8],
+        time: Micros,
+        same: &[u32],
+        weight: impl Fn(u32) -> i64,
+        columns: &[ArrayRef],
+    ) -> Result<Option<u32>> {
+        let versions = self.of(key).unwrap_or_default();
+        let existing = versions.binary_search_by_key(&time, |version| version.time).ok().map(|at| versions[at].number);
+        if let ([row], None) = (same, existing) {
+            return Ok((weight(*row) > 0).then_some(*row));
+        }
+        let picks = UInt32Array::from_iter_values(same.iter().copied());
+        let columns = columns.iter().map(|column| take(column, &picks, None).map_err(from_arrow));
+        let encoded = self.values.convert_columns(&columns.collect::<Result<Vec<_>>>()?).map_err(from_arrow)?;
+        let before = match existing {
+            Some(number) => {
+                Some(self.values.convert_columns(&self.rows.get([number as usize].into_iter())?).map_err(from_arrow)?)
+            }
+            None => None,
+        };
+        // by distinct row: the sum of its weights, and one added row with these values
+        let mut rows: BTreeMap<&[u8], (i64, Option<u32>)> = BTreeMap::new();
+        if let Some(before) = &before {
+            rows.insert(before.row(0).data(), (1, None));
+        }
+        for (n, &row) in same.iter().enumerate() {
+            let entry = rows.entry(encoded.row(n).data()).or_default();
+            entry.0 += weight(row);
+            entry.1 = entry.1.or((weight(row) > 0).then_some(row));
+        }
+        let is_existing = |bytes: &[u8]| before.as_ref().is_some_and(|before| before.row(0).data() == bytes);
+        let current = rows.iter().rev().find(|(_, (weight, _))| *weight > 0);
+        let added = || rows.iter().rev().find(|(_, (_, added))| added.is_some());
+        Ok(current.or_else(added).filter(|(bytes, _)| !is_existing(bytes)).and_then(|(_, (_, added))| *added))
+    }
+
+    /// The number of the version of `key` that begins at `time`. Inserts one if there is none.
+    fn number(&mut self, key: &Key, time: Micros) -> u32 {
+        let versions = self.keys.entry(Arc::clone(key)).or_default();
+        let at = match versions.binary_search_by_key(&time, |version| version.time) {
+            Ok(at) => return versions[at].number,
+            Err(at) => at,
+        };
+        let number = self.free.pop().unwrap_or_else(|| {
+            self.next += 1;
+            self.next - 1
+        });
+        versions.insert(at, Version { time, number });
+        // the new version replaces the one before it, and is replaced by the one after it
+        if at > 0 {
+            self.replaced.entry(time).or_default().insert(Arc::clone(key));
+        }
+        if let Some(after) = versions.get(at + 1) {
+            self.replaced.entry(after.time).or_default().insert(Arc::clone(key));
+        }
+        number
+    }
+
+    /// Removes all versions of `key`.
+    fn remove(&mut self, key: &[u8]) -> Result<()> {
+        let Some(versions) = self.keys.remove(key) else { return Ok(()) };
+        self.free.extend(versions.iter().map(|version| version.number));
+        self.rows.remove(versions.iter().map(|version| version.number as usize))
+    }
+
+    /// Removes versions that no row at or after `mark` can match.
+    fn forget(&mut self, mark: Micros, before: bool) -> Result<()> {
+        let holds = |time: Micros| if before { time < mark } else { time <= mark };
+        let mut deleted = Vec::new();
+        while let Some(entry) = self.replaced.first_entry().filter(|entry| holds(*entry.key())) {
+            for key in entry.remove() {
+                let Some(versions) = self.keys.get_mut(&key) else { continue };
+                let count = versions.partition_point(|version| holds(version.time)).saturating_sub(1);
+                deleted.extend(versions.drain(..count).map(|version| version.number));
+            }
+        }
+        self.free.extend(&deleted);
+        self.rows.remove(deleted.into_iter().map(|number| number as usize))
+    }
+}

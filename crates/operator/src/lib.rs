@@ -1,0 +1,11 @@
+//! The built-in operators, which implement [`highwater_plan::operator`]'s traits.
+//!
+//! They are plain state machines: they do no I/O, read no clock and know neither timely nor the number of workers.
+
+pub mod aggregate;
+pub mod changes;
+pub mod current_watermark;
+pub mod join;
+pub mod ordered;
+pub mod rows;
+pub mod transform;

@@ -1,0 +1,203 @@
+//! The rows of a partition that may still be in a match, and the attempts to match them.
+//!
+//! Each row may start an attempt. A complete attempt is a match once all earlier ones have failed, because the earliest match counts and
+//! decides where the next one may start.
+
+use super::navigation::Mapped;
+use super::pattern::{Thread, Variables};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Micros;
+use highwater_plan::{End, Matching, Skip};
+use std::collections::VecDeque;
+
+/// The place of a row in the order of its partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    /// The row's event time.
+    pub time: Micros,
+    /// The number of rows with the same time that come before it.
+    pub before: u32,
+}
+
+/// A match: its rows, how many of them each variable has, and the event time at which it was certain.
+#[derive(Debug)]
+pub struct Match {
+    rows: Vec<u32>,
+    counts: Box<[u32]>,
+    time: Micros,
+}
+
+impl Match {
+    /// The matched rows with their pattern variables, over which `MEASURES` are evaluated.
+    pub fn mapped(&self) -> Mapped<'_> {
+        Mapped { rows: &self.rows, counts: &self.counts, current: None, time: self.time }
+    }
+}
+
+/// An attempt to match the rows from `start` on.
+#[derive(Debug)]
+struct Attempt {
+    /// Position of its first row in the sequence of all rows of the partition.
+    start: usize,
+    place: Place,
+    state: State,
+}
+
+#[derive(Debug)]
+enum State {
+    /// The threads, in the order in which they are preferred. None is complete.
+    Open(Vec<Thread>),
+    Complete(Thread),
+}
+
+/// Rows and attempts of a partition.
+#[derive(Debug, Default)]
+pub struct Partition {
+    /// Numbers of the rows from position `base` on.
+    rows: Vec<u32>,
+    base: usize,
+    /// Position of the first row that an attempt needs.
+    needed: usize,
+    /// The attempts, in the order of their starts.
+    attempts: VecDeque<Attempt>,
+    newest: Option<Place>,
+    /// After a restore: the place of the first row that may start an attempt.
+    begin: Option<Place>,
+}
+
+/// Matches that were found, and rows that are no longer needed once the matches have been read.
+#[derive(Debug, Default)]
+pub struct Found {
+    pub matches: Vec<Match>,
+    pub dropped: Vec<u32>,
+}
+
+impl Partition {
+    /// A partition without rows, of whose rows only those from `begin` on may start an attempt.
+    pub fn restored(begin: Option<Place>) -> Self {
+        Partition { begin, ..Partition::default() }
+    }
+
+    /// The place of the first row that an attempt needs.
+    pub fn begin(&self) -> Option<Place> {
+        self.attempts.front().map(|attempt| attempt.place)
+    }
+
+    /// Adds the next row and an attempt that starts with it. Attempts that began too long before `time` fail.
+    pub fn push(&mut self, row: u32, time: Micros, spec: &Matching, found: &mut Found) -> Result<()> {
+        let before = self.newest.filter(|newest| newest.time == time).map_or(0, |newest| newest.before + 1);
+        let place = Place { time, before };
+        self.newest = Some(place);
+        if self.begin.is_some_and(|begin| place < begin) {
+            found.dropped.push(row);
+            return Ok(());
+        }
+        self.expire(time, spec, found)?;
+        let start = self.base + self.rows.len();
+        self.rows.push(row);
+        let state = State::Open(vec![Thread::new(&spec.pattern)]);
+        self.attempts.push_back(Attempt { start, place, state });
+        Ok(())
+    }
+
+    /// The threads of all open attempts, with the rows since their start.
+    pub fn threads(&self) -> impl Iterator<Item = (&[u32], &Thread)> {
+        self.attempts.iter().flat_map(|attempt| {
+            let threads = match &attempt.state {
+                State::Open(threads) => threads.as_slice(),
+                State::Complete(_) => &[],
+            };
+            threads.iter().map(|thread| (&self.rows[attempt.start - self.base..], thread))
+        })
+    }
+
+    /// Maps the newest row to variables. `met` has the variables whose conditions it meets, for each of [`Partition::threads`].
+    pub fn advance(
+        &mut self,
+        mut met: impl Iterator<Item = Variables>,
+        spec: &Matching,
+        found: &mut Found,
+    ) -> Result<()> {
+        let Some(Place { time, .. }) = self.newest else { return Ok(()) };
+        self.attempts.retain_mut(|attempt| {
+            let State::Open(threads) = &mut attempt.state else { return true };
+            let (mut next, mut complete) = (Vec::with_capacity(threads.len()), None);
+            for thread in threads.drain(..) {
+                let met = met.next().unwrap_or_default();
+                if complete.is_some() {
+                    continue;
+                }
+                for (thread, ends) in thread.with_row(&spec.pattern, met) {
+                    if ends {
+                        complete = Some(thread);
+                        break;
+                    }
+                    next.push(thread);
+                }
+            }
+            let open = !next.is_empty();
+            attempt.state = complete.map_or(State::Open(next), State::Complete);
+            open || matches!(attempt.state, State::Complete(_))
+        });
+        self.settle(time, spec, found)
+    }
+
+    /// Fails the attempts that began too long before `time`. No further row will be older than `time`.
+    pub fn expire(&mut self, time: Micros, spec: &Matching, found: &mut Found) -> Result<()> {
+        let Some(within) = spec.within else { return Ok(()) };
+        // one by one: a match that becomes certain when an earlier attempt fails may end other attempts
+        while let Some(expired) = self.attempts.front().map(|attempt| attempt.place.time.saturating_add(within)) {
+            if expired >= time {
+                break;
+            }
+            self.attempts.pop_front();
+            self.settle(expired, spec, found)?;
+        }
+        Ok(())
+    }
+
+    /// Reports the matches that no earlier attempt can prevent any more, at event time `time`.
+    fn settle(&mut self, time: Micros, spec: &Matching, found: &mut Found) -> Result<()> {
+        while let Some(Attempt { start, state: State::Complete(thread), .. }) = self.attempts.front() {
+            let (start, counts) = (*start, Box::from(thread.counts()));
+            let next = start + rows_until(&counts, spec)?;
+            let length = counts.iter().sum::<u32>() as usize;
+            let rows = self.rows[start - self.base..][..length].to_vec();
+            found.matches.push(Match { rows, counts, time });
+            let ended = self.attempts.partition_point(|attempt| attempt.start < next);
+            self.attempts.drain(..ended);
+        }
+        let needed = self.attempts.front().map_or(self.base + self.rows.len(), |attempt| attempt.start);
+        found.dropped.extend(&self.rows[self.needed - self.base..needed - self.base]);
+        self.needed = needed;
+        if needed - self.base > self.rows.len() / 2 {
+            self.rows.drain(..needed - self.base);
+            self.base = needed;
+        }
+        Ok(())
+    }
+}
+
+/// The number of rows from the start of a match to the row at which the next one may start.
+fn rows_until(counts: &[u32], spec: &Matching) -> Result<usize> {
+    let rows = match spec.skip {
+        Skip::PastLastRow => counts.iter().sum(),
+        Skip::ToNextRow => 1,
+        Skip::To(end, variable) => {
+            let name = &spec.pattern[variable].name;
+            if counts[variable] == 0 {
+                return Err(Error::data(format!(
+                    "a match has no row of variable {name}, to which AFTER MATCH SKIP goes"
+                ))
+                .help("skip to a variable that always has a row, or write AFTER MATCH SKIP PAST LAST ROW"));
+            }
+            let before: u32 = counts[..variable].iter().sum();
+            before + if end == End::First { 0 } else { counts[variable] - 1 }
+        }
+    };
+    if rows == 0 {
+        return Err(Error::data("AFTER MATCH SKIP goes to the first row of a match, which would be found for ever")
+            .help("skip to a later variable, or write AFTER MATCH SKIP TO NEXT ROW"));
+    }
+    Ok(rows as usize)
+}

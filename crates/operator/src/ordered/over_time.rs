@@ -1,0 +1,312 @@
+//! Window functions over event time: `sum(x) OVER (PARTITION BY k ORDER BY ts …)`, where no frame goes beyond the current row.
+//!
+//! A row waits until the watermark has passed its time. By then all rows of its frame have arrived, so it is emitted with final results. A
+//! row that comes when the watermark had passed its time in an *earlier* epoch is late.
+//!
+//! State: the waiting rows, and of each key the past rows that frames may still contain; the watermark tells them apart. A delta has the
+//! rows that came, and those that no frame contains any more.
+
+use crate::aggregate::panes::event_times;
+use crate::aggregate::windowed::push_sliced;
+use crate::changes::changelog::ChangelogState;
+use crate::rows::segments::Segments;
+use crate::rows::waiting::Waiting;
+use arrow::array::{Array, ArrayRef};
+use arrow::compute::{concat, concat_batches};
+use arrow::datatypes::{FieldRef, Schema, SchemaRef};
+use highwater_core::batch::changes::{added, negated, present_rows};
+use highwater_core::batch::coder::Coder;
+use highwater_core::batch::with_weight;
+use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows};
+use highwater_core::error::Result;
+use highwater_core::state::Delta;
+use highwater_core::time::{Epoch, Micros, Watermark};
+use highwater_plan::expr::OverCall;
+use highwater_plan::operator::{CustomOperator, Operator, Output};
+use highwater_plan::{SortColumn, compared};
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+/// The past rows of a key that the frames of later rows may contain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Past {
+    /// The last n rows.
+    Rows(usize),
+    /// The rows whose event time is at most this much earlier, in microseconds.
+    Time(Micros),
+    /// All past rows.
+    All,
+}
+
+/// The operator's definition in a plan. Its output has the columns of its input and one for each function.
+pub struct OverTime {
+    /// The operator's name. It must differ wherever the definition does, since the plan's fingerprint has only the name.
+    pub name: String,
+    /// The columns of PARTITION BY.
+    pub keys: Vec<usize>,
+    /// The columns of ORDER BY, the event time first.
+    pub order: Vec<SortColumn>,
+    /// The functions.
+    pub calls: Vec<OverCall>,
+    /// The columns of their results.
+    pub results: Vec<FieldRef>,
+    /// The past rows that are kept for each key.
+    pub past: Past,
+}
+
+impl CustomOperator for OverTime {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn schema(&self, input: &SchemaRef) -> Result<SchemaRef> {
+        let fields = input.fields().iter().chain(&self.results).cloned();
+        Ok(Arc::new(Schema::new(fields.collect::<Vec<_>>())))
+    }
+
+    fn restores(&self) -> bool {
+        true
+    }
+
+    fn operator(&self, input: &SchemaRef) -> Result<Box<dyn Operator>> {
+        Ok(Box::new(Running {
+            time: self.order[0].column,
+            calls: self.calls.clone(),
+            past: self.past,
+            schema: self.schema(input)?,
+            keys: Coder::new(input, self.keys.clone())?,
+            order: Coder::ordered(input, compared(&self.order, input.fields().len(), &self.keys))?,
+            changelog: ChangelogState::new(with_weight(input), self.keys.clone()),
+            waiting: Waiting::default(),
+            rows: Segments::default(),
+            known: HashMap::new(),
+            free: Vec::new(),
+            next: 0,
+            sweep_at: Micros::MIN,
+            mark: Watermark::NONE,
+            late_rows: 0,
+            input: Arc::clone(input),
+        }))
+    }
+}
+
+/// A past row: its time, and its number in [`Running::rows`].
+type Known = (Micros, u32);
+
+struct Running {
+    input: SchemaRef,
+    schema: SchemaRef,
+    /// The event-time column.
+    time: usize,
+    calls: Vec<OverCall>,
+    past: Past,
+    keys: Coder,
+    order: Coder,
+    changelog: ChangelogState,
+    waiting: Waiting,
+    /// The past rows, by number.
+    rows: Segments,
+    /// The past rows of each key, in order.
+    known: HashMap<Box<[u8]>, Vec<Known>>,
+    /// Numbers that can be used again. All numbers from `next` on are unused, too.
+    free: Vec<u32>,
+    next: u32,
+    /// The watermark at which the next sweep removes past rows that no frame contains.
+    sweep_at: Micros,
+    /// The watermark of the last complete epoch.
+    mark: Watermark,
+    late_rows: u64,
+}
+
+/// The encoded key of some rows, and where they end.
+type KeyEnd = (Box<[u8]>, usize);
+
+impl Running {
+    /// Sorts `rows` by key and order. Returns them, and the end of each key's rows.
+    fn sorted(&self, rows: &Batch) -> Result<(Batch, Vec<KeyEnd>)> {
+        let (keys, order) = (self.keys.encode(rows)?, self.order.encode(rows)?);
+        let mut places: Vec<u32> = (0..rows.num_rows() as u32).collect();
+        let of = |place: &u32| (keys.row(*place as usize), order.row(*place as usize));
+        places.sort_unstable_by(|one, other| of(one).cmp(&of(other)));
+        let mut ends: Vec<KeyEnd> = Vec::new();
+        for (end, place) in (1..).zip(&places) {
+            let key = keys.row(*place as usize);
+            match ends.last_mut().filter(|(last, _)| **last == *key) {
+                Some((_, last)) => *last = end,
+                None => ends.push((key.into(), end)),
+            }
+        }
+        Ok((take_rows(rows, places)?, ends))
+    }
+
+    /// Emits `fresh`, rows whose time the watermark has passed, with the results of the functions.
+    fn emit(&mut self, fresh: &Batch, out: &mut Output) -> Result<()> {
+        let (fresh, ends) = self.sorted(fresh)?;
+        let mut results: Vec<Vec<ArrayRef>> = vec![Vec::new(); self.calls.len()];
+        let mut start = 0;
+        for (key, end) in &ends {
+            let own = fresh.slice(start, end - start);
+            let before = self.known.get(key).map_or(&[][..], Vec::as_slice);
+            let partition = match before.is_empty() {
+                true => own.clone(),
+                false => {
+                    let past = self.rows.get(before.iter().map(|(_, number)| *number as usize))?;
+                    let past = batch_of(Arc::clone(&self.input), past, before.len())?;
+                    concat_batches(&self.input, [&past, &own]).map_err(from_arrow)?
+                }
+            };
+            for (call, results) in self.calls.iter().zip(&mut results) {
+                results.push(call.evaluate(&partition)?.slice(before.len(), own.num_rows()));
+            }
+            start = *end;
+        }
+        let joined = results
+            .iter()
+            .map(|parts| concat(&parts.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>()).map_err(from_arrow));
+        let columns = fresh.columns().iter().cloned().map(Ok).chain(joined).collect::<Result<Vec<_>>>()?;
+        push_sliced(batch_of(Arc::clone(&self.schema), columns, fresh.num_rows())?, out);
+        self.keep(&fresh, ends)
+    }
+
+    /// Adds sorted rows to the past ones, as far as later frames may contain them.
+    fn keep(&mut self, rows: &Batch, ends: Vec<KeyEnd>) -> Result<()> {
+        let times = event_times(rows.column(self.time))?;
+        let (mut kept, mut numbers, mut dropped) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut start, mut removed) = (0, Vec::new());
+        for (key, end) in ends {
+            let most = match self.past {
+                Past::Rows(most) => most,
+                Past::Time(_) | Past::All => usize::MAX,
+            };
+            let first = start.max(end.saturating_sub(most));
+            dropped.extend(start as u32..first as u32);
+            if most > 0 {
+                let known = self.known.entry(key).or_default();
+                for row in first..end {
+                    let number = self.free.pop().unwrap_or_else(|| {
+                        self.next += 1;
+                        self.next - 1
+                    });
+                    known.push((times[row], number));
+                    kept.push(row as u32);
+                    numbers.push(number);
+                }
+                let over = known.len().saturating_sub(most);
+                removed.extend(known.drain(..over).map(|(_, number)| number));
+            }
+            start = end;
+        }
+        let stored = take_rows(rows, kept)?;
+        self.rows.restore(numbers, stored.columns().to_vec())?;
+        if !dropped.is_empty() && self.changelog.tracks() {
+            self.note_removed(&take_rows(rows, dropped)?)?;
+        }
+        self.remove(removed)
+    }
+
+    /// Removes past rows by their numbers.
+    fn remove(&mut self, removed: Vec<u32>) -> Result<()> {
+        if removed.is_empty() {
+            return Ok(());
+        }
+        if self.changelog.tracks() {
+            let rows = self.rows.get(removed.iter().map(|number| *number as usize))?;
+            self.note_removed(&batch_of(Arc::clone(&self.input), rows, removed.len())?)?;
+        }
+        self.rows.remove(removed.iter().map(|number| *number as usize))?;
+        self.free.extend(removed);
+        Ok(())
+    }
+
+    fn note_removed(&mut self, rows: &Batch) -> Result<()> {
+        let removed = negated(&added(rows, self.changelog.schema())?)?;
+        self.changelog.note(&removed);
+        Ok(())
+    }
+
+    /// Removes the past rows whose time is too far behind for any frame.
+    fn sweep(&mut self) -> Result<()> {
+        let Past::Time(span) = self.past else { return Ok(()) };
+        let mark = self.mark.micros();
+        if self.mark == Watermark::END || mark < self.sweep_at {
+            return Ok(());
+        }
+        self.sweep_at = mark.saturating_add(span.max(1));
+        let mut removed = Vec::new();
+        self.known.retain(|_, known| {
+            let over = known.partition_point(|(time, _)| time.saturating_add(span) < mark);
+            removed.extend(known.drain(..over).map(|(_, number)| number));
+            !known.is_empty()
+        });
+        self.remove(removed)
+    }
+}
+
+impl Operator for Running {
+    fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
+        let times = event_times(batch.column(self.time))?;
+        let mark = self.mark.micros();
+        let timely: Vec<u32> = (0..times.len() as u32).filter(|row| times[*row as usize] >= mark).collect();
+        self.late_rows += (times.len() - timely.len()) as u64;
+        let batch = if timely.len() == times.len() { batch } else { take_rows(&batch, timely)? };
+        if self.changelog.tracks() {
+            self.changelog.note(&added(&batch, self.changelog.schema())?);
+        }
+        self.waiting.arrived.push(batch);
+        Ok(())
+    }
+
+    fn on_epoch(&mut self, _: Epoch, mark: Watermark, out: &mut Output) -> Result<()> {
+        self.mark = mark;
+        let mut ready = VecDeque::new();
+        self.waiting.pass(mark.micros(), self.time, &mut ready)?;
+        let fresh = concat_batches(&self.input, ready.make_contiguous().iter()).map_err(from_arrow)?;
+        if fresh.num_rows() > 0 {
+            self.emit(&fresh, out)?;
+        }
+        self.sweep()
+    }
+
+    fn take_late_rows(&mut self) -> u64 {
+        std::mem::take(&mut self.late_rows)
+    }
+
+    fn track(&mut self) {
+        self.changelog.track();
+    }
+
+    fn delta(&mut self) -> Result<Delta> {
+        self.changelog.delta()
+    }
+
+    fn restore(&mut self, saved: Delta) -> Result<()> {
+        self.changelog.restore(saved)
+    }
+
+    fn restored(&mut self, mark: Watermark) -> Result<()> {
+        self.mark = mark;
+        let rows = present_rows(&self.changelog.restored()?)?;
+        self.changelog.take_restored();
+        let mut past = VecDeque::new();
+        self.waiting.arrived.push(rows);
+        self.waiting.pass(mark.micros(), self.time, &mut past)?;
+        let past = concat_batches(&self.input, past.make_contiguous().iter()).map_err(from_arrow)?;
+        let (past, ends) = self.sorted(&past)?;
+        self.keep(&past, ends)
+    }
+
+    fn snapshot(&mut self) -> Result<Delta> {
+        let waiting = std::mem::take(&mut self.waiting).into_batches();
+        let numbers: Vec<usize> = self.known.values().flatten().map(|(_, number)| *number as usize).collect();
+        let past = match numbers.is_empty() {
+            true => None,
+            false => Some(batch_of(Arc::clone(&self.input), self.rows.get(numbers.iter().copied())?, numbers.len())?),
+        };
+        let rows = waiting.iter().chain(&past).map(|rows| added(rows, self.changelog.schema()));
+        self.changelog.table(&rows.collect::<Result<Vec<_>>>()?)
+    }
+
+    fn state_bytes(&self) -> usize {
+        self.waiting.bytes() + self.rows.bytes() + self.known.len() * size_of::<(Box<[u8]>, Vec<Known>)>()
+    }
+}

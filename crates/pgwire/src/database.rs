@@ -1,0 +1,119 @@
+//! A pipeline as a database: fetches Arrow results from its process, on whichever node that runs.
+
+use crate::error::{Result, SqlError, code};
+use crate::pipelines::{Pipelines, QueryError, ResultKind};
+use crate::rows::{MemoryPool, Reservation, Rows};
+use crate::template::Translation;
+use crate::types::Column;
+use arrow::array::RecordBatch;
+use arrow::datatypes::DataType;
+use arrow::ipc::reader::StreamReader;
+use futures_util::StreamExt;
+use highwater_core::time::Clock;
+use std::sync::Arc;
+
+/// The database that tools connect to in order to list the others. It is empty, unless a pipeline has this name.
+const MAINTENANCE_DATABASE: &str = "postgres";
+
+/// The SQLSTATE for a kind of problem and words of its message. The first match wins.
+const CODES: [(&str, &str, &str); 15] = [
+    ("invalid", "unknown column", code::UNDEFINED_COLUMN),
+    ("invalid", "unknown table", code::UNDEFINED_TABLE),
+    ("invalid", "no materialized views", code::UNDEFINED_TABLE),
+    ("invalid", "unknown function", code::UNDEFINED_FUNCTION),
+    ("invalid", "is ambiguous", code::AMBIGUOUS_COLUMN),
+    ("invalid", "must appear in GROUP BY", code::GROUPING_ERROR),
+    ("invalid", ", found ", code::SYNTAX_ERROR),
+    ("invalid", "supported", code::FEATURE_NOT_SUPPORTED),
+    ("invalid", "at most", code::PROGRAM_LIMIT_EXCEEDED),
+    ("invalid", "", code::SYNTAX_ERROR_OR_ACCESS_RULE_VIOLATION),
+    ("data", "Divide by zero", code::DIVISION_BY_ZERO),
+    ("data", "Cannot cast string", code::INVALID_TEXT_REPRESENTATION),
+    ("data", "", code::DATA_EXCEPTION),
+    ("not_found", "", code::INVALID_CATALOG_NAME),
+    ("unavailable", "", code::OBJECT_NOT_IN_PREREQUISITE_STATE),
+];
+
+/// The database of a connection.
+pub struct Database {
+    pipelines: Arc<dyn Pipelines>,
+    /// None for the maintenance database.
+    pipeline: Option<String>,
+    memory: MemoryPool,
+}
+
+impl Database {
+    pub fn open(pipelines: Arc<dyn Pipelines>, name: &str, memory: MemoryPool) -> Result<Database> {
+        let pipeline = pipelines.names().into_iter().find(|known| known == name);
+        if pipeline.is_none() && name != MAINTENANCE_DATABASE {
+            let error = SqlError::new(code::INVALID_CATALOG_NAME, format!("database \"{name}\" does not exist"));
+            return Err(error.hint("give the name of a pipeline; `highwater ls` and `psql -l` list them"));
+        }
+        Ok(Database { pipelines, pipeline, memory })
+    }
+
+    pub fn name(&self) -> &str {
+        self.pipeline.as_deref().unwrap_or(MAINTENANCE_DATABASE)
+    }
+
+    pub fn clock(&self) -> &dyn Clock {
+        self.pipelines.clock()
+    }
+
+    /// The names of all databases.
+    pub fn all_names(&self) -> Vec<String> {
+        let mut names = self.pipelines.names();
+        names.extend(self.pipeline.is_none().then(|| MAINTENANCE_DATABASE.to_owned()));
+        names
+    }
+
+    /// The name and the columns of each view.
+    pub async fn views(&self) -> Result<Vec<(String, Vec<Column>)>> {
+        if self.pipeline.is_none() {
+            return Ok(Vec::new());
+        }
+        let (views, _) = self.exchange(ResultKind::Views, &Translation::default()).await?;
+        let columns = |view: &DataType| match view {
+            DataType::Struct(fields) => fields.iter().map(|field| Column::of(field)).collect(),
+            _ => Vec::new(),
+        };
+        Ok(views.schema().fields().iter().map(|view| (view.name().clone(), columns(view.data_type()))).collect())
+    }
+
+    /// Sends `query` to the pipeline. Dropping the future cancels it.
+    pub async fn fetch(&self, wanted: ResultKind, query: &Translation) -> Result<Rows> {
+        self.exchange(wanted, query).await.map(|(batch, memory)| Rows::of_batch(batch, memory))
+    }
+
+    async fn exchange(&self, wanted: ResultKind, query: &Translation) -> Result<(RecordBatch, Reservation)> {
+        let pipeline = self.pipeline.as_ref().ok_or_else(|| {
+            let message = format!("database \"{MAINTENANCE_DATABASE}\" only answers catalog queries");
+            SqlError::new(code::UNDEFINED_TABLE, message).hint("connect to a pipeline; `\\l` lists them")
+        })?;
+        let failed = |error| error_of(error, query);
+        let mut chunks = self.pipelines.query(pipeline, wanted, &query.sql).await.map_err(failed)?;
+        let (mut bytes, mut memory) = (Vec::new(), self.memory.reserve(0)?);
+        while let Some(chunk) = chunks.next().await.transpose().map_err(failed)? {
+            memory.merge(self.memory.reserve(chunk.len())?);
+            bytes.extend_from_slice(&chunk);
+        }
+        let batch = StreamReader::try_new(bytes.as_slice(), None)?.next().ok_or_else(|| unavailable("no rows came"))?;
+        Ok((batch?, memory))
+    }
+}
+
+fn unavailable(cause: impl std::fmt::Display) -> SqlError {
+    SqlError::new(code::OBJECT_NOT_IN_PREREQUISITE_STATE, format!("the pipeline's process has not answered: {cause}"))
+        .hint("try again, or look at `highwater ls`")
+}
+
+fn error_of(error: QueryError, query: &Translation) -> SqlError {
+    match error {
+        QueryError::Unanswered(cause) => unavailable(cause),
+        QueryError::Failed { kind, message, help, position } => {
+            let found = CODES.iter().find(|(title, words, _)| kind == *title && message.contains(words));
+            let error = SqlError::new(found.map_or(code::INTERNAL_ERROR, |(.., code)| code), message);
+            SqlError { hint: help, ..error }.at(position.map_or(0, |(line, column)| query.position(line, column)))
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! Prepares and runs the queries of a session: here if the interpreter supports all their tables and functions, else in
+//! the pipeline.
+
+use crate::Shared;
+use crate::catalog::{self, Catalog};
+use crate::error::{Result, SqlError, code};
+use crate::interpreter::{self, Context};
+use crate::login::Login;
+use crate::pipelines::ResultKind;
+use crate::rows::Rows;
+use crate::settings::Settings;
+use crate::syntax::{self, is_word};
+use crate::template::Template;
+use crate::types::{COLUMNS_MAX, Column, Type};
+use crate::value::Value;
+use sqlparser::tokenizer::{Token, TokenWithSpan};
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::runtime::Handle;
+
+/// Interval at which a waiting session looks for a cancel request.
+const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Limit for the evaluation of a catalog query, whatever the session's timeout.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A prepared query.
+pub enum Query {
+    Catalog {
+        tokens: Vec<TokenWithSpan>,
+        columns: Vec<Column>,
+    },
+    /// `names` has PostgreSQL's name for each item of the select list that is no wildcard.
+    Views {
+        template: Template,
+        names: Vec<Option<String>>,
+    },
+}
+
+/// Runs queries for one session, on its thread.
+pub struct Engine {
+    pub shared: Arc<Shared>,
+    pub settings: RefCell<Settings>,
+    login: Login,
+    /// The monotonic time at which the current statement times out.
+    deadline: Cell<Duration>,
+}
+
+impl Engine {
+    pub fn new(shared: Arc<Shared>, login: Login, settings: Settings) -> Engine {
+        Engine { shared, settings: RefCell::new(settings), login, deadline: Cell::default() }
+    }
+
+    fn now(&self) -> Duration {
+        self.login.database.clock().monotonic()
+    }
+
+    /// Checks the password again, forgets cancel requests for earlier statements, and starts the timeout.
+    pub fn begin_statement(&self) -> Result<()> {
+        self.login.key.canceled.store(false, Ordering::Relaxed);
+        self.deadline.set(self.now().saturating_add(self.settings.borrow().statement_timeout()));
+        self.shared.access.check(&self.login.user, &self.login.password)
+    }
+
+    /// Fails if the client has canceled the statement.
+    pub fn check_canceled(&self) -> Result<()> {
+        match self.login.key.canceled.load(Ordering::Relaxed) {
+            true => Err(SqlError::new(code::QUERY_CANCELED, "canceling statement due to user request")),
+            false => Ok(()),
+        }
+    }
+
+    fn check_interrupts(&self, deadline: Duration) -> Result<()> {
+        if self.now() > deadline {
+            let hint =
+                format!("SET statement_timeout changes the limit; catalog queries get at most {CATALOG_TIMEOUT:?}");
+            return Err(SqlError::new(code::QUERY_CANCELED, "canceling statement due to statement timeout").hint(hint));
+        }
+        self.check_canceled()
+    }
+
+    /// Waits for `work`, unless the statement is canceled or times out first.
+    fn wait<T>(&self, work: impl Future<Output = T>) -> Result<T> {
+        let mut work = std::pin::pin!(work);
+        Handle::current().block_on(async {
+            loop {
+                match tokio::time::timeout(CANCEL_POLL_INTERVAL, &mut work).await {
+                    Ok(done) => return Ok(done),
+                    Err(_) => self.check_interrupts(self.deadline.get())?,
+                }
+            }
+        })
+    }
+
+    /// Prepares a query, and infers the types of those `parameters` that are `unknown`, as far as it can.
+    pub fn prepare(&self, tokens: &[TokenWithSpan], parameters: &mut [Type]) -> Result<Query> {
+        let mut names = Vec::new();
+        let described = self.interpret(&self.catalog(None), &[], |context| {
+            let query = syntax::parse_query(tokens)?;
+            names = syntax::column_names(&query);
+            interpreter::describe(&query, parameters, context)
+        });
+        match described {
+            Ok(columns) => Ok(Query::Catalog { tokens: tokens.to_vec(), columns }),
+            Err(error)
+                if [code::STATEMENT_TOO_COMPLEX, code::QUERY_CANCELED].contains(&error.code)
+                    || names_catalog(tokens) =>
+            {
+                Err(error)
+            }
+            Err(_) => {
+                let mut template = Template::new(tokens.to_vec(), &names);
+                template.resolve(parameters, |query| {
+                    Ok(self.wait(self.login.database.fetch(ResultKind::Parameters, query))??.columns)
+                })?;
+                Ok(Query::Views { template, names })
+            }
+        }
+    }
+
+    /// The columns of `query`, without running it.
+    pub fn describe(&self, query: &Query, types: &[Type]) -> Result<Vec<Column>> {
+        match query {
+            Query::Catalog { columns, .. } => Ok(columns.clone()),
+            Query::Views { template, names } => {
+                let rows =
+                    self.wait(self.login.database.fetch(ResultKind::Columns, &template.fill(types, &[], 0)?))??;
+                Ok(renamed(rows, names)?.columns)
+            }
+        }
+    }
+
+    pub fn run(&self, query: &Query, types: &[Type], values: &[Value]) -> Result<Rows> {
+        match query {
+            Query::Views { template, names } => {
+                let query = template.fill(types, values, self.login.database.clock().wall())?;
+                renamed(self.wait(self.login.database.fetch(ResultKind::Rows, &query))??, names)
+            }
+            Query::Catalog { tokens, .. } => {
+                let run = |context: &Context| interpreter::run(&*syntax::parse_query(tokens)?, types, context);
+                // the first try is without the views, so `SELECT 1` and `\l` need no pipeline that runs
+                let (columns, rows) = match self.interpret(&self.catalog(None), values, run) {
+                    Err(error) if error == catalog::views_missing() => {
+                        let views = self.wait(self.login.database.views())??;
+                        self.interpret(&self.catalog(Some(views)), values, run)?
+                    }
+                    result => result?,
+                };
+                Rows::new(columns, rows, &self.shared.memory)
+            }
+        }
+    }
+
+    fn catalog(&self, views: Option<Vec<(String, Vec<Column>)>>) -> Catalog<'_> {
+        let Login { user, database, key, .. } = &self.login;
+        Catalog {
+            user,
+            database: database.name(),
+            databases: database.all_names(),
+            backend_id: key.id,
+            now: database.clock().wall(),
+            settings: &self.settings,
+            views: views.map(catalog::Table::of_views),
+            cache: RefCell::default(),
+        }
+    }
+
+    fn interpret<T>(&self, catalog: &Catalog, values: &[Value], work: impl FnOnce(&Context) -> Result<T>) -> Result<T> {
+        // the semaphore is never closed
+        let _permit = self.wait(self.shared.interpreters.acquire())?.ok();
+        let deadline = self.deadline.get().min(self.now() + CATALOG_TIMEOUT);
+        work(&Context::new(catalog, values, &|| self.check_interrupts(deadline)))
+    }
+}
+
+/// True if a query names a table of the catalog, so that the pipeline cannot answer it either.
+fn names_catalog(tokens: &[TokenWithSpan]) -> bool {
+    let is_table = |token: &TokenWithSpan| matches!(&token.token, Token::Word(word) if catalog::Table::system(None, &word.value.to_lowercase()).is_some());
+    let is_schema = |pair: &[TokenWithSpan]| {
+        is_word(&pair[0].token, &["from", "join"]) && is_word(&pair[1].token, &["pg_catalog", "information_schema"])
+    };
+    tokens.iter().any(is_table) || tokens.windows(2).any(is_schema)
+}
+
+/// Names the columns before the first wildcard and after the last one.
+fn renamed(mut rows: Rows, names: &[Option<String>]) -> Result<Rows> {
+    if rows.columns.len() > COLUMNS_MAX {
+        return Err(SqlError::limit("columns", COLUMNS_MAX));
+    }
+    let rename = |(column, name): (&mut Column, &String)| column.name.clone_from(name);
+    rows.columns.iter_mut().zip(names.iter().map_while(Option::as_ref)).for_each(rename);
+    rows.columns.iter_mut().rev().zip(names.iter().rev().map_while(Option::as_ref)).for_each(rename);
+    Ok(rows)
+}

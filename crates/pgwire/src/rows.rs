@@ -1,0 +1,141 @@
+//! The rows of a result, until the client has fetched them.
+
+use crate::error::{Result, SqlError, code};
+use crate::types::{Column, Type};
+use crate::value::{Row, Value};
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
+use arrow::compute::cast;
+use arrow::datatypes::{
+    DataType, FieldRef, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit, TimeUnit,
+};
+use highwater_format::json::objects_of;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Memory for the results and prepared statements of all connections together.
+const MEMORY_BYTES_MAX: usize = 512 << 20;
+
+/// Rows of a batch that are converted at a time.
+const CHUNK_ROWS: usize = 256;
+
+/// Limits the memory that connections hold between statements.
+#[derive(Clone)]
+pub struct MemoryPool(Arc<Semaphore>);
+
+/// Memory of the pool, until it is dropped.
+pub type Reservation = OwnedSemaphorePermit;
+
+impl Default for MemoryPool {
+    fn default() -> Self {
+        MemoryPool(Arc::new(Semaphore::new(MEMORY_BYTES_MAX)))
+    }
+}
+
+impl MemoryPool {
+    pub fn reserve(&self, bytes: usize) -> Result<Reservation> {
+        Arc::clone(&self.0).try_acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX)).map_err(|_| {
+            let message =
+                format!("open results and prepared statements take {} MiB, which is the limit", MEMORY_BYTES_MAX >> 20);
+            SqlError::new(code::OUT_OF_MEMORY, message).hint("close cursors, end transactions, or try again")
+        })
+    }
+}
+
+/// A result.
+pub struct Rows {
+    pub columns: Vec<Column>,
+    converted: VecDeque<Row>,
+    /// The rows after those that are converted.
+    rest: Option<RecordBatch>,
+    _memory: Reservation,
+}
+
+impl Rows {
+    pub fn new(columns: Vec<Column>, rows: Vec<Row>, pool: &MemoryPool) -> Result<Rows> {
+        let _memory = pool.reserve(rows.iter().map(|row| crate::value::bytes_of(row)).sum())?;
+        Ok(Rows { columns, converted: rows.into(), rest: None, _memory })
+    }
+
+    pub fn of_batch(batch: RecordBatch, memory: Reservation) -> Rows {
+        let columns = batch.schema().fields().iter().map(|field| Column::of(field)).collect();
+        Rows { columns, converted: VecDeque::new(), rest: Some(batch), _memory: memory }
+    }
+
+    /// Takes the next row.
+    pub fn fetch(&mut self) -> Result<Option<Row>> {
+        if let Some(batch) = self.rest.take_if(|batch| self.converted.is_empty() && batch.num_rows() > 0) {
+            let count = batch.num_rows().min(CHUNK_ROWS);
+            self.converted.resize(count, Row::new());
+            for column in batch.slice(0, count).columns() {
+                self.converted.iter_mut().zip(values_of(column)?).for_each(|(row, value)| row.push(value));
+            }
+            self.rest = Some(batch.slice(count, batch.num_rows() - count));
+        }
+        Ok(self.converted.pop_front())
+    }
+}
+
+/// The values of `array`, in the type that [`Type::of`] gives it.
+fn values_of(array: &ArrayRef) -> Result<Vec<Value>> {
+    fn each<T>(values: impl IntoIterator<Item = Option<T>>, convert: fn(T) -> Value) -> Vec<Value> {
+        values.into_iter().map(|value| value.map_or(Value::Null, convert)).collect()
+    }
+    let to = |data_type| cast(array, &data_type);
+    let integers = |unit, convert| -> Result<_> {
+        Ok(each(cast(&to(unit)?, &DataType::Int64)?.as_primitive::<Int64Type>(), convert))
+    };
+    Ok(match (Type::of(array.data_type()), array.data_type()) {
+        (Type::BOOL, _) => each(array.as_boolean(), Value::Bool),
+        (Type::INT2 | Type::INT4 | Type::INT8, _) => integers(DataType::Int64, Value::Int)?,
+        (Type::FLOAT4 | Type::FLOAT8, _) => each(to(DataType::Float64)?.as_primitive::<Float64Type>(), Value::Float),
+        (Type::NUMERIC, _) => each(to(DataType::Utf8)?.as_string::<i32>(), |digits| Value::Numeric(digits.into())),
+        (Type::BYTEA, _) => each(to(DataType::Binary)?.as_binary::<i32>(), |bytes| Value::Bytes(bytes.into())),
+        (Type::DATE, _) => integers(DataType::Date32, Value::Int)?,
+        (Type::TIME, _) => integers(DataType::Time64(TimeUnit::Microsecond), Value::Int)?,
+        (_, DataType::Timestamp(_, zone)) => {
+            integers(DataType::Timestamp(TimeUnit::Microsecond, zone.clone()), Value::Int)?
+        }
+        (_, DataType::Duration(_)) => integers(DataType::Duration(TimeUnit::Microsecond), Value::duration)?,
+        (Type::INTERVAL, _) => each(
+            to(DataType::Interval(IntervalUnit::MonthDayNano))?.as_primitive::<IntervalMonthDayNanoType>(),
+            |IntervalMonthDayNano { months, days, nanoseconds }| Value::Interval {
+                months,
+                days,
+                micros: nanoseconds / 1000,
+            },
+        ),
+        (Type::JSON, _) => json_of(array)?,
+        (_, DataType::List(_)) => {
+            let list = |list: Option<ArrayRef>| list.as_ref().map(values_of).transpose().map(Value::from);
+            array.as_list::<i32>().iter().map(list).collect::<Result<_>>()?
+        }
+        _ => each(to(DataType::Utf8)?.as_string::<i32>(), Value::from),
+    })
+}
+
+/// `data_type` with strings for the keys of its maps, as JSON has them.
+fn with_string_keys(data_type: &DataType) -> DataType {
+    let typed = |field: &FieldRef, data_type| Arc::new(field.as_ref().clone().with_data_type(data_type));
+    let inner = |field: &FieldRef| typed(field, with_string_keys(field.data_type()));
+    match data_type {
+        DataType::List(element) => DataType::List(inner(element)),
+        DataType::Struct(fields) => DataType::Struct(fields.iter().map(inner).collect()),
+        DataType::Map(entry, sorted) => {
+            let DataType::Struct(sides) = entry.data_type() else { return data_type.clone() };
+            let sides = vec![typed(&sides[0], DataType::Utf8), inner(&sides[1])];
+            DataType::Map(typed(entry, DataType::Struct(sides.into())), *sorted)
+        }
+        other => other.clone(),
+    }
+}
+
+/// Nested values as the JSON that the HTTP API gives for them.
+fn json_of(array: &ArrayRef) -> Result<Vec<Value>> {
+    let objects = objects_of(&RecordBatch::try_from_iter([("v", cast(array, &with_string_keys(array.data_type()))?)])?);
+    let objects = objects.map_err(|error| SqlError::new(code::DATA_EXCEPTION, error.to_string()))?;
+    let value = |object: &str| {
+        object.strip_prefix("{\"v\":")?.strip_suffix('}').filter(|json| *json != "null").map(Value::from)
+    };
+    Ok(objects.iter().map(|object| value(object).into()).collect())
+}

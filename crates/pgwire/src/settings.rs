@@ -1,0 +1,133 @@
+//! A session's run-time parameters, for SET and SHOW.
+//!
+//! Drivers set many parameters when they connect, so every SET is accepted. Those that describe how the server behaves
+//! keep their values.
+
+use crate::error::{Result, SqlError, code};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The version of PostgreSQL whose catalog is served.
+pub const SERVER_VERSION: &str = concat!("15.0 (Highwater ", env!("CARGO_PKG_VERSION"), ")");
+
+/// Parameters that never change, and that are reported to the client at login.
+pub const REPORTED: [(&str, &str); 11] = [
+    ("client_encoding", "UTF8"),
+    ("DateStyle", "ISO, MDY"),
+    ("default_transaction_read_only", "on"),
+    ("in_hot_standby", "off"),
+    ("integer_datetimes", "on"),
+    ("IntervalStyle", "postgres"),
+    ("is_superuser", "off"),
+    ("server_encoding", "UTF8"),
+    ("server_version", SERVER_VERSION),
+    ("standard_conforming_strings", "on"),
+    ("TimeZone", "UTC"),
+];
+
+/// Further parameters that never change.
+const FIXED: [(&str, &str); 11] = [
+    ("bytea_output", "hex"),
+    ("default_table_access_method", "heap"),
+    ("default_transaction_isolation", "read committed"),
+    ("lc_collate", "C"),
+    ("lc_ctype", "C"),
+    ("max_identifier_length", "63"),
+    ("max_index_keys", "32"),
+    ("search_path", "\"$user\", public"),
+    ("server_version_num", "150000"),
+    ("transaction_isolation", "read committed"),
+    ("transaction_read_only", "on"),
+];
+
+const STATEMENT_TIMEOUT: &str = "statement_timeout";
+
+/// Parameters that clients read before they set them.
+const DEFAULTS: [(&str, &str); 5] = [
+    ("application_name", ""),
+    ("client_min_messages", "notice"),
+    ("extra_float_digits", "1"),
+    ("jit", "on"),
+    (STATEMENT_TIMEOUT, "1min"),
+];
+
+const SETTINGS_MAX: usize = 256;
+const SETTING_BYTES_MAX: usize = 1024;
+
+/// The parameters that the client has set, by their names in lower case.
+#[derive(Default)]
+pub struct Settings {
+    at_login: BTreeMap<String, String>,
+    current: BTreeMap<String, String>,
+}
+
+impl Settings {
+    /// The settings in the parameters of a startup message.
+    pub fn new(parameters: &BTreeMap<String, String>) -> Result<Settings> {
+        let options = parameters.get("options").into_iter().flat_map(|options| options.split_whitespace());
+        let options =
+            options.filter_map(|option| option.trim_start_matches("--").trim_start_matches("-c").split_once('='));
+        let mut settings = Settings::default();
+        for (name, value) in parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())).chain(options) {
+            if !["user", "database", "options"].contains(&name) {
+                settings.set(name, value)?;
+            }
+        }
+        Ok(Settings { at_login: settings.current.clone(), ..settings })
+    }
+
+    /// The names and values of all parameters.
+    pub fn all(&self) -> impl Iterator<Item = (&str, &str)> {
+        let defaults = DEFAULTS.into_iter().filter(|(name, _)| !self.current.contains_key(*name));
+        let current = self.current.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        current.chain(REPORTED).chain(FIXED).chain(defaults)
+    }
+
+    /// The proper spelling of `name`, and its value.
+    pub fn get(&self, name: &str) -> Result<(&str, &str)> {
+        self.all().find(|(known, _)| known.eq_ignore_ascii_case(name)).ok_or_else(|| {
+            SqlError::new(code::UNDEFINED_OBJECT, format!("unrecognized configuration parameter \"{name}\""))
+                .hint("SHOW ALL lists the parameters")
+        })
+    }
+
+    /// Sets a parameter. Returns a warning if it keeps another value.
+    pub fn set(&mut self, name: &str, value: &str) -> Result<Option<SqlError>> {
+        if let Some((name, kept)) = REPORTED.iter().chain(&FIXED).find(|(known, _)| known.eq_ignore_ascii_case(name)) {
+            let agrees = kept.split(", ").chain([*kept]).any(|part| part.eq_ignore_ascii_case(value));
+            return Ok(
+                (!agrees).then(|| SqlError::new(code::WARNING, format!("{name} cannot be changed, and stays {kept}")))
+            );
+        }
+        let name = name.to_lowercase();
+        if name.len() + value.len() > SETTING_BYTES_MAX {
+            return Err(SqlError::limit("bytes in a setting", SETTING_BYTES_MAX));
+        }
+        if self.current.len() >= SETTINGS_MAX && !self.current.contains_key(&name) {
+            return Err(SqlError::limit("settings", SETTINGS_MAX));
+        }
+        if name == STATEMENT_TIMEOUT && duration(value).is_none() {
+            let message = format!("invalid value for parameter \"{name}\": \"{value}\"");
+            return Err(SqlError::new(code::INVALID_PARAMETER_VALUE, message)
+                .hint("give milliseconds, or a time such as '30s'"));
+        }
+        self.current.insert(name, value.to_owned());
+        Ok(None)
+    }
+
+    /// Restores the value that a parameter had at login; without a name, that of each.
+    pub fn reset(&mut self, name: Option<&str>) {
+        let is_match = |known: &str| name.is_none_or(|name| name.eq_ignore_ascii_case(known));
+        self.current.retain(|known, _| !is_match(known));
+        self.current.extend(self.at_login.clone().into_iter().filter(|(known, _)| is_match(known)));
+    }
+
+    pub fn statement_timeout(&self) -> Duration {
+        let timeout = self.get(STATEMENT_TIMEOUT).ok().and_then(|(_, value)| duration(value));
+        timeout.filter(|timeout| !timeout.is_zero()).unwrap_or(Duration::MAX)
+    }
+}
+
+fn duration(text: &str) -> Option<Duration> {
+    text.parse().map(Duration::from_millis).ok().or_else(|| humantime::parse_duration(text).ok())
+}

@@ -1,0 +1,72 @@
+//! The names that a definition may use: connectors, functions and operators.
+
+use crate::expr::{AggregateFunction, ScalarFunction};
+use crate::operator::CustomOperator;
+use highwater_connector::{CONNECTOR, Connector, ConnectorSpec, Lookup, Sink, SinkInput, Source, Table};
+use highwater_core::error::{Error, Result};
+use std::path::Path;
+use std::sync::Arc;
+
+/// The connectors, functions and operators that a definition may name.
+///
+/// An implementation that replaces some tables of another one names that one in [`Connectors::wrapped`]. Every method with a
+/// default then passes its call on, so a wrapper cannot forget one.
+pub trait Connectors {
+    /// The implementation that this one wraps.
+    fn wrapped(&self) -> Option<&dyn Connectors> {
+        None
+    }
+    /// Descriptions of all connectors, for messages and to check a table's options before it is used.
+    fn specs(&self) -> &[ConnectorSpec] {
+        self.wrapped().map_or(&[], Connectors::specs)
+    }
+    /// The connector called `name`, for the planner's questions about a table that is not opened yet.
+    fn find(&self, name: &str) -> Option<&dyn Connector> {
+        self.wrapped()?.find(name)
+    }
+    /// Checks the definition of a table that is read, and returns its source.
+    ///
+    /// `columns` are the columns of `table.schema` that the pipeline needs, by index and in order; there may be none. A
+    /// source that can skip columns reads only these. The columns of its [`Source::schema`] are matched by name.
+    fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>>;
+    /// Checks the definition of a table that is written, and returns its sink.
+    fn sink(&self, table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>>;
+    /// Checks the definition of a lookup table, and returns its [`Lookup`]. `columns` are the columns of `table.schema`
+    /// that the pipeline needs, by index and in order. The columns of its [`Lookup::schema`], which must include those
+    /// of the key, are matched by name.
+    fn lookup(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
+        match self.wrapped() {
+            Some(wrapped) => wrapped.lookup(table, columns),
+            None => Err(table.options.wrong(&CONNECTOR, "this connector has no lookup tables")),
+        }
+    }
+    /// Scalar functions that the program adds.
+    fn functions(&self) -> &[ScalarFunction] {
+        self.wrapped().map_or(&[], Connectors::functions)
+    }
+    /// Aggregate functions that the program adds.
+    fn aggregates(&self) -> &[AggregateFunction] {
+        self.wrapped().map_or(&[], Connectors::aggregates)
+    }
+    /// Operators that the program adds.
+    fn operators(&self) -> &[Arc<dyn CustomOperator>] {
+        self.wrapped().map_or(&[], Connectors::operators)
+    }
+    /// The folder in which files of functions are looked for; none for the folder of the definition.
+    fn folder(&self) -> Option<&Path> {
+        self.wrapped()?.folder()
+    }
+}
+
+/// No connectors and no additions, for texts without tables.
+pub struct NoConnectors;
+
+impl Connectors for NoConnectors {
+    fn source(&self, table: &Table, _: &[usize]) -> Result<Arc<dyn Source>> {
+        Err(Error::internal(format!("table \"{}\" is read without connectors", table.name)))
+    }
+
+    fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
+        Err(Error::internal(format!("table \"{}\" is written without connectors", table.name)))
+    }
+}

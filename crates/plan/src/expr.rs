@@ -1,0 +1,485 @@
+//! Expressions and aggregates over batches: those of DataFusion, wrapped in types of our own.
+//!
+//! Apart from `sql` this is the only room that names DataFusion. Everything here is vectorised and synchronous: there is one call for each
+//! batch, none for a row. Columns are bound by index; the names in a batch do not matter.
+
+mod aggregate;
+pub mod decimal;
+mod deep;
+mod exact;
+mod function;
+mod groups;
+mod over;
+#[doc(hidden)]
+pub mod tree;
+
+pub use aggregate::{Accumulate, AggregateFunction};
+pub use exact::of_frame;
+pub use function::ScalarFunction;
+pub use groups::Groups;
+pub use over::OverCall;
+
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatchOptions, new_null_array};
+use arrow::compute::filter_record_batch;
+use arrow::datatypes::{DataType, FieldRef, Schema};
+use datafusion_common::tree_node::Transformed;
+use datafusion_common::{DataFusionError, ScalarValue};
+use datafusion_expr::{EmitTo, GroupsAccumulator, Operator};
+use datafusion_physical_expr::GroupsAccumulatorAdapter;
+use datafusion_physical_expr::aggregate::AggregateFunctionExpr;
+use datafusion_physical_expr::expressions::{BinaryExpr, Literal};
+use datafusion_physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use decimal::Division;
+use highwater_core::batch::Batch;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::format_micros;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use tree::Tree;
+
+/// A compiled expression: it computes one column from a batch, with a value for each row.
+#[derive(Debug, Clone)]
+pub struct Expr(Arc<dyn PhysicalExpr>);
+
+impl Expr {
+    /// Wraps a physical expression of DataFusion's planner.
+    pub fn new(inner: Arc<dyn PhysicalExpr>) -> Self {
+        Expr(deep::stack_safe(checked(inner)))
+    }
+
+    /// The physical expression of DataFusion.
+    pub fn inner(&self) -> &Arc<dyn PhysicalExpr> {
+        &self.0
+    }
+
+    /// An expression that copies column `index`, called `name`.
+    pub fn column(name: &str, index: usize) -> Self {
+        Expr(Arc::new(datafusion_physical_expr::expressions::Column::new(name, index)))
+    }
+
+    /// The column that this expression copies; None if it does anything else.
+    pub fn as_column(&self) -> Option<usize> {
+        self.0.downcast_ref::<datafusion_physical_expr::expressions::Column>().map(|column| column.index())
+    }
+
+    /// The column that this expression copies, possibly cast to a type in which different values stay different: between texts, and from
+    /// integers to texts or integers of any width. A number that does not fit makes the cast fail, so it cannot equal another one.
+    pub fn as_distinct(&self, schema: &Schema) -> Option<usize> {
+        let Some(cast) = self.0.downcast_ref::<datafusion_physical_expr::expressions::CastExpr>() else {
+            return self.as_column();
+        };
+        let column = Expr(Arc::clone(cast.expr())).as_distinct(schema)?;
+        let text = |of: &DataType| matches!(of, DataType::Utf8 | DataType::Utf8View | DataType::LargeUtf8);
+        let (from, to) = (cast.expr().data_type(schema).ok()?, cast.cast_type());
+        let whole = from.is_integer() && (to.is_integer() || text(to));
+        (from == *to || whole || (text(&from) && text(to))).then_some(column)
+    }
+
+    /// True if the value is known never to decrease while column `index` increases: it is the column, or the column minus a constant.
+    pub fn is_monotonic_in(&self, index: usize) -> bool {
+        let Some(difference) = self.0.downcast_ref::<BinaryExpr>() else { return self.as_column() == Some(index) };
+        *difference.op() == Operator::Minus
+            && Expr(Arc::clone(difference.left())).as_column() == Some(index)
+            && difference.right().is::<Literal>()
+    }
+
+    /// True if the same row may get another value each time, as from `random()`.
+    pub(crate) fn is_volatile(&self) -> bool {
+        deep::with_stack(&self.0, || self.0.exists(|part| Ok(part.is_volatile_node())).unwrap_or_default())
+    }
+
+    /// Adds the columns that this expression reads to `found`, in order. A column that is read twice is added twice.
+    pub fn collect_columns(&self, found: &mut Vec<usize>) {
+        found.extend(self.as_column());
+        self.0.children().into_iter().for_each(|part| Expr(Arc::clone(part)).collect_columns(found));
+    }
+
+    /// Adds the name and digest of each function in this expression that has a digest, in order.
+    fn collect_digests(&self, found: &mut Vec<(String, blake3::Hash)>) {
+        let own = self.0.downcast_ref::<ScalarFunctionExpr>().map(|call| call.fun());
+        let digest = own.and_then(|own| own.inner().downcast_ref::<ScalarFunction>()).and_then(ScalarFunction::digest);
+        found.extend(own.zip(digest).map(|(own, digest)| (own.name().to_owned(), digest.into())));
+        self.0.children().into_iter().for_each(|part| Expr(Arc::clone(part)).collect_digests(found));
+    }
+
+    /// Replaces each column `n` in this expression by the expression `value(n, name)`.
+    pub fn replace_columns(&self, value: impl Fn(usize, &str) -> Expr) -> Result<Self> {
+        let replaced = Arc::clone(&self.0).transform_up(|part| {
+            match part.downcast_ref::<datafusion_physical_expr::expressions::Column>() {
+                Some(column) => Ok(Transformed::yes(value(column.index(), column.name()).0)),
+                None => Ok(Transformed::no(part)),
+            }
+        });
+        replaced.map(|replaced| Expr(replaced.data)).map_err(from_datafusion)
+    }
+
+    /// Computes the value for each row of `batch`.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Data`](highwater_core::error::ErrorKind::Data) if there is no value for a row: a cast fails, or something is divided by zero.
+    pub fn evaluate(&self, batch: &Batch) -> Result<ArrayRef> {
+        let value = self.0.evaluate(batch).and_then(|value| value.into_array(batch.num_rows()));
+        value.map_err(|error| from_datafusion(error).within(format!("expression {self}")))
+    }
+
+    /// The value of an expression that reads no columns.
+    pub fn constant(&self) -> Result<ScalarValue> {
+        let row = Batch::try_new_with_options(
+            Arc::new(Schema::empty()),
+            Vec::new(),
+            &RecordBatchOptions::new().with_row_count(Some(1)),
+        );
+        let row = row.map_err(|error| Error::internal(error.to_string()))?;
+        ScalarValue::try_from_array(&self.evaluate(&row)?, 0).map_err(from_datafusion)
+    }
+
+    /// As [`Expr::evaluate`], but reuses the column of a literal, `kept`, as long as it has enough rows.
+    fn evaluate_cached(&self, batch: &Batch, kept: &mut Option<ArrayRef>) -> Result<ArrayRef> {
+        if !self.0.is::<datafusion_physical_expr::expressions::Literal>() {
+            return self.evaluate(batch);
+        }
+        let rows = batch.num_rows();
+        if let Some(values) = kept.as_ref().filter(|values| values.len() >= rows) {
+            return Ok(values.slice(0, rows));
+        }
+        let values = self.evaluate(batch)?;
+        *kept = Some(Arc::clone(&values));
+        Ok(values)
+    }
+
+    /// The type of the value for batches of `schema`.
+    pub fn data_type(&self, schema: &Schema) -> Result<DataType> {
+        self.0.data_type(schema).map_err(from_datafusion)
+    }
+
+    /// Evaluates a boolean expression for each row of `batch`: true where the value is true, false where it is false or NULL.
+    pub fn holds(&self, batch: &Batch) -> Result<Vec<bool>> {
+        let values = self.evaluate(batch)?;
+        Ok(values.as_boolean().iter().map(|value| value == Some(true)).collect())
+    }
+
+    /// Selects the rows of `batch` for which this boolean expression is true.
+    pub fn filter(&self, batch: &Batch) -> Result<Batch> {
+        let keep = self.evaluate(batch)?;
+        filter_record_batch(batch, keep.as_boolean()).map_err(|error| Error::internal(error.to_string()))
+    }
+}
+
+/// Prints the expression as SQL: `price > 5 AND name = 'x'`. With `{:#}` columns have their index, literals their type, and functions the
+/// digest of their code, if they have one.
+impl fmt::Display for Expr {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        deep::with_stack(&self.0, || self.write(f))
+    }
+}
+
+impl Expr {
+    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let exact = f.alternate();
+        // DataFusion prints text literals without quotes. A column prints as its name, so each literal is replaced by a column whose name
+        // is the quoted literal.
+        let quoted = Arc::clone(&self.0).transform_up(|part| {
+            Ok(match part.downcast_ref::<Literal>() {
+                Some(literal) if exact => Transformed::yes(named(&format!("{:?}", literal.value()))),
+                Some(literal) => Transformed::yes(named(&literal_text(literal.value()))),
+                None => Transformed::no(part),
+            })
+        });
+        let printable = quoted.map_or_else(|_| Arc::clone(&self.0), |quoted| quoted.data);
+        match exact {
+            true => {
+                write!(f, "{printable}")?;
+                let mut digests = Vec::new();
+                self.collect_digests(&mut digests);
+                digests.into_iter().try_for_each(|(name, digest)| write!(f, " [{name} {digest}]"))
+            }
+            false => printable.fmt_sql(f),
+        }
+    }
+}
+
+/// Makes arithmetic in `expr` exact where DataFusion's operators wrap and truncate: an overflow is an error, and quotients of decimals are
+/// rounded.
+fn checked(expr: Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
+    let checked = Arc::clone(&expr).transform_up(|part| {
+        Ok(match part.downcast_ref::<BinaryExpr>() {
+            Some(binary) if matches!(binary.op(), Operator::Plus | Operator::Minus | Operator::Multiply) => {
+                Transformed::yes(Arc::new(binary.clone().with_fail_on_overflow(true)) as Arc<dyn PhysicalExpr>)
+            }
+            Some(binary) if *binary.op() == Operator::Divide => Transformed::yes(Arc::new(Division::new(binary))),
+            _ => Transformed::no(part),
+        })
+    });
+    checked.map_or(expr, |checked| checked.data)
+}
+
+fn named(name: &str) -> Arc<dyn PhysicalExpr> {
+    Arc::new(datafusion_physical_expr::expressions::Column::new(name, 0))
+}
+
+/// Prints a literal as SQL.
+fn literal_text(value: &ScalarValue) -> String {
+    match value {
+        ScalarValue::Utf8(Some(text)) | ScalarValue::LargeUtf8(Some(text)) | ScalarValue::Utf8View(Some(text)) => {
+            format!("'{}'", text.replace('\'', "''"))
+        }
+        ScalarValue::TimestampMicrosecond(Some(micros), _) => format!("TIMESTAMP '{}'", format_micros(*micros)),
+        ScalarValue::IntervalMonthDayNano(Some(interval)) if interval.months == 0 => {
+            let days = Duration::from_secs(u64::from(interval.days.unsigned_abs()) * 86_400);
+            let rest = Duration::from_nanos(interval.nanoseconds.unsigned_abs());
+            match (interval.days < 0, interval.nanoseconds < 0) {
+                (false, false) => format!("INTERVAL '{}'", humantime::format_duration(days + rest)),
+                _ => value.to_string(),
+            }
+        }
+        other => other.to_string(),
+    }
+}
+
+/// Converts an error of DataFusion. One that the data has caused becomes [`ErrorKind::Data`](highwater_core::error::ErrorKind::Data).
+pub fn from_datafusion(error: DataFusionError) -> Error {
+    let text = error.strip_backtrace();
+    match error.find_root() {
+        // an error from one of our functions
+        DataFusionError::External(inner) if inner.is::<Error>() => {
+            inner.downcast_ref::<Error>().expect("it was asked just now").clone()
+        }
+        DataFusionError::Internal(_) => Error::internal(text),
+        DataFusionError::ArrowError(..) | DataFusionError::Execution(_) => Error::data(text),
+        _ => Error::invalid(text),
+    }
+}
+
+/// One aggregate of a GROUP BY: `sum(price) FILTER (WHERE sold)`.
+#[derive(Debug, Clone)]
+pub struct AggregateCall {
+    function: Arc<AggregateFunctionExpr>,
+    filter: Option<Expr>,
+    /// The arguments, followed by the expressions of an ORDER BY inside the call.
+    arguments: Vec<Expr>,
+    /// A text that messages and plans show instead of the call.
+    label: Option<Arc<str>>,
+}
+
+impl AggregateCall {
+    /// Wraps an aggregate of DataFusion's planner.
+    pub fn new(function: Arc<AggregateFunctionExpr>, filter: Option<Expr>) -> Self {
+        let order_by = function.order_bys().iter().map(|sort| Expr(Arc::clone(&sort.expr)));
+        let arguments = function.expressions().into_iter().map(Expr::new).chain(order_by).collect();
+        AggregateCall { function, filter, arguments, label: None }
+    }
+
+    /// Sets the text that is shown instead of the call.
+    pub fn with_label(self, label: &str) -> Self {
+        AggregateCall { label: Some(label.into()), ..self }
+    }
+
+    /// Changes how the call is shown: each column `n` is replaced by the expression `value(n, name)`. The call still computes the same.
+    pub fn with_display_columns(&self, value: impl Fn(usize, &str) -> Expr) -> Result<Self> {
+        let arguments =
+            self.arguments.iter().map(|argument| argument.replace_columns(&value)).collect::<Result<_>>()?;
+        let filter = self.filter.as_ref().map(|filter| filter.replace_columns(&value)).transpose()?;
+        Ok(AggregateCall { arguments, filter, ..self.clone() })
+    }
+
+    /// The columns of a partial result, as it is sent and stored, in order. Names need not be unique.
+    pub fn state_fields(&self) -> Result<Vec<FieldRef>> {
+        let fields = self.function.state_fields().map_err(from_datafusion)?;
+        // DataFusion's names repeat those of the tables in the query: `sum(orders.price)[count]`.
+        let named = |field: FieldRef| {
+            let name = match field.name().rfind('[') {
+                Some(part) => format!("{self}{}", &field.name()[part..]),
+                None => field.name().split('@').next().unwrap_or_default().to_owned(),
+            };
+            Arc::new(field.as_ref().clone().with_name(name))
+        };
+        Ok(fields.into_iter().map(named).collect())
+    }
+
+    /// The column of the result.
+    pub fn field(&self) -> FieldRef {
+        self.function.field()
+    }
+
+    /// True if the state is one `BIGINT` that counts all input rows. Late rows are counted with such an aggregate.
+    pub fn counts_rows(&self) -> bool {
+        let literal = |e: &Expr| e.0.downcast_ref::<Literal>().is_some_and(|l| !l.value().is_null());
+        self.function.fun().name() == "count"
+            && !self.function.is_distinct()
+            && self.filter.is_none()
+            && self.arguments.iter().all(literal)
+    }
+
+    /// True if the accumulator returns correct states even if some groups have never had a row. Other accumulators assume that every group
+    /// has had one.
+    pub fn allows_empty_groups(&self) -> bool {
+        matches!(self.function.fun().name(), "count" | "sum")
+            && !self.function.is_distinct()
+            && self.function.groups_accumulator_supported()
+    }
+
+    /// True if the accumulator has a fast conversion of single rows to states.
+    pub fn has_states_of_rows(&self) -> bool {
+        matches!(self.function.fun().name(), "avg" | "count" | "max" | "min" | "sum")
+            && !self.function.is_distinct()
+            && self.function.groups_accumulator_supported()
+    }
+
+    fn accumulator(&self) -> Result<Box<dyn GroupsAccumulator>> {
+        let function = Arc::clone(&self.function);
+        if let Some(exact) = exact::accumulator(&function).map_err(from_datafusion)? {
+            return Ok(exact);
+        }
+        // the accumulator for groups counts duplicates twice in spite of DISTINCT
+        let adds_twice = function.is_distinct() && function.fun().name() == "bit_xor";
+        if function.groups_accumulator_supported() && !adds_twice {
+            return function.create_groups_accumulator().map_err(from_datafusion);
+        }
+        Ok(Box::new(GroupsAccumulatorAdapter::new(move || function.create_accumulator())))
+    }
+}
+
+impl fmt::Display for AggregateCall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let exact = f.alternate();
+        if let Some(label) = self.label.as_ref().filter(|_| !exact) {
+            return f.write_str(label);
+        }
+        let (first, ordered) = self.arguments.split_at(self.function.expressions().len());
+        let list = |exprs: &[Expr]| {
+            exprs.iter().map(|e| if exact { format!("{e:#}") } else { e.to_string() }).collect::<Vec<_>>()
+        };
+        let arguments = if self.counts_rows() && !exact { "*".to_owned() } else { list(first).join(", ") };
+        write!(
+            f,
+            "{}({}{arguments}",
+            self.function.fun().name(),
+            if self.function.is_distinct() { "DISTINCT " } else { "" }
+        )?;
+        if !ordered.is_empty() {
+            let sorts = self.function.order_bys().iter().zip(list(ordered));
+            let sorts: Vec<String> = sorts
+                .map(|(sort, expr)| format!("{expr}{}", if sort.options.descending { " DESC" } else { "" }))
+                .collect();
+            write!(f, " ORDER BY {}", sorts.join(", "))?;
+        }
+        f.write_str(")")?;
+        let own = self.function.fun().inner().downcast_ref::<AggregateFunction>();
+        if let Some(digest) = own.and_then(AggregateFunction::digest).filter(|_| exact) {
+            write!(f, " [{}]", blake3::Hash::from(digest))?;
+        }
+        match &self.filter {
+            Some(filter) if f.alternate() => write!(f, " FILTER (WHERE {filter:#})"),
+            Some(filter) => write!(f, " FILTER (WHERE {filter})"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The accumulators of all aggregates of a GROUP BY, over the same groups.
+pub struct Accumulators {
+    calls: Arc<[AggregateCall]>,
+    inner: Vec<Accumulator>,
+}
+
+struct Accumulator {
+    groups: Box<dyn GroupsAccumulator>,
+    /// The number of columns of its state.
+    width: usize,
+    /// For each argument that is a literal its column, with as many rows as the longest batch so far.
+    constants: Vec<Option<ArrayRef>>,
+}
+
+impl Accumulator {
+    /// The arguments and the filter of `call` for the rows of `batch`.
+    fn evaluate(&mut self, call: &AggregateCall, batch: &Batch) -> Result<(Vec<ArrayRef>, Option<BooleanArray>)> {
+        let arguments = call.arguments.iter().zip(&mut self.constants);
+        let arguments = arguments.map(|(argument, constant)| argument.evaluate_cached(batch, constant));
+        let filter = call.filter.as_ref().map(|filter| filter.evaluate(batch)).transpose()?;
+        Ok((arguments.collect::<Result<_>>()?, filter.map(|filter| filter.as_boolean().clone())))
+    }
+}
+
+impl Accumulators {
+    /// Makes accumulators for `calls`, without groups.
+    pub fn new(calls: &Arc<[AggregateCall]>) -> Result<Self> {
+        let accumulator = |call: &AggregateCall| {
+            let constants = vec![None; call.arguments.len()];
+            Ok(Accumulator { groups: call.accumulator()?, width: call.state_fields()?.len(), constants })
+        };
+        let inner = calls.iter().map(accumulator).collect::<Result<_>>()?;
+        Ok(Accumulators { calls: Arc::clone(calls), inner })
+    }
+
+    /// Adds input rows: row r of `batch` to group `numbers[r]`. `groups` is the number of groups, including new ones.
+    pub fn update(&mut self, batch: &Batch, numbers: &[usize], groups: usize) -> Result<()> {
+        for (call, accumulator) in self.calls.iter().zip(&mut self.inner) {
+            let (arguments, filter) = accumulator.evaluate(call, batch)?;
+            accumulator
+                .groups
+                .update_batch(&arguments, numbers, filter.as_ref(), groups)
+                .map_err(|error| from_datafusion(error).within(format!("aggregate {call}")))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the states that the rows of `batch` would have as groups of one row each. Use it if all calls have
+    /// [such states](AggregateCall::has_states_of_rows). The groups stay as they are.
+    pub fn states_of_rows(&mut self, batch: &Batch) -> Result<Vec<ArrayRef>> {
+        let mut states = Vec::new();
+        for (call, accumulator) in self.calls.iter().zip(&mut self.inner) {
+            let (arguments, filter) = accumulator.evaluate(call, batch)?;
+            let of_call = accumulator.groups.convert_to_state(&arguments, filter.as_ref());
+            states.extend(of_call.map_err(|error| from_datafusion(error).within(format!("aggregate {call}")))?);
+        }
+        Ok(states)
+    }
+
+    /// Adds a first group without rows. `schema` has the columns of input rows.
+    pub fn add_empty_group(&mut self, schema: &Schema) -> Result<()> {
+        for (call, accumulator) in self.calls.iter().zip(&mut self.inner) {
+            let null = |argument: &Expr| Ok(new_null_array(&argument.data_type(schema)?, 1));
+            let arguments = call.arguments.iter().map(null).collect::<Result<Vec<_>>>()?;
+            // accumulators assume that every group has a row, so this one gets a row that is filtered out
+            let filter = BooleanArray::from(vec![false]);
+            accumulator.groups.update_batch(&arguments, &[0], Some(&filter), 1).map_err(from_datafusion)?;
+        }
+        Ok(())
+    }
+
+    /// Adds partial results: row r of `states`, which has the state columns of all calls in order, to group `numbers[r]`.
+    pub fn merge(&mut self, states: &[ArrayRef], numbers: &[usize], groups: usize) -> Result<()> {
+        let mut rest = states;
+        for accumulator in &mut self.inner {
+            let (own, others) = rest.split_at(accumulator.width);
+            accumulator.groups.merge_batch(own, numbers, groups).map_err(from_datafusion)?;
+            rest = others;
+        }
+        Ok(())
+    }
+
+    /// Takes the results of all groups, in order, with one column for each call. There are no groups afterwards.
+    pub fn results(&mut self) -> Result<Vec<ArrayRef>> {
+        let results = self.calls.iter().zip(&mut self.inner).map(|(call, accumulator)| {
+            let result = accumulator.groups.evaluate(EmitTo::All);
+            result.map_err(|error| from_datafusion(error).within(format!("aggregate {call}")))
+        });
+        results.collect()
+    }
+
+    /// Takes the partial results of all groups, in order, with the columns of [`AggregateCall::state_fields`]. There are no groups
+    /// afterwards.
+    pub fn states(&mut self) -> Result<Vec<ArrayRef>> {
+        let states = self.calls.iter().zip(&mut self.inner).map(|(call, accumulator)| {
+            let state = accumulator.groups.state(EmitTo::All);
+            state.map_err(|error| from_datafusion(error).within(format!("aggregate {call}")))
+        });
+        Ok(states.collect::<Result<Vec<_>>>()?.into_iter().flatten().collect())
+    }
+
+    /// Memory in use, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.inner.iter().map(|accumulator| accumulator.groups.size()).sum()
+    }
+}

@@ -1,0 +1,41 @@
+//! Window functions after OVER, evaluated over all rows of one partition at once.
+
+use super::from_datafusion;
+use arrow::array::ArrayRef;
+use arrow::datatypes::FieldRef;
+use datafusion_physical_expr::window::WindowExpr;
+use highwater_core::batch::Batch;
+use highwater_core::error::Result;
+use std::fmt;
+use std::sync::Arc;
+
+/// One function, such as `rank() OVER (PARTITION BY a ORDER BY b)`, without its PARTITION BY.
+#[derive(Debug, Clone)]
+pub struct OverCall {
+    function: Arc<dyn WindowExpr>,
+    /// A text that shows the function completely: different functions have different texts.
+    text: Arc<str>,
+}
+
+impl OverCall {
+    /// Wraps a window function of DataFusion's planner. `text` must describe it completely.
+    pub fn new(function: Arc<dyn WindowExpr>, text: &str) -> Self {
+        OverCall { function, text: text.into() }
+    }
+
+    /// The column of the result.
+    pub fn field(&self) -> Result<FieldRef> {
+        self.function.field().map_err(from_datafusion)
+    }
+
+    /// Computes the value for each row of `partition`, whose rows must be sorted by the function's ORDER BY.
+    pub fn evaluate(&self, partition: &Batch) -> Result<ArrayRef> {
+        self.function.evaluate(partition).map_err(|error| from_datafusion(error).within(format!("function {self}")))
+    }
+}
+
+impl fmt::Display for OverCall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}

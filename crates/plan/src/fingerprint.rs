@@ -1,0 +1,169 @@
+//! The fingerprint of a plan: equal in every process that planned the same text.
+//!
+//! Stored state is matched with its step by these texts, too. So the `Debug` text of everything that is written with `{:?}` must not
+//! change.
+
+use crate::{
+    Action, Aggregation, CollectionInputStep, NetChangesStep, Plan, Reduction, Settings, Stage, Step, TopStep,
+    Transform,
+};
+use highwater_connector::Gives;
+use std::fmt::{self, Write};
+
+impl Plan {
+    /// Hash of all that decides what the pipeline does and what its state looks like, as 32 bytes.
+    ///
+    /// Options of connectors are left out: they may hold secrets, and processes may reach a service by different addresses.
+    pub fn fingerprint(&self) -> [u8; 32] {
+        let mut hasher = Hasher(blake3::Hasher::new());
+        describe(self, &mut hasher).expect("hashing does not fail, and aggregates that were planned know their states");
+        *hasher.0.finalize().as_bytes()
+    }
+}
+
+pub(crate) struct Hasher(pub blake3::Hasher);
+
+impl Write for Hasher {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        self.0.update(text.as_bytes());
+        Ok(())
+    }
+}
+
+/// Writes the canonical text of a plan, which is hashed.
+fn describe(plan: &Plan, out: &mut impl Write) -> fmt::Result {
+    writeln!(out, "highwater plan 1")?;
+    // limits of memory may differ between processes, and stored fingerprints have no such fields
+    let settings = format!("{:?}", Settings { memory_limit: None, state_memory: None, ..plan.settings.clone() });
+    writeln!(out, "{}", settings.replace(", memory_limit: None, state_memory: None", ""))?;
+    for (id, step) in plan.steps.iter().enumerate() {
+        writeln!(out, "step {id} {:?} {:?} lateness {}", step.name, step.emit, step.lateness)?;
+        for input in &step.inputs {
+            writeln!(out, "  from {} {:?}", input.from, input.route)?;
+        }
+        action(step, out)?;
+        fields(&step.schema, out)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn fields(schema: &arrow::datatypes::Schema, out: &mut impl Write) -> fmt::Result {
+    schema
+        .fields()
+        .iter()
+        .try_for_each(|f| writeln!(out, "  column {:?} {} {}", f.name(), f.data_type(), f.is_nullable()))
+}
+
+/// Writes the canonical text of a step's operator. Its labels are part of the stored format, and need not match the names in the code.
+pub(crate) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
+    match &step.action {
+        Action::Source(source) => {
+            writeln!(out, "  source {:?} {:?} bounded {}", source.table, source.connector, source.source.bounded())?;
+            fields(&source.source.schema(), out)?;
+            if source.source.gives() != Gives::Rows {
+                writeln!(out, "  gives {:?} {:?}", source.source.gives(), source.key)?;
+            }
+            if let Some(digest) = source.source.digest() {
+                writeln!(out, "  rows {}", blake3::Hash::from_bytes(digest).to_hex())?;
+            }
+            source.columns.iter().try_for_each(|column| writeln!(out, "  value {column:#}"))?;
+            writeln!(out, "  place {}", source.place)?;
+            if let Some(time) = &source.time {
+                writeln!(out, "  watermark {} {:#}", time.column, time.watermark)?;
+            }
+            writeln!(out, "  idle {:?} {:?} {:?}", source.idle_timeout, source.when_all_idle, source.max_future)
+        }
+        Action::Transform(stages) => stages.iter().try_for_each(|part| stage(part, out)),
+        Action::PreAggregate(spec) => aggregation("partial results", spec, out),
+        Action::Aggregate(spec) => aggregation("results", spec, out),
+        Action::CollectionInput(CollectionInputStep { ttl, presence, extra_sources }) => {
+            writeln!(out, "  Keeping {{ ttl: {ttl:?}, there: {presence:?}, beside: {extra_sources:?} }}")
+        }
+        Action::EmitAtEnd => writeln!(out, "  standing"),
+        Action::EmitOnClose(windows) => writeln!(out, "  closing {windows:?}"),
+        Action::Consolidate => writeln!(out, "  consolidate"),
+        Action::Round => writeln!(out, "  round"),
+        Action::Recurse { round, distinct } => writeln!(out, "  recurse {round} distinct {distinct}"),
+        Action::Reduce(reduce_spec) => {
+            writeln!(out, "  reduce by {:?}", reduce_spec.keys)?;
+            match &reduce_spec.reduction {
+                Reduction::Aggregate(spec) => aggregation("results", spec, out),
+                Reduction::First { order, skip, limit, numbered } => {
+                    writeln!(out, "  first {order:?} {skip} {limit:?} {numbered}")
+                }
+                Reduction::Over { order, calls } => {
+                    writeln!(out, "  over {order:?}")?;
+                    calls.iter().try_for_each(|call| writeln!(out, "  call {call}"))
+                }
+            }
+        }
+        Action::Custom(operator) => writeln!(out, "  operator {:?}", operator.name()),
+        Action::Match(spec) => writeln!(out, "  {spec:#}"),
+        Action::Rank(ranking) => writeln!(out, "  {ranking:?}"),
+        Action::Top(top) => {
+            let TopStep { keys, order, skip, limit, numbered } = top.as_ref();
+            writeln!(
+                out,
+                "  Topping {{ keys: {keys:?}, order: {order:?}, skip: {skip}, limit: {limit}, numbered: {numbered} }}"
+            )
+        }
+        Action::Join(join) => {
+            writeln!(out, "  {:?} {:?} {:?} {}", join.kind, join.scope, join.sides, join.nulls_equal)?;
+            join.condition
+                .iter()
+                .try_for_each(|condition| writeln!(out, "  on {:?} {:#}", condition.reads, condition.expr))
+        }
+        Action::Lookup(step) => {
+            writeln!(
+                out,
+                "  look up in {:?} {:?} {:?} {:?} {:?}",
+                step.table, step.connector, step.kind, step.keys, step.output
+            )?;
+            writeln!(out, "  by {:?}", step.lookup.key())?;
+            fields(&step.lookup.schema(), out)?;
+            step.condition
+                .iter()
+                .try_for_each(|condition| writeln!(out, "  on {:?} {:#}", condition.reads, condition.expr))
+        }
+        Action::LateRows { lateness, sources } => writeln!(out, "  late rows {lateness:?} of {sources:?}"),
+        Action::Upsert { key, every } => writeln!(out, "  upsert {key:?} every {every}"),
+        Action::NetChanges(NetChangesStep { key, mode }) => {
+            writeln!(out, "  Settling {{ key: {key:?}, says: {mode:?} }}")
+        }
+        Action::Union => writeln!(out, "  union"),
+        Action::View(name) => writeln!(out, "  view {name:?}"),
+        Action::DeadLetters => writeln!(out, "  dead letters"),
+        Action::Sink(sink) => {
+            writeln!(
+                out,
+                "  sink {:?} {:?} {:?} single {}",
+                sink.table,
+                sink.connector,
+                sink.sink.changes(),
+                sink.sink.single()
+            )
+        }
+    }
+}
+
+fn stage(stage: &Stage, out: &mut impl Write) -> fmt::Result {
+    match &stage.transform {
+        Transform::Filter(keep) => writeln!(out, "  filter {keep:#}")?,
+        Transform::Project(columns) => columns.iter().try_for_each(|column| writeln!(out, "  project {column:#}"))?,
+        Transform::Unnest { column } => writeln!(out, "  unnest {column}")?,
+        Transform::AssignWindows { time, windows } => writeln!(out, "  windows {time} {windows:?}")?,
+    }
+    fields(&stage.schema, out)
+}
+
+pub(crate) fn aggregation(half: &str, spec: &Aggregation, out: &mut impl Write) -> fmt::Result {
+    writeln!(out, "  {half} {:?} {:?} {:?}", spec.grouping, spec.output, spec.present)?;
+    spec.keys.iter().try_for_each(|(key, field)| writeln!(out, "  key {key:#} {}", field.data_type()))?;
+    for call in spec.calls.iter() {
+        writeln!(out, "  call {call:#} {}", call.field().data_type())?;
+        for state in call.state_fields().map_err(|_| fmt::Error)? {
+            writeln!(out, "    state {}", state.data_type())?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,169 @@
+//! Joins of two inputs: window by window, with a bounded table, as of a time, or over collections.
+
+use crate::Route;
+use crate::expr::Expr;
+use arrow::datatypes::SchemaRef;
+use highwater_connector::Lookup;
+use std::sync::Arc;
+
+/// `a JOIN b ON …`: rows of the first input paired with rows of the second.
+#[derive(Debug, Clone)]
+pub struct JoinStep {
+    /// The join kind, which decides the rows that are emitted.
+    pub kind: JoinKind,
+    /// Scope of the join: the rows that are compared.
+    pub scope: JoinScope,
+    /// Keys and output columns of the first and the second input.
+    pub sides: [JoinSide; 2],
+    /// Residual condition on pairs with equal keys.
+    pub condition: Option<JoinCondition>,
+    /// True if NULL equals NULL in the keys, as in INTERSECT and EXCEPT.
+    pub nulls_equal: bool,
+}
+
+/// Scope of a join: the rows of two inputs that are compared.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JoinScope {
+    /// Rows of the same window, once it has closed.
+    InWindows([WindowBounds; 2]),
+    /// Rows of one input with all rows of the other, a bounded table. They wait for its end.
+    WithTable {
+        /// Index of the input that is the table. Its unmatched rows are not emitted.
+        table: usize,
+    },
+    /// As-of join: each row of the first input with the newest row that the second input has for its key at its time.
+    AsOf(AsOf),
+    /// All rows that are present at the end of each epoch: both inputs are collections.
+    Always,
+}
+
+/// Parameters of an as-of join.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AsOf {
+    /// The event-time columns of both inputs.
+    pub times: [usize; 2],
+    /// True if the second input's row must be older than the first input's. Otherwise it may have the same time.
+    pub before: bool,
+    /// True if the second input retracts rows: a key may lose its row.
+    pub changes: bool,
+}
+
+/// Columns with the window bounds of an input's rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WindowBounds {
+    /// The column with the start.
+    pub start: usize,
+    /// The column with the end.
+    pub end: usize,
+}
+
+/// `a JOIN b FOR SYSTEM_TIME AS OF PROCTIME() ON …`: each row paired with the rows that an external table has for its key at the time of
+/// the lookup.
+#[derive(Clone)]
+pub struct LookupStep {
+    /// The table's name.
+    pub table: String,
+    /// Connector type for messages.
+    pub connector: String,
+    /// The connector, with its options checked.
+    pub lookup: Arc<dyn Lookup>,
+    /// The join kind: [`JoinKind::Inner`] or [`JoinKind::Left`].
+    pub kind: JoinKind,
+    /// Key columns of the input, in the order and with the types of [`Lookup::key`]. A row with NULL in one has no match.
+    pub keys: Vec<usize>,
+    /// Output columns: those of the input, then those of the table.
+    pub output: [Vec<usize>; 2],
+    /// Residual condition on pairs with equal keys.
+    pub condition: Option<JoinCondition>,
+}
+
+/// Join type, which determines the rows that are emitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JoinKind {
+    /// Pairs.
+    Inner,
+    /// Pairs, and the unmatched rows of the first input.
+    Left,
+    /// Pairs, and the unmatched rows of the second input.
+    Right,
+    /// Pairs, and the unmatched rows of both inputs.
+    Full,
+    /// The first input's rows that have a match, each once.
+    Semi,
+    /// The first input's rows that have no match.
+    Anti,
+    /// The first input's rows, each once, with a further column: whether it has a match.
+    Mark,
+    /// `INTERSECT ALL`: each row as often as both inputs have it. The keys are all columns.
+    Common,
+    /// `EXCEPT ALL`: each row with its multiplicity in the first input minus that in the second. The keys are all columns.
+    Excess,
+}
+
+/// One input of a join; columns are indexes into it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JoinSide {
+    /// Key columns, in the order of the other input's. A row with NULL in one has no match, except for [`JoinStep::nulls_equal`].
+    pub keys: Vec<usize>,
+    /// Columns of this input that are emitted. In the output those of the first input come first.
+    pub output: Vec<usize>,
+}
+
+/// A condition on pairs of rows.
+#[derive(Debug, Clone)]
+pub struct JoinCondition {
+    /// The columns that it reads: index of the input, index of the column.
+    pub reads: Vec<(usize, usize)>,
+    /// Schema of these columns, in order.
+    pub schema: SchemaRef,
+    /// The condition, over that schema.
+    pub expr: Expr,
+}
+
+impl JoinKind {
+    /// Name for people.
+    pub fn name(self) -> &'static str {
+        match self {
+            JoinKind::Inner => "join",
+            JoinKind::Left => "left join",
+            JoinKind::Right => "right join",
+            JoinKind::Full => "full join",
+            JoinKind::Semi => "semi join",
+            JoinKind::Anti => "anti join",
+            JoinKind::Mark => "mark join",
+            JoinKind::Common => "intersect all",
+            JoinKind::Excess => "except all",
+        }
+    }
+
+    /// True if pairs are emitted, not rows of the first input alone.
+    pub fn gives_pairs(self) -> bool {
+        matches!(self, JoinKind::Inner | JoinKind::Left | JoinKind::Right | JoinKind::Full)
+    }
+
+    /// True if the multiplicity of rows matters.
+    pub fn is_multiset(self) -> bool {
+        matches!(self, JoinKind::Common | JoinKind::Excess)
+    }
+
+    /// True if unmatched rows of input `side` are emitted.
+    pub fn gives_unmatched(self, side: usize) -> bool {
+        match self {
+            JoinKind::Inner | JoinKind::Semi | JoinKind::Common => false,
+            JoinKind::Left | JoinKind::Anti | JoinKind::Mark | JoinKind::Excess => side == 0,
+            JoinKind::Right => side == 1,
+            JoinKind::Full => true,
+        }
+    }
+}
+
+impl JoinStep {
+    /// Route that brings rows of input `side` to the worker of their matches: by the keys, else by the window, else all to one worker.
+    pub fn route(&self, side: usize) -> Route {
+        match (self.sides[side].keys.as_slice(), &self.scope) {
+            ([], JoinScope::InWindows(windows)) => Route::Key(vec![windows[side].start, windows[side].end]),
+            ([], JoinScope::WithTable { .. } | JoinScope::AsOf(_) | JoinScope::Always) => Route::Single,
+            (keys, _) => Route::Key(keys.to_vec()),
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! Unique keys of a step's rows, and whether they fit the PRIMARY KEY of a sink.
+
+use crate::expr::Expr;
+use crate::{
+    Action, ChangeMode, Emit, Input, JoinKind, JoinScope, JoinStep, NetChangesStep, OutputColumn, Plan, Reduction,
+    Route, SinkStep, Stage, Step, StepId, Transform,
+};
+use highwater_connector::{Changes, Sink};
+use highwater_core::error::{Error, Result};
+
+/// The consolidation that the changelog of step `id` needs before `sink`, which has the PRIMARY KEY `primary`, can take it. None if it
+/// needs none.
+pub fn net_changes_for(steps: &[Step], id: StepId, sink: &dyn Sink, primary: &[usize]) -> Option<NetChangesStep> {
+    let replaced =
+        || whole(unique_keys(steps, id)).iter().any(|key| same(key, primary)) && drops_keys(steps, id).is_none();
+    let mode = match sink.changes() {
+        _ if steps[id].emit != Emit::Updating || primary.is_empty() => None,
+        Changes::Paired => Some(ChangeMode::Changes),
+        // if no key can lose its row, insertions that replace each other are enough
+        Changes::Keyed if !replaced() => Some(ChangeMode::Newest),
+        _ => None,
+    };
+    mode.map(|mode| NetChangesStep { key: primary.to_vec(), mode })
+}
+
+fn same(key: &[usize], primary: &[usize]) -> bool {
+    key.len() == primary.len() && covers(primary, key)
+}
+
+/// True if the columns `primary` include all of `key`: then they are unique if `key` is.
+fn covers(primary: &[usize], key: &[usize]) -> bool {
+    key.iter().all(|column| primary.contains(column))
+}
+
+/// A unique key: the index of each of its columns, or None for a column that was projected away.
+type Key = Vec<Option<usize>>;
+
+/// The unique keys that the rows of step `id` are known to have.
+fn unique_keys(steps: &[Step], id: StepId) -> Vec<Key> {
+    let step = &steps[id];
+    let of_input = || step.inputs.first().map_or_else(Vec::new, |input| unique_keys(steps, input.from));
+    let all = |columns: &[usize]| vec![columns.iter().copied().map(Some).collect()];
+    match &step.action {
+        Action::Aggregate(spec) if step.emit == Emit::Updating => {
+            let place = |key| spec.output.iter().position(|column| *column == OutputColumn::Key(key));
+            vec![(0..spec.keys.len()).map(place).collect()]
+        }
+        Action::Source(source) if step.emit == Emit::Updating && !source.key.is_empty() => all(&source.key),
+        Action::Upsert { key, .. } => all(key),
+        Action::NetChanges(_) | Action::CollectionInput(_) | Action::Consolidate | Action::EmitAtEnd => of_input(),
+        // a row may lie in several windows
+        Action::EmitOnClose(_) => Vec::new(),
+        Action::Reduce(reduce_spec) => match reduce_spec.reduction {
+            Reduction::Aggregate(_) => vec![(0..reduce_spec.keys.len()).map(Some).collect()],
+            Reduction::First { limit: Some(1), skip: 0, .. } => [all(&reduce_spec.keys), of_input()].concat(),
+            Reduction::First { numbered, .. } => {
+                of_input().into_iter().chain(numbered_key(step, &reduce_spec.keys, numbered)).collect()
+            }
+            Reduction::Over { .. } => of_input(),
+        },
+        Action::Top(top) if top.limit == 1 => all(&top.keys),
+        Action::Top(top) => numbered_key(step, &top.keys, top.numbered).into_iter().chain(of_input()).collect(),
+        Action::Join(join) if join.scope == JoinScope::Always => joined_keys(steps, step, join),
+        Action::Transform(stages) => {
+            let Some(input) = step.inputs.first() else { return Vec::new() };
+            let (mut keys, mut rows) = (of_input(), &steps[input.from].schema);
+            for stage in stages {
+                match &stage.transform {
+                    Transform::Filter(_) => {}
+                    Transform::Project(columns) => {
+                        let copies = |column: &Expr, from| column.as_distinct(rows) == Some(from);
+                        let place = |from: usize| columns.iter().position(|column| copies(column, from));
+                        let moved = |key: Key| key.into_iter().map(|column| column.and_then(place)).collect();
+                        keys = keys.into_iter().map(moved).collect();
+                    }
+                    // one row becomes several
+                    Transform::Unnest { .. } | Transform::AssignWindows { .. } => return Vec::new(),
+                }
+                rows = &stage.schema;
+            }
+            keys
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// The keys that still have all of their columns.
+fn whole(keys: Vec<Key>) -> Vec<Vec<usize>> {
+    keys.into_iter().filter_map(|key| key.into_iter().collect()).collect()
+}
+
+/// Unique key of rows that are numbered within each key: the columns of the key, and the number, which is the last column.
+fn numbered_key(step: &Step, keys: &[usize], numbered: bool) -> Option<Key> {
+    let number = step.schema.fields().len().checked_sub(1).filter(|_| numbered)?;
+    Some(keys.iter().copied().chain([number]).map(Some).collect())
+}
+
+/// Unique keys of a join's output: those of one input if each of its rows has one match at most, else keys of both inputs combined.
+fn joined_keys(steps: &[Step], step: &Step, join: &JoinStep) -> Vec<Key> {
+    let known = [0, 1].map(|side| whole(unique_keys(steps, step.inputs[side].from)));
+    // at most one row of this input matches a row of the other
+    let single = |side: usize| known[side].iter().any(|key| covers(&join.sides[side].keys, key));
+    let of = |side: usize| -> Vec<Key> {
+        let before = if side == 0 { 0 } else { join.sides[0].output.len() };
+        let place =
+            |column: &usize| join.sides[side].output.iter().position(|of| of == column).map(|place| before + place);
+        known[side].iter().map(|key| key.iter().map(place).collect()).collect()
+    };
+    match join.kind {
+        JoinKind::Semi | JoinKind::Anti | JoinKind::Mark | JoinKind::Common | JoinKind::Excess => of(0),
+        JoinKind::Inner | JoinKind::Left if single(1) => of(0),
+        JoinKind::Inner | JoinKind::Right if single(0) => of(1),
+        JoinKind::Inner => {
+            let of_right = of(1);
+            of(0)
+                .into_iter()
+                .flat_map(|left| of_right.iter().map(move |right| [left.clone(), right.clone()].concat()))
+                .collect()
+        }
+        JoinKind::Left | JoinKind::Right | JoinKind::Full => Vec::new(),
+    }
+}
+
+/// True if the rows of step `id` still have all columns of the GROUP BY that made them.
+pub fn keeps_keys(steps: &[Step], id: StepId) -> bool {
+    match &steps[id].action {
+        Action::Aggregate(_) => true,
+        Action::Transform(_) => {
+            !whole(unique_keys(steps, id)).is_empty()
+                && steps[id].inputs.iter().all(|input| keeps_keys(steps, input.from))
+        }
+        _ => false,
+    }
+}
+
+/// The step at or before `id` that may leave a key without a row after it had one. None if every key keeps a row.
+fn drops_keys(steps: &[Step], id: StepId) -> Option<StepId> {
+    let Step { action, inputs, emit: Emit::Updating, .. } = &steps[id] else { return None };
+    let drops = |stage: &Stage| matches!(stage.transform, Transform::Filter(_) | Transform::Unnest { .. });
+    match action {
+        Action::Transform(stages) if stages.iter().any(drops) => Some(id),
+        Action::Transform(_) | Action::Union | Action::NetChanges(_) | Action::Consolidate => {
+            inputs.iter().find_map(|input| drops_keys(steps, input.from))
+        }
+        Action::Source(_) | Action::Upsert { .. } | Action::Reduce(_) | Action::Join(_) | Action::Recurse { .. } => {
+            Some(id)
+        }
+        // each key of a top-1, and each number of a key, keeps a row from its first one on
+        Action::Top(top) if top.limit > 1 && !top.numbered => Some(id),
+        // a group that loses its last row has no result
+        Action::Aggregate(spec) if spec.present.is_some() => Some(id),
+        _ => None,
+    }
+}
+
+/// The step where retractions begin: `id`, whose output has some, or one before it.
+pub fn retraction_origin(steps: &[Step], id: StepId) -> StepId {
+    let step = &steps[id];
+    match step.action {
+        Action::Transform(_)
+        | Action::Union
+        | Action::NetChanges(_)
+        | Action::Upsert { .. }
+        | Action::Consolidate
+        | Action::CollectionInput(_) => {
+            let input = step.inputs.iter().find(|input| steps[input.from].emit == Emit::Updating);
+            input.map_or(id, |input| retraction_origin(steps, input.from))
+        }
+        _ => id,
+    }
+}
+
+impl Plan {
+    /// Refuses a sink whose PRIMARY KEY does not fit the unique keys of its input.
+    pub(crate) fn check_key(&self, step: &Step, sink: &SinkStep) -> Result<()> {
+        let keyed = match sink.sink.changes() {
+            Changes::AppendOnly | Changes::All => return Ok(()),
+            Changes::Keyed | Changes::Paired => true,
+            Changes::Upsert => false,
+        };
+        if let Some(id) = step.inputs.iter().find_map(|input| drops_keys(&self.steps, input.from)).filter(|_| !keyed) {
+            return Err(Error::invalid(format!(
+                "table \"{}\" keeps the newest row of each key, but step \"{}\" may leave a key without a row",
+                sink.table, self.steps[id].name
+            ))
+            .help(
+                "filter where the table is read, count in windows, or end the INSERT with EMIT FINAL if the input ends",
+            ));
+        }
+        let [input] = step.inputs.as_slice() else { return Ok(()) };
+        // consolidation does not change how rows are routed
+        let Input { from, route } = match self.steps[input.from].action {
+            Action::Consolidate => &self.steps[input.from].inputs[0],
+            _ => input,
+        };
+        let primary = match (&self.steps[*from].action, route) {
+            (Action::NetChanges(NetChangesStep { key, .. }), _) | (_, Route::Key(key)) => key,
+            _ => return Ok(()),
+        };
+        if self.steps[*from].emit != Emit::Updating {
+            return Ok(());
+        }
+        let name = |column: &usize| step.schema.field(*column).name().as_str();
+        let names = |columns: &[usize]| columns.iter().map(name).collect::<Vec<_>>().join(", ");
+        let known = unique_keys(&self.steps, *from);
+        let keys = whole(known.clone());
+        // a key that is neither proved nor contradicted is taken as declared
+        if keys.is_empty() && (if keyed { sink.key_trusted } else { known.is_empty() }) {
+            return Ok(());
+        }
+        if known.is_empty() {
+            return Err(Error::invalid(format!(
+                "table \"{}\" keeps one row of each ({}), but step \"{}\" may give several",
+                sink.table,
+                names(primary),
+                self.steps[retraction_origin(&self.steps, *from)].name
+            ))
+            .help(format!(
+                "if that cannot be, declare PRIMARY KEY ({}) NOT ENFORCED; else GROUP BY these columns",
+                names(primary)
+            )));
+        }
+        if keys.iter().any(|key| if keyed { covers(primary, key) } else { same(key, primary) }) {
+            return Ok(());
+        }
+        let of_groups = self.sources_of_groups(*from);
+        let advice = match keys.first() {
+            Some(key) => format!("declare PRIMARY KEY ({}) NOT ENFORCED", names(key)),
+            None if of_groups => {
+                "write every column of the GROUP BY as it is, and make these columns the PRIMARY KEY".into()
+            }
+            None => {
+                "write every column of the source's PRIMARY KEY as it is, and make these columns the PRIMARY KEY".into()
+            }
+        };
+        let columns = if of_groups { "the columns of its GROUP BY" } else { "the PRIMARY KEY of its source" };
+        Err(Error::invalid(format!(
+            "table \"{}\" keeps the newest row of each ({}), but the query's results are told apart by {columns}",
+            sink.table,
+            names(primary)
+        ))
+        .help(advice))
+    }
+
+    /// True if the unique key of step `id` comes from a GROUP BY.
+    fn sources_of_groups(&self, id: StepId) -> bool {
+        match &self.steps[id] {
+            Step { action: Action::Aggregate(_), .. } => true,
+            Step { action: Action::Reduce(reduce_spec), .. } => {
+                matches!(reduce_spec.reduction, Reduction::Aggregate(_))
+            }
+            Step { action: Action::Transform(_) | Action::NetChanges(_) | Action::Consolidate, inputs, .. } => {
+                inputs.iter().any(|input| self.sources_of_groups(input.from))
+            }
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,747 @@
+//! The execution plan, made by every front end and built by every worker: steps, typed edges, schemas, a fingerprint.
+//!
+//! A plan is a list of steps in an order in which each step's inputs come before it. It holds no closure over machine
+//! state and no secret: every process makes it from the same text, and they compare [`Plan::fingerprint`] before a row moves.
+
+mod collections;
+mod connectors;
+mod explain;
+pub mod expr;
+mod fingerprint;
+mod identity;
+mod join;
+mod keys;
+mod matching;
+pub mod operator;
+mod panes;
+mod ranking;
+pub mod views;
+
+pub use collections::{
+    CollectionInputStep, PresentEpochs, ReduceStep, Reduction, Ttl, is_fully_recomputed, is_in_recursion, is_recomputed,
+};
+pub use connectors::{Connectors, NoConnectors};
+pub use highwater_core::batch::{WEIGHT, event_time_type, type_name};
+pub use identity::Identity;
+pub use join::{AsOf, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, LookupStep, WindowBounds};
+pub use keys::{keeps_keys, net_changes_for, retraction_origin};
+pub use matching::{End, Matching, Navigation, Reading, Skip, VARIABLES_MAX, Variable};
+pub use panes::Span;
+pub use ranking::{Ranking, SortColumn, TopStep, compared};
+
+use crate::expr::{AggregateCall, Expr};
+use crate::operator::CustomOperator;
+use arrow::array::ArrayRef;
+use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
+use highwater_connector::{Changes, Delivery, Sink, Source};
+use highwater_core::batch::Batch;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Micros;
+use highwater_format::bad_records::OnBad;
+use std::sync::Arc;
+use std::time::Duration;
+use views::ViewPlanner;
+
+/// Index of a step in [`Plan::steps`].
+pub type StepId = usize;
+
+/// A pipeline, ready to be built by every worker.
+#[derive(Clone)]
+pub struct Plan {
+    /// Tick, limits, checkpoints and state retention.
+    pub settings: Settings,
+    /// The steps in topological order: inputs come before the steps that read them.
+    pub steps: Vec<Step>,
+    /// Notes for EXPLAIN on how statements and options of other systems were translated. The fingerprint does not depend on them.
+    pub notes: Vec<String>,
+    /// Translates queries of the plan's materialized views. None in a plan that cannot have any.
+    pub view_planner: Option<&'static dyn ViewPlanner>,
+}
+
+/// Settings of a pipeline, as `SET` and `--set` change them.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Settings {
+    /// The pipeline's name, in messages and ids: `[A-Za-z0-9_-]{1,64}`.
+    pub name: String,
+    /// The trigger that ends an epoch.
+    pub tick: Tick,
+    /// Backpressure limit in bytes: what the sources of one worker may have emitted in epochs that the sinks have not finished.
+    pub inflight_bytes: usize,
+    /// Limit of open epochs: the next one waits until the sinks have finished the oldest.
+    pub inflight_epochs: usize,
+    /// A split without data for this long is idle and left out of its source's watermark. None: never.
+    pub idle_timeout: Option<Duration>,
+    /// Behaviour of a source's watermark while all of its splits are idle.
+    pub when_all_idle: WhenAllIdle,
+    /// A timestamp further ahead of the wall clock than this is a bad record.
+    pub max_future: Duration,
+    /// Location of the checkpoints: a directory or a URL. None: no checkpoints.
+    pub checkpoint_store: Option<String>,
+    /// Distance between checkpoints. None: the store's default.
+    pub checkpoint_interval: Option<Interval>,
+    /// Number of checkpoints retained, savepoints not counted.
+    pub checkpoint_retain: usize,
+    /// Retention of rows in collections, by event time. None: for ever.
+    pub state_ttl: Option<Duration>,
+    /// True if collections may retain all rows of an unbounded table.
+    pub unbounded_state: bool,
+    /// Memory that each process may use, in bytes. None: no limit, but `highwater run` takes that of its container.
+    pub memory_limit: Option<u64>,
+    /// State that each process keeps in memory before it spills to disk, in bytes. None: a quarter of the memory limit.
+    pub state_memory: Option<u64>,
+}
+
+/// Distance between two checkpoints.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Interval {
+    /// A duration, measured by worker 0.
+    Every(Duration),
+    /// A number of epochs.
+    Epochs(u64),
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Settings {
+            name: "pipeline".into(),
+            tick: Tick::Every(Duration::from_millis(100)),
+            inflight_bytes: 64 << 20,
+            inflight_epochs: 4,
+            idle_timeout: Some(Duration::from_secs(60)),
+            when_all_idle: WhenAllIdle::Hold,
+            max_future: Duration::from_secs(24 * 60 * 60),
+            checkpoint_store: None,
+            checkpoint_interval: None,
+            checkpoint_retain: 3,
+            state_ttl: None,
+            unbounded_state: false,
+            memory_limit: None,
+            state_memory: None,
+        }
+    }
+}
+
+/// The trigger that ends an epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tick {
+    /// A duration, measured by worker 0.
+    Every(Duration),
+    /// A number of rows from each split, so that a bounded run has the same epochs every time.
+    Rows(u64),
+}
+
+/// Behaviour of a source's watermark while all of its splits are idle.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WhenAllIdle {
+    /// Stays where it is.
+    Hold,
+    /// Follows the wall clock, behind it by the idle timeout.
+    FollowWallClock,
+}
+
+/// One step: a node of the operator graph.
+#[derive(Clone)]
+pub struct Step {
+    /// Name for people, unique in the plan: `source lines`, `count by word`.
+    pub name: String,
+    /// The operator and its parameters.
+    pub action: Action,
+    /// Edges from the steps that it reads.
+    pub inputs: Vec<Input>,
+    /// Columns of the output, without [`WEIGHT`].
+    pub schema: SchemaRef,
+    /// Changelog mode of the output.
+    pub emit: Emit,
+    /// Allowed lateness in microseconds: windows stay open for this long after the watermark has reached their end. The step's
+    /// event time is behind that of its sources by as much.
+    pub lateness: Micros,
+}
+
+/// Changelog mode of a step's output: whether it retracts rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Emit {
+    /// Rows are never retracted.
+    Append,
+    /// Rows are emitted once, at the end of the input.
+    Final,
+    /// Rows carry [`WEIGHT`], and later ones may retract earlier ones.
+    Updating,
+}
+
+/// An edge into a step.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Input {
+    /// The upstream step.
+    pub from: StepId,
+    /// Distribution of its rows over the workers.
+    pub route: Route,
+}
+
+/// Distribution of an edge's rows over the workers.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Route {
+    /// Rows stay on their worker.
+    Forward,
+    /// Rows go to the worker that owns the key group of these columns.
+    Key(Vec<usize>),
+    /// All rows go to worker 0.
+    Single,
+}
+
+/// The operator of a step, with its parameters.
+#[derive(Clone)]
+pub enum Action {
+    /// Reads a table.
+    Source(SourceStep),
+    /// Stateless stages, fused.
+    Transform(Vec<Stage>),
+    /// First half of a GROUP BY: partial results, made before the exchange and flushed at the end of each epoch.
+    PreAggregate(Arc<Aggregation>),
+    /// Second half of a GROUP BY: merges partial results, which are partitioned by key.
+    Aggregate(Arc<Aggregation>),
+    /// Numbers the rows of each key in each window and keeps the first. The input is partitioned by key.
+    Rank(Arc<Ranking>),
+    /// Finds a pattern in the rows of each partition: MATCH_RECOGNIZE.
+    Match(Arc<Matching>),
+    /// Keeps the first rows of each key over the whole input, which is partitioned by key and never retracts.
+    Top(Arc<TopStep>),
+    /// Joins two inputs, which are partitioned alike.
+    Join(Arc<JoinStep>),
+    /// Lookup join: each row of the input with the rows that an external table returns for its key.
+    Lookup(LookupStep),
+    /// Turns its input into a collection, and retains the rows in checkpoints.
+    CollectionInput(CollectionInputStep),
+    /// Reduces all rows of each key: to aggregates, to its first rows, or with window functions. The input is partitioned by key.
+    Reduce(Arc<ReduceStep>),
+    /// Inside a recursion: the rows of the previous round. Its input is the step that the recursion begins with.
+    Round,
+    /// Fixed point of `WITH RECURSIVE`: the rows of the first input, and those that the second input derives from them round by round.
+    Recurse {
+        /// The [`Action::Round`] step inside the recursion.
+        round: StepId,
+        /// True if a row counts once, however often it is derived: `UNION` instead of `UNION ALL`.
+        distinct: bool,
+    },
+    /// Consolidates the changes of each epoch: a row that is added and retracted in the same epoch is not emitted.
+    Consolidate,
+    /// The rows of a changelog that are present when the input has ended.
+    EmitAtEnd,
+    /// The rows of a changelog that are present when their window closes.
+    EmitOnClose(WindowBounds),
+    /// Late rows: those that arrive after their windows have closed. Three columns are added: `window_start` and `window_end` of
+    /// the last window that a row lies in, and the `watermark` at its arrival.
+    LateRows {
+        /// Definition of late.
+        lateness: Arc<Lateness>,
+        /// Sources of the step that owns the windows: their watermark decides which rows are late.
+        sources: Vec<StepId>,
+    },
+    /// An operator defined by the program.
+    Custom(Arc<dyn CustomOperator>),
+    /// Turns upserts into a changelog: a key's new row retracts the previous one. The input is a source of
+    /// [`Gives::Upserts`](highwater_connector::Gives::Upserts), partitioned by key.
+    Upsert {
+        /// The columns of the key.
+        key: Vec<usize>,
+        /// True if every row of a key in an epoch makes a change, not only the last one.
+        every: bool,
+    },
+    /// Consolidates the changes of each epoch by key, which the input is partitioned by.
+    NetChanges(NetChangesStep),
+    /// The rows of all inputs.
+    Union,
+    /// Dead letters: the records that its input, a source, leaves out, as rows of
+    /// [`DEAD_LETTER`](highwater_connector::bad::DEAD_LETTER).
+    DeadLetters,
+    /// Writes a table.
+    Sink(SinkStep),
+    /// Serves a materialized view: holds its rows in memory for queries while the pipeline runs. The field is the view's name.
+    View(String),
+}
+
+impl Action {
+    /// True for operators on collections whose output is a collection: joins, reductions and recursions.
+    pub fn over_collections(&self) -> bool {
+        match self {
+            Action::Join(join) => join.scope == JoinScope::Always,
+            Action::Reduce(_) | Action::Recurse { .. } => true,
+            _ => false,
+        }
+    }
+}
+
+/// A source table.
+#[derive(Clone)]
+pub struct SourceStep {
+    /// The table's name.
+    pub table: String,
+    /// Connector type for messages, such as `kafka`.
+    pub connector: String,
+    /// The connector, with its options checked.
+    pub source: Arc<dyn Source>,
+    /// Expressions for the step's columns over the source's: copied and computed ones.
+    pub columns: Vec<Expr>,
+    /// True if the last of the step's columns is the origin of each row, as text: the record's place in its split.
+    pub place: bool,
+    /// Columns of the PRIMARY KEY in the step's schema, if no two rows have the same key at any time. Empty if that is not known.
+    pub key: Vec<usize>,
+    /// The event-time column and its watermark. None: rows without event time, whose watermark is none until the input ends.
+    pub time: Option<TimeAttribute>,
+    /// See [`Settings::idle_timeout`]. The table's own options win over the settings, here and in the next two fields.
+    pub idle_timeout: Option<Duration>,
+    /// See [`Settings::when_all_idle`].
+    pub when_all_idle: WhenAllIdle,
+    /// See [`Settings::max_future`].
+    pub max_future: Duration,
+    /// Handling of records that give no row.
+    pub bad: BadRecords,
+}
+
+impl SourceStep {
+    /// True if the event time is processing time. The watermark then follows the wall clock without an idle timeout, which only such a source
+    /// sets to zero.
+    pub fn by_processing_time(&self) -> bool {
+        self.idle_timeout == Some(Duration::ZERO)
+    }
+}
+
+/// Handling of bad records by a source.
+#[derive(Debug, Clone, Copy, PartialEq, Default)]
+pub struct BadRecords {
+    /// Whether a bad record fails the pipeline, is left out, or becomes a row with NULL.
+    pub on_bad: OnBad,
+    /// True if an [`Action::DeadLetters`] step reads the records that are left out.
+    pub dead_letters: bool,
+    /// Share of bad records, from 0 to 1, above which the pipeline fails. None: no limit.
+    pub share_max: Option<f64>,
+}
+
+/// `WATERMARK FOR column AS expression`.
+#[derive(Debug, Clone)]
+pub struct TimeAttribute {
+    /// The column, by index into the step's schema; of [`event_time_type`] (a time zone may be attached).
+    pub column: usize,
+    /// Expression over the step's schema for the watermark that follows from a row.
+    pub watermark: Expr,
+}
+
+/// A stateless stage and its output columns.
+#[derive(Debug, Clone)]
+pub struct Stage {
+    /// The operation on each batch.
+    pub transform: Transform,
+    /// Columns of the output.
+    pub schema: SchemaRef,
+}
+
+/// A stateless operation that turns one batch into one batch.
+#[derive(Debug, Clone)]
+pub enum Transform {
+    /// Keeps the rows for which the expression is true.
+    Filter(Expr),
+    /// Computes new columns from the old ones.
+    Project(Vec<Expr>),
+    /// Emits one row for each element of the list in column `column`, which then holds the element. Rows with an empty list or NULL
+    /// are dropped.
+    Unnest {
+        /// The list's column.
+        column: usize,
+    },
+    /// Adds `window_start`, `window_end` and `window_time` (the last microsecond in it); a row that lies in several windows is repeated.
+    AssignWindows {
+        /// The event-time column.
+        time: usize,
+        /// Definition of the windows.
+        windows: Windows,
+    },
+}
+
+impl Transform {
+    /// True if each input row becomes at most one output row.
+    pub fn never_repeats_rows(&self) -> bool {
+        matches!(self, Transform::Filter(_) | Transform::Project(_))
+    }
+}
+
+/// Windows whose bounds do not depend on the rows. Aligned to 1970-01-01 and `offset`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Windows {
+    /// Hopping or cumulating.
+    pub shape: WindowShape,
+    /// Length of a window in microseconds, of the longest one if they cumulate; above 0.
+    pub size: Micros,
+    /// Distance between the starts of windows, or between their ends if they cumulate, in microseconds; above 0 and at most `size`.
+    pub slide: Micros,
+    /// Shift of all windows in microseconds; at least 0, and less than the period after which they repeat.
+    pub offset: Micros,
+}
+
+/// Definition of late rows: all windows of the row have closed in an earlier epoch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Lateness {
+    /// Lateness for windows whose bounds do not depend on the rows.
+    Windows {
+        /// The event-time column.
+        time: usize,
+        /// Definition of the windows.
+        windows: Windows,
+    },
+    /// Lateness for sessions; the rows are partitioned by key.
+    Sessions {
+        /// The event-time column.
+        time: usize,
+        /// Session gap, as in [`Grouping::Session`].
+        gap: Micros,
+        /// Key columns of the sessions.
+        keys: Vec<usize>,
+    },
+}
+
+/// Hopping or cumulating windows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum WindowShape {
+    /// Windows of equal length, one starting every `slide`: tumbling windows if `slide` is the length.
+    Hop,
+    /// Every `size` several windows start together, and end each `slide` later than the one before. `size` is a multiple of `slide`.
+    Cumulate,
+}
+
+impl Windows {
+    /// Windows that start every `slide`.
+    pub fn hop(slide: Micros, size: Micros, offset: Micros) -> Self {
+        Windows { shape: WindowShape::Hop, size, slide, offset: offset.rem_euclid(slide) }
+    }
+
+    /// Windows that grow by `step` up to `size`, a multiple of it.
+    pub fn cumulate(step: Micros, size: Micros, offset: Micros) -> Self {
+        Windows { shape: WindowShape::Cumulate, size, slide: step, offset: offset.rem_euclid(size) }
+    }
+
+    /// True if a row may lie in several windows.
+    pub fn overlap(&self) -> bool {
+        self.size != self.slide
+    }
+}
+
+/// A GROUP BY, in two halves: partial results before the exchange, results after it.
+#[derive(Debug, Clone)]
+pub struct Aggregation {
+    /// Columns of the input, before the partial half.
+    pub input: SchemaRef,
+    /// Key expressions over the input, without window columns, and the fields that they become.
+    pub keys: Vec<(Expr, Arc<Field>)>,
+    /// The aggregate functions, over the input.
+    pub calls: Arc<[AggregateCall]>,
+    /// The grouping by windows, if any, and the time at which results are emitted.
+    pub grouping: Grouping,
+    /// Columns of the result, in order.
+    pub output: Vec<OutputColumn>,
+    /// Index of the aggregate that counts the present rows of a key, where the input retracts: a key without rows has no result.
+    /// None: a key has a result from its first row on.
+    pub present: Option<usize>,
+}
+
+/// The grouping by windows of a GROUP BY, if any, and the time at which its results are emitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Grouping {
+    /// By windows of the event-time column `time`, each when the watermark reaches its end.
+    Windowed {
+        /// The event-time column of the input.
+        time: usize,
+        /// Definition of the windows.
+        windows: Windows,
+    },
+    /// By windows whose bounds the rows already carry, each when the watermark reaches its end.
+    Attached {
+        /// The column with the start.
+        start: usize,
+        /// The column with the end.
+        end: usize,
+    },
+    /// By sessions of the keys, each when the watermark reaches its end: from a row to `gap` after the last row that came less than
+    /// `gap` after the one before it.
+    Session {
+        /// The event-time column of the input.
+        time: usize,
+        /// Session gap: the time without rows that ends a session, in microseconds; above 0.
+        gap: Micros,
+    },
+    /// Once, when the input has ended.
+    Final,
+    /// At the end of each epoch, for the keys that have changed.
+    Updating,
+}
+
+impl Grouping {
+    /// True if results belong to windows.
+    pub fn windowed(&self) -> bool {
+        match self {
+            Grouping::Windowed { .. } | Grouping::Attached { .. } | Grouping::Session { .. } => true,
+            Grouping::Final | Grouping::Updating => false,
+        }
+    }
+}
+
+/// A column of a GROUP BY's result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OutputColumn {
+    /// The n-th key.
+    Key(usize),
+    /// The n-th aggregate.
+    Call(usize),
+    /// The window's start.
+    WindowStart,
+    /// The window's end.
+    WindowEnd,
+    /// The window's last microsecond: the event time of its result.
+    WindowTime,
+}
+
+/// Consolidation of an epoch's changes by key, see [`Action::NetChanges`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NetChangesStep {
+    /// The columns of the key.
+    pub key: Vec<usize>,
+    /// The changes that are emitted for each key.
+    pub mode: ChangeMode,
+}
+
+/// The changes of a key that are emitted after consolidation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ChangeMode {
+    /// All changes that do not cancel out: each retraction directly before the row that replaces it.
+    Changes,
+    /// One change: the row that is added, or if there is none the row that is retracted.
+    Newest,
+}
+
+/// A sink table.
+#[derive(Clone)]
+pub struct SinkStep {
+    /// The table's name.
+    pub table: String,
+    /// Connector type for messages, such as `kafka`.
+    pub connector: String,
+    /// The connector, with its options checked.
+    pub sink: Arc<dyn Sink>,
+    /// See [`Table::key_trusted`](highwater_connector::Table::key_trusted).
+    pub key_trusted: bool,
+    /// Delivery guarantee over restarts.
+    pub delivery: Delivery,
+}
+
+impl Aggregation {
+    /// True if results belong to windows.
+    pub fn windowed(&self) -> bool {
+        self.grouping.windowed()
+    }
+
+    /// Schema of the keys.
+    pub fn key_schema(&self) -> SchemaRef {
+        Arc::new(Schema::new(self.keys.iter().map(|(_, field)| Arc::clone(field)).collect::<Fields>()))
+    }
+
+    /// Schema of partial results: start and end of the window or pane if there are windows, the keys, the aggregates' states.
+    pub fn partial_schema(&self) -> Result<SchemaRef> {
+        let bound = |name| Arc::new(Field::new(name, event_time_type(), false));
+        let mut fields = match self.windowed() {
+            true => vec![bound("window_start"), bound("window_end")],
+            false => Vec::new(),
+        };
+        fields.extend(self.keys.iter().map(|(_, field)| Arc::clone(field)));
+        for call in self.calls.iter() {
+            fields.extend(call.state_fields()?);
+        }
+        Ok(Arc::new(Schema::new(fields)))
+    }
+
+    /// Evaluates the key expressions for input rows.
+    pub fn evaluate_keys(&self, rows: &Batch) -> Result<Vec<ArrayRef>> {
+        self.keys.iter().map(|(key, _)| key.evaluate(rows)).collect()
+    }
+
+    /// Columns of the keys in a partial result, by which the exchange routes.
+    pub fn partial_keys(&self) -> Vec<usize> {
+        let first = if self.windowed() { 2 } else { 0 };
+        (first..first + self.keys.len()).collect()
+    }
+
+    /// True if a row may lie in several windows.
+    pub fn overlapping(&self) -> bool {
+        matches!(self.grouping, Grouping::Windowed { windows, .. } if windows.overlap())
+    }
+}
+
+impl Plan {
+    /// The sinks, by their steps.
+    pub fn sinks(&self) -> impl Iterator<Item = (StepId, &SinkStep)> {
+        self.steps.iter().enumerate().filter_map(|(id, step)| match &step.action {
+            Action::Sink(sink) => Some((id, sink)),
+            _ => None,
+        })
+    }
+
+    /// The views that are served, by their steps.
+    pub fn views(&self) -> impl Iterator<Item = (StepId, &str)> {
+        self.steps.iter().enumerate().filter_map(|(id, step)| match &step.action {
+            Action::View(name) => Some((id, name.as_str())),
+            _ => None,
+        })
+    }
+
+    /// The sources, by their steps.
+    pub fn sources(&self) -> impl Iterator<Item = (StepId, &SourceStep)> {
+        self.steps.iter().enumerate().filter_map(|(id, step)| match &step.action {
+            Action::Source(source) => Some((id, source)),
+            _ => None,
+        })
+    }
+
+    /// True if some table lives on the broker called `embedded`.
+    pub fn needs_embedded_broker(&self) -> bool {
+        self.sources().any(|(_, source)| source.source.embedded()) || self.sinks().any(|(_, sink)| sink.sink.embedded())
+    }
+
+    /// See [`is_recomputed`].
+    pub fn is_recomputed(&self, id: StepId) -> bool {
+        is_recomputed(&self.steps, id)
+    }
+
+    /// True if step `id` needs, after a restart, the output that collections recompute for the time before it: its own state is
+    /// rebuilt from that alone. [`Action::CollectionInput`] does not: it restores its own rows.
+    pub fn gets_replay(&self, id: StepId) -> bool {
+        match self.steps[id].action {
+            Action::View(_) => true,
+            Action::CollectionInput(_) => false,
+            _ => self.is_recomputed(id),
+        }
+    }
+
+    /// See [`is_in_recursion`].
+    pub fn is_in_recursion(&self, id: StepId) -> bool {
+        is_in_recursion(&self.steps, id)
+    }
+
+    /// The steps outside the recursion `id` that it reads, at its start or in each round.
+    pub fn recursion_inputs(&self, id: StepId) -> Vec<StepId> {
+        let mut outside = Vec::new();
+        let mut open: Vec<StepId> = self.steps[id].inputs.iter().map(|input| input.from).collect();
+        while let Some(from) = open.pop() {
+            match self.is_in_recursion(from) {
+                true if matches!(self.steps[from].action, Action::Round) => {}
+                true => open.extend(self.steps[from].inputs.iter().map(|input| input.from)),
+                false => outside.push(from),
+            }
+        }
+        outside.sort_unstable();
+        outside.dedup();
+        outside
+    }
+
+    /// The sources that step `id` depends on: its watermark is the least of theirs.
+    pub fn sources_of(&self, id: StepId) -> Vec<StepId> {
+        let mut found: Vec<StepId> = match self.steps[id].action {
+            Action::Source(_) => vec![id],
+            Action::LateRows { ref sources, .. } => sources.clone(),
+            _ => self.steps[id].inputs.iter().flat_map(|input| self.sources_of(input.from)).collect(),
+        };
+        if let Action::CollectionInput(input_spec) = &self.steps[id].action {
+            found.extend(&input_spec.extra_sources);
+        }
+        found.sort_unstable();
+        found.dedup();
+        found
+    }
+
+    /// The sources whose reports give step `id` its watermark: all that it depends on, but for a join with a table only the
+    /// table's.
+    pub fn watermark_sources(&self, id: StepId) -> Vec<StepId> {
+        match &self.steps[id].action {
+            Action::Join(join) if let JoinScope::WithTable { table } = join.scope => {
+                self.sources_of(self.steps[id].inputs[table].from)
+            }
+            _ => self.sources_of(id),
+        }
+    }
+
+    /// Refuses a plan that cannot run: a dangling edge, a sink that cannot carry its input's changes, a tick in rows over an unbounded
+    /// source.
+    pub fn check(&self) -> Result<()> {
+        if self.sinks().next().is_none() && self.views().next().is_none() {
+            return Err(Error::invalid("the pipeline writes nothing")
+                .help("add an INSERT INTO … SELECT …, or a CREATE MATERIALIZED VIEW that can be asked"));
+        }
+        if let (Tick::Rows(_), Some(Interval::Every(_))) = (self.settings.tick, self.settings.checkpoint_interval) {
+            return Err(Error::invalid("where epochs end by rows, checkpoints are so many epochs apart")
+                .help("SET 'checkpoint_interval' to a number such as '10 epochs'"));
+        }
+        (0..self.steps.len()).try_for_each(|id| self.check_step(id))
+    }
+
+    /// Refuses step `id` if it cannot run.
+    pub fn check_step(&self, id: StepId) -> Result<()> {
+        let step = &self.steps[id];
+        if step.inputs.iter().any(|input| input.from >= id) {
+            return Err(Error::internal(format!("step \"{}\" reads a step that does not come before it", step.name)));
+        }
+        match &step.action {
+            Action::Source(source) if matches!(self.settings.tick, Tick::Rows(_)) && !source.source.bounded() => {
+                return Err(Error::invalid(format!(
+                    "table \"{}\" does not end, so a tick cannot be given in rows",
+                    source.table
+                ))
+                .help("SET 'tick' to a duration such as '100 ms', or give the table a bounded end"));
+            }
+            Action::Sink(sink) if sink.sink.changes() == Changes::AppendOnly => {
+                if let Some(updating) = step.inputs.iter().find(|input| self.steps[input.from].emit == Emit::Updating) {
+                    let updating = &self.steps[retraction_origin(&self.steps, updating.from)];
+                    return Err(Error::invalid(format!(
+                        "table \"{}\" takes append-only rows, but step \"{}\" updates its results",
+                        sink.table, updating.name
+                    ))
+                    .help("end the INSERT with EMIT FINAL if the input ends, count in windows, or write changes: to a topic with a PRIMARY KEY, or in 'format' = 'debezium-json'"));
+                }
+            }
+            Action::Sink(sink) => self.check_key(step, sink)?,
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// The unbounded source that makes the output of step `id` grow without bound, if there is one. Results by key do not count as unbounded:
+/// there is one for each key.
+pub fn unbounded_source(steps: &[Step], id: StepId) -> Option<StepId> {
+    let any = || steps[id].inputs.iter().find_map(|input| unbounded_source(steps, input.from));
+    match &steps[id].action {
+        Action::Source(source) => (!source.source.bounded()).then_some(id),
+        Action::Aggregate(spec) if spec.grouping == Grouping::Updating => None,
+        Action::Upsert { .. } | Action::Top(_) => None,
+        Action::Reduce(reduce_spec) => match reduce_spec.reduction {
+            Reduction::Aggregate(_) | Reduction::First { limit: Some(_), .. } => None,
+            _ => any(),
+        },
+        _ => any(),
+    }
+}
+
+/// `in sessions with gaps of 10s`; a gap that is a microsecond longer than that is `over 10s`.
+pub fn describe_sessions(gap: Micros) -> String {
+    let over = gap % 1000 == 1;
+    let gap = humantime::format_duration(Duration::from_micros((gap - Micros::from(over)).unsigned_abs()));
+    format!("in sessions with gaps {} {gap}", if over { "over" } else { "of" })
+}
+
+/// `in windows of 1m`, `in windows of 1m every 10s`, `in windows that grow by 10s to 1m, offset 5s`.
+pub fn describe_windows(windows: &Windows) -> String {
+    let time = |micros: Micros| humantime::format_duration(Duration::from_micros(micros.unsigned_abs())).to_string();
+    let mut text = match windows.shape {
+        WindowShape::Hop if !windows.overlap() => format!("in windows of {}", time(windows.size)),
+        WindowShape::Hop => format!("in windows of {} every {}", time(windows.size), time(windows.slide)),
+        WindowShape::Cumulate => format!("in windows that grow by {} to {}", time(windows.slide), time(windows.size)),
+    };
+    if windows.offset != 0 {
+        text.push_str(&format!(", offset {}", time(windows.offset)));
+    }
+    text
+}

@@ -1,0 +1,9 @@
+//! Checkpoints in the dataflow: steps give their deltas, workers write them, worker 0 commits them, and a new generation restores them.
+
+pub(crate) mod committer;
+pub(crate) mod restore;
+pub(crate) mod restore_point;
+pub(crate) mod startup;
+pub(crate) mod step_checkpoint;
+pub mod upgrade;
+pub(crate) mod writer;

@@ -1,0 +1,483 @@
+//! The operator that commits checkpoints. It works on worker 0 only.
+//!
+//! When all workers have acknowledged a checkpoint, its manifest is written and a record is appended to the pipeline's
+//! log. That record is the commit. Then all workers are notified, at the checkpoint's time. If nothing has changed
+//! since the last checkpoint of the generation, none is written: the last one is as good, and an idle pipeline costs
+//! the store nothing.
+//!
+//! A generation also detects on append that a newer one has begun. But its next checkpoint may take long to complete,
+//! so it reads the log periodically: at-least-once output that it writes meanwhile is written by its successor, too.
+
+use super::restore_point::{Checkpoints, Maintenance, SplitNames};
+use super::writer::{Ack, Acks};
+use crate::dataflow::local::Local;
+use crate::epochs::watermarks::Watermarks;
+use crate::process::io_thread::{IoThread, Offload};
+use crate::source::Reports;
+use crate::source::follow::{Followers, Positions};
+use crate::source::snapshots::limit_bindings;
+use crate::steps::epoch_buffer::{EpochBuffer, EpochInput};
+use crate::steps::poller::Poller;
+use highwater_checkpoint::decide::{expired, superseded};
+use highwater_checkpoint::log::{Binding, Log, Record, SourceBinding};
+use highwater_checkpoint::manifest::{
+    Manifest, ManifestRef, SinkState, SourceState, SplitState, StepState, VERSION, VERSION_WITH_RUNS,
+};
+use highwater_checkpoint::object::{ObjectRef, SectionKind};
+use highwater_checkpoint::spilled::SpilledState;
+use highwater_checkpoint::store::Store;
+use highwater_checkpoint::sweep::sweep;
+use highwater_connector::SplitStart;
+use highwater_core::error::{ErrorKind, Result};
+use highwater_core::fail;
+use highwater_core::time::{Clock, Epoch, Report, Watermark};
+use highwater_plan::{Identity, Plan, StepId};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+use timely::container::CapacityContainerBuilder;
+use timely::dataflow::channels::pact::Pipeline;
+use timely::dataflow::operators::generic::OutputBuilder;
+use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
+use timely::dataflow::operators::{Capability, Exchange};
+use timely::dataflow::{Scope, Stream};
+use tracing::{debug, warn};
+
+/// Time after a commit or a read of the log after which to check for a newer generation.
+const FENCE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The number of a generation's first checkpoint that is followed by a sweep. It is early, so that short-lived generations do
+/// not leave more and more objects behind, but not before anything was published.
+const SWEEP_FIRST: u64 = 2;
+
+/// Committed checkpoints, each with the number of the worker that it is sent to.
+pub type Commits = Vec<(u64, Epoch)>;
+
+/// Builds the operator.
+pub fn committer<'scope>(
+    scope: Scope<'scope, Epoch>,
+    acks: Stream<'scope, Epoch, Acks>,
+    reports: Stream<'scope, Epoch, Reports>,
+    local: &Local,
+    checkpoints: &Arc<Checkpoints>,
+) -> Result<Stream<'scope, Epoch, Commits>> {
+    let mut builder = OperatorBuilder::new("commit".into(), scope);
+    let mut acks = builder.new_input(acks.exchange(|(worker, _)| *worker), Pipeline);
+    let mut reports = builder.new_input(reports, Pipeline);
+    let (output, commits) = builder.new_output();
+    let mut output: OutputBuilder<Epoch, CapacityContainerBuilder<Commits>> = OutputBuilder::from(output);
+    let activator = scope.activator_for(builder.operator_info().address);
+    let mut poller = Poller::new(scope, builder.operator_info().address);
+    let (index, peers) = (scope.index(), scope.peers());
+    let mut tail = None;
+    if index == 0 {
+        let log_writer = LogWriter {
+            store: checkpoints.store.clone(),
+            log: None,
+            generation: checkpoints.beginning.generation,
+            retain: local.plan.settings.checkpoint_retain,
+            clock: Arc::clone(&local.context.clock),
+            commits: 0,
+            maintenance: checkpoints.maintenance,
+        };
+        tail = Some((
+            ManifestBuilder::new(&local.plan, peers, checkpoints),
+            IoThread::start("commit", &checkpoints.offload, log_writer.work())?,
+        ));
+    }
+    // in a simulation timers fire at once, whatever their delay
+    let is_simulated = matches!(checkpoints.offload, Offload::Inline(_));
+    let followers = Followers::start(&local.plan, local, checkpoints, index == 0 && checkpoints.maintenance.follow)?;
+    let local = local.clone();
+    builder.build(move |_| {
+        let mut stash: EpochBuffer<Ack> = EpochBuffer::new();
+        let mut pending: VecDeque<Pending> = VecDeque::new();
+        let mut followers = followers;
+        // held after the last checkpoint until its positions are reported to the sources' systems
+        let mut last: Option<Capability<Epoch>> = None;
+        let now = move |local: &Local| local.context.clock.monotonic();
+        let mut checked_at = now(&local);
+        let mut wake_at = checked_at;
+        move |frontiers| {
+            let Some((manifest_builder, io_thread)) = tail.as_mut() else {
+                acks.for_each(|_, _| {});
+                reports.for_each(|_, _| {});
+                return;
+            };
+            acks.for_each(|message, batch| stash.of(&message).items.extend(batch.drain(..).map(|(_, ack)| ack)));
+            reports.for_each(|message, batch| {
+                stash.of(&message).reports.extend(batch.drain(..).map(|(_, report)| report));
+            });
+            if local.control.failed() {
+                stash.clear();
+                pending.clear();
+                last = None;
+                return;
+            }
+            while let Some((epoch, EpochInput { capability, reports, items: acks })) = stash.complete(frontiers) {
+                if local.snapshots.pending() {
+                    limit_bindings(&mut manifest_builder.bindings);
+                }
+                if let Some(job) = manifest_builder.complete(epoch, reports, acks, local.context.clock.wall()) {
+                    // an earlier one that is still being committed may fail
+                    if pending.is_empty() && manifest_builder.is_unchanged(&job) {
+                        local.committed.set(Some(epoch));
+                        local.metrics.checkpoint_unchanged(epoch);
+                        continue;
+                    }
+                    manifest_builder.last = Some(job.manifest.clone());
+                    let positions = followers.positions(&job.manifest);
+                    let (last, bytes) = (job.ended || job.stopped, job.bytes);
+                    io_thread.submit(Task::Commit(Box::new(job)));
+                    let since = local.context.clock.monotonic();
+                    pending.push_back(Pending { epoch, capability, since, positions, last, bytes });
+                }
+            }
+            if io_thread.in_flight() == 0 && now(&local).saturating_sub(checked_at) >= FENCE_CHECK_INTERVAL {
+                io_thread.submit(Task::CheckFenced);
+            }
+            loop {
+                match io_thread.poll().and_then(Option::transpose) {
+                    Ok(None) => break,
+                    Ok(Some(Done::Checked)) => checked_at = now(&local),
+                    Ok(Some(Done::Committed)) => {
+                        poller.found();
+                        checked_at = now(&local);
+                        let Pending { epoch, capability, since, positions, last: is_last, bytes } =
+                            pending.pop_front().expect("each job was given with a pending checkpoint");
+                        debug!(epoch, "checkpoint committed");
+                        local.committed.set(Some(epoch));
+                        let elapsed = local.context.clock.monotonic().saturating_sub(since);
+                        local.metrics.checkpoint_committed(epoch, elapsed, bytes);
+                        let notifications = (0..peers as u64).map(|worker| (worker, epoch));
+                        output.activate().session_with_builder(&capability).give_iterator(notifications);
+                        followers.report(positions);
+                        last = Some(capability).filter(|_| is_last);
+                    }
+                    Err(error) => {
+                        local.control.fail(error.within("checkpoint"));
+                        pending.clear();
+                        return;
+                    }
+                }
+            }
+            if !followers.poll() {
+                last = None;
+            }
+            if io_thread.in_flight() > 0 || last.is_some() {
+                poller.wait();
+            } else {
+                poller.found();
+                if is_simulated || now(&local) >= wake_at {
+                    wake_at = now(&local) + FENCE_CHECK_INTERVAL;
+                    activator.activate_after(FENCE_CHECK_INTERVAL);
+                }
+            }
+        }
+    });
+    Ok(commits.exchange(|(worker, _)| *worker))
+}
+
+/// A checkpoint that is being committed, or waits for that.
+struct Pending {
+    epoch: Epoch,
+    capability: Capability<Epoch>,
+    since: Duration,
+    positions: Positions,
+    last: bool,
+    bytes: u64,
+}
+
+/// Background work of the committer.
+enum Task {
+    Commit(Box<Job>),
+    /// Check the log for a newer generation.
+    CheckFenced,
+}
+
+enum Done {
+    Committed,
+    Checked,
+}
+
+/// Everything to write for the commit of a checkpoint.
+struct Job {
+    manifest: Manifest,
+    ended: bool,
+    stopped: bool,
+    bindings: Vec<Binding>,
+    /// Size of the objects that were written for the checkpoint.
+    bytes: u64,
+}
+
+/// Writes manifests and log records, and sweeps old objects. It runs outside the worker.
+struct LogWriter {
+    store: Store,
+    log: Option<Log>,
+    generation: u64,
+    retain: usize,
+    clock: Arc<dyn Clock>,
+    commits: u64,
+    maintenance: Maintenance,
+}
+
+impl LogWriter {
+    fn work(mut self) -> impl FnMut(Task) -> Result<Done> + Send {
+        move |task| match task {
+            Task::Commit(job) => self.commit(*job).map(|()| Done::Committed),
+            Task::CheckFenced => self.check_fenced().map(|()| Done::Checked),
+        }
+    }
+
+    /// Fails if the log has a newer generation.
+    fn check_fenced(&mut self) -> Result<()> {
+        let newest = read(&mut self.log, &self.store).and_then(|log| {
+            log.refresh()?;
+            log.expect_newest(self.generation)
+        });
+        match newest {
+            Err(error) if error.kind() != ErrorKind::Fenced => {
+                // the store matters only for the next commit, which reads the log again
+                debug!(%error, "cannot look for a newer generation now");
+                self.log = None;
+                Ok(())
+            }
+            newest => newest,
+        }
+    }
+
+    fn commit(&mut self, job: Job) -> Result<()> {
+        let epoch = job.manifest.epoch;
+        let _span = tracing::debug_span!("commit checkpoint", epoch, bytes = job.bytes).entered();
+        fail::point("commit.begin")?;
+        let ManifestRef { path, blake3, bytes } = job.manifest.write(&self.store)?;
+        fail::point("commit.manifest")?;
+        let record = Record::Checkpoint {
+            generation: self.generation,
+            epoch,
+            manifest: path,
+            blake3,
+            bytes,
+            ended: job.ended,
+            stopped: job.stopped,
+            bindings: job.bindings,
+        };
+        let log = read(&mut self.log, &self.store)?;
+        log.append(self.generation, record)?;
+        fail::point("commit.recorded")?;
+        self.commits += 1;
+        let (every, first) = (self.maintenance.sweep_every, SWEEP_FIRST.min(self.maintenance.sweep_every));
+        if self.commits % every == first % every {
+            // objects' ages are by the store's clock, and the newest of them was written just now
+            let written = self.store.list(&format!("g{}/e{epoch}", self.generation))?;
+            let now = written.iter().map(|entry| entry.modified).max();
+            let now = now.map_or(self.clock.wall(), |now| now.min(self.clock.wall()));
+            // a failed sweep leaves garbage, but no wrong results
+            match sweep(&self.store, log, self.retain, now, self.maintenance.sweep_age) {
+                Ok(swept) => debug!(?swept, "swept"),
+                Err(error) => warn!(%error, "old checkpoints cannot be removed now"),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The log; read from the store at the first use.
+fn read<'a>(log: &'a mut Option<Log>, store: &Store) -> Result<&'a mut Log> {
+    match log {
+        Some(log) => Ok(log),
+        None => Ok(log.insert(Log::read(store)?)),
+    }
+}
+
+/// The state of the run as manifests record it: positions of splits, objects, and how far each shard has published.
+struct ManifestBuilder {
+    generation: u64,
+    fingerprint: String,
+    steps: Vec<(StepId, StepState)>,
+    sources: BTreeMap<u32, (String, BTreeMap<u32, SplitState>)>,
+    names: SplitNames,
+    sinks: BTreeMap<(StepId, u32), Option<Epoch>>,
+    sink_names: BTreeMap<StepId, (String, String)>,
+    state: Vec<ObjectRef>,
+    spilled: Vec<SpilledState>,
+    outputs: Vec<ObjectRef>,
+    watermarks: Watermarks,
+    bindings: Vec<Binding>,
+    workers: u32,
+    /// The last manifest of this generation that was given to the store.
+    last: Option<Manifest>,
+}
+
+impl ManifestBuilder {
+    fn new(plan: &Plan, workers: usize, checkpoints: &Arc<Checkpoints>) -> Self {
+        let beginning = &checkpoints.beginning;
+        let sources: Vec<u32> = plan.sources().map(|(id, _)| id as u32).collect();
+        let kept = |of: Identity| {
+            let (name, watermark) = (beginning.state_name(&of.name).to_owned(), beginning.mark_of(&of.name));
+            (of.step, StepState { name, identity: of.stored(), watermark })
+        };
+        let mut builder = ManifestBuilder {
+            generation: beginning.generation,
+            fingerprint: blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string(),
+            steps: plan.identities().into_iter().map(kept).collect(),
+            sources: plan.sources().map(|(id, source)| (id as u32, (source.table.clone(), BTreeMap::new()))).collect(),
+            names: checkpoints.names.clone(),
+            sinks: BTreeMap::new(),
+            sink_names: plan
+                .sinks()
+                .map(|(id, sink)| (id, (plan.steps[id].name.clone(), sink.table.clone())))
+                .collect(),
+            state: beginning.state(),
+            spilled: beginning.spilled().to_vec(),
+            outputs: beginning.outputs(),
+            watermarks: Watermarks::new(&sources, workers, 0),
+            bindings: Vec::new(),
+            workers: workers as u32,
+            last: None,
+        };
+        for (table, splits) in builder.sources.values_mut() {
+            splits.extend(beginning.splits_of(table).iter().map(|split| (split.number, split.clone())));
+        }
+        builder
+    }
+
+    /// Adds the reports and acknowledgements of a complete epoch. If the epoch ends with a checkpoint, returns what to commit.
+    fn complete(&mut self, epoch: Epoch, reports: Vec<Report>, acks: Vec<Ack>, wall: i64) -> Option<Job> {
+        self.bind(epoch, &reports);
+        self.watermarks.complete(reports);
+        for ack in acks {
+            for object in ack.objects {
+                let holds = |kind| object.sections.iter().any(|section| section.kind == kind);
+                if holds(SectionKind::Output) {
+                    self.outputs.push(object.clone());
+                }
+                if holds(SectionKind::State) || object.base {
+                    self.state.push(object);
+                }
+            }
+            ack.spilled.into_iter().for_each(|state| state.replace_in(&mut self.spilled));
+            for (step, mark) in ack.marks {
+                if let Some((_, state)) = self.steps.iter_mut().find(|(id, _)| *id == step) {
+                    state.watermark = mark;
+                }
+            }
+            self.sinks.extend(ack.published.into_iter().map(|(step, shard, epoch)| ((step, shard), epoch)));
+        }
+        if !self.watermarks.checkpoint() {
+            return None;
+        }
+        self.prune();
+        let manifest = self.manifest(epoch, wall);
+        // a base that was folded meanwhile belongs to an earlier epoch
+        let written = manifest.objects().filter(|object| object.epoch == epoch);
+        let bytes = written.map(|object| object.bytes).sum();
+        let over = self.watermarks.has_ended();
+        let ended = over && self.watermarks.reports().all(|report| report.ended);
+        Some(Job { manifest, ended, stopped: over && !ended, bindings: std::mem::take(&mut self.bindings), bytes })
+    }
+
+    /// True if a restore of the last checkpoint gives the same as one of `job`, and no record waits to be published.
+    fn is_unchanged(&self, job: &Job) -> bool {
+        let Some(last) = &self.last else { return false };
+        let now = &job.manifest;
+        let read = job.bindings.iter().flat_map(|binding| &binding.sources).any(|source| !source.splits.is_empty());
+        let same_state = now.steps == last.steps
+            && now.sources == last.sources
+            && now.state == last.state
+            && now.spilled == last.spilled;
+        !job.ended && !job.stopped && !read && same_state && now.outputs.is_empty() && last.outputs.is_empty()
+    }
+
+    /// Records the position of every split at the end of `epoch`.
+    fn bind(&mut self, epoch: Epoch, reports: &[Report]) {
+        let mut bound: BTreeMap<u32, SourceBinding> = BTreeMap::new();
+        for report in reports {
+            let Some((table, splits)) = self.sources.get_mut(&report.source) else { continue };
+            let binding = bound.entry(report.source).or_insert_with(|| SourceBinding {
+                source: table.clone(),
+                waits: true,
+                when_all_idle: Watermark::NONE,
+                splits: Vec::new(),
+            });
+            binding.waits &= report.waits;
+            binding.when_all_idle = binding.when_all_idle.max(report.when_all_idle);
+            for split in &report.splits {
+                let known = splits.entry(split.split).or_insert_with(|| SplitState {
+                    number: split.split,
+                    start: SplitStart::whole(self.names.name(report.source, split.split)),
+                    watermark: Watermark::NONE,
+                    idle: false,
+                });
+                let same = known.start.position == Some(split.position)
+                    && known.watermark == split.watermark
+                    && known.idle == split.idle;
+                if same && split.rows == 0 {
+                    continue;
+                }
+                known.start.position = Some(split.position);
+                (known.watermark, known.idle) = (split.watermark, split.idle);
+                binding.splits.push(split.clone());
+            }
+            for (number, cursor) in &report.cursors {
+                splits.entry(*number).and_modify(|known| known.start.set_cursor(cursor));
+            }
+        }
+        let wall = reports.iter().map(|report| report.wall).max().unwrap_or_default();
+        self.bindings.push(Binding { epoch, wall, sources: bound.into_values().collect() });
+    }
+
+    /// Removes objects that are not needed any more: state that is folded or expired, and records that are published.
+    fn prune(&mut self) {
+        self.state.sort_by_key(|object| (object.epoch, !object.base));
+        let obsolete = superseded(&self.state);
+        let mut obsolete = obsolete.into_iter();
+        self.state.retain(|_| !obsolete.next().unwrap_or(false));
+        let steps = &self.steps;
+        let mark_of = |name: &str| steps.iter().find(|(_, step)| step.name == name).map(|(_, step)| step.watermark);
+        self.state.retain(|object| !expired(object, mark_of));
+        self.spilled.retain(|spilled| !spilled.is_obsolete(&self.state));
+        let (names, sinks) = (&self.sink_names, &self.sinks);
+        let step_of = |name: &str| names.iter().find(|(_, (step, _))| step == name).map(|(id, _)| *id);
+        let wanted = |object: &ObjectRef| {
+            object.sections.iter().filter(|section| section.kind == SectionKind::Output).any(|section| {
+                let shard: Option<u32> = section.table.parse().ok();
+                let published = step_of(&section.step).zip(shard).and_then(|key| sinks.get(&key).copied().flatten());
+                published.is_none_or(|published| object.epoch > published)
+            })
+        };
+        self.outputs.retain(wanted);
+    }
+
+    fn manifest(&self, epoch: Epoch, wall: i64) -> Manifest {
+        let mut sinks: BTreeMap<StepId, SinkState> = BTreeMap::new();
+        for (&(step, shard), published) in &self.sinks {
+            let Some((name, table)) = self.sink_names.get(&step) else { continue };
+            let state = sinks.entry(step).or_insert_with(|| SinkState {
+                step: name.clone(),
+                table: table.clone(),
+                shards: Vec::new(),
+            });
+            state.shards.resize(state.shards.len().max(shard as usize + 1), None);
+            state.shards[shard as usize] = *published;
+        }
+        let sources = self
+            .sources
+            .values()
+            .map(|(table, splits)| SourceState { table: table.clone(), splits: splits.values().cloned().collect() });
+        Manifest {
+            version: if self.spilled.is_empty() { VERSION } else { VERSION_WITH_RUNS },
+            generation: self.generation,
+            epoch,
+            workers: self.workers,
+            fingerprint: self.fingerprint.clone(),
+            steps: self.steps.iter().map(|(_, state)| state.clone()).collect(),
+            sources: sources.collect(),
+            sinks: sinks.into_values().collect(),
+            state: self.state.clone(),
+            spilled: self.spilled.clone(),
+            outputs: self.outputs.clone(),
+            created: wall,
+        }
+    }
+}

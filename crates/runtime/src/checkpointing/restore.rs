@@ -1,0 +1,175 @@
+//! Reads the deltas of a checkpoint into operators, one object at a time: to begin a run, and to fold deltas into bases.
+
+use super::restore_point::{Beginning, Checkpoints};
+use crate::dataflow::local::Local;
+use crate::dataflow::operators::operator_of;
+use crate::spill::operator_state::OperatorState;
+use highwater_checkpoint::decide::{parts_of, without_groups};
+use highwater_checkpoint::object::{self, ObjectRef, Section, SectionKind};
+use highwater_checkpoint::spilled::SpilledState;
+use highwater_connector::Gives;
+use highwater_core::error::{Error, Result};
+use highwater_core::state::{Delta, groups_of};
+use highwater_core::time::{Epoch, Watermark};
+use highwater_operator::changes::upsert;
+use highwater_plan::{Action, Input, Plan, Route, StepId};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::ops::Range;
+
+/// A fold takes about this many times the size of its objects in memory.
+const FOLD_MEMORY_FACTOR: u64 = 16;
+
+/// Limit for the number of passes of a fold, each of which reads all deltas.
+const FOLD_PASSES_MAX: u64 = 8;
+
+/// The states of this worker's staged steps, restored from the checkpoint that the run begins from.
+pub fn operator_states(local: &Local) -> Result<BTreeMap<StepId, OperatorState>> {
+    let (plan, mut states) = (local.plan.as_ref(), BTreeMap::new());
+    for id in (0..plan.steps.len()).filter(|id| !plan.is_in_recursion(*id)) {
+        let Some(operator) = operator_of(plan, id, local.worker, local.context.workers)? else { continue };
+        let tracked = local.takes_checkpoints() && !plan.steps[id].action.over_collections();
+        states.insert(id, OperatorState::new(id, operator, tracked, local));
+    }
+    let Some(checkpoints @ Checkpoints { beginning, .. }) = local.checkpoints.as_deref() else { return Ok(states) };
+    let within = |id: StepId| move |error: Error| error.within(format!("step \"{}\": restore", plan.steps[id].name));
+    let (mut saved, new): (BTreeMap<_, _>, BTreeMap<_, _>) = states
+        .iter_mut()
+        .map(|(id, state)| (*id, state))
+        .partition(|(id, _)| beginning.has_state(&plan.steps[*id].name));
+    saved.iter_mut().try_for_each(|(id, state)| state.open_runs(checkpoints).map_err(within(*id)))?;
+    let deltas = Deltas { plan, checkpoints, objects: &beginning.state(), spilled: beginning.spilled() };
+    deltas.read(&local.groups(), &mut |id, delta| {
+        saved.get_mut(&id).map_or(Ok(()), |state| state.restore(delta).map_err(within(id)))
+    })?;
+    for (id, state) in saved {
+        state.operator().restored(beginning.mark_of(&plan.steps[id].name)).map_err(within(id))?;
+    }
+    for (_, state) in new.into_iter().filter(|(id, _)| has_untracked_rows(plan, *id, beginning)) {
+        state.restore(upsert::untracked()?.iter().map(|table| table.share(&local.groups())).collect::<Result<_>>()?)?;
+    }
+    Ok(states)
+}
+
+/// True if step `id`, of which the checkpoint has no state, keeps the newest rows of a source that had been read. Such a checkpoint is of
+/// a version that passed changes on without keeping them.
+fn has_untracked_rows(plan: &Plan, id: StepId, beginning: &Beginning) -> bool {
+    let was_read = |input: &Input| match &plan.steps[input.from].action {
+        Action::Source(source) => source.source.gives() == Gives::Changes && beginning.splits(&source.table).is_some(),
+        _ => false,
+    };
+    matches!(plan.steps[id].action, Action::Upsert { .. }) && plan.steps[id].inputs.iter().any(was_read)
+}
+
+/// The deltas in `objects`, but for those that `spilled` state hides.
+struct Deltas<'a> {
+    plan: &'a Plan,
+    checkpoints: &'a Checkpoints,
+    objects: &'a [ObjectRef],
+    spilled: &'a [SpilledState],
+}
+
+impl Deltas<'_> {
+    /// Calls `restore` with each step's deltas for the key groups `own`, in order.
+    fn read(&self, own: &Range<usize>, restore: &mut dyn FnMut(StepId, Delta) -> Result<()>) -> Result<()> {
+        for (object, parts) in parts_of(self.objects, own) {
+            self.of_object(object, &parts)?.into_iter().try_for_each(|(id, delta)| restore(id, delta))?;
+        }
+        Ok(())
+    }
+
+    fn of_object(&self, object: &ObjectRef, parts: &[Range<usize>]) -> Result<BTreeMap<StepId, Delta>> {
+        let visible = |state: &str| {
+            let shadowing = self.spilled.iter().filter(|spilled| spilled.hides(object, state));
+            shadowing.fold(parts.to_vec(), |parts, spilled| without_groups(parts, &spilled.groups))
+        };
+        let mut deltas: BTreeMap<StepId, Delta> = BTreeMap::new();
+        if object.sections.iter().all(|section| section.kind != SectionKind::State || visible(&section.step).is_empty())
+        {
+            return Ok(deltas);
+        }
+        for section in object::read(&self.checkpoints.store, object)? {
+            let Section::State { step: state, mut table } = section else { continue };
+            let name = self.checkpoints.beginning.step_of(&state);
+            let Some(id) = self.plan.steps.iter().position(|step| Some(step.name.as_str()) == name) else { continue };
+            // a step with `Route::Single` runs on worker 0 alone, so its state must not be partitioned by key
+            if self.plan.steps[id].inputs.iter().all(|input| input.route == Route::Single) {
+                table.keys.clear();
+            }
+            for groups in visible(&state) {
+                // an object has only rows of its own key groups
+                let is_whole = !table.keys.is_empty() && groups == (object.groups.0..object.groups.1);
+                let share = if is_whole { table.clone() } else { table.share(&groups)? };
+                deltas.entry(id).or_default().extend(Some(share).filter(|share| share.rows.num_rows() > 0));
+            }
+        }
+        Ok(deltas)
+    }
+}
+
+/// A job to fold the whole state of a worker's key groups up to a checkpoint.
+pub struct FoldJob {
+    /// The deltas and bases.
+    pub objects: Vec<ObjectRef>,
+    /// The spilled state at the checkpoint, which may hide some of them.
+    pub spilled: Vec<SpilledState>,
+    /// The watermarks of the steps at the checkpoint.
+    pub marks: Vec<(StepId, Watermark)>,
+    /// The checkpoint.
+    pub epoch: Epoch,
+}
+
+impl FoldJob {
+    /// Writes the bases of `worker`: one, or one for each range of its key groups if the fold would take more than `memory` bytes.
+    pub fn run(
+        &self,
+        plan: &Plan,
+        checkpoints: &Checkpoints,
+        worker: usize,
+        workers: usize,
+        memory: u64,
+    ) -> Result<Vec<ObjectRef>> {
+        let (own, generation) = (groups_of(worker, workers), checkpoints.beginning.generation);
+        let bytes: u64 = self.objects.iter().map(|object| object.bytes).sum();
+        // the state of a program's own operator need not be divisible by key
+        let is_divisible = !plan.steps.iter().any(|step| matches!(step.action, Action::Custom(_)));
+        let passes = (bytes * FOLD_MEMORY_FACTOR)
+            .div_ceil(memory.max(1))
+            .clamp(1, if is_divisible { FOLD_PASSES_MAX } else { 1 });
+        let width = own.len().div_ceil(passes as usize).max(1);
+        let deltas = Deltas { plan, checkpoints, objects: &self.objects, spilled: &self.spilled };
+        let base = |(pass, start): (usize, usize)| {
+            let end = own.end.min(start + width);
+            let sections = self.sections(&deltas, &(start..end), worker, workers)?;
+            let suffix = if pass == 0 { String::new() } else { format!("-{pass}") };
+            let path = format!("g{generation}/e{}/base-w{worker}{suffix}.hw", self.epoch);
+            object::write(&checkpoints.store, &path, &sections, self.epoch, generation, (start, end), true)
+        };
+        own.clone().step_by(width).enumerate().map(base).collect()
+    }
+
+    /// The snapshots of all steps in the key `groups`.
+    fn sections(&self, deltas: &Deltas, groups: &Range<usize>, worker: usize, workers: usize) -> Result<Vec<Section>> {
+        let (plan, beginning) = (deltas.plan, &deltas.checkpoints.beginning);
+        let within = |id: StepId| move |error: Error| error.within(format!("step \"{}\"", plan.steps[id].name));
+        let mut operators = BTreeMap::new();
+        deltas.read(groups, &mut |id, delta| {
+            let operator = match operators.entry(id) {
+                Entry::Occupied(entry) => entry.into_mut(),
+                Entry::Vacant(entry) => entry.insert(operator_of(plan, id, worker, workers)?),
+            };
+            operator.as_mut().map_or(Ok(()), |operator| operator.operator.restore(delta).map_err(within(id)))
+        })?;
+        let mut sections = Vec::new();
+        for (id, operator) in operators {
+            let (Some(mut operator), name) = (operator, &plan.steps[id].name) else { continue };
+            let mark =
+                self.marks.iter().find(|(of, _)| *of == id).map_or_else(|| beginning.mark_of(name), |(_, mark)| *mark);
+            let snapshot =
+                operator.operator.restored(mark).and_then(|()| operator.operator.snapshot()).map_err(within(id))?;
+            let tables = snapshot.into_iter().filter(|table| table.rows.num_rows() > 0);
+            sections.extend(tables.map(|table| Section::State { step: beginning.state_name(name).to_owned(), table }));
+        }
+        Ok(sections)
+    }
+}

@@ -1,0 +1,225 @@
+//! The checkpoint that a run begins from and its store, shared by all workers. `startup.rs` chooses it.
+
+use crate::process::io_thread::Offload;
+use crate::source::suspect::{Skip, Suspect};
+use highwater_checkpoint::decide::{Match, Verdict};
+use highwater_checkpoint::log::{Log, Record};
+use highwater_checkpoint::manifest::{Manifest, SplitState};
+use highwater_checkpoint::object::{ObjectRef, SectionKind};
+use highwater_checkpoint::spilled::SpilledState;
+use highwater_checkpoint::store::Store;
+use highwater_core::time::{Epoch, Rewind, Watermark};
+use highwater_plan::StepId;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// The start of a run, as worker 0 announces it to all workers.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Beginning {
+    /// Number of this generation.
+    pub generation: u64,
+    /// See [`ShardName::incarnation`](highwater_connector::ShardName::incarnation).
+    pub incarnation: String,
+    /// The first epoch of the run; higher than any that was ever committed.
+    pub first: Epoch,
+    /// The checkpoint to restore from. Its split positions are where reading begins. Steps whose state is dropped are removed
+    /// from it.
+    pub(crate) manifest: Option<Manifest>,
+    /// For each step with state, the name of that state in checkpoints.
+    pub(crate) states: BTreeMap<String, String>,
+    /// True if the input had ended in an earlier run: nothing is left to do.
+    pub finished: bool,
+    /// Rows to leave out, from the pipeline's log.
+    pub skips: Vec<Skip>,
+    /// See [`StartOptions::skip_refused`](crate::StartOptions::skip_refused).
+    pub skip_refused: bool,
+    /// See [`StartFrom::Input`](crate::StartFrom::Input).
+    pub rewind: Option<Rewind>,
+}
+
+impl Beginning {
+    /// The beginning of a replay, which is no generation of the pipeline. `first` is its first epoch, `manifest` the checkpoint
+    /// before that, and `states` has the names of the steps' states in it.
+    pub fn for_replay(
+        manifest: Option<Manifest>,
+        states: BTreeMap<String, String>,
+        first: Epoch,
+        skips: Vec<Skip>,
+    ) -> Self {
+        let incarnation = String::new();
+        Beginning {
+            generation: 0,
+            incarnation,
+            first,
+            manifest,
+            states,
+            finished: false,
+            skips,
+            skip_refused: false,
+            rewind: None,
+        }
+    }
+
+    /// The name of `step`'s state in checkpoints.
+    pub fn state_name<'a>(&'a self, step: &'a str) -> &'a str {
+        self.states.get(step).map_or(step, String::as_str)
+    }
+
+    /// The step that takes the state called `name` in checkpoints; `None` if no step does.
+    pub fn step_of<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        match self.states.iter().find(|(_, state)| *state == name) {
+            Some((step, _)) => Some(step),
+            None => (!self.states.contains_key(name)).then_some(name),
+        }
+    }
+
+    /// The objects with the operators' state.
+    pub fn state(&self) -> Vec<ObjectRef> {
+        self.manifest.as_ref().map(|manifest| manifest.state.clone()).unwrap_or_default()
+    }
+
+    /// The state that is in sorted runs.
+    pub fn spilled(&self) -> &[SpilledState] {
+        self.manifest.as_ref().map_or(&[], |manifest| &manifest.spilled)
+    }
+
+    /// The objects with staged records, not all of which are published.
+    pub fn outputs(&self) -> Vec<ObjectRef> {
+        self.manifest.as_ref().map(|manifest| manifest.outputs.clone()).unwrap_or_default()
+    }
+
+    /// The watermark of `step` at the checkpoint.
+    pub fn mark_of(&self, step: &str) -> Watermark {
+        let (name, steps) = (self.state_name(step), self.manifest.iter().flat_map(|manifest| &manifest.steps));
+        steps.clone().find(|state| state.name == name).map_or(Watermark::NONE, |state| state.watermark)
+    }
+
+    /// The last checkpoint that `shard` of sink step `step` is known to have published.
+    pub fn published(&self, step: &str, shard: usize) -> Option<Epoch> {
+        let sinks = self.manifest.iter().flat_map(|manifest| &manifest.sinks);
+        let sink = sinks.clone().find(|sink| sink.step == step)?;
+        sink.shards.get(shard).copied().flatten()
+    }
+
+    /// True if the checkpoint has state for `step` to restore.
+    pub fn has_state(&self, step: &str) -> bool {
+        let name = self.state_name(step);
+        self.manifest.iter().flat_map(|manifest| &manifest.steps).any(|state| state.name == name)
+    }
+
+    /// Positions of the splits of `table`; `None` if the table was not read before.
+    pub fn splits(&self, table: &str) -> Option<&[SplitState]> {
+        let sources = self.manifest.iter().flat_map(|manifest| &manifest.sources);
+        sources.clone().find(|source| source.table == table).map(|source| source.splits.as_slice())
+    }
+
+    /// The common watermark of `tables` at the checkpoint: the least of all splits that have not ended.
+    pub fn mark_of_tables<'a>(&self, tables: impl Iterator<Item = &'a str>) -> Watermark {
+        let of_table = |table| {
+            let splits = || self.splits_of(table).iter().map(|split| split.watermark);
+            let least_open = splits().filter(|mark| *mark != Watermark::END).min();
+            least_open.or(splits().next()).unwrap_or(Watermark::NONE)
+        };
+        tables.map(of_table).min().unwrap_or(Watermark::NONE)
+    }
+
+    /// As [`Beginning::splits`], but empty if the table was not read before.
+    pub fn splits_of(&self, table: &str) -> &[SplitState] {
+        self.splits(table).unwrap_or_default()
+    }
+}
+
+/// Checkpoint store and restored checkpoint, shared by the workers of a process.
+pub struct Checkpoints {
+    /// The checkpoint store.
+    pub store: Store,
+    /// The start of the run, with the checkpoint that it restores.
+    pub beginning: Beginning,
+    /// Runs background work outside the workers.
+    pub offload: Offload,
+    /// The names of all splits; filled only in worker 0's process.
+    pub names: SplitNames,
+    /// The rows after which earlier generations died. If set, sources read row by row.
+    pub isolate: Option<Suspect>,
+    /// Maintenance of committed checkpoints: folding and sweeping.
+    pub maintenance: Maintenance,
+}
+
+/// Settings for compaction (folding) and garbage collection (sweeping) of checkpoints. Simulations do both more often than the defaults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Maintenance {
+    /// Up to this number, delta objects are not folded. Above it they are folded into a new base once they are larger than the
+    /// old one.
+    pub deltas_min: usize,
+    /// Checkpoints between two sweeps, which delete objects that nothing needs any more; at least 1.
+    pub sweep_every: u64,
+    /// Objects younger than this are not swept: a manifest that names them may be about to be written.
+    pub sweep_age: Duration,
+    /// Limit for a sink's staged records in memory, in bytes. Above it they are written as a part of the next checkpoint,
+    /// before that is due.
+    pub part_bytes: usize,
+    /// Whether committed positions are reported to the sources' external systems, for example to a Kafka consumer group.
+    pub follow: bool,
+}
+
+impl Default for Maintenance {
+    fn default() -> Self {
+        let sweep_age = Duration::from_secs(10 * 60);
+        Maintenance { deltas_min: 8, sweep_every: 16, sweep_age, part_bytes: 32 << 20, follow: true }
+    }
+}
+
+/// The names of splits, by source and number. Reports have only the number.
+#[derive(Clone, Default)]
+pub struct SplitNames(Arc<Mutex<BTreeMap<(u32, u32), String>>>);
+
+impl SplitNames {
+    /// The name of split `number` of `source`; empty if it was never assigned.
+    pub fn name(&self, source: u32, number: u32) -> String {
+        self.lock().get(&(source, number)).cloned().unwrap_or_default()
+    }
+
+    /// Records the name of split `number` of `source`.
+    pub fn note(&self, source: StepId, number: u32, name: &str) {
+        self.lock().insert((source as u32, number), name.to_owned());
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(u32, u32), String>> {
+        // a panic cannot leave a wrong name behind
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The rows that `log` lists as left out.
+pub fn skips(log: &Log) -> Vec<Skip> {
+    let skip = |record: &Record| match record {
+        Record::SkipRow { table, split, position, reason } => {
+            Some(Skip { table: table.clone(), split: split.clone(), position: *position, reason: reason.clone() })
+        }
+        _ => None,
+    };
+    log.records().iter().filter_map(|(_, record)| skip(record)).collect()
+}
+
+/// For each step of `matches`, the name that checkpoints will use for its state. A step that takes over existing state keeps
+/// that state's name. Any other gets a name that no state in `manifest` has, because objects contain dropped state until they
+/// are folded.
+pub fn state_names(manifest: &Manifest, matches: &[Match]) -> BTreeMap<String, String> {
+    let sections = manifest.state.iter().flat_map(|object| &object.sections);
+    let states = sections.filter(|section| section.kind == SectionKind::State).map(|section| &section.step);
+    let mut taken: BTreeSet<String> = states.chain(manifest.steps.iter().map(|state| &state.name)).cloned().collect();
+    let mut names = BTreeMap::new();
+    for Match { step, takes, verdict } in matches.iter().filter(|matched| matched.verdict != Verdict::Dropped) {
+        debug_assert_eq!(takes.is_some(), *verdict == Verdict::Kept);
+        let free = || {
+            let numbered = (2..).map(|number| format!("{step} #{number}"));
+            std::iter::once(step.clone()).chain(numbered).find(|name| !taken.contains(name))
+        };
+        let name = takes.clone().or_else(free).expect("there are fewer states than numbers");
+        taken.insert(name.clone());
+        names.insert(step.clone(), name);
+    }
+    names
+}

@@ -1,0 +1,477 @@
+//! Startup of a run: worker 0 chooses the checkpoint to restore from, and broadcasts it to all workers before they
+//! build their dataflow.
+//!
+//! ```text
+//! read the log ─ match the plan ─ append Start ─ publish leftover records ─ check the sources ─▶ Beginning, to every worker
+//! ```
+//! The record `Start` makes this generation the newest: after it no older one can commit. So the checkpoint is chosen after it.
+
+use super::restore_point::{Beginning, Checkpoints, skips, state_names};
+use super::step_checkpoint::Staged;
+use super::upgrade::{Comparison, unpublished};
+use crate::dataflow::local::Local;
+use crate::process::spawn::start_ticks;
+use crate::sink::publisher::{Refusals, publish_staged};
+use crate::source::suspect::Suspect;
+use highwater_checkpoint::log::{Committed, Log, Order, Record, Starter};
+use highwater_checkpoint::manifest::{Manifest, SplitState};
+use highwater_checkpoint::object::{ObjectRef, SectionKind};
+use highwater_checkpoint::savepoint;
+use highwater_checkpoint::store::Store;
+use highwater_connector::{Context, Delivery, ShardName, SplitStart};
+use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::fail;
+use highwater_core::time::{Epoch, Micros, Rewind, Watermark};
+use highwater_plan::{Plan, SinkStep};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+use timely::container::CapacityContainerBuilder;
+use timely::dataflow::Stream;
+use timely::dataflow::channels::pact::Pipeline;
+use timely::dataflow::operators::Exchange;
+use timely::dataflow::operators::generic::OutputBuilder;
+use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
+use timely::worker::Worker;
+use tracing::{info, warn};
+
+/// Time limit for publishing the records that an earlier generation left.
+const RECOVERY_WAIT: Duration = Duration::from_secs(120);
+
+/// Pause between two such attempts.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Maximum number of times in a row that runs on one host may take over from each other. Only takeovers within
+/// [`TAKEOVERS_WITHIN`] of the one before are counted.
+const TAKEOVERS_MAX: u32 = 3;
+const TAKEOVERS_WITHIN: Duration = Duration::from_secs(5 * 60);
+
+/// After the last allowed takeover, the time in which the run cannot be replaced. It is long because a service manager
+/// continues trying.
+const TAKEOVER_COOLDOWN: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The checkpoint that a run begins from.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum StartFrom {
+    /// The newest checkpoint of its store, or the beginning of the input if there is none.
+    #[default]
+    Latest,
+    /// A savepoint: its name in the store, or a directory or URL.
+    Savepoint(String),
+    /// An earlier checkpoint, chosen by a user.
+    Checkpoint(Epoch),
+    /// No checkpoint: the input is read again, with empty state, into the same tables.
+    Input(Rewind),
+}
+
+/// User options for the start of a run.
+#[derive(Debug, Clone, Default)]
+pub struct StartOptions {
+    /// The checkpoint to begin from.
+    pub from: StartFrom,
+    /// Keeps the newest checkpoint as a savepoint before anything is read, because the definition has changed.
+    pub save_first: bool,
+    /// Allows dropping the state of operators that the plan no longer has.
+    pub drop_state: bool,
+    /// Allows continuing although input that was not read yet is gone.
+    pub accept_gap: bool,
+    /// Allows leaving out committed records that the sink's target refuses permanently.
+    pub skip_refused: bool,
+    /// The rows after which earlier generations died. If set, sources read row by row.
+    pub isolate: Option<Suspect>,
+    /// The process that starts the run, for the pipeline's log.
+    pub starter: Option<Starter>,
+    /// The initiator of the start: a server, with the number of its attempt, or a user.
+    pub order: Order,
+}
+
+/// Decides on worker 0 how the run begins, and sends that to all workers. `None` if the run fails.
+pub fn agree(
+    worker: &mut Worker,
+    local: &Local,
+    store: &Store,
+    start_options: &StartOptions,
+    step: &impl Fn(&mut Worker),
+) -> Option<Beginning> {
+    let received: Rc<RefCell<Option<String>>> = Rc::default();
+    let (receiver, leader_local) = (Rc::clone(&received), local.clone());
+    let (store, start_options) = (store.clone(), start_options.clone());
+    worker.dataflow::<Epoch, _, _>(|scope| {
+        let mut builder = OperatorBuilder::new("begin".into(), scope);
+        let (output, announcements) = builder.new_output::<Vec<(u64, String)>>();
+        let mut output: OutputBuilder<Epoch, CapacityContainerBuilder<Vec<(u64, String)>>> =
+            OutputBuilder::from(output);
+        let (index, peers) = (scope.index(), scope.peers());
+        builder.build(move |mut capabilities| {
+            let mut capability = capabilities.pop().filter(|_| index == 0);
+            move |_| {
+                let Some(now) = capability.take() else { return };
+                let result = begin(&leader_local, &store, peers, &start_options);
+                let text = result.and_then(|beginning| {
+                    serde_json::to_string(&beginning).map_err(|error| Error::internal(error.to_string()))
+                });
+                match text {
+                    Ok(text) => {
+                        let copies = (0..peers as u64).map(|worker| (worker, text.clone()));
+                        output.activate().session_with_builder(&now).give_iterator(copies);
+                    }
+                    Err(error) => leader_local.control.fail(error),
+                }
+            }
+        });
+        let announcements: Stream<'_, Epoch, Vec<(u64, String)>> = announcements.exchange(|(worker, _)| *worker);
+        let mut builder = OperatorBuilder::new("hear".into(), scope);
+        let mut announcements = builder.new_input(announcements, Pipeline);
+        builder.build(move |_| {
+            move |_| {
+                announcements.for_each(|_, batch| {
+                    *receiver.borrow_mut() =
+                        batch.drain(..).next().map(|(_, text)| text).or_else(|| receiver.borrow_mut().take());
+                });
+            }
+        });
+    });
+    while received.borrow().is_none() && !local.control.failed() {
+        step(worker);
+    }
+    let text = received.borrow_mut().take()?;
+    match serde_json::from_str(&text) {
+        Ok(beginning) => Some(beginning),
+        Err(error) => {
+            local
+                .control
+                .fail(Error::internal(format!("worker 0 says how to begin in a way that cannot be read: {error}")));
+            None
+        }
+    }
+}
+
+/// Chooses the checkpoint to begin from, and appends the `Start` record that makes this generation the newest.
+fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOptions) -> Result<Beginning> {
+    let (plan, context) = (local.plan.as_ref(), &local.context);
+    refuse_unrestorable(plan)?;
+    let within = |error: Error| error.within(format!("checkpoint store {}", store.location()));
+    let mut log = Log::read(store).map_err(within)?;
+    log.ordered_by(start_options.order.clone());
+    log.expect_admitted().map_err(within)?;
+    if let Some(starter) = &start_options.starter {
+        log.expect_definition(&starter.definition).map_err(within)?;
+        let starter = with_takeover_count(&log, starter, context.clock.wall()).map_err(within)?;
+        log.started_by(starter);
+    }
+    // a plan that does not fit is refused before anything is changed
+    if let Some(found) = find(store, &log, &start_options.from).map_err(within)? {
+        Comparison::new(&found.manifest, plan).accept(start_options.drop_state)?;
+        if found.ended {
+            info!(epoch = found.manifest.epoch, "the input had ended: nothing is left to do");
+            return end(local, store, &mut log, workers, found.manifest, start_options).map_err(within);
+        }
+    }
+    let fingerprint = blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();
+    let version = env!("CARGO_PKG_VERSION");
+    let generation = match start_options.from {
+        StartFrom::Checkpoint(epoch) => log.start_from(workers as u32, &fingerprint, version, Some(epoch)),
+        _ => log.start(workers as u32, &fingerprint, version),
+    };
+    let generation = generation.map_err(within)?;
+    fail::point("begin.started")?;
+    let incarnation = incarnation(&log)?;
+    if start_options.save_first {
+        let restored = if let StartFrom::Savepoint(name) = &start_options.from { Some(name.as_str()) } else { None };
+        savepoint::save_before_change(store, &mut log, generation, restored).map_err(within)?;
+    }
+    let shard = |name| Refusals::new(name, store, generation, start_options.skip_refused);
+    let rewind = if let StartFrom::Input(rewind) = start_options.from { Some(rewind) } else { None };
+    if let Some(rewind) = rewind {
+        if let Some(mut left) = find(store, &log, &StartFrom::Latest).map_err(within)? {
+            drop_outputs(&mut left.manifest, &published_before_stop(&log, plan));
+            publish_all(local, store, &incarnation, &mut left.manifest, Handover::Rewound, shard)?;
+        }
+        info!(generation, from = %rewind, "reads its input again, with empty state");
+    }
+    let mut first = log.last_epoch().map_or(0, |epoch| epoch + 1);
+    let (mut manifest, mut states) = (None, BTreeMap::new());
+    if let Some(found) = find(store, &log, &start_options.from).map_err(within)? {
+        let mut found = found.import(store, generation)?;
+        first = first.max(found.epoch + 1);
+        let matches = Comparison::new(&found, plan).accept(start_options.drop_state)?;
+        let mut dropped = unpublished(&found, plan);
+        if matches!(start_options.from, StartFrom::Latest) {
+            dropped.extend(published_before_stop(&log, plan));
+        }
+        drop_outputs(&mut found, &dropped);
+        if found.workers as usize != workers {
+            publish_all(local, store, &incarnation, &mut found, Handover::Rescaled, shard)?;
+        }
+        states = state_names(&found, &matches);
+        found.steps.retain(|state| matches.iter().any(|matched| matched.takes.as_ref() == Some(&state.name)));
+        found.spilled.retain(|spilled| found.steps.iter().any(|state| state.name == spilled.step));
+        for (_, source) in plan.sources() {
+            let Some(saved) = found.sources.iter_mut().find(|saved| saved.table == source.table) else { continue };
+            let (open, ended): (Vec<SplitState>, Vec<SplitState>) =
+                saved.splits.drain(..).partition(|split| split.watermark != Watermark::END);
+            let starts: Vec<SplitStart> = open.iter().map(|split| split.start.clone()).collect();
+            let starts = source
+                .source
+                .resume(starts, start_options.accept_gap, context)
+                .map_err(|error| error.within(format!("table \"{}\"", source.table)))?;
+            saved.splits = open.into_iter().zip(starts).map(|(split, start)| SplitState { start, ..split }).collect();
+            saved.splits.extend(ended);
+            saved.splits.sort_by_key(|split| split.number);
+        }
+        info!(generation, epoch = found.epoch, "goes on from a checkpoint");
+        manifest = Some(found);
+    }
+    fail::point("begin.recovered")?;
+    let (skips, skip_refused) = (skips(&log), start_options.skip_refused);
+    Ok(Beginning { generation, incarnation, first, manifest, states, finished: false, skips, skip_refused, rewind })
+}
+
+/// Sets the start time of `starter` and the number of takeovers in a row that led to it. A run may take over from one
+/// that is still running on the same host, so that a new version can replace an old one. Two service managers that both
+/// start the pipeline would do so forever, so takeovers are limited.
+///
+/// # Errors
+/// [`ErrorKind::Fenced`] if runs have taken over from each other [`TAKEOVERS_MAX`] times already, each soon after the one before.
+fn with_takeover_count(log: &Log, starter: &Starter, now: Micros) -> Result<Starter> {
+    let mut starter = Starter { at: now, takeovers: 0, ..starter.clone() };
+    let same_host = log.running().filter(|other| other.host == starter.host);
+    let Some(running) = same_host.filter(|other| start_ticks(other.process) == Some(other.start_ticks)) else {
+        return Ok(starter);
+    };
+    if (running.process, running.start_ticks) == (starter.process, starter.start_ticks) {
+        // the next generation of the same supervisor is no takeover
+        return Ok(Starter { at: running.at, takeovers: running.takeovers, ..starter });
+    }
+    let generation = log.generation();
+    let within = if running.takeovers < TAKEOVERS_MAX { TAKEOVERS_WITHIN } else { TAKEOVER_COOLDOWN };
+    let is_recent = now.saturating_sub(running.at) < within.as_micros() as Micros;
+    starter.takeovers = if is_recent { running.takeovers + 1 } else { 1 };
+    if starter.takeovers > TAKEOVERS_MAX {
+        let error = format!("generation {generation} of the pipeline runs already, as process {}", running.process);
+        return Err(Error::new(ErrorKind::Fenced, error).help(format!(
+            "runs have taken over from each other {TAKEOVERS_MAX} times in a row, so something starts the pipeline twice, such as two services: stop one of them"
+        )));
+    }
+    warn!(generation, process = running.process, "the pipeline runs already: this run takes over, and that one ends");
+    Ok(starter)
+}
+
+/// Publishes the records that are left of a pipeline whose input has ended.
+fn end(
+    local: &Local,
+    store: &Store,
+    log: &mut Log,
+    workers: usize,
+    mut manifest: Manifest,
+    start_options: &StartOptions,
+) -> Result<Beginning> {
+    if !matches!(log.records().last(), Some((_, Record::Stop { .. }))) {
+        let generation = log.start(workers as u32, &manifest.fingerprint, env!("CARGO_PKG_VERSION"))?;
+        let shard = |name| Refusals::new(name, store, generation, start_options.skip_refused);
+        publish_all(local, store, &incarnation(log)?, &mut manifest, Handover::Ended, shard)?;
+        log.append(generation, Record::Stop { generation, how: FINISHED.into() })?;
+    }
+    let (generation, incarnation) = (log.generation(), incarnation(log)?);
+    let (first, manifest) = (manifest.epoch + 1, Some(manifest));
+    let (states, skips, skip_refused) = (BTreeMap::new(), Vec::new(), start_options.skip_refused);
+    Ok(Beginning {
+        generation,
+        incarnation,
+        first,
+        manifest,
+        states,
+        finished: true,
+        skips,
+        skip_refused,
+        rewind: None,
+    })
+}
+
+/// Appends to the log that the run has stopped, with everything that it committed published. `ended` is true if its input has
+/// ended.
+pub fn record_end(checkpoints: &Checkpoints, ended: bool) -> Result<()> {
+    let generation = checkpoints.beginning.generation;
+    let how = if ended { FINISHED } else { "stopped" };
+    Log::read(&checkpoints.store)?.append(generation, Record::Stop { generation, how: how.into() }).map(drop)
+}
+
+/// The `how` of a [`Record::Stop`] after the end of the input.
+const FINISHED: &str = "finished";
+
+/// Refuses plans with a custom operator that cannot give its state to checkpoints: it would be lost at a restart.
+fn refuse_unrestorable(plan: &Plan) -> Result<()> {
+    for step in &plan.steps {
+        if let highwater_plan::Action::Custom(custom) = &step.action
+            && !custom.restores()
+        {
+            return Err(Error::invalid(format!("operator \"{}\" cannot be kept in checkpoints", custom.name()))
+                .help("implement `delta` and `restore`, and let `restores` say so, or run without 'checkpoint_store'")
+                .within(format!("step \"{}\"", step.name)));
+        }
+    }
+    Ok(())
+}
+
+fn incarnation(log: &Log) -> Result<String> {
+    let none = || Error::internal("the log has no record of a start");
+    log.incarnation().map(str::to_owned).ok_or_else(none)
+}
+
+/// A checkpoint to resume from.
+struct Found {
+    manifest: Manifest,
+    ended: bool,
+    /// The store of its objects, if that is not the pipeline's own.
+    external_store: Option<Store>,
+}
+
+impl Found {
+    /// Copies the objects into `store` if they are elsewhere, and returns the manifest.
+    fn import(self, store: &Store, generation: u64) -> Result<Manifest> {
+        match self.external_store {
+            None => Ok(self.manifest),
+            Some(external_store) => {
+                // how far the sinks have published is recorded under the names of the pipeline that the savepoint is of
+                let manifest = Manifest { sinks: Vec::new(), ..self.manifest };
+                savepoint::import(&external_store, manifest, store, generation)
+            }
+        }
+    }
+}
+
+fn find(store: &Store, log: &Log, from: &StartFrom) -> Result<Option<Found>> {
+    let of_record = |record: Committed<'_>| -> Result<Found> {
+        let manifest = Manifest::read(store, &record.manifest_ref())?;
+        Ok(Found { manifest, ended: record.ended, external_store: None })
+    };
+    match from {
+        StartFrom::Input(_) => Ok(None),
+        StartFrom::Latest => log.latest_checkpoint().map(of_record).transpose(),
+        StartFrom::Checkpoint(epoch) => match log.checkpoint(*epoch) {
+            Some(record) => of_record(record).map(Some),
+            None => Err(Error::invalid(format!("there is no checkpoint {epoch}"))
+                .help("`highwater state ls` lists those that are kept")),
+        },
+        StartFrom::Savepoint(name) => {
+            let (external_store, manifest) = savepoint::open_savepoint(name, store)?;
+            Ok(Some(Found { manifest, ended: false, external_store: Some(external_store) }))
+        }
+    }
+}
+
+/// The reason why a generation cannot take the unpublished records of an earlier one into its own outboxes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Handover {
+    /// Sinks have other shards, because the number of workers has changed.
+    Rescaled,
+    /// The checkpoint is not restored.
+    Rewound,
+    /// The input had ended.
+    Ended,
+}
+
+/// The sink steps that would [repeat](highwater_connector::Staging::repeats) the records of the latest checkpoint,
+/// although the log shows that they are published: the run stopped cleanly.
+fn published_before_stop(log: &Log, plan: &Plan) -> BTreeSet<String> {
+    let Some(latest) = log.latest_checkpoint() else { return BTreeSet::new() };
+    let stopped =
+        log.records().iter().any(|(number, record)| *number > latest.number && matches!(record, Record::Stop { .. }));
+    let repeats = |sink: &SinkStep| sink.sink.staging().is_some_and(|staging| staging.repeats());
+    plan.sinks().filter(|(_, sink)| stopped && repeats(sink)).map(|(id, _)| plan.steps[id].name.clone()).collect()
+}
+
+/// Removes the records of the sink `steps` from `manifest`.
+fn drop_outputs(manifest: &mut Manifest, steps: &BTreeSet<String>) {
+    manifest.outputs.iter_mut().for_each(|object| {
+        object.sections.retain(|section| section.kind != SectionKind::Output || !steps.contains(&section.step));
+    });
+    manifest.outputs.retain(|object| object.sections.iter().any(|section| section.kind == SectionKind::Output));
+}
+
+/// Publishes the records that an earlier generation left.
+fn publish_all(
+    local: &Local,
+    store: &Store,
+    incarnation: &str,
+    manifest: &mut Manifest,
+    handover: Handover,
+    refusals: impl Fn(ShardName) -> Refusals,
+) -> Result<()> {
+    let ended = handover == Handover::Ended;
+    let (plan, context) = (local.plan.as_ref(), &local.context);
+    // a sink with a single shard has the same one with any number of workers
+    let due = |sink: &SinkStep| {
+        sink.delivery == Delivery::ExactlyOnce && (handover != Handover::Rescaled || !sink.sink.single())
+    };
+    for (id, sink) in plan.sinks().filter(|(_, sink)| due(sink)) {
+        let step = &plan.steps[id].name;
+        let shards = if sink.sink.single() { 1 } else { manifest.workers as usize };
+        for shard in 0..shards {
+            let mut refusals = refusals(shard_name(plan, sink, incarnation, shard));
+            let start = context.clock.monotonic();
+            loop {
+                match publish_shard(sink, step, context, store, &manifest.outputs, ended, &mut refusals) {
+                    Ok(()) => break,
+                    Err(error)
+                        if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Fenced)
+                            && !local.control.failed()
+                            && context.clock.monotonic().saturating_sub(start) < RECOVERY_WAIT =>
+                    {
+                        refusals.newer_generation().map_or(Ok(()), Err)?;
+                        warn!(table = sink.table, shard, %error, "cannot publish what was left; trying again");
+                        context.clock.sleep(RETRY_PAUSE);
+                    }
+                    Err(error) => return Err(error.within(format!("table \"{}\"", sink.table))),
+                }
+            }
+        }
+        manifest.outputs.iter_mut().for_each(|object| {
+            object.sections.retain(|section| section.kind != SectionKind::Output || section.step != *step);
+        });
+    }
+    manifest.outputs.retain(|object| object.sections.iter().any(|section| section.kind == SectionKind::Output));
+    Ok(())
+}
+
+fn publish_shard(
+    sink: &SinkStep,
+    step: &str,
+    context: &Context,
+    store: &Store,
+    outputs: &[ObjectRef],
+    ended: bool,
+    refusals: &mut Refusals,
+) -> Result<()> {
+    let staging = sink.sink.staging().ok_or_else(|| Error::internal("a sink without staging has staged"))?;
+    let shard = refusals.name().shard;
+    let outputs: Vec<ObjectRef> = outputs.iter().filter(|object| holds_output(object, step, shard)).cloned().collect();
+    loop {
+        let mut publisher = refusals.open(staging, context)?;
+        let mut left = Staged::of(&outputs).into_iter();
+        match left.try_for_each(|staged| publish_staged(publisher.as_mut(), store, step, shard, &staged)) {
+            Ok(()) => return publisher.finish(ended),
+            Err(error) => refusals.handle_failure(publisher.as_ref(), error)?,
+        }
+    }
+}
+
+/// True if `object` has records of `shard` of sink step `step`.
+pub fn holds_output(object: &ObjectRef, step: &str, shard: usize) -> bool {
+    let shard = shard.to_string();
+    let of_shard = |section: &highwater_checkpoint::object::SectionInfo| {
+        section.kind == SectionKind::Output && section.step == step && section.table == shard
+    };
+    object.sections.iter().any(of_shard)
+}
+
+/// The permanent name of a shard of `sink`, by which its target remembers what was published.
+pub fn shard_name(plan: &Plan, sink: &SinkStep, incarnation: &str, shard: usize) -> ShardName {
+    ShardName {
+        pipeline: plan.settings.name.clone(),
+        incarnation: incarnation.to_owned(),
+        table: sink.table.clone(),
+        shard,
+    }
+}

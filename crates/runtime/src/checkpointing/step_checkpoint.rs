@@ -1,0 +1,252 @@
+//! The checkpointed state of a step on one worker: deltas of its operator, or staged records if it is an exactly-once sink.
+//!
+//! At a checkpoint's epoch each operator emits its delta. The module `checkpoint` defines how deltas are stored.
+//!
+//! Staged records need not stay in memory until the next checkpoint. If there are many, they are written early, as a part of
+//! it, although its epoch is not known yet. The checkpoint then names its parts. Parts that no checkpoint names are swept.
+
+use crate::process::io_thread::IoThread;
+use crate::spill::operator_state::OperatorState;
+use highwater_checkpoint::object::{ObjectRef, Section};
+use highwater_checkpoint::spilled::SpilledState;
+use highwater_checkpoint::sstable::SsTable;
+use highwater_core::batch::Batch;
+use highwater_core::error::Result;
+use highwater_core::time::{Epoch, Watermark};
+use highwater_plan::StepId;
+use highwater_plan::operator::MultiInputOperator;
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// Limit for committed records in memory that wait to be published, in bytes. Above it a sink accepts no further epoch.
+const WAITING_BYTES_MAX: usize = 256 << 20;
+
+/// Limit for the number of parts that are being written. Above it a sink accepts no further epoch.
+const PARTS_MAX: usize = 2;
+
+/// Writes parts of a checkpoint outside the worker. A job has the records, and the last epoch that they are of.
+pub type Parts = IoThread<(Epoch, Vec<Batch>), Result<ObjectRef>>;
+
+/// The state that a step hands in for a checkpoint.
+#[derive(Clone)]
+pub struct StepDelta {
+    /// The step.
+    pub step: StepId,
+    /// The step's watermark.
+    pub mark: Watermark,
+    /// The step's delta, or its staged records.
+    pub sections: Vec<Section>,
+    /// The step's runs, if its state has been on disk since the last checkpoint.
+    pub spilled: Option<SpilledState<Arc<SsTable>>>,
+}
+
+/// Takes the state of a step for checkpoints.
+pub struct StepCheckpointer {
+    /// The step.
+    pub step: StepId,
+    /// The name of the step's state in checkpoints.
+    pub name: String,
+    /// For a sink: the outbox for its staged records.
+    pub outbox: Option<SharedOutbox>,
+}
+
+impl StepCheckpointer {
+    /// Takes the operator's delta for checkpoint `epoch`.
+    pub fn step_delta(&self, epoch: Epoch, mark: Watermark, state: &mut OperatorState) -> Result<StepDelta> {
+        let (delta, spilled) = state.checkpoint(&self.name, epoch, mark)?;
+        let sections = match &self.outbox {
+            None => {
+                delta.into_iter().filter(|table| table.rows.num_rows() > 0).map(|table| self.state(table)).collect()
+            }
+            Some(outbox) => {
+                let records: Vec<Batch> = delta.into_iter().map(|table| table.rows).collect();
+                let mut outbox = outbox.borrow_mut();
+                let shard = outbox.shard;
+                outbox.stage(epoch, records.clone());
+                match records.is_empty() {
+                    true => Vec::new(),
+                    false => vec![Section::Output { step: self.name.clone(), shard, records }],
+                }
+            }
+        };
+        Ok(StepDelta { step: self.step, mark, sections, spilled })
+    }
+
+    fn state(&self, table: highwater_core::state::Table) -> Section {
+        Section::State { step: self.name.clone(), table }
+    }
+
+    /// Writes the operator's staged records as a part of the next checkpoint if they are too many to wait for it. `epoch` is
+    /// the open one.
+    pub fn write_part_early(&self, epoch: Epoch, operator: &mut dyn MultiInputOperator) -> Result<()> {
+        let Some(outbox) = &self.outbox else { return Ok(()) };
+        let mut outbox = outbox.borrow_mut();
+        if operator.waiting_bytes() >= outbox.part_bytes {
+            let records: Vec<Batch> = operator.delta()?.into_iter().map(|table| table.rows).collect();
+            outbox.parts.submit((epoch, records));
+            outbox.given += 1;
+        }
+        Ok(())
+    }
+
+    /// True while too many bytes wait to be published, or too many parts to be written. The sink then accepts no further epoch.
+    pub fn is_backpressured(&self) -> Result<bool> {
+        let Some(outbox) = &self.outbox else { return Ok(false) };
+        let mut outbox = outbox.borrow_mut();
+        outbox.collect()?;
+        Ok(outbox.committed_bytes > WAITING_BYTES_MAX || outbox.parts.in_flight() > PARTS_MAX)
+    }
+}
+
+/// The staged records of one shard until they are published. On one worker the sink, the writer of checkpoints and the
+/// publisher share it.
+pub type SharedOutbox = Rc<RefCell<Outbox>>;
+
+/// See [`SharedOutbox`].
+pub struct Outbox {
+    /// The shard.
+    pub shard: u32,
+    waiting: VecDeque<Staged>,
+    /// Memory of records whose checkpoint is committed, in bytes.
+    committed_bytes: usize,
+    /// The last checkpoint whose records are all published.
+    pub published: Option<Epoch>,
+    parts: Parts,
+    /// Limit for staged records in memory, in bytes. Above it they are written as a part.
+    part_bytes: usize,
+    /// Number of parts since the last checkpoint that were handed to the writer.
+    given: usize,
+    /// Written parts that are not assigned to a checkpoint yet.
+    written: VecDeque<ObjectRef>,
+}
+
+/// The records of one checkpoint, in order: first the parts that were written early, then the rest.
+#[derive(Clone)]
+pub struct Staged {
+    /// The checkpoint.
+    pub epoch: Epoch,
+    /// The parts that were written early.
+    pub parts: Vec<ObjectRef>,
+    /// Records that were not written early, in memory; `None` if they are to be read from `object`.
+    pub records: Option<Vec<Batch>>,
+    /// The object with the rest, once it is written.
+    pub object: Option<ObjectRef>,
+    /// Number of parts that are not written yet.
+    due: usize,
+    committed: bool,
+    bytes: usize,
+}
+
+impl Outbox {
+    /// The outbox of `shard`. `stored` are the objects, in order, with records that earlier runs have not published.
+    pub fn new(shard: u32, stored: &[ObjectRef], parts: Parts, part_bytes: usize) -> Self {
+        Outbox {
+            shard,
+            waiting: Staged::of(stored).into(),
+            committed_bytes: 0,
+            published: None,
+            parts,
+            part_bytes,
+            given: 0,
+            written: VecDeque::new(),
+        }
+    }
+
+    fn stage(&mut self, epoch: Epoch, records: Vec<Batch>) {
+        let due = std::mem::take(&mut self.given);
+        if records.is_empty() && due == 0 {
+            return;
+        }
+        let bytes = records.iter().map(Batch::get_array_memory_size).sum();
+        let (parts, records) = (Vec::new(), Some(records));
+        self.waiting.push_back(Staged { epoch, parts, records, object: None, due, committed: false, bytes });
+        self.assign_parts();
+    }
+
+    /// Collects the parts that have been written.
+    pub fn collect(&mut self) -> Result<()> {
+        while let Some(part) = self.parts.poll()? {
+            self.written.push_back(part?);
+        }
+        self.assign_parts();
+        Ok(())
+    }
+
+    /// Assigns written parts to the checkpoints that wait for them.
+    fn assign_parts(&mut self) {
+        for staged in &mut self.waiting {
+            while staged.due > 0 {
+                let Some(part) = self.written.pop_front() else { return };
+                staged.parts.push(ObjectRef { epoch: staged.epoch, ..part });
+                staged.due -= 1;
+            }
+        }
+    }
+
+    /// The parts of checkpoint `epoch`; `None` while some are still being written.
+    pub fn parts_of(&self, epoch: Epoch) -> Option<Vec<ObjectRef>> {
+        match self.waiting.iter().find(|staged| staged.epoch == epoch) {
+            Some(staged) if staged.due > 0 => None,
+            Some(staged) => Some(staged.parts.clone()),
+            None => Some(Vec::new()),
+        }
+    }
+
+    /// Records that the records of a checkpoint that were in memory are now stored in `object`.
+    pub fn stored(&mut self, object: &ObjectRef) {
+        for staged in self.waiting.iter_mut().filter(|staged| staged.epoch == object.epoch) {
+            staged.object.get_or_insert_with(|| object.clone());
+        }
+    }
+
+    /// Records that all checkpoints up to `epoch` are committed.
+    pub fn committed(&mut self, epoch: Epoch) {
+        for staged in self.waiting.iter_mut().filter(|staged| staged.epoch <= epoch && !staged.committed) {
+            staged.committed = true;
+            self.committed_bytes += staged.bytes;
+        }
+    }
+
+    /// The next committed checkpoint to publish.
+    pub fn next(&mut self) -> Option<Staged> {
+        self.waiting.pop_front_if(|staged| staged.committed)
+    }
+
+    /// Records that this many bytes of records, which [`Outbox::next`] returned, are no longer in memory.
+    pub fn release(&mut self, bytes: usize) {
+        self.committed_bytes = self.committed_bytes.saturating_sub(bytes);
+    }
+}
+
+impl Staged {
+    /// The records of committed checkpoints in the objects `stored`, in order.
+    pub fn of(stored: &[ObjectRef]) -> Vec<Staged> {
+        let of_epoch = |objects: &[ObjectRef]| Staged {
+            epoch: objects[0].epoch,
+            parts: objects.to_vec(),
+            records: None,
+            object: None,
+            due: 0,
+            committed: true,
+            bytes: 0,
+        };
+        stored.chunk_by(|one, other| one.epoch == other.epoch).map(of_epoch).collect()
+    }
+
+    /// A copy without the records in memory: they are read from the store when they are needed.
+    pub fn kept(&self) -> Staged {
+        Staged { epoch: self.epoch, parts: self.parts.clone(), records: None, object: self.object.clone(), ..*self }
+    }
+
+    /// The objects to read from the store for this checkpoint.
+    pub fn objects(&self) -> impl Iterator<Item = &ObjectRef> {
+        self.parts.iter().chain(self.object.iter().filter(|_| self.records.is_none()))
+    }
+
+    /// Size of its records in memory.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+}

@@ -1,0 +1,394 @@
+//! Builds the dataflow of a plan, step by step, the same on every worker.
+
+pub mod exchange;
+pub(crate) mod join_filter;
+pub(crate) mod local;
+pub mod operators;
+pub(crate) mod routes;
+
+use crate::checkpointing::committer::committer;
+use crate::checkpointing::restore::operator_states;
+use crate::checkpointing::restore_point::Checkpoints;
+use crate::checkpointing::startup::{holds_output, shard_name};
+use crate::checkpointing::step_checkpoint::{Outbox, SharedOutbox, StepCheckpointer, StepDelta};
+use crate::checkpointing::writer::{self, part_writer, writer};
+use crate::collections::Collections;
+use crate::collections::edge::drop_replayed;
+use crate::collections::recursion::recurse;
+use crate::dataflow::exchange::Router;
+use crate::dataflow::join_filter::JoinFilter;
+use crate::dataflow::local::Local;
+use crate::dataflow::operators::{StepOperator, edge_schema, merges_rows_directly};
+use crate::dataflow::routes::route_of;
+use crate::epochs::metronome::{Orders, metronome};
+use crate::epochs::watermarks::Watermarks;
+use crate::sink::publisher::publisher;
+use crate::sink::staging::Staging;
+use crate::sink::tap::tap;
+use crate::sink::{sink, takes_insertions_only};
+use crate::source::{Reports, source};
+use crate::spill::operator_state::OperatorState;
+use crate::steps::async_lookup::async_lookup;
+use crate::steps::sequential::{StepInput, staged};
+use crate::steps::{Pact, Rows, Site, of_an_epoch, routed, router, stateless, until_the_end};
+use crate::views::serve::{ViewInput, serve};
+use arrow::datatypes::SchemaRef;
+use highwater_connector::Delivery;
+use highwater_core::batch::with_weight;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Epoch, Watermark};
+use highwater_operator::aggregate::pre_aggregate::{PreAggregate, PreAggregation};
+use highwater_operator::aggregate::session::PreSessions;
+use highwater_operator::ordered::top::local::LocalTop;
+use highwater_operator::transform::{AddWeights, Transforms};
+use highwater_plan::operator::MultiInputOperator;
+use highwater_plan::{Action, Aggregation, Emit, Grouping, LookupStep, Plan, Route, SinkStep, SourceStep, StepId};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
+use timely::dataflow::operators::{Concatenate, Exchange, Inspect, Probe};
+use timely::dataflow::{Scope, Stream};
+
+/// Bytes of spilled rows that a worker replays in one round.
+const ROUND_BYTES: u64 = 16 << 20;
+
+/// Builds all operators of `local`'s plan in `scope`, with the state of the checkpoint from which the run begins.
+pub fn build(scope: Scope<'_, Epoch>, local: &Local) -> Result<()> {
+    let mut dataflow = Dataflow::new(scope, local)?;
+    for id in 0..local.plan.steps.len() {
+        let rows = dataflow.step(id)?;
+        dataflow.outputs.push(rows);
+    }
+    dataflow.finish()
+}
+
+/// A dataflow under construction: the streams that later steps and the operators at its end connect to.
+struct Dataflow<'scope, 'a> {
+    scope: Scope<'scope, Epoch>,
+    local: &'a Local,
+    plan: &'a Plan,
+    orders: Stream<'scope, Epoch, Orders>,
+    /// The restored states of the steps that are still to be built.
+    states: BTreeMap<StepId, OperatorState>,
+    /// The number of rounds in which spilled rows are replayed. It is the same for all steps, so that the inputs of a join replay the same
+    /// keys together.
+    replay_rounds: u64,
+    /// The output of each step so far; `None` for sinks, views and steps inside a recursion.
+    outputs: Vec<Option<Rows<'scope>>>,
+    reports: BTreeMap<StepId, Stream<'scope, Epoch, Reports>>,
+    dead_letters: BTreeMap<StepId, Rows<'scope>>,
+    collections: Collections<'scope>,
+    step_deltas: Vec<Stream<'scope, Epoch, Vec<StepDelta>>>,
+    /// Streams without rows, whose frontiers tell how far at-least-once sinks have written, and exactly-once sinks staged.
+    written: Vec<Rows<'scope>>,
+    staged: Vec<Rows<'scope>>,
+    /// The exactly-once sinks, with the outbox of this worker's shard.
+    publishing: Vec<(&'a SinkStep, Option<SharedOutbox>, Site)>,
+    /// In a replay: the inputs of the sinks, which are shown instead of written.
+    tapped: Vec<(Rows<'scope>, Router, Site)>,
+    views: Vec<ViewInput<'scope>>,
+}
+
+impl<'scope, 'a> Dataflow<'scope, 'a> {
+    fn new(scope: Scope<'scope, Epoch>, local: &'a Local) -> Result<Self> {
+        let states = operator_states(local)?;
+        let to_replay = states.values().map(OperatorState::bytes_to_replay).sum::<u64>();
+        // each round takes one of the times before the first epoch
+        let replay_rounds = to_replay.div_ceil(local.budget.portion(to_replay, ROUND_BYTES)).min(local.first_epoch());
+        Ok(Dataflow {
+            scope,
+            local,
+            plan: &local.plan,
+            orders: metronome(scope, local).exchange(|(worker, _)| *worker),
+            states,
+            replay_rounds,
+            outputs: Vec::new(),
+            reports: BTreeMap::new(),
+            dead_letters: BTreeMap::new(),
+            collections: Collections::default(),
+            step_deltas: Vec::new(),
+            written: Vec::new(),
+            staged: Vec::new(),
+            publishing: Vec::new(),
+            tapped: Vec::new(),
+            views: Vec::new(),
+        })
+    }
+
+    /// Builds step `id` and returns its output.
+    fn step(&mut self, id: StepId) -> Result<Option<Rows<'scope>>> {
+        let plan = self.plan;
+        let step = &plan.steps[id];
+        Ok(match &step.action {
+            // steps inside a recursion are built by the step that ends it
+            _ if plan.is_in_recursion(id) => None,
+            Action::Recurse { .. } => {
+                let outer = plan.recursion_inputs(id).into_iter().map(|from| (from, self.output(from)));
+                Some(recurse(self.scope, id, outer.collect(), self.local)?)
+            }
+            Action::Source(definition) => Some(self.source(id, definition)),
+            Action::DeadLetters => self.dead_letters.remove(&step.inputs[0].from),
+            Action::Transform(stages) => {
+                let updating = plan.steps[step.inputs[0].from].emit == Emit::Updating;
+                Some(stateless(self.input(id, 0), self.site(id), Transforms::new(stages, updating)))
+            }
+            Action::Union => Some(self.union(id)),
+            Action::PreAggregate(spec) => Some(self.pre_aggregate(id, Arc::clone(spec))?),
+            Action::Lookup(definition) => Some(self.lookup(id, definition)?),
+            action if action.over_collections() && !self.states.contains_key(&id) => {
+                let inputs = (0..step.inputs.len()).map(|n| self.input(id, n)).collect();
+                Some(self.collections.step(id, inputs, self.local)?)
+            }
+            Action::View(_) => {
+                self.view(id);
+                None
+            }
+            Action::Sink(definition) => {
+                self.sink(id, definition)?;
+                None
+            }
+            _ => Some(self.stateful(id)?),
+        })
+    }
+
+    fn output(&self, id: StepId) -> Rows<'scope> {
+        self.outputs[id].clone().expect("no step reads a sink, a view, or the inside of a recursion")
+    }
+
+    /// The rows of input `n` of step `id`.
+    fn input(&self, id: StepId, n: usize) -> Rows<'scope> {
+        let (from, first) = (self.plan.steps[id].inputs[n].from, self.local.first_epoch());
+        // after a restart, collections output all their rows again at times before the first epoch; earlier runs have passed these on
+        match first > 0 && self.plan.is_recomputed(from) && !self.plan.gets_replay(id) {
+            true => drop_replayed(self.output(from), first),
+            false => self.output(from),
+        }
+    }
+
+    /// The site of step `id`, with the columns of its first input.
+    fn site(&self, id: StepId) -> Site {
+        let input = edge_schema(self.plan, self.plan.steps[id].inputs[0].from);
+        Site { id, input, counters: self.local.counters(id), local: self.local.clone() }
+    }
+
+    fn source(&mut self, id: StepId, definition: &SourceStep) -> Rows<'scope> {
+        let streams = source(self.scope, id, definition, self.orders.clone(), self.local);
+        let snapshots = Rc::clone(&self.local.snapshots);
+        let reports = streams.reports.exchange(|(worker, _)| *worker);
+        self.reports.insert(id, observed(reports, move |report| snapshots.on_report(report)));
+        self.dead_letters.insert(id, streams.dead_letters);
+        streams.rows
+    }
+
+    fn union(&self, id: StepId) -> Rows<'scope> {
+        let step = &self.plan.steps[id];
+        let rows = |n: usize| match self.plan.steps[step.inputs[n].from].emit {
+            Emit::Append | Emit::Final if step.emit == Emit::Updating => {
+                let site = Site { input: Arc::clone(&step.schema), ..self.site(id) };
+                stateless(self.input(id, n), site, AddWeights(with_weight(&step.schema)))
+            }
+            _ => self.input(id, n),
+        };
+        self.scope.concatenate((0..step.inputs.len()).map(rows))
+    }
+
+    fn pre_aggregate(&self, id: StepId, spec: Arc<Aggregation>) -> Result<Rows<'scope>> {
+        let rows = self.input(id, 0);
+        if merges_rows_directly(self.plan, id, self.scope.peers()) {
+            return Ok(rows);
+        }
+        let site = self.site(id);
+        Ok(match spec.grouping {
+            // there are no results before the end, so partial ones may be collected until then, unless checkpoints need them
+            Grouping::Final if self.local.checkpoints.is_none() => until_the_end(rows, site, PreAggregate::new(spec)?),
+            Grouping::Session { .. } => of_an_epoch(rows, site, move || PreSessions::new(Arc::clone(&spec))),
+            _ => {
+                let decision = Arc::new(PreAggregation::default());
+                of_an_epoch(rows, site, move || PreAggregate::of_an_epoch(&spec, &decision))
+            }
+        })
+    }
+
+    fn lookup(&self, id: StepId, definition: &LookupStep) -> Result<Rows<'scope>> {
+        let step = &self.plan.steps[id];
+        routed(self.input(id, 0), &step.inputs[0].route, self.site(id), |rows, pact, site| match pact {
+            Pact::Pipeline => async_lookup(rows, Pipeline, definition, &step.schema, site),
+            Pact::Exchange(router) => async_lookup(rows, DistributorPact(|_| *router), definition, &step.schema, site),
+        })
+    }
+
+    /// Builds a step with an operator of its own.
+    fn stateful(&mut self, id: StepId) -> Result<Rows<'scope>> {
+        let step = &self.plan.steps[id];
+        let state = self.states.remove(&id).ok_or_else(|| Error::internal("a staged step has no operator"))?;
+        let mark = self.local.checkpoints.as_ref().map_or(Watermark::NONE, |kept| kept.beginning.mark_of(&step.name));
+        // collections have no state in checkpoints
+        let checkpointer = self.checkpointer(id, None).filter(|_| !step.action.over_collections());
+        Ok(self.staged(id, state, mark, checkpointer))
+    }
+
+    /// As [`Dataflow::input`], without rows that need not be exchanged.
+    fn filtered_input(&self, id: StepId, n: usize) -> Rows<'scope> {
+        match JoinFilter::of(self.plan, id, n).filter(|_| self.scope.peers() > 1) {
+            Some(filter) => filter.build(self.input(id, n), self.input(id, 1 - n), self.site(id)),
+            None => self.input(id, n),
+        }
+    }
+
+    fn checkpointer(&self, step: StepId, outbox: Option<SharedOutbox>) -> Option<StepCheckpointer> {
+        let checkpoints = self.local.checkpoints.as_ref().filter(|_| self.local.takes_checkpoints())?;
+        let name = checkpoints.beginning.state_name(&self.plan.steps[step].name).to_owned();
+        Some(StepCheckpointer { step, name, outbox })
+    }
+
+    /// Builds a step that sees whole epochs, from the watermark `mark` on. Its inputs are routed as the plan says.
+    fn staged(
+        &mut self,
+        id: StepId,
+        state: OperatorState,
+        mark: Watermark,
+        checkpointer: Option<StepCheckpointer>,
+    ) -> Rows<'scope> {
+        let step = &self.plan.steps[id];
+        let inputs: Vec<_> =
+            state.inputs.iter().cloned().enumerate().map(|(n, schema)| (self.filtered_input(id, n), schema)).collect();
+        let sources = self.plan.watermark_sources(id);
+        let reports = self.scope.concatenate(sources.iter().map(|source| self.reports[source].clone()));
+        let followed: Vec<u32> = sources.iter().map(|&source| source as u32).collect();
+        let watermarks = Watermarks::new(&followed, self.scope.peers(), step.lateness).from(mark);
+        let site = Site { input: Arc::clone(&inputs[0].1), ..self.site(id) };
+        let routes = (0..step.inputs.len()).map(|n| route_of(self.plan, id, n));
+        let built = if self.scope.peers() == 1 || routes.clone().all(|route| *route == Route::Forward) {
+            let inputs = inputs.into_iter().map(|(rows, schema)| StepInput { rows, route: Pipeline, schema });
+            staged(inputs.collect(), reports, watermarks, site, state, checkpointer, self.replay_rounds)
+        } else {
+            let exchanged = |((rows, schema), route): ((Rows<'scope>, SchemaRef), &Route)| {
+                let local_top = match &step.action {
+                    Action::Top(spec) => site.attempt(|| LocalTop::new(spec, &schema)),
+                    _ => None,
+                };
+                let router = router(route, &schema, &site).with_local_top(local_top);
+                StepInput { rows, route: DistributorPact(|_| router), schema }
+            };
+            let inputs = inputs.into_iter().zip(routes).map(exchanged).collect();
+            staged(inputs, reports, watermarks, site, state, checkpointer, self.replay_rounds)
+        };
+        self.step_deltas.push(built.step_deltas);
+        built.rows
+    }
+
+    fn view(&mut self, id: StepId) {
+        if self.local.replay.is_some() {
+            return;
+        }
+        let site = self.site(id);
+        let router = router(&Route::Single, &site.input, &site);
+        let sources = self.plan.watermark_sources(id);
+        let followed: Vec<u32> = sources.iter().map(|source| *source as u32).collect();
+        let mut watermarks = Watermarks::new(&followed, self.scope.peers(), 0);
+        if let Some(checkpoints) = &self.local.checkpoints {
+            let tables = self.plan.sources().filter(|(source, _)| sources.contains(source));
+            let tables = tables.map(|(_, source)| source.table.as_str());
+            watermarks = watermarks.from(checkpoints.beginning.mark_of_tables(tables));
+        }
+        self.views.push(ViewInput { rows: self.input(id, 0), router, site, watermarks });
+    }
+
+    fn sink(&mut self, id: StepId, definition: &'a SinkStep) -> Result<()> {
+        let (site, input) = (self.site(id), &self.plan.steps[id].inputs[0]);
+        if self.local.replay.is_some() {
+            self.tapped.push((self.input(id, 0), router(&Route::Single, &site.input, &site), site));
+        } else if definition.delivery == Delivery::ExactlyOnce {
+            let checkpoints = self.local.checkpoints.as_ref().ok_or_else(|| {
+                Error::invalid("it is to be written exactly once, which needs checkpoints")
+                    .within(format!("table \"{}\"", definition.table))
+                    .help("SET 'checkpoint_store' to a directory")
+            })?;
+            let (operator, outbox) =
+                staging(id, definition, self.scope.index(), self.scope.peers(), self.local, checkpoints)?;
+            let operator = StepOperator { operator, inputs: vec![Arc::clone(&site.input)] };
+            let state = OperatorState::new(id, operator, false, self.local);
+            let staged = self.staged(id, state, Watermark::NONE, self.checkpointer(id, outbox.clone()));
+            self.staged.push(staged);
+            self.publishing.push((definition, outbox, site));
+        } else {
+            self.written.push(routed(self.input(id, 0), &input.route, site, |rows, pact, site| match pact {
+                Pact::Pipeline => sink(rows, Pipeline, definition, input.from, site),
+                Pact::Exchange(router) => sink(rows, DistributorPact(|_| *router), definition, input.from, site),
+            }));
+        }
+        Ok(())
+    }
+
+    /// Builds the operators behind the steps: the probe, and those that write, commit and publish checkpoints.
+    fn finish(self) -> Result<()> {
+        let Dataflow { scope, local, staged: mut done, .. } = self;
+        let reports = || scope.concatenate(self.reports.values().cloned());
+        if let Some(replay) = &local.replay {
+            done.push(tap(scope, self.tapped, replay.results.clone(), local));
+        }
+        if !self.views.is_empty() {
+            done.push(serve(scope, self.views, reports(), Arc::clone(&local.view_store), local));
+        }
+        let written = scope.concatenate(self.written);
+        done.push(written.clone());
+        scope.concatenate(done).probe_with(&local.probe);
+
+        let Some(checkpoints) = local.checkpoints.as_ref().filter(|_| local.takes_checkpoints()) else { return Ok(()) };
+        let inputs =
+            writer::Inputs { step_deltas: scope.concatenate(self.step_deltas), reports: reports(), done: written };
+        let reports = inputs.reports.clone();
+        let outboxes = self.publishing.iter().filter_map(|(_, outbox, site)| Some((site.id, outbox.clone()?)));
+        let acks = writer(scope, inputs, outboxes.collect(), local, checkpoints)?;
+        let acknowledgements = Rc::clone(&local.acknowledgements);
+        let commits = committer(scope, acks, reports, local, checkpoints)?;
+        let commits = observed(commits, move |committed| acknowledgements.run(|epoch| epoch <= *committed));
+        for (definition, outbox, site) in self.publishing {
+            let named = |outbox: SharedOutbox| {
+                let shard = outbox.borrow().shard as usize;
+                (shard_name(&local.plan, definition, &checkpoints.beginning.incarnation, shard), outbox)
+            };
+            publisher(commits.clone(), &definition.sink, outbox.map(named), site, checkpoints)?;
+        }
+        Ok(())
+    }
+}
+
+/// Passes on messages that are addressed to workers, and shows each to `observe`.
+fn observed<'scope, T: Clone + 'static>(
+    messages: Stream<'scope, Epoch, Vec<(u64, T)>>,
+    observe: impl Fn(&T) + 'static,
+) -> Stream<'scope, Epoch, Vec<(u64, T)>> {
+    Inspect::<Epoch, Vec<(u64, T)>>::inspect(messages, move |(_, message)| observe(message))
+}
+
+/// The operator that stages the records of an exactly-once sink, and the outbox in which they wait; no outbox on a worker
+/// without a shard.
+fn staging(
+    id: StepId,
+    sink: &SinkStep,
+    worker: usize,
+    workers: usize,
+    local: &Local,
+    checkpoints: &Checkpoints,
+) -> Result<(Box<dyn MultiInputOperator>, Option<SharedOutbox>)> {
+    let step = &local.plan.steps[id];
+    let from = step.inputs[0].from;
+    let place = |error: Error| error.within(format!("table \"{}\"", sink.table));
+    let (shard, shards) = if sink.sink.single() { (0, 1) } else { (worker, workers) };
+    let only_insertions = takes_insertions_only(&local.plan, from, sink);
+    let only_insertions = only_insertions.then(|| Arc::clone(&local.plan.steps[from].schema));
+    let (mut stager, mut outbox) = (None, None);
+    if !sink.sink.single() || worker == 0 {
+        let staging = sink.sink.staging().ok_or_else(|| place(Error::internal("it cannot be written exactly once")))?;
+        stager = Some(staging.stager(shard, shards, &local.context).map_err(place)?);
+        let mut stored = checkpoints.beginning.outputs();
+        stored.retain(|object| holds_output(object, &step.name, shard));
+        let parts = part_writer(id, step.name.clone(), shard as u32, worker, workers, checkpoints)?;
+        let outbox_of_shard = Outbox::new(shard as u32, &stored, parts, checkpoints.maintenance.part_bytes);
+        outbox = Some(Rc::new(RefCell::new(outbox_of_shard)));
+    }
+    Ok((Box::new(Staging::new(stager, only_insertions, Arc::clone(&step.schema))), outbox))
+}

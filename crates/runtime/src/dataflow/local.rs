@@ -1,0 +1,129 @@
+//! The context that the operators of one worker share.
+
+use crate::checkpointing::restore_point::Checkpoints;
+use crate::metrics::{Metrics, StepCounters};
+use crate::process::control::RunControl;
+use crate::replay::Replay;
+use crate::source::acknowledgements::Acknowledgements;
+use crate::source::snapshots::Snapshots;
+use crate::source::suspect::LastRead;
+use crate::spill::budget::Budget;
+use crate::views::ViewStore;
+use highwater_connector::Context;
+use highwater_core::state::groups_of;
+use highwater_core::time::Epoch;
+use highwater_plan::{Interval, Plan, StepId, Tick};
+use std::cell::{Cell, OnceCell};
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use timely::dataflow::operators::probe::Handle;
+use timely::scheduling::Activator;
+
+/// Everything that the operators of one worker share.
+#[derive(Clone)]
+pub struct Local {
+    /// The plan that the dataflow is built from.
+    pub plan: Arc<Plan>,
+    /// Clock, address of the embedded broker and number of workers, for connectors.
+    pub context: Context,
+    /// Records failures and requests to stop.
+    pub control: Arc<RunControl>,
+    /// The counters of this process.
+    pub metrics: Arc<Metrics>,
+    /// The memory that the state of this process may take.
+    pub budget: Arc<Budget>,
+    /// Passes an epoch when every sink on every worker has finished it.
+    pub probe: Handle<Epoch>,
+    /// Set while a source of this worker needs the epoch to end, to stay within its budget.
+    pub early_tick: Rc<EarlyTick>,
+    /// The workers of this process.
+    pub workers: Range<usize>,
+    /// The number of this worker.
+    pub worker: usize,
+    /// The checkpoint store and the checkpoint that was restored, if there are checkpoints.
+    pub checkpoints: Option<Arc<Checkpoints>>,
+    /// Recorded epochs to replay instead of reading new input. A replay takes no checkpoints and writes no sink.
+    pub replay: Option<Arc<Replay>>,
+    /// The rows of materialized views, for queries.
+    pub view_store: Arc<ViewStore>,
+    /// The last committed checkpoint; on worker 0 only.
+    pub committed: Rc<Cell<Option<Epoch>>>,
+    /// The acknowledgements of this worker's splits that wait for their epochs.
+    pub acknowledgements: Rc<Acknowledgements>,
+    /// The snapshots that sources are reading; on worker 0 only.
+    pub snapshots: Rc<Snapshots>,
+    /// The rows that this worker read last, if there are checkpoints. If it panics they are the suspects.
+    pub last_read: LastRead,
+    /// True once all input has ended; stays false after a request to stop.
+    pub ended: Rc<Cell<bool>>,
+}
+
+/// A source's request to the metronome to end the epoch early.
+#[derive(Default)]
+pub struct EarlyTick {
+    requested: Cell<bool>,
+    metronome: OnceCell<Activator>,
+}
+
+impl EarlyTick {
+    /// Sets the operator that a request wakes.
+    pub fn wakes(&self, metronome: Activator) {
+        // a worker has one metronome
+        let _ = self.metronome.set(metronome);
+    }
+
+    /// Requests that the epoch ends.
+    pub fn request(&self) {
+        if !self.requested.replace(true)
+            && let Some(metronome) = self.metronome.get()
+        {
+            metronome.activate();
+        }
+    }
+
+    /// True if there was a request since the last call.
+    pub fn take(&self) -> bool {
+        self.requested.replace(false)
+    }
+}
+
+impl Local {
+    /// This worker's counters of step `id`.
+    pub fn counters(&self, id: StepId) -> Arc<StepCounters> {
+        self.metrics.counters(id, self.worker)
+    }
+
+    /// The key groups that this worker owns.
+    pub fn groups(&self) -> Range<usize> {
+        groups_of(self.worker, self.context.workers)
+    }
+
+    /// The first epoch of the run.
+    pub fn first_epoch(&self) -> Epoch {
+        self.checkpoints.as_ref().map_or(0, |checkpoints| checkpoints.beginning.first)
+    }
+
+    /// True if checkpoints are taken.
+    pub fn takes_checkpoints(&self) -> bool {
+        self.checkpoints.is_some() && self.replay.is_none()
+    }
+
+    /// Interval between checkpoints; `None` if there are none.
+    pub fn checkpoint_interval(&self) -> Option<Interval> {
+        let checkpoints = self.checkpoints.as_ref()?;
+        let preset = match (self.plan.settings.tick, checkpoints.store.is_local()) {
+            (Tick::Rows(_), _) => INTERVAL_BY_ROWS,
+            (Tick::Every(_), true) => INTERVAL_LOCAL,
+            (Tick::Every(_), false) => INTERVAL_REMOTE,
+        };
+        Some(self.plan.settings.checkpoint_interval.unwrap_or(preset))
+    }
+}
+
+/// Default intervals between checkpoints. Deltas make short intervals cheap, but each checkpoint needs requests to the store,
+/// which cost more if it is remote.
+const INTERVAL_LOCAL: Interval = Interval::Every(Duration::from_secs(1));
+const INTERVAL_REMOTE: Interval = Interval::Every(Duration::from_secs(10));
+const INTERVAL_BY_ROWS: Interval = Interval::Epochs(10);

@@ -1,0 +1,170 @@
+//! Creates a plan's staged operators, for the workers that run them and for folding their state.
+
+use arrow::datatypes::SchemaRef;
+use highwater_core::batch::with_weight;
+use highwater_core::error::Result;
+use highwater_operator::aggregate::distinct::DistinctKeys;
+use highwater_operator::aggregate::late::late_rows;
+use highwater_operator::aggregate::session::SessionAggregate;
+use highwater_operator::aggregate::updating::UpdatingAggregate;
+use highwater_operator::aggregate::windowed::{Aggregate, Feed};
+use highwater_operator::changes::collection_input::CollectionInput;
+use highwater_operator::changes::consolidate::Consolidate;
+use highwater_operator::changes::emit_at_end::EmitAtEnd;
+use highwater_operator::changes::emit_on_close::EmitOnClose;
+use highwater_operator::changes::expire::Expire;
+use highwater_operator::changes::net_changes::NetChanges;
+use highwater_operator::changes::passing::Passing;
+use highwater_operator::changes::upsert::Upsert;
+use highwater_operator::join::append_join::AppendJoin;
+use highwater_operator::join::as_of::TemporalJoin;
+use highwater_operator::join::bounded_join::BoundedJoin;
+use highwater_operator::join::window_join::Join;
+use highwater_operator::ordered::match_recognize::MatchRecognize;
+use highwater_operator::ordered::rank::Rank;
+use highwater_operator::ordered::top::Top;
+use highwater_plan::operator::{MultiInputOperator, OneInput, Operator};
+use highwater_plan::{
+    Action, CollectionInputStep, Emit, Grouping, JoinScope, JoinStep, Plan, PresentEpochs, Route, Step, StepId,
+};
+use std::sync::Arc;
+
+/// An operator, with the columns of its inputs.
+pub struct StepOperator {
+    /// The operator, without state.
+    pub operator: Box<dyn MultiInputOperator>,
+    /// The columns of each input, weights included.
+    pub inputs: Vec<SchemaRef>,
+}
+
+/// The operator of step `id` on `worker` of `workers`; `None` for steps without state of their own.
+pub fn operator_of(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Result<Option<StepOperator>> {
+    let step = &plan.steps[id];
+    let input = |n: usize| edge_schema(plan, step.inputs[n].from);
+    let one = |operator: Box<dyn Operator>, input: SchemaRef| {
+        Ok(Some(StepOperator { operator: Box::new(OneInput(operator)), inputs: vec![input] }))
+    };
+    match &step.action {
+        Action::Aggregate(spec) => {
+            let direct = merges_rows_directly(plan, step.inputs[0].from, workers);
+            let feed = if direct { Feed::Rows } else { Feed::Partials };
+            let schema = if direct { Arc::clone(&spec.input) } else { spec.partial_schema()? };
+            let spec = Arc::clone(spec);
+            let operator: Box<dyn Operator> = match spec.grouping {
+                Grouping::Updating if step.emit != Emit::Updating => {
+                    Box::new(DistinctKeys::new(spec, feed, Arc::clone(&step.schema))?)
+                }
+                Grouping::Updating => Box::new(UpdatingAggregate::new(spec, feed, &step.schema)?),
+                Grouping::Session { .. } => Box::new(SessionAggregate::new(spec, feed, Arc::clone(&step.schema))?),
+                _ => {
+                    let aggregate = Aggregate::new(spec, feed, Arc::clone(&step.schema));
+                    // without keys all rows go to worker 0
+                    Box::new(if worker == 0 { aggregate.with_empty_result() } else { aggregate })
+                }
+            };
+            one(operator, schema)
+        }
+        Action::LateRows { lateness, .. } => {
+            let schema = input(0);
+            one(late_rows(lateness, &schema, Arc::clone(&step.schema))?, schema)
+        }
+        Action::Custom(custom) => {
+            let schema = Arc::clone(&plan.steps[step.inputs[0].from].schema);
+            one(custom.operator(&schema)?, schema)
+        }
+        Action::Match(spec) => {
+            let schema = input(0);
+            one(Box::new(MatchRecognize::new(Arc::clone(spec), Arc::clone(&schema), Arc::clone(&step.schema))?), schema)
+        }
+        Action::Rank(spec) => {
+            let schema = input(0);
+            let rank = Rank::new(Arc::clone(spec), Arc::clone(&schema), Arc::clone(&step.schema))?;
+            one(Box::new(rank), schema)
+        }
+        Action::Top(spec) => {
+            let schema = input(0);
+            one(Box::new(Top::new(Arc::clone(spec), Arc::clone(&schema), &step.schema)?), schema)
+        }
+        Action::Join(spec) => {
+            let inputs = [input(0), input(1)];
+            let (spec, output, of_inputs) = (Arc::clone(spec), Arc::clone(&step.schema), inputs.clone());
+            let operator: Box<dyn MultiInputOperator> = match spec.scope {
+                JoinScope::InWindows(windows) => Box::new(Join::new(spec, windows, of_inputs, output)),
+                JoinScope::AsOf(as_of) => Box::new(TemporalJoin::new(spec, as_of, of_inputs, output)?),
+                JoinScope::WithTable { table } => Box::new(BoundedJoin::new(spec, table, of_inputs, output)),
+                JoinScope::Always if is_append_join(plan, step, &spec) => {
+                    Box::new(AppendJoin::new(spec, [&inputs[0], &inputs[1]], output)?)
+                }
+                JoinScope::Always => return Ok(None),
+            };
+            Ok(Some(StepOperator { operator, inputs: inputs.to_vec() }))
+        }
+        Action::CollectionInput(keeping) => {
+            let from = &plan.steps[step.inputs[0].from];
+            let (updating, by) = (from.emit == Emit::Updating, routed_by(step));
+            let operator: Box<dyn Operator> = match keeping {
+                CollectionInputStep { presence: PresentEpochs::Last, ttl: Some(ttl), .. } => {
+                    Box::new(Expire::new(&from.schema, by, *ttl))
+                }
+                CollectionInputStep { presence: PresentEpochs::Own, .. } => Box::new(Passing::new(&step.schema, by)),
+                keeping => Box::new(CollectionInput::new(&from.schema, updating, by, keeping)),
+            };
+            one(operator, input(0))
+        }
+        Action::Consolidate => one(Box::new(Consolidate::new(&step.schema)), input(0)),
+        Action::EmitOnClose(windows) => {
+            one(Box::new(EmitOnClose::new(&step.schema, *windows, routed_by(step))), input(0))
+        }
+        Action::EmitAtEnd => one(Box::new(EmitAtEnd::new(&step.schema, routed_by(step))), input(0)),
+        Action::Upsert { key, every } => {
+            let schema = input(0);
+            one(Box::new(Upsert::new(key, *every, Arc::clone(&schema), &step.schema)?), schema)
+        }
+        Action::NetChanges(spec) => one(Box::new(NetChanges::new(spec, &step.schema)?), input(0)),
+        Action::Source(_)
+        | Action::DeadLetters
+        | Action::Lookup(_)
+        | Action::Reduce(_)
+        | Action::Round
+        | Action::Recurse { .. }
+        | Action::Transform(_)
+        | Action::Union
+        | Action::PreAggregate(_)
+        | Action::Sink(_)
+        | Action::View(_) => Ok(None),
+    }
+}
+
+/// True if `step`, the join of `spec`, runs as an [`AppendJoin`]. Where nothing is ever retracted, a join needs no arrangements.
+pub fn is_append_join(plan: &Plan, step: &Step, spec: &JoinStep) -> bool {
+    let [left, right] = [0, 1].map(|n| &plan.steps[step.inputs[n].from]);
+    spec.scope == JoinScope::Always
+        && [left, right, step].iter().all(|step| step.emit != Emit::Updating)
+        && AppendJoin::supports(spec, [&left.schema, &right.schema])
+}
+
+/// The key columns by which the rows of a step with one input are exchanged; empty if all go to one worker.
+fn routed_by(step: &Step) -> Vec<usize> {
+    match &step.inputs[0].route {
+        Route::Key(keys) => keys.clone(),
+        Route::Single | Route::Forward => Vec::new(),
+    }
+}
+
+/// The columns of step `id`'s output, weight included.
+pub fn edge_schema(plan: &Plan, id: StepId) -> SchemaRef {
+    let step = &plan.steps[id];
+    match step.emit {
+        Emit::Updating => with_weight(&step.schema),
+        Emit::Append | Emit::Final => Arc::clone(&step.schema),
+    }
+}
+
+/// True if step `id` is a pre-aggregation that is skipped. With a single worker nothing is exchanged, so rows go straight into
+/// the aggregate. But if windows overlap, pre-aggregating into panes saves work even then.
+pub fn merges_rows_directly(plan: &Plan, id: StepId, workers: usize) -> bool {
+    match &plan.steps[id].action {
+        Action::PreAggregate(spec) => workers == 1 && !spec.overlapping(),
+        _ => false,
+    }
+}

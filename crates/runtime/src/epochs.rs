@@ -1,0 +1,4 @@
+//! Progress without a shared clock: who ends epochs, and how watermarks follow from the sources' reports.
+
+pub(crate) mod metronome;
+pub(crate) mod watermarks;

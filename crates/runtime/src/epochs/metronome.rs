@@ -1,0 +1,310 @@
+//! The metronome: an operator that ends epochs and assigns splits to workers, new splits included. It works on worker 0 only.
+//!
+//! Its orders travel inside the dataflow, so workers need not compare their clocks. While too many epochs are open, it delays
+//! the next tick: under load epochs grow, and the cost of a row falls. It ticks early when sources would otherwise use up
+//! their budget and wait for the end of the epoch.
+
+use crate::checkpointing::restore_point::SplitNames;
+use crate::dataflow::local::Local;
+use crate::source::discovery::Discovery;
+use crate::source::reservations::reserve_splits;
+use crate::steps::poller::Poller;
+use highwater_checkpoint::manifest::SplitState;
+use highwater_connector::SplitStart;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Epoch, Micros, Rewind, Watermark};
+use highwater_plan::{Interval, SourceStep, StepId, Tick};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use timely::container::CapacityContainerBuilder;
+use timely::dataflow::operators::generic::OutputBuilder;
+use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
+use timely::dataflow::{Scope, Stream};
+
+/// An order of the metronome to one worker.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Order {
+    /// Read these splits of a source, besides those that it reads already. The first orders are one of this kind for each
+    /// source, even if the worker gets none of its splits.
+    Read {
+        /// The source's step.
+        source: u32,
+        /// The splits.
+        splits: Vec<AssignedSplit>,
+        /// Wall clock at the beginning of the first epoch.
+        wall: Micros,
+    },
+    /// All of a source's snapshot is in closed epochs: the splits that follow it may be read.
+    SnapshotRead {
+        /// The source's step.
+        source: u32,
+        /// The highest watermark of the snapshot's splits.
+        watermark: Watermark,
+    },
+    /// The open epoch ends.
+    Close {
+        /// The epoch that ends.
+        epoch: Epoch,
+        /// True if it ends with a checkpoint.
+        checkpoint: bool,
+        /// Wall clock at the beginning of the next epoch.
+        wall: Micros,
+    },
+    /// The open epoch ends and is the last one.
+    Stop {
+        /// True if all sources count as ended, so that every window closes.
+        drain: bool,
+    },
+}
+
+/// A split that is assigned to a worker.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct AssignedSplit {
+    /// The split's number, by which reports refer to it.
+    pub number: u32,
+    /// The split's name and the position to begin at.
+    pub start: SplitStart,
+    /// The split's watermark so far; [`Watermark::END`] if it was read to its end.
+    pub watermark: Watermark,
+}
+
+/// Orders, each with the number of the worker that it is for.
+pub type Orders = Vec<(u64, Order)>;
+
+/// If an epoch has half of a source's budget of bytes, it ends early, but not before 1/`EARLY` of a tick.
+const EARLY: u32 = 4;
+
+/// Builds the metronome's operator.
+pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'scope, Epoch, Orders> {
+    let mut builder = OperatorBuilder::new("metronome".into(), scope);
+    let (output, orders) = builder.new_output::<Orders>();
+    let mut output: OutputBuilder<Epoch, CapacityContainerBuilder<Orders>> = OutputBuilder::from(output);
+    let mut poller = Poller::new(scope, builder.operator_info().address);
+    let (index, peers) = (scope.index(), scope.peers() as u64);
+    local.early_tick.wakes(scope.activator_for(builder.operator_info().address));
+    let local = local.clone();
+    builder.build(move |mut capabilities| {
+        // a replay takes the ends of its epochs from the log
+        let mut capability = capabilities.pop().filter(|_| index == 0 && local.replay.is_none());
+        let mut assigner: Option<(SplitAssigner, Discovery)> = None;
+        let mut last = local.context.clock.monotonic();
+        let mut wall = local.context.clock.wall();
+        let mut checkpoint_schedule = CheckpointSchedule::new(&local);
+        let mut open: VecDeque<(Epoch, Duration)> = VecDeque::new();
+        move |_| {
+            let Some(now) = capability.as_mut() else { return };
+            if *now.time() < local.first_epoch() {
+                now.downgrade(&local.first_epoch());
+            }
+            if assigner.is_none() {
+                local.metrics.begin(local.first_epoch());
+            }
+            if local.control.failed() {
+                capability = None;
+                return;
+            }
+            let send = |output: &mut OutputBuilder<_, _>, now: &_, orders: Orders| {
+                output.activate().session_with_builder(now).give_iterator(orders.into_iter());
+            };
+            let reads = match &mut assigner {
+                None => SplitAssigner::start(&local, peers).map(|(started, discovery, orders)| {
+                    assigner = Some((started, discovery));
+                    orders
+                }),
+                Some((assigner, discovery)) => discovery.found().map(|found| match found {
+                    Some((source, splits)) => assigner.more(source, splits),
+                    None => Orders::new(),
+                }),
+            };
+            match reads {
+                Ok(orders) if orders.is_empty() => {}
+                Ok(orders) => send(&mut output, now, orders),
+                Err(error) => {
+                    local.control.fail(error);
+                    capability = None;
+                    return;
+                }
+            }
+            while let Some(&(epoch, since)) = open.front().filter(|(epoch, _)| !local.probe.less_equal(epoch)) {
+                let latency = local.context.clock.monotonic().saturating_sub(since);
+                local.metrics.epoch_finished(latency);
+                local.metrics.epochs_finished.store(epoch + 1, Relaxed);
+                open.pop_front();
+                poller.found();
+            }
+            if local.control.stopping() && !(local.takes_checkpoints() && local.snapshots.delay_stop()) {
+                let drain = local.control.draining();
+                send(&mut output, now, (0..peers).map(|worker| (worker, Order::Stop { drain })).collect());
+                capability = None;
+                return;
+            }
+            if local.probe.done() {
+                local.metrics.epochs_finished.store(now.time() + 1, Relaxed);
+                local.metrics.epochs_opened.store(now.time() + 1, Relaxed);
+                capability = None;
+                return;
+            }
+            let mut until_tick = Duration::MAX;
+            if let Tick::Every(every) = local.plan.settings.tick {
+                let elapsed = local.context.clock.monotonic().saturating_sub(last);
+                let full = local.early_tick.take() && elapsed >= every / EARLY;
+                // each epoch is a pass over the state on disk, so a backlog is best worked off in few, large ones
+                let open_max = if local.budget.has_spilled() { 1 } else { local.plan.settings.inflight_epochs };
+                if (elapsed >= every || full) && open.len() < open_max {
+                    let epoch = *now.time();
+                    let checkpoint = checkpoint_schedule.ends_with_checkpoint(epoch, &local);
+                    // processing time goes on where the machine's clock is set back
+                    wall = wall.max(local.context.clock.wall());
+                    let close = Order::Close { epoch, checkpoint, wall };
+                    send(&mut output, now, (0..peers).map(|worker| (worker, close.clone())).collect());
+                    now.downgrade(&(epoch + 1));
+                    for (source, watermark) in local.snapshots.take_read() {
+                        let read = Order::SnapshotRead { source, watermark };
+                        send(&mut output, now, (0..peers).map(|worker| (worker, read.clone())).collect());
+                    }
+                    last = local.context.clock.monotonic();
+                    open.push_back((epoch, last));
+                    poller.found();
+                    local.metrics.epochs_opened.store(epoch + 2, Relaxed);
+                }
+                until_tick = (last + every).saturating_sub(local.context.clock.monotonic());
+            }
+            match open.is_empty() {
+                // a source that may read no further wakes it
+                true => poller.rest(until_tick),
+                false => poller.wait_at_most(until_tick),
+            }
+        }
+    });
+    orders
+}
+
+/// Decides which epochs end with a checkpoint.
+struct CheckpointSchedule {
+    every: Option<Interval>,
+    /// When the last checkpoint was ordered. `None` after a restore: then the first one comes as soon as the sources have read
+    /// something, so that readers of the output need not wait for another interval.
+    last: Option<Duration>,
+    /// The last epoch that was ordered to end with a checkpoint.
+    requested: Option<Epoch>,
+}
+
+impl CheckpointSchedule {
+    fn new(local: &Local) -> Self {
+        let is_first_run = local.first_epoch() == 0;
+        let last = is_first_run.then(|| local.context.clock.monotonic());
+        CheckpointSchedule { every: local.checkpoint_interval(), last, requested: None }
+    }
+
+    /// True if `epoch` ends with a checkpoint. A checkpoint that is due by time waits while another one is under way.
+    fn ends_with_checkpoint(&mut self, epoch: Epoch, local: &Local) -> bool {
+        let now = local.context.clock.monotonic();
+        let under_way =
+            self.requested.is_some_and(|requested| local.committed.get().is_none_or(|committed| committed < requested));
+        let due = match self.every {
+            None => false,
+            Some(Interval::Every(every)) => match self.last {
+                Some(last) => now.saturating_sub(last) >= every,
+                // the first epoch is the one in which sources are opened
+                None => epoch > local.first_epoch(),
+            },
+            Some(Interval::Epochs(epochs)) => (epoch + 1).is_multiple_of(epochs),
+        };
+        if !due || local.snapshots.pending() || (under_way && matches!(self.every, Some(Interval::Every(_)))) {
+            return false;
+        }
+        (self.last, self.requested) = (Some(now), Some(epoch));
+        true
+    }
+}
+
+/// Assigns splits to the workers in turn.
+struct SplitAssigner {
+    peers: u64,
+    names: SplitNames,
+    wall: Micros,
+    /// For each source, the number of its next split.
+    next: BTreeMap<StepId, u32>,
+}
+
+impl SplitAssigner {
+    /// Lists and assigns the splits of all sources, and starts to look for new ones.
+    fn start(local: &Local, peers: u64) -> Result<(Self, Discovery, Orders)> {
+        let names = local.checkpoints.as_ref().map(|checkpoints| checkpoints.names.clone()).unwrap_or_default();
+        let mut assigner = SplitAssigner { peers, names, wall: local.context.clock.wall(), next: BTreeMap::new() };
+        let (mut known, mut orders) = (Vec::new(), Vec::new());
+        for (id, source) in local.plan.sources() {
+            let before = local.checkpoints.as_ref().and_then(|checkpoints| checkpoints.beginning.splits(&source.table));
+            let splits: Vec<AssignedSplit> = match before {
+                Some(before) => {
+                    let assigned = |split: &SplitState| AssignedSplit {
+                        number: split.number,
+                        start: split.start.clone(),
+                        watermark: split.watermark,
+                    };
+                    before.iter().map(assigned).collect()
+                }
+                None => {
+                    let splits = first_splits(source, local);
+                    let splits = splits.map_err(|error| error.within(format!("table \"{}\"", source.table)))?;
+                    assigner.number(id, splits)
+                }
+            };
+            let open = splits.iter().filter(|split| split.watermark != Watermark::END);
+            local.snapshots.watch(id, open.map(|split| (split.number, source.source.phase(split.start.id()))));
+            if local.snapshots.pending() && matches!(local.plan.settings.tick, Tick::Rows(_)) {
+                let error = Error::invalid("a database cannot be read in epochs of a number of rows");
+                return Err(error.help("SET 'tick' to a time").within(format!("table \"{}\"", source.table)));
+            }
+            known.push((id, splits.iter().map(|split| split.start.name.clone()).collect()));
+            orders.extend(assigner.assign(id, splits));
+        }
+        Ok((assigner, Discovery::start(local, known)?, orders))
+    }
+
+    /// Numbers new splits.
+    fn number(&mut self, source: StepId, splits: Vec<String>) -> Vec<AssignedSplit> {
+        let next = self.next.get(&source).copied().unwrap_or_default();
+        let assigned =
+            |(number, name)| AssignedSplit { number, start: SplitStart::whole(name), watermark: Watermark::NONE };
+        (next..).zip(splits).map(assigned).collect()
+    }
+
+    /// The orders to read splits that were discovered during the run.
+    fn more(&mut self, source: StepId, splits: Vec<String>) -> Orders {
+        let splits = self.number(source, splits);
+        let mut orders = self.assign(source, splits);
+        orders.retain(|(_, order)| !matches!(order, Order::Read { splits, .. } if splits.is_empty()));
+        orders
+    }
+
+    /// Assigns splits: one order for each worker.
+    fn assign(&mut self, source: StepId, splits: Vec<AssignedSplit>) -> Orders {
+        let next = self.next.entry(source).or_default();
+        let mut shares: Vec<Vec<AssignedSplit>> = vec![Vec::new(); self.peers as usize];
+        for split in splits {
+            self.names.note(source, split.number, &split.start.name);
+            *next = (*next).max(split.number + 1);
+            shares[(u64::from(split.number) % self.peers) as usize].push(split);
+        }
+        let (source, wall) = (source as u32, self.wall);
+        let order = |(worker, splits): (usize, _)| (worker as u64, Order::Read { source, splits, wall });
+        shares.into_iter().enumerate().map(order).collect()
+    }
+}
+
+/// The splits of a source that has no position in a checkpoint.
+fn first_splits(step: &SourceStep, local: &Local) -> Result<Vec<String>> {
+    if let Some(rewind) = local.checkpoints.as_ref().and_then(|checkpoints| checkpoints.beginning.rewind) {
+        match step.source.rewound_splits(rewind, &local.context)? {
+            Some(splits) => return Ok(splits),
+            None if rewind == Rewind::Beginning => {}
+            None => {
+                tracing::warn!(table = step.table, "the table cannot seek to a time: it is read as at a first start")
+            }
+        }
+    }
+    reserve_splits(step, local)
+}

@@ -1,0 +1,215 @@
+//! Computes watermarks from the sources' reports, with the same result on every worker.
+//!
+//! The watermark of an epoch is the least of the sources that a step depends on. That of a source is the least of its active
+//! splits on all workers. A source whose splits are all idle is ignored while another one is active and has not ended. The
+//! watermark never goes back.
+
+use highwater_core::time::{Micros, Report, SplitReport, Watermark};
+use std::collections::BTreeMap;
+
+/// Computes the watermark from the reports of some sources.
+#[derive(Debug, Default)]
+pub struct Watermarks {
+    /// The last report of each source from each worker, by source and worker; `None` before the first.
+    shares: BTreeMap<(u32, u32), Option<Report>>,
+    mark: Option<Watermark>,
+    lateness: Micros,
+    /// True if the last epoch ended with a checkpoint.
+    checkpoint: bool,
+}
+
+impl Watermarks {
+    /// For `sources`, each of which is read by `workers` workers. The result is `lateness` behind their watermark.
+    pub fn new(sources: &[u32], workers: usize, lateness: Micros) -> Self {
+        let shares = sources.iter().flat_map(|&source| (0..workers as u32).map(move |worker| ((source, worker), None)));
+        Watermarks { shares: shares.collect(), mark: None, lateness, checkpoint: false }
+    }
+
+    /// Begins at `mark`, a result of [`Watermarks::complete`] in an earlier run.
+    pub fn from(mut self, mark: Watermark) -> Self {
+        self.mark = Some(match mark {
+            Watermark::NONE | Watermark::END => mark,
+            mark => Watermark::at(mark.micros().saturating_add(self.lateness)),
+        });
+        self
+    }
+
+    /// True if the last complete epoch ended with a checkpoint, or if it is the last one of these sources.
+    pub fn checkpoint(&self) -> bool {
+        self.checkpoint
+    }
+
+    /// The last report of each source from each worker.
+    pub fn reports(&self) -> impl Iterator<Item = &Report> {
+        self.shares.values().flatten()
+    }
+
+    /// True if no more reports will come.
+    pub fn has_ended(&self) -> bool {
+        self.shares.values().all(|report| report.as_ref().is_some_and(|report| report.last))
+    }
+
+    /// Adds the reports of a complete epoch, and returns the watermark at its end.
+    pub fn complete(&mut self, reports: impl IntoIterator<Item = Report>) -> Watermark {
+        self.checkpoint = false;
+        for report in reports {
+            self.checkpoint |= report.checkpoint;
+            if let Some(share) = self.shares.get_mut(&(report.source, report.worker)) {
+                *share = Some(report);
+            }
+        }
+        self.checkpoint |= self.has_ended();
+        let mut sources: BTreeMap<u32, Vec<Option<&Report>>> = BTreeMap::new();
+        for (&(source, _), report) in &self.shares {
+            sources.entry(source).or_default().push(report.as_ref());
+        }
+        let marks: Vec<SourceMark> = sources.values().map(|shares| source_mark(shares)).collect();
+        let moving = |of: &SourceMark| matches!(of, SourceMark::Active(mark) if *mark != Watermark::END);
+        // a source that has ended holds nothing back, but must not let one that is only idle count as ended
+        let any_active = marks.iter().any(moving);
+        let counts = marks.iter().filter_map(|of| match of {
+            SourceMark::Active(mark) => Some(*mark),
+            SourceMark::Idle(mark) => (!any_active).then_some(*mark),
+        });
+        let now = counts.min().unwrap_or(Watermark::END);
+        let mark = self.mark.map_or(now, |before| before.max(now));
+        self.mark = Some(mark);
+        match mark {
+            Watermark::NONE | Watermark::END => mark,
+            mark => Watermark::at(mark.micros().saturating_sub(self.lateness)),
+        }
+    }
+}
+
+/// The watermark of one source.
+enum SourceMark {
+    /// The least watermark of the splits that are not idle; the end if all have ended.
+    Active(Watermark),
+    /// All splits are idle: the watermark to use if no other source is active.
+    Idle(Watermark),
+}
+
+fn source_mark(shares: &[Option<&Report>]) -> SourceMark {
+    let Some(reports) = shares.iter().copied().collect::<Option<Vec<&Report>>>() else {
+        return SourceMark::Active(Watermark::NONE);
+    };
+    let splits = || reports.iter().flat_map(|report| &report.splits);
+    let active =
+        splits().filter(|split| !split.idle && split.watermark != Watermark::END).map(|split| split.watermark).min();
+    let ended = |split: &SplitReport| split.watermark == Watermark::END;
+    if let Some(mark) = active {
+        return SourceMark::Active(mark);
+    }
+    if splits().all(ended) && reports.iter().all(|report| report.ended) {
+        return SourceMark::Active(Watermark::END);
+    }
+    let open = reports.iter().filter(|report| !report.ended);
+    let mark = open.map(|report| report.when_all_idle).max().unwrap_or(Watermark::NONE);
+    // splits that have ended count as idle once no new split has come for the idle timeout
+    match splits().any(|split| split.idle) || reports.iter().all(|report| report.waits) {
+        true => SourceMark::Idle(mark),
+        false => SourceMark::Active(mark),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(worker: u32, splits: &[(i64, bool)], ended: bool) -> Report {
+        let split = |(split, &(mark, idle)): (usize, &(i64, bool))| SplitReport {
+            split: split as u32,
+            position: 0,
+            rows: 0,
+            watermark: if mark == i64::MAX { Watermark::END } else { Watermark::at(mark) },
+            idle,
+        };
+        let splits = splits.iter().enumerate().map(split).collect();
+        let when_all_idle = Watermark::NONE;
+        Report {
+            cursors: Vec::new(),
+            source: 7,
+            worker,
+            splits,
+            waits: false,
+            when_all_idle,
+            wall: 0,
+            checkpoint: false,
+            ended,
+            last: ended,
+        }
+    }
+
+    #[test]
+    fn watermark_is_the_monotonic_minimum_of_active_splits() {
+        let mut marks = Watermarks::new(&[7], 2, 0);
+        assert_eq!(
+            marks.complete([report(0, &[(5, false), (9, false)], false)]),
+            Watermark::NONE,
+            "worker 1 has not spoken"
+        );
+        assert_eq!(marks.complete([report(1, &[(7, false)], false)]), Watermark::at(5));
+        assert_eq!(marks.complete([report(0, &[(5, true), (9, false)], false)]), Watermark::at(7));
+        assert_eq!(
+            marks.complete([report(0, &[(6, false), (9, false)], false)]),
+            Watermark::at(7),
+            "a split woke up behind"
+        );
+    }
+
+    #[test]
+    fn watermark_holds_when_all_idle_and_ends_with_all_splits() {
+        let mut marks = Watermarks::new(&[7], 2, 0);
+        marks.complete([report(0, &[(5, false)], false), report(1, &[], true)]);
+        assert_eq!(marks.complete([report(0, &[(5, true)], false)]), Watermark::at(5));
+        assert_eq!(marks.complete([report(0, &[(i64::MAX, false)], true)]), Watermark::END);
+    }
+
+    #[test]
+    fn idle_source_does_not_hold_back_active_sources() {
+        let of = |source: u32, splits: &[(i64, bool)], ended: bool| Report { source, ..report(0, splits, ended) };
+        let mut marks = Watermarks::new(&[1, 2], 1, 0);
+        assert_eq!(marks.complete([of(1, &[(5, false)], false), of(2, &[(3, false)], false)]), Watermark::at(3));
+        assert_eq!(marks.complete([of(1, &[(9, false)], false), of(2, &[(3, true)], false)]), Watermark::at(9));
+        assert_eq!(marks.complete([of(2, &[(4, false)], false)]), Watermark::at(9), "it has woken up behind");
+        assert_eq!(marks.complete([of(1, &[(12, true)], false), of(2, &[(4, true)], false)]), Watermark::at(9));
+        assert_eq!(marks.complete([of(1, &[(12, false)], false)]), Watermark::at(12));
+        // an idle source does not end because the other one has ended
+        assert_eq!(marks.complete([of(1, &[(i64::MAX, false)], true)]), Watermark::at(12));
+        assert_eq!(marks.complete([of(2, &[(20, false)], false)]), Watermark::at(20));
+        assert_eq!(marks.complete([of(2, &[(i64::MAX, false)], true)]), Watermark::END);
+    }
+
+    #[test]
+    fn a_source_without_rows_holds_until_it_is_idle() {
+        let of = |source: u32, splits: &[(i64, bool)]| Report { source, ..report(0, splits, false) };
+        let mut marks = Watermarks::new(&[1, 2], 1, 0);
+        assert_eq!(marks.complete([of(1, &[(5, false)]), of(2, &[(i64::MIN, false)])]), Watermark::NONE);
+        assert_eq!(marks.complete([of(2, &[(i64::MIN, true)])]), Watermark::at(5));
+        // all existing splits are read, and more may be discovered
+        let mut marks = Watermarks::new(&[1, 2], 1, 0);
+        assert_eq!(marks.complete([of(1, &[(5, false)]), of(2, &[(i64::MAX, false)])]), Watermark::NONE);
+        assert_eq!(marks.complete([of(2, &[(i64::MAX, true)])]), Watermark::at(5));
+        // there is no split yet
+        let mut marks = Watermarks::new(&[1, 2], 1, 0);
+        assert_eq!(marks.complete([of(1, &[(5, false)]), of(2, &[])]), Watermark::NONE);
+        assert_eq!(marks.complete([Report { waits: true, ..of(2, &[]) }]), Watermark::at(5));
+        assert_eq!(marks.complete([of(1, &[(9, false)]), of(2, &[(7, false)])]), Watermark::at(7));
+    }
+
+    #[test]
+    fn lateness_delays_the_watermark_until_the_end() {
+        let mut marks = Watermarks::new(&[7], 1, 10);
+        assert_eq!(marks.complete([report(0, &[(5, false)], false)]), Watermark::at(-5));
+        assert_eq!(marks.complete([report(0, &[(30, false)], false)]), Watermark::at(20));
+        assert_eq!(marks.complete([report(0, &[(i64::MAX, false)], true)]), Watermark::END);
+    }
+
+    #[test]
+    fn when_all_are_idle_the_mark_may_follow_the_wall_clock() {
+        let mut marks = Watermarks::new(&[7], 1, 0);
+        marks.complete([report(0, &[(5, false)], false)]);
+        let idle = Report { when_all_idle: Watermark::at(40), ..report(0, &[(5, true)], false) };
+        assert_eq!(marks.complete([idle]), Watermark::at(40));
+    }
+}

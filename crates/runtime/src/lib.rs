@@ -1,0 +1,396 @@
+//! The only module that uses timely: workers, epoch progress, exchange, and the adapters that run operators on timely.
+//!
+//! ```text
+//! metronome ─orders─▶ sources ─batches─▶ stateless ─▶ exchange by key ─▶ staged operators ─▶ sinks ─▶ probe
+//!                        └─ reports of each epoch ─▶ every worker's staged operators
+//! ```
+//! Every worker of every process builds the same dataflow. No queue has a bound of its own. The sources bound them all:
+//! they stop reading while too many bytes are in epochs that the probe has not passed. A run ends in one of three ways,
+//! which [`process::control::RunControl`] distinguishes: its input ended, a stop was requested, or something failed. The first
+//! failure ends all workers of all processes.
+
+pub mod checkpointing;
+mod collections;
+#[doc(hidden)]
+pub mod dataflow;
+mod epochs;
+pub mod mesh;
+pub mod metrics;
+pub mod process;
+pub mod replay;
+pub mod simulate;
+mod sink;
+mod source;
+mod spill;
+mod steps;
+pub mod views;
+
+pub use checkpointing::restore_point::Maintenance;
+pub use checkpointing::startup::{StartFrom, StartOptions};
+use highwater_plan::views::ViewPlanner;
+use process::worker;
+pub use source::reservations::release_sources;
+pub use source::suspect::Suspect;
+
+use dataflow::local::Local;
+use highwater_checkpoint::store::Store;
+use highwater_connector::Context;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Clock;
+use highwater_plan::Plan;
+use mesh::{Guard, Mesh, Peers};
+use metrics::{Metrics, Snapshot};
+use process::control::RunControl;
+use process::io_thread::Offload;
+use process::memory::Watchdog;
+use process::worker::{CheckpointOptions, SLEEP_MAX};
+use replay::Replay;
+use source::suspect::LastRead;
+use spill::budget::Budget;
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+use timely::communication::WorkerGuards;
+use timely::dataflow::operators::probe::Handle;
+use timely::{CommunicationConfig, WorkerConfig};
+use views::{ViewStore, Views};
+
+/// Interval at which failures, stop requests and counters are exchanged with the other processes.
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The threads and processes that run a plan.
+pub enum Workers {
+    /// This number of threads, all in this process.
+    Threads(usize),
+    /// Threads of this process and of others, which are connected already.
+    Mesh(Mesh),
+}
+
+/// A running pipeline, as far as it runs in this process.
+pub struct Running {
+    control: Arc<RunControl>,
+    metrics: Arc<Metrics>,
+    view_store: Arc<ViewStore>,
+    view_planner: Option<&'static dyn ViewPlanner>,
+    clock: Arc<dyn Clock>,
+    workers: WorkerGuards<()>,
+    others: Option<RemoteProcesses>,
+    _watchdog: Option<Watchdog>,
+}
+
+/// The connections to the other processes of a run, and the thread that watches them.
+struct RemoteProcesses {
+    process: usize,
+    peers: Peers,
+    guard: Guard,
+    watching: Arc<AtomicBool>,
+    watcher: JoinHandle<()>,
+}
+
+/// Starts `plan`. `embedded_broker` is the address of the broker called `embedded`.
+///
+/// # Errors
+/// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) for a plan that cannot run. Later failures are returned by
+/// [`Running::wait`].
+pub fn start(plan: Plan, workers: Workers, embedded_broker: Option<String>, clock: Arc<dyn Clock>) -> Result<Running> {
+    start_with(plan, workers, Environment { embedded_broker, ..Environment::new(clock) })
+}
+
+/// The environment of a run: clock, checkpoint store, threads for background work.
+pub struct Environment {
+    /// The address of the broker called `embedded`.
+    pub embedded_broker: Option<String>,
+    /// The clock of the whole run; there is no other source of time.
+    pub clock: Arc<dyn Clock>,
+    /// The checkpoint store to use instead of the one that the plan names.
+    pub store: Option<Store>,
+    /// The checkpoint to begin from, and what may be dropped for it.
+    pub start_options: StartOptions,
+    /// Runs background work, such as writing checkpoints, outside the workers.
+    pub offload: Offload,
+    /// Recorded epochs to replay instead of reading new input: see [`replay::start`].
+    pub replay: Option<Arc<Replay>>,
+    /// Maintenance of committed checkpoints: folding and sweeping.
+    pub maintenance: Maintenance,
+}
+
+impl Environment {
+    /// Defaults for everything but the clock.
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        let (start_options, offload, maintenance) =
+            (StartOptions::default(), Offload::default(), Maintenance::default());
+        Environment { embedded_broker: None, clock, store: None, start_options, offload, replay: None, maintenance }
+    }
+
+    /// Opens the checkpoint store of `plan`. A replay has none.
+    fn recovery(self, plan: &Plan) -> Result<Recovery> {
+        let Environment { store, start_options, offload, maintenance, replay, .. } = self;
+        let store = match (store, &plan.settings.checkpoint_store) {
+            _ if replay.is_some() => None,
+            (Some(store), _) => Some(store),
+            (None, Some(location)) => Some(Store::open(location, &plan.settings.name)?),
+            (None, None) => None,
+        };
+        Ok(Recovery {
+            checkpoints: store.map(|store| CheckpointOptions { store, start_options, offload, maintenance }),
+            replay,
+        })
+    }
+}
+
+/// Starts `plan` in the given environment.
+///
+/// # Errors
+/// As [`start`], and if the store of checkpoints cannot be opened.
+pub fn start_with(plan: Plan, workers: Workers, environment: Environment) -> Result<Running> {
+    plan.check()?;
+    let (embedded_broker, clock) = (environment.embedded_broker.clone(), Arc::clone(&environment.clock));
+    let control = Arc::new(RunControl::default());
+    let (first, count) = match &workers {
+        Workers::Threads(threads) => (0, *threads),
+        Workers::Mesh(mesh) => {
+            let (process, _, threads) = mesh.place();
+            (process * threads, threads)
+        }
+    };
+    let budget = Budget::of(&plan.settings, count, &environment.offload)?;
+    let recovery = environment.recovery(&plan)?;
+    let metrics = Arc::new(Metrics::new(&plan, first, count, Arc::clone(&clock)));
+    let watch = |limit| Watchdog::start(limit, count.max(1), Arc::clone(&control), Arc::clone(&metrics));
+    let watchdog = plan.settings.memory_limit.map(watch).transpose()?;
+    let view_store = Arc::new(ViewStore::of(&plan, first == 0));
+    let view_planner = plan.view_planner;
+    let (builders, local, all, others) = match workers {
+        Workers::Threads(0) => return Err(Error::invalid("a pipeline needs at least one worker")),
+        Workers::Threads(threads) => {
+            let communication =
+                if threads == 1 { CommunicationConfig::Thread } else { CommunicationConfig::Process(threads) };
+            let (builders, _) = communication.try_build().map_err(Error::internal)?;
+            (builders, 0..threads, threads, None)
+        }
+        Workers::Mesh(mesh) => {
+            let (process, processes, threads) = mesh.place();
+            let (builders, guard, peers) = mesh.into_parts()?;
+            let others = RemoteProcesses::watch(process, peers, guard, &control, &metrics)?;
+            (builders, process * threads..(process + 1) * threads, processes * threads, Some(others))
+        }
+    };
+    let context = Context { embedded_broker, clock: Arc::clone(&clock), workers: all };
+    let (plan, shared_control, metrics_of_all) = (Arc::new(plan), Arc::clone(&control), Arc::clone(&metrics));
+    let shared_view_store = Arc::clone(&view_store);
+    let shared = ProcessContext {
+        plan,
+        context,
+        workers: local,
+        control: shared_control,
+        metrics: metrics_of_all,
+        budget,
+        view_store: shared_view_store,
+        recovery,
+    };
+    let work = move |worker: &mut timely::worker::Worker| {
+        let step = |worker: &mut timely::worker::Worker| {
+            worker.step_or_park(Some(SLEEP_MAX));
+        };
+        work(worker, &shared, &step);
+    };
+    let workers = timely::execute::execute_from(builders, Box::new(()), WorkerConfig::default(), work)
+        .map_err(Error::internal)?;
+    Ok(Running { control, metrics, view_store, view_planner, clock, workers, others, _watchdog: watchdog })
+}
+
+/// Earlier data that a run builds on: checkpoints or recorded epochs.
+#[derive(Clone)]
+struct Recovery {
+    /// The checkpoint store, to restore from and to add to.
+    checkpoints: Option<CheckpointOptions>,
+    /// Recorded epochs to replay.
+    replay: Option<Arc<Replay>>,
+}
+
+/// Everything that the workers of one process share.
+struct ProcessContext {
+    plan: Arc<Plan>,
+    context: Context,
+    /// The numbers of this process's workers.
+    workers: Range<usize>,
+    control: Arc<RunControl>,
+    metrics: Arc<Metrics>,
+    budget: Arc<Budget>,
+    view_store: Arc<ViewStore>,
+    recovery: Recovery,
+}
+
+/// Runs one worker to its end. `step` gives each of its operators one turn.
+fn work(worker: &mut timely::worker::Worker, shared: &ProcessContext, step: &impl Fn(&mut timely::worker::Worker)) {
+    let ProcessContext {
+        plan,
+        context,
+        workers,
+        control,
+        metrics,
+        budget,
+        view_store,
+        recovery: Recovery { checkpoints: kept, replay },
+    } = shared;
+    let last_read = LastRead::default();
+    let local = Local {
+        plan: Arc::clone(plan),
+        context: context.clone(),
+        control: Arc::clone(control),
+        metrics: Arc::clone(metrics),
+        budget: Arc::clone(budget),
+        probe: Handle::new(),
+        early_tick: Rc::default(),
+        workers: workers.clone(),
+        worker: worker.index(),
+        checkpoints: None,
+        replay: replay.clone(),
+        view_store: Arc::clone(view_store),
+        committed: Rc::default(),
+        acknowledgements: Rc::default(),
+        snapshots: Rc::default(),
+        last_read: Arc::clone(&last_read),
+        ended: Rc::default(),
+    };
+    // a panic is a bug; the other workers must be notified instead of waiting for this one
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| worker::run(worker, local, kept.clone(), step))) {
+        let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
+        let text = text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
+        let suspect = last_read.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let after = match suspect.as_ref().map(|suspect| suspect.place.as_str()) {
+            None | Some("") => String::new(),
+            Some(place) => format!(", after it had read {place} and what follows"),
+        };
+        control.fail(Error::internal(format!("worker {} panicked: {text}{after}", worker.index())));
+        if let Some(suspect) = suspect {
+            control.set_suspect(suspect);
+        }
+        // timely continues stepping dataflows that are left until they end by themselves, which these would not
+        if catch_unwind(AssertUnwindSafe(|| worker::drop_all(worker))).is_err() {
+            tracing::debug!("a dataflow that had panicked could not be dropped");
+        }
+    }
+    if worker.index() == 0 {
+        view_store.end();
+    }
+}
+
+impl RemoteProcesses {
+    /// Starts the thread that passes on failures and stop requests in both directions, and sends this process's counters to the
+    /// others.
+    fn watch(
+        process: usize,
+        peers: Peers,
+        guard: Guard,
+        control: &Arc<RunControl>,
+        metrics: &Arc<Metrics>,
+    ) -> Result<Self> {
+        let watching = Arc::new(AtomicBool::new(true));
+        let (on, control, metrics, watched_peers) =
+            (Arc::clone(&watching), Arc::clone(control), Arc::clone(metrics), peers.clone());
+        let watch = move || {
+            watched_peers.unpark_on_change(std::thread::current());
+            let mut stop_sent = false;
+            while on.load(Ordering::Acquire) {
+                watched_peers.share(metrics.share());
+                if let Some(failure) = watched_peers.failure() {
+                    control.fail(failure);
+                } else if let Some(error) = control.error() {
+                    watched_peers.send_failure(&error);
+                }
+                if watched_peers.stop_requested() {
+                    control.stop();
+                } else if control.stopping() && !stop_sent {
+                    stop_sent = true;
+                    watched_peers.request_stop();
+                }
+                std::thread::park_timeout(CHECK_INTERVAL);
+            }
+        };
+        let watcher = std::thread::Builder::new().name("peers".into()).spawn(watch);
+        let watcher = watcher
+            .map_err(|error| Error::unavailable("no thread is left to watch the other processes").caused_by(error))?;
+        Ok(RemoteProcesses { process, peers, guard, watching, watcher })
+    }
+}
+
+impl Running {
+    /// The counters of all processes as they are now.
+    pub fn snapshot(&self) -> Snapshot {
+        let mut shares = self.others.as_ref().map(|others| others.peers.shared()).unwrap_or_default();
+        if let Some(others) = &self.others {
+            shares[others.process].clear(); // its own counters are newer than its last report
+        }
+        self.metrics.snapshot(&shares)
+    }
+
+    /// The counters of this process.
+    pub fn metrics(&self) -> Arc<Metrics> {
+        Arc::clone(&self.metrics)
+    }
+
+    /// A handle by which another thread can stop the run.
+    pub fn control(&self) -> Arc<RunControl> {
+        Arc::clone(&self.control)
+    }
+
+    /// The materialized views, which can be queried during the run and after its end. Only the process with worker 0 can answer
+    /// queries.
+    pub fn views(&self) -> Views {
+        Views::new(Arc::clone(&self.view_store), Arc::clone(&self.control), Arc::clone(&self.clock), self.view_planner)
+    }
+
+    /// The connections to the other processes, if there are any.
+    pub fn peers(&self) -> Option<Peers> {
+        self.others.as_ref().map(|others| others.peers.clone())
+    }
+
+    /// True when the run is over in this process.
+    pub fn finished(&self) -> bool {
+        self.abandoned() || self.workers.guards().iter().all(JoinHandle::is_finished)
+    }
+
+    /// True if the workers are not waited for: beyond the memory limit one may keep allocating until the kernel kills
+    /// the process, and the error has to be reported first. Where there are other processes, those report it.
+    fn abandoned(&self) -> bool {
+        self.control.out_of_memory() && self.others.is_none()
+    }
+
+    /// Waits for the end of the run. Returns the last counters, and the error if the run failed.
+    ///
+    /// # Errors
+    /// The first error, on whichever process it happened.
+    pub fn wait(self) -> (Snapshot, Result<()>) {
+        let abandoned = self.abandoned();
+        let Running { control, metrics, workers, others, .. } = self;
+        if abandoned {
+            // dropping them would join them; they end by themselves, as the run has failed
+            std::mem::forget(workers);
+        } else {
+            workers.join().into_iter().filter_map(Result::err).for_each(|text| control.fail(Error::internal(text)));
+        }
+        let mut shares = Vec::new();
+        if let Some(others) = others {
+            others.watching.store(false, Ordering::Release);
+            others.watcher.thread().unpark();
+            if others.watcher.join().is_err() {
+                control.fail(Error::internal("the thread that watches the other processes panicked"));
+            }
+            others.peers.share(metrics.share());
+            if let Some(error) = control.error() {
+                others.peers.send_failure(&error);
+            }
+            if let Err(error) = others.guard.release() {
+                control.fail(error);
+            }
+            shares = others.peers.shared();
+            shares[others.process].clear();
+        }
+        (metrics.snapshot(&shares), control.error().map_or(Ok(()), Err))
+    }
+}

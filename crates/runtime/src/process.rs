@@ -1,0 +1,8 @@
+//! A process of a run: its workers and background threads, its resources, the processes that it starts, and its end.
+
+pub mod control;
+pub mod io_thread;
+pub mod memory;
+pub mod spawn;
+pub mod usage;
+pub(crate) mod worker;

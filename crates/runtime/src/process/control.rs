@@ -1,0 +1,100 @@
+//! How a run ends: by its first error, or by a request to stop. Shared by all threads of a process.
+
+use crate::source::suspect::Suspect;
+use highwater_core::error::Error;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// The first error and the requests to stop. Later errors are consequences of the first, so they are ignored.
+#[derive(Default)]
+pub struct RunControl {
+    error: Mutex<Option<Error>>,
+    failed: AtomicBool,
+    stop: AtomicBool,
+    drain: AtomicBool,
+    throttled: AtomicBool,
+    out_of_memory: AtomicBool,
+    generation: AtomicU64,
+    suspect: Mutex<Option<Suspect>>,
+}
+
+impl RunControl {
+    /// Ends the run with `error`, unless it has failed already.
+    pub fn fail(&self, error: Error) {
+        let mut first = self.error.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        first.get_or_insert(error);
+        self.failed.store(true, Ordering::Release);
+    }
+
+    /// True once the run has failed: every worker exits.
+    pub fn failed(&self) -> bool {
+        self.failed.load(Ordering::Acquire)
+    }
+
+    /// The error that ended the run.
+    pub fn error(&self) -> Option<Error> {
+        self.error.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone()
+    }
+
+    /// Requests a clean stop: sources end their epoch, everything that was read is written, and no window is closed early.
+    pub fn stop(&self) {
+        self.stop.store(true, Ordering::Release);
+    }
+
+    /// Records the rows that a worker had read last when it panicked.
+    pub fn set_suspect(&self, suspect: Suspect) {
+        *self.suspect.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = Some(suspect);
+    }
+
+    /// The rows that a worker had read last when it panicked, if one did.
+    pub fn suspect(&self) -> Option<Suspect> {
+        self.suspect.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone()
+    }
+
+    /// Records the generation of this run.
+    pub fn set_generation(&self, generation: u64) {
+        self.generation.store(generation, Ordering::Release);
+    }
+
+    /// The generation of this run; 0 if it is not known yet, or without checkpoints.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    /// Requests a stop as if the input had ended: every window closes.
+    pub fn drain(&self) {
+        self.drain.store(true, Ordering::Release);
+        self.stop();
+    }
+
+    /// True once [`RunControl::drain`] was called.
+    pub fn draining(&self) -> bool {
+        self.drain.load(Ordering::Acquire)
+    }
+
+    /// True once a clean stop was requested.
+    pub fn stopping(&self) -> bool {
+        self.stop.load(Ordering::Acquire)
+    }
+
+    /// Sets whether sources are throttled because memory is short.
+    pub(crate) fn set_throttled(&self, throttled: bool) {
+        self.throttled.store(throttled, Ordering::Relaxed);
+    }
+
+    /// True while memory is short.
+    pub(crate) fn throttled(&self) -> bool {
+        self.throttled.load(Ordering::Relaxed)
+    }
+
+    /// As [`RunControl::fail`], at the memory limit.
+    pub(crate) fn fail_out_of_memory(&self, error: Error) {
+        self.fail(error);
+        self.out_of_memory.store(true, Ordering::Release);
+    }
+
+    /// True once the memory limit was exceeded.
+    pub(crate) fn out_of_memory(&self) -> bool {
+        self.out_of_memory.load(Ordering::Acquire)
+    }
+}

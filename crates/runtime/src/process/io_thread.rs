@@ -1,0 +1,163 @@
+//! Background work outside a worker's thread: one job after the other, with the results in the same order.
+//!
+//! A request to a store or a broker may block, and a worker must not. In a simulation there are no threads beside the
+//! workers. There a job is done inside [`IoThread::poll`], after as many calls without a result as the simulation
+//! chooses.
+
+use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
+use highwater_core::error::{Error, Result};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// Number of jobs that are handed to the thread in advance; the others wait in the backlog.
+const AHEAD: usize = 2;
+
+/// Place of background work: threads, or the worker itself in simulations.
+#[derive(Clone, Default)]
+pub enum Offload {
+    /// Each [`IoThread`] is a dedicated thread.
+    #[default]
+    Threads,
+    /// On the worker's thread. For each job the function returns how many calls of [`IoThread::poll`] give no result yet.
+    Inline(Arc<dyn Fn() -> usize + Send + Sync>),
+}
+
+/// A queue of background jobs, and of their results.
+pub struct IoThread<J, A> {
+    place: Place<J, A>,
+    /// Jobs that are not handed to the thread yet.
+    backlog: VecDeque<J>,
+    in_flight: usize,
+}
+
+enum Place<J, A> {
+    Thread { jobs: Sender<J>, results: Receiver<A> },
+    Inline { work: Box<dyn FnMut(J) -> A + Send>, polls_left: usize, delay: Arc<dyn Fn() -> usize + Send + Sync> },
+}
+
+impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
+    /// Starts a thread called `name`, which does its jobs by `work`.
+    pub fn start(name: &str, offload: &Offload, mut work: impl FnMut(J) -> A + Send + 'static) -> Result<Self> {
+        let place = match offload {
+            Offload::Inline(delay) => {
+                Place::Inline { work: Box::new(work), polls_left: delay(), delay: Arc::clone(delay) }
+            }
+            Offload::Threads => {
+                let (jobs, given) = bounded::<J>(AHEAD);
+                // capacity for one more result than there can be jobs in progress, so that the thread never blocks on it
+                let (result_sender, results) = bounded(AHEAD + 2);
+                let run = move || {
+                    for job in given {
+                        if result_sender.send(work(job)).is_err() {
+                            return;
+                        }
+                    }
+                };
+                let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
+                thread.map_err(|error| Error::unavailable(format!("no thread is left: {error}")))?;
+                Place::Thread { jobs, results }
+            }
+        };
+        Ok(IoThread { place, backlog: VecDeque::new(), in_flight: 0 })
+    }
+
+    /// Adds a job. Never blocks.
+    pub fn submit(&mut self, job: J) {
+        self.backlog.push_back(job);
+        self.in_flight += 1;
+        self.dispatch();
+    }
+
+    /// Number of jobs whose results were not taken yet.
+    pub fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+
+    /// The next result, if it is there. Never blocks, except for inline work.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Internal`](highwater_core::error::ErrorKind::Internal) if the thread panicked.
+    pub fn poll(&mut self) -> Result<Option<A>> {
+        self.dispatch();
+        let result = match &mut self.place {
+            Place::Inline { polls_left, .. } if *polls_left > 0 => {
+                *polls_left -= 1;
+                None
+            }
+            Place::Inline { work, polls_left, delay } => {
+                let result = self.backlog.pop_front().map(work);
+                if result.is_some() {
+                    *polls_left = delay();
+                }
+                result
+            }
+            Place::Thread { results, .. } => match results.try_recv() {
+                Ok(result) => Some(result),
+                Err(TryRecvError::Empty) => None,
+                Err(TryRecvError::Disconnected) => return Err(panicked()),
+            },
+        };
+        self.in_flight -= usize::from(result.is_some());
+        Ok(result)
+    }
+
+    /// The next result, for which it blocks. There must be a job in flight.
+    ///
+    /// # Errors
+    /// As [`IoThread::poll`].
+    pub fn wait(&mut self) -> Result<A> {
+        self.dispatch();
+        let result = match &mut self.place {
+            Place::Inline { work, .. } => self.backlog.pop_front().map(work),
+            Place::Thread { results, .. } => results.recv().ok(),
+        };
+        self.in_flight -= 1;
+        result.ok_or_else(panicked)
+    }
+
+    fn dispatch(&mut self) {
+        if let Place::Thread { jobs, .. } = &self.place {
+            while self.in_flight - self.backlog.len() < AHEAD {
+                let Some(job) = self.backlog.pop_front() else { return };
+                if let Err(refused) = jobs.try_send(job) {
+                    // a thread that has ended is noticed when results are received
+                    self.backlog.push_front(refused.into_inner());
+                    return;
+                }
+            }
+        }
+    }
+}
+
+fn panicked() -> Error {
+    Error::internal("a thread beside a worker panicked")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_keep_job_order_threaded_and_inline() {
+        let delays: Offload = Offload::Inline(Arc::new(|| 3));
+        for offload in [Offload::Threads, delays] {
+            let mut io_thread = IoThread::start("test", &offload, |job: u32| job * 2).unwrap();
+            (0..20).for_each(|job| io_thread.submit(job));
+            let mut results = Vec::new();
+            while io_thread.in_flight() > 0 {
+                results.extend(io_thread.poll().unwrap());
+            }
+            assert_eq!(results, (0..20).map(|job| job * 2).collect::<Vec<_>>());
+        }
+    }
+
+    #[test]
+    fn job_panic_is_returned_as_an_error() {
+        let mut io_thread =
+            IoThread::start("test", &Offload::Threads, |(): ()| -> () { panic!("on purpose") }).unwrap();
+        io_thread.submit(());
+        while io_thread.poll().is_ok() {
+            std::thread::yield_now();
+        }
+    }
+}

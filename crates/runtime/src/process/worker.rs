@@ -1,0 +1,70 @@
+//! One worker: the loop that steps its dataflow until it ends.
+
+use super::io_thread::Offload;
+use crate::checkpointing::restore_point::{Checkpoints, Maintenance, SplitNames};
+use crate::checkpointing::startup::{StartOptions, agree, record_end};
+use crate::dataflow::build;
+use crate::dataflow::local::Local;
+use highwater_checkpoint::store::Store;
+use highwater_core::time::Epoch;
+use std::sync::Arc;
+use std::time::Duration;
+use timely::worker::Worker;
+
+/// The longest time that a worker sleeps before it checks whether the run has ended.
+pub const SLEEP_MAX: Duration = Duration::from_millis(10);
+
+/// The checkpoint store of a run, and how to use it.
+#[derive(Clone)]
+pub struct CheckpointOptions {
+    /// The store.
+    pub store: Store,
+    /// The checkpoint to begin from, and what may be dropped for it.
+    pub start_options: StartOptions,
+    /// Runs background work outside the workers.
+    pub offload: Offload,
+    /// Maintenance of committed checkpoints: folding and sweeping.
+    pub maintenance: Maintenance,
+}
+
+/// Builds the plan's dataflow on `worker` and steps it until it has ended or the run has failed. `step` gives each operator one
+/// turn. With a checkpoint store the run begins from a checkpoint and takes new ones.
+pub fn run(worker: &mut Worker, mut local: Local, kept: Option<CheckpointOptions>, step: &impl Fn(&mut Worker)) {
+    if let Some(CheckpointOptions { store, start_options, offload, maintenance }) = kept {
+        let Some(beginning) = agree(worker, &local, &store, &start_options, step) else { return drop_all(worker) };
+        if beginning.finished {
+            return drop_all(worker);
+        }
+        local.control.set_generation(beginning.generation);
+        let (names, isolate) = (SplitNames::default(), start_options.isolate);
+        local.checkpoints = Some(Arc::new(Checkpoints { store, beginning, offload, names, isolate, maintenance }));
+    }
+    if let Some(replay) = &local.replay {
+        local.checkpoints = Some(Arc::new(replay.checkpoints()));
+    }
+    worker.dataflow::<Epoch, _, _>(|scope| {
+        if let Err(error) = build(scope, &local) {
+            local.control.fail(error);
+        }
+    });
+    while worker.has_dataflows() && !local.control.failed() {
+        step(worker);
+    }
+    if !local.takes_checkpoints() && !local.control.failed() {
+        local.acknowledgements.run(|_| true);
+    }
+    if let (Some(checkpoints), 0, false) = (&local.checkpoints, worker.index(), local.control.failed())
+        && local.takes_checkpoints()
+        && let Err(error) = record_end(checkpoints, local.ended.get())
+    {
+        local.control.fail(error);
+    }
+    drop_all(worker);
+}
+
+/// Drops all dataflows of `worker`.
+pub fn drop_all(worker: &mut Worker) {
+    for dataflow in worker.installed_dataflows() {
+        worker.drop_dataflow(dataflow);
+    }
+}

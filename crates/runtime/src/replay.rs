@@ -1,0 +1,255 @@
+//! Replay: recorded epochs are processed again, and their results go to the caller instead of the sinks.
+//!
+//! ```text
+//! log ─ Epochs ─▶ sources read the recorded input ─▶ the same steps, restored from the checkpoint before ─▶ tap ─▶ results by
+//! epoch
+//! ```
+//! All results follow from the epochs, so the number of workers may differ from that of the original run. The store is only
+//! read: a replay is no generation, takes no checkpoint, and opens no sink.
+
+use crate::checkpointing::restore_point::{Beginning, Checkpoints, Maintenance, SplitNames, skips, state_names};
+use crate::metrics::Snapshot;
+use crate::process::io_thread::Offload;
+use crate::source::suspect::Skip;
+use crate::{Environment, Running, Workers, start_with};
+use arrow::datatypes::SchemaRef;
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use highwater_checkpoint::decide::{Verdict, match_steps};
+use highwater_checkpoint::history::{RecordedEpochs, ReplayStart};
+use highwater_checkpoint::log::Log;
+use highwater_checkpoint::manifest::SplitState;
+use highwater_checkpoint::store::Store;
+use highwater_connector::{Context, SplitStart};
+use highwater_core::batch::Batch;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Clock, Epoch, Watermark};
+use highwater_plan::{Emit, Plan, Route, StepId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tracing::warn;
+
+/// Number of complete epochs that may wait for the caller. When there are more, the sources pause.
+const WAITING: usize = 2;
+
+/// Interval at which the end of the run is checked for.
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The recorded epochs of a replay, for its workers.
+pub struct Replay {
+    /// The recorded epochs.
+    pub(crate) recorded: RecordedEpochs,
+    /// For each table, the positions of its splits before the first of these epochs.
+    pub(crate) splits: BTreeMap<String, Vec<SplitState>>,
+    /// Sends the results to the caller.
+    pub(crate) results: Sender<EpochResults>,
+    /// Rows that were left out in the original run.
+    skips: Vec<Skip>,
+    /// For each step, the name of its state in the checkpoint before these epochs.
+    states: BTreeMap<String, String>,
+    store: Store,
+}
+
+impl Replay {
+    /// The checkpoint that a worker restores.
+    pub(crate) fn checkpoints(&self) -> Checkpoints {
+        let first = self.recorded.first();
+        let beginning =
+            Beginning::for_replay(self.recorded.checkpoint.clone(), self.states.clone(), first, self.skips.clone());
+        let (store, offload) = (self.store.clone(), Offload::default());
+        Checkpoints {
+            store,
+            beginning,
+            offload,
+            names: SplitNames::default(),
+            isolate: None,
+            maintenance: Maintenance::default(),
+        }
+    }
+}
+
+/// The results of one epoch: what the sinks would have got.
+#[derive(Debug, Clone)]
+pub struct EpochResults {
+    /// The epoch, which is complete.
+    pub epoch: Epoch,
+    /// Batches, each with the index of its table in [`RunningReplay::tables`].
+    pub rows: Vec<(usize, Batch)>,
+}
+
+/// A table that the pipeline writes.
+#[derive(Debug, Clone)]
+pub struct Written {
+    /// The table's name.
+    pub table: String,
+    /// The sink's step in the plan.
+    pub step: StepId,
+    /// The table's columns, without the weight.
+    pub schema: SchemaRef,
+    /// True if the rows have a weight as an additional last column, because they may be retractions.
+    pub updating: bool,
+    /// The key columns, by which rows replace each other, as indexes into `schema`; empty if there is no key.
+    pub key: Vec<usize>,
+}
+
+/// A replay that is running.
+pub struct RunningReplay {
+    /// The tables that the pipeline writes.
+    pub tables: Vec<Written>,
+    running: Running,
+    results: Receiver<EpochResults>,
+}
+
+/// The tables that `plan` writes, in the order of its steps.
+pub fn written(plan: &Plan) -> Vec<Written> {
+    let written = |(step, sink): (StepId, &highwater_plan::SinkStep)| {
+        let input = &plan.steps[step].inputs[0];
+        Written {
+            table: sink.table.clone(),
+            step,
+            schema: Arc::clone(&plan.steps[step].schema),
+            updating: plan.steps[input.from].emit == Emit::Updating,
+            key: match &input.route {
+                Route::Key(columns) => columns.clone(),
+                Route::Forward | Route::Single => Vec::new(),
+            },
+        }
+    };
+    plan.sinks().map(written).collect()
+}
+
+/// Starts to replay the epochs `recorded` of the pipeline in `store`, on `workers` threads.
+///
+/// # Errors
+/// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) if `plan` cannot take the state; the source's error if input is
+/// gone. Other differences to the original run are found later, and returned by [`RunningReplay::finish`].
+pub fn start(
+    plan: Plan,
+    store: &Store,
+    recorded: RecordedEpochs,
+    workers: usize,
+    embedded_broker: Option<String>,
+    clock: Arc<dyn Clock>,
+) -> Result<RunningReplay> {
+    if plan.sinks().next().is_none() {
+        return Err(Error::invalid("the pipeline writes no table, so there is nothing to see again")
+            .help("`highwater run FILE --ask` asks its views"));
+    }
+    let states = fit(&plan, &recorded)?;
+    let context = Context { embedded_broker: embedded_broker.clone(), clock: Arc::clone(&clock), workers };
+    let splits = splits(&plan, &recorded, &context)?;
+    let (sender, results) = bounded(WAITING);
+    let tables = written(&plan);
+    let skips = skips(&Log::read(store)?);
+    let replay = Replay { recorded, splits, results: sender, skips, states, store: store.clone() };
+    let environment = Environment { embedded_broker, replay: Some(Arc::new(replay)), ..Environment::new(clock) };
+    let running = start_with(plan, Workers::Threads(workers), environment)?;
+    Ok(RunningReplay { tables, running, results })
+}
+
+/// A table with all its rows.
+pub struct Rows {
+    /// The table.
+    pub table: Written,
+    /// Batches in the order of their epochs, each with its epoch.
+    pub rows: Vec<(Epoch, Batch)>,
+}
+
+/// Replays all recorded epochs of the pipeline in `store`, on one worker. The result is the content of its tables if every row
+/// is written exactly once.
+///
+/// # Errors
+/// As [`RecordedEpochs::read`], [`start`] and [`RunningReplay::finish`].
+pub fn replay_all(
+    plan: Plan,
+    store: &Store,
+    embedded_broker: Option<String>,
+    clock: Arc<dyn Clock>,
+) -> Result<Vec<Rows>> {
+    let recorded = RecordedEpochs::read(store, ReplayStart::Start, None)?;
+    let mut replaying = start(plan, store, recorded, 1, embedded_broker, clock)?;
+    let mut tables: Vec<Rows> =
+        replaying.tables.iter().map(|table| Rows { table: table.clone(), rows: Vec::new() }).collect();
+    while let Some(EpochResults { epoch, rows }) = replaying.next_epoch() {
+        rows.into_iter().for_each(|(table, batch)| tables[table].rows.push((epoch, batch)));
+    }
+    replaying.finish().1?;
+    Ok(tables)
+}
+
+impl RunningReplay {
+    /// Waits for the next epoch that has results; `None` at the end.
+    pub fn next_epoch(&mut self) -> Option<EpochResults> {
+        loop {
+            match self.results.recv_timeout(CHECK_INTERVAL) {
+                Ok(results) => return Some(results),
+                // results that were sent before the end are still in the channel
+                Err(RecvTimeoutError::Timeout) if self.running.finished() => return self.results.try_recv().ok(),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return None,
+            }
+        }
+    }
+
+    /// Ends the replay, even if there are more epochs. Returns the last counters, and the error if it failed.
+    pub fn finish(self) -> (Snapshot, Result<()>) {
+        let RunningReplay { running, results, .. } = self;
+        running.control().stop();
+        // without a receiver no worker blocks on a full channel
+        drop(results);
+        running.wait()
+    }
+}
+
+/// Refuses a plan that cannot take the state or does not read the recorded tables. Warns if the plan may give other results.
+/// Returns, for each step, the name of its state in the checkpoint before them.
+fn fit(plan: &Plan, recorded: &RecordedEpochs) -> Result<BTreeMap<String, String>> {
+    let hint = "see them again with the definition as it was";
+    let mut states = BTreeMap::new();
+    if let Some(manifest) = &recorded.checkpoint {
+        let matches = match_steps(&manifest.steps, &plan.identities());
+        if let Some(other) = matches.iter().find(|matched| matched.verdict != Verdict::Kept) {
+            return Err(Error::invalid(format!(
+                "the pipeline is not the one that checkpoint {} is of: step \"{}\" is another",
+                manifest.epoch, other.step
+            ))
+            .help(hint));
+        }
+        states = state_names(manifest, &matches);
+    }
+    let read = |table: &str| plan.sources().any(|(_, source)| source.table == table);
+    let bound = recorded.bindings.iter().flat_map(|binding| &binding.sources);
+    if let Some(missing) = bound.map(|bound| &bound.source).find(|table| !read(table)) {
+        let error = Error::invalid(format!("the recorded epochs have rows of table \"{missing}\", which is not read"));
+        return Err(error.help(hint));
+    }
+    let fingerprint = blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();
+    if recorded.fingerprints.iter().any(|known| *known != fingerprint) {
+        warn!("the definition or a setting is not what it was when these epochs were recorded: rows may differ");
+    }
+    Ok(states)
+}
+
+/// The positions of the splits before the recorded epochs. Fails if the input behind them is gone.
+fn splits(plan: &Plan, recorded: &RecordedEpochs, context: &Context) -> Result<BTreeMap<String, Vec<SplitState>>> {
+    let mut splits = BTreeMap::new();
+    for (_, source) in plan.sources() {
+        let place = |error: Error| error.within(format!("table \"{}\"", source.table));
+        let saved = recorded.checkpoint.iter().flat_map(|manifest| &manifest.sources);
+        let before = saved.clone().find(|saved| saved.table == source.table);
+        let before = before.map(|saved| saved.splits.clone()).unwrap_or_default();
+        let (open, mut known): (Vec<SplitState>, Vec<SplitState>) =
+            before.into_iter().partition(|split| split.watermark != Watermark::END);
+        let starts: Vec<SplitStart> = open.iter().map(|split| split.start.clone()).collect();
+        let starts = source.source.resume(starts, false, context).map_err(place)?;
+        known.extend(open.into_iter().zip(starts).map(|(split, start)| SplitState { start, ..split }));
+        // splits that first appear in these epochs are read from their beginning
+        let later = recorded.names.get(&source.table).into_iter().flat_map(BTreeMap::iter);
+        let later = later.filter(|(number, _)| !known.iter().any(|split| split.number == **number));
+        let starts = later.map(|(_, name)| SplitStart::whole(name.clone())).collect();
+        source.source.resume(starts, false, context).map_err(place)?;
+        known.sort_by_key(|split| split.number);
+        splits.insert(source.table.clone(), known);
+    }
+    Ok(splits)
+}

@@ -1,0 +1,83 @@
+//! The operator of an exactly-once sink. It turns rows into final records; its delta are the records to publish.
+
+use super::refuse_null;
+use arrow::array::{Array, ArrayRef};
+use arrow::datatypes::SchemaRef;
+use highwater_connector::Stager;
+use highwater_core::batch::Batch;
+use highwater_core::error::Result;
+use highwater_core::state::{Delta, Table};
+use highwater_core::time::{Epoch, Watermark};
+use highwater_operator::transform::insertions;
+use highwater_plan::operator::{MultiInputOperator, Output};
+
+/// The operator.
+pub struct Staging {
+    /// `None` on a worker without a shard.
+    stager: Option<Box<dyn Stager>>,
+    /// Set if the input has weights, but only insertions are written: the columns without the weight.
+    only_insertions: Option<SchemaRef>,
+    /// The table's columns.
+    table: SchemaRef,
+    staged: Vec<Batch>,
+    staged_bytes: usize,
+}
+
+impl Staging {
+    /// An operator that turns rows into records by `stager`.
+    pub fn new(stager: Option<Box<dyn Stager>>, only_insertions: Option<SchemaRef>, table: SchemaRef) -> Self {
+        Staging { stager, only_insertions, table, staged: Vec::new(), staged_bytes: 0 }
+    }
+}
+
+impl MultiInputOperator for Staging {
+    fn on_batch(&mut self, _: usize, rows: Batch, _: &mut Output) -> Result<()> {
+        let Some(stager) = &mut self.stager else { return Ok(()) };
+        let rows = match &self.only_insertions {
+            Some(schema) => insertions(&rows, schema)?,
+            None => rows,
+        };
+        refuse_null(&rows, &self.table)?;
+        let records = stager.stage(rows)?;
+        if records.num_rows() > 0 {
+            let bytes = |column: &ArrayRef| {
+                // for types whose slice has no known size, the whole buffer counts
+                column.to_data().get_slice_memory_size().unwrap_or_else(|_| column.get_array_memory_size())
+            };
+            self.staged_bytes += records.columns().iter().map(bytes).sum::<usize>();
+            self.staged.push(records);
+        }
+        Ok(())
+    }
+
+    fn on_epoch(&mut self, _: Epoch, _: Watermark, _: &mut Output) -> Result<()> {
+        Ok(())
+    }
+
+    fn take_late_rows(&mut self) -> u64 {
+        0
+    }
+
+    fn track(&mut self) {}
+
+    fn waiting_bytes(&self) -> usize {
+        self.staged_bytes
+    }
+
+    fn delta(&mut self) -> Result<Delta> {
+        self.staged_bytes = 0;
+        Ok(self.staged.drain(..).map(|records| Table::new("records", records, Vec::new())).collect())
+    }
+
+    fn restore(&mut self, _: Delta) -> Result<()> {
+        Ok(())
+    }
+
+    fn restored(&mut self, _: Watermark) -> Result<()> {
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> Result<Delta> {
+        Ok(Delta::default())
+    }
+}

@@ -1,0 +1,586 @@
+//! The source operator: it reads one worker's splits of one source.
+//!
+//! It emits batches into the open epoch. When the epoch ends, it reports the position and watermark of each split. It never
+//! reads more than the worker's budget of bytes in epochs that the sinks have not finished: that is what bounds the memory of
+//! the whole engine.
+
+pub(crate) mod acknowledgements;
+pub(crate) mod discovery;
+pub(crate) mod follow;
+mod poison_row;
+mod recorded;
+pub(crate) mod reservations;
+mod row_builder;
+mod sampler;
+pub(crate) mod snapshots;
+pub(crate) mod suspect;
+
+use crate::dataflow::exchange::Packet;
+use crate::dataflow::local::Local;
+use crate::epochs::metronome::{AssignedSplit, Order, Orders};
+use crate::metrics::{SplitProgress, StepCounters};
+use crate::steps::poller::Poller;
+use highwater_connector::bad::{Refused, dead_letters};
+use highwater_connector::{Phase, Polled, Split, SplitStart};
+use highwater_core::batch::{BATCH_ROWS, Batch};
+use highwater_core::error::Result;
+use highwater_core::time::{Epoch, Micros, Report, SplitReport, Watermark};
+use highwater_format::bad_records::OnBad;
+use highwater_plan::{Interval, SourceStep, StepId, Tick, WhenAllIdle};
+use recorded::ReplayCursor;
+use row_builder::{BadRecordCounter, RowBuilder};
+use sampler::Sampler;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+use timely::container::{CapacityContainerBuilder, NoopBuilder};
+use timely::dataflow::channels::pact::Pipeline;
+use timely::dataflow::operators::Capability;
+use timely::dataflow::operators::generic::OutputBuilder;
+use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
+use timely::dataflow::{Scope, Stream};
+
+/// Reports of epochs, each with the number of the worker that it is sent to.
+pub type Reports = Vec<(u64, Report)>;
+
+/// Bytes to read before the other operators get their turn.
+const TURN_BYTES: usize = 1 << 20;
+
+/// Limits of a turn and of its batches while several workers finish an epoch. They cut its latency to between a half and a quarter.
+const SHORT_TURN_BYTES: usize = 16 << 10;
+const SHORT_TURN_ROWS: usize = BATCH_ROWS / 4;
+
+/// Bytes in flight near the memory limit.
+const THROTTLED_BYTES: usize = 4 << 20;
+
+/// Bounds of the interval at which a source without new rows is polled.
+const IDLE_POLL_MIN: Duration = Duration::from_millis(10);
+const IDLE_POLL_MAX: Duration = Duration::from_millis(25);
+
+/// The outputs of a source.
+pub struct Streams<'scope> {
+    /// The decoded rows.
+    pub rows: Stream<'scope, Epoch, Packet>,
+    /// The reports, a copy for every worker.
+    pub reports: Stream<'scope, Epoch, Reports>,
+    /// Dead letters: the records that could not be read.
+    pub dead_letters: Stream<'scope, Epoch, Packet>,
+}
+
+/// Builds the operator for source step `id`.
+pub fn source<'scope>(
+    scope: Scope<'scope, Epoch>,
+    id: StepId,
+    step: &SourceStep,
+    orders: Stream<'scope, Epoch, Orders>,
+    local: &Local,
+) -> Streams<'scope> {
+    let name = local.plan.steps[id].name.clone();
+    let mut builder = OperatorBuilder::new(name.clone(), scope);
+    // the outputs' progress follows this operator's own capabilities, not the orders
+    let mut orders = builder.new_input_connection(orders, Pipeline, []);
+    let (rows, row_stream) = builder.new_output_connection::<Packet, _>([]);
+    let (reports, report_stream) = builder.new_output_connection::<Reports, _>([]);
+    let (dead_letters, dead_letter_stream) = builder.new_output_connection::<Packet, _>([]);
+    let mut rows: OutputBuilder<Epoch, NoopBuilder<Packet>> = OutputBuilder::from(rows);
+    let mut reports: OutputBuilder<Epoch, CapacityContainerBuilder<Reports>> = OutputBuilder::from(reports);
+    let mut dead_letters: OutputBuilder<Epoch, NoopBuilder<Packet>> = OutputBuilder::from(dead_letters);
+    let mut poller = Poller::new(scope, builder.operator_info().address);
+    if let Tick::Every(every) = local.plan.settings.tick {
+        // rows wait for the end of their epoch anyway
+        poller = poller.with_longest((every / 4).clamp(IDLE_POLL_MIN, IDLE_POLL_MAX));
+    }
+    let (index, peers) = (scope.index(), scope.peers());
+    let clock = Arc::clone(&local.context.clock);
+    let counters = local.counters(id);
+    counters.set_next_epoch(Some(local.first_epoch()), clock.monotonic());
+    let mut reader = Reader::new(id, step.clone(), local.clone(), index, peers);
+    builder.build(move |capabilities| {
+        let mut capabilities: Option<Vec<Capability<Epoch>>> = Some(capabilities);
+        let mut inbox: VecDeque<Order> = VecDeque::new();
+        move |_| {
+            orders.for_each(|_, batch| inbox.extend(batch.drain(..).map(|(_, order)| order)));
+            let Some(held) = capabilities.as_mut() else { return };
+            if *held[0].time() < reader.local.first_epoch() {
+                let first = reader.local.first_epoch();
+                held.iter_mut().for_each(|capability| capability.downgrade(&first));
+            }
+            if reader.local.control.failed() {
+                capabilities = None;
+                return;
+            }
+            let _busy = counters.busy(clock.as_ref());
+            let mut outbox = Vec::new();
+            match reader.turn(&mut inbox, &mut outbox) {
+                Ok(next_turn) => {
+                    for event in outbox {
+                        match event {
+                            Event::Rows(batch) => {
+                                counters.count_output(batch.num_rows());
+                                rows.activate().session_with_builder(&held[0]).give_container(&mut Packet::Rows(batch));
+                            }
+                            Event::DeadLetters(batch) => {
+                                dead_letters
+                                    .activate()
+                                    .session_with_builder(&held[2])
+                                    .give_container(&mut Packet::Rows(batch));
+                            }
+                            Event::Closed(report, next) => {
+                                let copies = (0..peers as u64).map(|worker| (worker, report.clone()));
+                                reports.activate().session_with_builder(&held[1]).give_iterator(copies);
+                                held.iter_mut().for_each(|capability| capability.downgrade(&next));
+                            }
+                        }
+                    }
+                    match next_turn {
+                        Turn::Again => poller.poll_now(),
+                        Turn::Pause => poller.wait(),
+                        Turn::Done => capabilities = None,
+                    }
+                }
+                Err(error) => {
+                    counters.failed();
+                    reader.local.control.fail(error.within(name.clone()));
+                    capabilities = None;
+                }
+            }
+        }
+    });
+    Streams { rows: row_stream, reports: report_stream, dead_letters: dead_letter_stream }
+}
+
+/// An output of [`Reader::turn`]. Outputs are sent in order.
+enum Event {
+    Rows(Batch),
+    DeadLetters(Batch),
+    /// The report of a closed epoch, and the number of the epoch that is open from then on.
+    Closed(Report, Epoch),
+}
+
+/// The operator's next action after a turn.
+enum Turn {
+    Again,
+    Pause,
+    Done,
+}
+
+/// Reads one worker's splits of one source.
+struct Reader {
+    id: StepId,
+    step: SourceStep,
+    row_builder: RowBuilder,
+    bad_counter: BadRecordCounter,
+    sampler: Sampler,
+    local: Local,
+    counters: Arc<StepCounters>,
+    worker: usize,
+    has_peers: bool,
+    /// `None` until worker 0 has assigned the splits.
+    splits: Option<Vec<Open>>,
+    next: usize,
+    /// True once all workers have read the source's snapshot.
+    snapshot_read: bool,
+    /// Time since which this worker has had no split; `None` while it has some.
+    without_splits_since: Option<Duration>,
+    epoch: Epoch,
+    /// Wall clock at the beginning of the open epoch.
+    wall: Micros,
+    /// Bytes read in each epoch that the sinks have not finished.
+    in_flight: VecDeque<(Epoch, usize)>,
+    in_flight_bytes: usize,
+    /// Set if the run replays recorded epochs.
+    replay: Option<ReplayCursor>,
+}
+
+/// A split that is being read.
+struct Open {
+    number: u32,
+    name: Arc<str>,
+    phase: Phase,
+    split: Box<dyn Split>,
+    watermark: Watermark,
+    ended: bool,
+    rows_in_epoch: u64,
+    /// Time since which every poll has been empty, or the split has been at its end. A split that is not polled,
+    /// because the sinks are slow, does not count as idle.
+    empty_since: Option<Duration>,
+    /// Wall clock at the end of the last epoch with rows, or when it was opened.
+    last_row: Micros,
+}
+
+impl Open {
+    /// Marks the split as read to its end.
+    fn end(&mut self) {
+        self.ended = true;
+        self.watermark = Watermark::END;
+    }
+}
+
+/// Placeholder for a split that an earlier run has read to its end; holds its position.
+struct EndedSplit(u64);
+
+impl Split for EndedSplit {
+    fn poll(&mut self, _: usize) -> Result<Polled> {
+        Ok(Polled::Ended)
+    }
+
+    fn position(&self) -> u64 {
+        self.0
+    }
+
+    fn place(&self, _: usize) -> String {
+        "a split that has ended".into()
+    }
+}
+
+impl Reader {
+    fn new(id: StepId, mut step: SourceStep, local: Local, worker: usize, peers: usize) -> Self {
+        if let Some(checkpoints) = &local.checkpoints {
+            step.source = Arc::new(poison_row::TrackedSource {
+                table: step.table.clone(),
+                source: step.source,
+                last: Arc::clone(&local.last_read),
+                skips: checkpoints.beginning.skips.clone(),
+                isolate: checkpoints.isolate.clone(),
+            });
+        }
+        Reader {
+            id,
+            row_builder: RowBuilder::new(&step, &local.plan.steps[id].schema),
+            bad_counter: BadRecordCounter::default(),
+            sampler: Sampler::new(id, &step, &local),
+            step,
+            worker,
+            has_peers: peers > 1,
+            counters: local.counters(id),
+            splits: None,
+            next: 0,
+            snapshot_read: false,
+            without_splits_since: None,
+            epoch: local.first_epoch(),
+            wall: local.context.clock.wall(),
+            replay: local.replay.as_ref().map(ReplayCursor::new),
+            local,
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
+        }
+    }
+
+    /// Follows the metronome's orders, then reads some batches.
+    fn turn(&mut self, inbox: &mut VecDeque<Order>, outbox: &mut Vec<Event>) -> Result<Turn> {
+        if let Some(replay) = self.replay.take() {
+            return self.replay_turn(replay, outbox);
+        }
+        while let Some(order) = inbox.pop_front() {
+            match order {
+                Order::Read { source, splits, wall } if source as usize == self.id => {
+                    if self.splits.is_none() {
+                        self.wall = wall;
+                    }
+                    self.open(splits)?;
+                }
+                Order::SnapshotRead { source, watermark } if source as usize == self.id => {
+                    self.snapshot_read = true;
+                    for open in self.splits.iter_mut().flatten().filter(|open| open.phase == Phase::AfterSnapshot) {
+                        open.watermark = open.watermark.max(watermark);
+                    }
+                }
+                Order::Read { .. } | Order::SnapshotRead { .. } => {}
+                Order::Close { epoch, checkpoint, wall } => {
+                    debug_assert_eq!(epoch, self.epoch, "the metronome and a source disagree about the open epoch");
+                    let ended = self.ended();
+                    let report = self.close(checkpoint, ended, ended, wall);
+                    outbox.push(Event::Closed(report, self.epoch));
+                    self.wall = wall;
+                    if ended {
+                        return Ok(Turn::Done);
+                    }
+                }
+                Order::Stop { drain } => {
+                    if drain {
+                        self.splits.iter_mut().flatten().for_each(Open::end);
+                    }
+                    let report = self.close(true, drain, true, self.wall);
+                    outbox.push(Event::Closed(report, self.epoch));
+                    return Ok(Turn::Done);
+                }
+            }
+        }
+        self.forget_finished();
+        if self.ended() {
+            let checkpoint = self.checkpoint_by_rows();
+            let report = self.close(checkpoint, true, true, self.wall);
+            outbox.push(Event::Closed(report, self.epoch));
+            return Ok(Turn::Done);
+        }
+        let rows_per_split = match self.local.plan.settings.tick {
+            Tick::Every(_) => u64::MAX,
+            Tick::Rows(rows) => {
+                let waiting = self
+                    .in_flight
+                    .front()
+                    .is_some_and(|(oldest, _)| self.epoch - oldest >= self.local.plan.settings.inflight_epochs as u64);
+                if waiting {
+                    return Ok(Turn::Pause);
+                }
+                rows
+            }
+        };
+        let read = self.read(rows_per_split, outbox)?;
+        let full = |open: &Open| open.ended || open.rows_in_epoch >= rows_per_split;
+        if rows_per_split != u64::MAX
+            && self.splits.as_ref().is_some_and(|splits| splits.iter().all(full))
+            && !self.ended()
+        {
+            let checkpoint = self.checkpoint_by_rows();
+            let report = self.close(checkpoint, false, false, self.wall);
+            outbox.push(Event::Closed(report, self.epoch));
+            return Ok(Turn::Again);
+        }
+        Ok(if read || self.ended() { Turn::Again } else { Turn::Pause })
+    }
+
+    /// Opens more splits, which are read from the open epoch on.
+    fn open(&mut self, assigned: Vec<AssignedSplit>) -> Result<()> {
+        let (ended, assigned): (Vec<AssignedSplit>, Vec<AssignedSplit>) =
+            assigned.into_iter().partition(|split| split.watermark == Watermark::END);
+        let starts: Vec<SplitStart> = assigned.iter().map(|split| split.start.clone()).collect();
+        let splits =
+            if starts.is_empty() { Vec::new() } else { self.step.source.open(&starts, &self.local.context)? };
+        let last_row = self.local.context.clock.wall();
+        let opened = |(assigned, split): (AssignedSplit, Box<dyn Split>)| Open {
+            number: assigned.number,
+            name: assigned.start.id().into(),
+            phase: self.step.source.phase(assigned.start.id()),
+            last_row,
+            split,
+            watermark: assigned.watermark,
+            ended: assigned.watermark == Watermark::END,
+            rows_in_epoch: 0,
+            empty_since: None,
+        };
+        let over = ended.into_iter().map(|assigned| {
+            let over: Box<dyn Split> = Box::new(EndedSplit(assigned.start.position.unwrap_or_default()));
+            (assigned, over)
+        });
+        self.splits.get_or_insert_default().extend(assigned.into_iter().zip(splits).chain(over).map(opened));
+        Ok(())
+    }
+
+    /// True if the open epoch ends with a checkpoint. This is for pipelines whose epochs end after a number of rows; otherwise
+    /// the metronome decides.
+    fn checkpoint_by_rows(&self) -> bool {
+        match (self.local.plan.settings.tick, self.local.checkpoint_interval()) {
+            (Tick::Rows(_), Some(Interval::Epochs(epochs))) => (self.epoch + 1).is_multiple_of(epochs),
+            _ => false,
+        }
+    }
+
+    /// True if no more rows can come. A source that looks for new splits never ends: it may find one even for a worker that has
+    /// none.
+    fn ended(&self) -> bool {
+        let all_ended = |splits: &Vec<Open>| splits.iter().all(|open| open.ended);
+        self.splits.as_ref().is_some_and(all_ended) && self.step.source.discovery_interval().is_none()
+    }
+
+    fn forget_finished(&mut self) {
+        if !self.local.takes_checkpoints() {
+            self.local.acknowledgements.run(|epoch| !self.local.probe.less_equal(&epoch));
+        }
+        while let Some(&(epoch, bytes)) =
+            self.in_flight.front().filter(|(epoch, _)| !self.local.probe.less_equal(epoch))
+        {
+            self.in_flight.pop_front();
+            self.in_flight_bytes -= bytes;
+            debug_assert!(epoch < self.epoch);
+        }
+    }
+
+    /// The number of bytes that may be in flight. Where memory is short it is small, but not 0: only new rows close windows.
+    fn budget(&self) -> usize {
+        let budget = self.local.plan.settings.inflight_bytes;
+        if self.local.control.throttled() { budget.min(THROTTLED_BYTES) } else { budget }
+    }
+
+    /// The limits of a turn's bytes and of a batch's rows. To finish an epoch, workers exchange progress once for each step, and each time
+    /// wait for the others' turns. So turns are short until then: otherwise the next epoch's rows would pile up and leave the cache.
+    fn turn_limits(&self) -> (usize, usize) {
+        let finishing = self.in_flight.front().is_some_and(|(epoch, _)| *epoch < self.epoch);
+        if finishing && self.has_peers { (SHORT_TURN_BYTES, SHORT_TURN_ROWS) } else { (TURN_BYTES, BATCH_ROWS) }
+    }
+
+    /// Reads from the splits in turn until none has more rows or a limit is reached. True if any rows were read.
+    fn read(&mut self, rows_per_split: u64, outbox: &mut Vec<Event>) -> Result<bool> {
+        // an epoch that ends after a number of rows must be able to reach that number, whatever its size in bytes
+        let own = self.in_flight.back().filter(|(epoch, _)| rows_per_split != u64::MAX && *epoch == self.epoch);
+        let budget = self.budget().saturating_add(own.map_or(0, |(_, bytes)| *bytes));
+        let count = self.splits.as_ref().map_or(0, Vec::len);
+        let now = self.local.context.clock.monotonic();
+        let (mut turn_bytes, mut without_data) = (0, 0);
+        // with half of the budget left, the next epoch is read while this one is finished
+        let half_full = self.in_flight.back().is_some_and(|(epoch, bytes)| *epoch == self.epoch && *bytes > budget / 2);
+        if half_full || self.in_flight_bytes >= budget {
+            self.local.early_tick.request();
+        }
+        if self.in_flight_bytes >= budget {
+            self.splits.iter_mut().flatten().for_each(|open| open.empty_since = None);
+        }
+        let (bytes_max, rows_max) = self.turn_limits();
+        while turn_bytes < bytes_max && without_data < count && self.in_flight_bytes < budget {
+            let turn = self.next % count;
+            self.next = turn + 1;
+            let Some(open) = self.splits.as_mut().and_then(|splits| splits.get_mut(turn)) else { break };
+            without_data += 1;
+            let remaining = rows_per_split.saturating_sub(open.rows_in_epoch).min(rows_max as u64) as usize;
+            if open.ended {
+                open.empty_since.get_or_insert(now);
+            }
+            if open.ended || remaining == 0 || (open.phase == Phase::AfterSnapshot && !self.snapshot_read) {
+                continue;
+            }
+            match open.split.poll(remaining)? {
+                Polled::Pending => drop(open.empty_since.get_or_insert(now)),
+                // it ends in the next epoch, so that the watermark of its last rows is reported
+                Polled::Ended if open.phase == Phase::Snapshot && open.rows_in_epoch > 0 => {}
+                Polled::Ended => open.end(),
+                Polled::Rows { rows, bytes } => {
+                    without_data = 0;
+                    turn_bytes += bytes.max(1);
+                    let mut refused = open.split.take_refused();
+                    let records = self.take(turn, rows, bytes, &mut refused, outbox)?;
+                    self.bad_counter.count(&self.step, records, &refused)?;
+                }
+            }
+        }
+        Ok(turn_bytes > 0)
+    }
+
+    /// Adds the batch that split `turn` gave last to the open epoch. Returns its number of records, and adds bad ones to
+    /// `refused`.
+    fn take(
+        &mut self,
+        turn: usize,
+        rows: Batch,
+        bytes: usize,
+        refused: &mut Vec<Refused>,
+        outbox: &mut Vec<Event>,
+    ) -> Result<usize> {
+        let Some(open) = self.splits.as_mut().and_then(|splits| splits.get_mut(turn)) else { return Ok(0) };
+        self.in_flight_bytes += bytes;
+        match self.in_flight.back_mut() {
+            Some((epoch, sum)) if *epoch == self.epoch => *sum += bytes,
+            _ => self.in_flight.push_back((self.epoch, bytes)),
+        }
+        let records = rows.num_rows() + if self.step.bad.on_bad == OnBad::LeaveOut { refused.len() } else { 0 };
+        open.rows_in_epoch += records as u64;
+        open.empty_since = None;
+        let polled = rows.num_rows();
+        let rows = match self.row_builder.rows(rows, open.split.as_ref(), self.wall, refused) {
+            Err(error) if open.split.reject(&error) => {
+                self.counters.count_read(bytes, records);
+                return Ok(records);
+            }
+            rows => rows?,
+        };
+        // the split locates rows by their index in its own batch
+        let place = |row| if rows.num_rows() == polled { open.split.place(row) } else { open.name.to_string() };
+        self.sampler.take(self.epoch, &rows, refused, place);
+        if let Some(mark) = self.row_builder.watermark(&rows)? {
+            open.watermark = open.watermark.max(mark);
+        }
+        self.counters.count_read(bytes, refused.len());
+        if self.step.bad.dead_letters && !refused.is_empty() {
+            outbox.push(Event::DeadLetters(dead_letters(&self.step.table, refused)?));
+        }
+        if rows.num_rows() > 0 {
+            outbox.push(Event::Rows(rows));
+        }
+        Ok(records)
+    }
+
+    /// Ends the open epoch, at wall clock time `wall`, and reports the position and watermark of every split.
+    fn close(&mut self, checkpoint: bool, ended: bool, last: bool, wall: Micros) -> Report {
+        let now = self.local.context.clock.monotonic();
+        let clock = self.local.context.clock.wall();
+        let mut progress = Vec::new();
+        // epochs that end after a number of rows wait for those rows: there no split is idle, so the reports are the same in
+        // every run
+        let by_rows = matches!(self.local.plan.settings.tick, Tick::Rows(_));
+        let idle_timeout = self.step.idle_timeout.filter(|_| !by_rows);
+        // without event time idleness means nothing, and a split that has ended permanently is not idle
+        let timed = self.step.time.is_some() || self.step.when_all_idle == WhenAllIdle::FollowWallClock;
+        let grows = self.step.source.discovery_interval().is_some();
+        let splits = self.splits.iter_mut().flatten().map(|open| {
+            let rows = std::mem::take(&mut open.rows_in_epoch);
+            let source_watermark = open.split.watermark();
+            if source_watermark > open.watermark {
+                // a split that has raised its watermark by itself is not idle
+                open.watermark = source_watermark;
+                open.empty_since = None;
+            }
+            let caught_up = if open.ended { grows } else { open.split.caught_up() };
+            if !caught_up {
+                // rows that cannot be read yet do not count as idle time: after an outage the split has the whole
+                // timeout to deliver them
+                open.empty_since = None;
+            }
+            let empty_for = open.empty_since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
+            let timed_out = idle_timeout.is_some_and(|timeout| empty_for >= timeout);
+            let report = SplitReport {
+                split: open.number,
+                position: open.split.position(),
+                rows,
+                watermark: open.watermark,
+                idle: timed_out && timed && caught_up,
+            };
+            if rows > 0 {
+                open.last_row = clock;
+            }
+            progress.push(SplitProgress {
+                name: Arc::clone(&open.name),
+                position: report.position,
+                lag_rows: open.split.lag_rows(),
+                lag_bytes: open.split.lag_bytes(),
+                watermark: report.watermark,
+                last_row: open.last_row,
+                caught_up: open.ended || caught_up,
+                idle: report.idle,
+            });
+            report
+        });
+        let splits: Vec<SplitReport> = splits.collect();
+        self.counters.set_splits(progress);
+        self.counters.set_next_epoch(Some(self.epoch + 1), now);
+        if let Some(mark) = splits.iter().filter(|split| !split.idle).map(|split| split.watermark).min() {
+            self.counters.set_watermark(mark);
+        }
+        let bare = self.splits.as_ref().is_some_and(Vec::is_empty);
+        self.without_splits_since = self.without_splits_since.or(Some(now)).filter(|_| bare);
+        let passed = |timeout| self.without_splits_since.is_some_and(|since| now.saturating_sub(since) >= timeout);
+        let waits = grows && timed && idle_timeout.is_some_and(passed);
+        let when_all_idle = match (self.step.when_all_idle, idle_timeout) {
+            (WhenAllIdle::FollowWallClock, Some(timeout)) => {
+                Watermark::at(wall.saturating_sub(timeout.as_micros() as i64))
+            }
+            _ => Watermark::NONE,
+        };
+        let mut cursors = Vec::new();
+        for open in self.splits.iter_mut().flatten() {
+            cursors.extend(open.split.cursor().map(|cursor| (open.number, cursor)));
+            self.local.acknowledgements.add(self.epoch, open.split.acknowledgement());
+        }
+        self.epoch += 1;
+        Report {
+            source: self.id as u32,
+            worker: self.worker as u32,
+            splits,
+            cursors,
+            waits,
+            when_all_idle,
+            wall: self.wall,
+            checkpoint,
+            ended,
+            last,
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Looks for new splits while a pipeline runs.
+//!
+//! A request to a service takes time. So each source that may get more splits has a dedicated thread that looks for
+//! them, on worker 0 only. The metronome takes the new splits and assigns them. If a service does not respond, the
+//! request is retried after the next interval: the outage is the concern of the splits that are being read.
+
+use crate::dataflow::local::Local;
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use highwater_connector::{Context, Source};
+use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_plan::StepId;
+use std::sync::Arc;
+use std::time::Duration;
+use tracing::{info, warn};
+
+/// New splits of a source.
+type Found = (StepId, Vec<String>);
+
+/// The threads that look for new splits. They end when this is dropped.
+pub struct Discovery {
+    found: Receiver<Result<Found>>,
+    _running: Sender<()>,
+}
+
+impl Discovery {
+    /// Starts to look for splits of the plan's sources. `known` has those that are read already.
+    pub fn start(local: &Local, known: Vec<Found>) -> Result<Self> {
+        let (sender, found) = bounded(1);
+        let (_running, stopped) = bounded(0);
+        for (id, source) in local.plan.sources() {
+            let Some(interval) = source.source.discovery_interval() else { continue };
+            let known = known.iter().filter(|(of, _)| *of == id).flat_map(|(_, names)| names).cloned().collect();
+            let task = DiscoveryTask {
+                id,
+                table: source.table.clone(),
+                source: Arc::clone(&source.source),
+                context: local.context.clone(),
+                interval,
+                known,
+            };
+            let (sender, stopped) = (sender.clone(), stopped.clone());
+            let thread = std::thread::Builder::new().name("discovery".into());
+            thread
+                .spawn(move || task.run(&sender, &stopped))
+                .map_err(|error| Error::unavailable("no thread is left to look for new splits").caused_by(error))?;
+        }
+        Ok(Discovery { found, _running })
+    }
+
+    /// New splits since the last call. Never blocks.
+    pub fn found(&self) -> Result<Option<Found>> {
+        self.found.try_recv().ok().transpose()
+    }
+}
+
+/// The work of one thread, which looks for new splits of one source.
+struct DiscoveryTask {
+    id: StepId,
+    table: String,
+    source: Arc<dyn Source>,
+    context: Context,
+    interval: Duration,
+    known: Vec<String>,
+}
+
+impl DiscoveryTask {
+    fn run(mut self, sender: &Sender<Result<Found>>, stopped: &Receiver<()>) {
+        while stopped.recv_timeout(self.interval) == Err(RecvTimeoutError::Timeout) {
+            let found = match self.source.discover(&self.known, &self.context) {
+                Ok(new) if new.is_empty() => continue,
+                Ok(new) => {
+                    info!(table = self.table, splits = new.len(), "new splits are read from now on");
+                    self.known.extend(new.iter().cloned());
+                    Ok((self.id, new))
+                }
+                Err(error) if error.kind() == ErrorKind::Unavailable => {
+                    warn!(table = self.table, %error, "cannot look for new splits now");
+                    continue;
+                }
+                Err(error) => Err(error.within(format!("table \"{}\"", self.table))),
+            };
+            let failed = found.is_err();
+            if sender.send(found).is_err() || failed {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Finds the row that makes the process panic, and leaves it out.
+//!
+//! A worker records each batch that it reads before processing it. If it panics, the rows of the last recorded batch
+//! are the suspects. The next generation but one runs in *isolation mode*: it reads one row at a time and pauses after
+//! each, so that a panic happens before the next row is recorded. That identifies a single row. Rows that the log lists
+//! as skipped are treated as bad records when they are read.
+
+use crate::source::suspect::{LastRead, Skip, Suspect};
+use arrow::datatypes::SchemaRef;
+use highwater_connector::bad::{Origin, Refused};
+use highwater_connector::{Acknowledgement, Context, Gives, Phase, Polled, Source, Split, SplitStart};
+use highwater_core::error::{Error, Result};
+use highwater_core::fail;
+use highwater_core::time::{Clock, Watermark};
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+/// Pause after each row in isolation mode, so that a panic has time to happen: this duration and this number of polls,
+/// which may be slow.
+const PAUSE: Duration = Duration::from_millis(2);
+const PAUSE_POLLS: u32 = 8;
+
+/// A source that notes the rows that it reads, and leaves out those in `skips`.
+pub(super) struct TrackedSource {
+    pub table: String,
+    pub source: Arc<dyn Source>,
+    pub last: LastRead,
+    pub skips: Vec<Skip>,
+    /// Set in isolation mode: the rows after which an earlier generation crashed.
+    pub isolate: Option<Suspect>,
+}
+
+impl Source for TrackedSource {
+    fn schema(&self) -> SchemaRef {
+        self.source.schema()
+    }
+
+    fn bounded(&self) -> bool {
+        self.source.bounded()
+    }
+
+    fn gives(&self) -> Gives {
+        self.source.gives()
+    }
+
+    fn phase(&self, split: &str) -> Phase {
+        self.source.phase(split)
+    }
+
+    fn splits(&self, context: &Context) -> Result<Vec<String>> {
+        self.source.splits(context)
+    }
+
+    fn discovery_interval(&self) -> Option<Duration> {
+        self.source.discovery_interval()
+    }
+
+    fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
+        let row_by_row = |(split, start): (Box<dyn Split>, &SplitStart)| -> Box<dyn Split> {
+            let of_split = |skip: &&Skip| skip.table == self.table && skip.split == start.id();
+            let mut skips: Vec<Skip> = self.skips.iter().filter(of_split).cloned().collect();
+            skips.sort_by_key(|skip| std::cmp::Reverse(skip.position));
+            let suspect = |suspect: &&Suspect| suspect.table == self.table && suspect.split == start.id();
+            let isolate =
+                self.isolate.as_ref().map(|found| Some(found).filter(suspect).map(|found| found.from..=found.to));
+            Box::new(TrackedSplit {
+                split,
+                table: self.table.clone(),
+                name: start.id().to_owned(),
+                last: Arc::clone(&self.last),
+                skips,
+                isolate,
+                clock: Arc::clone(&context.clock),
+                paused_until: None,
+                refused: Vec::new(),
+            })
+        };
+        Ok(self.source.open(splits, context)?.into_iter().zip(splits).map(row_by_row).collect())
+    }
+}
+
+struct TrackedSplit {
+    split: Box<dyn Split>,
+    table: String,
+    name: String,
+    last: LastRead,
+    /// Rows to leave out, by descending position.
+    skips: Vec<Skip>,
+    /// Set in isolation mode. The range has the suspects' positions, if they are in this split.
+    isolate: Option<Option<std::ops::RangeInclusive<u64>>>,
+    clock: Arc<dyn Clock>,
+    /// Until this time, and for this number of polls, the split gives no rows, so that the last one can cause its panic.
+    paused_until: Option<(Duration, u32)>,
+    /// Rows that the last poll left out.
+    refused: Vec<Refused>,
+}
+
+impl TrackedSplit {
+    fn note(&self, from: u64, rows: usize) {
+        let place = if rows > 0 { self.split.place(0) } else { String::new() };
+        let (table, split) = (self.table.clone(), self.name.clone());
+        let to = self.split.position();
+        let note = Suspect { table, split, from, to, rows: rows as u64, place };
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(note);
+    }
+}
+
+impl Split for TrackedSplit {
+    fn poll(&mut self, rows_max: usize) -> Result<Polled> {
+        self.refused.clear();
+        let from = self.split.position();
+        if let Some((until, polls)) = &mut self.paused_until {
+            *polls = polls.saturating_sub(1);
+            if *polls > 0 || self.clock.monotonic() < *until {
+                return Ok(Polled::Pending);
+            }
+            self.paused_until = None;
+        }
+        while self.skips.last().is_some_and(|skip| skip.position < from) {
+            self.skips.pop();
+        }
+        let one = self.isolate.is_some() || !self.skips.is_empty();
+        self.note(from, 0);
+        let polled = self.split.poll(if one { 1 } else { rows_max })?;
+        let Polled::Rows { rows, bytes } = polled else { return Ok(polled) };
+        if let Some(skip) = self.skips.pop_if(|skip| skip.position == from) {
+            let record = self.split.record(0);
+            // a waiting sender must not get an acknowledgement for its rows
+            self.split.reject(&Error::data(skip.reason.as_str()));
+            self.refused.push(Refused { record, reason: skip.reason, origin: self.split.origin(0) });
+            return Ok(Polled::Rows { rows: rows.slice(0, 0), bytes });
+        }
+        self.note(from, rows.num_rows());
+        fail::rows(from..self.split.position())?;
+        if let Some(range) = &self.isolate {
+            let near = range.as_ref().is_none_or(|range| range.contains(&from));
+            // rows that are no suspects need only one turn without new rows
+            self.paused_until =
+                Some(if near { (self.clock.monotonic() + PAUSE, PAUSE_POLLS) } else { (Duration::ZERO, 2) });
+        }
+        Ok(Polled::Rows { rows, bytes })
+    }
+
+    fn position(&self) -> u64 {
+        self.split.position()
+    }
+
+    fn place(&self, row: usize) -> String {
+        self.split.place(row)
+    }
+
+    fn origin(&self, row: usize) -> Origin {
+        self.split.origin(row)
+    }
+
+    fn record(&self, row: usize) -> Option<Vec<u8>> {
+        self.split.record(row)
+    }
+
+    fn take_refused(&mut self) -> Vec<Refused> {
+        let mut refused = self.split.take_refused();
+        refused.append(&mut self.refused);
+        refused
+    }
+
+    fn reject(&mut self, error: &Error) -> bool {
+        self.split.reject(error)
+    }
+
+    fn caught_up(&self) -> bool {
+        self.paused_until.is_none() && self.split.caught_up()
+    }
+
+    fn watermark(&self) -> Watermark {
+        self.split.watermark()
+    }
+
+    fn cursor(&self) -> Option<String> {
+        self.split.cursor()
+    }
+
+    fn lag_bytes(&self) -> Option<u64> {
+        self.split.lag_bytes()
+    }
+
+    fn acknowledgement(&mut self) -> Option<Acknowledgement> {
+        self.split.acknowledgement()
+    }
+
+    fn lag_rows(&self) -> Option<u64> {
+        self.split.lag_rows()
+    }
+}

@@ -1,0 +1,350 @@
+//! Replay: a source reads recorded epochs again. Of each split it reads exactly as many records as the log has for the epoch.
+//!
+//! Watermarks follow from the rows. If they and the positions of the splits are as in the log, the input has not changed since.
+//! What depended on the clock, idleness and wall time, is taken from the log.
+
+use super::{BATCH_ROWS, EndedSplit, Event, Open, Reader, TURN_BYTES, Turn};
+use crate::replay::Replay;
+use highwater_checkpoint::log::{Binding, SourceBinding};
+use highwater_connector::bad::Refused;
+use highwater_connector::{Phase, Polled, Split, SplitStart};
+use highwater_core::batch::Batch;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{PollInterval, Report, SplitReport, Watermark};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Timeout for recorded input to arrive.
+const WAIT: Duration = Duration::from_secs(30);
+
+/// Maximum number of polls for one row of a split that was opened only for a comparison.
+const POLLS_MAX: usize = 1000;
+
+/// A reader's place in the recorded epochs.
+pub(super) struct ReplayCursor {
+    replay: Arc<Replay>,
+    /// Index of the open epoch in the recorded ones.
+    at: usize,
+    /// True if the open epoch's splits are open and their goals are set.
+    started: bool,
+    /// For each split of the reader, in the same order, where it has to end the open epoch.
+    splits: Vec<SplitReplay>,
+    /// Time since which no rows have come.
+    waiting_since: Option<Duration>,
+}
+
+/// The recorded end of the open epoch in one split.
+struct SplitReplay {
+    name: String,
+    idle: bool,
+    /// The recorded report of the open epoch; `None` if the split has not changed in it.
+    goal: Option<SplitReport>,
+    /// Records of a later epoch. They had to be read to learn their position.
+    ahead: Option<Ahead>,
+}
+
+struct Ahead {
+    rows: Batch,
+    bytes: usize,
+    refused: Vec<Refused>,
+}
+
+/// Progress of a split in the open epoch.
+enum Step {
+    Read(usize),
+    Complete,
+    Wait,
+}
+
+impl ReplayCursor {
+    pub(super) fn new(replay: &Arc<Replay>) -> Self {
+        let replay = Arc::clone(replay);
+        ReplayCursor { replay, at: 0, started: false, splits: Vec::new(), waiting_since: None }
+    }
+
+    /// The number of the recorded epoch that is `before` places in front of the open one.
+    fn epoch(&self, before: usize) -> Option<u64> {
+        Some(self.replay.recorded.bindings.get(self.at.checked_sub(before)?)?.epoch)
+    }
+
+    fn binding(&self) -> &Binding {
+        &self.replay.recorded.bindings[self.at]
+    }
+
+    /// Recorded positions of `table` in the open epoch; `None` if the table had ended.
+    fn of(&self, table: &str) -> Option<&SourceBinding> {
+        self.binding().sources.iter().find(|source| source.source == table)
+    }
+}
+
+impl Reader {
+    /// As `turn`, but for recorded epochs.
+    pub(super) fn replay_turn(&mut self, mut cursor: ReplayCursor, outbox: &mut Vec<Event>) -> Result<Turn> {
+        let turn = self.replay_epoch(&mut cursor, outbox);
+        self.replay = Some(cursor);
+        turn
+    }
+
+    fn replay_epoch(&mut self, cursor: &mut ReplayCursor, outbox: &mut Vec<Event>) -> Result<Turn> {
+        if self.local.control.stopping() {
+            return Ok(Turn::Done);
+        }
+        self.forget_finished();
+        if !cursor.started {
+            let settings = &self.local.plan.settings;
+            let oldest = cursor.epoch(settings.inflight_epochs.max(1));
+            if oldest.is_some_and(|oldest| self.local.probe.less_equal(&oldest))
+                || self.in_flight_bytes >= settings.inflight_bytes
+            {
+                return Ok(Turn::Pause);
+            }
+            self.begin_recorded_epoch(cursor)?;
+        }
+        let (mut bytes, mut read, mut open) = (0, false, false);
+        for turn in 0..cursor.splits.len() {
+            loop {
+                if bytes >= TURN_BYTES {
+                    return Ok(Turn::Again);
+                }
+                match self.replay_split(turn, &mut cursor.splits[turn], outbox).map_err(|error| {
+                    let epoch = self.epoch;
+                    error.within(format!("epoch {epoch}")).within(format!("split \"{}\"", cursor.splits[turn].name))
+                })? {
+                    Step::Read(more) => {
+                        bytes += more.max(1);
+                        read = true;
+                    }
+                    Step::Complete => break,
+                    Step::Wait => {
+                        open = true;
+                        break;
+                    }
+                }
+            }
+        }
+        if !open {
+            let report = self.close_recorded_epoch(cursor);
+            let next = cursor.epoch(0).unwrap_or(self.epoch + 1);
+            outbox.push(Event::Closed(report, next));
+            self.epoch = next;
+            return Ok(if cursor.at < cursor.replay.recorded.bindings.len() { Turn::Again } else { Turn::Done });
+        }
+        let now = self.local.context.clock.monotonic();
+        if read {
+            cursor.waiting_since = None;
+        }
+        match now.saturating_sub(*cursor.waiting_since.get_or_insert(now)) < WAIT {
+            true => Ok(if read { Turn::Again } else { Turn::Pause }),
+            false => Err(changed(format!("epoch {} has more records than come now", self.epoch))),
+        }
+    }
+
+    /// Opens the splits that are new in this epoch, at the beginning those of the checkpoint, and sets the goal of each split.
+    fn begin_recorded_epoch(&mut self, cursor: &mut ReplayCursor) -> Result<()> {
+        let (index, peers) = (self.worker as u32, self.local.context.workers as u32);
+        let mut goals: BTreeMap<u32, SplitReport> = BTreeMap::new();
+        if let Some(bound) = cursor.of(&self.step.table) {
+            let own = bound.splits.iter().filter(|split| split.split % peers == index);
+            goals.extend(own.map(|split| (split.split, split.clone())));
+        }
+        let mut starts: Vec<(u32, SplitStart, Watermark, bool)> = Vec::new();
+        if self.splits.is_none() {
+            let before = cursor.replay.splits.get(&self.step.table).into_iter().flatten();
+            let own = before.filter(|split| split.number % peers == index);
+            starts.extend(own.map(|split| (split.number, split.start.clone(), split.watermark, split.idle)));
+        }
+        let names = cursor.replay.recorded.names.get(&self.step.table);
+        let splits = self.splits.get_or_insert_default();
+        for number in goals.keys() {
+            let known = splits.iter().any(|open| open.number == *number);
+            if !known && !starts.iter().any(|(known, ..)| known == number) {
+                let name = names.and_then(|names| names.get(number)).ok_or_else(|| {
+                    Error::corrupt(format!("epoch {} has rows of a split that no checkpoint names", self.epoch))
+                })?;
+                starts.push((*number, SplitStart::whole(name.clone()), Watermark::NONE, false));
+            }
+        }
+        let unread: Vec<SplitStart> = starts
+            .iter()
+            .filter(|(_, _, mark, _)| *mark != Watermark::END)
+            .map(|(_, start, ..)| start.clone())
+            .collect();
+        let opened =
+            if unread.is_empty() { Vec::new() } else { self.step.source.open(&unread, &self.local.context)? };
+        let mut opened = opened.into_iter();
+        for (number, start, watermark, idle) in starts {
+            let ended = watermark == Watermark::END;
+            let split: Box<dyn Split> = match ended {
+                true => Box::new(EndedSplit(start.position.unwrap_or_default())),
+                false => {
+                    opened.next().ok_or_else(|| Error::internal("a source has opened less than it was asked to"))?
+                }
+            };
+            let (name, last_row) = (start.id().into(), self.local.context.clock.wall());
+            let phase = self.step.source.phase(start.id());
+            splits.push(Open {
+                number,
+                name,
+                phase,
+                split,
+                watermark,
+                ended,
+                rows_in_epoch: 0,
+                empty_since: None,
+                last_row,
+            });
+            cursor.splits.push(SplitReplay { name: start.name, idle, goal: None, ahead: None });
+        }
+        for (open, follow) in splits.iter().zip(&mut cursor.splits) {
+            follow.goal = goals.remove(&open.number);
+        }
+        self.wall = cursor.binding().wall;
+        cursor.started = true;
+        Ok(())
+    }
+
+    /// Reads one batch of split `turn`, or checks its position if it has all its records.
+    fn replay_split(&mut self, turn: usize, follow: &mut SplitReplay, outbox: &mut Vec<Event>) -> Result<Step> {
+        let Some(open) = self.splits.as_mut().and_then(|splits| splits.get_mut(turn)) else {
+            return Ok(Step::Complete);
+        };
+        let Some(goal) = &follow.goal else { return Ok(Step::Complete) };
+        let left = goal.rows.saturating_sub(open.rows_in_epoch);
+        if left == 0 {
+            return self.settle(turn, follow);
+        }
+        let (rows, bytes, mut refused) = match follow.ahead.take() {
+            Some(Ahead { rows, bytes, refused }) => (rows, bytes, refused),
+            None => match open.split.poll(left.min(BATCH_ROWS as u64) as usize)? {
+                Polled::Pending => return Ok(Step::Wait),
+                Polled::Ended => {
+                    return Err(changed(format!("it had {} records, and ends {left} before", goal.rows)));
+                }
+                Polled::Rows { rows, bytes } => (rows, bytes, open.split.take_refused()),
+            },
+        };
+        let goal_rows = goal.rows;
+        self.take(turn, rows, bytes, &mut refused, outbox)?;
+        match self.splits.iter().flatten().nth(turn).map_or(0, |open| open.rows_in_epoch) {
+            read if read > goal_rows => Err(changed(format!("it had {goal_rows} records, and now {read}"))),
+            _ => Ok(Step::Read(bytes)),
+        }
+    }
+
+    /// Checks that split `turn`, all records of which are read, is at its recorded position. Some things have a position but no
+    /// record, such as a last empty line, the end, or the offset of a marker; these may have to be read first.
+    fn settle(&mut self, turn: usize, follow: &mut SplitReplay) -> Result<Step> {
+        let Some(open) = self.splits.as_mut().and_then(|splits| splits.get_mut(turn)) else {
+            return Ok(Step::Complete);
+        };
+        let Some(goal) = &follow.goal else { return Ok(Step::Complete) };
+        let position = open.split.position();
+        let reached = match &follow.ahead {
+            Some(_) => position > goal.position,
+            None => position == goal.position || open.ended,
+        };
+        if reached {
+            open.watermark = open.watermark.max(open.split.watermark());
+            if open.phase == Phase::AfterSnapshot {
+                // the split has taken over the watermark of other splits
+                open.watermark = open.watermark.max(goal.watermark);
+            }
+            match goal.watermark {
+                Watermark::END => open.end(),
+                mark if mark != open.watermark => {
+                    return Err(changed(format!("its watermark was {mark}, and is {} now", open.watermark)));
+                }
+                _ => {}
+            }
+            follow.idle = goal.idle;
+            return Ok(Step::Complete);
+        }
+        let position_mismatch = || changed(format!("it stood at {}, and stands at {position} now", goal.position));
+        if position > goal.position || follow.ahead.is_some() {
+            return Err(position_mismatch());
+        }
+        match open.split.poll(1)? {
+            Polled::Pending => Ok(Step::Wait),
+            // the end was first seen in a later epoch
+            Polled::Ended => {
+                open.ended = true;
+                Ok(Step::Read(0))
+            }
+            Polled::Rows { rows, bytes } => {
+                let refused = open.split.take_refused();
+                if rows.num_rows() == 0 && refused.is_empty() {
+                    return Ok(Step::Read(bytes));
+                }
+                let now = open.split.position();
+                let same = goal.watermark != Watermark::END
+                    && now > goal.position
+                    && (open.split.skips() || {
+                        let start = SplitStart { name: follow.name.clone(), position: Some(goal.position) };
+                        self.step
+                            .source
+                            .open(&[start], &self.local.context)
+                            .and_then(|splits| starts_with(splits, &rows, now))?
+                    });
+                follow.ahead = Some(Ahead { rows, bytes, refused });
+                if same { Ok(Step::Read(bytes)) } else { Err(position_mismatch()) }
+            }
+        }
+    }
+
+    /// Closes the open epoch with the recorded report.
+    fn close_recorded_epoch(&mut self, cursor: &mut ReplayCursor) -> Report {
+        let recorded = &cursor.replay.recorded;
+        let last = cursor.at + 1 == recorded.bindings.len();
+        let splits = self.splits.iter_mut().flatten().zip(&mut cursor.splits).map(|(open, follow)| {
+            follow.goal = None;
+            SplitReport {
+                split: open.number,
+                position: open.split.position(),
+                rows: std::mem::take(&mut open.rows_in_epoch),
+                watermark: open.watermark,
+                idle: follow.idle,
+            }
+        });
+        let splits: Vec<SplitReport> = splits.collect();
+        if let Some(mark) = splits.iter().filter(|split| !split.idle).map(|split| split.watermark).min() {
+            self.counters.set_watermark(mark);
+        }
+        // a source that looks for new splits ends only with the run
+        let ends = self.step.source.discovery_interval().is_none() || (last && recorded.ended);
+        let report = Report {
+            source: self.id as u32,
+            worker: self.worker as u32,
+            waits: cursor.of(&self.step.table).is_some_and(|bound| bound.waits),
+            when_all_idle: cursor.of(&self.step.table).map_or(Watermark::NONE, |bound| bound.when_all_idle),
+            wall: self.wall,
+            checkpoint: false,
+            ended: ends && splits.iter().all(|split| split.watermark == Watermark::END),
+            last,
+            cursors: Vec::new(),
+            splits,
+        };
+        cursor.at += 1;
+        cursor.started = false;
+        cursor.waiting_since = None;
+        report
+    }
+}
+
+/// True if the first row of the only split in `splits` is `rows`, and the split is at `position` after it.
+fn starts_with(splits: Vec<Box<dyn Split>>, rows: &Batch, position: u64) -> Result<bool> {
+    let Some(mut split) = splits.into_iter().next() else { return Ok(false) };
+    for _ in 0..POLLS_MAX {
+        match split.poll(1)? {
+            Polled::Rows { rows: found, .. } => return Ok(found == *rows && split.position() == position),
+            Polled::Ended => return Ok(false),
+            Polled::Pending => std::thread::sleep(PollInterval::MIN),
+        }
+    }
+    Ok(false)
+}
+
+fn changed(what: String) -> Error {
+    Error::unavailable(format!("the input is not what it was: {what}"))
+        .help("recorded epochs can be seen again only while their input is there as it was")
+}

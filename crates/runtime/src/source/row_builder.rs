@@ -1,0 +1,238 @@
+//! Turns the batches of a split into rows of the source step: decodes changes into rows with weights, computes columns, checks
+//! event time, and sorts out bad rows.
+//!
+//! A batch without bad rows is evaluated once. If the table tolerates bad rows, a batch with some is halved until the bad ones
+//! are alone.
+
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, StringArray, TimestampMicrosecondArray};
+use arrow::compute::{concat_batches, filter_record_batch, max};
+use arrow::datatypes::{Field, FieldRef, Int64Type, Schema, SchemaRef};
+use highwater_connector::bad::Refused;
+use highwater_connector::{Gives, Split};
+use highwater_core::batch::with_weight;
+use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Micros, Watermark, format_micros};
+use highwater_format::change::to_weighted_rows;
+use highwater_operator::aggregate::panes::{event_times, timestamps};
+use highwater_plan::SourceStep;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Number of records from which on the share of bad ones is checked.
+const SHARE_RECORDS_MIN: u64 = 1000;
+
+/// Turns the batches of one source into rows.
+pub struct RowBuilder {
+    step: SourceStep,
+    /// The step's columns, and the weight if the source gives changes or upserts.
+    schema: SchemaRef,
+    /// The source's columns and the weight. Columns are nullable if a retraction may have only the key.
+    opened: SchemaRef,
+    gives: Gives,
+    /// True if a column of the step is computed from the wall clock: a further column behind those of the source.
+    reads_clock: bool,
+}
+
+impl RowBuilder {
+    /// A builder for the rows of `step`, which have the columns of `schema`.
+    pub fn new(step: &SourceStep, schema: &SchemaRef) -> Self {
+        let gives = step.source.gives();
+        let schema = if gives == Gives::Rows { Arc::clone(schema) } else { with_weight(schema) };
+        let nullable =
+            |field: &FieldRef| field.as_ref().clone().with_nullable(field.is_nullable() || gives.newest(&step.key));
+        let opened = Schema::new(step.source.schema().fields().iter().map(nullable).collect::<Vec<_>>());
+        let mut read = Vec::new();
+        step.columns.iter().for_each(|column| column.collect_columns(&mut read));
+        let reads_clock = read.contains(&opened.fields().len());
+        RowBuilder { step: step.clone(), schema, opened: with_weight(&Arc::new(opened)), gives, reads_clock }
+    }
+
+    /// The rows of `polled`, the last batch of `split`. `wall` is the wall clock at the beginning of the epoch. Bad rows are
+    /// added to `refused`.
+    ///
+    /// # Errors
+    /// The first bad row, if the table does not tolerate any.
+    pub fn rows(&self, polled: Batch, split: &dyn Split, wall: Micros, refused: &mut Vec<Refused>) -> Result<Batch> {
+        let mut bad: Vec<(usize, Error)> = Vec::new();
+        let (polled, origins) = match self.gives {
+            Gives::Changes => {
+                let (rows, origins) = to_weighted_rows(&polled, &self.opened)?;
+                (rows, Some(origins))
+            }
+            Gives::Rows | Gives::Upserts => (polled, None),
+        };
+        let polled = if self.reads_clock { self.with_clock(&polled, wall)? } else { polled };
+        let record_of = |row: usize| origins.as_ref().map_or(row, |origins| origins[row]);
+        let (rows, kept) = match self.shape(&polled, 0..polled.num_rows(), split) {
+            Ok(rows) => (rows, None),
+            Err(_) => {
+                let (mut parts, mut kept) = (vec![Batch::new_empty(Arc::clone(&self.schema))], Vec::new());
+                self.shape_around(&polled, 0..polled.num_rows(), split, &mut parts, &mut kept, &mut bad);
+                (concat_batches(&self.schema, &parts).map_err(from_arrow)?, Some(kept))
+            }
+        };
+        let wrong_time = self.wrong_time(&rows, wall)?;
+        let rows = match wrong_time.is_empty() {
+            true => rows,
+            false => {
+                let mut valid = vec![true; rows.num_rows()];
+                wrong_time.iter().for_each(|(row, _)| valid[*row] = false);
+                take_rows(&rows, (0..rows.num_rows()).filter(|row| valid[*row]).map(|row| row as u32).collect())?
+            }
+        };
+        bad.extend(wrong_time.into_iter().map(|(row, error)| (kept.as_ref().map_or(row, |kept| kept[row]), error)));
+        bad.sort_by_key(|(row, _)| *row);
+        for (row, error) in bad {
+            let row = record_of(row);
+            if !self.step.bad.on_bad.is_tolerant() {
+                return Err(error.within(split.place(row)));
+            }
+            refused.push(Refused { record: split.record(row), reason: error.to_string(), origin: split.origin(row) });
+        }
+        Ok(rows)
+    }
+
+    /// `polled` with the time of the wall clock behind the source's columns.
+    fn with_clock(&self, polled: &Batch, wall: Micros) -> Result<Batch> {
+        let place = self.opened.fields().len() - 1;
+        let times: ArrayRef =
+            Arc::new(TimestampMicrosecondArray::from_value(wall, polled.num_rows()).with_timezone("+00:00"));
+        let mut fields = polled.schema().fields().to_vec();
+        fields.insert(place, Arc::new(Field::new("wall clock", times.data_type().clone(), false)));
+        let mut columns = polled.columns().to_vec();
+        columns.insert(place, times);
+        batch_of(Arc::new(Schema::new(fields)), columns, polled.num_rows())
+    }
+
+    /// The highest watermark that `rows` give; `None` without rows or event time.
+    pub fn watermark(&self, rows: &Batch) -> Result<Option<Watermark>> {
+        let Some(time) = &self.step.time else { return Ok(None) };
+        let timed;
+        let rows = match self.weights(rows) {
+            Some(weights) => {
+                let kept: BooleanArray = weights.values().iter().map(|weight| Some(*weight > 0)).collect();
+                timed = filter_record_batch(rows, &kept).map_err(from_arrow)?;
+                &timed
+            }
+            None => rows,
+        };
+        // most watermarks are a fixed time behind the event time: then the latest row has the highest one
+        let latest = match time.watermark.is_monotonic_in(time.column) {
+            true => {
+                let times = event_times(rows.column(time.column))?;
+                let latest = times.iter().max().and_then(|latest| times.iter().position(|time| time == latest));
+                latest.map(|row| rows.slice(row, 1))
+            }
+            false => None,
+        };
+        let marks = event_times(&time.watermark.evaluate(latest.as_ref().unwrap_or(rows))?)?;
+        Ok(marks.iter().max().map(|&latest| Watermark::at(latest)))
+    }
+
+    /// The weights of `rows`, if retractions may have only the key.
+    fn weights<'a>(&self, rows: &'a Batch) -> Option<&'a Int64Array> {
+        let last = rows.columns().last().filter(|_| self.gives.newest(&self.step.key));
+        last.map(|weights| weights.as_primitive::<Int64Type>())
+    }
+
+    /// Computes the step's columns for the rows in `range`.
+    fn shape(&self, polled: &Batch, range: Range<usize>, split: &dyn Split) -> Result<Batch> {
+        let rows = polled.slice(range.start, range.len());
+        let mut columns = self.step.columns.iter().map(|column| column.evaluate(&rows)).collect::<Result<Vec<_>>>()?;
+        if self.gives != Gives::Rows {
+            columns.extend(rows.columns().last().cloned()); // the weight
+        }
+        if self.step.place {
+            columns.push(Arc::new(StringArray::from_iter_values(range.clone().map(|row| split.place(row)))));
+        }
+        batch_of(Arc::clone(&self.schema), columns, range.len())
+    }
+
+    /// Computes the columns for the good rows in `range`, which is known to have bad ones.
+    fn shape_around(
+        &self,
+        polled: &Batch,
+        range: Range<usize>,
+        split: &dyn Split,
+        parts: &mut Vec<Batch>,
+        kept: &mut Vec<usize>,
+        bad: &mut Vec<(usize, Error)>,
+    ) {
+        let middle = range.start + range.len() / 2;
+        let halves = if range.len() > 1 { vec![range.start..middle, middle..range.end] } else { vec![range] };
+        for half in halves {
+            match self.shape(polled, half.clone(), split) {
+                Ok(rows) => {
+                    parts.push(rows);
+                    kept.extend(half);
+                }
+                Err(error) if half.len() == 1 => bad.push((half.start, error)),
+                Err(_) => self.shape_around(polled, half, split, parts, kept, bad),
+            }
+        }
+    }
+
+    /// The rows whose event time is missing or too far in the future, with the error of each.
+    fn wrong_time(&self, rows: &Batch, wall: Micros) -> Result<Vec<(usize, Error)>> {
+        let Some(time) = &self.step.time else { return Ok(Vec::new()) };
+        let times = timestamps(rows.column(time.column))?;
+        let micros = self.step.max_future.as_micros().try_into().unwrap_or(i64::MAX);
+        let limit = wall.saturating_add(micros);
+        let none = || {
+            let name = self.schema.field(time.column).name();
+            Error::data(format!("the event time \"{name}\" is NULL"))
+        };
+        let ahead = |at: i64| {
+            let max_future = humantime::format_duration(self.step.max_future);
+            Error::data(format!(
+                "the event time {} is more than {max_future} ahead of the wall clock",
+                format_micros(at)
+            ))
+            .help("correct the record, or raise 'max_future'")
+        };
+        // a retraction that has only the key has no event time
+        let weights = self.weights(rows);
+        let is_retraction = |row: usize| weights.is_some_and(|weights| weights.value(row) < 0);
+        if times.null_count() == 0 && max(&times).is_none_or(|latest| latest <= limit) {
+            return Ok(Vec::new());
+        }
+        let wrong = |(row, at): (usize, Option<Micros>)| match at {
+            None if is_retraction(row) => None,
+            None => Some((row, none())),
+            Some(at) if at > limit => Some((row, ahead(at))),
+            Some(_) => None,
+        };
+        Ok(times.iter().enumerate().filter_map(wrong).collect())
+    }
+}
+
+/// Counts records, and bad ones among them.
+#[derive(Default)]
+pub struct BadRecordCounter {
+    records: u64,
+    bad: u64,
+}
+
+impl BadRecordCounter {
+    /// Counts `records`, of which `refused` were bad.
+    ///
+    /// # Errors
+    /// The share of bad records is higher than the table tolerates.
+    pub fn count(&mut self, step: &SourceStep, records: usize, refused: &[Refused]) -> Result<()> {
+        self.records += records as u64;
+        let Some(last) = refused.last() else { return Ok(()) };
+        self.bad += refused.len() as u64;
+        let (records, bad) = (self.records, self.bad);
+        match step.bad.share_max {
+            Some(most) if records >= SHARE_RECORDS_MIN && bad as f64 > most * records as f64 => {
+                let error = Error::data(format!(
+                    "{bad} of {records} records are bad, more than the share {most} that the table bears; the last one: {}",
+                    last.reason
+                ));
+                Err(error.within(last.origin.place.clone()).help("look at the records, or raise 'on_error.max-share'"))
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Tracks, on worker 0, the snapshots of databases that sources are reading: see [`Phase`].
+//!
+//! A database keeps a snapshot only as long as its connection lives, so no restart can continue in the middle of one.
+//! Hence no checkpoint has a part of a snapshot: a run that dies before the end has committed nothing of it, and its
+//! successor takes a new one.
+
+use highwater_checkpoint::log::Binding;
+use highwater_connector::Phase;
+use highwater_core::time::{Report, Watermark};
+use highwater_plan::StepId;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use tracing::warn;
+
+/// Number of epochs that are recorded one by one while a snapshot delays the checkpoint.
+const BINDINGS_MAX: usize = 10_000;
+
+/// The snapshots whose end has not been broadcast to the workers yet.
+#[derive(Default)]
+pub struct Snapshots {
+    by_source: RefCell<BTreeMap<u32, Snapshot>>,
+    warned: Cell<bool>,
+}
+
+struct Snapshot {
+    /// The splits that have not ended.
+    open: BTreeSet<u32>,
+    /// The highest watermark of all splits.
+    watermark: Watermark,
+}
+
+impl Snapshots {
+    /// Begins to track `source`, if any of its numbered `splits` has a phase.
+    pub fn watch(&self, source: StepId, splits: impl Iterator<Item = (u32, Phase)>) {
+        let mut by_source = self.by_source.borrow_mut();
+        for (number, phase) in splits.filter(|(_, phase)| *phase != Phase::Any) {
+            let new = Snapshot { open: BTreeSet::new(), watermark: Watermark::NONE };
+            by_source.entry(source as u32).or_insert(new).open.extend((phase == Phase::Snapshot).then_some(number));
+        }
+    }
+
+    /// Notes the watermarks and the ends of splits.
+    pub fn on_report(&self, report: &Report) {
+        let mut by_source = self.by_source.borrow_mut();
+        let Some(snapshot) = by_source.get_mut(&report.source) else { return };
+        for split in &report.splits {
+            match split.watermark {
+                Watermark::END => drop(snapshot.open.remove(&split.split)),
+                watermark => snapshot.watermark = snapshot.watermark.max(watermark),
+            }
+        }
+    }
+
+    /// Removes the snapshots that are read to their ends. Returns source and watermark of each.
+    pub fn take_read(&self) -> Vec<(u32, Watermark)> {
+        let mut by_source = self.by_source.borrow_mut();
+        let read = by_source.extract_if(.., |_, snapshot| snapshot.open.is_empty());
+        read.map(|(source, snapshot)| (source, snapshot.watermark)).collect()
+    }
+
+    /// True while no checkpoint may be taken.
+    pub fn pending(&self) -> bool {
+        !self.by_source.borrow().is_empty()
+    }
+
+    /// True if a stop, which ends with a checkpoint, has to wait. Warns of it once.
+    pub fn delay_stop(&self) -> bool {
+        let reading = self.by_source.borrow().values().any(|snapshot| !snapshot.open.is_empty());
+        if reading && !self.warned.replace(true) {
+            warn!("the pipeline stops when its snapshot is read; if it is killed, the next run takes a new snapshot");
+        }
+        self.pending()
+    }
+}
+
+/// Merges the last two epochs if there are too many for one record of the log, as after a snapshot that takes hours.
+pub fn limit_bindings(bindings: &mut Vec<Binding>) {
+    if bindings.len() <= BINDINGS_MAX {
+        return;
+    }
+    let earlier = bindings.remove(bindings.len() - 2);
+    let later = &mut bindings.last_mut().expect("there are many").sources;
+    for source in earlier.sources {
+        let Some(same) = later.iter_mut().find(|other| other.source == source.source) else {
+            later.push(source);
+            continue;
+        };
+        for split in source.splits {
+            match same.splits.iter_mut().find(|other| other.split == split.split) {
+                Some(other) => other.rows += split.rows,
+                None => same.splits.push(split),
+            }
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! The state of a staged step on one worker: it is measured, moved to disk when the budget is exceeded, and back when it has shrunk.
+
+use super::budget::{KEY_BYTES_MAX, Reservation};
+use super::operator::SpilledOperator;
+use super::scheme::{Access, Scheme};
+use crate::checkpointing::restore_point::Checkpoints;
+use crate::dataflow::local::Local;
+use crate::dataflow::operators::StepOperator;
+use crate::metrics::StateGauge;
+use arrow::datatypes::SchemaRef;
+use highwater_checkpoint::spilled::SpilledState;
+use highwater_checkpoint::sstable::{SCRATCH_DIRECTORY, SsTable};
+use highwater_core::batch::changes::weights;
+use highwater_core::batch::{bytes_of, format_bytes};
+use highwater_core::error::{Error, Result};
+use highwater_core::state::Delta;
+use highwater_core::state::records::TokenRange;
+use highwater_core::time::{Epoch, Watermark};
+use highwater_operator::changes::upsert;
+use highwater_plan::StepId;
+use highwater_plan::operator::{MultiInputOperator, Output};
+use std::sync::Arc;
+use std::time::Duration;
+use tracing::{info, warn};
+
+/// Measuring may walk over all windows or batches, so it is followed by a pause this many times as long.
+const PAUSE_FACTOR: u32 = 500;
+
+/// State returns to memory if this many times its size on disk are free, and it is small enough to be one delta.
+const RETURN_FACTOR: u64 = 8;
+const RETURN_BYTES_MAX: u64 = 256 << 20;
+
+/// A step's operator, wherever its state is.
+pub struct OperatorState {
+    /// The columns of each input, weights included.
+    pub inputs: Vec<SchemaRef>,
+    place: Place,
+    /// `None` if the state has to stay in memory.
+    spillable: Option<(Arc<Scheme>, Reservation)>,
+    tracked: bool,
+    /// For a [log](OperatorState::is_log): net size of the rows in its deltas, in bytes.
+    logged: i64,
+    gauge: StateGauge,
+    /// Time of the next measurement, and the number of requests for one.
+    measure_at: Duration,
+    requests: u64,
+    name: String,
+    local: Local,
+}
+
+enum Place {
+    Memory(Box<dyn MultiInputOperator>),
+    Disk(Box<OnDisk>),
+}
+
+struct OnDisk {
+    operator: SpilledOperator,
+    /// See [`SpilledState::since`]; `None` until the next checkpoint, whose epoch it will be.
+    since: Option<Epoch>,
+    /// The state does not return above this size on disk, so that it cannot thrash.
+    return_below: u64,
+    /// True if its keys have turned out too large for the disk: it returns permanently.
+    has_large_keys: bool,
+}
+
+impl OperatorState {
+    /// The empty state of step `id`. If it is `tracked`, checkpoints are taken of it.
+    pub fn new(id: StepId, StepOperator { mut operator, inputs }: StepOperator, tracked: bool, local: &Local) -> Self {
+        if tracked {
+            operator.track();
+        }
+        let scheme = Scheme::of(&local.plan, id, &inputs, local.worker, local.context.workers);
+        OperatorState {
+            inputs,
+            place: Place::Memory(operator),
+            spillable: scheme.map(|scheme| (Arc::new(scheme), local.budget.state.reserve())),
+            tracked,
+            logged: 0,
+            gauge: StateGauge::new(local.counters(id)),
+            measure_at: Duration::ZERO,
+            requests: 0,
+            name: local.plan.steps[id].name.clone(),
+            local: local.clone(),
+        }
+    }
+
+    /// The operator that takes the step's rows.
+    pub fn operator(&mut self) -> &mut dyn MultiInputOperator {
+        match &mut self.place {
+            Place::Memory(operator) => operator.as_mut(),
+            Place::Disk(disk) => &mut disk.operator,
+        }
+    }
+
+    /// Begins the restore: opens the runs that the checkpoint has of this worker's keys.
+    pub fn open_runs(&mut self, Checkpoints { store, beginning, .. }: &Checkpoints) -> Result<()> {
+        let (name, groups) = (beginning.state_name(&self.name), self.local.groups());
+        let is_own = |stored: &&SpilledState| stored.overlaps(name, &groups) && !stored.tables.is_empty();
+        let own: Vec<&SpilledState> = beginning.spilled().iter().filter(is_own).collect();
+        if own.is_empty() {
+            return Ok(());
+        }
+        let (scheme, _) = self.spillable.as_ref().ok_or_else(|| {
+            Error::invalid("its state is on disk, where this step cannot use it")
+                .help("restore it with the definition that wrote it")
+        })?;
+        let mut operator = SpilledOperator::new(scheme, &self.local.budget, Watermark::NONE);
+        own.into_iter().try_for_each(|stored| operator.open(store, stored, TokenRange::of_groups(&groups)))?;
+        self.place =
+            Place::Disk(Box::new(OnDisk { operator, since: None, return_below: u64::MAX, has_large_keys: false }));
+        Ok(())
+    }
+
+    /// Restores the next delta, and spills if the state no longer fits.
+    pub fn restore(&mut self, delta: Delta) -> Result<()> {
+        // this table is about whole key groups, and a spilled operator sees single keys
+        if delta.iter().any(|table| table.name == upsert::UNTRACKED) {
+            self.spillable = None;
+        }
+        self.count_logged(&delta);
+        self.operator().restore(delta)?;
+        self.measure();
+        if self.must_spill() {
+            self.operator().restored(Watermark::NONE)?;
+            self.spill(Watermark::NONE, None)?;
+        }
+        Ok(())
+    }
+
+    /// Bytes on disk that have to be replayed after a restore.
+    pub fn bytes_to_replay(&self) -> u64 {
+        match (&self.place, self.access()) {
+            (Place::Disk(disk), Some(Access::Changelog { .. })) => disk.operator.disk_bytes(),
+            _ => 0,
+        }
+    }
+
+    /// Emits the restored rows of `round`, one of `rounds`, again. Rows in memory are all in the first one. False if none are left.
+    pub fn replay(&mut self, round: u64, rounds: u64, out: &mut Output) -> Result<bool> {
+        match &self.place {
+            Place::Disk(disk) if self.bytes_to_replay() > 0 => {
+                disk.operator.replay(TokenRange::of_groups(&self.local.groups()).part(round, rounds), out)?;
+                Ok(round + 1 < rounds)
+            }
+            _ => self.operator().replay_restored(out).map(|()| false),
+        }
+    }
+
+    /// Updates the size of the state in metrics and in the budget, unless that was done a moment ago.
+    pub fn measure_if_due(&mut self) {
+        let start = self.local.context.clock.monotonic();
+        self.requests += 1;
+        // early in a run the state can grow severalfold between two timed measurements
+        if start >= self.measure_at || self.requests.is_power_of_two() {
+            self.measure();
+            let pause = self.local.context.clock.monotonic().saturating_sub(start) * PAUSE_FACTOR;
+            self.measure_at = start + pause.min(Duration::from_millis(100));
+        }
+    }
+
+    fn measure(&mut self) {
+        let memory = self.operator().state_bytes();
+        let (spillable, disk) = match &self.place {
+            Place::Memory(_) => (memory, 0),
+            Place::Disk(disk) => (0, disk.operator.disk_bytes()),
+        };
+        self.gauge.set(memory, disk);
+        self.spillable.iter_mut().for_each(|(_, reservation)| reservation.resize(spillable));
+    }
+
+    /// Moves the state between memory and disk as needed. Called between two epochs, the first of which ended at `mark`.
+    pub fn relocate(&mut self, mark: Watermark) -> Result<()> {
+        if self.must_spill() {
+            // the operator of a log has only the rows since its last delta, so the deltas stay valid
+            self.spill(mark, self.is_log().then_some(0))
+        } else if self.tracked {
+            Ok(())
+        } else {
+            self.return_to_memory(mark).map(drop)
+        }
+    }
+
+    /// The state for checkpoint `epoch`, in which it is called `step`: a delta, and the runs if it has been on disk since the last one.
+    pub fn checkpoint(
+        &mut self,
+        step: &str,
+        epoch: Epoch,
+        mark: Watermark,
+    ) -> Result<(Delta, Option<SpilledState<Arc<SsTable>>>)> {
+        let Place::Disk(disk) = &mut self.place else {
+            let delta = self.operator().delta()?;
+            self.count_logged(&delta);
+            return Ok((delta, None));
+        };
+        let (since, (due, tables)) = (*disk.since.get_or_insert(epoch), disk.operator.runs());
+        let runs = SpilledState { step: step.to_owned(), groups: self.local.groups(), since, due, tables };
+        Ok(match self.return_to_memory(mark)? {
+            Some(snapshot) => (snapshot, Some(SpilledState { due: None, tables: Vec::new(), ..runs })),
+            None => (Delta::default(), Some(runs)),
+        })
+    }
+
+    fn access(&self) -> Option<Access> {
+        self.spillable.as_ref().map(|(scheme, _)| scheme.access)
+    }
+
+    /// True if the operator keeps its rows in checkpoints only. They take memory all the same, when they are folded or restored.
+    fn is_log(&self) -> bool {
+        self.access() == Some(Access::Changelog { ttl: None })
+    }
+
+    fn count_logged(&mut self, delta: &Delta) {
+        if self.is_log() {
+            for rows in delta.iter().map(|table| &table.rows).filter(|rows| rows.num_rows() > 0) {
+                let net: i64 = weights(rows).iter().map(|weight| weight.signum()).sum();
+                self.logged += net * (bytes_of([rows]) / rows.num_rows()) as i64;
+            }
+        }
+    }
+
+    fn must_spill(&self) -> bool {
+        let (Place::Memory(_), Some((_, reservation))) = (&self.place, &self.spillable) else { return false };
+        // consolidating a log takes several times its size
+        reservation.must_shrink() || self.logged.unsigned_abs() > self.local.budget.of_worker() / 4
+    }
+
+    fn spill(&mut self, mark: Watermark, since: Option<Epoch>) -> Result<()> {
+        let Some((scheme, _)) = &self.spillable else { return Ok(()) };
+        let mut operator = SpilledOperator::new(scheme, &self.local.budget, mark);
+        let (empty, is_keyed) = (scheme.operator()?, matches!(scheme.access, Access::Keyed { .. }));
+        let size = format_bytes(self.operator().state_bytes() as u64);
+        info!(step = self.name, worker = self.local.worker, %size, directory = %SCRATCH_DIRECTORY.display(), "state moves to disk");
+        let snapshot = self.operator().snapshot()?;
+        // frees the operator before the snapshot is sorted
+        self.place = Place::Memory(empty);
+        operator.take_over(snapshot)?;
+        let (return_below, has_large_keys) =
+            (operator.disk_bytes() / 2, is_keyed && operator.key_bytes() > KEY_BYTES_MAX);
+        self.place = Place::Disk(Box::new(OnDisk { operator, since, return_below, has_large_keys }));
+        self.measure();
+        Ok(())
+    }
+
+    /// Takes the state back into memory if it should be there, and returns its snapshot then.
+    fn return_to_memory(&mut self, mark: Watermark) -> Result<Option<Delta>> {
+        let is_log = self.is_log();
+        let (Place::Disk(disk), Some((scheme, _))) = (&mut self.place, &self.spillable) else { return Ok(None) };
+        let available = self.local.budget.state.free().min(self.local.budget.of_worker()) / RETURN_FACTOR;
+        let fits = disk.operator.disk_bytes() < available.min(disk.return_below).min(RETURN_BYTES_MAX);
+        if is_log || !(fits || disk.has_large_keys) {
+            return Ok(None);
+        }
+        let (snapshot, mut operator) = (disk.operator.snapshot()?, scheme.operator()?);
+        if self.tracked {
+            operator.track();
+        }
+        operator.restore(snapshot.clone())?;
+        operator.restored(mark)?;
+        // downstream steps already have these rows
+        operator.replay_restored(&mut Output::default())?;
+        if disk.has_large_keys {
+            warn!(
+                step = self.name,
+                worker = self.local.worker,
+                "state stays in memory: it has few keys, and each is large"
+            );
+            self.spillable = None;
+        } else {
+            info!(step = self.name, worker = self.local.worker, "state returns to memory");
+        }
+        self.place = Place::Memory(operator);
+        self.measure();
+        Ok(Some(snapshot))
+    }
+}

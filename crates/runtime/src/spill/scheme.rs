@@ -1,0 +1,186 @@
+//! The steps whose state can be spilled, and the state that an epoch of each one needs.
+
+use crate::dataflow::operators::{merges_rows_directly, operator_of};
+use arrow::array::ArrayRef;
+use arrow::datatypes::SchemaRef;
+use arrow::row::{RowConverter, SortField};
+use highwater_core::batch::Batch;
+use highwater_core::batch::changes::weights;
+use highwater_core::batch::keys::hash_keys;
+use highwater_core::error::{Error, Result};
+use highwater_core::state::Table;
+use highwater_core::state::records::{GROUP_BITS, Token, token_of};
+use highwater_core::time::{Micros, Watermark};
+use highwater_operator::aggregate::panes::event_times;
+use highwater_operator::aggregate::session;
+use highwater_operator::join::{as_of, bounded_join, window_join};
+use highwater_plan::operator::MultiInputOperator;
+use highwater_plan::{
+    Action, Aggregation, CollectionInputStep, Grouping, JoinScope, Plan, PresentEpochs, Route, StepId, Ttl,
+};
+use std::sync::Arc;
+
+/// The way in which an operator uses its state.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// A row reads the state of its key, and replaces it. So does the watermark when it reaches a time in the table and column `timer`.
+    Keyed { timer: Option<(&'static str, usize)> },
+    /// Rows add to the state without reading it; all of it is read when a window closes. `ends` has the column with the window's end in
+    /// the table of each input. Without it, the one window closes at the end of the input.
+    Windows { ends: Option<[usize; 2]> },
+    /// The input of a collection: rows are logged, and read when they expire and after a restore.
+    Changelog { ttl: Option<Ttl> },
+    /// A row is added to the table of its input, and reads that of the other input.
+    Join,
+    /// A join with input `table`, which ends. Until then rows are only added; then all are read, and later rows read the table's.
+    TableJoin { table: usize },
+}
+
+/// The keys of an input's rows.
+enum InputKeys {
+    Columns(Vec<usize>),
+    /// Expressions, for an aggregate without a first half.
+    Computed(Arc<Aggregation>),
+}
+
+/// A step whose state can be spilled, on one worker.
+pub struct Scheme {
+    /// The use of its state.
+    pub access: Access,
+    inputs: Vec<InputKeys>,
+    plan: Arc<Plan>,
+    id: StepId,
+    worker: usize,
+    workers: usize,
+}
+
+impl Scheme {
+    /// The scheme of step `id`, whose inputs have the columns of `schemas`; `None` if its state has to stay in memory.
+    pub fn of(plan: &Arc<Plan>, id: StepId, schemas: &[SchemaRef], worker: usize, workers: usize) -> Option<Self> {
+        let step = &plan.steps[id];
+        let keys = |port: usize| {
+            let input = &step.inputs[port];
+            let route = if let Action::Join(spec) = &step.action { spec.route(port) } else { input.route.clone() };
+            match (route, &step.action) {
+                (Route::Key(_), Action::Aggregate(spec)) if merges_rows_directly(plan, input.from, workers) => {
+                    Some(InputKeys::Computed(Arc::clone(spec)))
+                }
+                (Route::Key(columns), _) if !columns.is_empty() && input.route != Route::Single => {
+                    Some(InputKeys::Columns(columns))
+                }
+                _ => None,
+            }
+        };
+        let stored = match &step.action {
+            Action::Aggregate(spec) if spec.keys.is_empty() => return None,
+            Action::Aggregate(spec) => vec![spec.partial_schema().ok()?],
+            _ => schemas.to_vec(),
+        };
+        let types =
+            stored.iter().flat_map(|schema| schema.fields()).map(|field| SortField::new(field.data_type().clone()));
+        let access = access(&step.action).filter(|_| RowConverter::supports_fields(&types.collect::<Vec<_>>()))?;
+        let inputs = (0..step.inputs.len()).map(keys).collect::<Option<_>>()?;
+        Some(Scheme { access, inputs, plan: Arc::clone(plan), id, worker, workers })
+    }
+
+    /// The step's operator, without state.
+    pub fn operator(&self) -> Result<Box<dyn MultiInputOperator>> {
+        let operator = operator_of(&self.plan, self.id, self.worker, self.workers)?;
+        Ok(operator.ok_or_else(|| Error::internal("a spilled step has no operator"))?.operator)
+    }
+
+    /// The tokens of `rows` of input `port`.
+    pub fn input_tokens(&self, port: usize, rows: &Batch) -> Result<Vec<Token>> {
+        match &self.inputs[port] {
+            InputKeys::Columns(keys) => self.tokens(rows, keys),
+            InputKeys::Computed(spec) => tokens(&spec.evaluate_keys(rows)?, rows.num_rows()),
+        }
+    }
+
+    /// The tokens of `rows` with the key columns `keys`.
+    pub fn tokens(&self, rows: &Batch, keys: &[usize]) -> Result<Vec<Token>> {
+        let keys: Vec<ArrayRef> = keys.iter().map(|key| Arc::clone(rows.column(*key))).collect();
+        let of_keys = tokens(&keys, rows.num_rows())?;
+        if !matches!(self.access, Access::Changelog { .. }) {
+            return Ok(of_keys);
+        }
+        // logged rows are independent of each other, so each has a token of its own within the group of its key
+        let width = self.plan.steps[self.id].schema.fields().len().min(rows.num_columns());
+        let of_rows = tokens(&rows.columns()[..width], rows.num_rows())?;
+        let within_group = Token::MAX >> GROUP_BITS;
+        Ok(of_keys.into_iter().zip(of_rows).map(|(key, row)| key & !within_group | row & within_group).collect())
+    }
+
+    /// True if rows of input `port` need the rows that their keys have in the table `name`, in an epoch that ends at `mark`.
+    pub fn reads(&self, port: usize, name: &str, mark: Watermark) -> bool {
+        match self.access {
+            Access::Keyed { .. } => true,
+            Access::TableJoin { table } => port != table && mark == Watermark::END,
+            Access::Join => name != window_join::TABLES[port],
+            Access::Windows { .. } | Access::Changelog { .. } => false,
+        }
+    }
+
+    /// The event-time timers of the rows in `table`, as `(key's token, time)`.
+    pub fn timers(&self, table: &Table) -> Result<Vec<(Token, Micros)>> {
+        let timers = |column: usize, delay: Micros| -> Result<Vec<_>> {
+            let (tokens, times) = (self.tokens(&table.rows, &table.keys)?, event_times(table.rows.column(column))?);
+            Ok(tokens.into_iter().zip(times.iter().map(|time| time.saturating_add(delay))).collect())
+        };
+        match self.access {
+            Access::Keyed { timer: Some((name, column)) } if name == table.name => timers(column, 0),
+            Access::Changelog { ttl: Some(ttl) } => {
+                let all = timers(ttl.time, ttl.keep)?.into_iter().zip(weights(&table.rows));
+                Ok(all.filter(|(_, weight)| **weight > 0).map(|(timer, _)| timer).collect())
+            }
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    /// The first time at which all keys are due because of `table`: the end of a window, or of the input.
+    pub fn all_due(&self, table: &Table) -> Result<Option<Micros>> {
+        match self.access {
+            Access::Windows { ends: Some(ends) } => {
+                let column = ends[usize::from(table.name == window_join::TABLES[1])];
+                Ok(event_times(table.rows.column(column))?.iter().copied().min())
+            }
+            Access::Windows { ends: None } => Ok(Some(Watermark::END.micros())),
+            Access::TableJoin { .. } if table.name == bounded_join::WAITING => Ok(Some(Watermark::END.micros())),
+            _ => Ok(None),
+        }
+    }
+}
+
+fn access(action: &Action) -> Option<Access> {
+    // partial results begin with the start and the end of their window
+    const END_OF_PARTIALS: usize = 1;
+    let windows = |end: usize| Access::Windows { ends: Some([end; 2]) };
+    Some(match action {
+        Action::Aggregate(spec) => match spec.grouping {
+            Grouping::Updating => Access::Keyed { timer: None },
+            Grouping::Session { .. } => Access::Keyed { timer: Some((session::TABLE, END_OF_PARTIALS)) },
+            Grouping::Windowed { .. } | Grouping::Attached { .. } => windows(END_OF_PARTIALS),
+            Grouping::Final => Access::Windows { ends: None },
+        },
+        Action::Join(spec) => match spec.scope {
+            JoinScope::InWindows(bounds) => Access::Windows { ends: Some(bounds.map(|bounds| bounds.end)) },
+            JoinScope::AsOf(times) => Access::Keyed { timer: Some((as_of::WAITING, times.times[0])) },
+            JoinScope::Always => Access::Join,
+            JoinScope::WithTable { table } => Access::TableJoin { table },
+        },
+        Action::Top(_) | Action::Upsert { .. } => Access::Keyed { timer: None },
+        Action::Rank(spec) => windows(spec.end),
+        Action::EmitOnClose(bounds) => windows(bounds.end),
+        Action::EmitAtEnd => Access::Windows { ends: None },
+        Action::CollectionInput(CollectionInputStep { presence, ttl, .. }) if *presence != PresentEpochs::Own => {
+            Access::Changelog { ttl: *ttl }
+        }
+        _ => return None,
+    })
+}
+
+fn tokens(columns: &[ArrayRef], rows: usize) -> Result<Vec<Token>> {
+    let mut hashes = Vec::new();
+    hash_keys(columns, rows, &mut hashes)?;
+    Ok(hashes.into_iter().map(token_of).collect())
+}

@@ -1,0 +1,241 @@
+//! Adapters that run operators on timely: they handle capabilities, frontiers and early input, so that an operator is a plain
+//! state machine.
+//!
+//! There are four kinds of steps.
+//! - *Stateless*: every batch is processed and passed on at once.
+//! - *Of an epoch*: one operator for each open epoch, which gives its last results when the epoch is complete.
+//! - *Until the end*: one operator, which gives its last results when the input has ended.
+//! - *Staged*: one operator for the whole run, with state; see `sequential.rs`.
+
+pub(crate) mod async_lookup;
+pub(crate) mod epoch_buffer;
+pub(crate) mod poller;
+pub(crate) mod sequential;
+
+use crate::dataflow::exchange::{Packet, Router};
+use crate::dataflow::local::Local;
+use crate::metrics::{Busy, StepCounters};
+use arrow::datatypes::SchemaRef;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Epoch, Watermark};
+use highwater_plan::operator::{Operator, Output};
+use highwater_plan::{Route, StepId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use timely::container::NoopBuilder;
+use timely::dataflow::Stream;
+use timely::dataflow::channels::pact::Pipeline;
+use timely::dataflow::operators::generic::OutputBuilder;
+use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
+use timely::dataflow::operators::{Capability, InputCapability};
+use timely::progress::frontier::MutableAntichain;
+
+/// The rows of a step.
+pub type Rows<'scope> = Stream<'scope, Epoch, Packet>;
+
+/// Timely output handle for a step's batches.
+pub(crate) type RowOutput = OutputBuilder<Epoch, NoopBuilder<Packet>>;
+
+/// A step's place in this worker's dataflow.
+#[derive(Clone)]
+pub struct Site {
+    /// The step's index in the plan.
+    pub id: StepId,
+    /// The columns of the input, weight included.
+    pub input: SchemaRef,
+    /// The step's counters on this worker.
+    pub counters: Arc<StepCounters>,
+    /// Everything that the operators of this worker share.
+    pub local: Local,
+}
+
+impl Site {
+    /// The step's name in the plan.
+    pub(crate) fn name(&self) -> String {
+        self.local.plan.steps[self.id].name.clone()
+    }
+
+    /// Runs `work`, unless the run has failed already. An error ends the run.
+    pub(crate) fn attempt<T>(&self, work: impl FnOnce() -> Result<T>) -> Option<T> {
+        if self.local.control.failed() {
+            return None;
+        }
+        let fail = |error: Error| {
+            self.counters.failed();
+            self.local.control.fail(error.within(format!("step \"{}\"", self.name())));
+        };
+        work().map_err(fail).ok()
+    }
+
+    /// Records that the step has finished all epochs before `next`.
+    pub(crate) fn finished_until(&self, next: Epoch) {
+        self.counters.set_next_epoch(Some(next), self.local.context.clock.monotonic());
+    }
+
+    /// Counts the time until the returned guard is dropped as time spent in the step.
+    pub(crate) fn busy(&self) -> Busy<'_> {
+        self.counters.busy(self.local.context.clock.as_ref())
+    }
+}
+
+/// Whether the rows of an edge stay on their worker or are exchanged.
+pub(crate) enum Pact {
+    Pipeline,
+    Exchange(Box<Router>),
+}
+
+/// The router of an edge into the step at `site`.
+pub(crate) fn router(route: &Route, schema: &SchemaRef, site: &Site) -> Router {
+    let (local, name) = (&site.local, site.local.plan.steps[site.id].name.clone());
+    let (control, counters) = (Arc::clone(&local.control), Arc::clone(&site.counters));
+    Router::new(route.clone(), Arc::clone(schema), local.worker, local.workers.clone(), control, counters, name)
+}
+
+/// Calls `build` with the pact that `route` needs: with a single worker nothing is exchanged.
+pub(crate) fn routed<'scope, T>(
+    input: Rows<'scope>,
+    route: &Route,
+    site: Site,
+    build: impl FnOnce(Rows<'scope>, Pact, Site) -> T,
+) -> T {
+    let alone = input.scope().peers() == 1;
+    let pact = match route {
+        _ if alone => Pact::Pipeline,
+        Route::Forward => Pact::Pipeline,
+        route => Pact::Exchange(Box::new(router(route, &site.input, &site))),
+    };
+    build(input, pact, site)
+}
+
+/// The epoch of a message.
+pub(crate) fn epoch_of(capability: &InputCapability<Epoch>) -> Epoch {
+    *capability.least().expect("a message that holds something has a time")
+}
+
+/// Sends and counts the rows in `out`.
+pub(crate) fn send(rows: &mut RowOutput, capability: &Capability<Epoch>, out: &mut Output, counters: &StepCounters) {
+    let mut output = rows.activate();
+    let mut session = output.session_with_builder(capability);
+    out.drain().for_each(|batch| {
+        counters.count_output(batch.num_rows());
+        session.give_container(&mut Packet::Rows(batch));
+    });
+}
+
+/// The least epoch that may still come on any input; `None` when all inputs have ended.
+pub(crate) fn least(frontiers: &[MutableAntichain<Epoch>]) -> Option<Epoch> {
+    frontiers.iter().filter_map(|frontier| frontier.frontier().first().copied()).min()
+}
+
+/// Builds a step without state: each batch is passed on at once.
+pub fn stateless<'scope>(input: Rows<'scope>, site: Site, mut operator: impl Operator + 'static) -> Rows<'scope> {
+    let mut builder = OperatorBuilder::new(site.name(), input.scope());
+    let mut batches = builder.new_input(input, Pipeline);
+    builder.set_notify_for(0, timely::progress::operate::FrontierInterest::Never);
+    let (rows, stream) = builder.new_output();
+    let mut rows: RowOutput = OutputBuilder::from(rows);
+    builder.build(move |_| {
+        let mut out = Output::default();
+        move |_| {
+            let _busy = site.busy();
+            batches.for_each(|capability, packet| {
+                let taken = site.attempt(|| {
+                    let batch = packet.take(&site.input)?;
+                    site.counters.count_input(batch.num_rows());
+                    operator.on_batch(batch, &mut out)
+                });
+                if taken.is_some() {
+                    send(&mut rows, &capability.delayed(&epoch_of(&capability), 0), &mut out, &site.counters);
+                }
+            });
+        }
+    });
+    stream
+}
+
+/// Builds a step that has one operator for each open epoch, created by `make`.
+pub fn of_an_epoch<'scope, O: Operator + 'static>(
+    input: Rows<'scope>,
+    site: Site,
+    make: impl Fn() -> Result<O> + 'static,
+) -> Rows<'scope> {
+    let mut builder = OperatorBuilder::new(site.name(), input.scope());
+    let mut batches = builder.new_input(input, Pipeline);
+    let (rows, stream) = builder.new_output();
+    let mut rows: RowOutput = OutputBuilder::from(rows);
+    builder.build(move |_| {
+        let mut open: BTreeMap<Epoch, (Capability<Epoch>, O)> = BTreeMap::new();
+        let mut out = Output::default();
+        move |frontiers| {
+            let _busy = site.busy();
+            batches.for_each(|capability, packet| {
+                let taken = site.attempt(|| {
+                    let batch = packet.take(&site.input)?;
+                    site.counters.count_input(batch.num_rows());
+                    let epoch = epoch_of(&capability);
+                    let (_, operator) = match open.entry(epoch) {
+                        std::collections::btree_map::Entry::Occupied(entry) => entry.into_mut(),
+                        std::collections::btree_map::Entry::Vacant(entry) => {
+                            entry.insert((capability.delayed(&epoch, 0), make()?))
+                        }
+                    };
+                    operator.on_batch(batch, &mut out)
+                });
+                if taken.is_some() {
+                    send(&mut rows, &open[&epoch_of(&capability)].0, &mut out, &site.counters);
+                }
+            });
+            if site.local.control.failed() {
+                open.clear();
+            }
+            let least = least(frontiers);
+            while let Some(entry) = open.first_entry().filter(|entry| least.is_none_or(|least| *entry.key() < least)) {
+                let (epoch, (capability, mut operator)) = entry.remove_entry();
+                if site.attempt(|| operator.on_epoch(epoch, Watermark::NONE, &mut out)).is_some() {
+                    send(&mut rows, &capability, &mut out, &site.counters);
+                }
+            }
+        }
+    });
+    stream
+}
+
+/// Builds a step that may keep its results until the input ends: later steps complete their epochs without waiting for it.
+pub fn until_the_end<'scope>(input: Rows<'scope>, site: Site, mut operator: impl Operator + 'static) -> Rows<'scope> {
+    let mut builder = OperatorBuilder::new(site.name(), input.scope());
+    let mut batches = builder.new_input(input, Pipeline);
+    let (rows, stream) = builder.new_output();
+    let mut rows: RowOutput = OutputBuilder::from(rows);
+    builder.build(move |mut capabilities| {
+        // this capability follows the input's frontier, so that no epoch but the last waits for this operator
+        let mut held = capabilities.pop();
+        let mut out = Output::default();
+        move |frontiers| {
+            let _busy = site.busy();
+            let Some(capability) = held.as_mut() else { return };
+            batches.for_each(|message, packet| {
+                let taken = site.attempt(|| {
+                    let batch = packet.take(&site.input)?;
+                    site.counters.count_input(batch.num_rows());
+                    operator.on_batch(batch, &mut out)
+                });
+                if taken.is_some() {
+                    send(&mut rows, &message.delayed(&epoch_of(&message), 0), &mut out, &site.counters);
+                }
+            });
+            match least(frontiers) {
+                Some(least) => capability.downgrade(&least),
+                None => {
+                    if site.attempt(|| operator.on_epoch(*capability.time(), Watermark::END, &mut out)).is_some() {
+                        send(&mut rows, capability, &mut out, &site.counters);
+                    }
+                    held = None;
+                }
+            }
+            if site.local.control.failed() {
+                held = None;
+            }
+        }
+    });
+    stream
+}

@@ -1,0 +1,80 @@
+//! Timers of operators that poll: sources, and operators that wait for a response from outside the dataflow.
+
+use highwater_core::time::PollInterval;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+use timely::dataflow::Scope;
+use timely::progress::Timestamp;
+use timely::scheduling::Activator;
+
+/// Interval at which an operator with nothing in progress notices that the run has failed or is to stop.
+const REST: Duration = Duration::from_millis(50);
+
+/// Runs an operator again after a while, less often the longer it finds nothing.
+pub struct Poller {
+    activator: Activator,
+    /// Start of the worker's timers. None in a simulation, where they fire at once.
+    timer: Option<Instant>,
+    interval: PollInterval,
+    /// When the pending timer fires. Messages run the operator, too, and must not add a timer each time.
+    next: Duration,
+}
+
+impl Poller {
+    /// For the operator with this address in `scope`.
+    pub fn new<T: Timestamp>(scope: Scope<'_, T>, address: Rc<[usize]>) -> Self {
+        Poller {
+            activator: scope.activator_for(address),
+            timer: scope.worker().timer(),
+            interval: PollInterval::default(),
+            next: Duration::ZERO,
+        }
+    }
+
+    /// Sets the longest interval between two polls; otherwise it is 10 ms.
+    pub fn with_longest(mut self, longest: Duration) -> Self {
+        self.interval = PollInterval::up_to(longest);
+        self
+    }
+
+    /// Records that the operator has found something to do: the next poll comes soon.
+    pub fn found(&mut self) {
+        self.interval.reset();
+    }
+
+    /// Runs the operator again at once.
+    pub fn poll_now(&mut self) {
+        self.found();
+        self.activator.activate();
+    }
+
+    /// Runs the operator again after a while.
+    pub fn wait(&mut self) {
+        self.wait_at_most(Duration::MAX);
+    }
+
+    /// Runs the operator again after `limit` at the latest.
+    pub fn wait_at_most(&mut self, limit: Duration) {
+        let now = self.timer.map_or(Duration::ZERO, |timer| timer.elapsed());
+        let pause = self.interval.next(now).min(limit);
+        self.run_after(pause);
+    }
+
+    /// Lets the operator sleep until a message comes or `limit` is over, because nothing is in progress that it would
+    /// have to poll.
+    pub fn rest(&mut self, limit: Duration) {
+        self.found();
+        // the end of a short run is noticed in a fraction of its length
+        let age = self.timer.map_or(Duration::ZERO, |timer| timer.elapsed());
+        self.run_after(REST.min(limit).min(age / 8));
+    }
+
+    fn run_after(&mut self, pause: Duration) {
+        let Some(timer) = self.timer else { return self.activator.activate() };
+        let (now, pause) = (timer.elapsed(), pause.max(PollInterval::MIN));
+        if self.next <= now || now + pause < self.next {
+            self.next = now + pause;
+            self.activator.activate_after(pause);
+        }
+    }
+}

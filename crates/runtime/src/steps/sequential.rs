@@ -1,0 +1,207 @@
+//! The adapter for staged steps, which have one operator for the whole run. It sees one epoch after the other, each with all its rows and
+//! then its watermark. Input of later epochs waits in a stash.
+
+use super::poller::Poller;
+use super::{RowOutput, Rows, Site, epoch_of, least, send};
+use crate::checkpointing::step_checkpoint::{StepCheckpointer, StepDelta};
+use crate::dataflow::exchange::Packet;
+use crate::epochs::watermarks::Watermarks;
+use crate::source::Reports;
+use crate::spill::operator_state::OperatorState;
+use arrow::datatypes::SchemaRef;
+use highwater_core::time::{Epoch, Report, Watermark};
+use highwater_plan::operator::Output;
+use std::collections::BTreeMap;
+use timely::container::CapacityContainerBuilder;
+use timely::dataflow::Stream;
+use timely::dataflow::channels::pact::{ParallelizationContract, Pipeline};
+use timely::dataflow::operators::generic::OutputBuilder;
+use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
+use timely::dataflow::operators::{Capability, InputCapability};
+
+/// Input of an epoch that is not complete.
+#[derive(Default)]
+struct PendingEpoch {
+    capability: Option<Capability<Epoch>>,
+    /// A capability for the second output, which carries the operator's state.
+    step_deltas: Option<Capability<Epoch>>,
+    /// Batches, each with the index of its input.
+    packets: Vec<(usize, Packet)>,
+    reports: Vec<Report>,
+}
+
+impl PendingEpoch {
+    fn hold(&mut self, capability: &InputCapability<Epoch>, step_deltas: bool) {
+        self.capability.get_or_insert_with(|| capability.delayed(&epoch_of(capability), 0));
+        if step_deltas {
+            self.step_deltas.get_or_insert_with(|| capability.delayed(&epoch_of(capability), 1));
+        }
+    }
+}
+
+/// An input of a staged step.
+pub struct StepInput<'scope, P> {
+    /// The rows of the input.
+    pub rows: Rows<'scope>,
+    /// Distribution of the rows to the workers: a pact of timely.
+    pub route: P,
+    /// The columns, weight included.
+    pub schema: SchemaRef,
+}
+
+/// The outputs of a staged step.
+pub struct Staged<'scope> {
+    /// The rows that the operator sends.
+    pub rows: Rows<'scope>,
+    /// The state to keep, at the epochs of checkpoints; nothing if there are no checkpoints.
+    pub step_deltas: Stream<'scope, Epoch, Vec<StepDelta>>,
+}
+
+/// Builds a step whose operator sees complete epochs in order. `reports` are those of the sources that it depends on, sent to
+/// this worker. With a `checkpointer` the operator's state is kept in checkpoints.
+///
+/// The results of an epoch may not fit into memory, so the operator gives them in pieces: it is asked for the next one after
+/// the last was sent.
+pub fn staged<'scope>(
+    step_inputs: Vec<StepInput<'scope, impl ParallelizationContract<Epoch, Packet>>>,
+    reports: Stream<'scope, Epoch, Reports>,
+    mut watermarks: Watermarks,
+    site: Site,
+    mut state: OperatorState,
+    checkpointer: Option<StepCheckpointer>,
+    replay_rounds: u64,
+) -> Staged<'scope> {
+    let scope = reports.scope();
+    let mut builder = OperatorBuilder::new(site.name(), scope);
+    let mut inputs = Vec::new();
+    for StepInput { rows, route, schema } in step_inputs {
+        inputs.push((builder.new_input(rows, route), schema));
+    }
+    let mut reports = builder.new_input(reports, Pipeline);
+    let (rows, stream) = builder.new_output();
+    let (step_deltas, delta_stream) = builder.new_output();
+    let mut rows: RowOutput = OutputBuilder::from(rows);
+    let mut step_deltas: OutputBuilder<Epoch, CapacityContainerBuilder<Vec<StepDelta>>> =
+        OutputBuilder::from(step_deltas);
+    let mut poller = Poller::new(scope, builder.operator_info().address);
+    let first = site.local.first_epoch();
+    site.finished_until(first);
+    state.measure_if_due();
+    builder.build(move |capabilities| {
+        let mut replaying = capabilities.into_iter().next().filter(|_| first > 0);
+        let mut stash: BTreeMap<Epoch, PendingEpoch> = BTreeMap::new();
+        let mut out = Output::default();
+        // true while the stash's first epoch is complete and the operator has more results of it
+        let mut has_more = false;
+        let mut mark = Watermark::NONE;
+        move |frontiers| {
+            let _busy = site.busy();
+            replaying =
+                replaying.take().and_then(|capability| replay(capability, replay_rounds, &mut state, &mut rows, &site));
+            for (port, (batches, _)) in inputs.iter_mut().enumerate() {
+                batches.for_each(|capability, packet| {
+                    let stashed = stash.entry(epoch_of(&capability)).or_default();
+                    stashed.hold(&capability, checkpointer.is_some());
+                    stashed.packets.push((port, std::mem::take(packet)));
+                });
+            }
+            reports.for_each(|capability, batch| {
+                let stashed = stash.entry(epoch_of(&capability)).or_default();
+                stashed.hold(&capability, checkpointer.is_some());
+                stashed.reports.extend(batch.drain(..).map(|(_, report)| report));
+            });
+            if site.local.control.failed() {
+                stash.clear();
+                return;
+            }
+            if replaying.is_some() {
+                poller.found();
+                return poller.wait();
+            }
+            let least = least(frontiers);
+            while let Some(mut entry) = stash.first_entry() {
+                match site.attempt(|| checkpointer.as_ref().map_or(Ok(false), StepCheckpointer::is_backpressured)) {
+                    Some(false) => poller.found(),
+                    Some(true) => {
+                        poller.wait();
+                        break;
+                    }
+                    None => return,
+                }
+                let epoch = *entry.key();
+                // a later epoch waits until all earlier ones are complete
+                if least.is_some_and(|least| epoch > least) {
+                    break;
+                }
+                let stashed = entry.get_mut();
+                let complete = least.is_none_or(|least| epoch < least);
+                let worked = site.attempt(|| {
+                    let operator = state.operator();
+                    for (port, mut packet) in stashed.packets.drain(..) {
+                        let rows = packet.take_selected(&inputs[port].1)?;
+                        site.counters.count_input(rows.num_rows());
+                        operator.on_selected(port, rows, &mut out)?;
+                        checkpointer
+                            .as_ref()
+                            .map_or(Ok(()), |checkpointer| checkpointer.write_part_early(epoch, operator))?;
+                    }
+                    if complete && !has_more {
+                        mark = watermarks.complete(stashed.reports.drain(..));
+                        operator.on_epoch(epoch, mark, &mut out)?;
+                    }
+                    has_more = complete && operator.emit_next(&mut out)?;
+                    if complete {
+                        site.counters.complete(mark, operator.take_late_rows());
+                    }
+                    Ok(())
+                });
+                if worked.is_none() {
+                    return;
+                }
+                state.measure_if_due();
+                let capability = stashed.capability.as_ref().expect("whatever made the entry brought a capability");
+                send(&mut rows, capability, &mut out, &site.counters);
+                if has_more {
+                    poller.poll_now();
+                }
+                if has_more || !complete {
+                    break;
+                }
+                // after the last epoch the state cannot grow
+                if !watermarks.has_ended() && site.attempt(|| state.relocate(mark)).is_none() {
+                    return;
+                }
+                if let (Some(checkpointer), Some(capability), true) =
+                    (&checkpointer, &stashed.step_deltas, watermarks.checkpoint())
+                {
+                    let Some(step_delta) = site.attempt(|| checkpointer.step_delta(epoch, mark, &mut state)) else {
+                        return;
+                    };
+                    step_deltas.activate().session_with_builder(capability).give(step_delta);
+                }
+                entry.remove();
+                site.finished_until(first.max(epoch + 1));
+            }
+        }
+    });
+    Staged { rows: stream, step_deltas: delta_stream }
+}
+
+/// Sends restored rows again, for the steps that rebuild their state from them. Round n has time n, which is before the first epoch, and
+/// waits until the whole dataflow has finished the one before. Returns the capability for the next round, if there is one.
+fn replay(
+    capability: Capability<Epoch>,
+    rounds: u64,
+    state: &mut OperatorState,
+    rows: &mut RowOutput,
+    site: &Site,
+) -> Option<Capability<Epoch>> {
+    let round = *capability.time();
+    if site.local.probe.less_than(&round) && !site.local.control.failed() {
+        return Some(capability);
+    }
+    let mut out = Output::default();
+    let has_more = site.attempt(|| state.replay(round, rounds, &mut out))?;
+    send(rows, &capability, &mut out, &site.counters);
+    has_more.then(|| capability.delayed(&(round + 1)))
+}

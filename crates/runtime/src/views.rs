@@ -1,0 +1,137 @@
+//! Materialized views that can be queried while the pipeline runs. A query sees all views as of the end of the same epoch.
+//!
+//! ```text
+//! rows of each view ─▶ serve, on worker 0 ─ an epoch's changes, once it is complete ─▶ ViewStore ◀─ Views: query, subscribe
+//! ```
+//! One operator takes the rows of all views, so an epoch is complete for all of them at once, and the store always has
+//! the state of a single epoch. That state is never modified: a newer epoch replaces it, and a query that has begun
+//! continues with the old one. The pipeline waits for a query only during the moment in which that takes a reference to
+//! the state.
+
+mod query;
+pub(crate) mod serve;
+mod subscription;
+mod view_store;
+
+pub use query::Answer;
+pub use subscription::{Event, Subscription};
+pub use view_store::ViewInfo;
+
+pub(crate) use view_store::ViewStore;
+
+use crate::process::control::RunControl;
+use arrow::datatypes::Schema;
+use highwater_core::error::{Error, Result, nearest};
+use highwater_core::time::Clock;
+use highwater_plan::Connectors;
+use highwater_plan::NoConnectors;
+use highwater_plan::views::ViewPlanner;
+use query::QueryConnectors;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+/// The program's connectors, for the functions that queries may call.
+type Known = Arc<dyn Connectors + Send + Sync>;
+
+/// The materialized views of a pipeline, for queries. Clones share them. They outlive the run, and then show its last epoch.
+#[derive(Clone)]
+pub struct Views {
+    view_store: Arc<ViewStore>,
+    control: Arc<RunControl>,
+    clock: Arc<dyn Clock>,
+    planner: Option<&'static dyn ViewPlanner>,
+    known: Known,
+}
+
+impl Views {
+    /// The views in `view_store`; `control` is that of their run.
+    pub(crate) fn new(
+        view_store: Arc<ViewStore>,
+        control: Arc<RunControl>,
+        clock: Arc<dyn Clock>,
+        planner: Option<&'static dyn ViewPlanner>,
+    ) -> Self {
+        Views { view_store, control, clock, planner, known: Arc::new(NoConnectors) }
+    }
+
+    /// Lets queries also call the functions of `known`.
+    pub fn knowing(self, known: Known) -> Self {
+        Views { known, ..self }
+    }
+
+    /// All views, in the order of the definition.
+    pub fn list(&self) -> Vec<ViewInfo> {
+        self.view_store.list()
+    }
+
+    /// True if no more epochs will come, so that the views no longer change.
+    pub fn ended(&self) -> bool {
+        self.view_store.ended() || self.control.failed()
+    }
+
+    /// Runs a SELECT over the views, all of them as of the last complete epoch.
+    ///
+    /// The SQL is that of pipelines, with the same meaning. But the rows are finite here, so ORDER BY and LIMIT may also be
+    /// used alone. Waits until the first epoch of the run is complete.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) for a wrong query, with the place in its text; the pipeline's
+    /// own error if that has failed; [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) on a process without
+    /// worker 0.
+    pub fn query(&self, sql: &str) -> Result<Answer> {
+        self.query_until(sql, &AtomicBool::new(false))
+    }
+
+    /// As [`Views::query`], but gives up when `canceled` is set.
+    pub fn query_until(&self, sql: &str, canceled: &AtomicBool) -> Result<Answer> {
+        self.expect_views()?;
+        query::answer(self, sql, canceled)
+    }
+
+    /// The columns of a query's result, without running it.
+    pub fn describe(&self, sql: &str) -> Result<Schema> {
+        self.expect_views()?;
+        query::columns(&QueryConnectors::new(self, &self.list(), None)?.plan(sql)?)
+    }
+
+    /// A field for each placeholder of a query, such as `$1`, whose type follows from its context.
+    pub fn parameters(&self, sql: &str) -> Schema {
+        QueryConnectors::new(self, &self.list(), None).map_or_else(|_| Schema::empty(), |given| given.parameters(sql))
+    }
+
+    /// Subscribes to the changes of a view from now on, beginning with its current rows. `what` is the view's name, or a SELECT
+    /// of its columns with a WHERE.
+    ///
+    /// # Errors
+    /// As [`Views::query`].
+    pub fn subscribe(&self, what: &str) -> Result<Subscription> {
+        self.expect_views()?;
+        subscription::subscribe(self, what)
+    }
+
+    /// Refuses a query to a pipeline without views, which would wait for their first epoch forever.
+    fn expect_views(&self) -> Result<()> {
+        match self.list().is_empty() {
+            true => Err(Error::invalid("the pipeline has no materialized views")
+                .help("declare one: CREATE MATERIALIZED VIEW name AS SELECT …")),
+            false => Ok(()),
+        }
+    }
+
+    fn planner(&self) -> Result<&'static dyn ViewPlanner> {
+        self.planner.ok_or_else(|| Error::internal("the plan has no planner for queries of its views"))
+    }
+
+    /// The index of view `name`.
+    fn index_of(&self, name: &str) -> Result<usize> {
+        let views = self.list();
+        let names = || views.iter().map(|view| view.name.as_str());
+        names().position(|known| known == name).ok_or_else(|| {
+            let error = Error::invalid(format!("unknown view '{name}'"));
+            match nearest(name, names()) {
+                Some(near) => error.help(format!("did you mean '{near}'?")),
+                None => error.help(format!("the views are {}", names().collect::<Vec<_>>().join(", "))),
+            }
+        })
+    }
+}

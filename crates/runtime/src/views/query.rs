@@ -1,0 +1,218 @@
+//! A query: a SELECT over the views as of one epoch. It is planned and run like a pipeline, on a worker of its own.
+
+use super::view_store::Snapshot;
+use super::{ViewInfo, Views};
+use crate::{Workers, start};
+use arrow::compute::concat_batches;
+use arrow::datatypes::{Schema, SchemaRef};
+use arrow::row::{RowConverter, SortField};
+use highwater_connector::memory::{self, MemorySink, MemorySource};
+use highwater_connector::{ConnectorSpec, Sink, SinkInput, Source, Table};
+use highwater_core::batch::changes::{consolidated, present_rows};
+use highwater_core::batch::with_weight;
+use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Epoch, Watermark};
+use highwater_plan::Connectors;
+use highwater_plan::compared;
+use highwater_plan::views::{ViewPlanner, ViewQuery};
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// Interval at which the end of the run is checked for during the wait for an epoch.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Interval at which a running query is checked for its end, and for being canceled.
+const CANCEL_POLL_INTERVAL: Duration = Duration::from_micros(500);
+
+/// The result of a query.
+#[derive(Debug, Clone)]
+pub struct Answer {
+    /// The epoch at whose end the views were read: the result has exactly the rows up to then.
+    pub epoch: Epoch,
+    /// The least watermark of the views that were read; [`Watermark::NONE`] if none was read.
+    pub watermark: Watermark,
+    /// The columns of the result.
+    pub schema: SchemaRef,
+    /// The rows of the result, sorted by ORDER BY, and rows that are equal in that by all columns. Empty if there are none.
+    pub batches: Vec<Batch>,
+}
+
+impl Answer {
+    /// All rows in one batch.
+    ///
+    /// # Errors
+    /// None that a caller could cause.
+    pub fn whole(&self) -> Result<Batch> {
+        concat_batches(&self.schema, &self.batches).map_err(from_arrow)
+    }
+
+    /// Number of rows.
+    pub fn rows(&self) -> usize {
+        self.batches.iter().map(Batch::num_rows).sum()
+    }
+}
+
+pub(super) fn answer(views: &Views, sql: &str, canceled: &AtomicBool) -> Result<Answer> {
+    let snapshot = wait(views, |timeout| {
+        let (snapshot, ended) = views.view_store.snapshot(timeout);
+        (snapshot, ended || canceled.load(Ordering::Relaxed))
+    })?;
+    let list = views.list();
+    let given = QueryConnectors::new(views, &list, Some(&snapshot))?;
+    let planned = given.plan(sql)?;
+    let read = given.read.borrow().clone();
+    let watermark = read.iter().map(|view| snapshot.views[*view].1).min().unwrap_or(Watermark::NONE);
+    let running = start(planned.plan.clone(), Workers::Threads(1), None, Arc::clone(&views.clock))?;
+    while !running.finished() {
+        if canceled.load(Ordering::Relaxed) {
+            running.control().fail(Error::unavailable("the query was canceled"));
+            break;
+        }
+        std::thread::sleep(CANCEL_POLL_INTERVAL);
+    }
+    running.wait().1?;
+    let rows = arranged(&planned, &given.answer.batches())?;
+    let schema = rows.schema();
+    let batches = if rows.num_rows() == 0 { Vec::new() } else { vec![rows] };
+    Ok(Answer { epoch: snapshot.epoch, watermark, schema, batches })
+}
+
+/// Calls `take` until it returns a snapshot, which it does once an epoch is complete.
+pub(super) fn wait(views: &Views, mut take: impl FnMut(Duration) -> (Option<Snapshot>, bool)) -> Result<Snapshot> {
+    if !views.view_store.is_local() {
+        return Err(Error::unavailable("the rows of the views are in process 0").help("ask there"));
+    }
+    loop {
+        if let Some(error) = views.control.error() {
+            return Err(error);
+        }
+        match take(CHECK_INTERVAL) {
+            (Some(snapshot), _) => return Ok(snapshot),
+            (None, true) => {
+                return Err(Error::unavailable("the pipeline ended before an epoch was complete").help(
+                    "a pipeline whose input had ended in an earlier run has nothing left to do, and makes no views again",
+                ));
+            }
+            (None, false) => {}
+        }
+    }
+}
+
+/// The schema of the rows that the sink takes: the result's columns, and those to sort by.
+fn sink_schema(planned: &ViewQuery) -> Result<&SchemaRef> {
+    let sink =
+        planned.plan.sinks().next().map(|(id, _)| id).ok_or_else(|| Error::internal("an answer goes nowhere"))?;
+    Ok(&planned.plan.steps[sink].schema)
+}
+
+/// The columns of the result.
+pub(super) fn columns(planned: &ViewQuery) -> Result<Schema> {
+    let named = sink_schema(planned)?.fields().iter().zip(&planned.columns);
+    Ok(Schema::new(named.map(|(field, name)| field.as_ref().clone().with_name(name)).collect::<Vec<_>>()))
+}
+
+/// Sorts the rows of the result, and names its columns.
+fn arranged(planned: &ViewQuery, rows: &[Batch]) -> Result<Batch> {
+    let schema = sink_schema(planned)?;
+    let rows = concat_batches(schema, rows).map_err(from_arrow)?;
+    let width = planned.columns.len();
+    let named = Arc::new(columns(planned)?);
+    let mut order: Vec<u32> = (0..rows.num_rows() as u32).collect();
+    if width > 0 && !order.is_empty() {
+        let (columns, fields): (Vec<_>, Vec<_>) = compared(&planned.order, width, &[])
+            .into_iter()
+            .map(|(column, options)| {
+                let field = SortField::new_with_options(schema.field(column).data_type().clone(), options);
+                (Arc::clone(rows.column(column)), field)
+            })
+            .unzip();
+        let converter = RowConverter::new(fields).map_err(from_arrow)?;
+        let keys = converter.convert_columns(&columns).map_err(from_arrow)?;
+        order.sort_unstable_by(|a, b| keys.row(*a as usize).cmp(&keys.row(*b as usize)));
+    }
+    let selected: Vec<u32> = order.into_iter().skip(planned.skip).take(planned.limit.unwrap_or(usize::MAX)).collect();
+    let count = selected.len();
+    let visible = take_rows(&rows, selected)?.columns()[..width].to_vec();
+    batch_of(named, visible, count)
+}
+
+/// The connectors that a query is planned with: the program's functions, the views as tables, and a sink for the result.
+pub(super) struct QueryConnectors<'a> {
+    planner: &'a dyn ViewPlanner,
+    known: &'a dyn Connectors,
+    views: &'a [ViewInfo],
+    /// `None` if only the plan is needed.
+    snapshot: Option<&'a Snapshot>,
+    answer: MemorySink,
+    /// The indexes of the views that the query reads.
+    pub read: RefCell<BTreeSet<usize>>,
+}
+
+impl<'a> QueryConnectors<'a> {
+    /// For queries over `list`, the list of `views`.
+    pub fn new(views: &'a Views, list: &'a [ViewInfo], snapshot: Option<&'a Snapshot>) -> Result<Self> {
+        Ok(QueryConnectors {
+            planner: views.planner()?,
+            known: views.known.as_ref(),
+            views: list,
+            snapshot,
+            answer: MemorySink::new(),
+            read: RefCell::default(),
+        })
+    }
+
+    /// Plans the query `sql`.
+    pub fn plan(&self, sql: &str) -> Result<ViewQuery> {
+        self.planner.plan(sql, &self.schemas(), self)
+    }
+
+    /// See [`Views::parameters`].
+    pub fn parameters(&self, sql: &str) -> Schema {
+        self.planner.parameters(sql, &self.schemas(), self)
+    }
+
+    fn schemas(&self) -> Vec<(String, SchemaRef)> {
+        self.views.iter().map(|view| (view.name.clone(), Arc::clone(&view.schema))).collect()
+    }
+}
+
+impl Connectors for QueryConnectors<'_> {
+    fn wrapped(&self) -> Option<&dyn Connectors> {
+        Some(self.known)
+    }
+
+    fn specs(&self) -> &[ConnectorSpec] {
+        &[memory::SPEC]
+    }
+
+    fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
+        let place = self.views.iter().position(|view| view.name == table.name);
+        let place = place.ok_or_else(|| Error::internal(format!("'{}' is no view", table.name)))?;
+        self.read.borrow_mut().insert(place);
+        let schema = Arc::new(self.views[place].schema.project(columns).map_err(from_arrow)?);
+        let rows = match self.snapshot {
+            Some(snapshot) => {
+                let all = rows_of(&snapshot.views[place].0, &self.views[place].schema)?;
+                vec![all.project(columns).map_err(from_arrow)?]
+            }
+            None => Vec::new(),
+        };
+        Ok(Arc::new(MemorySource::new(schema, rows, 1)))
+    }
+
+    fn sink(&self, _: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
+        Ok(Arc::new(self.answer.clone()))
+    }
+}
+
+/// The rows that are the sum of `layers`.
+fn rows_of(layers: &[Batch], schema: &SchemaRef) -> Result<Batch> {
+    match layers {
+        [one] => present_rows(one),
+        layers => present_rows(&consolidated(layers, &with_weight(schema))?),
+    }
+}

@@ -1,0 +1,116 @@
+//! The operator that puts the rows of materialized views into the view store, where queries read them.
+//!
+//! All rows go to worker 0. An epoch counts as written when it is in the store. So views that cannot keep up hold the sources
+//! back. After a restart collections send their rows again; these belong to the epoch before the first one, which is that of
+//! the checkpoint.
+
+use super::view_store::{Layers, ViewStore};
+use crate::dataflow::exchange::Router;
+use crate::dataflow::local::Local;
+use crate::epochs::watermarks::Watermarks;
+use crate::sink::ProgressStream;
+use crate::source::Reports;
+use crate::steps::epoch_buffer::EpochBuffer;
+use crate::steps::{Rows, Site, least};
+use highwater_core::batch::Batch;
+use highwater_core::batch::changes::added;
+use highwater_core::batch::with_weight;
+use highwater_core::error::Result;
+use highwater_core::time::Epoch;
+use std::sync::Arc;
+use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
+use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
+use timely::dataflow::{Scope, Stream};
+use timely::progress::frontier::MutableAntichain;
+
+/// The input of one view.
+pub struct ViewInput<'scope> {
+    /// The rows of the view.
+    pub rows: Rows<'scope>,
+    /// Sends the rows to worker 0.
+    pub router: Router,
+    /// The view's step.
+    pub site: Site,
+    /// Computes the watermark from the sources that the view depends on.
+    pub watermarks: Watermarks,
+}
+
+/// Builds one operator for all views of the plan, in their order. `reports` are those of all sources, sent to each worker.
+pub fn serve<'scope>(
+    scope: Scope<'scope, Epoch>,
+    views: Vec<ViewInput<'scope>>,
+    reports: Stream<'scope, Epoch, Reports>,
+    view_store: Arc<ViewStore>,
+    local: &Local,
+) -> ProgressStream<'scope> {
+    let mut builder = OperatorBuilder::new("serve".into(), scope);
+    let mut inputs = Vec::new();
+    let mut held = Vec::new();
+    for ViewInput { rows, router, site, watermarks } in views {
+        let schema = with_weight(&site.local.plan.steps[site.id].schema);
+        held.push((Layers::new(Arc::clone(&schema)), watermarks));
+        // only worker 0 has views to finish
+        if scope.index() == 0 {
+            site.finished_until(site.local.first_epoch());
+        }
+        inputs.push((builder.new_input(rows, DistributorPact(|_| router)), site, schema));
+    }
+    let mut reports = builder.new_input(reports, Pipeline);
+    let (_, done) = builder.new_output();
+    let (control, first, is_local) = (Arc::clone(&local.control), local.first_epoch(), scope.index() == 0);
+    builder.build(move |_| {
+        let mut stash: EpochBuffer<(usize, Batch)> = EpochBuffer::new();
+        move |frontiers: &[MutableAntichain<Epoch>]| {
+            for (view, (batches, site, schema)) in inputs.iter_mut().enumerate() {
+                let _busy = site.busy();
+                batches.for_each(|message, packet| {
+                    let changes = site.attempt(|| {
+                        let rows = packet.take(&site.input)?;
+                        site.counters.count_input(rows.num_rows());
+                        if rows.num_columns() == schema.fields().len() { Ok(rows) } else { added(&rows, schema) }
+                    });
+                    if let Some(changes) = changes.filter(|changes| is_local && changes.num_rows() > 0) {
+                        stash.of_at_least(&message, first.saturating_sub(1)).items.push((view, changes));
+                    }
+                });
+            }
+            reports.for_each(|message, batch| {
+                if is_local {
+                    stash.of(&message).reports.extend(batch.drain(..).map(|(_, report)| report));
+                }
+            });
+            if control.failed() {
+                stash.clear();
+                return;
+            }
+            if !is_local {
+                return;
+            }
+            while let Some((epoch, mut gathered)) = stash.complete(frontiers) {
+                let mut updates = Vec::with_capacity(held.len());
+                for (view, (layers, watermarks)) in held.iter_mut().enumerate() {
+                    let site = &inputs[view].1;
+                    let _busy = site.busy();
+                    let changes: Vec<Batch> =
+                        gathered.items.extract_if(.., |(of, _)| *of == view).map(|(_, changes)| changes).collect();
+                    let mark = watermarks.complete(gathered.reports.iter().cloned());
+                    let Some(one) = site.attempt(|| -> Result<_> { layers.add(&changes, mark, &site.counters) }) else {
+                        return;
+                    };
+                    site.counters.complete(mark, 0);
+                    site.finished_until(epoch + 1);
+                    updates.push(one);
+                }
+                view_store.publish(epoch, updates);
+            }
+            match least(frontiers) {
+                // until the first epoch of the run begins, the checkpoint's rows are not all in the store, so no epoch is announced
+                Some(least) => {
+                    least.checked_sub(1).filter(|_| least >= first).into_iter().for_each(|e| view_store.reach(e))
+                }
+                None => view_store.end(),
+            }
+        }
+    });
+    done
+}

@@ -1,0 +1,251 @@
+//! A subscription: the changes of a view, epoch by epoch. It begins with the rows that the view has at that time.
+//!
+//! The SELECT of a subscription, which chooses columns, expressions and a WHERE, is applied to each batch of changes. An epoch
+//! whose changes cancel out gives no changes, but still its progress.
+
+use super::query::{QueryConnectors, wait};
+use super::view_store::{Lagged, Recent, ViewChanges};
+use super::{ViewStore, Views};
+use crate::process::control::RunControl;
+use arrow::datatypes::{Schema, SchemaRef};
+use highwater_core::batch::changes::{consolidated, with_unit_weights};
+use highwater_core::batch::with_weight;
+use highwater_core::batch::{Batch, batch_of, from_arrow};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Epoch, Watermark};
+use highwater_operator::transform::Transforms;
+use highwater_plan::expr::Expr;
+use highwater_plan::operator::{Operator, Output};
+use highwater_plan::views::ViewQuery;
+use highwater_plan::{Action, Plan, Stage, StepId};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval at which the end of the run is checked for.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// An event of a subscription.
+#[derive(Debug, Clone)]
+pub enum Event {
+    /// The rows that an epoch has added or retracted, in one event. The first such event has the rows that the view had at the
+    /// beginning.
+    Changes {
+        /// The epoch.
+        epoch: Epoch,
+        /// The rows, with [`WEIGHT`](highwater_core::batch::WEIGHT) as the last column: 1 for an insertion, -1 for a retraction.
+        /// Retractions are in no particular place among the others.
+        rows: Batch,
+    },
+    /// All changes up to the end of this epoch have been given.
+    Progress {
+        /// The epoch.
+        epoch: Epoch,
+        /// The view's watermark at the end of the epoch.
+        watermark: Watermark,
+    },
+}
+
+/// Created by [`Views::subscribe`]. As an iterator it waits for the next event. It ends after the last event of the pipeline.
+pub struct Subscription {
+    view_store: Arc<ViewStore>,
+    control: Arc<RunControl>,
+    view: usize,
+    projection: Projection,
+    /// The last epoch whose changes have been given, or are in `ready`.
+    since: Epoch,
+    ready: VecDeque<Event>,
+    ended: bool,
+}
+
+pub(super) fn subscribe(views: &Views, what: &str) -> Result<Subscription> {
+    let (view, projection) = Projection::of(views, what)?;
+    let snapshot = wait(views, |timeout| views.view_store.subscribe(view, timeout))?;
+    let (view_store, control) = (Arc::clone(&views.view_store), Arc::clone(&views.control));
+    let since = snapshot.epoch;
+    // `subscribe` has counted this subscription; its drop must undo that, so it is created before anything can fail
+    let mut subscription =
+        Subscription { view_store, control, view, projection, since, ready: VecDeque::new(), ended: false };
+    let (layers, mark) = &snapshot.views[view];
+    subscription.push(since, *mark, layers)?;
+    Ok(subscription)
+}
+
+impl Subscription {
+    /// The columns of the rows, weight included.
+    pub fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.projection.output)
+    }
+
+    /// True if no more events will come.
+    pub fn ended(&self) -> bool {
+        self.ended && self.ready.is_empty()
+    }
+
+    /// The next event. Waits for it at most for `timeout`.
+    ///
+    /// # Errors
+    /// The pipeline's own error if that has failed. [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) if the
+    /// subscription is so far behind that changes it needs were dropped. The subscription has ended then.
+    pub fn poll(&mut self, timeout: Duration) -> Result<Option<Event>> {
+        if self.ready.is_empty() && !self.ended {
+            let received = self.view_store.changes_after(self.view, self.since, timeout);
+            self.receive(received).inspect_err(|_| self.ended = true)?;
+        }
+        Ok(self.ready.pop_front())
+    }
+
+    fn receive(&mut self, received: Result<Option<ViewChanges>, Lagged>) -> Result<()> {
+        if let Some(error) = self.control.error() {
+            return Err(error);
+        }
+        let ViewChanges { recent, epoch, mark, ended: over } = match received {
+            Ok(Some(update)) => update,
+            Ok(None) => return Ok(()),
+            Err(Lagged(since)) => {
+                return Err(Error::unavailable(format!(
+                    "the subscription is too slow: it has heard all up to epoch {since}, but not all later changes are kept any more"
+                ))
+                .help("subscribe again, which begins with the rows that are there then"));
+            }
+        };
+        for Recent { epoch, mark, changes } in recent {
+            self.push(epoch, mark, &[changes])?;
+        }
+        if epoch > self.since {
+            self.ready.push_back(Event::Progress { epoch, watermark: mark });
+            self.since = epoch;
+        }
+        self.ended = over;
+        Ok(())
+    }
+
+    fn push(&mut self, epoch: Epoch, watermark: Watermark, changes: &[Batch]) -> Result<()> {
+        let rows = self.projection.apply(changes)?;
+        if rows.num_rows() > 0 {
+            self.ready.push_back(Event::Changes { epoch, rows });
+        }
+        self.ready.push_back(Event::Progress { epoch, watermark });
+        self.since = epoch;
+        Ok(())
+    }
+}
+
+impl Iterator for Subscription {
+    type Item = Result<Event>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        while !self.ended() {
+            match self.poll(CHECK_INTERVAL) {
+                Ok(None) => {}
+                Ok(Some(event)) => return Some(Ok(event)),
+                Err(error) => return Some(Err(error)),
+            }
+        }
+        None
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.view_store.unsubscribe(self.view);
+    }
+}
+
+/// Turns changes of a view into the rows that the subscription asks for.
+struct Projection {
+    /// The columns of the view that are read, and the weight.
+    input_columns: Vec<usize>,
+    /// The expressions of the query's first step.
+    read: Vec<Expr>,
+    read_schema: SchemaRef,
+    stages: Option<Transforms>,
+    /// The columns of the result, and the weight.
+    output: SchemaRef,
+}
+
+impl Projection {
+    /// Parses `what`, the name of a view or a SELECT. Returns the index of the view.
+    fn of(views: &Views, what: &str) -> Result<(usize, Projection)> {
+        let whole_view = views.planner()?.whole_view(what);
+        let text = match &whole_view {
+            Some((name, query)) => {
+                views.index_of(name)?;
+                query
+            }
+            None => what,
+        };
+        let list = views.list();
+        let given = QueryConnectors::new(views, &list, None)?;
+        let planned = given.plan(text)?;
+        if !planned.order.is_empty() || planned.skip > 0 || planned.limit.is_some() {
+            return Err(Error::invalid("changes come as they happen: a subscription has no ORDER BY and no LIMIT")
+                .help("leave it out, or subscribe to a materialized view that is SELECT … ORDER BY … LIMIT n"));
+        }
+        let read = given.read.borrow();
+        let (Some(view), 1, Some(projection)) =
+            (read.first(), read.len(), projection(&planned, &list[*read.first().unwrap_or(&0)].schema)?)
+        else {
+            return Err(Error::invalid(
+                "a subscription sees the rows of one view: SELECT columns FROM view WHERE condition",
+            )
+            .help("make what it asks for a materialized view of the pipeline, and subscribe to that"));
+        };
+        Ok((*view, projection))
+    }
+
+    /// Applies the query to `changes` of the view.
+    fn apply(&mut self, changes: &[Batch]) -> Result<Batch> {
+        let mut out = Output::default();
+        for changes in changes {
+            let rows = changes.project(&self.input_columns).map_err(from_arrow)?;
+            let mut columns = self.read.iter().map(|value| value.evaluate(&rows)).collect::<Result<Vec<_>>>()?;
+            columns.extend(rows.columns().last().cloned());
+            let rows = batch_of(Arc::clone(&self.read_schema), columns, rows.num_rows())?;
+            match &mut self.stages {
+                Some(stages) => stages.on_batch(rows, &mut out)?,
+                None => out.push(rows),
+            }
+        }
+        let seen: Vec<Batch> = out
+            .drain()
+            .map(|rows| batch_of(Arc::clone(&self.output), rows.columns().to_vec(), rows.num_rows()))
+            .collect::<Result<_>>()?;
+        with_unit_weights(consolidated(&seen, &self.output)?)
+    }
+}
+
+/// Compiles `planned` for changes of a view with the columns of `schema`. `None` if it needs more than one row at a time.
+fn projection(planned: &ViewQuery, schema: &Schema) -> Result<Option<Projection>> {
+    let Some((source, stages)) = chain(&planned.plan) else { return Ok(None) };
+    let Action::Source(read) = &planned.plan.steps[source].action else { return Ok(None) };
+    let mut input_columns = Vec::new();
+    for field in read.source.schema().fields() {
+        input_columns.push(schema.index_of(field.name()).map_err(from_arrow)?);
+    }
+    input_columns.push(schema.fields().len());
+    let read_schema = with_weight(&planned.plan.steps[source].schema);
+    let last = stages.last().map_or(&planned.plan.steps[source].schema, |stage| &stage.schema);
+    let named = last.fields().iter().zip(&planned.columns);
+    let named: Vec<_> = named.map(|(field, name)| Arc::new(field.as_ref().clone().with_name(name))).collect();
+    let output = with_weight(&Schema::new(named));
+    let stages = (!stages.is_empty()).then(|| Transforms::new(&stages, true));
+    Ok(Some(Projection { input_columns, read: read.columns.clone(), read_schema, stages, output }))
+}
+
+/// The source of a plan and all stages between it and the sink; `None` if there are other steps between them.
+fn chain(plan: &Plan) -> Option<(StepId, Vec<Stage>)> {
+    let (sink, _) = plan.sinks().next()?;
+    let mut stages: Vec<Stage> = Vec::new();
+    let mut id = plan.steps[sink].inputs.first()?.from;
+    loop {
+        match (&plan.steps[id].action, plan.steps[id].inputs.as_slice()) {
+            (Action::Source(_), _) => return Some((id, stages)),
+            (Action::Transform(transform), [input]) => {
+                stages.splice(0..0, transform.iter().cloned());
+                id = input.from;
+            }
+            _ => return None,
+        }
+    }
+}

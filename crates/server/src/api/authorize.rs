@@ -1,0 +1,91 @@
+//! Authorization of requests: other nodes present a certificate, clients a token.
+
+use super::{Failure, Shared, failure};
+use crate::api::connections::PeerCertificate;
+use crate::api::tokens::{Principal, Role, Tokens};
+use crate::cluster::peers::HEARTBEAT_PATH;
+use crate::node::Server;
+use axum::extract::{MatchedPath, Request, State};
+use axum::http::header::{AUTHORIZATION, CONNECTION, WWW_AUTHENTICATE};
+use axum::http::{HeaderMap, Method, StatusCode};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use highwater_core::error::Error;
+use highwater_core::tls::is_valid_for;
+
+/// Passes a request on if its sender is authorized. Handlers find the [`Principal`] among its extensions.
+pub async fn authorize(State(server): Shared, mut request: Request, next: Next) -> Response {
+    // the route and not the path, so that this cannot read a path in another way than the router
+    let route = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
+    let checked = match &server.network.tokens {
+        _ if matches!(route, "/livez" | "/readyz") => Ok(None),
+        _ if route.starts_with("/node/") => check_node(&server, route, request.extensions().get()).map(|()| None),
+        Some(tokens) => check_token(tokens, request.headers(), role_for(request.method(), route)).map(Some),
+        None => Ok(None),
+    };
+    match checked {
+        Ok(principal) => {
+            if let Some(principal) = principal {
+                request.extensions_mut().insert(principal);
+            }
+            next.run(request).await
+        }
+        // with the challenge a browser asks for the token as a password
+        Err(refused) => {
+            ([(WWW_AUTHENTICATE, "Basic realm=\"Highwater\""), (CONNECTION, "close")], refused).into_response()
+        }
+    }
+}
+
+fn role_for(method: &Method, route: &str) -> Role {
+    match route {
+        "/api/v1/audit" | "/api/v1/nodes/{name}/drain" => Role::Admin,
+        "/api/v1/pipelines/{name}/query" => Role::Read,
+        _ if method.is_safe() => Role::Read,
+        _ => Role::Operate,
+    }
+}
+
+/// The authority may have signed for other services, too, so the certificate has to name a node. Not so for a heartbeat: it reveals
+/// nothing, and is how a server learns that a node has joined.
+fn check_node(server: &Server, route: &str, presented: Option<&PeerCertificate>) -> Result<(), Failure> {
+    let is_node = |PeerCertificate(certificate): &PeerCertificate| {
+        route == HEARTBEAT_PATH
+            || server.state().nodes.values().any(|known| is_valid_for(certificate, known.node.advertised_host()))
+    };
+    match server.network.tls.is_none() || presented.is_some_and(is_node) {
+        true => Ok(()),
+        false => Err(failure(
+            &Error::invalid("this route needs the certificate of a node").help("use /api/v1"),
+            StatusCode::FORBIDDEN,
+        )),
+    }
+}
+
+fn check_token(tokens: &Tokens, headers: &HeaderMap, needed: Role) -> Result<Principal, Failure> {
+    let unknown = |what: &str| {
+        let help = "give one in HIGHWATER_TOKEN, as `Authorization: Bearer TOKEN`, or as the password in a browser";
+        failure(&Error::invalid(what).help(help), StatusCode::UNAUTHORIZED)
+    };
+    let token = token_in(headers).ok_or_else(|| unknown("the server needs a token"))?;
+    let principal = tokens.find(token.trim()).ok_or_else(|| unknown("the server does not know this token"))?;
+    if principal.role < needed {
+        let error = Error::invalid(format!("token '{}' has the role {}", principal.name, principal.role.text()));
+        return Err(failure(
+            &error.help(format!("this request needs the role {}", needed.text())),
+            StatusCode::FORBIDDEN,
+        ));
+    }
+    Ok(principal)
+}
+
+fn token_in(headers: &HeaderMap) -> Option<String> {
+    let (scheme, value) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    match scheme.to_ascii_lowercase().as_str() {
+        "bearer" => Some(value.to_owned()),
+        "basic" => Some(String::from_utf8(BASE64_STANDARD.decode(value).ok()?).ok()?.split_once(':')?.1.to_owned()),
+        _ => None,
+    }
+}

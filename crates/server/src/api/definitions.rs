@@ -1,0 +1,152 @@
+//! The routes about definitions: to check and preview a new one, and to read a submitted one and its plan.
+
+use super::{Failure, Json, JsonRequest, Named, Shared, blocking, failure};
+use crate::api::problem::Problem;
+use crate::cluster::record::Name;
+use crate::cluster::request::{CheckRequest, Checked, Submission};
+use crate::cluster::state::find_pipeline;
+use crate::definition::inspect::Draft;
+use crate::definition::preview::{Preview, PreviewLimits};
+use crate::definition::upgrade::DryRun;
+use crate::node::Server;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use highwater_core::error::{Error, ErrorKind, Result};
+use serde::Deserialize;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+/// Limits concurrent planning processes; further requests wait.
+static PLANNERS: Semaphore = Semaphore::const_new(4);
+
+/// Limit of concurrent previews; further requests get status 429.
+const PREVIEWS_MAX: usize = 2;
+static PREVIEWS: Semaphore = Semaphore::const_new(PREVIEWS_MAX);
+
+/// The routes, and their description.
+pub fn routes() -> OpenApiRouter<Arc<Server>> {
+    OpenApiRouter::new()
+        .routes(routes!(check))
+        .routes(routes!(dry_run))
+        .routes(routes!(preview))
+        .routes(routes!(definition))
+        .routes(routes!(plan))
+}
+
+/// Runs `work`, which starts a process to plan a definition, once a permit is free.
+pub async fn planning<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T, Failure> {
+    // the semaphore is never closed
+    let permit = PLANNERS.acquire().await.ok();
+    blocking(move || {
+        let _permit = permit;
+        work()
+    })
+    .await
+}
+
+/// Check a definition without running it
+#[utoipa::path(post, path = "/check", request_body = CheckRequest, responses(
+    (status = 200, description = "Its mistakes, or its plan", body = Checked)))]
+async fn check(State(server): Shared, request: JsonRequest<CheckRequest>) -> Result<Json<Checked>, Failure> {
+    planning(move || server.check(request.body)).await.map(Json)
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+struct DryRunQuery {
+    /// Name of the pipeline; else the one that the definition gives it, or that of its file
+    name: Option<String>,
+}
+
+/// Say which state a submission would keep, without changing anything
+#[utoipa::path(post, path = "/dry-run", params(DryRunQuery), request_body = Submission, responses(
+    (status = 200, description = "The effect on the pipeline's state", body = DryRun),
+    (status = 422, description = "The definition is wrong", body = Problem, content_type = "application/problem+json")))]
+async fn dry_run(
+    State(server): Shared,
+    query: Result<Query<DryRunQuery>, QueryRejection>,
+    request: JsonRequest<Submission>,
+) -> Result<Json<DryRun>, Failure> {
+    let name = query?.name.as_deref().map(Name::new).transpose()?;
+    planning(move || server.dry_run(name, &request.body)).await.map(Json)
+}
+
+/// Run a definition on its live input for some seconds, without writing anything
+///
+/// No sink is opened, no topic created, no checkpoint written and no offset committed.
+#[utoipa::path(post, path = "/preview", params(PreviewLimits), request_body = CheckRequest, responses(
+    (status = 200, description = "The first rows that it would write", body = Preview),
+    (status = 422, description = "The definition is wrong", body = Problem, content_type = "application/problem+json"),
+    (status = 429, description = "Too many previews run", body = Problem, content_type = "application/problem+json")))]
+async fn preview(
+    State(server): Shared,
+    limits: Result<Query<PreviewLimits>, QueryRejection>,
+    request: JsonRequest<CheckRequest>,
+) -> Result<Json<Preview>, Failure> {
+    let limits = limits?.0.checked()?;
+    let permit = PREVIEWS.try_acquire().map_err(|_| {
+        let error = Error::unavailable(format!("{PREVIEWS_MAX} previews run, which is the limit"));
+        failure(&error.help("try again in some seconds"), StatusCode::TOO_MANY_REQUESTS)
+    })?;
+    let work = move || {
+        let _permit = permit;
+        server.preview(&request.body.into_draft()?, limits)
+    };
+    blocking(work).await.map(Json)
+}
+
+/// Selects a version of a definition.
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+struct VersionQuery {
+    /// Number of the version; the present one if it is left out
+    version: Option<u64>,
+}
+
+fn submitted(server: &Server, name: &Name, version: Option<u64>) -> Result<Draft> {
+    let state = server.state();
+    let pipeline = find_pipeline(&state, name)?;
+    let version = version.or(pipeline.spec.as_ref().map(|recorded| recorded.spec.version)).unwrap_or_default();
+    let known = pipeline.definition(version).cloned().ok_or_else(|| {
+        Error::new(ErrorKind::NotFound, format!("pipeline '{name}' has no version {version}"))
+            .help(format!("`highwater describe {name}` lists its versions"))
+    })?;
+    let text = server.with_log(|log| log.definition(name, version))?;
+    Ok(Draft {
+        text,
+        file: known.file,
+        folder: known.folder.into(),
+        directory: known.directory.into(),
+        settings: known.settings,
+    })
+}
+
+/// Read a version of a pipeline's definition
+#[utoipa::path(get, path = "/pipelines/{name}/definition", params(("name" = String, Path, description = "Name of the pipeline"), VersionQuery),
+    responses((status = 200, description = "The text", body = String, content_type = "text/plain"),
+    (status = 404, description = "There is no such pipeline or version", body = Problem, content_type = "application/problem+json")))]
+async fn definition(
+    State(server): Shared,
+    Named(name): Named,
+    query: Result<Query<VersionQuery>, QueryRejection>,
+) -> Result<String, Failure> {
+    let version = query?.version;
+    blocking(move || Ok(submitted(&server, &name, version)?.text)).await
+}
+
+/// Explain a version of a pipeline's definition
+#[utoipa::path(get, path = "/pipelines/{name}/plan", params(("name" = String, Path, description = "Name of the pipeline"), VersionQuery),
+    responses((status = 200, description = "The plan, as `highwater explain` shows it", body = String, content_type = "text/plain"),
+    (status = 404, description = "There is no such pipeline or version", body = Problem, content_type = "application/problem+json")))]
+async fn plan(
+    State(server): Shared,
+    Named(name): Named,
+    query: Result<Query<VersionQuery>, QueryRejection>,
+) -> Result<String, Failure> {
+    let version = query?.version;
+    planning(move || Ok(server.inspect(&submitted(&server, &name, version)?)?.explain + "\n")).await
+}

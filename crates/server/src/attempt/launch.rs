@@ -1,0 +1,144 @@
+//! Starts this node's process of an attempt: its files, arguments and environment.
+
+use super::child::ChildEnvironment;
+use super::ending::restarts_of;
+use super::output::Output;
+use super::process::Process;
+use crate::cluster::record::{Definition, FirstStart, Name};
+use crate::cluster::state::{Attempt, Pipeline};
+use crate::node::{Notification, Server, program, settings};
+use highwater_checkpoint::log;
+use highwater_core::error::{Error, Result};
+use highwater_runtime::mesh::SECRET_ENV;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+
+/// The attributes of a process in its traces and exported log lines.
+const RESOURCE_ENV: &str = "OTEL_RESOURCE_ATTRIBUTES";
+
+impl Server {
+    /// Starts the process of the open attempt of `pipeline`. The supervising thread is notified of its exit.
+    pub(crate) fn launch(self: &Arc<Self>, name: &Name, pipeline: &Pipeline) -> Result<Process> {
+        let (Some(open), Some(recorded)) = (pipeline.open(), &pipeline.spec) else {
+            return Err(Error::internal("an attempt that is not in the log"));
+        };
+        let (attempt, spec, definition) = (open.number, &recorded.spec, definition_of(pipeline, open.version)?);
+        let (notes, output) = (self.notes(name), self.output(name));
+        fs::create_dir_all(&notes).map_err(cannot(&notes))?;
+        let mut command = self.run_command(name, definition, open)?;
+        if open.members.is_empty() {
+            command.args(["--workers", &spec.workers.to_string(), "--processes", &spec.processes.to_string()]);
+        } else {
+            self.add_mesh(&mut command, open, &notes.join("hosts"))?;
+        }
+        if let Some(options) = spec.first_start.as_ref().filter(|_| open.first) {
+            add_first_start(&mut command, options);
+        }
+        command.args(
+            pipeline
+                .pending_upgrade(open.checkpoint)
+                .is_some_and(|upgrade| upgrade.savepoint)
+                .then_some("--save-first"),
+        );
+        let broker = definition.embedded_broker.then(|| self.embedded_broker()).transpose()?;
+        let restarts = restarts_of(pipeline, Some(open.spec));
+        let environment = ChildEnvironment {
+            notes,
+            suspect: restarts.suspect(),
+            broker: broker.as_deref(),
+            attempt: Some(&log::Attempt { cluster: self.state().cluster().to_owned(), number: attempt, over: false }),
+            folder: Some(&self.folder(name, definition, &definition.folder)?),
+            admin_socket: Some(&self.admin_socket(name, attempt)),
+            policy: Some(&self.places.policy),
+        };
+        let (server, pipeline) = (Arc::clone(self), name.clone());
+        let ended = move |status| server.notify(Notification::Ended { pipeline, attempt, status });
+        Process::start(command, &environment, Output::create(&output, attempt).map_err(cannot(&output))?, ended)
+    }
+
+    /// Folder for the exit report of a pipeline's process.
+    pub(crate) fn notes(&self, name: &Name) -> PathBuf {
+        self.places.directory.join("notes").join(name.as_str())
+    }
+
+    /// `highwater run` with a local copy of the definition.
+    fn run_command(&self, name: &Name, definition: &Definition, open: &Attempt) -> Result<Command> {
+        let text = self.with_log(|log| log.definition(name, open.version))?;
+        let folder = self.places.directory.join("definitions").join(name.as_str()).join(open.version.to_string());
+        let file = folder.join(&definition.file);
+        fs::create_dir_all(&folder).and_then(|()| fs::write(&file, text)).map_err(cannot(&file))?;
+        let mut command = program()?;
+        command.arg("run").arg(&file).arg("--no-progress").args(settings(&definition.settings));
+        command.current_dir(self.folder(name, definition, &definition.directory)?);
+        // the last value wins: checkpoints go to the store that the server has validated and reads
+        command.arg("--set").arg(format!("pipeline.name={name}"));
+        command.arg("--set").arg(format!("checkpoint_store={}", definition.store));
+        let inherited = std::env::var(RESOURCE_ENV).map(|given| given + ",").unwrap_or_default();
+        command.env(RESOURCE_ENV, format!("{inherited}highwater.pipeline={name},highwater.attempt={}", open.number));
+        Ok(command)
+    }
+
+    /// Adds the options by which the process connects to its peers on other nodes. Their addresses are written to `hosts`.
+    fn add_mesh(&self, command: &mut Command, open: &Attempt, hosts: &Path) -> Result<()> {
+        let index = open.index_of(&self.me().node.name).ok_or_else(|| Error::internal("an attempt of other nodes"))?;
+        let own = &open.members[index];
+        let port = own.address.rsplit(':').next().and_then(|port| port.parse().ok());
+        let port =
+            port.ok_or_else(|| Error::corrupt(format!("the log has an address without a port: {}", own.address)))?;
+        let addresses: Vec<&str> = open.members.iter().map(|member| member.address.as_str()).collect();
+        fs::write(hosts, addresses.join("\n")).map_err(cannot(hosts))?;
+        command.arg("--hosts").arg(hosts).args([
+            "--process",
+            &index.to_string(),
+            "--workers",
+            &own.workers.to_string(),
+        ]);
+        command.args(["--bind", &SocketAddr::new(self.network.listen, port).to_string()]);
+        if let Some(tls) = &self.network.tls {
+            command.arg("--tls").arg(tls.folder());
+        }
+        // each attempt gets a secret that is valid for no other
+        let secret = blake3::hash(format!("{} {}", self.mesh_secret.reveal(), open.record).as_bytes());
+        command.env(SECRET_ENV, secret.to_hex().as_str());
+        Ok(())
+    }
+
+    /// A folder of the definition on this machine. A pipeline that names no files gets an empty one where it is missing.
+    fn folder(&self, name: &Name, definition: &Definition, folder: &str) -> Result<PathBuf> {
+        let known = Path::new(folder);
+        if known.is_dir() {
+            return Ok(known.to_owned());
+        }
+        if !definition.portable {
+            let error = format!("{folder} is no folder on node '{}'", self.me().node.name);
+            return Err(
+                Error::unavailable(error).help("the pipeline uses files: all nodes need them at the same place")
+            );
+        }
+        let empty = self.places.directory.join("work").join(name.as_str());
+        fs::create_dir_all(&empty).map_err(cannot(&empty))?;
+        Ok(empty)
+    }
+}
+
+/// Adds the options that hold until the pipeline has a checkpoint of its own.
+fn add_first_start(command: &mut Command, options: &FirstStart) {
+    command.args(options.from_savepoint.iter().map(|place| format!("--from-savepoint={place}")));
+    command.args(options.reprocess.map(|rewind| format!("--reprocess={rewind}")));
+    command.args(options.allow_dropped_state.then_some("--allow-dropped-state"));
+    command.args(options.accept_gap.then_some("--accept-gap"));
+    command.args(options.take_over.then_some("--take-over"));
+}
+
+pub(crate) fn definition_of(pipeline: &Pipeline, version: u64) -> Result<&Definition> {
+    let missing = || Error::corrupt(format!("the log has no version {version} of the definition"));
+    pipeline.definition(version).ok_or_else(missing)
+}
+
+fn cannot(path: &Path) -> impl FnOnce(std::io::Error) -> Error {
+    let path = path.display().to_string();
+    move |error| Error::unavailable(format!("{path}: {error}")).caused_by(error)
+}

@@ -1,0 +1,422 @@
+//! The thread that carries out the actions of [`decide`](crate::cluster::decide): it appends to the log, and starts and stops processes.
+
+use super::admin_socket;
+use super::child::ExitReport;
+use super::ending::{EndedAttempt, restarts_of, store_of};
+use super::launch::definition_of;
+use super::process::Process;
+use super::restarts::{End, Restarts};
+use crate::api::problem::Problem;
+use crate::cluster::contacts::Health;
+use crate::cluster::decide::{Action, Facts, LocalState, Step, StopMode, decide};
+use crate::cluster::log::ClusterLog;
+use crate::cluster::placement::Placement;
+use crate::cluster::record::{Ended, Event, Name, Outcome};
+use crate::cluster::state::{Pipeline, State};
+use crate::node::{Notification, Server};
+use highwater_checkpoint::control::StopRequest;
+use highwater_checkpoint::log::{Log, Record};
+use highwater_core::error::{Error, ErrorKind, Result};
+use nix::sys::signal::Signal;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::process::ExitStatus;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::Duration;
+
+/// Pause after a failed action, such as an append to a store that does not respond.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// Pause before a drain request is repeated for a process that is still starting.
+const DRAIN_PAUSE: Duration = Duration::from_millis(200);
+
+/// Timeout for pipelines to stop when the server shuts down. After it they are killed, and resume from their last checkpoint.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Runs the pipelines that the log assigns to `server`, until shutdown.
+///
+/// # Errors
+/// [`ErrorKind::Fenced`] if another server has taken its place.
+pub fn run(server: Arc<Server>, notifications: &Receiver<Notification>) -> Result<()> {
+    let (local, running, ended) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let (stopping, is_log_readable) = (None, true);
+    let result =
+        Supervisor { server: Arc::clone(&server), local, running, ended, stopping, is_log_readable }.run(notifications);
+    server.stop_embedded_broker();
+    result
+}
+
+struct Supervisor {
+    server: Arc<Server>,
+    local: BTreeMap<Name, LocalState>,
+    running: BTreeMap<Name, Running>,
+    /// Ends of attempts that are not in the log yet.
+    ended: BTreeMap<Name, Ended>,
+    /// If the server is to end, the time at which the remaining processes are killed.
+    stopping: Option<Duration>,
+    /// False after the store has not responded.
+    is_log_readable: bool,
+}
+
+/// An attempt that runs.
+struct Running {
+    process: Process,
+    since: Duration,
+}
+
+/// The outcome of an action.
+enum Done {
+    /// The action is done, or is not needed any more.
+    Yes,
+    /// The action has to be repeated after a while.
+    Later(Duration),
+}
+
+impl Supervisor {
+    fn run(mut self, notifications: &Receiver<Notification>) -> Result<()> {
+        loop {
+            let due = self.work()?;
+            let due = match self.stopping {
+                Some(_) if self.local.is_empty() => {
+                    self.leave();
+                    return Ok(());
+                }
+                Some(until) if until <= self.now() => {
+                    self.running.values().for_each(|running| running.process.signal(Signal::SIGKILL));
+                    Some(self.now() + RETRY_PAUSE)
+                }
+                Some(until) => Some(due.map_or(until, |due| due.min(until))),
+                None => due,
+            };
+            // nothing is due: the next event wakes this thread
+            let pause = due.map_or(Duration::from_secs(3600), |due| due.saturating_sub(self.now()));
+            match notifications.recv_timeout(pause) {
+                Ok(Notification::Ended { pipeline, attempt, status }) => self.process_ended(&pipeline, attempt, status),
+                Ok(Notification::Stop) if self.stopping.is_none() => {
+                    self.stopping = Some(self.now() + STOP_TIMEOUT);
+                    // stop processes first: the store may be unresponsive
+                    self.work()?;
+                    self.announce_end();
+                }
+                Ok(Notification::Changed | Notification::Stop) | Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => {
+                    return Err(Error::internal("nobody talks to the server any more"));
+                }
+            }
+        }
+    }
+
+    fn now(&self) -> Duration {
+        self.server.clock.monotonic()
+    }
+
+    /// Carries out all actions that are due, and returns the time of the next one. A failed action blocks no other, and
+    /// is retried after a pause.
+    fn work(&mut self) -> Result<Option<Duration>> {
+        let mut retry: Option<Duration> = None;
+        let (mut steps_failed, mut failed) = (false, BTreeSet::new());
+        loop {
+            self.read_log();
+            let (state, now) = (self.server.state(), self.now());
+            let mut decision = {
+                let contacts = self.server.contacts();
+                let shutting_down = self.stopping.is_some();
+                decide(&Facts { state: &state, contacts: &contacts, local: &self.local, shutting_down }, now)
+            };
+            decision.actions.retain(|(name, _)| !failed.contains(name));
+            if steps_failed {
+                decision.steps.clear();
+            }
+            if decision.steps.is_empty() && decision.actions.is_empty() {
+                let read_due = self.server.contacts().read_due(&state, now).map(|due| due.max(now + DRAIN_PAUSE));
+                return Ok(decision.due.into_iter().chain(read_due).chain(retry).min());
+            }
+            for step in decision.steps {
+                if let Step::Yield(reason) = &step {
+                    let help = "servers of one cluster need names of their own, see --name; two clusters need two stores, see --store";
+                    return Err(Error::new(ErrorKind::Fenced, reason.clone()).help(help));
+                }
+                let taken = self.take(step);
+                self.server.record_store_error(None, taken.as_ref().err());
+                if let Err(error) = taken {
+                    tracing::warn!("{error}");
+                    steps_failed = true;
+                    retry = Some(self.now() + RETRY_PAUSE);
+                }
+            }
+            for (name, action) in decision.actions {
+                let Some(pipeline) = state.pipelines.get(&name) else { continue };
+                let done = self.apply_action(&name, pipeline, action);
+                self.server.record_store_error(Some(&name), done.as_ref().err());
+                let pause = match done {
+                    Ok(Done::Yes) => continue,
+                    Ok(Done::Later(pause)) => pause,
+                    Err(error) => {
+                        tracing::warn!(pipeline = name.as_str(), "{error}");
+                        RETRY_PAUSE
+                    }
+                };
+                let until = self.now() + pause;
+                retry = Some(retry.map_or(until, |retry| retry.min(until)));
+                failed.insert(name);
+            }
+        }
+    }
+
+    /// Reads the log if that is due. A server whose store is unresponsive still supervises its processes.
+    fn read_log(&mut self) {
+        let (state, now) = (self.server.state(), self.now());
+        if self.server.contacts().read_due(&state, now).is_none_or(|due| due > now) {
+            return;
+        }
+        let read = self.server.with_log(ClusterLog::refresh);
+        match &read {
+            Err(error) if self.is_log_readable => tracing::warn!("the cluster's log cannot be read: {error}"),
+            Ok(()) if !self.is_log_readable => tracing::info!("the cluster's log can be read again"),
+            _ => {}
+        }
+        self.server.record_store_error(None, read.as_ref().err());
+        self.is_log_readable = read.is_ok();
+    }
+
+    fn take(&mut self, step: Step) -> Result<()> {
+        let (me, now) = (self.server.me(), self.server.clock.wall());
+        match step {
+            Step::Yield(_) => Ok(()),
+            Step::Join => {
+                tracing::info!("joins the cluster again");
+                self.server.rejoin()
+            }
+            Step::Challenge { term } => {
+                let challenge = |state: &State| Ok(state.can_challenge(term).then_some(Event::Challenge { term }));
+                self.server.with_log(|log| log.append(now, challenge)).map(drop)
+            }
+            Step::Lead { term } => {
+                self.server.with_log(|log| log.lead(now, &me.node, term))?;
+                let state = self.server.state();
+                if self.server.contacts().is_leader(&state) && state.nodes.len() > 1 {
+                    tracing::info!(term = state.term(), "leads the cluster");
+                }
+                Ok(())
+            }
+            Step::Forget { node, joined } => {
+                let leave = |_: &State| Ok(Some(Event::Leave { node: node.clone(), joined }));
+                self.server.with_log(|log| log.append_leading(now, &me, leave)).map(drop)
+            }
+        }
+    }
+
+    fn apply_action(&mut self, name: &Name, pipeline: &Pipeline, action: Action) -> Result<Done> {
+        match action {
+            Action::Place(placement) => self.place(name, pipeline, &placement),
+            Action::RollBack => self.roll_back(name),
+            Action::Abandon { attempt } => self.abandon(name, pipeline, attempt),
+            Action::Start { attempt } => Ok(self.start(name, pipeline, attempt)),
+            Action::Skip { attempt } if !self.has_first_process(pipeline) => {
+                self.local.insert(name.clone(), LocalState::Left { attempt });
+                Ok(Done::Yes)
+            }
+            Action::Skip { attempt } => {
+                let end = self.ending(name, pipeline, Duration::ZERO).skipped();
+                self.set_ended(name, attempt, end);
+                Ok(Done::Yes)
+            }
+            Action::RecordEnd { attempt } => self.record_end(name, attempt),
+            Action::Stop(mode) => self.request_stop(name, pipeline, mode),
+        }
+    }
+
+    /// Appends the next attempt: its node finds it in the log.
+    fn place(&self, name: &Name, pipeline: &Pipeline, placement: &Placement) -> Result<Done> {
+        let definition = definition_of(pipeline, pipeline.spec.as_ref().map_or(0, |recorded| recorded.spec.version))?;
+        let checkpoint = match Log::read(&store_of(name, definition)?) {
+            Ok(log) => log.last_epoch(),
+            // the process will report the corruption
+            Err(error) if error.kind() == ErrorKind::Corrupt => None,
+            Err(error) => return Err(error),
+        };
+        let (me, now) = (self.server.me(), self.server.clock.wall());
+        let appended = self
+            .server
+            .with_log(|log| log.append_leading(now, &me, |state| Ok(placement.event(state, name, checkpoint))))?;
+        if appended.is_some() && placement.node != me.node.name {
+            tracing::info!(
+                pipeline = name.as_str(),
+                attempt = placement.attempt,
+                node = placement.node.as_str(),
+                "is placed"
+            );
+        }
+        Ok(Done::Yes)
+    }
+
+    fn roll_back(&self, name: &Name) -> Result<Done> {
+        let (me, now) = (self.server.me(), self.server.clock.wall());
+        if self.server.with_log(|log| log.append_leading(now, &me, |state| Ok(state.rollback(name))))?.is_some() {
+            tracing::warn!(
+                pipeline = name.as_str(),
+                "its change has failed before the first checkpoint, and is rolled back"
+            );
+        }
+        Ok(Done::Yes)
+    }
+
+    /// True if process 0 of the pipeline's newest attempt is on this node.
+    fn has_first_process(&self, pipeline: &Pipeline) -> bool {
+        pipeline.last().is_some_and(|last| last.index_of(&self.server.me().node.name) == Some(0))
+    }
+
+    /// Appends that an attempt has ended with its server, or with the link to it.
+    fn abandon(&self, name: &Name, pipeline: &Pipeline, attempt: u64) -> Result<Done> {
+        let Some(open) = pipeline.open() else { return Ok(Done::Yes) };
+        let state = self.server.state();
+        let mut holders = state.holders(open).into_iter().flatten();
+        let error = match holders.find(|node| self.server.contacts().health(node, self.now()) >= Health::Lost) {
+            Some(node) => format!("node '{}' does not answer", node.node.name),
+            None => "its server died, and it with it".to_owned(),
+        };
+        tracing::warn!(pipeline = name.as_str(), attempt, "{error}");
+        let (restarts, error) = (restarts_of(pipeline, Some(open.spec)), Some(Problem::of(&Error::unavailable(error))));
+        let end = Ended { how: Outcome::Abandoned, error, checkpoint: None, restart: true, pause_ms: 0, restarts };
+        let (me, now) = (self.server.me(), self.server.clock.wall());
+        self.server.with_log(|log| log.append_leading(now, &me, |state| Ok(end_of(state, name, attempt, &end))))?;
+        Ok(Done::Yes)
+    }
+
+    /// Starts the process of an attempt. If that fails, the attempt has ended.
+    fn start(&mut self, name: &Name, pipeline: &Pipeline, attempt: u64) -> Done {
+        let _span = tracing::debug_span!("start attempt", pipeline = name.as_str(), attempt).entered();
+        match self.server.launch(name, pipeline) {
+            Ok(process) => {
+                self.running.insert(name.clone(), Running { process, since: self.now() });
+                self.local.insert(name.clone(), LocalState::Running { attempt, stop_mode: None });
+                tracing::info!(pipeline = name.as_str(), attempt, "starts");
+            }
+            Err(error) => {
+                tracing::warn!(pipeline = name.as_str(), attempt, "{error}");
+                let (how, error) = (Outcome::Failed, Some(Problem::of(&error)));
+                let (pause_ms, restarts) = (RETRY_PAUSE.as_millis() as u64, Restarts::default());
+                let checkpoint = pipeline.last().and_then(|last| last.checkpoint);
+                self.set_ended(name, attempt, Ended { how, error, checkpoint, restart: true, pause_ms, restarts });
+            }
+        }
+        Done::Yes
+    }
+
+    /// Requests a process to stop.
+    fn request_stop(&mut self, name: &Name, pipeline: &Pipeline, mode: StopMode) -> Result<Done> {
+        let Some(running) = self.running.get(name) else { return Ok(Done::Yes) };
+        let Some(LocalState::Running { attempt, .. }) = self.local.get(name) else { return Ok(Done::Yes) };
+        match mode {
+            StopMode::Kill => running.process.signal(Signal::SIGKILL),
+            StopMode::Stop => running.process.signal(Signal::SIGTERM),
+            StopMode::Drain => {
+                let definition = definition_of(pipeline, pipeline.last().map_or(0, |last| last.version))?;
+                let store = store_of(name, definition)?;
+                let log = Log::read(&store)?;
+                let has_started = match log.newest_start() {
+                    Some(Record::Start { attempt: Some(newest), .. }) => newest.number == *attempt && !newest.over,
+                    _ => false,
+                };
+                if !has_started {
+                    return Ok(Done::Later(DRAIN_PAUSE));
+                }
+                StopRequest { drain: true }.send(&store, log.generation())?;
+            }
+        }
+        let attempt = *attempt;
+        self.local.insert(name.clone(), LocalState::Running { attempt, stop_mode: Some(mode) });
+        Ok(Done::Yes)
+    }
+
+    fn process_ended(&mut self, name: &Name, attempt: u64, status: ExitStatus) {
+        let Some(running) = self.running.remove(name) else { return };
+        let admin_socket = self.server.admin_socket(name, attempt);
+        let sockets = (0..).map(|process| admin_socket::path_of(&admin_socket, process));
+        sockets.map_while(|admin_socket| fs::remove_file(admin_socket).ok()).for_each(drop);
+        let state = self.server.state();
+        let pipeline = state.pipelines.get(name);
+        let notes = ExitReport::take(&self.server.notes(name));
+        // an attempt that was abandoned has its end in the log
+        let Some(pipeline) = pipeline.filter(|of| of.open().is_some_and(|open| open.number == attempt)) else {
+            self.local.remove(name);
+            return;
+        };
+        // any node reports a failure, since process 0 may wait for its peers; only the node of process 0 reports success
+        if !self.has_first_process(pipeline) && (status.success() || self.stopping.is_some()) {
+            self.local.insert(name.clone(), LocalState::Left { attempt });
+            return;
+        }
+        let uptime = self.now().saturating_sub(running.since);
+        let end = self.ending(name, pipeline, uptime).outcome(&End::of(status), notes);
+        match (&end.how, &end.error) {
+            (Outcome::Failed, Some(error)) => {
+                let next = match (end.restart, end.pause_ms / 1000) {
+                    (true, 0) => "starts again".to_owned(),
+                    (true, seconds) => format!("starts again in {seconds} s"),
+                    (false, _) => "waits for a person".to_owned(),
+                };
+                tracing::warn!(pipeline = name.as_str(), attempt, "{}; it {next}", error.detail);
+            }
+            (how, _) => tracing::info!(pipeline = name.as_str(), attempt, "has {}", how.text()),
+        }
+        self.set_ended(name, attempt, end);
+    }
+
+    fn ending<'a>(&self, name: &'a Name, pipeline: &'a Pipeline, uptime: Duration) -> EndedAttempt<'a> {
+        let stop_requested = matches!(self.local.get(name), Some(LocalState::Running { stop_mode: Some(_), .. }));
+        let drained = pipeline.last().is_some_and(|last| self.server.state().is_evicted(last));
+        EndedAttempt { name, pipeline, stop_requested, interrupted: drained || self.stopping.is_some(), uptime }
+    }
+
+    fn set_ended(&mut self, name: &Name, attempt: u64, end: Ended) {
+        self.ended.insert(name.clone(), end);
+        self.local.insert(name.clone(), LocalState::Ended { attempt });
+    }
+
+    /// Appends the end of an attempt of this server, unless the leader has abandoned it meanwhile.
+    fn record_end(&mut self, name: &Name, attempt: u64) -> Result<Done> {
+        if let Some(end) = self.ended.get(name) {
+            let now = self.server.clock.wall();
+            let recorded = self.server.with_log(|log| log.append(now, |state| Ok(end_of(state, name, attempt, end))));
+            // a server that ends does not wait for its store: without the record the attempt counts as abandoned
+            if self.stopping.is_none() {
+                recorded?;
+            } else if let Err(error) = recorded {
+                tracing::warn!(pipeline = name.as_str(), "its end cannot be noted: {error}");
+            }
+        }
+        self.ended.remove(name);
+        self.local.remove(name);
+        Ok(Done::Yes)
+    }
+
+    /// Marks this node as drained, so that it gets no new attempts.
+    fn announce_end(&self) {
+        let state = self.server.state();
+        if self.server.contacts().reachable(&state).next().is_none() {
+            return;
+        }
+        self.notify_peers(&Event::Drain { node: self.server.me().node.name });
+    }
+
+    /// Leaves the cluster, so that the others need not wait for this server.
+    fn leave(&self) {
+        let me = self.server.me();
+        self.notify_peers(&Event::Leave { node: me.node.name, joined: me.joined });
+    }
+
+    /// Appends an event about the end of this server. Shutdown continues if the append fails.
+    fn notify_peers(&self, event: &Event) {
+        let appended = self.server.with_log(|log| log.append(self.server.clock.wall(), |_| Ok(Some(event.clone()))));
+        if let Err(error) = appended {
+            tracing::warn!("the other servers cannot be told of the end: {error}");
+        }
+    }
+}
+
+/// The event that ends `attempt`, if it has not ended yet.
+fn end_of(state: &State, name: &Name, attempt: u64, end: &Ended) -> Option<Event> {
+    state.is_open(name, attempt).then(|| Event::Ended { pipeline: name.clone(), attempt, end: end.clone() })
+}

@@ -1,0 +1,477 @@
+//! Requests to the server: each is checked, and appended to the log as a new desired state.
+
+use super::record::{Definition, Deployment, DesiredStatus, Event, FirstStart, Name, Request, Spec};
+use super::state::{State, find_pipeline};
+use crate::api::problem::Problem;
+use crate::attempt::ending::store_of;
+use crate::definition::inspect::{Draft, expect_argument};
+use crate::definition::upgrade::{DryRun, upgrade_options};
+use crate::model::audit::Caller;
+use crate::model::view::Summary;
+use crate::node::{Places, Server, local_path};
+use highwater_checkpoint::log::Log;
+use highwater_checkpoint::savepoint::open_savepoint;
+use highwater_checkpoint::seal::checksum;
+use highwater_checkpoint::store::nonce;
+use highwater_core::access::resolve;
+use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::time::Epoch;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use utoipa::ToSchema;
+
+/// Numbers of workers and processes that a pipeline may have.
+const WORKERS_MAX: u16 = 1024;
+
+/// A definition to run
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Submission {
+    /// The text: SQL, or an operator graph in YAML
+    #[schema(
+        example = "CREATE TABLE t (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '1'); SELECT n FROM t;"
+    )]
+    pub definition: String,
+    /// Name of its file, for messages; one that ends in `.yaml` or `.yml` is an operator graph
+    #[serde(default = "default_file")]
+    #[schema(example = "words.sql")]
+    pub file: String,
+    /// The folder of the file, where it names functions and other definitions; else `directory`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folder: Option<String>,
+    /// The folder in which the pipeline runs, where relative paths of its tables begin; else that of the server
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
+    /// Settings that replace those of the text
+    #[serde(default)]
+    pub settings: BTreeMap<String, String>,
+    /// Worker threads of each process; as before if it is left out, at first 1
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, maximum = 1024)]
+    pub workers: Option<u16>,
+    /// Number of processes; as before if it is left out, at first 1
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, maximum = 1024)]
+    pub processes: Option<u16>,
+    /// Options that apply until the pipeline has a checkpoint of its own
+    #[serde(default)]
+    pub first_start: StartOptions,
+    /// Take no savepoint before a pipeline with state is changed
+    #[serde(default)]
+    pub no_savepoint: bool,
+    /// If `directory` does not exist on the server's machine, use the server's own for it and for `folder`
+    #[serde(default)]
+    pub directory_optional: bool,
+}
+
+fn default_file() -> String {
+    "pipeline.sql".to_owned()
+}
+
+/// Options that apply until the pipeline has a checkpoint of its own
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StartOptions {
+    /// Begin at this savepoint: its name, or the directory or URL to which it was moved
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from_savepoint: Option<String>,
+    /// Drop all state and read the input again into the same tables: from `beginning`, or from a time in RFC 3339
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reprocess: Option<String>,
+    /// The state of operators that the definition does not have any more may be dropped
+    #[serde(default)]
+    pub allow_dropped_state: bool,
+    /// Input that is gone, such as records that a topic has deleted, may be left out
+    #[serde(default)]
+    pub accept_gap: bool,
+    /// The pipeline may be taken over from another server
+    #[serde(default)]
+    pub take_over: bool,
+}
+
+/// Options of a stop
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StopOptions {
+    /// Close all windows first, as if the input had ended; the pipeline is then finished
+    #[serde(default)]
+    pub drain: bool,
+    /// Keep the last checkpoint as a savepoint of this name
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub savepoint: Option<String>,
+}
+
+/// A definition to check or preview
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CheckRequest {
+    /// The text
+    #[schema(
+        example = "CREATE TABLE t (n BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '3'); SELECT n FROM t;"
+    )]
+    pub text: String,
+    /// The folder from which it names functions and other files; else `directory`
+    #[serde(default)]
+    pub folder: Option<String>,
+    /// The folder where relative paths of its tables begin; else that of the server
+    #[serde(default)]
+    pub directory: Option<String>,
+    /// Settings that replace those of the text
+    #[serde(default)]
+    pub settings: BTreeMap<String, String>,
+    /// Language of the text
+    #[serde(default)]
+    pub kind: Language,
+}
+
+/// Language of a definition
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Language {
+    /// SQL
+    #[default]
+    Sql,
+    /// An operator graph
+    Yaml,
+}
+
+/// Result of checking a definition
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub struct Checked {
+    /// The mistakes, in the order of the text; empty if it can run
+    pub problems: Vec<Problem>,
+    /// The plan, as `highwater explain` shows it; null if something is wrong
+    pub explain: Option<String>,
+}
+
+/// A change of a pipeline that the server has.
+#[derive(Debug, Clone)]
+pub enum Change {
+    /// Start the pipeline unless it is running.
+    Start(StartOptions),
+    /// Stop the pipeline with a checkpoint, and start it again.
+    Restart,
+    /// Stop the pipeline.
+    Stop(StopOptions),
+    /// Stop and remove the pipeline; its checkpoints stay.
+    Delete,
+}
+
+impl CheckRequest {
+    pub(crate) fn into_draft(self) -> Result<Draft> {
+        let file = match self.kind {
+            Language::Sql => "pipeline.sql",
+            Language::Yaml => "pipeline.yaml",
+        };
+        let directory = absolute("directory", self.directory, &current_directory()?)?;
+        let folder = absolute("folder", self.folder, &directory)?;
+        Ok(Draft { text: self.text, file: file.to_owned(), folder, directory, settings: self.settings })
+    }
+}
+
+impl StartOptions {
+    /// The options in their stored form; none if no option is set.
+    fn kept(&self) -> Result<Option<FirstStart>> {
+        if *self == StartOptions::default() {
+            return Ok(None);
+        }
+        let StartOptions { from_savepoint, reprocess, allow_dropped_state, accept_gap, take_over } = self.clone();
+        if from_savepoint.is_some() && reprocess.is_some() {
+            return Err(Error::invalid("a pipeline begins at a savepoint or reads its input again, not both"));
+        }
+        let reprocess =
+            reprocess.map(|text| text.parse()).transpose().map_err(|reason: String| Error::invalid(reason))?;
+        Ok(Some(FirstStart { key: nonce()?, from_savepoint, reprocess, allow_dropped_state, accept_gap, take_over }))
+    }
+}
+
+impl Server {
+    /// Defines a pipeline, or a new version of it, and runs it. Its name is `name`, or the one that the definition gives it, or that of its
+    /// file. A definition that runs already is left alone. Returns the pipeline as it is then.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] for a definition that `highwater check` refuses, with the same message.
+    pub fn submit(&self, name: Option<Name>, submission: Submission, caller: &Caller) -> Result<Summary> {
+        if let Some(name) = self.repeated(caller.request.as_ref())? {
+            let state = self.state();
+            return Ok(self.summary(&state, &name, find_pipeline(&state, &name)?));
+        }
+        let (name, definition, first_start) = self.validated(name, &submission)?;
+        // if the pipeline's store is unavailable or damaged, its attempts report that
+        let checkpoint = newest_checkpoint(&name, &definition).unwrap_or_default();
+        if let Ok(DryRun { refusal: Some(refusal), .. }) =
+            self.effect(&name, &definition, &submission.definition, first_start.clone(), checkpoint)
+        {
+            return Err(refusal.into_error());
+        }
+        let version = self.version(&name, &submission.definition, &definition)?;
+        let set_spec = |state: &State| {
+            let known = state.pipelines.get(&name).filter(|known| known.is_listed());
+            let before = known.and_then(|known| known.spec.as_ref()).map(|recorded| &recorded.spec);
+            let workers = submission.workers.or(before.map(|spec| spec.workers)).unwrap_or(1);
+            let processes = submission.processes.or(before.map(|spec| spec.processes)).unwrap_or(1);
+            // options of a first start that has not committed anything still apply
+            let first_start = first_start.clone().or_else(|| before?.first_start.clone());
+            let mut spec = Spec { first_start, ..Spec::running(Deployment { version, workers, processes }) };
+            if known.is_some_and(|known| known.open().is_some())
+                && before.is_some_and(|before| before.persistent() == spec)
+            {
+                return Ok(None);
+            }
+            spec.upgrade = known.and_then(|known| upgrade_options(known, &spec, checkpoint, !submission.no_savepoint));
+            Ok(Some(Event::SetSpec { pipeline: name.clone(), spec, request: caller.request.clone() }))
+        };
+        let state = self.append_change(caller, set_spec)?;
+        Ok(self.summary(&state, &name, find_pipeline(&state, &name)?))
+    }
+
+    /// The effect that [`Server::submit`] would have on the pipeline's state.
+    pub fn dry_run(&self, name: Option<Name>, submission: &Submission) -> Result<DryRun> {
+        let (name, definition, first_start) = self.validated(name, submission)?;
+        self.effect(&name, &definition, &submission.definition, first_start, newest_checkpoint(&name, &definition)?)
+    }
+
+    /// Checks the definition and the start options of `submission`, and returns them as the log has them.
+    fn validated(&self, name: Option<Name>, submission: &Submission) -> Result<(Name, Definition, Option<FirstStart>)> {
+        let first_start = submission.first_start.kept()?;
+        let (name, definition) = self.defined(name, submission.clone())?;
+        expect_savepoint(&name, &definition, &submission.first_start, &self.places)?;
+        Ok((name, definition, first_start))
+    }
+
+    fn effect(
+        &self,
+        name: &Name,
+        definition: &Definition,
+        text: &str,
+        first_start: Option<FirstStart>,
+        checkpoint: Option<Epoch>,
+    ) -> Result<DryRun> {
+        let state = self.state();
+        let pending = state.pipelines.get(name).filter(|known| known.is_first_start(checkpoint));
+        let options = first_start.or_else(|| pending?.spec.as_ref()?.spec.first_start.clone()).unwrap_or_default();
+        if checkpoint.is_none() && options.from_savepoint.is_none() {
+            return Ok(DryRun { name: name.to_string(), ..DryRun::default() });
+        }
+        let Definition { file, folder, directory, mut settings, store, .. } = definition.clone();
+        settings.extend([("pipeline.name".to_owned(), name.to_string()), ("checkpoint_store".to_owned(), store)]);
+        let draft = Draft { text: text.to_owned(), file, folder: folder.into(), directory: directory.into(), settings };
+        let mut effect = self.compare(&draft, options.from_savepoint.as_deref())?;
+        effect.refusal.take_if(|_| options.allow_dropped_state);
+        Ok(if options.reprocess.is_some() { effect.reprocessed() } else { effect })
+    }
+
+    /// Appends the desired state of pipeline `name` after `change`.
+    ///
+    /// # Errors
+    /// [`ErrorKind::NotFound`] if there is no such pipeline, [`ErrorKind::Invalid`] if there is nothing to stop.
+    pub fn change(&self, name: &Name, change: &Change, caller: &Caller) -> Result<()> {
+        if self.repeated(caller.request.as_ref())?.is_some() {
+            return Ok(());
+        }
+        let first_start = match change {
+            Change::Start(options) => {
+                let state = self.state();
+                let known = find_pipeline(&state, name)?;
+                let version = known.spec.as_ref().map_or(0, |recorded| recorded.spec.version);
+                known
+                    .definition(version)
+                    .map_or(Ok(()), |definition| expect_savepoint(name, definition, options, &self.places))?;
+                options.kept()?
+            }
+            _ => None,
+        };
+        let set_spec = |state: &State| {
+            let known = find_pipeline(state, name)?;
+            let before = &known.spec.as_ref().expect("a listed pipeline has a desired state").spec;
+            let before = before.persistent();
+            let spec = match change {
+                Change::Start(_) => {
+                    let first_start = first_start.clone().or(before.first_start.clone());
+                    Spec { state: DesiredStatus::Running, first_start, ..before.clone() }
+                }
+                Change::Restart => Spec { state: DesiredStatus::Running, ..before.clone() },
+                Change::Stop(_) if known.open().is_none() && !known.is_due() => {
+                    let how =
+                        known.last().and_then(|last| last.end.as_ref()).map_or("not begun", |end| end.2.how.text());
+                    return Err(Error::invalid(format!("the pipeline does not run: it has {how}")));
+                }
+                Change::Stop(StopOptions { drain, savepoint }) => {
+                    let state = if *drain { DesiredStatus::Drained } else { DesiredStatus::Stopped };
+                    savepoint.as_deref().map_or(Ok(()), |name| Name::new(name).map(drop))?;
+                    Spec { state, savepoint: savepoint.clone(), ..before.clone() }
+                }
+                Change::Delete => Spec { state: DesiredStatus::Deleted, first_start: None, ..before.clone() },
+            };
+            let changes = spec != before || matches!(change, Change::Restart) || known.open().is_none();
+            Ok(changes.then(|| Event::SetSpec { pipeline: name.clone(), spec, request: caller.request.clone() }))
+        };
+        self.append_change(caller, set_spec).map(drop)
+    }
+
+    /// The pipeline of `request`, if that was applied before.
+    fn repeated(&self, request: Option<&Request>) -> Result<Option<Name>> {
+        let state = self.state();
+        let Some((request, (name, known))) = request.and_then(|request| Some((request, state.request(&request.key)?)))
+        else {
+            return Ok(None);
+        };
+        match known == request {
+            true => Ok(Some(name.clone())),
+            false => Err(Error::invalid(format!("Idempotency-Key '{}' was that of another request", request.key))
+                .help("each request has a key of its own, and only its repetitions have the same")),
+        }
+    }
+
+    /// Plans the submitted definition in a separate process, and returns the pipeline's name and the definition's metadata.
+    fn defined(&self, name: Option<Name>, submission: Submission) -> Result<(Name, Definition)> {
+        let Submission {
+            definition: text,
+            file,
+            folder,
+            directory,
+            settings: given,
+            workers,
+            processes,
+            directory_optional,
+            ..
+        } = submission;
+        let numbers = [("workers", workers), ("processes", processes)];
+        if let Some((what, _)) =
+            numbers.iter().find(|(_, number)| number.is_some_and(|n| !(1..=WORKERS_MAX).contains(&n)))
+        {
+            return Err(Error::invalid(format!("'{what}' is from 1 to {WORKERS_MAX}")));
+        }
+        if Path::new(&file).file_name().is_none_or(|name| name != file.as_str()) || file.len() > 200 {
+            return Err(Error::invalid(format!("'{file}' is not the name of a file"))
+                .help("'file' has no folder: that is what 'folder' is for"));
+        }
+        let is_remote = directory_optional && directory.as_ref().is_some_and(|path| !Path::new(path).is_dir());
+        let (directory, folder) = if is_remote { (None, None) } else { (directory, folder) };
+        let directory = absolute("directory", directory, &current_directory()?)?;
+        let folder = absolute("folder", folder, &directory)?;
+        let draft = Draft { text, file, folder, directory, settings: given };
+        let found = self.inspect(&draft)?;
+        let Draft { text, file, folder, directory, settings: given } = draft;
+        let stem = || Path::new(&file).file_stem().map_or_else(String::new, |stem| stem.to_string_lossy().into_owned());
+        let name = match name {
+            Some(name) => name,
+            None => Name::new(&found.name.unwrap_or_else(stem))?,
+        };
+        let store = match found.store {
+            None => self.places.store.clone(),
+            Some(url) if url.contains("://") => url,
+            Some(path) => directory.join(path).display().to_string(),
+        };
+        if let Some(path) = local_path(&store).filter(|path| Some(*path) != local_path(&self.places.store)) {
+            // the pipeline writes into the folder of its name
+            self.places
+                .policy
+                .check_file(&path.join(name.as_str()))
+                .map_err(|error| error.about("setting 'checkpoint_store'"))?;
+        }
+        let definition = Definition {
+            file,
+            blake3: checksum(text.as_bytes()),
+            folder: folder.display().to_string(),
+            directory: directory.display().to_string(),
+            settings: given,
+            store,
+            tolerant: found.tolerant,
+            embedded_broker: found.embedded_broker,
+            node: found.embedded_broker.then(|| self.me().node.name),
+            portable: found.portable,
+        };
+        Ok((name, definition))
+    }
+
+    /// Plans a definition as [`Server::submit`] does, and returns its errors.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] for a wrong request; errors in the definition are in the response.
+    pub fn check(&self, request: CheckRequest) -> Result<Checked> {
+        match self.inspect(&request.into_draft()?) {
+            Ok(found) => Ok(Checked { problems: Vec::new(), explain: Some(found.explain) }),
+            Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Internal) => Err(error),
+            Err(error) => {
+                let first_problem = |error: &Error| Problem { also: Vec::new(), ..Problem::of(error) };
+                Ok(Checked { problems: error.each().map(first_problem).collect(), explain: None })
+            }
+        }
+    }
+
+    /// The version of `definition`: an old one if the pipeline had the very same before, else a new one.
+    fn version(&self, name: &Name, text: &str, definition: &Definition) -> Result<u64> {
+        self.with_log(|log| {
+            loop {
+                let state = log.state();
+                let versions = state.pipelines.get(name).map(|known| &known.versions);
+                let same =
+                    versions.and_then(|all| all.iter().rev().find(|(_, known)| known.definition.is_same(definition)));
+                if let Some((version, _)) = same {
+                    return Ok(*version);
+                }
+                let mut next = versions.and_then(|all| all.last_key_value()).map_or(0, |(version, _)| *version) + 1;
+                // a text without its record was left by a server that died between the two
+                while !log.keep_definition(name, next, text)? {
+                    next += 1;
+                }
+                let define = |state: &State| {
+                    let known = state.pipelines.get(name).and_then(|known| known.versions.last_key_value());
+                    let define =
+                        || Event::Define { pipeline: name.clone(), version: next, definition: definition.clone() };
+                    Ok(known.is_none_or(|(version, _)| *version < next).then(define))
+                };
+                if log.append(self.clock.wall(), define)?.is_some() {
+                    return Ok(next);
+                }
+            }
+        })
+    }
+}
+
+fn newest_checkpoint(name: &Name, definition: &Definition) -> Result<Option<Epoch>> {
+    // opening a store would create its directory
+    if local_path(&definition.store).is_some_and(|path| !path.join(name.as_str()).exists()) {
+        return Ok(None);
+    }
+    Ok(Log::read(&store_of(name, definition)?)?.last_epoch())
+}
+
+fn current_directory() -> Result<PathBuf> {
+    std::env::current_dir().map_err(|error| Error::unavailable(format!("no directory to run in: {error}")))
+}
+
+/// The folder that a request calls `what`, or `preset`.
+fn absolute(what: &str, folder: Option<String>, preset: &Path) -> Result<PathBuf> {
+    let folder = folder.map_or_else(|| preset.to_owned(), PathBuf::from);
+    match folder.is_absolute() && folder.is_dir() {
+        true => Ok(folder),
+        false => Err(Error::invalid(format!("'{what}' is {}, which is no folder here", folder.display()))
+            .help("give its whole path on the server's machine")),
+    }
+}
+
+/// Refuses a savepoint that does not exist. Otherwise the pipeline would fail at each start until another one is given.
+fn expect_savepoint(name: &Name, definition: &Definition, options: &StartOptions, places: &Places) -> Result<()> {
+    let Some(place) = &options.from_savepoint else { return Ok(()) };
+    expect_argument(place)?;
+    let store = store_of(name, definition)?;
+    let is_own = Name::new(place).is_ok() && Log::read(&store)?.savepoints().any(|(_, known, ..)| known == place);
+    if let Some(path) = local_path(place).filter(|_| !is_own).map(|path| Path::new(&definition.directory).join(path)) {
+        // savepoints of other pipelines are in the server's store
+        let in_store = local_path(&places.store).and_then(|store| resolve(store).ok()).zip(resolve(&path).ok());
+        let is_misspelt_name = Name::new(place).is_ok() && !path.exists();
+        if !is_misspelt_name && !in_store.is_some_and(|(store, path)| path.starts_with(store)) {
+            places.policy.check_file(&path).map_err(|error| error.about("savepoint"))?;
+        }
+    }
+    // the pipeline runs in this directory, and the server elsewhere
+    let resolved = Path::new(&definition.directory).join(place);
+    let found = match open_savepoint(place, &store) {
+        Err(_) if resolved.is_dir() => open_savepoint(&resolved.display().to_string(), &store),
+        found => found,
+    };
+    found.map(drop)
+}

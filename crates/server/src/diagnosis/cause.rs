@@ -1,0 +1,111 @@
+//! The causes for which a pipeline waits, as the API shows them.
+
+mod start_times;
+
+pub(crate) use start_times::StartTimes;
+
+use highwater_core::time::{Micros, format_micros};
+use highwater_runtime::metrics::facts::SplitFacts;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Something that a pipeline waits for
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Cause {
+    /// Kind of the cause
+    pub cause: Reason,
+    /// Description for people
+    pub text: String,
+    /// Since when, in RFC 3339
+    pub since: Option<String>,
+    /// True if `since` is the time at which the cause was first seen: it may be older
+    pub since_first_seen: bool,
+    /// Index of the step
+    pub step: Option<usize>,
+    /// Name of the split that the step reads
+    pub split: Option<String>,
+    /// Advice
+    pub help: Option<String>,
+}
+
+/// Kind of a cause
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Reason {
+    /// The pipeline has failed and waits for a person
+    Failed,
+    /// Somebody has stopped it
+    Stopped,
+    /// The input has ended
+    Finished,
+    /// The process died, and the next one begins soon
+    Restarting,
+    /// The process begins or ends, or its node does not answer
+    NoAnswer,
+    /// The server cannot read or write the store
+    StoreUnavailable,
+    /// The leader sends no heartbeats, and no other node has taken over yet
+    NoLeader,
+    /// No node can take the pipeline
+    NotPlaced,
+    /// A process of the pipeline exists, and does not answer
+    SilentProcess,
+    /// A sink that is written at least once tries again after an error
+    CannotWrite,
+    /// The target of a sink refuses committed records, or does not answer
+    CannotPublish,
+    /// A sink does not take rows as fast as they come
+    SlowSink,
+    /// A service that is looked up in does not answer as fast as rows come
+    SlowLookup,
+    /// A step takes more time than there is
+    SlowStep,
+    /// One worker has most of the work of a step: a key with many rows
+    SlowWorker,
+    /// No rows come
+    NoRows,
+    /// A split without rows holds the watermark back
+    SilentSplit,
+    /// A split has rows that cannot be read yet: an open transaction, or a broker that is out of reach
+    UnreadableSplit,
+    /// A split with a backlog holds the watermark back
+    SplitBehind,
+    /// Rows come, but their times are old
+    OldTimes,
+    /// No row passes a step
+    NothingPasses,
+    /// Rows come after their window has closed
+    LateRows,
+    /// The window is not over yet
+    WindowOpen,
+    /// Results leave when the input has ended
+    WaitsForEnd,
+    /// Rows leave with the next checkpoint
+    WaitsForCheckpoint,
+    /// Readers of a sink's topic wait for the open transaction of another producer
+    OpenTransaction,
+    /// Rows are in a file that is not complete yet
+    FileOpen,
+}
+
+impl Cause {
+    pub(crate) fn new(cause: Reason, text: String) -> Cause {
+        Cause { cause, text, since: None, since_first_seen: false, step: None, split: None, help: None }
+    }
+
+    pub(crate) fn since(self, since: Micros) -> Cause {
+        Cause { since: Some(format_micros(since - since.rem_euclid(1000))), ..self }
+    }
+
+    pub(crate) fn step(self, step: usize) -> Cause {
+        Cause { step: Some(step), ..self }
+    }
+
+    pub(crate) fn split(self, split: &SplitFacts) -> Cause {
+        Cause { step: Some(split.source), split: Some(split.split.clone()), ..self }
+    }
+
+    pub(crate) fn help(self, help: impl Into<String>) -> Cause {
+        Cause { help: Some(help.into()), ..self }
+    }
+}

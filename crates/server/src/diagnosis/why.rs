@@ -1,0 +1,471 @@
+//! Diagnoses why a pipeline makes no progress: a pure function of its status and statistics.
+//!
+//! Causes are listed in the order in which they delay rows, the most immediate first:
+//!
+//! 1. no process runs or responds, or a user has to decide;
+//! 2. a step has finished fewer epochs than the steps that it reads: it is slow, or its lookup table or sink is;
+//! 3. the watermark is stalled: because of one split, or because no rows come;
+//! 4. rows do not pass a condition, or come too late for their windows;
+//! 5. rows wait by design: for the end of a window, of the input, or for a checkpoint;
+//! 6. rows are written, and readers do not see them: they are behind an open transaction, or in a file that is not complete.
+
+pub use super::cause::{Cause, Reason};
+
+use crate::attempt::admin_socket::NoFacts;
+use crate::model::view::{Status, Summary};
+use highwater_core::time::{Micros, format_micros};
+use highwater_runtime::metrics::Role;
+use highwater_runtime::metrics::facts::{Facts, Publishing, Release, SplitFacts, StepFacts, WorkerFacts};
+use std::time::Duration;
+
+/// Seconds after which an unfinished epoch or a split without rows is reported.
+const STALL_SECONDS: f64 = 2.0;
+
+/// Lag of a watermark behind the others, and behind the wall clock, from which it is reported.
+const BEHIND: Micros = 10_000_000;
+const OLD: Micros = 60_000_000;
+
+/// Share of a worker's time in a step from which the worker counts as busy with it.
+const BUSY: f64 = 0.5;
+
+/// Share of a worker's time in all steps from which it counts as saturated.
+const SATURATED: f64 = 0.9;
+
+/// Seconds after which a publisher's unfinished job is reported.
+const PUBLISH_AGE: f64 = 5.0;
+
+/// Seconds without a checkpoint after which rows are reported as waiting for one.
+const CHECKPOINT_AGE: f64 = 10.0;
+
+/// The causes for which the pipeline of `summary` waits, the nearest first. `facts` are those of its processes. `blockers` returns the
+/// causes in the cluster, which matter only while a process is to be started or stopped.
+pub fn why(summary: &Summary, facts: Result<&Facts, NoFacts>, blockers: impl FnOnce() -> Vec<Cause>) -> Vec<Cause> {
+    let name = &summary.name;
+    let detail = || summary.error.as_ref().map_or("it is not known why".to_owned(), |error| error.detail.clone());
+    let status_cause = match summary.status {
+        Status::Running => None,
+        Status::Failed => {
+            let hint = summary.error.as_ref().and_then(|error| error.help.clone());
+            let hint = hint.unwrap_or_else(|| "mend the cause".to_owned());
+            let cause = Cause::new(Reason::Failed, format!("it has failed: {}", detail()));
+            Some(cause.help(format!("{hint}; then `highwater start {name}`")))
+        }
+        Status::Stopped => {
+            let cause = Cause::new(Reason::Stopped, "somebody has stopped it".to_owned());
+            Some(cause.help(format!("`highwater start {name}` goes on where it was")))
+        }
+        Status::Finished => {
+            Some(Cause::new(Reason::Finished, "its input has ended, and all of it is written".to_owned()))
+        }
+        Status::Restarting => {
+            let cause = Cause::new(
+                Reason::Restarting,
+                summary
+                    .error
+                    .as_ref()
+                    .map_or("it starts again".to_owned(), |_| format!("it starts again: {}", detail())),
+            );
+            Some(cause.help(format!("`highwater logs {name}` shows what it said last")))
+        }
+        Status::Starting | Status::Stopping => {
+            Some(Cause::new(Reason::NoAnswer, format!("it is {} now", summary.status.text())))
+        }
+    };
+    let with_start_time = |cause: Cause| Cause { since: cause.since.or_else(|| Some(summary.since.clone())), ..cause };
+    let status_cause = match (status_cause, facts) {
+        (Some(cause), _) if matches!(cause.cause, Reason::Failed | Reason::Stopped | Reason::Finished) => {
+            return vec![with_start_time(cause)];
+        }
+        (_, Err(NoFacts::Unresponsive { process, pid })) => return vec![unresponsive_process(summary, process, pid)],
+        (Some(cause), _) => cause,
+        (None, Ok(facts)) if facts.steps.iter().any(|step| !step.workers.is_empty()) => {
+            return Analyzer(facts, summary.since_ms as f64 / 1e3).causes(name);
+        }
+        (None, _) => Cause::new(Reason::NoAnswer, "its process begins, or its node does not answer".to_owned())
+            .help(format!("`highwater logs {name}` shows what it does")),
+    };
+    blockers().into_iter().chain([status_cause]).map(with_start_time).collect()
+}
+
+fn unresponsive_process(summary: &Summary, process: usize, pid: Option<i32>) -> Cause {
+    let node = summary.node.as_ref().map_or(String::new(), |node| format!(" on node '{node}'"));
+    let text = format!("its process {process}{node} does not answer: it is suspended, or the machine is overloaded");
+    let pid = pid.map_or("PID".to_owned(), |pid| pid.to_string());
+    let help =
+        format!("`kill -CONT {pid}` wakes it; after `kill -9 {pid}` the pipeline goes on from its last checkpoint");
+    Cause::new(Reason::SilentProcess, text).help(help)
+}
+
+/// The facts of a run, and its duration in seconds.
+struct Analyzer<'a>(&'a Facts, f64);
+
+/// A time without fractions of a second.
+fn seconds(seconds: f64) -> String {
+    humantime::format_duration(Duration::from_secs(seconds.max(0.0) as u64)).to_string()
+}
+
+fn sum(step: &StepFacts, of: fn(&WorkerFacts) -> u64) -> u64 {
+    step.workers.iter().map(of).sum()
+}
+
+impl Analyzer<'_> {
+    /// The causes for which the running pipeline `name` waits.
+    fn causes(&self, name: &str) -> Vec<Cause> {
+        let (mut causes, slow) = (self.unwritten(), self.slow());
+        let is_backpressured = !slow.is_empty();
+        causes.extend(slow);
+        causes.extend(self.saturated().filter(|_| !is_backpressured));
+        causes.extend(self.watermark(is_backpressured));
+        causes.extend(self.passes_nothing());
+        causes.extend(self.late());
+        causes.extend(self.waits(name));
+        causes.extend(self.behind_transactions());
+        causes.extend(self.open_files());
+        causes
+    }
+
+    fn steps(&self) -> impl Iterator<Item = (usize, &StepFacts)> {
+        self.0.steps.iter().enumerate()
+    }
+
+    /// The time `seconds` before these facts.
+    fn ago(&self, seconds: f64) -> Micros {
+        self.0.at.saturating_sub((seconds * 1e6) as i64)
+    }
+
+    fn splits_of(&self, source: usize) -> impl Iterator<Item = &SplitFacts> {
+        self.0.splits.iter().filter(move |split| split.source == source)
+    }
+
+    /// True if no more rows come from step `id`.
+    fn ended(&self, id: usize) -> bool {
+        let inputs = &self.0.steps[id].inputs;
+        match self.0.steps[id].role {
+            Role::Source => self.splits_of(id).next().is_some() && self.splits_of(id).all(|split| split.ended),
+            _ => !inputs.is_empty() && inputs.iter().all(|input| self.ended(*input)),
+        }
+    }
+
+    /// The nearest upstream steps that track epochs, and the steps between, which do not.
+    fn before(&self, id: usize) -> (Vec<usize>, Vec<usize>) {
+        let (mut known, mut between) = (Vec::new(), Vec::new());
+        let mut open = self.0.steps[id].inputs.clone();
+        while let Some(from) = open.pop() {
+            if self.ended(from) {
+                continue;
+            }
+            match self.0.steps[from].epochs() {
+                Some(_) => known.push(from),
+                None => {
+                    between.push(from);
+                    open.extend(&self.0.steps[from].inputs);
+                }
+            }
+        }
+        (known, between)
+    }
+
+    /// True if step `from` is upstream of step `id`.
+    fn reads(&self, id: usize, from: usize) -> bool {
+        self.0.steps[id].inputs.iter().any(|input| *input == from || self.reads(*input, from))
+    }
+
+    /// Sinks whose target refuses rows, or does not respond.
+    fn unwritten(&self) -> Vec<Cause> {
+        let stuck = self.steps().filter_map(|(id, step)| {
+            let kept =
+                "look at the broker, disk or service that it writes to; checkpoints keep the rows until it takes them";
+            let cause = match step.workers.iter().find_map(|worker| worker.retry.as_ref()) {
+                Some(retry) if step.release == Release::AtCheckpoint => {
+                    let text = format!("{} cannot publish, and tries again: {}", step.name, retry.error);
+                    Cause::new(Reason::CannotPublish, text).since(retry.since).help(kept)
+                }
+                Some(retry) => {
+                    let text = format!("{} cannot write, and tries again: {}", step.name, retry.error);
+                    Cause::new(Reason::CannotWrite, text)
+                        .since(retry.since)
+                        .help("look at the broker or database that it writes to")
+                }
+                None => {
+                    let since = self.publishing_since(step, |state| state.busy_since, PUBLISH_AGE)?;
+                    let text = format!("{} waits for its target to take the rows of a checkpoint", step.name);
+                    Cause::new(Reason::CannotPublish, text).since(since).help(kept)
+                }
+            };
+            Some(cause.step(id))
+        });
+        stuck.collect()
+    }
+
+    /// The earliest `time` of the step's publishers, if it is at least `age` seconds ago.
+    fn publishing_since(&self, step: &StepFacts, time: fn(Publishing) -> Option<Micros>, age: f64) -> Option<Micros> {
+        step.workers.iter().filter_map(|worker| time(worker.publishing)).min().filter(|since| *since <= self.ago(age))
+    }
+
+    /// Sinks whose rows are behind an open transaction of another writer.
+    fn behind_transactions(&self) -> Vec<Cause> {
+        let hidden = self.steps().filter_map(|(id, step)| {
+            let open = self.0.open_transactions.iter().filter(|open| open.step == id).min_by_key(|open| open.since)?;
+            // a publisher that is busy has a transaction of its own
+            if self.publishing_since(step, |state| state.busy_since, STALL_SECONDS).is_some() {
+                return None;
+            }
+            let text = format!("readers of committed records do not see what {} writes behind an open transaction at {}", step.name, open.place);
+            let help = "`kafka-transactions.sh describe-producers` names its producer; the broker aborts it after its transaction.timeout.ms";
+            Some(Cause { since_first_seen: true, ..Cause::new(Reason::OpenTransaction, text).since(open.since).step(id).help(help) })
+        });
+        hidden.collect()
+    }
+
+    /// Sinks with rows in a file that is not complete.
+    fn open_files(&self) -> Vec<Cause> {
+        let open = self.steps().filter_map(|(id, step)| {
+            let since = self.publishing_since(step, |state| state.file_open_since, STALL_SECONDS)?;
+            let text = format!("{} has rows in a file that appears only when it is complete", step.name);
+            let help = "a 'path' that ends in / and 'sink.rolling.interval' = '1 min' complete a file each minute";
+            Some(Cause::new(Reason::FileOpen, text).since(since).step(id).help(help))
+        });
+        open.collect()
+    }
+
+    /// The busiest step of a saturated worker. Steps of one worker take turns, so none of them need fall behind the others.
+    fn saturated(&self) -> Option<Cause> {
+        let share = |step: &StepFacts, worker: usize| step.workers.get(worker).map_or(0.0, |of| of.share);
+        let load = |worker: usize| self.steps().map(|(_, step)| share(step, worker)).sum::<f64>();
+        let workers = self.steps().map(|(_, step)| step.workers.len()).max()?;
+        let worker =
+            (0..workers).max_by(|a, b| load(*a).total_cmp(&load(*b))).filter(|worker| load(*worker) >= SATURATED)?;
+        let (id, step) = self.steps().max_by(|(_, a), (_, b)| share(a, worker).total_cmp(&share(b, worker)))?;
+        Some(self.busy(step).step(id))
+    }
+
+    /// Steps that have finished fewer epochs than their inputs.
+    fn slow(&self) -> Vec<Cause> {
+        let held = self.steps().filter_map(|(id, step)| {
+            let own = step.epochs()?;
+            let (known, between) = self.before(id);
+            let steps = &self.0.steps;
+            let (given, last) = known.iter().filter_map(|id| Some((steps[*id].epochs()?, *id))).min()?;
+            // the oldest open epoch is due since the inputs have finished it; how long ago that was is known only for their last one
+            let age = |step: &StepFacts| step.workers.iter().map(|worker| worker.epoch_age).fold(0.0, f64::max);
+            let due = match given.checked_sub(own)? {
+                0 => return None,
+                1 => age(&steps[last]).min(age(step)),
+                _ => age(step),
+            };
+            (due >= STALL_SECONDS).then(|| self.slowest(id, between, due))
+        });
+        held.collect()
+    }
+
+    /// Finds the slow step: `id`, or one `between` it and its inputs, which do not track epochs.
+    fn slowest(&self, id: usize, between: Vec<usize>, due: f64) -> Cause {
+        let share = |id: usize| self.0.steps[id].workers.iter().map(|worker| worker.share).fold(0.0, f64::max);
+        let busiest = between.into_iter().chain([id]).max_by(|a, b| share(*a).total_cmp(&share(*b))).unwrap_or(id);
+        let found = if share(busiest) >= BUSY { busiest } else { id };
+        let step = &self.0.steps[found];
+        let waited = seconds(due);
+        let last = step.epochs().and_then(|epochs| epochs.checked_sub(1));
+        let own = last.map_or(String::new(), |epoch| format!(" after epoch {epoch}"));
+        let cause = match step.role {
+            Role::Lookup => {
+                let text = format!("{} waits for answers: nothing is complete{own} for {waited}", step.name);
+                Cause::new(Reason::SlowLookup, text).help(
+                    "look at the service that it asks; 'lookup.parallelism' asks more at a time, a cache asks less often",
+                )
+            }
+            Role::Sink if share(found) < BUSY => {
+                let text = format!("{} has not written what came{own} for {waited}, so sources wait for it", step.name);
+                Cause::new(Reason::SlowSink, text).help("look at the broker, disk or service that it writes to")
+            }
+            _ => self.busy(step),
+        };
+        cause.since(self.ago(due)).step(found)
+    }
+
+    fn busy(&self, step: &StepFacts) -> Cause {
+        let mut shares: Vec<(f64, usize)> =
+            step.workers.iter().enumerate().map(|(worker, of)| (of.share, worker)).collect();
+        shares.sort_by(|a, b| b.0.total_cmp(&a.0));
+        match shares.as_slice() {
+            [(most, worker), (next, _), ..] if *most >= BUSY && *next < most / 2.0 => {
+                let text = format!(
+                    "worker {worker} alone is busy with {}, {:.0} % of its time: one key or split has most of the rows",
+                    step.name,
+                    most.min(1.0) * 100.0
+                );
+                Cause::new(Reason::SlowWorker, text).help("group by more columns first, or leave the key out")
+            }
+            shares => {
+                let most = shares.first().map_or(0.0, |(most, _)| *most);
+                let text = format!(
+                    "{} takes longer than rows need to come: {:.0} % of a worker's time",
+                    step.name,
+                    most.min(1.0) * 100.0
+                );
+                Cause::new(Reason::SlowStep, text).help("`highwater submit FILE --workers N` gives it more workers")
+            }
+        }
+    }
+
+    /// Finds what holds the watermark back, or that no input arrives. Under backpressure sources pause, so a split
+    /// without rows is not conclusive.
+    fn watermark(&self, is_backpressured: bool) -> Option<Cause> {
+        let is_stalled = |seconds: f64| seconds >= STALL_SECONDS && !is_backpressured;
+        let by_time = |step: &StepFacts| matches!(step.release, Release::Window { .. } | Release::Session { .. });
+        let timed = |source: usize| matches!(self.0.steps[source].release, Release::Source { timed: true, .. });
+        let waits = |source: usize| self.steps().any(|(id, step)| by_time(step) && self.reads(id, source));
+        let open: Vec<&SplitFacts> = self.0.splits.iter().filter(|split| !split.ended).collect();
+        let last = open.iter().map(|split| split.silent).min_by(f64::total_cmp)?;
+        let windowed = open.iter().any(|split| waits(split.source));
+        if is_stalled(last) && open.iter().all(|split| split.caught_up) {
+            let tail = if windowed { ", and open windows close only when later ones come" } else { "" };
+            let text = format!("no rows come: the last one came {} ago{tail}", seconds(last));
+            let cause = Cause::new(Reason::NoRows, text).since(self.ago(last));
+            return Some(match windowed {
+                true => cause.help(
+                    "'scan.watermark.when-all-idle' = 'wall_clock' in the tables lets windows close by the clock",
+                ),
+                false => cause.help("look at the producers of its tables"),
+            });
+        }
+        let active: Vec<&SplitFacts> =
+            open.into_iter().filter(|split| !split.idle && timed(split.source) && waits(split.source)).collect();
+        let holder = *active.iter().min_by_key(|split| (split.watermark, split.caught_up))?;
+        let first = active.iter().filter_map(|split| split.watermark).max();
+        // the rest of a split's name identifies its file or topic to the connector
+        let short = holder.split.rsplit_once(" #").map_or(holder.split.as_str(), |(short, _)| short);
+        let place = format!("split {short} of table \"{}\"", self.0.table(holder.source));
+        let at = holder.watermark.map_or("where it began".to_owned(), |mark| format!("at {}", format_micros(mark)));
+        let ahead = first.is_some_and(|first| holder.watermark.is_none_or(|mark| mark < first));
+        let idle_for = seconds(holder.silent);
+        if is_stalled(holder.silent) && !holder.caught_up {
+            let text = format!("{place} has rows that cannot be read since {idle_for}, and holds the watermark {at}");
+            let cause = Cause::new(Reason::UnreadableSplit, text).since(self.ago(holder.silent)).split(holder);
+            return Some(cause.help("is its broker out of reach, or a producer's transaction open?"));
+        }
+        if is_stalled(holder.silent) && ahead {
+            let text = format!("{place} has had no rows for {idle_for}, and holds the watermark {at}");
+            let cause = Cause::new(Reason::SilentSplit, text).since(self.ago(holder.silent)).split(holder);
+            return Some(cause.help(match self.0.steps[holder.source].release {
+                Release::Source { idle_timeout: Some(timeout), .. } => {
+                    format!("it is left out after {} without rows: 'scan.watermark.idle-timeout'", seconds(timeout))
+                }
+                _ => "'scan.watermark.idle-timeout' = '1 min' in the table leaves it out after a minute".to_owned(),
+            }));
+        }
+        let distance = first.zip(holder.watermark).map_or(0, |(first, mark)| first.saturating_sub(mark));
+        if let Some(lag) = holder.lag.filter(|lag| *lag > 0 && distance >= BEHIND) {
+            let behind = seconds(distance as f64 / 1e6);
+            let text =
+                format!("{place} is {behind} behind the others, with {lag} rows to read, and holds the watermark {at}");
+            return Some(
+                Cause::new(Reason::SplitBehind, text)
+                    .split(holder)
+                    .help("it catches up by itself; more workers read more splits at a time"),
+            );
+        }
+        let age = self.0.at.saturating_sub(holder.watermark?);
+        if age >= OLD && holder.silent < STALL_SECONDS && holder.caught_up && holder.lag.unwrap_or_default() == 0 {
+            let text = format!("rows of {place} come, but their times are {} old", seconds(age as f64 / 1e6));
+            return Some(
+                Cause::new(Reason::OldTimes, text)
+                    .split(holder)
+                    .help("is the clock of a producer wrong, or does it send old rows?"),
+            );
+        }
+        None
+    }
+
+    /// Steps with input and without output, although they emit at once.
+    fn passes_nothing(&self) -> Vec<Cause> {
+        let stuck = self.steps().filter(|(id, step)| {
+            let readers = || self.steps().filter(move |(_, other)| other.inputs.contains(id));
+            matches!(step.role, Role::Inner | Role::Lookup)
+                && step.release == Release::AtOnce
+                && sum(step, |worker| worker.rows_in) > 0
+                && sum(step, |worker| worker.rows_out) == 0
+                && !step.workers.iter().any(|worker| worker.in_first_batch)
+                && readers().next().is_some()
+                && readers().all(|(_, reader)| sum(reader, |worker| worker.rows_in) == 0)
+        });
+        let cause = |(id, step): (usize, &StepFacts)| {
+            let rows = sum(step, |worker| worker.rows_in);
+            let text = format!("none of {rows} rows has passed {}", step.name);
+            let help = "does a condition, a WHERE or a join, ever hold? `highwater explain FILE` shows the step";
+            Cause::new(Reason::NothingPasses, text).since(self.ago(self.1)).step(id).help(help)
+        };
+        stuck.map(cause).collect()
+    }
+
+    /// Windows for which most rows come too late.
+    fn late(&self) -> Vec<Cause> {
+        let late = self.steps().filter_map(|(id, step)| {
+            let (late, rows) = (sum(step, |worker| worker.late_rows), sum(step, |worker| worker.rows_in));
+            (late > 0 && late >= rows / 2).then(|| {
+                let text = format!("{late} rows came to {} after their windows had closed", step.name);
+                let help = "did one row with a time far ahead move the watermark? 'scan.watermark.max-future' refuses such rows, a later watermark waits for late ones";
+                Cause::new(Reason::LateRows, text).step(id).help(help)
+            })
+        });
+        late.collect()
+    }
+
+    /// Steps that buffer rows by their definition: until the end of a window or of the input, or until a checkpoint.
+    fn waits(&self, name: &str) -> Vec<Cause> {
+        let waiting = self.steps().filter_map(|(id, step)| {
+            let (taken, given) = (sum(step, |worker| worker.rows_in), sum(step, |worker| worker.rows_out));
+            if taken == 0 {
+                return None;
+            }
+            let cause = match step.release {
+                Release::Window { size, slide, offset, lateness } if given == 0 => {
+                    let Some(mark) = step.watermark() else {
+                        let text =
+                            format!("{} gives rows when their window is over, and has no watermark yet", step.name);
+                        let help = "the watermark begins when each split has had a row, or is idle";
+                        return Some(Cause::new(Reason::WindowOpen, text).since(self.ago(self.1)).step(id).help(help));
+                    };
+                    // the first end of a window after the watermark, which is behind by the allowed lateness already
+                    let end = mark - (mark - offset - size).rem_euclid(slide) + slide;
+                    let end = format_micros(end.saturating_add(lateness));
+                    let text = format!("a window of {} is over when the watermark reaches {end}", step.name);
+                    let now = format_micros(mark.saturating_add(lateness));
+                    Cause::new(Reason::WindowOpen, text).help(format!("it is at {now} and moves with the rows"))
+                }
+                Release::Session { gap } if given == 0 => {
+                    let text =
+                        format!("a session of {} is over {} after its last row", step.name, seconds(gap as f64 / 1e6));
+                    Cause::new(Reason::WindowOpen, text)
+                        .help(format!("`highwater stop {name} --drain` closes all sessions now"))
+                }
+                Release::AtEnd if !self.ended(id) => {
+                    let text = format!("{} gives rows when the input has ended", step.name);
+                    let help = format!(
+                        "leave EMIT FINAL out, or count in windows; `highwater stop {name} --drain` ends the input now"
+                    );
+                    Cause::new(Reason::WaitsForEnd, text).help(help)
+                }
+                Release::AtCheckpoint => {
+                    let last = self.0.checkpoints.first().map(|last| last.confirmed);
+                    let age = last.map_or(self.1, |last| self.0.at.saturating_sub(last) as f64 / 1e6);
+                    if age < CHECKPOINT_AGE {
+                        return None;
+                    }
+                    let text =
+                        format!("{} is written with each checkpoint, and the next one is not there yet", step.name);
+                    let cause = Cause::new(Reason::WaitsForCheckpoint, text);
+                    let cause = last.into_iter().fold(cause, Cause::since);
+                    cause.help("SET 'checkpoint_interval' to a shorter time, if it is long")
+                }
+                _ => return None,
+            };
+            // without a time of its own, the step has emitted nothing since the run began
+            Some(if cause.since.is_some() { cause } else { cause.since(self.ago(self.1)) }.step(id))
+        });
+        waiting.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

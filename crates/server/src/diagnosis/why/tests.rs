@@ -1,0 +1,254 @@
+//! Tests of the diagnosis. Each starts from the facts of a healthy pipeline and introduces a fault.
+
+use super::*;
+use crate::diagnosis::cause::StartTimes;
+use highwater_runtime::metrics::facts::{CheckpointFacts, OpenTransaction, Retry};
+
+/// Noon on 1 May 2024.
+const NOON: Micros = 1_714_564_800_000_000;
+const SECOND: Micros = 1_000_000;
+
+fn summary(status: Status) -> Summary {
+    Summary {
+        nodes: Vec::new(),
+        rollback: None,
+        name: "words".to_owned(),
+        status,
+        since: "2024-05-01T11:00:00Z".to_owned(),
+        since_ms: 3_600_000,
+        version: 1,
+        workers: 2,
+        processes: 1,
+        attempt: Some(1),
+        node: None,
+        error: None,
+    }
+}
+
+fn step(name: &str, role: Role, inputs: &[usize], release: Release) -> StepFacts {
+    let worker = WorkerFacts {
+        rows_in: 100,
+        rows_out: 100,
+        epochs: Some(50),
+        epoch_age: 0.1,
+        watermark: Some(NOON - SECOND),
+        ..WorkerFacts::default()
+    };
+    StepFacts { name: name.to_owned(), role, inputs: inputs.to_vec(), release, workers: vec![worker.clone(), worker] }
+}
+
+fn split(name: &str) -> SplitFacts {
+    SplitFacts {
+        split: name.to_owned(),
+        lag: Some(0),
+        watermark: Some(NOON - SECOND),
+        silent: 0.1,
+        caught_up: true,
+        ..SplitFacts::default()
+    }
+}
+
+/// Words of two partitions, filtered, counted in windows of a minute, and written exactly once.
+fn healthy() -> Facts {
+    let source = Release::Source { table: "words".to_owned(), timed: true, idle_timeout: None, follows_clock: false };
+    let windows = Release::Window { size: 60 * SECOND, slide: 60 * SECOND, offset: 0, lateness: 0 };
+    let mut facts = Facts {
+        processes: 1,
+        at: NOON,
+        epoch: Some(50),
+        checkpoints: vec![CheckpointFacts {
+            epoch: 45,
+            at: NOON - SECOND,
+            duration: 0.1,
+            bytes: 9,
+            confirmed: NOON - SECOND,
+        }],
+        steps: vec![
+            step("source words", Role::Source, &[], source),
+            step("filter", Role::Inner, &[0], Release::AtOnce),
+            step("count by word", Role::Inner, &[1], windows),
+            step("sink counts", Role::Sink, &[2], Release::AtCheckpoint),
+        ],
+        splits: vec![split("0"), split("1")],
+        ..Facts::default()
+    };
+    facts.steps[1].workers.iter_mut().for_each(|worker| worker.epochs = None);
+    facts
+}
+
+/// The causes that follow from the healthy facts after `change`.
+fn check(change: impl FnOnce(&mut Facts), expected: &[Reason]) -> Vec<Cause> {
+    let mut facts = healthy();
+    change(&mut facts);
+    let causes =
+        why(&summary(Status::Running), Ok(&facts), || unreachable!("a running pipeline does not need the cluster"));
+    assert_eq!(causes.iter().map(|cause| cause.cause).collect::<Vec<_>>(), expected, "{causes:#?}");
+    causes
+}
+
+fn every(step: &mut StepFacts, change: impl FnMut(&mut WorkerFacts)) {
+    step.workers.iter_mut().for_each(change);
+}
+
+#[test]
+fn healthy_pipeline_has_no_causes() {
+    check(|_| {}, &[]);
+}
+
+#[test]
+fn pipeline_without_a_process_reports_the_next_action() {
+    let causes = why(&summary(Status::Stopped), Err(NoFacts::Absent), Vec::new);
+    assert_eq!((causes[0].cause, causes.len()), (Reason::Stopped, 1));
+    assert_eq!(causes[0].help.as_deref(), Some("`highwater start words` goes on where it was"));
+    assert_eq!(causes[0].since.as_deref(), Some("2024-05-01T11:00:00Z"));
+    assert_eq!(why(&summary(Status::Failed), Err(NoFacts::Absent), Vec::new)[0].cause, Reason::Failed);
+    assert_eq!(why(&summary(Status::Running), Err(NoFacts::Absent), Vec::new)[0].cause, Reason::NoAnswer);
+}
+
+#[test]
+fn the_split_that_holds_the_watermark_is_named() {
+    let silent = |facts: &mut Facts| {
+        (facts.splits[1].silent, facts.splits[1].watermark) = (40.0, Some(NOON - 40 * SECOND));
+    };
+    let causes = check(silent, &[Reason::SilentSplit]);
+    assert_eq!((causes[0].step, causes[0].split.as_deref()), (Some(0), Some("1")));
+    assert_eq!(causes[0].since.as_deref(), Some("2024-05-01T11:59:20.000000Z"));
+    assert!(causes[0].help.as_deref().unwrap().contains("'scan.watermark.idle-timeout' = '1 min'"), "{causes:?}");
+    let without_rows = |facts: &mut Facts| (facts.splits[0].silent, facts.splits[0].watermark) = (40.0, None);
+    assert!(check(without_rows, &[Reason::SilentSplit])[0].text.contains("split 0 of table \"words\""));
+    let unreadable = |facts: &mut Facts| {
+        silent(facts);
+        facts.splits[1].caught_up = false;
+    };
+    check(unreadable, &[Reason::UnreadableSplit]);
+    let left_out = |facts: &mut Facts| {
+        silent(facts);
+        facts.splits[1].idle = true;
+    };
+    check(left_out, &[]);
+}
+
+#[test]
+fn backlog_differs_from_old_event_times() {
+    let behind = |facts: &mut Facts| {
+        (facts.splits[0].watermark, facts.splits[0].lag) = (Some(NOON - 600 * SECOND), Some(7000));
+        facts.splits[0].caught_up = false;
+    };
+    assert!(check(behind, &[Reason::SplitBehind])[0].text.contains("9m 59s behind the others, with 7000 rows"));
+    let old = |facts: &mut Facts| {
+        facts.splits.iter_mut().for_each(|split| split.watermark = Some(NOON - 86_400 * SECOND));
+    };
+    assert!(check(old, &[Reason::OldTimes])[0].text.contains("1day old"));
+}
+
+#[test]
+fn no_split_is_reported_without_input() {
+    let quiet = |facts: &mut Facts| facts.splits.iter_mut().for_each(|split| split.silent = 30.0);
+    let causes = check(quiet, &[Reason::NoRows]);
+    assert!(causes[0].help.as_deref().unwrap().contains("wall_clock"), "{causes:?}");
+    check(|facts| facts.splits.iter_mut().for_each(|split| (split.silent, split.ended) = (30.0, true)), &[]);
+}
+
+#[test]
+fn step_behind_its_inputs_is_reported_as_slow() {
+    let late = |facts: &mut Facts, step: usize| {
+        for step in &mut facts.steps[step..] {
+            every(step, |worker| (worker.epochs, worker.epoch_age) = (Some(47), 12.0));
+        }
+    };
+    let sink = |facts: &mut Facts| late(facts, 3);
+    assert_eq!(check(sink, &[Reason::SlowSink])[0].step, Some(3));
+    let count = |facts: &mut Facts| {
+        late(facts, 2);
+        every(&mut facts.steps[2], |worker| worker.share = 0.9);
+    };
+    assert_eq!(check(count, &[Reason::SlowStep])[0].step, Some(2));
+    // the filter does not track epochs, but is busy
+    let filter = |facts: &mut Facts| {
+        late(facts, 2);
+        every(&mut facts.steps[1], |worker| worker.share = 0.9);
+    };
+    assert_eq!(check(filter, &[Reason::SlowStep])[0].step, Some(1));
+    let hot = |facts: &mut Facts| {
+        late(facts, 2);
+        facts.steps[2].workers[1].share = 0.9;
+    };
+    assert!(check(hot, &[Reason::SlowWorker])[0].text.contains("worker 1 alone"));
+    let lookup = |facts: &mut Facts| {
+        facts.steps[1].role = Role::Lookup;
+        late(facts, 1);
+    };
+    assert_eq!(check(lookup, &[Reason::SlowLookup])[0].step, Some(1));
+}
+
+#[test]
+fn dropped_and_buffered_rows_are_reported() {
+    let filtered = |facts: &mut Facts| {
+        every(&mut facts.steps[1], |worker| worker.rows_out = 0);
+        facts.steps[2..].iter_mut().for_each(|step| every(step, |worker| (worker.rows_in, worker.rows_out) = (0, 0)));
+    };
+    assert_eq!(check(filtered, &[Reason::NothingPasses])[0].text, "none of 200 rows has passed filter");
+    let not_yet = |facts: &mut Facts| {
+        filtered(facts);
+        facts.steps[1].workers[0].in_first_batch = true;
+    };
+    check(not_yet, &[]);
+    let late = |facts: &mut Facts| every(&mut facts.steps[2], |worker| worker.late_rows = 90);
+    check(late, &[Reason::LateRows]);
+    let open = |facts: &mut Facts| every(&mut facts.steps[2], |worker| worker.rows_out = 0);
+    let causes = check(open, &[Reason::WindowOpen]);
+    assert!(causes[0].text.ends_with("reaches 2024-05-01T12:00:00.000000Z"), "{causes:?}");
+    let at_end = |facts: &mut Facts| {
+        facts.steps[2].release = Release::AtEnd;
+        every(&mut facts.steps[2], |worker| worker.rows_out = 0);
+    };
+    check(at_end, &[Reason::WaitsForEnd]);
+    check(|facts| facts.checkpoints[0].confirmed = NOON - 90 * SECOND, &[Reason::WaitsForCheckpoint]);
+    let refused = |facts: &mut Facts| {
+        facts.steps[3].workers[0].retry = Some(Retry { error: "no right to write".to_owned(), since: NOON - SECOND });
+    };
+    assert!(check(refused, &[Reason::CannotPublish])[0].text.ends_with("no right to write"));
+}
+
+#[test]
+fn own_transaction_of_a_sink_is_not_reported() {
+    let open = |facts: &mut Facts| {
+        facts.open_transactions.push(OpenTransaction { step: 3, place: "offset 7".to_owned(), since: NOON })
+    };
+    check(open, &[Reason::OpenTransaction]);
+    let own = |facts: &mut Facts| {
+        open(facts);
+        facts.steps[3].workers[1].publishing.busy_since = Some(NOON - 9 * SECOND);
+    };
+    check(own, &[Reason::CannotPublish]);
+}
+
+#[test]
+fn backpressured_splits_are_not_reported() {
+    let paused = |facts: &mut Facts| {
+        every(&mut facts.steps[3], |worker| (worker.epochs, worker.epoch_age) = (Some(47), 12.0));
+        facts.splits.iter_mut().for_each(|split| (split.silent, split.caught_up) = (12.0, false));
+    };
+    check(paused, &[Reason::SlowSink]);
+}
+
+#[test]
+fn cause_keeps_the_time_it_was_first_observed() {
+    let mut start_times = StartTimes::default();
+    let mut observe = |reason, second: Micros| {
+        let mut causes = [Cause::new(reason, String::new())];
+        start_times.date("words", &mut causes, NOON + second * SECOND);
+        causes[0].since.clone().unwrap()[14..19].to_owned()
+    };
+    let observations = [
+        (Reason::OldTimes, 1),
+        (Reason::OldTimes, 9),
+        (Reason::LateRows, 10),
+        (Reason::OldTimes, 11),
+        (Reason::OldTimes, 120),
+    ];
+    assert_eq!(
+        observations.map(|(reason, second)| observe(reason, second)),
+        ["00:01", "00:01", "00:10", "00:11", "02:00"]
+    );
+}

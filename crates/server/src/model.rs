@@ -1,0 +1,8 @@
+//! The types that the API answers with, and that the command line and the page read.
+
+pub mod audit;
+pub mod live;
+pub mod members;
+pub(crate) mod rows;
+pub(crate) mod samples;
+pub mod view;

@@ -1,0 +1,238 @@
+//! The current state of a pipeline as the API shows it: the statistics of its run, and the reasons why it waits.
+
+use super::view::{Status, Summary};
+use crate::attempt::admin_socket::NoFacts;
+use crate::cluster::record::Name;
+use crate::cluster::state::find_pipeline;
+use crate::diagnosis::why::{Cause, why};
+use crate::node::Server;
+use axum::body::Body;
+use axum::http::Request;
+use highwater_core::error::Result;
+use highwater_core::error::poison::lock;
+use highwater_core::time::{Epoch, Micros, format_micros};
+use highwater_runtime::metrics::Role;
+use highwater_runtime::metrics::facts::{CheckpointFacts, Facts, Release, SplitFacts, StepFacts, WorkerFacts};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use utoipa::ToSchema;
+
+/// Time for which `why` waits for the search for open transactions.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The present state of a pipeline. What is not known is null
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Live {
+    /// Status of the pipeline
+    pub state: Status,
+    /// Number of the attempt that runs
+    pub attempt: Option<u64>,
+    /// Time of these facts, in RFC 3339
+    pub at: String,
+    /// The last epoch that is complete everywhere
+    pub epoch: Option<Epoch>,
+    /// The last epoch that is in a checkpoint
+    pub committed: Option<Epoch>,
+    /// Epochs that have begun and are not complete
+    pub epochs_in_flight: Option<u64>,
+    /// Watermark of the whole pipeline, in RFC 3339
+    pub watermark: Option<String>,
+    /// Rows that came after their window had closed
+    pub late_rows: Option<u64>,
+    /// Records that could not be read
+    pub refused_rows: Option<u64>,
+    /// The steps, in the plan's order
+    pub steps: Vec<Step>,
+    /// The splits of all tables that are read
+    pub splits: Vec<Split>,
+    /// The last checkpoints, the newest first
+    pub checkpoints: Vec<Checkpoint>,
+    /// The causes for which the pipeline waits, the nearest first
+    pub why: Vec<Cause>,
+}
+
+/// A step of a pipeline. Its counters begin anew with each process
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Step {
+    /// Index of the step in the plan
+    pub id: usize,
+    /// Name of the step in the plan
+    pub name: String,
+    /// Kind of the step
+    pub kind: Kind,
+    /// The steps that it reads
+    pub inputs: Vec<usize>,
+    /// Input rows
+    pub rows_in: u64,
+    /// Output rows; of a source, the rows that it read
+    pub rows_out: u64,
+    /// Seconds that each worker has spent in it
+    pub busy: Vec<f64>,
+    /// The last epoch that all workers have finished
+    pub epoch: Option<Epoch>,
+    /// Watermark of the step, in RFC 3339
+    pub watermark: Option<String>,
+    /// Lag of a source, in rows
+    pub lag: Option<u64>,
+    /// Of a materialized view: rows in memory
+    pub state_rows: Option<u64>,
+}
+
+/// Kind of a step
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    /// Reads a table
+    Source,
+    /// Transforms rows
+    Operator,
+    /// Writes a table, or serves a view
+    Sink,
+}
+
+/// A split of a table: a partition, a file
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Split {
+    /// Name of the table
+    pub table: String,
+    /// Name of the split
+    pub split: String,
+    /// The worker that reads it
+    pub worker: usize,
+    /// Position of the next row
+    pub position: u64,
+    /// Lag in rows
+    pub lag: Option<u64>,
+    /// Watermark of the split, in RFC 3339
+    pub watermark: Option<String>,
+    /// Seconds without rows
+    pub silent: f64,
+    /// True if there is nothing more to read at the moment
+    pub caught_up: bool,
+    /// True if it counts as idle and does not hold the watermark back
+    pub idle: bool,
+    /// True if it was read to its end
+    pub ended: bool,
+}
+
+/// A committed checkpoint
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Checkpoint {
+    /// The last epoch that is in it
+    pub epoch: Epoch,
+    /// Time of the commit, in RFC 3339
+    pub at: String,
+    /// Seconds from the end of the epoch until the commit
+    pub duration: f64,
+    /// Bytes that were written for it
+    pub bytes: u64,
+}
+
+fn step((id, facts): (usize, &StepFacts)) -> Step {
+    let sum = |of: fn(&WorkerFacts) -> u64| facts.workers.iter().map(of).sum::<u64>();
+    let some = |of: fn(&WorkerFacts) -> Option<u64>| facts.workers.iter().filter_map(of).reduce(|sum, more| sum + more);
+    Step {
+        id,
+        name: facts.name.clone(),
+        kind: match facts.role {
+            Role::Source => Kind::Source,
+            Role::Sink | Role::View => Kind::Sink,
+            Role::Inner | Role::Lookup => Kind::Operator,
+        },
+        inputs: facts.inputs.clone(),
+        rows_in: sum(|worker| worker.rows_in),
+        rows_out: sum(|worker| worker.rows_out),
+        busy: facts.workers.iter().map(|worker| worker.busy).collect(),
+        epoch: facts.epochs().and_then(|epochs| epochs.checked_sub(1)),
+        watermark: facts.watermark().map(format_micros),
+        lag: some(|worker| worker.lag),
+        state_rows: some(|worker| worker.state_rows),
+    }
+}
+
+fn split(facts: &Facts, split: &SplitFacts) -> Split {
+    Split {
+        table: facts.table(split.source).to_owned(),
+        split: split.split.clone(),
+        worker: split.worker,
+        position: split.position,
+        lag: split.lag,
+        watermark: split.watermark.map(format_micros),
+        silent: split.silent,
+        caught_up: split.caught_up,
+        idle: split.idle,
+        ended: split.ended,
+    }
+}
+
+fn checkpoint(facts: &CheckpointFacts) -> Checkpoint {
+    let CheckpointFacts { epoch, at, duration, bytes, .. } = *facts;
+    Checkpoint { epoch, at: format_micros(at), duration, bytes }
+}
+
+/// Watermark of the whole pipeline: the least of the steps that have finished epochs, else of the sources.
+fn watermark(facts: &Facts) -> Option<Micros> {
+    let least = |sources: bool| {
+        let steps = facts.steps.iter().filter(|step| matches!(step.release, Release::Source { .. }) == sources);
+        steps.filter_map(StepFacts::watermark).min()
+    };
+    least(false).or_else(|| least(true))
+}
+
+impl Live {
+    fn of(summary: &Summary, attempt: Option<u64>, now: Micros, facts: Option<&Facts>, why: Vec<Cause>) -> Live {
+        let sum =
+            |of: fn(&WorkerFacts) -> u64| Some(facts?.steps.iter().flat_map(|step| &step.workers).map(of).sum::<u64>());
+        Live {
+            state: summary.status,
+            attempt,
+            at: format_micros(facts.map_or(now, |facts| facts.at)),
+            epoch: facts.and_then(|facts| facts.epoch),
+            committed: facts.and_then(|facts| facts.committed),
+            epochs_in_flight: facts.map(|facts| facts.epochs_in_flight),
+            watermark: facts.and_then(watermark).map(format_micros),
+            late_rows: sum(|worker| worker.late_rows),
+            refused_rows: sum(|worker| worker.refused_rows),
+            steps: facts.iter().flat_map(|facts| facts.steps.iter().enumerate()).map(step).collect(),
+            splits: facts.iter().flat_map(|facts| facts.splits.iter().map(|of| split(facts, of))).collect(),
+            checkpoints: facts.iter().flat_map(|facts| &facts.checkpoints).map(checkpoint).collect(),
+            why,
+        }
+    }
+}
+
+impl Server {
+    /// The current state of the pipeline called `name`.
+    ///
+    /// # Errors
+    /// [`ErrorKind::NotFound`](highwater_core::error::ErrorKind::NotFound) if there is none.
+    pub async fn live(&self, name: &Name) -> Result<Live> {
+        let before = self.state();
+        let attempt = find_pipeline(&before, name)?.open();
+        let facts = match attempt {
+            Some(attempt) => self.facts(name, attempt).await,
+            None => Err(NoFacts::Absent),
+        };
+        let state = self.state();
+        let pipeline = find_pipeline(&state, name)?;
+        let (summary, now) = (self.summary(&state, name, pipeline), self.clock.wall());
+        let mut causes = why(&summary, facts.as_ref().map_err(|none| *none), || self.blockers(&state, name, pipeline));
+        lock(&self.start_times).date(name.as_str(), &mut causes, now);
+        Ok(Live::of(&summary, attempt.map(|attempt| attempt.number), now, facts.as_ref().ok(), causes))
+    }
+
+    /// The causes of [`Server::live`], after a new search for open transactions in the pipeline's targets.
+    ///
+    /// # Errors
+    /// As [`Server::live`].
+    pub async fn why(&self, name: &Name) -> Result<Vec<Cause>> {
+        let (live, state) = (self.live(name).await?, self.state());
+        let Some(attempt) = find_pipeline(&state, name)?.open().filter(|_| !live.steps.is_empty()) else {
+            return Ok(live.why);
+        };
+        let request = Request::get("/transactions").body(Body::empty()).expect("the path is valid");
+        // without the search all other causes are still known
+        let _ = tokio::time::timeout(SEARCH_TIMEOUT, self.request_process(name, attempt, request)).await;
+        Ok(self.live(name).await?.why)
+    }
+}

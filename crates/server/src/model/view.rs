@@ -1,0 +1,243 @@
+//! Pipelines as the API shows them.
+
+use crate::api::problem::Problem;
+use crate::attempt::ending::store_of;
+use crate::cluster::record::{Name, Outcome, Rollback};
+use crate::cluster::state::{Pipeline, State, find_pipeline};
+use crate::node::Server;
+use highwater_checkpoint::log::Log;
+use highwater_core::error::Result;
+use highwater_core::time::{Epoch, Micros, format_micros};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+
+/// Status of a pipeline
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Status {
+    /// The first process is about to start
+    Starting,
+    /// A process runs it
+    Running,
+    /// The process died or was restarted; the next attempt begins soon
+    Restarting,
+    /// A stop was requested, and the process still runs
+    Stopping,
+    /// Stopped by a user, with a last checkpoint
+    Stopped,
+    /// The input has ended, or the pipeline was drained
+    Finished,
+    /// Failed for good: it does not restart until a user starts it
+    Failed,
+}
+
+impl Status {
+    /// Name of the status, for display.
+    pub fn text(self) -> &'static str {
+        match self {
+            Status::Starting => "starting",
+            Status::Running => "running",
+            Status::Restarting => "restarting",
+            Status::Stopping => "stopping",
+            Status::Stopped => "stopped",
+            Status::Finished => "finished",
+            Status::Failed => "failed",
+        }
+    }
+
+    fn of(state: &State, pipeline: &Pipeline) -> Status {
+        let last = pipeline.last();
+        let matches_spec = last.map(|last| last.spec) == pipeline.spec.as_ref().map(|recorded| recorded.record);
+        match last.map(|last| last.end.as_ref()) {
+            Some(None) if !pipeline.is_wanted() => Status::Stopping,
+            Some(None) if matches_spec && last.is_some_and(|last| state.holders(last).is_some()) => Status::Running,
+            Some(None) => Status::Restarting,
+            Some(Some(_)) if pipeline.is_due() && matches_spec => Status::Restarting,
+            _ if pipeline.is_due() => Status::Starting,
+            Some(Some((_, _, end))) if end.how == Outcome::Failed => Status::Failed,
+            Some(Some((_, _, end))) if end.how == Outcome::Finished => Status::Finished,
+            _ => Status::Stopped,
+        }
+    }
+}
+
+/// A pipeline
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Summary {
+    /// Name of the pipeline
+    pub name: String,
+    /// Present status
+    pub status: Status,
+    /// Since when, in RFC 3339
+    pub since: String,
+    /// Time in the present status, in milliseconds
+    pub since_ms: u64,
+    /// Version of its definition
+    pub version: u64,
+    /// Worker threads of each process
+    pub workers: u16,
+    /// Number of processes
+    pub processes: u16,
+    /// Number of the newest attempt to run it; none before the first
+    pub attempt: Option<u64>,
+    /// The node that runs it, or ran it last
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// All nodes with a process of it, that of process 0 first
+    #[serde(default)]
+    pub nodes: Vec<String>,
+    /// The last change, if it has failed and was rolled back
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback: Option<Rollback>,
+    /// Why it does not run
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<Problem>,
+}
+
+/// A pipeline with its history
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Details {
+    /// Summary of the pipeline
+    #[serde(flatten)]
+    pub summary: Summary,
+    /// Text of the definition
+    pub definition: String,
+    /// The versions that are remembered, the newest first
+    pub versions: Vec<Version>,
+    /// The attempts that are remembered, the newest first
+    pub attempts: Vec<Attempt>,
+    /// Place of its checkpoints
+    pub store: String,
+    /// The newest checkpoint: the last epoch that is in it
+    pub checkpoint: Option<Epoch>,
+    /// Names of the savepoints
+    pub savepoints: Vec<String>,
+}
+
+/// A version of a definition
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Version {
+    /// Number of the version
+    pub version: u64,
+    /// Time at which it was submitted, in RFC 3339
+    pub submitted: String,
+    /// Name of its file
+    pub file: String,
+    /// The folder of the file, as in a submission
+    #[serde(default)]
+    pub folder: String,
+    /// The folder in which the pipeline runs
+    #[serde(default)]
+    pub directory: String,
+    /// Settings that replace those of the text
+    #[serde(default)]
+    pub settings: BTreeMap<String, String>,
+}
+
+/// An attempt to run a pipeline
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Attempt {
+    /// Number of the attempt
+    pub attempt: u64,
+    /// Version of the definition
+    pub version: u64,
+    /// The node that ran it
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Time of its start, in RFC 3339
+    pub started: String,
+    /// Time of its end
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended: Option<String>,
+    /// Outcome: finished, stopped, failed, died with its server
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub how: Option<String>,
+    /// Why it has ended
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<Problem>,
+}
+
+/// Formats a time with millisecond precision.
+pub(crate) fn time(at: Micros) -> String {
+    format_micros(at - at.rem_euclid(1000)).replace("000Z", "Z")
+}
+
+impl Server {
+    /// All pipelines, by name.
+    pub fn list(&self) -> Vec<Summary> {
+        let state = self.state();
+        state.listed().map(|(name, pipeline)| self.summary(&state, name, pipeline)).collect()
+    }
+
+    /// The pipeline called `name`.
+    ///
+    /// # Errors
+    /// [`ErrorKind::NotFound`](highwater_core::error::ErrorKind::NotFound) if there is none.
+    pub fn describe(&self, name: &Name) -> Result<Details> {
+        let state = self.state();
+        let pipeline = find_pipeline(&state, name)?;
+        let mut summary = self.summary(&state, name, pipeline);
+        let version = |(number, version): (&u64, &crate::cluster::state::Version)| Version {
+            version: *number,
+            submitted: time(version.at),
+            file: version.definition.file.clone(),
+            folder: version.definition.folder.clone(),
+            directory: version.definition.directory.clone(),
+            settings: version.definition.settings.clone(),
+        };
+        let attempt = |attempt: &crate::cluster::state::Attempt| Attempt {
+            attempt: attempt.number,
+            version: attempt.version,
+            node: attempt.node.as_ref().map(Name::to_string),
+            started: time(attempt.at),
+            ended: attempt.end.as_ref().map(|(_, at, _)| time(*at)),
+            how: attempt.end.as_ref().map(|(_, _, end)| end.how.text().to_owned()),
+            error: attempt.end.as_ref().and_then(|(_, _, end)| end.error.clone()),
+        };
+        let definition = pipeline.definition(summary.version);
+        let log =
+            definition.map(|definition| store_of(name, definition).and_then(|store| Log::read(&store))).transpose();
+        // a pipeline must stay inspectable when its own store fails
+        summary.error = summary.error.or(log.as_ref().err().map(Problem::of));
+        let log = log.as_ref().ok().and_then(Option::as_ref);
+        Ok(Details {
+            definition: self.with_log(|log| log.definition(name, summary.version))?,
+            versions: pipeline.versions.iter().rev().map(version).collect(),
+            attempts: pipeline.attempts.iter().rev().map(attempt).collect(),
+            store: definition.map(|definition| definition.store.clone()).unwrap_or_default(),
+            checkpoint: log.and_then(Log::latest_checkpoint).map(|committed| committed.epoch),
+            savepoints: log.iter().flat_map(|log| log.savepoints()).map(|(_, name, ..)| name.to_owned()).collect(),
+            summary,
+        })
+    }
+
+    /// Summary of `pipeline`.
+    pub(crate) fn summary(&self, state: &State, name: &Name, pipeline: &Pipeline) -> Summary {
+        let status = Status::of(state, pipeline);
+        let recorded = pipeline.spec.as_ref().expect("a listed pipeline has a desired state");
+        let last = pipeline.last();
+        let end = last.and_then(|last| last.end.as_ref());
+        let since = match (status, last, end) {
+            (Status::Starting, ..) | (_, None, _) => recorded.at,
+            (_, Some(last), None) => last.at,
+            (_, _, Some((_, at, _))) => *at,
+        };
+        let error = end.and_then(|(_, _, end)| end.error.clone());
+        let elapsed = self.clock.wall().saturating_sub(since);
+        Summary {
+            name: name.to_string(),
+            status,
+            since: time(since),
+            since_ms: u64::try_from(elapsed / 1000).unwrap_or_default(),
+            version: recorded.spec.version,
+            workers: recorded.spec.workers,
+            processes: recorded.spec.processes,
+            attempt: last.map(|last| last.number),
+            node: last.and_then(|last| last.node.as_ref()).map(Name::to_string),
+            nodes: last.iter().flat_map(|last| last.nodes()).map(Name::to_string).collect(),
+            rollback: recorded.spec.rollback.as_deref().cloned(),
+            error,
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! State that a server's threads share: the log, contacts with peers, and local paths.
+
+use crate::api::tokens::Tokens;
+use crate::attempt::child::host;
+use crate::cluster::contacts::{Contacts, Identity};
+use crate::cluster::log::ClusterLog;
+use crate::cluster::record::{Name, Node};
+use crate::cluster::state::{Attempt, State};
+use crate::diagnosis::cause::StartTimes;
+use highwater_broker::{self as broker, Broker};
+use highwater_checkpoint::seal::checksum;
+use highwater_core::access::Policy;
+use highwater_core::error::poison::lock;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Clock;
+use highwater_core::tls::Tls;
+use highwater_runtime::mesh::Secret;
+use highwater_runtime::metrics::facts::Retry;
+use highwater_runtime::process::spawn::{own_program, start_ticks};
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::net::IpAddr;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, MutexGuard};
+use tempfile::TempDir;
+use tokio::sync::Notify;
+
+/// Longest path of a socket that all systems accept, and the length of the names in the folder for sockets.
+const SOCKET_PATH_MAX: usize = 100;
+const SOCKET_NAME_MAX: usize = 40;
+
+/// The server's storage locations and access policy.
+#[derive(Debug, Clone)]
+pub struct Places {
+    /// The checkpoint store: a directory or URL.
+    pub store: String,
+    /// Local folder for running definitions, exit reports and output.
+    pub directory: PathBuf,
+    /// The files and variables that definitions may name.
+    pub policy: Policy,
+}
+
+/// The directory that a store's `location` names; none for a bucket.
+pub fn local_path(location: &str) -> Option<&Path> {
+    match location.split_once("://") {
+        None => Some(Path::new(location)),
+        Some(("file", path)) => Some(Path::new(path)),
+        Some(_) => None,
+    }
+}
+
+/// Events that wake the supervising thread.
+pub enum Notification {
+    /// The log has a new record, or a peer has made contact.
+    Changed,
+    /// A process has ended.
+    Ended {
+        /// The process's pipeline.
+        pipeline: Name,
+        /// Number of the attempt.
+        attempt: u64,
+        /// The exit status.
+        status: ExitStatus,
+    },
+    /// Shut the server down. Its pipelines continue with another server, or the next one.
+    Stop,
+}
+
+/// Errors of stores after which the supervisor retries: by pipeline, and without a name for the cluster's own log.
+type StoreErrors = BTreeMap<Option<Name>, Retry>;
+
+/// A server, as the API and the supervising thread share it.
+pub struct Server {
+    /// Folder for the admin sockets of processes.
+    socket_directory: SocketDirectory,
+    log: Mutex<ClusterLog>,
+    /// The state after the last append, to be read while another one is in progress.
+    state: Mutex<Arc<State>>,
+    contacts: Mutex<Contacts>,
+    events: Sender<Notification>,
+    /// The broker called `embedded`, once a pipeline or a preview has needed it.
+    broker: Mutex<Option<Broker>>,
+    /// Notified when this server has appended a record that peers have to read, or when there are peers to contact.
+    pub(crate) appended: Notify,
+    pub(crate) store_errors: Mutex<StoreErrors>,
+    pub(crate) start_times: Mutex<StartTimes>,
+    pub(crate) places: Places,
+    pub(crate) network: Network,
+    pub(crate) mesh_secret: Secret,
+    pub(crate) clock: Arc<dyn Clock>,
+    /// Held as long as the server lives, so that no other one uses its folder.
+    _lock: File,
+}
+
+/// The options with which a server joins its cluster.
+#[derive(Debug, Clone)]
+pub struct NodeOptions {
+    /// Name of the node; else that of its host.
+    pub name: Option<Name>,
+    /// Address of the API.
+    pub address: String,
+    /// Capacity in workers.
+    pub slots: u32,
+    /// First and last port for pipelines on several nodes.
+    pub mesh_ports: (u16, u16),
+}
+
+/// The address at which a server and its pipelines listen, and their protection.
+#[derive(Debug, Clone)]
+pub struct Network {
+    /// The address to bind.
+    pub listen: IpAddr,
+    /// The certificate; none for plain connections.
+    pub tls: Option<Arc<Tls>>,
+    /// The tokens; none if authentication is off.
+    pub tokens: Option<Arc<Tokens>>,
+}
+
+impl Server {
+    /// Joins the cluster whose log is in the store.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) if another server of its name is alive, or uses its folder.
+    pub fn open(
+        places: Places,
+        node_options: NodeOptions,
+        network: Network,
+        clock: Arc<dyn Clock>,
+    ) -> Result<(Arc<Server>, Receiver<Notification>)> {
+        let NodeOptions { name, address, slots, mesh_ports } = node_options;
+        let (host, process) = (host(), std::process::id());
+        let node = Node {
+            name: name.unwrap_or_else(|| Name::of_host(&host)),
+            address,
+            host,
+            process,
+            start_ticks: start_ticks(process).unwrap_or_default(),
+            slots,
+            mesh_ports: Some(mesh_ports),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+        };
+        let mut log = ClusterLog::open(&places.store)?;
+        let is_alive = |host: &str, process, at| host == node.host && start_ticks(process) == Some(at);
+        log.check_can_join(&node, is_alive)?;
+        let lock = lock_folder(&places.directory)?;
+        let socket_directory = SocketDirectory::create(&places.directory)?;
+        let mesh_secret = log.mesh_secret()?;
+        let joined = log.join(clock.wall(), &node, is_alive)?;
+        let (events, notifications) = channel();
+        let state = log.state();
+        let contacts = Contacts::new(Identity { node, joined }, &state, log.last(), clock.monotonic());
+        let server = Server {
+            socket_directory,
+            log: Mutex::new(log),
+            state: Mutex::new(state),
+            contacts: Mutex::new(contacts),
+            events,
+            broker: Mutex::default(),
+            appended: Notify::new(),
+            store_errors: Mutex::default(),
+            start_times: Mutex::default(),
+            places,
+            network,
+            mesh_secret,
+            clock,
+            _lock: lock,
+        };
+        server.appended.notify_one();
+        Ok((Arc::new(server), notifications))
+    }
+
+    /// The state of the cluster.
+    pub fn state(&self) -> Arc<State> {
+        Arc::clone(&lock(&self.state))
+    }
+
+    /// This server's contacts with the others.
+    pub(crate) fn contacts(&self) -> MutexGuard<'_, Contacts> {
+        lock(&self.contacts)
+    }
+
+    /// This server.
+    pub(crate) fn me(&self) -> Identity {
+        self.contacts().me().clone()
+    }
+
+    /// Joins again after this server was removed from the cluster.
+    pub(crate) fn rejoin(&self) -> Result<()> {
+        let node = self.me().node;
+        let joined = self.with_log(|log| log.join(self.clock.wall(), &node, |_, _, _| false))?;
+        let log = lock(&self.log);
+        let contacts = Contacts::new(Identity { node, joined }, &log.state(), log.last(), self.clock.monotonic());
+        *self.contacts() = contacts;
+        Ok(())
+    }
+
+    /// Wakes the supervising thread.
+    pub fn notify(&self, notification: Notification) {
+        // the receiver is gone only when the whole server ends
+        let _ = self.events.send(notification);
+    }
+
+    /// Runs an operation on the log, then updates the shared state and notifies peers of new records.
+    pub(crate) fn with_log<T>(&self, work: impl FnOnce(&mut ClusterLog) -> Result<T>) -> Result<T> {
+        let mut log = lock(&self.log);
+        let before = log.progress();
+        let done = work(&mut log);
+        let after = log.progress();
+        let mut joined = false;
+        if after.read > before.read {
+            let state = log.state();
+            self.contacts().observe(&state, log.last(), self.clock.monotonic());
+            let before = std::mem::replace(&mut *lock(&self.state), Arc::clone(&state));
+            joined = state.nodes != before.nodes;
+        }
+        if joined || after.appended > before.appended {
+            self.appended.notify_one();
+        }
+        done
+    }
+
+    /// Address of the broker called `embedded`, which is started at the first call.
+    pub(crate) fn embedded_broker(&self) -> Result<String> {
+        match &mut *lock(&self.broker) {
+            Some(broker) => Ok(broker.address()),
+            none => {
+                let dir = Some(self.places.directory.join("broker"));
+                let config = broker::Config { listen: "127.0.0.1:0".into(), dir, ..broker::Config::default() };
+                Ok(none.insert(Broker::start(config)?).address())
+            }
+        }
+    }
+
+    /// Stops the broker called `embedded`, if it runs.
+    pub(crate) fn stop_embedded_broker(&self) {
+        *lock(&self.broker) = None;
+    }
+
+    /// Path of the admin socket of `attempt`'s first process on this node.
+    pub(crate) fn admin_socket(&self, pipeline: &Name, attempt: u64) -> PathBuf {
+        // names are longer than a socket's path may be
+        let name = checksum(pipeline.as_str().as_bytes());
+        self.socket_directory.folder().join(format!("{}-{attempt}", &name[..12]))
+    }
+
+    /// The node at `index` among those of `attempt`. None if it is this one, or not known any more.
+    pub(crate) fn remote_node(&self, attempt: &Attempt, index: usize) -> Option<Node> {
+        let node = attempt.nodes().nth(index).filter(|node| **node != self.contacts().me().node.name)?;
+        self.state().nodes.get(node).map(|node| node.node.clone())
+    }
+
+    /// Folder with the output of a pipeline's attempts.
+    pub fn output(&self, pipeline: &Name) -> PathBuf {
+        self.places.directory.join("output").join(pipeline.as_str())
+    }
+}
+
+/// Refuses a folder that another server uses: this server would remove the other's sockets.
+fn lock_folder(directory: &Path) -> Result<File> {
+    let path = directory.join("lock");
+    let cannot = |error: std::io::Error| Error::unavailable(format!("{}: {error}", path.display())).caused_by(error);
+    let file = File::create(&path).map_err(cannot)?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => {
+            Err(Error::invalid(format!("another server uses the folder {}", directory.display()))
+                .help("--dir gives this one a folder of its own"))
+        }
+        Err(TryLockError::Error(error)) => Err(cannot(error)),
+    }
+}
+
+/// The private directory for admin sockets. It is a temporary one if the path of the server's folder is too long for
+/// sockets.
+enum SocketDirectory {
+    Own(PathBuf),
+    Temporary(TempDir),
+}
+
+impl SocketDirectory {
+    fn create(directory: &Path) -> Result<SocketDirectory> {
+        let own = directory.join("doors");
+        let cannot = |error: std::io::Error| Error::unavailable(format!("no folder for sockets: {error}"));
+        if own.as_os_str().len() + SOCKET_NAME_MAX > SOCKET_PATH_MAX {
+            return tempfile::Builder::new()
+                .prefix("highwater-")
+                .tempdir()
+                .map(SocketDirectory::Temporary)
+                .map_err(cannot);
+        }
+        match fs::remove_dir_all(&own) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(cannot(error)),
+            _ => DirBuilder::new().mode(0o700).create(&own).map_err(cannot)?,
+        }
+        Ok(SocketDirectory::Own(own))
+    }
+
+    fn folder(&self) -> &Path {
+        match self {
+            SocketDirectory::Own(folder) => folder,
+            SocketDirectory::Temporary(folder) => folder.path(),
+        }
+    }
+}
+
+/// Path of this program, to start child processes.
+pub(crate) fn program() -> Result<Command> {
+    let path = own_program();
+    let path = path.map_err(|error| Error::unavailable(format!("this program's file is not known: {error}")))?;
+    Ok(Command::new(path))
+}
+
+/// Settings as arguments.
+pub(crate) fn settings(settings: &BTreeMap<String, String>) -> impl Iterator<Item = String> + '_ {
+    settings.iter().map(|(name, value)| format!("--set={name}={value}"))
+}

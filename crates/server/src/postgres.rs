@@ -1,0 +1,77 @@
+//! The port for SQL clients: gives [`highwater_pgwire`] this server's pipelines, certificates and tokens.
+
+pub use highwater_pgwire::Access;
+
+use crate::api::forward;
+use crate::api::problem::Problem;
+use crate::attempt::admin_socket::ArrowQuery;
+use crate::cluster::record::Name;
+use crate::node::{Network, Server};
+use axum::http::Method;
+use axum::response::IntoResponse;
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, TryStreamExt};
+use highwater_core::error::Result;
+use highwater_core::time::Clock;
+use highwater_pgwire::{ArrowStream, PasswordCheck, Pipelines, QueryError, ResultKind, TlsSource};
+use std::fmt::Display;
+use std::sync::Arc;
+
+/// Limit for the description of a failed query, which may quote the query.
+const PROBLEM_BYTES_MAX: usize = 16 << 20;
+
+/// The requirements of the server's API, for SQL clients. A token of any role may read.
+pub fn access_of(network: &Network) -> Access {
+    let tls = network.tls.clone();
+    let tokens = network.tokens.clone();
+    Access {
+        tls: tls.map(|tls| Arc::new(move || Arc::clone(&tls.configs().public)) as TlsSource),
+        accepts: tokens.map(|tokens| Arc::new(move |token: &str| tokens.find(token).is_some()) as PasswordCheck),
+    }
+}
+
+/// Serves PostgreSQL's clients at `listener` until the process ends.
+///
+/// # Errors
+/// As [`highwater_pgwire::serve`].
+pub fn serve(server: Arc<Server>, listener: std::net::TcpListener, access: Access) -> Result<()> {
+    highwater_pgwire::serve(Arc::new(ClusterPipelines(server)), listener, access)
+}
+
+/// The pipelines of all nodes, as one server reaches them.
+struct ClusterPipelines(Arc<Server>);
+
+impl Pipelines for ClusterPipelines {
+    fn clock(&self) -> &dyn Clock {
+        self.0.clock.as_ref()
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.0.state().listed().map(|(name, _)| name.to_string()).collect()
+    }
+
+    fn query<'a>(
+        &'a self,
+        pipeline: &'a str,
+        wanted: ResultKind,
+        sql: &'a str,
+    ) -> BoxFuture<'a, Result<ArrowStream, QueryError>> {
+        Box::pin(async move {
+            let pipeline = Name::new(pipeline).map_err(unanswered)?;
+            let request = serde_json::to_string(&ArrowQuery { wanted, sql: sql.to_owned() }).map_err(unanswered)?;
+            let response = forward(&self.0, &pipeline, Method::POST, "/arrow", request).await.into_response();
+            let status = response.status();
+            if status.is_success() {
+                return Ok(response.into_body().into_data_stream().map_err(unanswered).boxed());
+            }
+            let body = axum::body::to_bytes(response.into_body(), PROBLEM_BYTES_MAX).await.map_err(unanswered)?;
+            let problem: Problem = serde_json::from_slice(&body).map_err(|_| unanswered(status))?;
+            let position = problem.place.map(|place| (place.line as u64, place.column as u64));
+            Err(QueryError::Failed { kind: problem.title, message: problem.detail, help: problem.help, position })
+        })
+    }
+}
+
+fn unanswered(cause: impl Display) -> QueryError {
+    QueryError::Unanswered(cause.to_string())
+}

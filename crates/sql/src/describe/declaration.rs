@@ -1,0 +1,72 @@
+//! Formats a table as its CREATE TABLE, inferred columns included.
+
+use crate::session::schema_inference::column_type;
+use crate::text::create_table::{ColumnKind, ColumnText, CreateTable};
+use crate::text::dialect::normal;
+use crate::text::types::is_event_time;
+use crate::text::written::{loose_name, written_name};
+use arrow::datatypes::{DataType, Field};
+use highwater_format::declared::DeclaredField;
+use highwater_functions::opaque::Opaque;
+
+/// The CREATE TABLE of `table`. If the columns were inferred, it proposes a watermark for the first timestamp.
+pub(super) fn declaration(table: &CreateTable) -> String {
+    let mut parts: Vec<String> = table.columns.iter().map(column).collect();
+    let watermark = table.watermark.as_ref().map(|mark| format!("WATERMARK FOR {} AS {}", mark.column, mark.value));
+    let proposed = || {
+        let time = table.columns.iter().find(|column| is_time(column)).filter(|_| table.columns_inferred)?;
+        let name = column_name(time);
+        Some(format!("WATERMARK FOR {name} AS {name} - INTERVAL '5' SECOND"))
+    };
+    parts.extend(watermark.or_else(proposed));
+    if !table.primary_key.is_empty() {
+        let keys: Vec<String> = table.primary_key.iter().map(ToString::to_string).collect();
+        let trusted = if table.key_trusted { " NOT ENFORCED" } else { "" };
+        parts.push(format!("PRIMARY KEY ({}){trusted}", keys.join(", ")));
+    }
+    let quoted = |text: &str| format!("'{}'", text.replace('\'', "''"));
+    let options = table.options.iter().map(|(name, option)| format!("{} = {}", quoted(name), quoted(&option.text)));
+    let lines = |parts: Vec<String>| parts.join(",\n  ");
+    let name = written_name(&normal(&table.name));
+    format!("CREATE TABLE {name} (\n  {}\n) WITH (\n  {}\n);", lines(parts), lines(options.collect()))
+}
+
+fn column(column: &ColumnText) -> String {
+    let name = column_name(column);
+    let typed = |data_type: &DataType, nullable: bool| {
+        let kept = if nullable { "" } else { " NOT NULL" };
+        format!("{name} {}{kept}", written_type(data_type, &column.declared))
+    };
+    match &column.kind {
+        ColumnKind::Physical { data_type, nullable } => typed(data_type, *nullable),
+        ColumnKind::Metadata { data_type, nullable, name: key, is_virtual, .. } => {
+            let end = if *is_virtual { " VIRTUAL" } else { "" };
+            format!("{} METADATA FROM '{key}'{end}", typed(data_type, *nullable))
+        }
+        ColumnKind::Computed { value, .. } => format!("{name} AS {value}"),
+    }
+}
+
+fn is_time(column: &ColumnText) -> bool {
+    matches!(&column.kind, ColumnKind::Physical { data_type, .. } if is_event_time(data_type))
+}
+
+/// A column's name in SQL, in the case in which it was declared.
+fn column_name(column: &ColumnText) -> String {
+    match column.name.quote_style {
+        None => loose_name(&column.name.value),
+        Some(_) => written_name(&column.name.value),
+    }
+}
+
+fn written_type(data_type: &DataType, declared: &DeclaredField) -> String {
+    match (data_type, declared.precision) {
+        (DataType::Timestamp(_, None), Some(digits)) => format!("TIMESTAMP({digits})"),
+        (DataType::Timestamp(_, Some(_)), Some(digits)) => format!("TIMESTAMP_LTZ({digits})"),
+        _ if declared.describes(data_type) => {
+            column_type(declared.rename(&Field::new("", data_type.clone(), true)).data_type())
+        }
+        _ if let Some(opaque) = Opaque::of(data_type) => opaque.name().to_owned(),
+        _ => column_type(data_type),
+    }
+}

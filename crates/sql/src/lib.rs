@@ -1,0 +1,210 @@
+//! SQL: text to [`Plan`].
+//!
+//! The path of a query, from top to bottom:
+//!
+//! ```text
+//! text::statements   cuts the text into statements and parses them           ─▶ Statement
+//! session            takes one statement after the other: tables, views and
+//!                    functions go to the catalog, each INSERT is a query
+//! queries            rewrites its syntax for DataFusion's planner, which
+//!                    finds what names mean in names::catalog; optimises      ─▶ LogicalPlan
+//! planner            lowers the logical plans of all queries                 ─▶ Plan
+//! ```
+//!
+//! The folders are stages: `text`, `names`, `queries`, `planner`, `session`, and `describe` with descriptions for people and tools. Each
+//! imports only from those before it, which `tests/tidy.rs` checks. The files beside them are further entry points:
+//! [`relations`](mod@relations) and [`fragment`] for definitions that are not SQL text, [`scenario`] for tests, `view_query` for queries of
+//! a running pipeline.
+//!
+//! Planning is a function of the text, the overrides and the connectors' answers: every process does it for itself and comes to the same
+//! plan. Every error has its location in the text, as `file:line:column`.
+
+mod describe;
+pub mod fragment;
+pub mod graph;
+mod names;
+mod planner;
+mod queries;
+pub mod relations;
+pub mod scenario;
+mod session;
+mod text;
+mod view_query;
+
+pub use describe::console::{Limit, Request, materialized, request, statement_end, view_name};
+pub use describe::flink::other_in_flink;
+pub use describe::functions::{FunctionInfo, FunctionKind, declared_functions, functions};
+pub use describe::tables::{ColumnInfo, Relation, RelationKind, relations};
+pub use highwater_plan::views::ViewQuery;
+pub use names::tables::table_of_source;
+pub use session::functions::{CompiledFunctions, compile_functions};
+pub use session::schema_inference::{avro_columns, json_columns};
+pub use session::views::all_rows;
+pub use text::place::Text;
+pub use text::settings::{SETTINGS, is_named, names_pipeline};
+pub use text::written::written_name;
+pub use view_query::plan_view_query;
+
+use arrow::datatypes::{DataType, Schema};
+use datafusion_common::DFSchema;
+use datafusion_expr::ExprSchemable;
+use highwater_core::error::{Error, Result};
+use highwater_plan::Connectors;
+use highwater_plan::expr::from_datafusion;
+use highwater_plan::{Plan, type_name};
+use names::compile;
+use session::Session;
+use session::steps::nothing_written;
+use sqlparser::ast::Spanned;
+use sqlparser::tokenizer::{Location, Span, Token, Tokenizer};
+use std::collections::BTreeMap;
+use text::dialect::DIALECT;
+use text::{Kind, include, nesting, statements};
+
+/// The plans of an SQL text.
+pub struct Script {
+    /// One pipeline of all its INSERTs and materialized views. None if it has none.
+    pub plan: Option<Plan>,
+    /// For each EXPLAIN, in order: the plan of its statement alone.
+    pub explains: Vec<Plan>,
+}
+
+/// The pipeline that `text` describes.
+///
+/// `overrides` are settings that win over SET, as `--set key=value` gives them.
+///
+/// # Errors
+/// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) for all independent problems, each with its place and advice;
+/// and any error that a connector returns.
+pub fn plan(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Plan> {
+    let script = script(text, overrides, connectors)?;
+    script.plan.ok_or_else(|| nothing_written(text))
+}
+
+/// True if `text` has a number such as `0.9`: a DECIMAL, which was a DOUBLE in the first release.
+pub fn has_decimals(text: Text) -> bool {
+    let tokens = Tokenizer::new(&DIALECT, text.sql).tokenize().unwrap_or_default();
+    let decimal = |number: &str| number.contains('.') && !number.contains(['e', 'E']);
+    tokens.iter().any(|token| matches!(token, Token::Number(number, _) if decimal(number)))
+}
+
+/// The pipeline that `text` describes if numbers such as `0.9` are DOUBLE, as they were in the first release. Its state has their type.
+///
+/// # Errors
+/// As [`plan`].
+pub fn plan_with_doubles(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Plan> {
+    let script = nesting::with_stack(|| planned(text, overrides, connectors, false))?;
+    script.plan.ok_or_else(|| nothing_written(text))
+}
+
+/// Plans the pipeline that `text` describes, if it has one, and each of its EXPLAINs.
+///
+/// # Errors
+/// As [`plan`], but a text without an INSERT is no error.
+pub fn script(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Script> {
+    nesting::with_stack(|| planned(text, overrides, connectors, true))
+}
+
+/// With `exact_numbers`, a number with a point is a DECIMAL, else a DOUBLE.
+fn planned(
+    text: Text,
+    overrides: &[(String, String)],
+    connectors: &dyn Connectors,
+    exact_numbers: bool,
+) -> Result<Script> {
+    let sql = include::expanded(text, connectors.folder())?;
+    let text = Text { sql: &sql, ..text };
+    let statements = statements::parse(text);
+    let mut session = Session::new(text, &statements, connectors);
+    session.catalog.read_numbers_exactly(exact_numbers);
+    let mut wrong = session.set(&statements, overrides);
+    let mut inserts = Vec::new();
+    let mut explains = Vec::new();
+    // Number of the next SELECT without an INSERT: each prints to a table of its own.
+    let mut printed = 0;
+    for statement in statements {
+        let start = statement.start;
+        if session.reads_broken(&statement.kind) {
+            // the error in its input is reported already
+            session.broken.extend(statement.kind.declared_name());
+            wrong.extend(match statement.kind {
+                Kind::Wrong(error, _) => Some(error),
+                _ => None,
+            });
+            continue;
+        }
+        let declared_name = statement.kind.declared_name();
+        let outcome = match statement.kind {
+            Kind::Set { .. } => Ok(()),
+            Kind::Ignored(note) => {
+                session.notes.push(note);
+                Ok(())
+            }
+            Kind::CreateTable(mut table) => {
+                let found = session.infer_columns(&mut table, connectors);
+                found.and_then(|()| session.create_table(*table, connectors))
+            }
+            Kind::CreateView(view) => {
+                let served = session.create_view(view, start).and_then(|served| session.serving_query(served, start));
+                served.map(|query| inserts.extend(query))
+            }
+            Kind::CreateFunction(function) => session.create_function(*function, connectors),
+            Kind::Insert(insert) => session.insert(insert, printed).map(|query| {
+                printed += usize::from(query.printed);
+                inserts.push(query);
+            }),
+            Kind::Explain(insert) => session
+                .insert(insert, 0)
+                .and_then(|query| session.steps(&[query], connectors))
+                .map(|plan| explains.push(plan)),
+            Kind::Wrong(error, _) => Err(error),
+        };
+        if let Err(error) = outcome {
+            // a name that is declared twice keeps its first definition
+            session.broken.extend(declared_name.filter(|name| !session.is_declared(name)));
+            wrong.push(error);
+        }
+    }
+    let plan = match inserts.is_empty() {
+        true => None,
+        false => session.steps(&inserts, connectors).map_err(|error| wrong.push(error)).ok().map(with_view_planner),
+    };
+    match Error::join(wrong) {
+        Some(error) => Err(error),
+        None => Ok(Script { plan, explains }),
+    }
+}
+
+/// Compiles the condition `text` over rows of `schema`, whose columns it names. It gives true, false or NULL for each row.
+///
+/// # Errors
+/// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) if `text` is no condition, with the place of the error.
+pub fn condition(text: Text, schema: &Schema, connectors: &dyn Connectors) -> Result<highwater_plan::expr::Expr> {
+    nesting::with_stack(|| compiled(text, schema, connectors))
+}
+
+fn compiled(text: Text, schema: &Schema, connectors: &dyn Connectors) -> Result<highwater_plan::expr::Expr> {
+    let end = Location::empty();
+    let parsed = nesting::parser().try_with_sql(text.sql).and_then(|mut parser| {
+        let mut parsed = parser.parse_expr()?;
+        parser.expect_token(&Token::EOF)?;
+        nesting::level(&mut parsed)?;
+        Ok(parsed)
+    });
+    let parsed = parsed.map_err(|error| text.parser_error(error, end))?;
+    let session = Session::with_reads(text, BTreeMap::new(), connectors);
+    let row = DFSchema::try_from(schema.clone()).map_err(from_datafusion)?;
+    let at = parsed.span().start;
+    let value = session.queries().value(&parsed, &row, at)?;
+    let data_type = value.get_type(&row).map_err(|error| text.datafusion_error(error, Span::new(at, at)))?;
+    match data_type {
+        DataType::Boolean => compile::compile(&value, &row, schema),
+        other => Err(text
+            .error_at(Error::invalid(format!("a condition is true or false, but this is {}", type_name(&other))), at)),
+    }
+}
+
+/// Lets the views of `plan` be queried in SQL while it runs.
+fn with_view_planner(plan: Plan) -> Plan {
+    Plan { view_planner: Some(&view_query::SqlViewPlanner), ..plan }
+}

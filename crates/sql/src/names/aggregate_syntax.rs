@@ -1,0 +1,35 @@
+//! Aggregates that are another way to write others: `arg_min`, `arg_max`, and the standard's `mode() WITHIN GROUP (ORDER BY x)`.
+
+use crate::text::calls::unnamed;
+use sqlparser::ast::{
+    BinaryOperator, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, Ident,
+    ObjectName, OrderByExpr, OrderByOptions, Spanned,
+};
+
+/// Rewrites `function` if it is one of these. `name` is its name in lower case.
+pub(super) fn rewrite(name: &str, function: &mut Function) {
+    let (FunctionArguments::List(list), None) = (&mut function.args, &function.over) else { return };
+    match (name, list.args.as_slice(), function.within_group.as_slice()) {
+        ("arg_min" | "min_by" | "arg_max" | "max_by", [value, order], []) if list.clauses.is_empty() => {
+            let (Some(value), Some(order)) = (unnamed(value).cloned(), unnamed(order).cloned()) else { return };
+            let known = [value, order.clone()].map(|expr| Expr::IsNotNull(Box::new(Expr::Nested(Box::new(expr)))));
+            let and =
+                |left, right| Expr::BinaryOp { left: Box::new(left), op: BinaryOperator::And, right: Box::new(right) };
+            function.filter =
+                known.into_iter().chain(function.filter.take().map(Expr::Nested)).reduce(and).map(Box::new);
+            let options = OrderByOptions { asc: Some(name.contains("min")), nulls_first: Some(false) };
+            list.args.truncate(1);
+            list.clauses.push(FunctionArgumentClause::OrderBy(vec![OrderByExpr {
+                expr: order,
+                options,
+                with_fill: None,
+            }]));
+            function.name = ObjectName::from(vec![Ident::with_span(function.name.span(), "first_value")]);
+        }
+        ("mode", [], [order]) if order.options.asc != Some(false) => {
+            list.args.push(FunctionArg::Unnamed(FunctionArgExpr::Expr(order.expr.clone())));
+            function.within_group.clear();
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,57 @@
+//! Distinguishes `sum(n)` from `sum(CAST(n AS DOUBLE))`. DataFusion finds an aggregate by a name that leaves casts out, so the two clash.
+
+use super::catalog::Catalog;
+use crate::text::calls::{call, hidden};
+use crate::text::walk::walk_mut;
+use arrow::datatypes::DataType;
+use datafusion_expr::ScalarUDF;
+use highwater_functions::Rowwise;
+use sqlparser::ast::{Expr, Query, Spanned, Value, VisitorMut};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+const LABELED: &str = "labeled";
+
+/// Wraps each cast within an aggregate in `labeled(value, 'type')`, which returns the value.
+pub(crate) fn add(query: &mut Query, catalog: &Catalog) {
+    let _ = walk_mut(query, &mut Labels { catalog, depth: 0 });
+}
+
+/// The hidden function, if `name` is its name.
+pub(super) fn function(name: &str) -> Option<Arc<ScalarUDF>> {
+    let types = |given: &[DataType]| Ok((given.to_vec(), given[0].clone()));
+    (hidden(name) == Some(LABELED))
+        .then(|| Rowwise::new(LABELED, types, |columns, _| Ok(Arc::clone(&columns[0]))).planned())
+}
+
+struct Labels<'a> {
+    catalog: &'a Catalog,
+    /// The number of aggregates around the present place.
+    depth: usize,
+}
+
+impl Labels<'_> {
+    fn is_aggregate(&self, expr: &Expr) -> bool {
+        matches!(expr, Expr::Function(call) if self.catalog.has_window_function(&call.name.to_string().to_lowercase()))
+    }
+}
+
+impl VisitorMut for Labels<'_> {
+    type Break = ();
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        self.depth += usize::from(self.is_aggregate(expr));
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        self.depth -= usize::from(self.is_aggregate(expr));
+        if let Expr::Cast { data_type, .. } = &*expr
+            && self.depth > 0
+        {
+            let label = Expr::Value(Value::SingleQuotedString(data_type.to_string()).into());
+            *expr = call(LABELED, vec![expr.clone(), label], expr.span());
+        }
+        ControlFlow::Continue(())
+    }
+}

@@ -1,0 +1,365 @@
+//! The catalog: tables, views, functions and types by name, for DataFusion's planner.
+
+use super::arithmetic::Arithmetic;
+use super::custom::CustomFunctions;
+use super::errors::to_datafusion;
+use super::flink::Precisions;
+use super::tables::{TableDef, TableRead, ViewDef, ViewRead, WorkTable};
+use crate::text::calls;
+use crate::text::settings::Dialect;
+use crate::text::types::arrow_type;
+use arrow::datatypes::{DataType, Field, FieldRef, SchemaRef};
+use datafusion_common::config::ConfigOptions;
+use datafusion_common::{DFSchema, Result, TableReference, plan_err};
+use datafusion_expr::planner::{
+    ContextProvider, ExprPlanner, PlannerResult, RawFieldAccessExpr, RelationPlanner, TypePlanner,
+};
+use datafusion_expr::{AggregateUDF, Expr, GetFieldAccess, HigherOrderUDF, ScalarUDF, TableSource, WindowUDF};
+use datafusion_functions::core::planner::CoreFunctionPlanner;
+use highwater_core::error::{Error, nearest};
+use highwater_functions::{self as functions, FlinkCalls};
+use highwater_plan::expr::{AggregateFunction, ScalarFunction};
+use highwater_plan::operator::CustomOperator;
+use sqlparser::ast::DataType as SqlType;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Everything that a statement can refer to by name.
+pub(crate) struct Catalog {
+    pub tables: BTreeMap<String, Arc<TableDef>>,
+    pub views: BTreeMap<String, Arc<ViewDef>>,
+    scalars: BTreeMap<String, Arc<ScalarUDF>>,
+    aggregates: BTreeMap<String, Arc<AggregateUDF>>,
+    windows: BTreeMap<String, Arc<WindowUDF>>,
+    higher_order: BTreeMap<String, Arc<HigherOrderUDF>>,
+    expr_planners: Vec<Arc<dyn ExprPlanner>>,
+    relation_planners: Vec<Arc<dyn RelationPlanner>>,
+    /// Finds functions that only rewritten syntax calls.
+    marks: fn(&str) -> Option<Arc<ScalarUDF>>,
+    options: ConfigOptions,
+    dialect: Dialect,
+    /// Functions of the embedding program, which no dialect replaces.
+    own: BTreeSet<String>,
+    /// DataFusion's functions. The planner knows them by their names, so a text cannot replace them.
+    core: BTreeSet<String>,
+    /// The precision of the times in declared columns.
+    pub precisions: Precisions,
+}
+
+/// Plans `array_agg(…)[n]` as an element of a list. DataFusion would plan it as `nth_value`, which needs sorted input.
+#[derive(Debug)]
+struct ElementOfAggregate;
+
+impl ExprPlanner for ElementOfAggregate {
+    fn plan_field_access(&self, access: RawFieldAccessExpr, _: &DFSchema) -> Result<PlannerResult<RawFieldAccessExpr>> {
+        Ok(match access {
+            RawFieldAccessExpr {
+                field_access: GetFieldAccess::ListIndex { key },
+                expr: expr @ Expr::AggregateFunction(_),
+            } => PlannerResult::Planned(datafusion_functions_nested::expr_fn::array_element(expr, *key)),
+            other => PlannerResult::Original(other),
+        })
+    }
+}
+
+/// Names the field `bid.price` of a ROW `bid` `price`, not `t.bid[price]`.
+#[derive(Debug)]
+struct FieldOfRow(CoreFunctionPlanner);
+
+impl ExprPlanner for FieldOfRow {
+    fn plan_compound_identifier(
+        &self,
+        field: &Field,
+        qualifier: Option<&TableReference>,
+        nested_names: &[String],
+    ) -> Result<PlannerResult<Vec<Expr>>> {
+        let planned = self.0.plan_compound_identifier(field, qualifier, nested_names)?;
+        Ok(match (planned, nested_names.last()) {
+            (PlannerResult::Planned(value), Some(name)) => PlannerResult::Planned(value.alias(name)),
+            (planned, _) => planned,
+        })
+    }
+}
+
+impl Catalog {
+    /// Sets whether a number with a point is a DECIMAL, as it is by default, or a DOUBLE.
+    pub fn read_numbers_exactly(&mut self, exactly: bool) {
+        self.options.sql_parser.parse_float_as_decimal = exactly;
+    }
+
+    /// A catalog with all functions and without tables.
+    ///
+    /// `relations` plan the items of FROM. `marks` finds the functions that only rewritten syntax calls.
+    pub fn new(relations: Vec<Arc<dyn RelationPlanner>>, marks: fn(&str) -> Option<Arc<ScalarUDF>>) -> Self {
+        let mut options = ConfigOptions::default();
+        options.sql_parser.map_string_types_to_utf8view = false;
+        options.sql_parser.collect_spans = true;
+        // as in the standard: 0.1 is exact
+        options.sql_parser.parse_float_as_decimal = true;
+        // a scalar subquery becomes a join
+        options.optimizer.enable_physical_uncorrelated_scalar_subquery = false;
+        options.execution.time_zone = Some("+00:00".into());
+        let mut catalog = Catalog {
+            tables: BTreeMap::new(),
+            views: BTreeMap::new(),
+            scalars: BTreeMap::new(),
+            aggregates: BTreeMap::new(),
+            windows: BTreeMap::new(),
+            higher_order: BTreeMap::new(),
+            expr_planners: vec![
+                // must be first: `set_dialect` replaces it
+                Arc::new(Arithmetic(Dialect::default())),
+                Arc::new(FieldOfRow(CoreFunctionPlanner::default())),
+                Arc::new(CoreFunctionPlanner::default()),
+                Arc::new(datafusion_functions_nested::planner::NestedFunctionPlanner),
+                Arc::new(ElementOfAggregate),
+                Arc::new(datafusion_functions_nested::planner::FieldAccessPlanner),
+                Arc::new(datafusion_functions::datetime::planner::DatetimeFunctionPlanner),
+                Arc::new(datafusion_functions::unicode::planner::UnicodeFunctionPlanner),
+                Arc::new(datafusion_functions_aggregate::planner::AggregateFunctionPlanner),
+                Arc::new(datafusion_functions_window::planner::WindowFunctionPlanner),
+            ],
+            relation_planners: relations,
+            marks,
+            options,
+            dialect: Dialect::default(),
+            own: BTreeSet::new(),
+            core: BTreeSet::new(),
+            precisions: Precisions::default(),
+        };
+        let scalars = datafusion_functions::all_default_functions()
+            .into_iter()
+            .chain(datafusion_functions_nested::all_default_nested_functions());
+        catalog.add_scalars(scalars);
+        let aggregates = datafusion_functions_aggregate::all_default_aggregate_functions().into_iter();
+        catalog.add_aggregates(aggregates.map(functions::corrected));
+        catalog.core = catalog.scalars.keys().chain(catalog.aggregates.keys()).cloned().collect();
+        catalog.add_scalars(functions::all());
+        catalog.add_aggregates(functions::all_aggregates());
+        // additional names, as in PostgreSQL and Flink
+        for (name, original) in
+            [("sign", "signum"), ("truncate", "trunc"), ("rand", "random"), ("gen_random_uuid", "uuid")]
+        {
+            if let Some(function) = catalog.scalars.get(original).cloned() {
+                catalog.scalars.insert(name.to_owned(), function);
+            }
+        }
+        for function in datafusion_functions_window::all_default_window_functions() {
+            catalog.windows.insert(function.name().to_owned(), function);
+        }
+        for function in datafusion_functions_nested::all_default_higher_order_functions() {
+            for name in function.aliases().iter().map(String::as_str).chain([function.name()]) {
+                catalog.higher_order.insert(name.to_owned(), Arc::clone(&function));
+            }
+        }
+        catalog
+    }
+
+    fn add_scalars(&mut self, functions: impl IntoIterator<Item = Arc<ScalarUDF>>) {
+        for function in functions {
+            for name in function.aliases().iter().map(String::as_str).chain([function.name()]) {
+                if !self.own.contains(name) {
+                    self.scalars.insert(name.to_owned(), Arc::clone(&function));
+                }
+            }
+        }
+    }
+
+    fn add_aggregates(&mut self, functions: impl IntoIterator<Item = Arc<AggregateUDF>>) {
+        for function in functions {
+            for name in function.aliases().iter().map(String::as_str).chain([function.name()]) {
+                if !self.own.contains(name) {
+                    self.aggregates.insert(name.to_owned(), Arc::clone(&function));
+                }
+            }
+        }
+    }
+
+    /// True for functions of the embedding program and of CREATE FUNCTION.
+    pub fn is_user_defined(&self, name: &str) -> bool {
+        self.own.contains(name)
+    }
+
+    /// True if CREATE FUNCTION cannot have this name. It replaces other built-in functions, so that a definition keeps working when a
+    /// new version brings a function with the name of one of its own.
+    pub fn is_function_name_taken(&self, name: &str) -> bool {
+        self.core.contains(name) || self.own.contains(name) || self.higher_order.contains_key(name)
+    }
+
+    /// The dialect of the statements to come.
+    pub fn dialect(&self) -> Dialect {
+        self.dialect
+    }
+
+    /// Resolves names whose meaning differs between systems as `dialect` does. A switch to Flink's dialect cannot be undone.
+    pub fn set_dialect(&mut self, dialect: Dialect) {
+        if dialect != Dialect::Flink || self.dialect == dialect {
+            return;
+        }
+        self.dialect = dialect;
+        self.add_scalars(functions::of_flink());
+        self.add_aggregates(functions::aggregates_of_flink());
+        let syntax = ["date_part", "substr", "overlay"].map(|name| Arc::clone(&self.scalars[name]));
+        self.expr_planners[0] = Arc::new(Arithmetic(dialect));
+        self.expr_planners.insert(0, Arc::new(FlinkCalls::new(syntax)));
+        // NULL is less than all values
+        self.options.sql_parser.default_null_ordering = "nulls_min".into();
+    }
+
+    /// Sets the [local time zone](super::time_zone), by a name that Arrow knows.
+    pub fn set_time_zone(&mut self, zone: String) {
+        self.options.execution.time_zone = Some(zone);
+    }
+
+    /// Adds the functions and operators of the embedding program. A function replaces any with its name.
+    pub fn extend(
+        &mut self,
+        functions: &[ScalarFunction],
+        aggregates: &[AggregateFunction],
+        operators: &[Arc<dyn CustomOperator>],
+    ) {
+        functions.iter().for_each(|function| self.add_function(function));
+        aggregates.iter().for_each(|function| self.add_aggregate(function));
+        if !operators.is_empty() {
+            self.relation_planners.insert(0, Arc::new(CustomFunctions(operators.to_vec())));
+        }
+    }
+
+    /// Adds a scalar function. It replaces any function with its name.
+    pub fn add_function(&mut self, function: &ScalarFunction) {
+        self.aggregates.remove(function.name());
+        self.higher_order.remove(function.name());
+        self.own.insert(function.name().to_owned());
+        self.scalars.insert(function.name().to_owned(), Arc::new(function.planned()));
+    }
+
+    /// Adds an aggregate function. It replaces any function with its name.
+    pub fn add_aggregate(&mut self, function: &AggregateFunction) {
+        self.scalars.remove(function.name());
+        self.higher_order.remove(function.name());
+        self.own.insert(function.name().to_owned());
+        self.aggregates.insert(function.name().to_owned(), Arc::new(function.planned()));
+    }
+
+    /// True if `name` is a function of any kind.
+    pub fn has_function(&self, name: &str) -> bool {
+        self.scalars.contains_key(name)
+            || self.aggregates.contains_key(name)
+            || self.windows.contains_key(name)
+            || self.higher_order.contains_key(name)
+    }
+
+    /// True if `name` is a function that can be called with OVER.
+    pub fn has_window_function(&self, name: &str) -> bool {
+        self.windows.contains_key(name) || self.aggregates.contains_key(name)
+    }
+
+    /// The name of a function that is most like `name`, for advice.
+    pub fn nearest_function(&self, name: &str) -> Option<&str> {
+        let names = self
+            .scalars
+            .keys()
+            .chain(self.aggregates.keys())
+            .chain(self.higher_order.keys())
+            .chain(self.windows.keys());
+        nearest(name, names.map(String::as_str))
+    }
+
+    /// The error for a table that does not exist.
+    pub fn unknown_table(&self, name: &str) -> Error {
+        let names = || self.tables.keys().chain(self.views.keys()).map(String::as_str);
+        let error = Error::invalid(format!("unknown table '{name}'"));
+        match nearest(name, names()) {
+            Some(near) => error.help(format!("did you mean '{near}'?")),
+            None if ["from", "group", "order", "select", "table", "where"].contains(&name) => {
+                error.help(format!("a keyword as a name stands in double quotes: \"{name}\""))
+            }
+            None if names().next().is_none() => error.help("declare it with CREATE TABLE first"),
+            None => error.help(format!("the tables and views are {}", names().collect::<Vec<_>>().join(", "))),
+        }
+    }
+}
+
+impl ContextProvider for Catalog {
+    fn get_table_source(&self, name: TableReference) -> Result<Arc<dyn TableSource>> {
+        if let Some(table) = self.tables.get(name.table()) {
+            return Ok(Arc::new(TableRead(Arc::clone(table))));
+        }
+        match self.views.get(name.table()) {
+            Some(view) => Ok(Arc::new(ViewRead(Arc::clone(view)))),
+            None => Err(to_datafusion(self.unknown_table(name.table()))),
+        }
+    }
+
+    fn create_cte_work_table(&self, _: &str, schema: SchemaRef) -> Result<Arc<dyn TableSource>> {
+        Ok(Arc::new(WorkTable(schema)))
+    }
+
+    fn get_table_function_source(&self, name: &str, _args: Vec<Expr>) -> Result<Arc<dyn TableSource>> {
+        plan_err!("unknown table function '{name}'")
+    }
+
+    fn get_expr_planners(&self) -> &[Arc<dyn ExprPlanner>] {
+        &self.expr_planners
+    }
+
+    fn get_relation_planners(&self) -> &[Arc<dyn RelationPlanner>] {
+        &self.relation_planners
+    }
+
+    fn get_type_planner(&self) -> Option<Arc<dyn TypePlanner>> {
+        Some(Arc::new(Types))
+    }
+
+    fn get_function_meta(&self, name: &str) -> Option<Arc<ScalarUDF>> {
+        let written = || calls::hidden(name).and_then(functions::hidden);
+        self.scalars.get(name).cloned().or_else(written).or_else(|| (self.marks)(name))
+    }
+
+    fn get_higher_order_meta(&self, name: &str) -> Option<Arc<HigherOrderUDF>> {
+        self.higher_order.get(name).cloned()
+    }
+
+    fn get_aggregate_meta(&self, name: &str) -> Option<Arc<AggregateUDF>> {
+        self.aggregates.get(name).cloned()
+    }
+
+    fn get_window_meta(&self, name: &str) -> Option<Arc<WindowUDF>> {
+        self.windows.get(name).cloned()
+    }
+
+    fn get_variable_type(&self, _names: &[String]) -> Option<DataType> {
+        None
+    }
+
+    fn options(&self) -> &ConfigOptions {
+        &self.options
+    }
+
+    fn udf_names(&self) -> Vec<String> {
+        self.scalars.keys().cloned().collect()
+    }
+
+    fn higher_order_function_names(&self) -> Vec<String> {
+        self.higher_order.keys().cloned().collect()
+    }
+
+    fn udaf_names(&self) -> Vec<String> {
+        self.aggregates.keys().cloned().collect()
+    }
+
+    fn udwf_names(&self) -> Vec<String> {
+        self.windows.keys().cloned().collect()
+    }
+}
+
+/// Gives type names in casts the same meaning as in CREATE TABLE.
+#[derive(Debug)]
+struct Types;
+
+impl TypePlanner for Types {
+    fn plan_type_field(&self, sql_type: &SqlType) -> Result<Option<FieldRef>> {
+        let data_type = arrow_type(sql_type).map_err(to_datafusion)?;
+        Ok(Some(Arc::new(Field::new("", data_type, true))))
+    }
+}

@@ -1,0 +1,274 @@
+//! The clock: `PROCTIME()`, `NOW()`, `CURRENT_TIMESTAMP` and related functions.
+//!
+//! They give the wall time at which the row's epoch began. It is recorded with the epoch, so it is the same in a replay and on all workers.
+//! A source adds it as a further column if a query needs it. In trees and plans the functions are calls of a hidden one, until that column
+//! takes its place.
+
+use super::errors::to_datafusion;
+use super::tables::{ColumnDef, TableDef, TableRead, ViewRead};
+use crate::text::calls::{call, function_call, hidden};
+use crate::text::types::timestamp_ltz_type;
+use crate::text::walk::walk_mut;
+use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
+use datafusion_common::tree_node::Transformed;
+use datafusion_common::{Column, DataFusionError, Result, internal_err};
+use datafusion_expr::expr_rewriter::NamePreserver;
+use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder, Unnest};
+use datafusion_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use datafusion_functions_aggregate::expr_fn::max;
+use highwater_core::error::Error;
+use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use sqlparser::ast::{self, CastKind, FunctionArguments, Ident, Spanned, VisitMut, VisitorMut};
+use sqlparser::tokenizer::Span;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// The extra column, after those of a table, that holds the processing time.
+pub(crate) const CLOCK: &str = "wall clock";
+
+/// The name of the hidden function, after the prefix that hides it.
+const FUNCTION: &str = "CLOCK";
+
+/// Replaces the functions in `tree` by calls of the hidden one.
+pub(crate) fn rewrite(tree: &mut impl VisitMut) {
+    let _ = walk_mut(tree, &mut Calls);
+}
+
+struct Calls;
+
+impl VisitorMut for Calls {
+    type Break = ();
+
+    fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
+        if let ast::Expr::Function(function) = &*expr
+            && let Some(value) = value_of(function)
+        {
+            *expr = value;
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+fn value_of(function: &ast::Function) -> Option<ast::Expr> {
+    let bare = match &function.args {
+        FunctionArguments::None => true,
+        FunctionArguments::List(list) => list.args.is_empty(),
+        FunctionArguments::Subquery(_) => false,
+    };
+    let [name] = function.name.0.as_slice() else { return None };
+    let (name, span) = (name.as_ident()?.value.to_lowercase(), function.span());
+    let now = || call(FUNCTION, Vec::new(), span);
+    let local = |types: &[ast::DataType]| types.iter().fold(now(), |value, data_type| cast(value, data_type.clone()));
+    let timestamp = ast::DataType::Timestamp(None, ast::TimezoneInfo::None);
+    Some(match name.as_str() {
+        _ if !bare => return None,
+        "proctime" | "now" | "current_timestamp" | "current_row_timestamp" => now(),
+        "localtimestamp" => local(&[timestamp]),
+        "current_date" | "today" => local(&[timestamp, ast::DataType::Date]),
+        "current_time" | "localtime" => local(&[timestamp, ast::DataType::Time(None, ast::TimezoneInfo::None)]),
+        "unix_timestamp" => function_call(Ident::with_span(span, "to_unixtime"), vec![now()]),
+        _ => return None,
+    })
+}
+
+fn cast(value: ast::Expr, data_type: ast::DataType) -> ast::Expr {
+    ast::Expr::Cast { kind: CastKind::Cast, expr: Box::new(value), data_type, array: false, format: None }
+}
+
+/// True for the call `PROCTIME()`, before or after it is rewritten.
+pub(crate) fn is_proctime(expr: &ast::Expr) -> bool {
+    let hidden = call(FUNCTION, Vec::new(), Span::empty());
+    matches!(expr, ast::Expr::Function(call) if call.name.to_string().eq_ignore_ascii_case("proctime"))
+        || *expr == hidden
+}
+
+/// The hidden function, if `name` is its name.
+pub(super) fn function(name: &str) -> Option<Arc<ScalarUDF>> {
+    let clock = Clock { signature: Signature::nullary(Volatility::Volatile) };
+    (hidden(name) == Some(FUNCTION)).then(|| Arc::new(ScalarUDF::new_from_impl(clock)))
+}
+
+/// The expression `PROCTIME()`.
+pub(crate) fn proctime() -> Expr {
+    let clock = Clock { signature: Signature::nullary(Volatility::Volatile) };
+    ScalarUDF::new_from_impl(clock).call(Vec::new())
+}
+
+/// True if the sources of `plan` can provide the processing time of its rows.
+pub(crate) fn is_available(plan: &LogicalPlan) -> bool {
+    widened(plan).is_ok()
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Clock {
+    signature: Signature,
+}
+
+impl ScalarUDFImpl for Clock {
+    fn name(&self) -> &str {
+        "now"
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.signature
+    }
+
+    fn return_type(&self, _: &[DataType]) -> Result<DataType> {
+        Ok(timestamp_ltz_type())
+    }
+
+    fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        internal_err!("the clock is read by sources only")
+    }
+}
+
+fn is_clock(expr: &Expr) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if call.func.inner().is::<Clock>())
+}
+
+fn field() -> FieldRef {
+    Arc::new(Field::new(CLOCK, timestamp_ltz_type(), false))
+}
+
+/// `columns`, followed by the processing-time column.
+pub(crate) fn with_clock(columns: &Schema) -> SchemaRef {
+    Arc::new(Schema::new(columns.fields().iter().cloned().chain([field()]).collect::<Vec<_>>()))
+}
+
+/// True for a column of CREATE TABLE that is `PROCTIME()`.
+pub(crate) fn is_clock_column(column: &ColumnDef) -> bool {
+    let ColumnDef::Computed(value) = column else { return false };
+    let mut value = value;
+    // DataFusion gives a function an alias where it is called by another name than its own
+    while let Expr::Alias(alias) = value {
+        value = &alias.expr;
+    }
+    matches!(value, Expr::Column(column) if column.name == CLOCK)
+}
+
+/// `table` with the clock as its last column.
+pub(crate) fn with_clock_column(table: &TableDef) -> TableDef {
+    let (mut schema, mut columns) = (Arc::clone(&table.schema), table.columns.clone());
+    if schema.index_of(CLOCK).is_err() {
+        schema = with_clock(&schema);
+        columns.push(ColumnDef::Computed(Expr::Column(Column::from_name(CLOCK))));
+    }
+    TableDef {
+        name: table.name.clone(),
+        schema,
+        columns,
+        primary_key: table.primary_key.clone(),
+        physical: Arc::clone(&table.physical),
+        time: table.time.clone(),
+        all_event_time: table.all_event_time,
+        by_clock: table.by_clock,
+        read_twice: table.read_twice,
+        at: table.at,
+    }
+}
+
+/// `value`, an expression of CREATE TABLE, with the clock's column in place of the function.
+pub(crate) fn as_column(value: Expr) -> Result<Expr> {
+    replaced(value, &Column::from_name(CLOCK))
+}
+
+fn replaced(value: Expr, clock: &Column) -> Result<Expr> {
+    let replaced = value.transform_up(|part| match is_clock(&part) {
+        true => Ok(Transformed::yes(Expr::Column(clock.clone()))),
+        false => Ok(Transformed::no(part)),
+    });
+    replaced.map(|replaced| replaced.data)
+}
+
+/// `plan` with the clock's column, which its sources give, in place of the function.
+pub(crate) fn from_sources(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let read = rewrite_plan(plan, |node| {
+        let reads = |expr: &Expr| expr.exists(|part| Ok(is_clock(part))).unwrap_or_default();
+        if !node.expressions().iter().any(reads) {
+            return Ok(Transformed::no(node));
+        }
+        let names = NamePreserver::new(&node);
+        let mut inputs: Vec<LogicalPlan> = node.inputs().into_iter().cloned().collect();
+        let Some(input) = inputs.first_mut() else { return Err(no_source()) };
+        let (wider, clock) = widened(input)?;
+        *input = wider;
+        let exprs = node.expressions().into_iter().map(|expr| {
+            let name = names.save(&expr);
+            Ok(name.restore(replaced(expr, &clock)?))
+        });
+        let exprs = exprs.collect::<Result<Vec<_>>>()?;
+        let wanted: Vec<Expr> = node.schema().columns().into_iter().map(Expr::Column).collect();
+        let node = node.with_new_exprs(exprs, inputs)?.recompute_schema()?;
+        match node.schema().fields().len() == wanted.len() {
+            true => Ok(Transformed::yes(node)),
+            false => LogicalPlanBuilder::from(node).project(wanted)?.build().map(Transformed::yes),
+        }
+    });
+    read.map(|read| read.data)
+}
+
+/// `plan` with the clock's column, and that column. A join has the time of its first input, a group that of its last row.
+fn widened(plan: &LogicalPlan) -> Result<(LogicalPlan, Column)> {
+    let (wider, clock) = match plan {
+        LogicalPlan::TableScan(scan) => {
+            let name = scan.table_name.clone();
+            let clock = Column::new(Some(name.clone()), CLOCK);
+            if let Some(view) = scan.source.downcast_ref::<ViewRead>() {
+                let (rows, _) = widened(&view.0.plan)?;
+                return Ok((LogicalPlanBuilder::from(rows).alias(name)?.build()?, clock));
+            }
+            let Some(table) = scan.source.downcast_ref::<TableRead>() else { return Err(no_source()) };
+            if table.0.schema.index_of(CLOCK).is_ok() {
+                return Ok((plan.clone(), clock));
+            }
+            let table = TableRead(Arc::new(with_clock_column(&table.0)));
+            (LogicalPlanBuilder::scan(name, Arc::new(table), None)?.build()?, clock)
+        }
+        LogicalPlan::SubqueryAlias(alias) => {
+            let (rows, _) = widened(&alias.input)?;
+            let rows = LogicalPlanBuilder::from(rows).alias(alias.alias.clone())?.build()?;
+            (rows, Column::new(Some(alias.alias.clone()), CLOCK))
+        }
+        LogicalPlan::Projection(projection) => {
+            let (rows, clock) = widened(&projection.input)?;
+            let columns = projection.expr.iter().cloned().chain([Expr::Column(clock.clone())]);
+            (LogicalPlanBuilder::from(rows).project(columns.collect::<Vec<_>>())?.build()?, clock)
+        }
+        LogicalPlan::Aggregate(aggregate) => {
+            let (rows, clock) = widened(&aggregate.input)?;
+            let last = max(Expr::Column(clock)).alias(CLOCK);
+            let calls: Vec<Expr> = aggregate.aggr_expr.iter().cloned().chain([last]).collect();
+            let rows = LogicalPlanBuilder::from(rows).aggregate(aggregate.group_expr.clone(), calls)?.build()?;
+            (rows, Column::from_name(CLOCK))
+        }
+        LogicalPlan::Unnest(unnest) => {
+            let (rows, clock) = widened(&unnest.input)?;
+            let rows = Unnest::try_new(Arc::new(rows), unnest.exec_columns.clone(), unnest.options.clone())?;
+            (LogicalPlan::Unnest(rows), clock)
+        }
+        LogicalPlan::Filter(_)
+        | LogicalPlan::Sort(_)
+        | LogicalPlan::Limit(_)
+        | LogicalPlan::Window(_)
+        | LogicalPlan::Join(_)
+        | LogicalPlan::Extension(_) => {
+            let mut inputs: Vec<LogicalPlan> = plan.inputs().into_iter().cloned().collect();
+            let Some(first) = inputs.first_mut() else { return Err(no_source()) };
+            let (input, clock) = widened(first)?;
+            *first = input;
+            (plan.with_new_exprs(plan.expressions(), inputs)?.recompute_schema()?, clock)
+        }
+        _ => return Err(no_source()),
+    };
+    match wider.schema().maybe_index_of_column(&clock) {
+        Some(_) => Ok((wider, clock)),
+        None => Err(no_source()),
+    }
+}
+
+fn no_source() -> DataFusionError {
+    let error =
+        Error::invalid("the clock gives the time at which a row was read, and here it cannot be told from which table");
+    let help = "write it in a SELECT … FROM table, or declare a column of the table: read_at AS PROCTIME()";
+    to_datafusion(error.help(help))
+}

@@ -1,0 +1,56 @@
+//! Compiles expressions of a logical plan.
+
+use arrow::datatypes::{DataType, Schema};
+use datafusion_common::tree_node::Transformed;
+use datafusion_common::{DFSchema, ScalarValue};
+use datafusion_expr::Expr as Logical;
+use datafusion_expr::execution_props::ExecutionProps;
+use datafusion_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion_physical_expr::aggregate::LoweredAggregateBuilder;
+use datafusion_physical_expr::{create_physical_expr, expressions as physical};
+use highwater_core::error::Result;
+use highwater_functions::volatile::{random_function, reads_watermark, unsupported_context};
+use highwater_plan::expr::tree::Tree;
+use highwater_plan::expr::{AggregateCall, Expr, from_datafusion};
+use std::sync::Arc;
+
+/// Compiles `expr`. `schema` describes its input under the query's names, `rows` under those that the result uses.
+pub(crate) fn compile(expr: &Logical, schema: &DFSchema, rows: &Schema) -> Result<Expr> {
+    refuse_volatile(expr)?;
+    compile_with_random(expr, schema, rows)
+}
+
+/// As [`compile`], for an expression that is evaluated only once for each row, and so may call random functions.
+pub(crate) fn compile_with_random(expr: &Logical, schema: &DFSchema, rows: &Schema) -> Result<Expr> {
+    if reads_watermark(expr) {
+        return Err(unsupported_context("current_watermark"));
+    }
+    let compiled = create_physical_expr(expr, schema, &ExecutionProps::new(), &PhysicalPlanningContext::default());
+    let renamed = compiled.and_then(|compiled| {
+        compiled.transform_up(|part| match part.downcast_ref::<physical::Column>().map(physical::Column::index) {
+            Some(index) => Ok(Transformed::yes(Arc::new(physical::Column::new(rows.field(index).name(), index)))),
+            None => Ok(Transformed::no(part)),
+        })
+    });
+    renamed.map(|renamed| Expr::new(renamed.data)).map_err(from_datafusion)
+}
+
+pub(crate) fn compile_call(expr: &Logical, schema: &DFSchema) -> Result<AggregateCall> {
+    refuse_volatile(expr)?;
+    let (props, context) = (ExecutionProps::new(), PhysicalPlanningContext::default());
+    let lowered = LoweredAggregateBuilder::new(expr, schema, schema.as_arrow(), &props, &context)
+        .build()
+        .map_err(from_datafusion)?;
+    Ok(AggregateCall::new(lowered.aggregate, lowered.filter.map(Expr::new)))
+}
+
+/// Refuses calls of random functions and of `current_watermark`.
+pub(crate) fn refuse_volatile(expr: &Logical) -> Result<()> {
+    let function = random_function(expr).or_else(|| reads_watermark(expr).then_some("current_watermark"));
+    function.map_or(Ok(()), |function| Err(unsupported_context(function)))
+}
+
+/// A typed NULL, for a column that an INSERT leaves out.
+pub(crate) fn null_of(data_type: &DataType) -> Result<Logical> {
+    ScalarValue::try_from(data_type).map(|null| Logical::Literal(null, None)).map_err(from_datafusion)
+}

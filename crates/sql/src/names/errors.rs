@@ -1,0 +1,16 @@
+//! Our errors, wrapped so that they pass through DataFusion.
+
+use datafusion_common::{DataFusionError, Diagnostic, Span};
+use highwater_core::error::Error;
+use sqlparser::ast::Spanned;
+
+/// Wraps our own error so that it passes through DataFusion.
+pub(crate) fn to_datafusion(error: Error) -> DataFusionError {
+    DataFusionError::External(Box::new(error))
+}
+
+/// Wraps our error for DataFusion, with the place of `syntax`.
+pub(super) fn at(syntax: &impl Spanned, error: Error) -> DataFusionError {
+    let span = Span::try_from_sqlparser_span(syntax.span());
+    to_datafusion(error).with_diagnostic(Diagnostic::new_error("", span))
+}

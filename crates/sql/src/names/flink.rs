@@ -1,0 +1,145 @@
+//! Flink's dialect: `SET 'dialect' = 'flink'` gives functions, casts and the order of NULLs the meaning that they have in Flink.
+
+use crate::text::calls::{call, hidden, unnamed};
+use crate::text::dialect::normal;
+use crate::text::types::{self, is_ltz};
+use sqlparser::ast::{
+    AccessExpr, BinaryOperator, DataType, Expr, Function, FunctionArguments, Ident, Select, SelectItem, Subscript,
+    Value, Visitor,
+};
+use sqlparser::tokenizer::Span;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+/// The number of fractional-second digits that columns were declared with, by name. `None` for names that were declared with several.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Precisions(BTreeMap<String, Option<u8>>);
+
+impl Precisions {
+    /// Records the declaration of a column.
+    pub fn note(&mut self, column: &str, digits: u8) {
+        let known = self.0.entry(column.to_owned()).or_insert(Some(digits));
+        *known = known.filter(|known| *known == digits);
+    }
+
+    /// The number of fractional-second digits of `time`, if its type in Flink is known.
+    pub fn of(&self, time: &Expr) -> Option<u8> {
+        let column = |name: &Ident| match normal(name).as_str() {
+            "window_start" | "window_end" | "window_time" => Some(3),
+            name => self.0.get(name).copied().flatten(),
+        };
+        match time {
+            Expr::Identifier(name) => column(name),
+            Expr::CompoundIdentifier(names) => names.last().and_then(column),
+            Expr::Nested(inner) => self.of(inner),
+            Expr::TypedString(text) if text.data_type == DataType::Date => None,
+            Expr::TypedString(text) => match &text.value.value {
+                Value::SingleQuotedString(text) => {
+                    Some(text.split_once('.').map_or(0, |(_, digits)| digits.len() as u8))
+                }
+                _ => None,
+            },
+            Expr::Cast { data_type: DataType::Timestamp(digits, _), .. } => {
+                Some(digits.map_or(6, |digits| digits as u8))
+            }
+            Expr::Cast { data_type: DataType::Custom(name, digits), .. } if is_ltz(&name.to_string()) => {
+                digits.first().map_or(Some(6), |digits| digits.parse().ok())
+            }
+            Expr::BinaryOp { left, op: BinaryOperator::Plus | BinaryOperator::Minus, right } => {
+                self.of(left).or_else(|| self.of(right))
+            }
+            Expr::Function(function) => self.of_call(function),
+            _ => None,
+        }
+    }
+
+    fn of_call(&self, function: &Function) -> Option<u8> {
+        let name = &function.name.0.last()?.as_ident()?.value;
+        let FunctionArguments::List(list) = &function.args else { return None };
+        let argument = |place: usize| list.args.get(place).and_then(unnamed);
+        match hidden(name) {
+            Some("time_digits") => match argument(1)? {
+                Expr::Value(digits) => digits.to_string().parse().ok(),
+                _ => None,
+            },
+            Some("floor_time" | "ceil_time") => self.of(argument(0)?),
+            // a DATE with a time added has all digits
+            Some("timestampadd") => self.of(argument(2)?).or(Some(6)),
+            Some(_) => None,
+            None => match name.to_lowercase().as_str() {
+                "to_timestamp" | "to_timestamp_ltz" => Some(3),
+                "min" | "max" | "coalesce" | "ifnull" | "nullif" => self.of(argument(0)?),
+                _ => None,
+            },
+        }
+    }
+}
+
+/// Records the aliases of times, so that a time keeps its precision under another name.
+impl Visitor for Precisions {
+    type Break = ();
+
+    fn post_visit_select(&mut self, select: &Select) -> ControlFlow<()> {
+        for item in &select.projection {
+            if let SelectItem::ExprWithAlias { expr, alias } = item
+                && let Some(digits) = self.of(expr)
+            {
+                self.0.entry(normal(alias)).or_insert(Some(digits));
+            }
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// Rewrites `expr`, whose parts are rewritten already, where Flink means something else by it. `span` is its place.
+pub(super) fn rewritten(expr: Expr, precisions: &Precisions, span: Span) -> Expr {
+    match expr {
+        Expr::Cast { expr: value, data_type, .. } if is_text(&data_type) => {
+            let digits = precisions.of(&value);
+            let digits = digits.map(|digits| Expr::Value(Value::Number(digits.to_string(), false).with_span(span)));
+            let text = call("text_of_value", [*value].into_iter().chain(digits).collect(), span);
+            match types::length_of(&data_type) {
+                Some((function, length)) => {
+                    let length = Expr::Value(Value::Number(length.to_string(), false).with_span(span));
+                    call(function, vec![text, length], span)
+                }
+                None => text,
+            }
+        }
+        // a time of day has whole seconds, unless its type has a precision
+        Expr::Cast { kind, expr, data_type: DataType::Time(None, zone), array, format } => {
+            Expr::Cast { kind, expr, data_type: DataType::Time(Some(0), zone), array, format }
+        }
+        // an element beyond the end of a list is NULL, and so is that of a key that a map does not have
+        Expr::CompoundFieldAccess { root, access_chain }
+            if access_chain.iter().any(|access| matches!(access, AccessExpr::Subscript(Subscript::Index { .. }))) =>
+        {
+            access_chain.into_iter().fold(*root, |of, access| match access {
+                AccessExpr::Subscript(Subscript::Index { index }) => call("item", vec![of, index], span),
+                access => match of {
+                    Expr::CompoundFieldAccess { root, mut access_chain } => {
+                        access_chain.push(access);
+                        Expr::CompoundFieldAccess { root, access_chain }
+                    }
+                    of => Expr::CompoundFieldAccess { root: Box::new(of), access_chain: vec![access] },
+                },
+            })
+        }
+        other => other,
+    }
+}
+
+fn is_text(data_type: &DataType) -> bool {
+    use DataType as T;
+    matches!(
+        data_type,
+        T::String(_)
+            | T::Text
+            | T::Varchar(_)
+            | T::CharVarying(_)
+            | T::CharacterVarying(_)
+            | T::Nvarchar(_)
+            | T::Char(_)
+            | T::Character(_)
+    )
+}

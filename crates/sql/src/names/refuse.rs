@@ -1,0 +1,307 @@
+//! Refuses syntax that is not supported, before planning: by name, with its place and a reason.
+
+use super::catalog::Catalog;
+use super::{group_windows, temporal};
+use crate::text::calls;
+use crate::text::place::Text;
+use crate::text::walk::walk;
+use highwater_core::error::Error;
+use sqlparser::ast::{
+    Expr, Function, FunctionArguments, GroupByExpr, Join, JoinConstraint, JoinOperator, Query, Select, SelectFlavor,
+    SetExpr, SetOperator, SetQuantifier, Spanned, TableFactor, Value, Visit, Visitor, WindowType,
+};
+use sqlparser::tokenizer::{Location, Span};
+use std::ops::ControlFlow;
+
+/// The first thing in a query or an expression that is not supported.
+pub(crate) fn refuse(query: &impl Visit, catalog: &Catalog, text: Text) -> Option<(Error, Span)> {
+    match walk(query, &mut SupportCheck { catalog, text, tables: Vec::new(), patterns: 0 }) {
+        ControlFlow::Break(found) => Some(found),
+        ControlFlow::Continue(()) => None,
+    }
+}
+
+struct SupportCheck<'a> {
+    catalog: &'a Catalog,
+    text: Text<'a>,
+    /// The places of functions in FROM that are written as `TABLE(function(…))`. The planner of FROM checks them.
+    tables: Vec<Location>,
+    /// The number of MATCH_RECOGNIZE clauses around the present place. In them, FIRST and LAST are functions.
+    patterns: usize,
+}
+
+type Found = ControlFlow<(Error, Span)>;
+
+fn unsupported(syntax: &impl Spanned, what: &str, help: &str) -> Found {
+    unsupported_at(syntax.span(), what, help)
+}
+
+fn unsupported_at(span: Span, what: &str, help: &str) -> Found {
+    let error = Error::invalid(format!("{what} not yet supported"));
+    ControlFlow::Break((if help.is_empty() { error } else { error.help(help) }, span))
+}
+
+impl Visitor for SupportCheck<'_> {
+    type Break = (Error, Span);
+
+    fn pre_visit_query(&mut self, query: &Query) -> Found {
+        let help = "say which rows come first: ORDER BY … LIMIT n";
+        if let Some(limit) = query.limit_clause.as_ref().filter(|_| query.order_by.is_none()) {
+            return unsupported_at(self.clause("LIMIT", limit), "LIMIT without ORDER BY is", help);
+        }
+        if let Some(fetch) = query.fetch.as_ref().filter(|_| query.order_by.is_none()) {
+            return unsupported_at(self.clause("FETCH", fetch), "FETCH without ORDER BY is", help);
+        }
+        if !query.locks.is_empty() || query.for_clause.is_some() {
+            return unsupported(query, "FOR after a query is", "");
+        }
+        if !query.pipe_operators.is_empty() {
+            return unsupported(query, "|> is", "");
+        }
+        self.set_expr(&query.body)
+    }
+
+    fn pre_visit_select(&mut self, select: &Select) -> Found {
+        // DataFusion returns the left side's column, which is NULL for rows of the right side without a match
+        for join in select.from.iter().flat_map(|table| &table.joins) {
+            if let JoinOperator::Right(by) | JoinOperator::RightOuter(by) | JoinOperator::FullOuter(by) =
+                &join.join_operator
+                && matches!(by, JoinConstraint::Using(_) | JoinConstraint::Natural)
+            {
+                let help = "write ON a.key = b.key, and coalesce(a.key, b.key) for the column of both";
+                return unsupported(&join.relation, "USING or NATURAL in a RIGHT or FULL JOIN is", help);
+            }
+        }
+        let asof = |join: &&Join| matches!(join.join_operator, JoinOperator::AsOf { .. });
+        if let Some(join) = select.from.iter().flat_map(|table| &table.joins).find(asof) {
+            if matches!(join.join_operator, JoinOperator::AsOf { constraint: JoinConstraint::On(_), .. }) {
+                let error = Error::invalid("the condition of this ASOF JOIN has no comparison of times, or several");
+                let help = "write ON a.key = b.key AND a.ts >= b.ts: the newest row of b at or before that of a";
+                return ControlFlow::Break((error.help(help), join.relation.span()));
+            }
+            return unsupported(&join.relation, "USING or NATURAL in an ASOF JOIN is", "write ON a.key = b.key");
+        }
+        let tables = select
+            .from
+            .iter()
+            .flat_map(|table| std::iter::once(&table.relation).chain(table.joins.iter().map(|join| &join.relation)));
+        if let Some(list) = tables.clone().skip(1).find(|table| matches!(table, TableFactor::UNNEST { .. })) {
+            let help = "lists are joined by CROSS JOIN UNNEST(t.list) AS u (element), or by LEFT JOIN … ON TRUE";
+            return unsupported(list, "this form of UNNEST is", help);
+        }
+        if let Some(view) = select.lateral_views.first() {
+            return unsupported(view, "LATERAL VIEW is", "write SELECT unnest(list) AS element FROM …");
+        }
+        if let GroupByExpr::All(_) = &select.group_by {
+            return unsupported(select, "GROUP BY ALL is", "name the columns");
+        }
+        if matches!(&select.group_by, GroupByExpr::Expressions(_, modifiers) if !modifiers.is_empty()) {
+            return unsupported(&select.group_by, "GROUP BY … WITH is", "");
+        }
+        let odd = !select.connect_by.is_empty()
+            || select.top.is_some()
+            || select.into.is_some()
+            || select.prewhere.is_some()
+            || !(select.cluster_by.is_empty() && select.distribute_by.is_empty() && select.sort_by.is_empty())
+            || select.flavor != SelectFlavor::Standard;
+        match odd {
+            true => unsupported(
+                select,
+                "this form of SELECT is",
+                "the clauses are SELECT, FROM, WHERE, GROUP BY and HAVING",
+            ),
+            false => ControlFlow::Continue(()),
+        }
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &TableFactor) -> Found {
+        match table {
+            TableFactor::Table { sample: Some(_), .. } => unsupported(table, "TABLESAMPLE is", ""),
+            table if temporal::system_time(table).is_some() => unsupported(
+                table,
+                "this form of FOR SYSTEM_TIME AS OF is",
+                "it follows the second table of a JOIN or LEFT JOIN: a JOIN b FOR SYSTEM_TIME AS OF a.ts ON a.key = b.key",
+            ),
+            TableFactor::Table { .. } => ControlFlow::Continue(()),
+            TableFactor::TableFunction {
+                expr: Expr::Function(Function { name, args: FunctionArguments::List(_), .. }),
+                ..
+            } => {
+                self.tables.push(name.span().start);
+                ControlFlow::Continue(())
+            }
+            TableFactor::TableFunction { .. } => ControlFlow::Continue(()),
+            TableFactor::Derived { .. } => ControlFlow::Continue(()),
+            TableFactor::UNNEST { .. } => {
+                unsupported(table, "UNNEST … WITH OFFSET is", "WITH ORDINALITY numbers the elements, from 1")
+            }
+            TableFactor::MatchRecognize { .. } => {
+                self.patterns += 1;
+                ControlFlow::Continue(())
+            }
+            _ => unsupported(table, "this form of FROM is", ""),
+        }
+    }
+
+    fn post_visit_table_factor(&mut self, table: &TableFactor) -> Found {
+        self.patterns -= usize::from(matches!(table, TableFactor::MatchRecognize { .. }));
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_expr(&mut self, expr: &Expr) -> Found {
+        match expr {
+            Expr::Function(function) => self.function(function),
+            Expr::Interval(interval) if interval.leading_field.is_none() && has_no_unit(&interval.value) => {
+                let error = Error::invalid("this interval has no unit").help("write one such as INTERVAL '5' SECOND");
+                ControlFlow::Break((error, expr.span()))
+            }
+            _ => ControlFlow::Continue(()),
+        }
+    }
+}
+
+/// Functions of Flink that are not supported, with their replacements.
+const OF_FLINK: [(&str, &str); 8] = [
+    ("arg_max", "it is called as arg_max(value, order), without OVER"),
+    ("arg_min", "it is called as arg_min(value, order), without OVER"),
+    ("current_database", "only Flink's dialect has databases: write SET 'dialect' = 'flink' in the file"),
+    (
+        "ml_predict",
+        "a model is asked as a service: JOIN a table WITH ('connector' = 'http', …) FOR SYSTEM_TIME AS OF PROCTIME()",
+    ),
+    ("raise_error", "a row with NULL in a column that is NOT NULL ends the pipeline"),
+    (
+        "rand_integer",
+        "it is called as rand_integer(bound); a seed cannot order the rows of several workers, so for repeatable values hash the row",
+    ),
+    ("typeof", "it is called as typeof(value) or typeof(value, TRUE)"),
+    (
+        "source_watermark",
+        "no connector has watermarks of its own; say how far rows may be out of order: WATERMARK FOR ts AS ts - INTERVAL '5' SECOND",
+    ),
+];
+
+/// True for names that cannot be declared as functions: they have a fixed meaning, or are always refused.
+pub(crate) fn is_reserved(name: &str) -> bool {
+    const NAMES: [&str; 19] = [
+        "now",
+        "current_timestamp",
+        "current_date",
+        "current_time",
+        "today",
+        "localtimestamp",
+        "random",
+        "rand",
+        "uuid",
+        "gen_random_uuid",
+        "descriptor",
+        "unnest",
+        "unnest_outer",
+        "grouping",
+        "nth_value",
+        "tumble",
+        "hop",
+        "cumulate",
+        "session",
+    ];
+    NAMES.contains(&name)
+}
+
+/// True for the value of an INTERVAL that is a number without a unit.
+fn has_no_unit(value: &Expr) -> bool {
+    match value {
+        Expr::Value(value) => match &value.value {
+            Value::SingleQuotedString(text) => text.trim().parse::<f64>().is_ok(),
+            Value::Number(..) => true,
+            _ => false,
+        },
+        _ => false,
+    }
+}
+
+impl SupportCheck<'_> {
+    /// The place of a clause with its first word. The parser's tree has only the `rest` after it.
+    fn clause(&self, word: &str, rest: &impl Spanned) -> Span {
+        let rest = rest.span();
+        Span::new(self.text.word_before(word, rest.start), rest.end)
+    }
+
+    fn set_expr(&self, body: &SetExpr) -> Found {
+        match body {
+            SetExpr::SetOperation { op, set_quantifier, left, right } => {
+                self.set_expr(left)?;
+                self.set_expr(right)?;
+                match (op, set_quantifier) {
+                    (SetOperator::Union, _) => ControlFlow::Continue(()),
+                    (
+                        SetOperator::Intersect | SetOperator::Except,
+                        SetQuantifier::None | SetQuantifier::Distinct | SetQuantifier::All,
+                    ) => ControlFlow::Continue(()),
+                    (op, quantifier) => unsupported(right.as_ref(), &format!("{op} {quantifier} is"), ""),
+                }
+            }
+            SetExpr::Select(_) | SetExpr::Query(_) | SetExpr::Values(_) => ControlFlow::Continue(()),
+            other => unsupported(other, "this form of query is", ""),
+        }
+    }
+
+    fn function(&self, function: &Function) -> Found {
+        if temporal::is_mark(&function.name) || calls::is_hidden(&function.name) {
+            return ControlFlow::Continue(());
+        }
+        let name = function.name.to_string().to_lowercase();
+        if let Some(WindowType::NamedWindow(window)) = &function.over {
+            let error = Error::invalid(format!("unknown window '{window}'"));
+            let help = format!("define it behind the SELECT: WINDOW {window} AS (PARTITION BY … ORDER BY …)");
+            return ControlFlow::Break((error.help(help), window.span));
+        }
+        if group_windows::is_bound(&name) {
+            let window = name.split('_').next().unwrap_or_default().to_uppercase();
+            let error = Error::invalid(format!("{} needs GROUP BY {window}(…)", function.name));
+            let help =
+                "both have the same arguments; over TABLE(TUMBLE(…)) the columns are window_start and window_end";
+            return ControlFlow::Break((error.help(help), function.name.span()));
+        }
+        if function.over.is_some() && self.catalog.has_window_function(&name) {
+            return ControlFlow::Continue(());
+        }
+        if self.tables.contains(&function.name.span().start) {
+            return ControlFlow::Continue(());
+        }
+        let reason = match name.as_str() {
+            "now" | "current_timestamp" | "current_date" | "current_time" | "today" | "localtimestamp" => {
+                "it gives the time of the run, not of the row, so a replay would give another answer"
+            }
+            "random" | "rand" if matches!(&function.args, FunctionArguments::List(list) if !list.args.is_empty()) => {
+                let error =
+                    Error::invalid(format!("{name}() takes no seed: the rows of several workers have no order"));
+                let help = "leave the seed out; for repeatable values hash the row: md5(…)";
+                return ControlFlow::Break((error.help(help), function.name.span()));
+            }
+            "descriptor" | "unnest" | "grouping" => return ControlFlow::Continue(()),
+            "first" | "last" | "prev" | "next" | "match_rowtime" | "match_proctime" if self.patterns > 0 => {
+                return ControlFlow::Continue(());
+            }
+            // DataFusion's nth_value needs sorted input
+            "nth_value" => {
+                return unsupported(&function.name, "nth_value is", "array_agg(x ORDER BY y)[n] is the n-th");
+            }
+            "unnest_outer" => {
+                return unsupported(&function.name, "unnest_outer is", "unnest drops rows without elements");
+            }
+            name if self.catalog.has_function(name) => return ControlFlow::Continue(()),
+            name => {
+                let error = Error::invalid(format!("unknown function '{name}'"));
+                let replaced = OF_FLINK.iter().find(|(flink_name, _)| *flink_name == name);
+                let error = match self.catalog.nearest_function(name) {
+                    _ if let Some((_, replacement)) = replaced => error.help(*replacement),
+                    Some(near) => error.help(format!("did you mean '{near}'?")),
+                    None => error.help("`highwater functions` lists those that there are"),
+                };
+                return ControlFlow::Break((error, function.name.span()));
+            }
+        };
+        let error = Error::invalid(format!("{name}() is refused: it is not a function of the rows"));
+        ControlFlow::Break((error.help(reason), function.name.span()))
+    }
+}

@@ -1,0 +1,132 @@
+//! Windows over instants: they are aligned to local time, and queries see their bounds as local times.
+//!
+//! Operators compare bounds with the watermark. So a bound stays in UTC while it is passed on as a column, and is converted where an
+//! expression reads it or the query ends.
+
+use super::is_instant;
+use crate::names::by_type::map_columns;
+use crate::names::custom::CustomCall;
+use crate::names::errors::to_datafusion;
+use crate::names::match_recognize::MatchRows;
+use crate::names::tables::ViewRead;
+use crate::names::windows::{WindowAssign, WindowKind};
+use arrow::array::timezone::Tz;
+use chrono::{NaiveDate, Offset, TimeZone};
+use datafusion_common::tree_node::TreeNodeRecursion;
+use datafusion_common::{Column, Result};
+use datafusion_expr::Expr;
+use datafusion_expr::logical_plan::{Extension, LogicalPlan, Union};
+use highwater_core::error::Error;
+use highwater_functions::temporal::zones::to_local;
+use highwater_plan::{WindowShape, Windows};
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+/// The years whose offsets from UTC align windows. They are fixed, because a plan must not depend on the clock.
+const YEARS: RangeInclusive<i32> = 2025..=2035;
+
+/// The bounds in UTC that the expressions of `node` can read.
+pub(super) fn of_inputs(node: &LogicalPlan) -> Vec<Column> {
+    let of = |input: &LogicalPlan| -> Vec<Column> {
+        let columns = input.schema().columns().into_iter().enumerate();
+        columns.filter(|(index, _)| is_bound(input, *index)).map(|(_, column)| column).collect()
+    };
+    node.inputs().into_iter().flat_map(of).collect()
+}
+
+/// The bounds in UTC that correlated subqueries in `plan` can read.
+pub(super) fn visible_to_subqueries(plan: &LogicalPlan) -> Result<Vec<Column>> {
+    let mut bounds = Vec::new();
+    plan.apply_with_subqueries(|node| {
+        bounds.extend(of_inputs(node));
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(bounds)
+}
+
+/// `plan` with local times in place of its bounds in UTC.
+pub(super) fn as_local_times(plan: &LogicalPlan, zone: Tz) -> Result<LogicalPlan> {
+    map_columns(plan, |index, column| is_bound(plan, index).then(|| to_local(column.clone(), zone)))
+}
+
+/// Aligns the windows of `node`, or converts the bounds that it mixes with local times.
+pub(super) fn localize_node(node: LogicalPlan, zone: Tz) -> Result<LogicalPlan> {
+    match &node {
+        LogicalPlan::Union(Union { inputs, schema }) => {
+            let convert = |input: &Arc<LogicalPlan>| {
+                let is_mixed = |index| is_bound(input, index) && !is_bound(&node, index);
+                map_columns(input, |index, column| is_mixed(index).then(|| to_local(column.clone(), zone)))
+                    .map(Arc::new)
+            };
+            Ok(LogicalPlan::Union(Union {
+                inputs: inputs.iter().map(convert).collect::<Result<_>>()?,
+                schema: Arc::clone(schema),
+            }))
+        }
+        _ if let Some(assign) = windows_over_instants(&node)
+            && let WindowKind::Fixed(windows) = assign.windows =>
+        {
+            let mut assign = assign.clone();
+            assign.windows = WindowKind::Fixed(aligned(windows, zone)?);
+            Ok(LogicalPlan::Extension(Extension { node: Arc::new(assign) }))
+        }
+        // the expressions of these nodes cannot be rewritten
+        LogicalPlan::Extension(Extension { node: inner })
+            if (inner.as_any().is::<MatchRows>() || inner.as_any().is::<CustomCall>())
+                && !of_inputs(&node).is_empty() =>
+        {
+            Err(unsupported(format!(
+                "MATCH_RECOGNIZE and operators cannot read the bounds of windows in time zone {zone}"
+            )))
+        }
+        _ => Ok(node),
+    }
+}
+
+fn aligned(windows: Windows, zone: Tz) -> Result<Windows> {
+    let period = if windows.shape == WindowShape::Cumulate { windows.size } else { windows.slide };
+    let months = YEARS.flat_map(|year| (1..=12).filter_map(move |month| NaiveDate::from_ymd_opt(year, month, 1)));
+    let ahead = months.map(|day| i64::from(zone.offset_from_utc_date(&day).fix().local_minus_utc()) * 1_000_000);
+    let offsets: BTreeSet<i64> = ahead.map(|ahead| (windows.offset - ahead).rem_euclid(period)).collect();
+    match offsets.first() {
+        Some(&offset) if offsets.len() == 1 => Ok(Windows { offset, ..windows }),
+        _ => Err(unsupported(format!("these windows would change their length when the clocks of {zone} change"))),
+    }
+}
+
+fn unsupported(reason: String) -> datafusion_common::DataFusionError {
+    let help = "let the windows go by local time: declare local_ts AS CAST(ts AS TIMESTAMP(3)) and the WATERMARK FOR it, \
+                with an hour more of delay if clocks are set back there";
+    to_datafusion(Error::invalid(reason).help(help))
+}
+
+fn windows_over_instants(plan: &LogicalPlan) -> Option<&WindowAssign> {
+    let LogicalPlan::Extension(extension) = plan else { return None };
+    let assign = extension.node.as_any().downcast_ref::<WindowAssign>()?;
+    let time = assign.input.schema().maybe_index_of_column(&assign.time)?;
+    (is_instant(assign.input.schema().field(time).data_type()) || is_bound(&assign.input, time)).then_some(assign)
+}
+
+/// True if column `index` of `plan` is a bound of windows over instants.
+fn is_bound(plan: &LogicalPlan, index: usize) -> bool {
+    let in_input = |column: &Column| {
+        let has =
+            |input: &LogicalPlan| input.schema().maybe_index_of_column(column).is_some_and(|at| is_bound(input, at));
+        plan.inputs().into_iter().any(has)
+    };
+    match plan {
+        LogicalPlan::TableScan(scan) => {
+            let index = scan.projection.as_ref().map_or(index, |columns| columns[index]);
+            scan.source.downcast_ref::<ViewRead>().is_some_and(|view| is_bound(&view.0.plan, index))
+        }
+        LogicalPlan::Projection(projection) => {
+            matches!(projection.expr[index].clone().unalias_nested().data, Expr::Column(column) if in_input(&column))
+        }
+        LogicalPlan::SubqueryAlias(_) | LogicalPlan::Union(_) => {
+            plan.inputs().into_iter().all(|input| is_bound(input, index))
+        }
+        _ if windows_over_instants(plan).is_some_and(|assign| index >= assign.kept.len()) => true,
+        _ => in_input(&Column::from(plan.schema().qualified_field(index))),
+    }
+}

@@ -1,0 +1,396 @@
+//! Lowers logical plans to steps.
+//!
+//! A query is lowered from its sources up. A part that is not yet a step is a [`Stream`]: a step, the stateless stages to put on top of
+//! it, and the place of each column of the query in its rows. So choosing and renaming columns costs nothing, neighbouring stages end up
+//! in one step, and windows are only assigned to rows when something other than a GROUP BY needs them.
+
+mod aggregate;
+mod changes;
+mod collect;
+mod custom;
+pub(crate) mod dead_letters;
+mod distinct;
+mod emit;
+mod extremes;
+mod flink_windows;
+mod interval;
+mod join;
+mod late;
+mod lookup;
+mod matching;
+mod ordered;
+mod over;
+mod over_time;
+mod present;
+mod rank;
+mod sinks;
+mod sources;
+mod stages;
+mod stream;
+mod temporal;
+mod union;
+mod values;
+mod view;
+mod volatile;
+mod windows;
+
+use crate::names::custom::CustomCall;
+use crate::names::hints::StateTtl;
+use crate::names::match_recognize::MatchRows;
+use crate::names::tables::WorkTable;
+use crate::names::windows::WindowAssign;
+use crate::queries::multiset::Multiset;
+use crate::text::settings::Dialect;
+use arrow::datatypes::SchemaRef;
+use datafusion_common::Column;
+use datafusion_expr::Expr as Logical;
+use datafusion_expr::logical_plan::{Distinct, EmptyRelation, LogicalPlan, Union};
+use highwater_connector::{self as connector, CONNECTOR};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Micros;
+use highwater_plan::Connectors;
+use highwater_plan::{Action, CollectionInputStep, Emit, Input, Plan, Settings, Step, StepId};
+use late::{PLACE, WindowOptions};
+use lookup::LookupTable;
+pub(crate) use lookup::collect_lookups;
+use sqlparser::tokenizer::Location;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::rc::Rc;
+use std::sync::Arc;
+use stream::Stream;
+
+/// A query whose rows are written to a table.
+pub(crate) struct Query {
+    /// The optimised plan; its columns are those of the table, in type and order.
+    pub plan: LogicalPlan,
+    /// The table that takes its rows.
+    pub table: Rc<connector::Table>,
+    /// True if `table` is a materialized view, which is served.
+    pub serves: bool,
+    /// The start of the INSERT in the text.
+    pub at: Location,
+    /// True for a SELECT without an INSERT: its rows are printed.
+    pub printed: bool,
+    /// True for EMIT FINAL: aggregates without windows emit once, at the end of the input.
+    pub emit_final: bool,
+    /// The place of its ORDER BY without LIMIT: all results are emitted at the end of the input, in that order.
+    pub sorted: Option<Location>,
+    /// True for EMIT ON WINDOW CLOSE: results are emitted when their windows close and are never retracted.
+    pub emit_on_close: bool,
+    /// True for EMIT CHANGES: results do not wait for windows to close.
+    pub emit_changes: bool,
+    /// ALLOWED LATENESS: how long windows stay open after the watermark has reached their end, in microseconds.
+    pub lateness: Micros,
+    /// LATE INTO: the table for rows that come too late for its windows.
+    pub late: Option<Rc<connector::Table>>,
+}
+
+impl Query {
+    /// A query whose rows are printed or kept in memory once its input has ended.
+    pub fn at_end(plan: LogicalPlan, table: connector::Table, at: Location) -> Self {
+        Query {
+            plan,
+            table: Rc::new(table),
+            serves: false,
+            at,
+            printed: true,
+            emit_final: true,
+            sorted: None,
+            emit_on_close: false,
+            emit_changes: false,
+            lateness: 0,
+            late: None,
+        }
+    }
+
+    /// True if its table of late rows has a column for the place that each was read from.
+    pub fn needs_places(&self) -> bool {
+        self.late.as_ref().is_some_and(|table| table.schema.index_of(PLACE).is_ok())
+    }
+
+    /// True if the query reads table `name`.
+    pub fn reads(&self, name: &str) -> bool {
+        let mut needs = Needs::new();
+        collect_needs(&self.plan, &mut needs);
+        needs.contains_key(name)
+    }
+}
+
+/// A table that is written, and all streams that go into it.
+pub(crate) struct Target {
+    pub table: Rc<connector::Table>,
+    /// True if it is a materialized view.
+    pub serves: bool,
+    pub streams: Vec<Stream>,
+    /// The start of the first INSERT into it.
+    pub at: Location,
+}
+
+/// The columns of each table and shared view that some query reads.
+pub(crate) type Needs = BTreeMap<String, BTreeSet<usize>>;
+
+/// Adds the columns that `plan` reads to `needs`.
+pub(crate) fn collect_needs(plan: &LogicalPlan, needs: &mut Needs) {
+    if let LogicalPlan::TableScan(scan) = plan
+        && !scan.source.is::<WorkTable>()
+    {
+        let all = || (0..scan.source.schema().fields().len()).collect();
+        needs
+            .entry(scan.table_name.table().to_owned())
+            .or_default()
+            .extend(scan.projection.clone().unwrap_or_else(all));
+    }
+    for input in plan.inputs() {
+        collect_needs(input, needs);
+    }
+}
+
+/// Counts for each distinct part of `plan` how many other parts read it.
+fn count_uses(plan: &LogicalPlan, uses: &mut HashMap<LogicalPlan, usize>) {
+    let count = uses.entry(plan.clone()).or_default();
+    *count += 1;
+    if *count == 1 {
+        for input in plan.inputs() {
+            count_uses(input, uses);
+        }
+    }
+}
+
+/// Lowers queries to the steps of a plan.
+pub(crate) struct Planner<'a> {
+    settings: &'a Settings,
+    connectors: &'a dyn Connectors,
+    steps: Vec<Step>,
+    /// The readers of tables and shared views, by name and by whether aggregates emit only at the end of the input.
+    readers: BTreeMap<(String, bool), Reader>,
+    /// Tables that can only be looked up by key, not scanned.
+    lookup_tables: BTreeMap<String, LookupTable>,
+    /// Number of readers of each distinct part, in all queries.
+    uses: HashMap<LogicalPlan, usize>,
+    /// Parts that are lowered already, by whether their aggregates emit only at the end of the input, and by their window options.
+    lowered: HashMap<(LogicalPlan, bool, WindowOptions), Stream>,
+    /// The steps that keep rows for collections, by input step, retention and watermark lag.
+    collection_inputs: HashMap<(StepId, CollectionInputStep, Micros), StepId>,
+    /// The recursions that are being lowered, innermost last: name, and the rows of the previous round.
+    rounds: Vec<(String, Stream)>,
+    /// The window options of the query that is being lowered.
+    window_options: WindowOptions,
+    /// Late rows of that query, so far.
+    late: Vec<Stream>,
+    /// The number of the newest windows: each assignment of windows has its own, see [`Role::Window`].
+    windows: usize,
+    /// The place in the text that the last error is about, if one closer than its statement is known.
+    error_location: Option<Location>,
+    /// The dialect whose rules for windows apply: see [`flink_windows`].
+    dialect: Dialect,
+}
+
+/// A table or shared view that can be scanned.
+#[derive(Clone)]
+struct Reader {
+    stream: Stream,
+    /// For each column of the table: its index in the stream's rows, if some query needs it.
+    columns: Vec<Option<usize>>,
+}
+
+impl<'a> Planner<'a> {
+    /// A planner without steps.
+    pub fn new(settings: &'a Settings, connectors: &'a dyn Connectors) -> Self {
+        Planner {
+            settings,
+            connectors,
+            steps: Vec::new(),
+            readers: BTreeMap::new(),
+            lookup_tables: BTreeMap::new(),
+            uses: HashMap::new(),
+            lowered: HashMap::new(),
+            collection_inputs: HashMap::new(),
+            rounds: Vec::new(),
+            window_options: WindowOptions::default(),
+            late: Vec::new(),
+            windows: 0,
+            error_location: None,
+            dialect: Dialect::default(),
+        }
+    }
+
+    /// Plans windows as they are in `dialect`.
+    pub fn set_dialect(&mut self, dialect: Dialect) {
+        self.dialect = dialect;
+    }
+
+    /// Counts which parts `plan` shares with other queries. Must be called for all queries before the first is lowered.
+    pub fn count_readers(&mut self, plan: &LogicalPlan) {
+        count_uses(plan, &mut self.uses);
+    }
+
+    /// Adds the steps of a query. Returns its rows and, if it has LATE INTO, those that come too late for its windows, each with the
+    /// columns of their table. `locate` puts an error at a place in the text.
+    pub fn insert(
+        &mut self,
+        query: &Query,
+        locate: &dyn Fn(Error, Option<Location>) -> Error,
+    ) -> Result<(Stream, Vec<Stream>)> {
+        self.error_location = None;
+        self.late.clear();
+        self.window_options = WindowOptions { lateness: query.lateness, places: query.needs_places() };
+        let stream = self.query(query).map_err(|error| locate(error, self.error_location))?;
+        self.window_options = WindowOptions::default();
+        Ok((stream, std::mem::take(&mut self.late)))
+    }
+
+    fn query(&mut self, query: &Query) -> Result<Stream> {
+        let mut stream = match query.sorted {
+            Some(at) => self.in_order(&query.plan, at)?,
+            None => self.lower(&query.plan, query.emit_final)?,
+        };
+        if query.emit_final && query.sorted.is_none() {
+            self.check_bounded(&stream)?;
+            let order = self.order_of(&stream);
+            self.emit_at_end(&mut stream)?;
+            self.sorted(&mut stream, order);
+        }
+        if (query.late.is_some() || query.lateness > 0) && self.waits_for_windows(stream.base).is_none() {
+            return Err(Error::invalid(
+                "nothing here waits for a window to close, so no row can come too late for one",
+            )
+            .help("GROUP BY window_start, window_end, or leave LATE INTO and ALLOWED LATENESS out"));
+        }
+        self.check_emit(query, &stream)?;
+        self.project_to(&mut stream, query.plan.schema().fields())?;
+        Ok(stream)
+    }
+
+    /// The finished plan, not yet checked.
+    pub fn finish(self) -> Plan {
+        Plan { settings: self.settings.clone(), steps: self.steps, notes: Vec::new(), view_planner: None }
+    }
+
+    pub(crate) fn step(
+        &mut self,
+        name: String,
+        action: Action,
+        inputs: Vec<Input>,
+        schema: SchemaRef,
+        emit: Emit,
+    ) -> StepId {
+        let taken = |name: &str| self.steps.iter().any(|step| step.name == name);
+        let name = match taken(&name) {
+            false => name,
+            true => {
+                let numbered = (2..).map(|number| format!("{name} #{number}")).find(|name| !taken(name));
+                numbered.expect("there are fewer steps than numbers")
+            }
+        };
+        let lateness =
+            inputs.iter().map(|input| self.watermark_lag(input.from)).fold(self.window_options.lateness, Micros::max);
+        self.steps.push(Step { name, action, inputs, schema, emit, lateness });
+        self.steps.len() - 1
+    }
+
+    /// Lag of event time after step `id`, compared with that of its sources: its rows may be so much older than their epoch's watermark.
+    fn watermark_lag(&self, id: StepId) -> Micros {
+        self.steps[id].lateness.max(self.window_options.lateness)
+    }
+
+    /// Lowers `plan`. A part that several others read becomes one step, which they share.
+    pub(crate) fn lower(&mut self, plan: &LogicalPlan, emit_final: bool) -> Result<Stream> {
+        let known = (plan.clone(), emit_final, self.window_options);
+        if let Some(stream) = self.lowered.get(&known) {
+            return Ok(stream.clone());
+        }
+        let shared = self.uses.get(plan).is_some_and(|uses| *uses > 1);
+        let mut stream = self.lower_node(plan, emit_final)?;
+        if shared {
+            self.materialize(&mut stream)?;
+            stream.exclusive = false;
+            self.lowered.insert(known, stream.clone());
+        }
+        Ok(stream)
+    }
+
+    fn lower_node(&mut self, plan: &LogicalPlan, emit_final: bool) -> Result<Stream> {
+        match plan {
+            LogicalPlan::TableScan(scan) => self.scan(scan, emit_final),
+            LogicalPlan::SubqueryAlias(alias) => self.lower(&alias.input, emit_final),
+            LogicalPlan::Join(join) => self.join(join, emit_final),
+            LogicalPlan::Window(window) => self.rank(window, None, emit_final),
+            LogicalPlan::Filter(filter) => {
+                if let Some(stream) = self.first_rows(filter, emit_final)? {
+                    return Ok(stream);
+                }
+                if let Some(stream) = self.filtered_temporal(filter, emit_final)? {
+                    return Ok(stream);
+                }
+                let mut stream = self.lower(&filter.input, emit_final)?;
+                self.filter(&mut stream, &filter.predicate, filter.input.schema())?;
+                Ok(stream)
+            }
+            LogicalPlan::Projection(projection) => {
+                let mut stream = self.lower(&projection.input, emit_final)?;
+                self.project(&mut stream, &projection.expr, projection.input.schema(), plan.schema())?;
+                Ok(stream)
+            }
+            LogicalPlan::Unnest(unnest) => {
+                let stream = self.lower(&unnest.input, emit_final)?;
+                self.unnest(stream, unnest)
+            }
+            LogicalPlan::Aggregate(aggregate) => {
+                let stream = self.lower(&aggregate.input, emit_final)?;
+                self.aggregate(stream, aggregate, emit_final)
+            }
+            LogicalPlan::Union(Union { inputs, schema }) => {
+                let streams = inputs.iter().map(|input| self.lower(input, emit_final)).collect::<Result<_>>()?;
+                self.union(streams, Arc::new(schema.as_arrow().clone()))
+            }
+            LogicalPlan::Extension(extension) => {
+                if let Some(join) = temporal::temporal(plan) {
+                    return self.temporal(join, None, emit_final);
+                }
+                let node = extension.node.as_any();
+                match (node.downcast_ref::<WindowAssign>(), node.downcast_ref::<CustomCall>()) {
+                    (Some(assign), _) => self.assign(assign, emit_final),
+                    (_, Some(call)) => self.custom(call, emit_final),
+                    _ if let Some(hint) = node.downcast_ref::<StateTtl>() => self.with_retention(hint, emit_final),
+                    _ if let Some(node) = node.downcast_ref::<MatchRows>() => self.matches(node, emit_final),
+                    _ if let Some(node) = Multiset::of(plan) => self.multiset(node, emit_final),
+                    _ => Err(Error::internal(format!("no step for {}", extension.node.name()))),
+                }
+            }
+            LogicalPlan::RecursiveQuery(query) => self.recurse(query, emit_final),
+            LogicalPlan::Limit(limit) => self.limit(limit, emit_final),
+            // an ORDER BY that matters is lowered with its LIMIT; this one is left over from DISTINCT ON, whose aggregates have the order
+            // themselves
+            LogicalPlan::Sort(sort) => self.lower(&sort.input, emit_final),
+            LogicalPlan::Distinct(Distinct::All(_)) => Err(Error::internal("DISTINCT is left by the optimiser")),
+            LogicalPlan::Values(values) => self.values(Arc::new(values.schema.as_arrow().clone()), &values.values),
+            LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: true, schema }) => {
+                self.values(Arc::new(schema.as_arrow().clone()), &[Vec::new()])
+            }
+            LogicalPlan::EmptyRelation(_) => Err(Error::invalid("a query without rows: its WHERE is never true")
+                .help("leave it out; a LIMIT of 0 asks for no rows, either")),
+            other => Err(Error::invalid(format!("not yet supported: {}", other.display()))),
+        }
+    }
+}
+
+/// `expr` without its aliases.
+pub(crate) fn unaliased(mut expr: &Logical) -> &Logical {
+    while let Logical::Alias(alias) = expr {
+        expr = &alias.expr;
+    }
+    expr
+}
+
+/// The column that `expr` is, if it is no more than that, perhaps with aliases.
+pub(crate) fn bare(expr: &Logical) -> Option<&Column> {
+    match expr {
+        Logical::Column(column) => Some(column),
+        Logical::Alias(alias) => bare(&alias.expr),
+        _ => None,
+    }
+}
+
+pub(crate) fn connector_name(table: &connector::Table) -> &str {
+    table.options.text(&CONNECTOR).unwrap_or_default()
+}

@@ -1,0 +1,278 @@
+//! Lowers `GROUP BY` over append-only rows.
+
+use super::stream::{Bound, Pending, PendingWindows, Place, Role, Stream, called};
+use super::windows::assign_windows;
+use super::{Planner, bare, unaliased};
+use crate::names::compile::{compile, compile_call};
+use arrow::datatypes::{FieldRef, Fields, Schema};
+use datafusion_common::DFSchema;
+use datafusion_expr::logical_plan::Aggregate;
+use datafusion_expr::{Expr as Logical, lit};
+use highwater_core::error::{Error, Result};
+use highwater_plan::expr::{AggregateCall, Expr};
+use highwater_plan::{Action, Aggregation, Emit, Grouping, OutputColumn, Stage, StepId, Transform};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl Planner<'_> {
+    pub(super) fn aggregate(&mut self, mut stream: Stream, aggregate: &Aggregate, emit_final: bool) -> Result<Stream> {
+        let schema = aggregate.input.schema();
+        if stream.emit == Emit::Updating {
+            return self.updating_aggregate(stream, aggregate);
+        }
+        if stream.pending.is_some() && !groups_by_pending_windows(&stream, aggregate) {
+            assign_windows(self, &mut stream)?;
+        }
+        check_session_keys(&stream, aggregate)?;
+        if !emit_final
+            && !groups_by_windows(&stream, aggregate)
+            && let Some(split) = self.over_distinct(&mut stream, aggregate)?
+        {
+            return Ok(split);
+        }
+        let bound = stream.bind(schema)?;
+        let Keys { keys, mut output, attached } = group_keys(&stream, aggregate, &bound)?;
+        let mut calls = Vec::new();
+        for expr in &aggregate.aggr_expr {
+            output.push(OutputColumn::Call(calls.len()));
+            calls.push(compile_call(&self.ordered(expr, schema)?, &bound)?);
+        }
+        let grouping = grouping(&mut stream, attached, emit_final)?;
+        let windowed = grouping.windowed();
+        // Late rows are counted by the aggregate's count of rows. If the query has none, a hidden one is added.
+        if windowed && !calls.iter().any(AggregateCall::counts_rows) {
+            calls.push(compile_call(&datafusion_functions_aggregate::expr_fn::count(lit(1_i64)), &bound)?);
+        }
+        self.materialize(&mut stream)?;
+        if windowed {
+            self.add_branches(std::slice::from_mut(&mut stream));
+        }
+        let name = aggregate_name(aggregate, &keys, &grouping);
+        let (input, calls) = (Arc::clone(&stream.rows), calls.into());
+        let aggregation = Arc::new(Aggregation { input, keys, calls, grouping, output, present: None });
+        self.aggregation(&name, &aggregation, stream.base, &aggregate.schema)
+    }
+
+    /// Adds the steps of `aggregation` over the rows of step `from`. `schema` has the query's names for its results.
+    fn aggregation(
+        &mut self,
+        name: &str,
+        aggregation: &Arc<Aggregation>,
+        from: StepId,
+        schema: &DFSchema,
+    ) -> Result<Stream> {
+        let emit = match aggregation.grouping {
+            Grouping::Final => Emit::Final,
+            // without calls, a group never changes once it is there
+            Grouping::Updating if aggregation.calls.is_empty() => Emit::Append,
+            Grouping::Updating => Emit::Updating,
+            Grouping::Windowed { .. } | Grouping::Attached { .. } | Grouping::Session { .. } => Emit::Append,
+        };
+        let fields = schema.fields().iter().zip(&aggregation.output).map(|(field, column)| match column {
+            OutputColumn::Key(key) => Arc::clone(&aggregation.keys[*key].1),
+            OutputColumn::Call(call) => {
+                Arc::new(field.as_ref().clone().with_name(aggregation.calls[*call].to_string()))
+            }
+            _ => Arc::clone(field),
+        });
+        let rows = Arc::new(Schema::new(fields.collect::<Fields>()));
+        let base = self.two_phase_aggregate(name, aggregation, from, Arc::clone(&rows), emit)?;
+        let mut stream = Stream::of_step(base, rows, emit);
+        if aggregation.grouping.windowed() {
+            self.windows += 1;
+            for (role, column) in stream.roles.iter_mut().zip(&aggregation.output) {
+                let bound = Bound::ALL.into_iter().find(|bound| bound.output() == *column);
+                *role = bound.map_or(Role::None, |bound| Role::Window(self.windows, bound));
+            }
+            self.set_window_times(&mut stream, matches!(aggregation.grouping, Grouping::Session { .. }))?;
+        }
+        Ok(stream)
+    }
+
+    /// Reduces the output of aggregate `base`, which only `stages` read, to the columns that they read, in the order in which they read
+    /// them.
+    pub(super) fn narrow(&mut self, base: StepId, stages: &mut [Stage]) -> Result<()> {
+        let project = stages.iter().position(|stage| !matches!(stage.transform, Transform::Filter(_)));
+        let (Some(project), Action::Aggregate(aggregation)) = (project, &self.steps[base].action) else {
+            return Ok(());
+        };
+        let mut used = Vec::new();
+        for stage in &stages[..=project] {
+            match &stage.transform {
+                Transform::Filter(keep) => keep.collect_columns(&mut used),
+                Transform::Project(columns) => columns.iter().for_each(|column| column.collect_columns(&mut used)),
+                _ => return Ok(()),
+            }
+        }
+        let mut seen = BTreeSet::new();
+        used.retain(|column| seen.insert(*column));
+        if used.is_empty() || used.iter().copied().eq(0..aggregation.output.len()) {
+            return Ok(());
+        }
+        let schema = Arc::new(self.steps[base].schema.project(&used).map_err(|e| Error::internal(e.to_string()))?);
+        let place = |column: usize, name: &str| {
+            Expr::column(name, used.iter().position(|other| *other == column).expect("every column was noted"))
+        };
+        for stage in &mut stages[..=project] {
+            match &mut stage.transform {
+                Transform::Filter(keep) => (*keep, stage.schema) = (keep.replace_columns(place)?, Arc::clone(&schema)),
+                Transform::Project(columns) => {
+                    *columns = columns.iter().map(|column| column.replace_columns(place)).collect::<Result<_>>()?;
+                }
+                _ => {}
+            }
+        }
+        let output = used.iter().map(|column| aggregation.output[*column]).collect();
+        let aggregation = Arc::new(Aggregation { output, ..aggregation.as_ref().clone() });
+        self.steps[base].schema = schema;
+        // The partial half is the step before it and has the same definition.
+        self.steps[base - 1].action = Action::PreAggregate(Arc::clone(&aggregation));
+        self.steps[base].action = Action::Aggregate(aggregation);
+        Ok(())
+    }
+
+    /// Reorders and renames the results of an aggregate in its own step, if the rows come straight from one. Returns false if they do
+    /// not.
+    pub(super) fn project_aggregate(&mut self, stream: &mut Stream, rows: &[usize], fields: &Fields) -> bool {
+        let last = self.steps.len() - 1;
+        if !stream.exclusive || !stream.stages.is_empty() || stream.base != last {
+            return false;
+        }
+        let Action::Aggregate(aggregation) = &self.steps[last].action else { return false };
+        let output = rows.iter().map(|row| aggregation.output[*row]).collect();
+        let aggregation = Arc::new(Aggregation { output, ..aggregation.as_ref().clone() });
+        let named = rows.iter().zip(fields).map(|(row, field)| stream.rows.field(*row).clone().with_name(field.name()));
+        stream.rows = Arc::new(Schema::new(named.collect::<Vec<_>>()));
+        stream.roles = rows.iter().map(|row| stream.roles[*row]).collect();
+        stream.columns = (0..rows.len()).map(Place::Row).collect();
+        self.steps[last].schema = Arc::clone(&stream.rows);
+        // The partial half is the step before it and has the same definition.
+        self.steps[last - 1].action = Action::PreAggregate(Arc::clone(&aggregation));
+        self.steps[last].action = Action::Aggregate(aggregation);
+        true
+    }
+}
+
+/// True if `aggregate` groups by bounds of pending windows and does not compute with them: then its step can assign rows to the windows.
+fn groups_by_pending_windows(stream: &Stream, aggregate: &Aggregate) -> bool {
+    let schema = aggregate.input.schema();
+    let is_bound = |expr: &Logical| matches!(stream.column_place(expr, schema), Some(Place::Window(_)));
+    let computed = aggregate.group_expr.iter().filter(|expr| bare(expr).is_none());
+    aggregate.group_expr.iter().any(is_bound)
+        && !computed.chain(&aggregate.aggr_expr).any(|expr| stream.reads_windows(expr, schema))
+}
+
+/// True if `aggregate` groups by a bound of windows, pending or not.
+fn groups_by_windows(stream: &Stream, aggregate: &Aggregate) -> bool {
+    aggregate.group_expr.iter().any(|expr| match stream.column_place(expr, aggregate.input.schema()) {
+        Some(Place::Window(_)) => true,
+        Some(Place::Row(row)) => matches!(stream.roles[row], Role::Window(..)),
+        None => false,
+    })
+}
+
+/// Refuses a GROUP BY with other keys than the PARTITION BY of its pending sessions, if they have one.
+fn check_session_keys(stream: &Stream, aggregate: &Aggregate) -> Result<()> {
+    let Some(PendingWindows { windows: Pending::Sessions { partition: Some(partition), .. }, .. }) = &stream.pending
+    else {
+        return Ok(());
+    };
+    let places = aggregate.group_expr.iter().map(|expr| stream.column_place(expr, aggregate.input.schema()));
+    let keys: BTreeSet<Option<usize>> = places
+        .filter_map(|place| match place {
+            Some(Place::Window(_)) => None,
+            Some(Place::Row(row)) => Some(Some(row)),
+            None => Some(None),
+        })
+        .collect();
+    match keys == partition.iter().map(|row| Some(*row)).collect() {
+        true => Ok(()),
+        false => Err(Error::invalid("this GROUP BY has other keys than the PARTITION BY of its SESSION")
+            .help("GROUP BY window_start, window_end and the columns of PARTITION BY")),
+    }
+}
+
+/// The keys of a GROUP BY.
+struct Keys {
+    /// The expressions that are no bounds of windows, and their columns.
+    keys: Vec<(Expr, FieldRef)>,
+    /// For each expression of GROUP BY: the column of the result.
+    output: Vec<OutputColumn>,
+    /// The number of the windows that rows are assigned to already, if one of their bounds is a key.
+    attached: Option<usize>,
+}
+
+/// Compiles the keys of `aggregate`. `bound` has the columns of the rows under the query's names.
+fn group_keys(stream: &Stream, aggregate: &Aggregate, bound: &DFSchema) -> Result<Keys> {
+    let (mut keys, mut output) = (Vec::new(), Vec::new());
+    let mut attached: Option<usize> = None;
+    for (expr, (_, field)) in aggregate.group_expr.iter().zip(aggregate.schema.iter()) {
+        let window = match stream.column_place(expr, aggregate.input.schema()) {
+            Some(Place::Window(window)) => Some(window),
+            Some(Place::Row(row)) => match stream.roles[row] {
+                Role::Window(id, window) if attached.is_none_or(|other| other == id) => {
+                    attached = Some(id);
+                    Some(window)
+                }
+                _ => None,
+            },
+            None => None,
+        };
+        output.push(match window {
+            Some(window) => window.output(),
+            None => {
+                let value = compile(expr, bound, &stream.rows)?;
+                let field = called(&value, field);
+                keys.push((value, field));
+                OutputColumn::Key(keys.len() - 1)
+            }
+        });
+    }
+    Ok(Keys { keys, output, attached })
+}
+
+/// The grouping of the rows: by their pending windows, by windows that they are assigned to already, or by keys alone.
+fn grouping(stream: &mut Stream, attached: Option<usize>, emit_final: bool) -> Result<Grouping> {
+    Ok(match (stream.pending.take(), attached) {
+        (Some(PendingWindows { time, windows: Pending::Fixed(windows) }), _) => Grouping::Windowed { time, windows },
+        (Some(PendingWindows { time, windows: Pending::Sessions { gap, .. } }), _) => Grouping::Session { time, gap },
+        (None, Some(id)) => match stream.bounds_of(id) {
+            [Some(start), Some(end)] => Grouping::Attached { start, end },
+            _ => {
+                return Err(Error::invalid(
+                    "this GROUP BY goes by one bound of windows whose other bound is not in its input",
+                )
+                .help("GROUP BY window_start, window_end in the inner query and select both"));
+            }
+        },
+        (None, None) if emit_final => Grouping::Final,
+        (None, None) => Grouping::Updating,
+    })
+}
+
+/// The readable name of an aggregate's step: `count, sum by word in windows of 1m`.
+pub(super) fn aggregate_name(aggregate: &Aggregate, keys: &[(Expr, FieldRef)], grouping: &Grouping) -> String {
+    let mut functions: Vec<String> = Vec::new();
+    for expr in &aggregate.aggr_expr {
+        if let Logical::AggregateFunction(call) = unaliased(expr)
+            && !functions.iter().any(|name| name == call.func.name())
+        {
+            functions.push(call.func.name().to_owned());
+        }
+    }
+    let mut name = match functions.is_empty() {
+        true => "distinct".to_owned(),
+        false => functions.join(", "),
+    };
+    if !keys.is_empty() {
+        let keys: Vec<&str> = keys.iter().map(|(_, field)| field.name().as_str()).collect();
+        name.push_str(&format!(" by {}", keys.join(", ")));
+    }
+    match grouping {
+        Grouping::Windowed { windows, .. } => name.push_str(&format!(" {}", highwater_plan::describe_windows(windows))),
+        Grouping::Session { gap, .. } => name.push_str(&format!(" {}", highwater_plan::describe_sessions(*gap))),
+        Grouping::Attached { .. } => name.push_str(" in windows of its input"),
+        Grouping::Final | Grouping::Updating => {}
+    }
+    name
+}

@@ -1,0 +1,107 @@
+//! Changelogs: tables whose rows may be retracted, and the reduction of changes before they are written.
+
+use super::Planner;
+use super::stream::{Role, Stream};
+use super::windows::assign_windows;
+use crate::names::tables::{ColumnDef, TableDef};
+use arrow::datatypes::{Schema, SchemaRef};
+use highwater_connector::{self as connector, Gives, Sink};
+use highwater_core::error::{Error, Result};
+use highwater_plan::{Action, Emit, Input, Route, Step, StepId, WindowBounds, net_changes_for};
+use std::sync::Arc;
+
+/// The columns of the PRIMARY KEY of `table`.
+pub(super) fn key_columns(table: &TableDef, definition: &connector::Table) -> Vec<usize> {
+    let place = |physical: &usize| {
+        table.columns.iter().position(|column| matches!(column, ColumnDef::Physical(own) if own == physical))
+    };
+    definition.primary_key.iter().filter_map(place).collect()
+}
+
+impl Planner<'_> {
+    /// Adds the source step of table `name`, whose rows have the columns of `schema`, and an Upsert step if it gives only the newest rows
+    /// of keys. Returns the source step and how the rows are emitted; readers read the last step.
+    pub(super) fn source_step(
+        &mut self,
+        name: &str,
+        action: Action,
+        gives: Gives,
+        schema: &SchemaRef,
+    ) -> Result<(StepId, Emit)> {
+        let Action::Source(source) = &action else { return Err(Error::internal("no source")) };
+        let (emit, key) = match gives {
+            Gives::Rows => (Emit::Append, Vec::new()),
+            Gives::Changes | Gives::Upserts => (Emit::Updating, source.key.clone()),
+        };
+        if emit == Emit::Updating && source.place {
+            return Err(Error::invalid(format!("table \"{name}\" is a stream of changes, whose rows are never late")));
+        }
+        if !gives.newest(&key) {
+            return Ok((self.step(format!("source {name}"), action, Vec::new(), Arc::clone(schema), emit), emit));
+        }
+        // a deletion has NULL in all columns but the key
+        let field = |(column, field): (usize, &Arc<arrow::datatypes::Field>)| {
+            field.as_ref().clone().with_nullable(field.is_nullable() || !key.contains(&column))
+        };
+        let all_nullable = Arc::new(Schema::new(schema.fields().iter().enumerate().map(field).collect::<Vec<_>>()));
+        let base = self.step(format!("source {name}"), action, Vec::new(), all_nullable, emit);
+        let input = Input { from: base, route: Route::Key(key.clone()) };
+        self.step(
+            format!("newest rows of {name}"),
+            Action::Upsert { key, every: false },
+            vec![input],
+            Arc::clone(schema),
+            emit,
+        );
+        Ok((base, emit))
+    }
+
+    /// A description of the rows of step `id`, which may be retracted, for messages.
+    pub(crate) fn changing(&self, id: StepId) -> String {
+        match &self.steps[id] {
+            Step { action: Action::Source(source), .. } => {
+                format!("table '{}', which is a stream of changes,", source.table)
+            }
+            Step { action: Action::Transform(_) | Action::Upsert { .. }, inputs, .. } => match inputs.first() {
+                Some(input) => self.changing(input.from),
+                None => "results that change".into(),
+            },
+            _ => "results that change".into(),
+        }
+    }
+
+    /// Turns a changelog with windows of event time into rows that are never retracted: those that remain when their window closes.
+    pub(super) fn emit_on_close(&mut self, stream: &mut Stream) -> Result<()> {
+        assign_windows(self, stream)?;
+        self.materialize(stream)?;
+        let known = "windows have been assigned";
+        let [start, end] = stream.bounds_of(self.windows);
+        let windows = WindowBounds { start: start.expect(known), end: end.expect(known) };
+        let input = Input { from: stream.base, route: Route::Key((0..stream.rows.fields().len()).collect()) };
+        let name = "what stands in closed windows".to_owned();
+        let rows = Arc::clone(&stream.rows);
+        let base = self.step(name, Action::EmitOnClose(windows), vec![input], Arc::clone(&rows), Emit::Append);
+        let of_windows =
+            |role: &Role| if matches!(role, Role::Window(id, _) if *id == self.windows) { *role } else { Role::None };
+        let roles = stream.roles.iter().map(of_windows).collect();
+        let columns = std::mem::take(&mut stream.columns);
+        *stream = Stream { roles, columns, ..Stream::of_step(base, rows, Emit::Append) };
+        Ok(())
+    }
+
+    /// Adds a step that drops the changes in `stream` that `sink`, which writes `table`, does not need. Returns false if none is needed.
+    pub(super) fn net_changes(
+        &mut self,
+        stream: &mut Stream,
+        sink: &dyn Sink,
+        table: &connector::Table,
+    ) -> Result<bool> {
+        let Some(spec) = net_changes_for(&self.steps, stream.base, sink, &table.primary_key) else {
+            return Ok(false);
+        };
+        let input = Input { from: stream.base, route: Route::Key(spec.key.clone()) };
+        let name = format!("changes for {}", table.name);
+        stream.base = self.step(name, Action::NetChanges(spec), vec![input], Arc::clone(&stream.rows), stream.emit);
+        Ok(true)
+    }
+}

@@ -1,0 +1,542 @@
+//! Steps over collections: joins, reductions and recursions of rows that may be retracted.
+//!
+//! Rows enter collections by CollectionInput, one for each step whose rows are needed. Counts and sums of integers need no collection, as
+//! they follow from the weights of changes alone. They stay ordinary aggregates, over sums of weights and of values that count negative
+//! when they are retracted.
+
+use super::aggregate::aggregate_name;
+use super::stream::{Place, ProjectBuilder, Role, Stream, called};
+use super::{Planner, unaliased};
+use crate::names::compile::{compile, compile_call};
+use crate::names::hints::{Retention, StateTtl};
+use arrow::datatypes::{DataType, FieldRef, Fields, Schema};
+use datafusion_common::{Column, DFSchema, TableReference};
+use datafusion_expr::expr::AggregateFunction;
+use datafusion_expr::logical_plan::{Aggregate, FetchType, RecursiveQuery, TableScan};
+use datafusion_expr::{Expr as Logical, ExprSchemable, cast, lit, when};
+use datafusion_functions_aggregate::expr_fn::sum;
+use highwater_core::batch::WEIGHT;
+use highwater_core::batch::with_weight;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Micros;
+use highwater_plan::expr::from_datafusion;
+use highwater_plan::{
+    Action, Aggregation, CollectionInputStep, Emit, Grouping, Input, OutputColumn, PresentEpochs, ReduceStep,
+    Reduction, Route, StepId, TopStep, Ttl, is_fully_recomputed, is_in_recursion,
+};
+use std::sync::Arc;
+
+impl Planner<'_> {
+    /// The edge by which the rows of `stream` enter a step over collections that reads them by `keys`. The stream must have no pending
+    /// stages. `what` names that step in the error about state without bound.
+    pub(super) fn collection_edge(&mut self, stream: &Stream, keys: &[usize], what: &str) -> Result<Input> {
+        self.collection_edge_with(stream, keys, what, None)
+    }
+
+    /// As `collection_edge`, but rows are kept as `input_spec` specifies, by a watermark that lags that of the sources by so many
+    /// microseconds.
+    pub(super) fn collection_edge_with(
+        &mut self,
+        stream: &Stream,
+        keys: &[usize],
+        what: &str,
+        input_spec: Option<(CollectionInputStep, Micros)>,
+    ) -> Result<Input> {
+        let route = if keys.is_empty() { Route::Single } else { Route::Key(keys.to_vec()) };
+        if input_spec.is_none() && is_fully_recomputed(&self.steps, stream.base) {
+            return Ok(Input { from: stream.base, route });
+        }
+        let from = self.collection_input(stream, route.clone(), what, input_spec)?;
+        // the CollectionInput step may route its input by these keys already
+        let route = if self.steps[from].inputs[0].route == route { Route::Forward } else { route };
+        Ok(Input { from, route })
+    }
+
+    /// `WITH RECURSIVE`: the first query gives the rows to begin with, the second one is applied to the rows of each round.
+    pub(super) fn recurse(&mut self, query: &RecursiveQuery, emit_final: bool) -> Result<Stream> {
+        let fields = query.schema.fields().clone();
+        let mut seed = self.lower(&query.static_term, emit_final)?;
+        self.project_to(&mut seed, &fields)?;
+        self.materialize(&mut seed)?;
+        let all: Vec<usize> = (0..fields.len()).collect();
+        let from = self.collection_edge(&seed, &all, "WITH RECURSIVE")?.from;
+        // a column may be NULL in a later round though not in the first
+        let rows = Arc::new(Schema::new(
+            fields
+                .iter()
+                .zip(self.steps[from].schema.fields())
+                .map(|(field, other)| {
+                    Arc::new(field.as_ref().clone().with_nullable(field.is_nullable() || other.is_nullable()))
+                })
+                .collect::<Fields>(),
+        ));
+        let begin = Input { from, route: Route::Forward };
+        let round = self.step(
+            format!("round of {}", query.name),
+            Action::Round,
+            vec![begin.clone()],
+            Arc::clone(&rows),
+            Emit::Updating,
+        );
+        let mut of_round = Stream::of_step(round, Arc::clone(&rows), Emit::Updating);
+        of_round.exclusive = false;
+        self.rounds.push((query.name.clone(), of_round));
+        // steps inside a recursion are not shared with equal ones outside, or in another recursion
+        let outside = std::mem::take(&mut self.lowered);
+        let body = self.lower(&query.recursive_term, emit_final);
+        self.lowered = outside;
+        self.rounds.pop();
+        let mut body = body?;
+        self.project_to(&mut body, rows.fields())?;
+        self.materialize(&mut body)?;
+        if !is_in_recursion(&self.steps, body.base) {
+            return Err(Error::invalid(format!(
+                "the second query of '{}' does not read it, so it is no recursion",
+                query.name
+            ))
+            .help("leave RECURSIVE out, or read it in the second query"));
+        }
+        if let Some(step) = self.unsupported_in_recursion(body.base) {
+            return Err(Error::invalid(format!("step \"{}\" cannot be part of a recursion", self.steps[step].name))
+                .help("filters, projections, joins without windows, UNION and aggregates can"));
+        }
+        let again = Input { from: body.base, route: Route::Forward };
+        let action = Action::Recurse { round, distinct: query.is_distinct };
+        let name = format!("recursion {}", query.name);
+        let base = self.step(name, action, vec![begin, again], Arc::clone(&rows), Emit::Updating);
+        Ok(Stream::of_step(base, rows, Emit::Updating))
+    }
+
+    /// A step inside the recursion, at or before `id`, that a recursion cannot contain.
+    fn unsupported_in_recursion(&self, id: StepId) -> Option<StepId> {
+        if !is_in_recursion(&self.steps, id) {
+            return None;
+        }
+        let step = &self.steps[id];
+        match &step.action {
+            Action::Round => None,
+            Action::Transform(_) | Action::Union | Action::Join(_) | Action::Reduce(_) => {
+                step.inputs.iter().find_map(|input| self.unsupported_in_recursion(input.from))
+            }
+            _ => Some(id),
+        }
+    }
+
+    /// The rows of the previous round of recursion `name`.
+    pub(super) fn scan_round(&mut self, name: &str, scan: &TableScan) -> Result<Stream> {
+        let round = self.rounds.iter().rev().find(|(of, _)| of == name);
+        let mut stream = round.ok_or_else(|| Error::internal(format!("no recursion {name}")))?.1.clone();
+        if let Some(columns) = &scan.projection {
+            stream.columns = columns.iter().map(|column| stream.columns[*column]).collect();
+        }
+        for filter in &scan.filters {
+            self.filter(&mut stream, filter, &scan.projected_schema)?;
+        }
+        Ok(stream)
+    }
+
+    /// The CollectionInput step for the rows of `stream`; adds it if there is none yet.
+    pub(super) fn collection_input(
+        &mut self,
+        stream: &Stream,
+        route: Route,
+        what: &str,
+        input_spec: Option<(CollectionInputStep, Micros)>,
+    ) -> Result<StepId> {
+        let (input_spec, behind) = match input_spec {
+            Some(input_spec) => input_spec,
+            None => (
+                CollectionInputStep { ttl: Self::ttl(stream), ..CollectionInputStep::default() },
+                self.watermark_lag(stream.base),
+            ),
+        };
+        let known = (stream.base, input_spec, behind);
+        if let Some(input_step) = self.collection_inputs.get(&known) {
+            return Ok(*input_step);
+        }
+        let input_spec = known.1.clone();
+        let unbounded = highwater_plan::unbounded_source(&self.steps, stream.base).filter(|_| input_spec.ttl.is_none());
+        if let Some(source) = unbounded.filter(|_| !self.settings.unbounded_state) {
+            let table = match &self.steps[source].action {
+                Action::Source(source) => format!(" of table '{}', which does not end", source.table),
+                _ => String::new(),
+            };
+            return Err(Error::invalid(format!("{what} has to keep all rows{table}")).help(
+                "give the query windows, as in JOIN … ON a.window_start = b.window_start AND a.window_end = b.window_end AND …; or SET 'state_ttl' \
+                 to how long rows count, by event time; or allow it: SET 'unbounded_state' = 'true'",
+            ));
+        }
+        let emit = if input_spec.ttl.is_some() { Emit::Updating } else { stream.emit };
+        let verb = if input_spec.presence == PresentEpochs::Last { "wait with" } else { "keep" };
+        let name = format!("{verb} {}", self.steps[stream.base].name);
+        let input = Input { from: stream.base, route };
+        let input_step =
+            self.step(name, Action::CollectionInput(input_spec), vec![input], Arc::clone(&stream.rows), emit);
+        self.steps[input_step].lateness = behind;
+        self.collection_inputs.insert(known, input_step);
+        Ok(input_step)
+    }
+
+    /// The retention of the rows of `stream`, if it is limited.
+    pub(super) fn ttl(stream: &Stream) -> Option<Ttl> {
+        let Some(Retention::For(keep)) = stream.retention else { return None };
+        stream.expiry_column().map(|time| Ttl { time, keep, admit: keep })
+    }
+
+    /// The rows of a relation with the retention that a STATE_TTL hint gives them.
+    pub(super) fn with_retention(&mut self, hint: &StateTtl, emit_final: bool) -> Result<Stream> {
+        let mut stream = self.lower(&hint.input, emit_final)?;
+        if matches!(hint.retention, Retention::For(_)) && !stream.roles.contains(&Role::Time) {
+            return Err(Error::invalid("the hint STATE_TTL goes by event time, and what it names has none")
+                .help("declare a WATERMARK in CREATE TABLE, and have the query select its column"));
+        }
+        stream.retention = Some(hint.retention);
+        Ok(stream)
+    }
+
+    /// Sends the inputs of a UNION through collections, if one of them is part of a recursion: a recursion can read nothing else.
+    pub(super) fn collect_union_inputs(&mut self, streams: &mut [Stream]) -> Result<()> {
+        if !streams.iter().any(|stream| is_in_recursion(&self.steps, stream.base)) {
+            return Ok(());
+        }
+        for stream in streams {
+            if !is_fully_recomputed(&self.steps, stream.base) {
+                let all = Route::Key((0..stream.rows.fields().len()).collect());
+                stream.base = self.collection_input(stream, all, "a UNION in a recursion", None)?;
+                stream.emit = self.steps[stream.base].emit;
+                stream.exclusive = false;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a reduction: a step that computes its results from all rows of a key. `what` names it in the error about state without bound.
+    pub(super) fn reduce(
+        &mut self,
+        stream: &Stream,
+        reduce_spec: ReduceStep,
+        name: String,
+        what: &str,
+        schema: &Arc<Schema>,
+    ) -> Result<Stream> {
+        let (input, action) = match self.top_step(stream, &reduce_spec)? {
+            Some(top) => {
+                let route = if top.keys.is_empty() { Route::Single } else { Route::Key(top.keys.clone()) };
+                (Input { from: stream.base, route }, Action::Top(Arc::new(top)))
+            }
+            None => (self.collection_edge(stream, &reduce_spec.keys, what)?, Action::Reduce(Arc::new(reduce_spec))),
+        };
+        let base = self.step(name, action, vec![input], Arc::clone(schema), Emit::Updating);
+        Ok(Stream::of_step(base, Arc::clone(schema), Emit::Updating))
+    }
+
+    /// `reduce_spec` as a step that keeps only the first rows of each key. None unless rows are never retracted: only then are the others
+    /// not needed again.
+    fn top_step(&self, stream: &Stream, reduce_spec: &ReduceStep) -> Result<Option<TopStep>> {
+        let Reduction::First { order, skip, limit: Some(limit), numbered } = &reduce_spec.reduction else {
+            return Ok(None);
+        };
+        let append_only = stream.emit != Emit::Updating
+            && Planner::ttl(stream).is_none()
+            && !is_in_recursion(&self.steps, stream.base);
+        let top_step = || TopStep {
+            keys: reduce_spec.keys.clone(),
+            order: order.clone(),
+            skip: *skip,
+            limit: *limit,
+            numbered: *numbered,
+        };
+        Ok(append_only.then(top_step))
+    }
+
+    /// An aggregate over a changelog.
+    pub(super) fn updating_aggregate(&mut self, mut stream: Stream, aggregate: &Aggregate) -> Result<Stream> {
+        let schema = aggregate.input.schema();
+        if let Some(split) = self.over_distinct(&mut stream, aggregate)? {
+            return Ok(split);
+        }
+        if let Some(split) = self.over_extremes(&mut stream, aggregate)? {
+            return Ok(split);
+        }
+        let linear = aggregate.aggr_expr.iter().map(|call| Linear::of(call, schema));
+        match linear.collect::<Result<Option<Vec<_>>>>()? {
+            Some(linear) if !is_in_recursion(&self.steps, stream.base) => {
+                self.linear_aggregate(stream, aggregate, linear)
+            }
+            _ => self.group_aggregate(stream, aggregate),
+        }
+    }
+
+    /// An aggregate over a changelog all of whose calls are sums over the weights of changes.
+    fn linear_aggregate(&mut self, mut stream: Stream, aggregate: &Aggregate, linear: Vec<Linear>) -> Result<Stream> {
+        let schema = aggregate.input.schema();
+        let bound = stream.bind(schema)?;
+        let rows = with_weight(&stream.rows);
+        let weighted: Vec<(Option<TableReference>, FieldRef)> = bound
+            .iter()
+            .map(|(qualifier, field)| (qualifier.cloned(), Arc::clone(field)))
+            .chain([(None, Arc::clone(&rows.fields()[stream.rows.fields().len()]))])
+            .collect();
+        let weighted = DFSchema::new_with_metadata(weighted, bound.metadata().clone()).map_err(from_datafusion)?;
+        let mut keys = Vec::new();
+        for (expr, (_, field)) in aggregate.group_expr.iter().zip(aggregate.schema.iter()) {
+            let value = compile(expr, &bound, &stream.rows)?;
+            let field = called(&value, field);
+            keys.push((value, field));
+        }
+        let mut sums = Sums { exprs: vec![sum(weight())], labels: vec!["rows".into()] };
+        let text = |expr: &Logical| compile(expr, &bound, &stream.rows).map(|expr| expr.to_string());
+        let mut results = Vec::new();
+        for (call, (_, field)) in linear.iter().zip(aggregate.schema.iter().skip(keys.len())) {
+            results.push(sums.result(call, field, &text)?);
+        }
+        let calls = sums.exprs.iter().zip(&sums.labels);
+        let calls = calls.map(|(expr, label)| Ok(compile_call(expr, &weighted)?.with_label(label)));
+        let calls = calls.collect::<Result<Vec<_>>>()?;
+        self.materialize(&mut stream)?;
+        let output: Vec<OutputColumn> =
+            (0..keys.len()).map(OutputColumn::Key).chain((0..calls.len()).map(OutputColumn::Call)).collect();
+        let grouping = Grouping::Updating;
+        let name = aggregate_name(aggregate, &keys, &grouping);
+        // without keys there is always one result row
+        let present = (!keys.is_empty()).then_some(0);
+        let aggregation = Arc::new(Aggregation { input: rows, keys, calls: calls.into(), grouping, output, present });
+        let raw: Fields = aggregation
+            .keys
+            .iter()
+            .map(|(_, field)| Arc::clone(field))
+            .chain(
+                aggregation
+                    .calls
+                    .iter()
+                    .map(|call| Arc::new(call.field().as_ref().clone().with_name(call.to_string()))),
+            )
+            .collect();
+        let raw = Arc::new(Schema::new(raw));
+        let base = self.two_phase_aggregate(&name, &aggregation, stream.base, Arc::clone(&raw), Emit::Updating)?;
+        let mut stream = Stream::of_step(base, Arc::clone(&raw), Emit::Updating);
+        // the results are computed over columns with numbered names
+        let numbered = raw.fields().iter().enumerate();
+        let numbered: Vec<(Option<TableReference>, FieldRef)> =
+            numbered.map(|(n, field)| (None, Arc::new(field.as_ref().clone().with_name(format!("c{n}"))))).collect();
+        let numbered = DFSchema::new_with_metadata(numbered, Default::default()).map_err(from_datafusion)?;
+        let mut builder = ProjectBuilder::default();
+        let width = aggregation.keys.len();
+        for key in 0..width {
+            builder.copy(&stream, key, raw.field(key).name());
+        }
+        for (result, (_, field)) in results.iter().zip(aggregate.schema.iter().skip(width)) {
+            let value = compile(&result(width), &numbered, &raw)?;
+            builder.add(value, Arc::clone(field), Role::None);
+        }
+        builder.apply(&mut stream);
+        stream.columns = (0..stream.rows.fields().len()).map(Place::Row).collect();
+        Ok(stream)
+    }
+
+    /// An aggregate over a changelog that is computed from all rows of a key.
+    fn group_aggregate(&mut self, mut stream: Stream, aggregate: &Aggregate) -> Result<Stream> {
+        let schema = aggregate.input.schema();
+        stream.compact();
+        let values: Vec<&Logical> = aggregate.group_expr.iter().collect();
+        let keys = stream.with_values(&values, schema)?;
+        let bound = stream.bind(schema)?;
+        // `bind` may have moved the columns
+        let keys =
+            if stream.rows.fields().len() > bound.fields().len() { stream.with_values(&values, schema)? } else { keys };
+        let mut calls = Vec::new();
+        for expr in &aggregate.aggr_expr {
+            calls.push(compile_call(&self.ordered(expr, schema)?, &bound)?);
+        }
+        self.materialize(&mut stream)?;
+        let key = |key: &usize| {
+            let field = &stream.rows.fields()[*key];
+            (highwater_plan::expr::Expr::column(field.name(), *key), Arc::clone(field))
+        };
+        let output: Vec<OutputColumn> =
+            (0..keys.len()).map(OutputColumn::Key).chain((0..calls.len()).map(OutputColumn::Call)).collect();
+        let grouping = Grouping::Updating;
+        let key_fields: Vec<_> = keys.iter().map(key).collect();
+        let name = aggregate_name(aggregate, &key_fields, &grouping);
+        let fields = key_fields.iter().map(|(_, field)| Arc::clone(field)).chain(
+            calls
+                .iter()
+                .zip(aggregate.schema.fields().iter().skip(keys.len()))
+                .map(|(call, field)| Arc::new(field.as_ref().clone().with_name(call.to_string()))),
+        );
+        let rows = Arc::new(Schema::new(fields.collect::<Fields>()));
+        let input = Arc::clone(&stream.rows);
+        let spec = Aggregation { input, keys: key_fields, calls: calls.into(), grouping, output, present: None };
+        let reduce_spec = ReduceStep { keys, reduction: Reduction::Aggregate(Arc::new(spec)) };
+        self.reduce(&stream, reduce_spec, name, "this aggregate of rows that may be retracted", &rows)
+    }
+
+    /// Adds the partial and the final half of an aggregate over the rows of step `from`.
+    pub(super) fn two_phase_aggregate(
+        &mut self,
+        name: &str,
+        aggregation: &Arc<Aggregation>,
+        from: StepId,
+        rows: Arc<Schema>,
+        emit: Emit,
+    ) -> Result<StepId> {
+        let partial = aggregation.partial_schema()?;
+        let forward = Input { from, route: Route::Forward };
+        let action = Action::PreAggregate(Arc::clone(aggregation));
+        let first = self.step(format!("{name}, partial"), action, vec![forward], partial, Emit::Append);
+        let keys = aggregation.partial_keys();
+        let route = if keys.is_empty() { Route::Single } else { Route::Key(keys) };
+        let input = Input { from: first, route };
+        Ok(self.step(name.to_owned(), Action::Aggregate(Arc::clone(aggregation)), vec![input], rows, emit))
+    }
+}
+
+fn weight() -> Logical {
+    Logical::Column(Column::from_name(WEIGHT))
+}
+
+/// An aggregate call whose result follows from sums over the weights of changes.
+pub(super) enum Linear {
+    /// The number of rows for which the condition is true; of all rows if there is none.
+    Count(Option<Logical>),
+    /// The sum of `value` over the rows for which `over` is true. It is not NULL in them.
+    Sum { value: Logical, over: Option<Logical> },
+    /// The mean of `value` over such rows.
+    Mean { value: Logical, over: Option<Logical> },
+}
+
+impl Linear {
+    /// Reads `call` as one of these, if it is one.
+    pub(super) fn of(call: &Logical, schema: &DFSchema) -> Result<Option<Linear>> {
+        let Logical::AggregateFunction(AggregateFunction { func, params }) = unaliased(call) else { return Ok(None) };
+        if params.distinct || !params.order_by.is_empty() || params.null_treatment.is_some() {
+            return Ok(None);
+        }
+        let [value] = params.args.as_slice() else { return Ok(None) };
+        let filter = params.filter.as_deref().cloned();
+        // `avg` casts its argument to DOUBLE, which changes nothing about where it is NULL
+        let value = match value {
+            Logical::Cast(cast) if func.name() == "avg" && cast.expr.get_type(schema).is_ok_and(|t| t.is_integer()) => {
+                &cast.expr
+            }
+            value => value,
+        };
+        let not_null = match value {
+            Logical::Literal(literal, _) if !literal.is_null() => None,
+            value if !value.nullable(schema).map_err(from_datafusion)? => None,
+            value => Some(value.clone().is_not_null()),
+        };
+        let over = match (filter, not_null) {
+            (Some(filter), Some(not_null)) => Some(filter.and(not_null)),
+            (filter, not_null) => filter.or(not_null),
+        };
+        let whole = |value: &Logical| -> Result<Option<Logical>> {
+            let data_type = value.get_type(schema).map_err(from_datafusion)?;
+            Ok(match data_type {
+                DataType::Int64 | DataType::Decimal128(..) => Some(value.clone()),
+                DataType::UInt64 => Some(cast(value.clone(), DataType::Decimal128(20, 0))),
+                other if other.is_integer() => Some(cast(value.clone(), DataType::Int64)),
+                _ => None,
+            })
+        };
+        Ok(match func.name() {
+            "count" => Some(Linear::Count(over)),
+            "sum" => whole(value)?.map(|value| Linear::Sum { value, over }),
+            "avg" if value.get_type(schema).map_err(from_datafusion)?.is_integer() => {
+                whole(value)?.map(|value| Linear::Mean { value, over })
+            }
+            _ => None,
+        })
+    }
+}
+
+/// The sums that the calls need, each once. The first one counts the rows.
+struct Sums {
+    exprs: Vec<Logical>,
+    /// The readable name of each sum.
+    labels: Vec<String>,
+}
+
+/// Prints an expression for people.
+type Text<'a> = &'a dyn Fn(&Logical) -> Result<String>;
+
+/// Makes the expression of a result, given the number of columns in front of the sums.
+type ResultExpr = Box<dyn Fn(usize) -> Logical>;
+
+impl Sums {
+    fn place(&mut self, expr: Logical, label: String) -> usize {
+        self.exprs.iter().position(|other| *other == expr).unwrap_or_else(|| {
+            self.exprs.push(expr);
+            self.labels.push(label);
+            self.exprs.len() - 1
+        })
+    }
+
+    fn count(&mut self, over: &Option<Logical>, text: Text) -> Result<usize> {
+        Ok(match over {
+            None => 0,
+            Some(over) => {
+                let counted = when(over.clone(), weight()).otherwise(lit(0_i64)).map_err(from_datafusion)?;
+                self.place(sum(counted), format!("rows where {}", text(over)?))
+            }
+        })
+    }
+
+    fn sum(&mut self, value: &Logical, over: &Option<Logical>, text: Text) -> Result<usize> {
+        let mut label = format!("sum({})", text(value)?);
+        if let Some(over) = over {
+            label.push_str(&format!(" where {}", text(over)?));
+        }
+        let negative = Logical::Negative(Box::new(value.clone()));
+        let signed = when(weight().gt(lit(0_i64)), value.clone()).otherwise(negative).map_err(from_datafusion)?;
+        let signed = match over {
+            None => signed,
+            Some(over) => when(over.clone(), signed).end().map_err(from_datafusion)?,
+        };
+        Ok(self.place(sum(signed), label))
+    }
+
+    fn result(&mut self, call: &Linear, field: &FieldRef, text: Text) -> Result<ResultExpr> {
+        let column = |first: usize, place: usize| Logical::Column(Column::from_name(format!("c{}", first + place)));
+        let data_type = field.data_type().clone();
+        Ok(match call {
+            Linear::Count(over) => {
+                let count = self.count(over, text)?;
+                Box::new(move |first| column(first, count))
+            }
+            Linear::Sum { value, over } => {
+                let (count, sum) = (self.count(over, text)?, self.sum(value, over, text)?);
+                Box::new(move |first| some_of(column(first, count), cast(column(first, sum), data_type.clone())))
+            }
+            Linear::Mean { value, over } => {
+                let (count, sum) = (self.count(over, text)?, self.sum(value, over, text)?);
+                Box::new(move |first| {
+                    if data_type.is_integer() {
+                        // Flink's mean of integers is truncated
+                        let rows = some_of(column(first, count), column(first, count));
+                        return cast(column(first, sum) / rows, data_type.clone());
+                    }
+                    let double = |place| cast(column(first, place), DataType::Float64);
+                    some_of(column(first, count), double(sum) / double(count))
+                })
+            }
+        })
+    }
+}
+
+/// `value`, or NULL where `count` is 0.
+fn some_of(count: Logical, value: Logical) -> Logical {
+    when(count.gt(lit(0_i64)), value).end().expect("a CASE with a condition is whole")
+}
+
+/// True for a query that has at most one row: an aggregate without keys, or the first row of others.
+pub(super) fn one_row(plan: &datafusion_expr::LogicalPlan) -> bool {
+    use datafusion_expr::LogicalPlan as P;
+    match plan {
+        P::Limit(limit) => matches!(limit.get_fetch_type(), Ok(FetchType::Literal(Some(0 | 1)))),
+        P::EmptyRelation(_) => true,
+        P::Aggregate(aggregate) => aggregate.group_expr.is_empty(),
+        P::Projection(_) | P::SubqueryAlias(_) | P::Filter(_) => plan.inputs().into_iter().all(one_row),
+        _ => false,
+    }
+}

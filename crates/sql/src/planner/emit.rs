@@ -1,0 +1,89 @@
+//! Emission of results: checks EMIT clauses and buffers rows until the end of the input.
+
+use super::stream::Stream;
+use super::{Planner, Query};
+use highwater_core::error::{Error, Result};
+use highwater_plan::{Action, Emit, Input, Route, StepId, retraction_origin};
+use std::sync::Arc;
+
+impl Planner<'_> {
+    /// Refuses a query whose EMIT clause does not fit its plan.
+    pub(super) fn check_emit(&self, query: &Query, stream: &Stream) -> Result<()> {
+        let updating = stream.emit == Emit::Updating;
+        let name = |id: StepId| &self.steps[id].name;
+        let waiting = self.waits_for_windows(stream.base);
+        match waiting {
+            _ if query.emit_on_close && updating => {
+                let step = name(retraction_origin(&self.steps, stream.base));
+                let error =
+                    format!("EMIT ON WINDOW CLOSE needs append-only results, but step \"{step}\" updates its results");
+                Err(Error::invalid(error).help(
+                    "GROUP BY window_start, window_end over TUMBLE or another window function, or end the INSERT with EMIT FINAL",
+                ))
+            }
+            None if query.emit_on_close => {
+                Err(Error::invalid("EMIT ON WINDOW CLOSE needs windows, and nothing here waits for one to close")
+                    .help("GROUP BY window_start, window_end over TUMBLE or another window function, or leave it out"))
+            }
+            Some(step) if query.emit_changes && !updating => {
+                let step = name(step);
+                let error = format!(
+                    "EMIT CHANGES needs results that change, but those of step \"{step}\" leave when their window closes"
+                );
+                Err(Error::invalid(error).help("leave EMIT CHANGES out, or GROUP BY something else than a window's bounds, such as date_trunc('minute', ts)"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Turns a changelog into the rows that remain at the end of the input.
+    pub(super) fn emit_at_end(&mut self, stream: &mut Stream) -> Result<()> {
+        match stream.emit {
+            Emit::Updating => self.hold_until_end(stream),
+            Emit::Append | Emit::Final => Ok(()),
+        }
+    }
+
+    /// Holds all rows until the input ends.
+    pub(super) fn hold_until_end(&mut self, stream: &mut Stream) -> Result<()> {
+        self.materialize(stream)?;
+        let all: Vec<usize> = (0..stream.rows.fields().len()).collect();
+        let input = Input { from: stream.base, route: Route::Key(all) };
+        let columns = std::mem::take(&mut stream.columns);
+        let base = self.step(
+            "what stands at the end".into(),
+            Action::EmitAtEnd,
+            vec![input],
+            Arc::clone(&stream.rows),
+            Emit::Final,
+        );
+        *stream = Stream::of_step(base, Arc::clone(&stream.rows), Emit::Final);
+        stream.columns = columns;
+        Ok(())
+    }
+
+    /// Refuses EMIT FINAL over an unbounded input.
+    pub(super) fn check_bounded(&self, stream: &Stream) -> Result<()> {
+        match self.unbounded_table(stream) {
+            None => Ok(()),
+            Some(table) => {
+                let error = format!("EMIT FINAL waits for the end of the input, but table '{table}' does not end");
+                Err(Error::invalid(error).help(
+                    "give the table a bounded end, count in windows, or leave EMIT FINAL out and write to a table with a PRIMARY KEY",
+                ))
+            }
+        }
+    }
+
+    /// An unbounded table upstream of `stream`.
+    pub(super) fn unbounded_table(&self, stream: &Stream) -> Option<&str> {
+        let mut open = vec![stream.base];
+        while let Some(id) = open.pop() {
+            match &self.steps[id].action {
+                Action::Source(source) if !source.source.bounded() => return Some(&source.table),
+                _ => open.extend(self.steps[id].inputs.iter().map(|input| input.from)),
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,255 @@
+//! Interval joins: matching rows are within bounds of each other in event time. Rows of both sides are kept for as long as a match may
+//! arrive.
+//!
+//! A row without a match is emitted in the last epoch in which one could come. For that it is joined once more with the rows of the other
+//! side, which are kept for as long as they may have been its matches. So results are never retracted. A result may be older than its
+//! epoch's watermark by as long as rows are kept, and steps that use its event time lag by as much.
+
+use super::stream::{Place, ProjectBuilder, Role, Stream};
+use super::{Planner, bare};
+use crate::names::compile::{compile, null_of};
+use arrow::datatypes::{DataType, FieldRef, Fields, Schema, TimeUnit};
+use datafusion_common::{DFSchema, ScalarValue};
+use datafusion_expr::logical_plan::LogicalPlan;
+use datafusion_expr::utils::split_conjunction;
+use datafusion_expr::{BinaryExpr, Expr as Logical, Operator};
+use highwater_core::error::Result;
+use highwater_core::time::Micros;
+use highwater_plan::{
+    Action, CollectionInputStep, Emit, Input, JoinCondition, JoinKind, JoinSide, JoinStep, PresentEpochs, Route, Ttl,
+};
+use std::sync::Arc;
+
+/// The bounds of the event time of the left side minus that of the right side, in microseconds.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct TimeBounds {
+    least: Micros,
+    most: Micros,
+    /// The indices of the event-time columns.
+    times: [usize; 2],
+}
+
+impl TimeBounds {
+    /// Maximum time after a row of `side` at which a match may come.
+    fn waits(self, side: usize) -> Micros {
+        [self.least.saturating_neg(), self.most][side].max(0)
+    }
+
+    /// Retention of the rows of `side`: until the watermark has passed the last match that they may have. If the join must know whether a
+    /// row of the other side has had a match, they are also kept until that row is emitted.
+    fn retention(self, side: usize, kind: JoinKind) -> Ttl {
+        let own = self.waits(side).saturating_add(1);
+        let needs_match_status = kind.gives_unmatched(1 - side) || (kind == JoinKind::Semi && side == 1);
+        let keep = if needs_match_status { own.saturating_add(self.waits(1 - side)) } else { own };
+        // a row that arrives after its match was emitted as unmatched could be in no result
+        let admit = if kind == JoinKind::Full { 1 } else { own };
+        Ttl { time: self.times[side], keep, admit }
+    }
+
+    /// The time at which rows of `side` without a match are emitted.
+    fn end(self, side: usize, kind: JoinKind) -> Ttl {
+        Ttl { keep: self.waits(side).saturating_add(1), ..self.retention(side, kind) }
+    }
+}
+
+impl Planner<'_> {
+    /// Adds the steps of a join of rows that are never retracted, and whose event times are within `distance`.
+    pub(super) fn interval_join(
+        &mut self,
+        streams: &[Stream; 2],
+        join_spec: JoinStep,
+        distance: TimeBounds,
+    ) -> Result<Stream> {
+        let kind = join_spec.kind;
+        let mut extra_sources: Vec<_> = streams.iter().flat_map(|stream| self.sources_of(stream.base)).collect();
+        extra_sources.sort_unstable();
+        extra_sources.dedup();
+        let behind = self.watermark_lag(streams[0].base).max(self.watermark_lag(streams[1].base));
+        let keys = |side: usize| join_spec.sides[side].keys.as_slice();
+        let mut enter = |side: usize, ttl: Ttl, presence: PresentEpochs| {
+            let input_spec = CollectionInputStep { ttl: Some(ttl), presence, extra_sources: extra_sources.clone() };
+            // both sides follow the same watermark
+            self.collection_edge_with(&streams[side], keys(side), "a join in intervals", Some((input_spec, behind)))
+        };
+        let retentions = [0, 1].map(|side| distance.retention(side, kind));
+        let kept = [enter(0, retentions[0], PresentEpochs::Through)?, enter(1, retentions[1], PresentEpochs::Through)?];
+        let mut anti_join = [None, None];
+        for side in (0..2).filter(|side| kind.gives_unmatched(*side)) {
+            anti_join[side] = Some(enter(side, distance.end(side, kind), PresentEpochs::Last)?);
+        }
+        let mut parts = Vec::new();
+        if kind != JoinKind::Anti {
+            let of_pairs = if kind.gives_pairs() { JoinKind::Inner } else { kind };
+            let pairs = JoinStep { kind: of_pairs, ..join_spec.clone() };
+            parts.push(self.join_step(streams, pairs, Some((kept.to_vec(), Emit::Append)), |_, _| Role::None));
+        }
+        for (side, anti_join) in anti_join.into_iter().enumerate() {
+            let Some(anti_join) = anti_join else { continue };
+            parts.push(self.unmatched_rows(side, streams, &join_spec, [anti_join, kept[1 - side].clone()])?);
+        }
+        let mut stream = match parts.len() {
+            1 => parts.remove(0),
+            _ => self.all_of(&parts),
+        };
+        // a column that may be NULL is no event time
+        let mut place = 0;
+        for (side, output) in join_spec.sides.iter().map(|side| &side.output).enumerate() {
+            let preserved = !kind.gives_pairs() || !kind.gives_unmatched(1 - side);
+            for column in output {
+                if preserved && *column == distance.times[side] {
+                    stream.roles[place] = Role::Time;
+                }
+                place += 1;
+            }
+        }
+        let late = retentions.iter().map(|ttl| ttl.keep - 1).max().unwrap_or(0);
+        self.steps[stream.base].lateness = behind.saturating_add(late);
+        Ok(stream)
+    }
+
+    /// The rows of `side` that have no match in their last epoch. `edges` give such rows, and the rows of the other side.
+    fn unmatched_rows(
+        &mut self,
+        side: usize,
+        streams: &[Stream; 2],
+        join_spec: &JoinStep,
+        edges: [Input; 2],
+    ) -> Result<Stream> {
+        let of = [side, 1 - side];
+        let condition = join_spec.condition.as_ref().map(|condition| JoinCondition {
+            reads: condition.reads.iter().map(|(from, column)| (of[*from], *column)).collect(),
+            ..condition.clone()
+        });
+        let sides = [
+            join_spec.sides[side].clone(),
+            JoinSide { keys: join_spec.sides[1 - side].keys.clone(), output: Vec::new() },
+        ];
+        let anti_join = JoinStep { kind: JoinKind::Anti, sides, condition, ..join_spec.clone() };
+        let reordered = of.map(|side| streams[side].clone());
+        let edges = Some((edges.to_vec(), Emit::Append));
+        let mut stream = self.join_step(&reordered, anti_join, edges, |_, _| Role::None);
+        if join_spec.kind.gives_pairs() {
+            let nothing = (DFSchema::empty(), Schema::empty());
+            let mut builder = ProjectBuilder::default();
+            for (from, of_side) in join_spec.sides.iter().enumerate() {
+                for (place, column) in of_side.output.iter().enumerate() {
+                    let field = streams[from].rows.field(*column);
+                    if from == side {
+                        builder.copy(&stream, place, field.name());
+                        continue;
+                    }
+                    let null = compile(&null_of(field.data_type())?, &nothing.0, &nothing.1)?;
+                    builder.add(null, Arc::new(field.clone().with_nullable(true)), Role::None);
+                }
+            }
+            builder.apply(&mut stream);
+            stream.columns = (0..stream.rows.fields().len()).map(Place::Row).collect();
+            self.materialize(&mut stream)?;
+        }
+        Ok(stream)
+    }
+
+    /// The union of `parts`, which have the same columns.
+    fn all_of(&mut self, parts: &[Stream]) -> Stream {
+        let nullable = |(place, field): (usize, &FieldRef)| {
+            let nullable = parts.iter().any(|part| part.rows.field(place).is_nullable());
+            field.as_ref().clone().with_nullable(nullable)
+        };
+        let fields: Fields = parts[0].rows.fields().iter().enumerate().map(nullable).collect();
+        let inputs = parts.iter().map(|part| Input { from: part.base, route: Route::Forward }).collect();
+        let rows = Arc::new(Schema::new(fields));
+        let base = self.step("union".into(), Action::Union, inputs, Arc::clone(&rows), Emit::Append);
+        Stream::of_step(base, rows, Emit::Append)
+    }
+}
+
+/// The bounds that `condition` sets for the distance of both event times. None if one of the two is open.
+pub(super) fn between(condition: &Logical, streams: &[Stream; 2], plans: &[&LogicalPlan; 2]) -> Option<TimeBounds> {
+    let (mut least, mut most, mut times) = (None::<Micros>, None::<Micros>, None);
+    for part in split_conjunction(condition) {
+        let Logical::BinaryExpr(BinaryExpr { left, op, right }) = part else { continue };
+        let (Some(left), Some(right)) = (time_expr(left, streams, plans), time_expr(right, streams, plans)) else {
+            continue;
+        };
+        // left ≥ right, whichever way it is written
+        let (greater, less) = match op {
+            Operator::GtEq | Operator::Gt => (left, right),
+            Operator::LtEq | Operator::Lt => (right, left),
+            _ => continue,
+        };
+        let distance = less.offset.saturating_sub(greater.offset);
+        let here = match (greater.side, less.side) {
+            (0, 1) => {
+                least = Some(least.map_or(distance, |least| least.max(distance)));
+                [greater.row, less.row]
+            }
+            (1, 0) => {
+                let distance = distance.saturating_neg();
+                most = Some(most.map_or(distance, |most| most.min(distance)));
+                [less.row, greater.row]
+            }
+            _ => continue,
+        };
+        if *times.get_or_insert(here) != here {
+            return None;
+        }
+    }
+    Some(TimeBounds { least: least?, most: most?, times: times? })
+}
+
+/// An event-time column plus an offset.
+struct TimeExpr {
+    side: usize,
+    row: usize,
+    offset: Micros,
+}
+
+fn time_expr(expr: &Logical, streams: &[Stream; 2], plans: &[&LogicalPlan; 2]) -> Option<TimeExpr> {
+    match expr {
+        // casts to coarser units would round
+        Logical::Cast(cast)
+            if matches!(
+                cast.field.data_type(),
+                DataType::Timestamp(TimeUnit::Microsecond | TimeUnit::Nanosecond, None)
+            ) =>
+        {
+            time_expr(&cast.expr, streams, plans)
+        }
+        Logical::BinaryExpr(BinaryExpr { left, op: Operator::Plus, right }) => {
+            let (of, by) = match micros(right) {
+                Some(by) => (left, by),
+                None => (right, micros(left)?),
+            };
+            let of = time_expr(of, streams, plans)?;
+            Some(TimeExpr { offset: of.offset.checked_add(by)?, ..of })
+        }
+        Logical::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right }) => {
+            let of = time_expr(left, streams, plans)?;
+            Some(TimeExpr { offset: of.offset.checked_sub(micros(right)?)?, ..of })
+        }
+        _ => {
+            let column = bare(expr)?;
+            (0..2).find_map(|side| {
+                let index = plans[side].schema().maybe_index_of_column(column)?;
+                let Place::Row(row) = streams[side].columns[index] else { return None };
+                (streams[side].roles[row] == Role::Time).then_some(TimeExpr { side, row, offset: 0 })
+            })
+        }
+    }
+}
+
+/// The length of a literal interval. None if it has months, whose length varies.
+fn micros(expr: &Logical) -> Option<Micros> {
+    match expr {
+        Logical::Literal(ScalarValue::IntervalMonthDayNano(Some(interval)), _) if interval.months == 0 => {
+            let days = Micros::from(interval.days).checked_mul(86_400_000_000)?;
+            days.checked_add(interval.nanoseconds / 1000)
+        }
+        Logical::Literal(ScalarValue::IntervalDayTime(Some(interval)), _) => {
+            let days = Micros::from(interval.days).checked_mul(86_400_000_000)?;
+            days.checked_add(Micros::from(interval.milliseconds) * 1000)
+        }
+        Logical::Literal(ScalarValue::DurationMicrosecond(Some(micros)), _) => Some(*micros),
+        _ => None,
+    }
+}

@@ -1,0 +1,230 @@
+//! Lowers `JOIN … FOR SYSTEM_TIME AS OF PROCTIME()` to a step that looks keys up in an external table.
+
+use super::join::condition;
+use super::rank::place_of;
+use super::stream::{Place, Role, Stream};
+use super::temporal::{equal, unfiltered, without_casts};
+use super::windows::assign_windows;
+use super::{Planner, bare, connector_name};
+use crate::names::tables::{ColumnDef, TableDef, TableRead};
+use crate::names::temporal::{Newest, TemporalJoin};
+use arrow::datatypes::{FieldRef, Schema};
+use datafusion_expr::logical_plan::{LogicalPlan, TableScan};
+use datafusion_expr::utils::conjunction;
+use datafusion_expr::{Expr as Logical, ExprSchemable, TryCast};
+use highwater_connector::{self as connector, Lookup};
+use highwater_core::error::{Error, Result};
+use highwater_plan::expr::from_datafusion;
+use highwater_plan::{Action, Emit, Input, JoinKind, LookupStep, Route};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// An external table, which can only be looked up.
+#[derive(Clone)]
+pub(super) struct LookupTable {
+    connector: String,
+    lookup: Arc<dyn Lookup>,
+    /// For each column of the table: its index in a lookup result, if some query needs it.
+    columns: Vec<Option<usize>>,
+}
+
+/// Adds the names of the tables that `plan` joins `FOR SYSTEM_TIME AS OF PROCTIME()`.
+pub(crate) fn collect_lookups(plan: &LogicalPlan, tables: &mut BTreeSet<String>) {
+    if let LogicalPlan::Extension(extension) = plan
+        && let Some(join) = extension.node.as_any().downcast_ref::<TemporalJoin>()
+        && join.newest == Newest::Lookup
+        && let Ok((right, _)) = unfiltered(&join.right)
+        && let Some((scan, _)) = scanned(&right)
+    {
+        tables.insert(scan.table_name.table().to_owned());
+    }
+    plan.inputs().into_iter().for_each(|input| collect_lookups(input, tables));
+}
+
+impl Planner<'_> {
+    /// Registers `table` for lookups of its `needed` columns.
+    pub fn lookup_table(
+        &mut self,
+        table: &TableDef,
+        definition: &connector::Table,
+        needed: &BTreeSet<usize>,
+    ) -> Result<()> {
+        if table.time.is_some() {
+            return Err(Error::invalid(
+                "a table that is looked up has no watermark: it is what it is when it is asked",
+            )
+            .help("leave WATERMARK out"));
+        }
+        let mut physical = BTreeSet::new();
+        for column in needed {
+            match &table.columns[*column] {
+                ColumnDef::Physical(index) => drop(physical.insert(*index)),
+                ColumnDef::Computed(_) => {
+                    let name = table.schema.field(*column).name();
+                    return Err(Error::invalid(format!("column '{name}' is computed, in a table that is looked up"))
+                        .help("compute it in the query"));
+                }
+            }
+        }
+        let physical: Vec<usize> = physical.into_iter().collect();
+        let lookup = self.connectors.lookup(definition, &physical)?;
+        let given = lookup.schema();
+        let columns = table.schema.fields().iter().map(|field| given.index_of(field.name()).ok()).collect();
+        let outside = LookupTable { connector: connector_name(definition).to_owned(), lookup, columns };
+        self.lookup_tables.insert(table.name.clone(), outside);
+        Ok(())
+    }
+
+    /// Refuses to scan a table that can only be looked up.
+    pub(super) fn refuse_scan(&self, name: &str) -> Result<()> {
+        match self.lookup_tables.get(name) {
+            None => Ok(()),
+            Some(LookupTable { connector, lookup, .. }) => {
+                let given = lookup.schema();
+                let keys: Vec<String> =
+                    lookup.key().iter().map(|key| format!("x.{} = …", given.field(*key).name())).collect();
+                Err(Error::invalid(format!("table '{name}' of connector '{connector}' can only be looked up, by key"))
+                    .help(format!(
+                        "write … JOIN {name} FOR SYSTEM_TIME AS OF PROCTIME() AS x ON {}",
+                        keys.join(" AND ")
+                    )))
+            }
+        }
+    }
+
+    /// Joins the rows of the left input that meet `keep` with the results of their lookups in the right one.
+    pub(super) fn look_up(&mut self, join: &TemporalJoin, keep: Option<Logical>, emit_final: bool) -> Result<Stream> {
+        self.error_location = join.condition.as_ref().and_then(place_of);
+        let (right, kept) = unfiltered(&join.right).map_err(from_datafusion)?;
+        let lookup_scan = scanned(&right).and_then(|(scan, columns)| {
+            let name = scan.table_name.table();
+            Some((name, columns, self.lookup_tables.get(name).cloned()?))
+        });
+        let Some((name, columns, outside)) = lookup_scan else { return self.join_present(join, keep, emit_final) };
+        let mut left = self.lower(&join.left, emit_final)?;
+        if let Some(keep) = &keep {
+            self.filter(&mut left, keep, join.left.schema())?;
+        }
+        assign_windows(self, &mut left)?;
+        self.error_location = join.condition.as_ref().and_then(place_of);
+        if left.emit == Emit::Updating {
+            let changing = self.changing(left.base);
+            let changing = changing.trim_end_matches(',');
+            return Err(Error::invalid(format!(
+                "a lookup takes append-only rows before JOIN, not {changing}: an answer could not be retracted"
+            ))
+            .help("look up before the rows are aggregated, or count in windows"));
+        }
+        left.compact();
+        let mut results = Stream::of_step(left.base, outside.lookup.schema(), Emit::Append);
+        let known = |column: &usize| {
+            let place = outside.columns[*column].map(Place::Row);
+            place.ok_or_else(|| Error::internal(format!("column {column} of {name} is not asked for")))
+        };
+        results.columns = columns.iter().map(known).collect::<Result<_>>()?;
+
+        let (mut pairs, mut rest) = equal(join);
+        let values = key_values(&mut pairs, join, &right, &results, name, outside.lookup.key())?;
+        rest.extend(pairs.into_iter().map(|(_, part)| part));
+        rest.extend(kept);
+        let keys = left.with_values(&values.iter().collect::<Vec<_>>(), join.left.schema())?;
+        let streams = [left, results];
+        let plans: [&LogicalPlan; 2] = [&join.left, &right];
+        let condition = conjunction(rest).map(|rest| condition(&rest, &streams, &plans)).transpose()?;
+        let [mut left, results] = streams;
+        let mut output = [left.row_places(), results.row_places()];
+        output[0].extend(left.place);
+        output[1].truncate(join.right.schema().fields().len());
+        self.materialize(&mut left)?;
+        let stream = self.lookup_step(
+            left,
+            LookupStep {
+                table: name.to_owned(),
+                connector: outside.connector,
+                lookup: outside.lookup,
+                kind: if join.outer { JoinKind::Left } else { JoinKind::Inner },
+                keys,
+                output,
+                condition,
+            },
+        );
+        self.error_location = None;
+        Ok(stream)
+    }
+
+    /// Adds a lookup for the rows of `left`. If they carry the place that each was read from, that is the last column of their output.
+    fn lookup_step(&mut self, mut left: Stream, step: LookupStep) -> Stream {
+        let [own, found] = &step.output;
+        let place = left.place.map(|_| own.len() - 1);
+        let mut fields: Vec<FieldRef> = own.iter().map(|row| Arc::clone(&left.rows.fields()[*row])).collect();
+        let mut roles: Vec<_> = own.iter().map(|row| left.roles[*row]).collect();
+        let given = step.lookup.schema();
+        for &row in found {
+            let field = given.field(row).clone();
+            let nullable = field.is_nullable() || step.kind == JoinKind::Left;
+            fields.push(Arc::new(field.with_nullable(nullable)));
+            roles.push(Role::None);
+        }
+        let by: Vec<&str> = step.keys.iter().map(|key| left.rows.field(*key).name().as_str()).collect();
+        let called = format!("look up {} by {}", step.table, by.join(", "));
+        let rows = Arc::new(Schema::new(fields));
+        let input = Input { from: left.base, route: Route::Key(step.keys.clone()) };
+        let base = self.step(called, Action::Lookup(step), vec![input], Arc::clone(&rows), left.emit);
+        let mut stream = Stream::of_step(base, rows, left.emit);
+        stream.roles = roles;
+        stream.late = std::mem::take(&mut left.late);
+        stream.place = place;
+        stream.columns.retain(|column| Some(*column) != place.map(Place::Row));
+        stream
+    }
+}
+
+/// The values of the left side by which table `name` is looked up, one for each column of its `key`. Takes them out of `pairs`, which the
+/// condition of `join` equates. `results` has the columns of `right`.
+fn key_values(
+    pairs: &mut Vec<([Logical; 2], Logical)>,
+    join: &TemporalJoin,
+    right: &LogicalPlan,
+    results: &Stream,
+    name: &str,
+    key: &[usize],
+) -> Result<Vec<Logical>> {
+    let mut values = Vec::new();
+    for &key in key {
+        let is_key =
+            |expr: &Logical| results.column_place(without_casts(expr), right.schema()) == Some(Place::Row(key));
+        let Some(at) = pairs.iter().position(|([_, expr], _)| is_key(expr)) else {
+            let key = results.rows.field(key).name();
+            return Err(Error::invalid(format!("the condition leaves '{key}' open, by which '{name}' is looked up"))
+                .help(format!("write ON … = {key}; other conditions may follow")));
+        };
+        let ([value, _], _) = pairs.remove(at);
+        let wanted = results.rows.field(key).data_type();
+        let own = value.get_type(join.left.schema()).map_err(from_datafusion)?;
+        // a value that does not fit the key's type is NULL, and finds nothing
+        values.push(match own == *wanted {
+            true => value,
+            false => Logical::TryCast(TryCast::new(Box::new(value), wanted.clone())),
+        });
+    }
+    Ok(values)
+}
+
+/// The table that `plan` scans, and the table's column for each column of `plan`. None if it does anything but choose columns.
+fn scanned(plan: &LogicalPlan) -> Option<(&TableScan, Vec<usize>)> {
+    match plan {
+        LogicalPlan::TableScan(scan) => {
+            let table = scan.source.downcast_ref::<TableRead>()?;
+            let all = || (0..table.0.schema.fields().len()).collect();
+            Some((scan, scan.projection.clone().unwrap_or_else(all)))
+        }
+        LogicalPlan::SubqueryAlias(alias) => scanned(&alias.input),
+        LogicalPlan::Projection(projection) => {
+            let (scan, columns) = scanned(&projection.input)?;
+            let input = projection.input.schema();
+            let place = |expr: &Logical| Some(columns[input.maybe_index_of_column(bare(expr)?)?]);
+            Some((scan, projection.expr.iter().map(place).collect::<Option<_>>()?))
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,191 @@
+//! Window functions over event time in Flink's dialect: results are emitted when the watermark has passed the row, and are final.
+
+use super::Planner;
+use super::stream::{Bound, Place, Role, Stream};
+use crate::names::hints::Retention;
+use crate::text::settings::Dialect;
+use arrow::datatypes::{FieldRef, Schema};
+use datafusion_common::ScalarValue;
+use datafusion_expr::expr::WindowFunction;
+use datafusion_expr::{Expr as Logical, WindowFrameBound, WindowFrameUnits};
+use highwater_core::error::Result;
+use highwater_operator::ordered::earliest::Earliest;
+use highwater_operator::ordered::over_time::{OverTime, Past};
+use highwater_plan::expr::OverCall;
+use highwater_plan::{Action, Emit, Input, Route, SortColumn, StepId, unbounded_source};
+use std::sync::Arc;
+
+/// Functions that read rows after the current one, whatever their frame.
+const AHEAD: [&str; 4] = ["lead", "ntile", "percent_rank", "cume_dist"];
+
+impl Planner<'_> {
+    /// The past rows that `calls` need, if they are ordered by event time and no row that is still to come can change their results. None
+    /// if the results have to be kept up to date.
+    pub(super) fn past_of(&self, stream: &Stream, order: &[SortColumn], calls: &[WindowFunction]) -> Option<Past> {
+        if self.dialect != Dialect::Flink || stream.emit == Emit::Updating || !stream.is_ordered_by_event_time(order) {
+            return None;
+        }
+        let past = calls.iter().map(past_of_call).collect::<Option<Vec<_>>>()?;
+        let past = past.into_iter().reduce(longer)?;
+        if past != Past::All || unbounded_source(&self.steps, stream.base).is_none() || self.settings.unbounded_state {
+            return Some(past);
+        }
+        match stream.retention {
+            Some(Retention::For(keep)) => Some(Past::Time(keep)),
+            _ => None,
+        }
+    }
+
+    /// Adds the step. `fields` are the columns of its output: those of the stream, and the results.
+    pub(super) fn over_time(
+        &mut self,
+        stream: Stream,
+        name: String,
+        (keys, order, calls): (Vec<usize>, Vec<SortColumn>, Vec<OverCall>),
+        past: Past,
+        fields: &[FieldRef],
+    ) -> Result<Stream> {
+        let width = stream.rows.fields().len();
+        let labels: Vec<String> = calls.iter().map(ToString::to_string).collect();
+        let kept = match past {
+            Past::Rows(rows) => format!("{rows} past rows of each key"),
+            Past::Time(span) => format!("the past {} of each key", humantime::format_duration(duration(span))),
+            Past::All => "all past rows of each key".to_owned(),
+        };
+        let definition = OverTime {
+            name: format!("over event time, by {keys:?} {order:?}: {}; keeps {kept}", labels.join(", ")),
+            results: fields[width..].to_vec(),
+            past,
+            order,
+            calls,
+            keys,
+        };
+        let route = if definition.keys.is_empty() { Route::Single } else { Route::Key(definition.keys.clone()) };
+        let input = Input { from: stream.base, route };
+        let rows = Arc::new(Schema::new(fields.to_vec()));
+        let action = Action::Custom(Arc::new(definition));
+        let base = self.step(name, action, vec![input], Arc::clone(&rows), Emit::Append);
+        let mut made = Stream::of_step(base, Arc::clone(&rows), Emit::Append);
+        made.keep_time(&stream);
+        made.retention = stream.retention;
+        made.columns = stream.columns;
+        made.columns.extend((width..rows.fields().len()).map(Place::Row));
+        Ok(made)
+    }
+}
+
+impl Planner<'_> {
+    /// True if rows arrive in `order`, epoch by epoch: it begins with processing time, and no upstream step has buffered rows.
+    pub(super) fn is_arrival_order(&self, stream: &Stream, order: &[SortColumn]) -> bool {
+        let by_clock = |source: StepId| match &self.steps[source].action {
+            Action::Source(source) => source.by_processing_time(),
+            _ => false,
+        };
+        let is_clock = |column: usize| match stream.roles[column] {
+            Role::Clock => true,
+            Role::Time => self.sources_of(stream.base).into_iter().all(by_clock),
+            _ => false,
+        };
+        stream.emit == Emit::Append
+            && stream.retention.is_none_or(|retention| !matches!(retention, Retention::For(_)))
+            && order.first().is_some_and(|sort| !sort.descending && is_clock(sort.column))
+            && self.passes_on(stream.base)
+    }
+
+    /// True if step `id` emits rows in the epoch in which they were read.
+    fn passes_on(&self, id: StepId) -> bool {
+        match &self.steps[id].action {
+            Action::Source(_) => true,
+            Action::Transform(_) | Action::Union => {
+                self.steps[id].inputs.iter().all(|input| self.passes_on(input.from))
+            }
+            _ => false,
+        }
+    }
+
+    /// Adds a step for the first `limit` rows of each key, which come in order. `fields` are the columns of its output.
+    pub(super) fn earliest(
+        &mut self,
+        stream: Stream,
+        name: String,
+        (keys, order): (Vec<usize>, Vec<SortColumn>),
+        limit: usize,
+        fields: &[FieldRef],
+    ) -> Stream {
+        let route = if keys.is_empty() { Route::Single } else { Route::Key(keys.clone()) };
+        let definition = Earliest {
+            name: format!("the first {limit} rows by processing time, by {keys:?} {order:?}"),
+            keys,
+            order,
+            limit: limit as u64,
+        };
+        let (width, rows) = (stream.rows.fields().len(), Arc::new(Schema::new(fields.to_vec())));
+        let input = Input { from: stream.base, route };
+        let base = self.step(name, Action::Custom(Arc::new(definition)), vec![input], Arc::clone(&rows), Emit::Append);
+        let mut made = Stream::of_step(base, Arc::clone(&rows), Emit::Append);
+        made.keep_time(&stream);
+        made.retention = stream.retention;
+        made.columns = stream.columns;
+        made.columns.extend((width..rows.fields().len()).map(Place::Row));
+        made
+    }
+}
+
+impl Stream {
+    /// True if `order` begins with the rows' event time, ascending.
+    pub(super) fn is_ordered_by_event_time(&self, order: &[SortColumn]) -> bool {
+        let is_time = |column: usize| matches!(self.roles[column], Role::Time | Role::Window(_, Bound::Time));
+        order.first().is_some_and(|sort| is_time(sort.column) && !sort.descending)
+    }
+}
+
+fn duration(span: i64) -> std::time::Duration {
+    std::time::Duration::from_micros(span.unsigned_abs())
+}
+
+/// The past rows that a function needs. None if it reads rows after the current one.
+fn past_of_call(call: &WindowFunction) -> Option<Past> {
+    let name = call.fun.name();
+    if AHEAD.contains(&name) {
+        return None;
+    }
+    if name == "lag" {
+        return Some(match call.params.args.get(1) {
+            None => Past::Rows(1),
+            Some(Logical::Literal(ScalarValue::Int64(Some(rows)), _)) => Past::Rows(usize::try_from(*rows).ok()?),
+            Some(_) => Past::All,
+        });
+    }
+    let frame = &call.params.window_frame;
+    match &frame.end_bound {
+        WindowFrameBound::CurrentRow | WindowFrameBound::Preceding(_) => {}
+        WindowFrameBound::Following(_) => return None,
+    }
+    let (WindowFrameBound::Preceding(start), false) = (&frame.start_bound, is_numbering(name)) else {
+        let now = frame.start_bound == WindowFrameBound::CurrentRow && !is_numbering(name);
+        return Some(if now { Past::Rows(0) } else { Past::All });
+    };
+    Some(match (frame.units, start) {
+        (WindowFrameUnits::Rows, ScalarValue::UInt64(Some(rows))) => Past::Rows(usize::try_from(*rows).ok()?),
+        (WindowFrameUnits::Range, ScalarValue::IntervalMonthDayNano(Some(span))) if span.months == 0 => {
+            let days = i64::from(span.days).checked_mul(86_400_000_000)?;
+            Past::Time(days.checked_add(span.nanoseconds / 1000 + 1)?)
+        }
+        _ => Past::All,
+    })
+}
+
+/// True for functions whose results depend on all rows before the current one, whatever their frame.
+fn is_numbering(name: &str) -> bool {
+    matches!(name, "row_number" | "rank" | "dense_rank")
+}
+
+/// The larger of two retentions. If one counts rows and the other time, all rows are kept.
+fn longer(one: Past, other: Past) -> Past {
+    match (one, other) {
+        (Past::Rows(0), past) | (past, Past::Rows(0)) => past,
+        (Past::Rows(one), Past::Rows(other)) => Past::Rows(one.max(other)),
+        (Past::Time(one), Past::Time(other)) => Past::Time(one.max(other)),
+        _ => Past::All,
+    }
+}

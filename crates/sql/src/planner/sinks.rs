@@ -1,0 +1,107 @@
+//! Writes tables.
+
+use super::stream::Stream;
+use super::{Planner, Target, connector_name};
+use arrow::datatypes::{Fields, Schema};
+use highwater_connector::{self as connector, Changes, DELIVERY, Delivery, Options, Sink, SinkInput};
+use highwater_core::error::Result;
+use highwater_plan::{Action, Emit, Input, Route, SinkStep, StepId};
+use std::sync::Arc;
+
+impl Planner<'_> {
+    /// Adds the sink of a table and the streams that go into it.
+    pub fn write(&mut self, target: Target) -> Result<()> {
+        let Target { table, serves, mut streams, .. } = target;
+        let mut stream = match streams.len() {
+            1 => streams.remove(0),
+            _ => self.union(streams, Arc::clone(&table.schema))?,
+        };
+        self.materialize(&mut stream)?;
+        if serves {
+            return self.serve(stream, &table);
+        }
+        let updating = stream.emit == Emit::Updating;
+        let input = SinkInput { schema: Arc::clone(&stream.rows), updating };
+        let sink = self.connectors.sink(&table, &input)?;
+        let keyed = updating || matches!(sink.changes(), Changes::Upsert | Changes::Keyed);
+        let settled = self.net_changes(&mut stream, sink.as_ref(), &table)?;
+        let route = match sink.single() {
+            true => Route::Single,
+            false if settled => Route::Forward,
+            false if keyed && !table.primary_key.is_empty() => Route::Key(table.primary_key.clone()),
+            false => Route::Forward,
+        };
+        let route = self.consolidate(&mut stream, route);
+        let connector = connector_name(&table).to_owned();
+        let delivery = self.delivery(&table, sink.as_ref())?;
+        let action = Action::Sink(SinkStep {
+            table: table.name.clone(),
+            connector,
+            sink,
+            key_trusted: table.key_trusted,
+            delivery,
+        });
+        let written = stream.rows.fields().iter().zip(table.schema.fields());
+        let written = written.map(|(row, column)| Arc::new(row.as_ref().clone().with_nullable(column.is_nullable())));
+        let written = Arc::new(Schema::new(written.collect::<Fields>()));
+        self.step(
+            format!("sink {}", table.name),
+            action,
+            vec![Input { from: stream.base, route }],
+            written,
+            stream.emit,
+        );
+        Ok(())
+    }
+
+    /// Adds a step that nets the changes of each epoch before they are emitted by `route`, if an insertion and a retraction may be of equal
+    /// rows: columns that told them apart may be gone. Returns the route to use after that step.
+    fn consolidate(&mut self, stream: &mut Stream, route: Route) -> Route {
+        if stream.emit != Emit::Updating || !self.may_cancel(stream.base) {
+            return route;
+        }
+        let by = match route {
+            Route::Forward => Route::Key((0..stream.rows.fields().len()).collect()),
+            given => given,
+        };
+        let input = Input { from: stream.base, route: by };
+        let rows = Arc::clone(&stream.rows);
+        stream.base = self.step("consolidate".into(), Action::Consolidate, vec![input], rows, stream.emit);
+        Route::Forward
+    }
+
+    /// True if step `id` may emit a row and its retraction in one epoch.
+    fn may_cancel(&self, id: StepId) -> bool {
+        let step = &self.steps[id];
+        match &step.action {
+            Action::Union => true,
+            // the columns of GROUP BY, which tell its results apart, are still there
+            Action::Transform(_) if highwater_plan::keeps_keys(&self.steps, id) => false,
+            Action::Transform(_) => true,
+            _ => false,
+        }
+    }
+
+    /// The delivery guarantee of `sink`, which writes `table`.
+    fn delivery(&self, table: &connector::Table, sink: &dyn Sink) -> Result<Delivery> {
+        let options = &table.options;
+        let stored = self.settings.checkpoint_store.is_some();
+        match options.if_given(&DELIVERY, Options::choice)? {
+            Some("exactly-once") if sink.staging().is_none() => {
+                let wrong = options.wrong(&DELIVERY, "this connector writes rows as they come");
+                Err(wrong.help("write to a topic or to files, or leave the option out"))
+            }
+            Some("exactly-once") if let Some(staging) = sink.staging().filter(|staging| staging.repeats()) => {
+                let wrong = options.wrong(&DELIVERY, "this connector may write a record again after a restart");
+                Err(wrong.help(format!("leave the option out; with checkpoints {}", staging.how())))
+            }
+            Some("exactly-once") if !stored => {
+                let wrong = options.wrong(&DELIVERY, "that needs checkpoints, and the pipeline has none");
+                Err(wrong.help("SET 'checkpoint_store' to a directory"))
+            }
+            Some("exactly-once") => Ok(Delivery::ExactlyOnce),
+            None if stored && sink.staging().is_some() => Ok(Delivery::ExactlyOnce),
+            _ => Ok(Delivery::AtLeastOnce),
+        }
+    }
+}

@@ -1,0 +1,280 @@
+//! Reads tables and shared views.
+
+use super::dead_letters::DeadLetters;
+use super::stream::{PLACE_COLUMN, Place, Role, Stream};
+use super::windows::assign_windows;
+use super::{Planner, Reader, changes, connector_name};
+use crate::names::clock::{self, CLOCK};
+use crate::names::compile::{compile, compile_with_random};
+use crate::names::hints::Retention;
+use crate::names::processing_time;
+use crate::names::tables::{ColumnDef, TableDef, TableRead, ViewRead, WorkTable};
+use crate::text::settings::{self, Dialect};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
+use datafusion_common::DFSchema;
+use datafusion_expr::logical_plan::{LogicalPlan, TableScan};
+use highwater_connector::bad::OnError;
+use highwater_connector::{self as connector, Gives, IDLE_TIMEOUT, MAX_FUTURE, Options, STATE_TTL, WHEN_ALL_IDLE};
+use highwater_core::batch::event_time_type;
+use highwater_core::error::{Error, Result};
+use highwater_functions::volatile::{over_changelog, random_function};
+use highwater_plan::expr::{Expr, from_datafusion};
+use highwater_plan::{Action, BadRecords, Emit, SourceStep, TimeAttribute, WhenAllIdle};
+use sqlparser::tokenizer::Location;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+impl Planner<'_> {
+    /// Adds the source of `table` with its `needed` columns, and with the place that each row was read from if `with_places`. Returns
+    /// where its dead letters go, if they are kept.
+    pub fn read_table(
+        &mut self,
+        table: &TableDef,
+        definition: &connector::Table,
+        needed: &BTreeSet<usize>,
+        with_places: bool,
+    ) -> Result<Option<DeadLetters>> {
+        let name = table.scan_name();
+        let with_clock;
+        let table = match needed.contains(&table.columns.len()) {
+            false => table,
+            true => {
+                with_clock = clock::with_clock_column(table);
+                &with_clock
+            }
+        };
+        let mut needed = with_event_time(table, needed)?;
+        let mut physical: Vec<usize> = physical_columns(table, &needed)?.into_iter().collect();
+        let options = &definition.options;
+        let OnError { on_bad, dead_letters, share_max } = OnError::of(options)?;
+        let bad = BadRecords { on_bad, dead_letters: dead_letters.is_some(), share_max };
+        let mut source = self.connectors.source(definition, &physical)?;
+        let by_clock;
+        let table = match self.expires_by_clock(table, options, source.bounded())? {
+            false => table,
+            true => {
+                by_clock = processing_time::by_clock(table);
+                needed = with_event_time(&by_clock, &needed)?;
+                &by_clock
+            }
+        };
+        let (idle_timeout, when_all_idle, max_future) = self.timing(table, options)?;
+        let retention = self.retention(table, options)?;
+        let gives = source.gives();
+        let key = changes::key_columns(table, definition);
+        if gives.newest(&key) && !key.iter().all(|column| needed.contains(column)) {
+            needed.extend(&key);
+            physical.extend(&definition.primary_key);
+            physical.sort_unstable();
+            physical.dedup();
+            source = self.connectors.source(definition, &physical)?;
+        }
+        let (columns, places) = read_columns(table, &needed, &source.schema(), gives)?;
+        let fields = places.iter().zip(table.schema.fields()).filter(|(place, _)| place.is_some());
+        let place = with_places.then(|| Arc::new(Field::new(PLACE_COLUMN, DataType::Utf8, false)));
+        let fields = fields.map(|(_, field)| Arc::clone(field)).chain(place);
+        let schema = Arc::new(Schema::new(fields.collect::<Fields>()));
+        let time = match &table.time {
+            Some((time, watermark)) => {
+                let column = places[*time].expect("the event-time column is always read");
+                let row = DFSchema::try_from(Arc::clone(&schema)).map_err(from_datafusion)?;
+                Some(TimeAttribute { column, watermark: compile(watermark, &row, &schema)? })
+            }
+            None => None,
+        };
+        let clocks = table.columns.iter().zip(&places).filter(|(column, _)| clock::is_clock_column(column));
+        let clocks: Vec<usize> = clocks.filter_map(|(_, place)| *place).collect();
+        let role = |(column, field): (usize, &FieldRef)| match clocks.contains(&column) {
+            true if !table.by_clock => Role::Clock,
+            true => Role::Time,
+            false if time.as_ref().is_some_and(|time| time.column == column) => Role::Time,
+            false if table.all_event_time && *field.data_type() == event_time_type() => Role::Time,
+            false => Role::None,
+        };
+        let roles = schema.fields().iter().enumerate().map(role).collect();
+        let action = Action::Source(SourceStep {
+            table: table.source_name(),
+            connector: connector_name(definition).to_owned(),
+            source,
+            columns,
+            place: with_places,
+            key: key.iter().map(|column| places[*column]).collect::<Option<_>>().unwrap_or_default(),
+            time,
+            idle_timeout,
+            when_all_idle,
+            max_future,
+            bad,
+        });
+        let (base, emit) = self.source_step(&table.source_name(), action, gives, &schema)?;
+        let mut stream = Stream::of_step(self.steps.len() - 1, schema, emit);
+        stream.roles = roles;
+        stream.place = with_places.then(|| stream.rows.fields().len() - 1);
+        stream.retention = retention;
+        stream.exclusive = false;
+        let reader = Reader { stream, columns: places };
+        for emit_final in [false, true] {
+            self.readers.insert((name.clone(), emit_final), reader.clone());
+        }
+        Ok(dead_letters.map(|into| DeadLetters { from: base, into }))
+    }
+
+    /// Lets scans of `name` read the source that those of `other` read.
+    pub fn read_as(&mut self, name: &str, other: &str) {
+        for emit_final in [false, true] {
+            if let Some(reader) = self.readers.get(&(other.to_owned(), emit_final)).cloned() {
+                self.readers.insert((name.to_owned(), emit_final), reader);
+            }
+        }
+    }
+
+    /// True if rows of `table` count for a time to live in processing time: in Flink's dialect, where no event time is declared.
+    fn expires_by_clock(&self, table: &TableDef, options: &Options, bounded: bool) -> Result<bool> {
+        if table.time.is_some() || bounded || self.dialect != Dialect::Flink {
+            return Ok(false);
+        }
+        let own = options.if_given(&STATE_TTL, Options::duration_or_off)?;
+        Ok(own.unwrap_or(self.settings.state_ttl).is_some())
+    }
+
+    /// The idle timeout of `table`, what its watermark does when every split is idle, and how far ahead of the clock event time may be:
+    /// its own options, else the settings.
+    fn timing(&self, table: &TableDef, options: &Options) -> Result<(Option<Duration>, WhenAllIdle, Duration)> {
+        let idle_timeout = options.if_given(&IDLE_TIMEOUT, Options::duration_or_off)?;
+        // as in Flink, a timeout of 0 turns idleness off
+        let idle_timeout = idle_timeout.unwrap_or(self.settings.idle_timeout).filter(|timeout| !timeout.is_zero());
+        let when_all_idle = match options.if_given(&WHEN_ALL_IDLE, Options::choice)? {
+            None => self.settings.when_all_idle,
+            Some(choice) => settings::when_all_idle(choice),
+        };
+        let max_future = options.if_given(&MAX_FUTURE, Options::duration)?.unwrap_or(self.settings.max_future);
+        if table.by_clock {
+            // rows of the next epoch carry that epoch's time, so the watermark can advance to it even without rows
+            return Ok((Some(Duration::ZERO), WhenAllIdle::FollowWallClock, max_future));
+        }
+        Ok((idle_timeout, when_all_idle, max_future))
+    }
+
+    /// Retention of the rows of `table` in collections, if they have event time.
+    fn retention(&self, table: &TableDef, options: &Options) -> Result<Option<Retention>> {
+        let own = options.if_given(&STATE_TTL, Options::duration_or_off)?;
+        if own.is_some() && table.time.is_none() {
+            let wrong = options.wrong(&STATE_TTL, "rows count by event time, and this table has none");
+            return Err(wrong.help("declare a WATERMARK, or leave the option out"));
+        }
+        Ok(table.time.as_ref().map(|_| Retention::from(own.unwrap_or(self.settings.state_ttl))))
+    }
+
+    /// Adds the shared view `name`, whose `plan` gives the `needed` ones of its `width` columns. `final_modes` has the modes of its
+    /// readers: true if their aggregates without windows emit only at the end of the input.
+    pub fn read_view(
+        &mut self,
+        name: &str,
+        plan: &LogicalPlan,
+        needed: &BTreeSet<usize>,
+        width: usize,
+        final_modes: &BTreeSet<bool>,
+        locate: &dyn Fn(Error, Option<Location>) -> Error,
+    ) -> Result<()> {
+        self.error_location = None;
+        for emit_final in final_modes {
+            let mut stream = self.lower(plan, *emit_final).map_err(|error| locate(error, self.error_location))?;
+            assign_windows(self, &mut stream).map_err(|error| locate(error, self.error_location))?;
+            self.materialize(&mut stream)?;
+            let mut columns = vec![None; width];
+            for (column, row) in needed.iter().zip(stream.row_places()) {
+                columns[*column] = Some(row);
+            }
+            let append_only = stream.emit == Emit::Append;
+            stream.exclusive = false;
+            let reader = Reader { stream, columns };
+            self.readers.insert((name.to_owned(), *emit_final), reader.clone());
+            if append_only {
+                // The view is append-only, so both modes are the same.
+                self.readers.insert((name.to_owned(), true), reader);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn scan(&mut self, scan: &TableScan, emit_final: bool) -> Result<Stream> {
+        let name = scan.table_name.table().to_owned();
+        if scan.source.is::<WorkTable>() {
+            return self.scan_round(&name, scan);
+        }
+        self.refuse_scan(&name)?;
+        let known = scan.source.is::<TableRead>() || scan.source.is::<ViewRead>();
+        let reader = self.readers.get(&(name, emit_final)).filter(|_| known);
+        let reader = reader.ok_or_else(|| Error::internal(format!("table {} is not planned", scan.table_name)))?;
+        let mut stream = reader.stream.clone();
+        stream.place = stream.place.filter(|_| self.window_options.places);
+        let all = || (0..reader.columns.len()).collect();
+        let columns = scan.projection.clone().unwrap_or_else(all).into_iter().map(|column| {
+            let place = reader.columns[column].map(Place::Row);
+            place.ok_or_else(|| Error::internal(format!("column {column} of {} is not read", scan.table_name)))
+        });
+        stream.columns = columns.collect::<Result<_>>()?;
+        for filter in &scan.filters {
+            self.filter(&mut stream, filter, &scan.projected_schema)?;
+        }
+        Ok(stream)
+    }
+}
+
+/// `needed` and the columns of `table` from which its watermark is computed.
+fn with_event_time(table: &TableDef, needed: &BTreeSet<usize>) -> Result<BTreeSet<usize>> {
+    let mut needed = needed.clone();
+    if let Some((time, watermark)) = &table.time {
+        needed.insert(*time);
+        for column in watermark.column_refs() {
+            needed.insert(table.schema.index_of(column.name()).map_err(|e| Error::internal(e.to_string()))?);
+        }
+    }
+    Ok(needed)
+}
+
+/// The columns of the records from which the `needed` columns of `table` are computed.
+fn physical_columns(table: &TableDef, needed: &BTreeSet<usize>) -> Result<BTreeSet<usize>> {
+    let mut physical = BTreeSet::new();
+    for column in needed {
+        match &table.columns[*column] {
+            ColumnDef::Physical(index) => drop(physical.insert(*index)),
+            ColumnDef::Computed(value) => {
+                for column in value.column_refs().into_iter().filter(|column| column.name != CLOCK) {
+                    let index = table.physical.index_of(column.name());
+                    physical.insert(index.map_err(|e| Error::internal(e.to_string()))?);
+                }
+            }
+        }
+    }
+    Ok(physical)
+}
+
+/// The `needed` columns of `table` as expressions over those that its source gives, and for each column of the table its place among them.
+fn read_columns(
+    table: &TableDef,
+    needed: &BTreeSet<usize>,
+    given: &Schema,
+    gives: Gives,
+) -> Result<(Vec<Expr>, Vec<Option<usize>>)> {
+    let known = clock::with_clock(given);
+    let known_df = DFSchema::try_from(Arc::clone(&known)).map_err(from_datafusion)?;
+    let mut columns = Vec::new();
+    let mut places = vec![None; table.columns.len()];
+    for &column in needed {
+        places[column] = Some(columns.len());
+        let field = table.schema.field(column);
+        columns.push(match &table.columns[column] {
+            ColumnDef::Physical(_) => {
+                let index = given.index_of(field.name()).map_err(|e| Error::internal(e.to_string()))?;
+                Expr::column(field.name(), index)
+            }
+            ColumnDef::Computed(value) => match random_function(value) {
+                Some(function) if gives != Gives::Rows => return Err(over_changelog(function)),
+                _ => compile_with_random(value, &known_df, &known)?,
+            },
+        });
+    }
+    Ok((columns, places))
+}

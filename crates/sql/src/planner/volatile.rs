@@ -1,0 +1,82 @@
+//! Filters and projections that call random functions or `current_watermark`.
+//!
+//! A row must get such a value once. So the input is append-only, and the step does not count as [recomputed](highwater_plan::is_recomputed):
+//! collections and views after it keep its rows in checkpoints.
+
+use super::Planner;
+use super::stream::{Bound, Place, Role, Stream};
+use super::windows::assign_windows;
+use crate::names::errors::to_datafusion;
+use datafusion_common::tree_node::Transformed;
+use datafusion_common::{Column, DFSchema};
+use datafusion_expr::{Expr as Logical, ExprSchemable};
+use highwater_core::error::{Error, Result};
+use highwater_functions::volatile::{over_changelog, random_function, watermark_argument};
+use highwater_operator::current_watermark::CurrentWatermark;
+use highwater_plan::expr::from_datafusion;
+use highwater_plan::expr::tree::Tree;
+use highwater_plan::operator::CustomOperator;
+use highwater_plan::{Action, Emit, Input, Route};
+use std::sync::Arc;
+
+impl Planner<'_> {
+    /// Prepares `stream` for the random functions in `exprs`, if there are any.
+    pub(super) fn prepare_random(&mut self, stream: &mut Stream, exprs: &[Logical]) -> Result<()> {
+        match exprs.iter().find_map(random_function) {
+            Some(function) if stream.emit == Emit::Updating => Err(over_changelog(function)),
+            // a row gets another value in each of its windows
+            Some(_) => assign_windows(self, stream),
+            None => Ok(()),
+        }
+    }
+
+    /// Adds the watermark to `stream` as the query's last column. Returns `exprs` with that column in place of `current_watermark`, and
+    /// `schema` with it.
+    pub(super) fn with_watermark(
+        &mut self,
+        stream: &mut Stream,
+        exprs: &[Logical],
+        schema: &DFSchema,
+    ) -> Result<(Vec<Logical>, DFSchema)> {
+        if stream.emit == Emit::Updating {
+            return Err(over_changelog("current_watermark"));
+        }
+        let field = self.watermark_step(stream)?;
+        let column = Logical::Column(Column::from_name(field.field(0).name()));
+        let schema = schema.join(&field).map_err(from_datafusion)?;
+        let replace = |part: Logical| match watermark_argument(&part) {
+            Some(time) if is_event_time(stream, time, &schema) => {
+                column.clone().cast_to(&time.get_type(&schema)?, &schema).map(Transformed::yes)
+            }
+            Some(time) => {
+                let error =
+                    Error::invalid(format!("current_watermark takes event time, but '{time}' has no watermark"));
+                Err(to_datafusion(error.help("give it the column that WATERMARK FOR names, or window_time")))
+            }
+            None => Ok(Transformed::no(part)),
+        };
+        let replaced = exprs.iter().map(|expr| Ok(expr.clone().transform_up(replace).map_err(from_datafusion)?.data));
+        Ok((replaced.collect::<Result<_>>()?, schema))
+    }
+
+    /// Adds the step, and returns the schema of the column that it adds.
+    fn watermark_step(&mut self, stream: &mut Stream) -> Result<DFSchema> {
+        self.materialize(stream)?;
+        let width = stream.rows.fields().len();
+        stream.rows = CurrentWatermark.schema(&stream.rows)?;
+        let input = Input { from: stream.base, route: Route::Forward };
+        let action = Action::Custom(Arc::new(CurrentWatermark));
+        stream.base = self.step("current watermark".into(), action, vec![input], Arc::clone(&stream.rows), stream.emit);
+        stream.roles.push(Role::None);
+        stream.columns.push(Place::Row(width));
+        DFSchema::from_unqualified_fields(stream.rows.fields()[width..].into(), Default::default())
+            .map_err(from_datafusion)
+    }
+}
+
+fn is_event_time(stream: &Stream, time: &Logical, schema: &DFSchema) -> bool {
+    match stream.column_place(time, schema) {
+        Some(Place::Row(row)) => matches!(stream.roles[row], Role::Time | Role::Window(_, Bound::Time)),
+        place => place == Some(Place::Window(Bound::Time)),
+    }
+}

@@ -1,0 +1,231 @@
+//! Subqueries in expressions: `IN`, `EXISTS`, and scalar subqueries.
+//!
+//! A subquery that is itself a condition of WHERE is left as it is: the optimiser turns it into a join. Inside other expressions, and in
+//! the columns of a SELECT, each becomes a *mark*: a column that is true for rows for which the subquery has a row. `x IN (query)` is NULL,
+//! not false, if x or a row of the subquery is NULL, and so is NOT IN. Where the difference matters, further marks detect it.
+//!
+//! The optimiser also makes joins of scalar subqueries, in WHERE and in the columns of a SELECT. Elsewhere, in an aggregate or in ON, they
+//! are computed first, as further columns of the input.
+
+use super::limited_queries::with_numbers;
+use super::quantified::without_quantifiers;
+use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion_common::{Column, Result, ScalarValue, internal_err, plan_err};
+use datafusion_expr::expr::{Exists, InSubquery};
+use datafusion_expr::expr_rewriter::NamePreserver;
+use datafusion_expr::logical_plan::{Filter, LogicalPlan, LogicalPlanBuilder, Subquery};
+use datafusion_expr::utils::{conjunction, split_conjunction_owned};
+use datafusion_expr::{BinaryExpr, Expr, ExprSchemable, Operator, lit, when};
+use datafusion_optimizer::decorrelate_predicate_subquery::DecorrelatePredicateSubquery;
+use datafusion_optimizer::{OptimizerConfig, OptimizerRule};
+use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use std::sync::Arc;
+
+/// Replaces subqueries in `plan` by marks where the optimiser would leave them, or give another result.
+pub(super) fn with_marks(plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<LogicalPlan> {
+    let plan = with_values(with_numbers(without_quantifiers(plan)?)?)?;
+    let rewritten = rewrite_plan(plan, |node| {
+        if !node.expressions().iter().any(has_subquery) {
+            return Ok(Transformed::no(node));
+        }
+        match node {
+            LogicalPlan::Filter(filter) => filtered(filter, config).map(Transformed::yes),
+            LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) => {
+                valued(node, config).map(Transformed::yes)
+            }
+            LogicalPlan::Join(_) => {
+                plan_err!(
+                    "IN or EXISTS with a query is not yet supported in ON: make it a condition of WHERE, or of a query in FROM"
+                )
+            }
+            _ => plan_err!("IN or EXISTS with a query is not yet supported here: make it a column of a query in FROM"),
+        }
+    });
+    rewritten.map(|rewritten| rewritten.data)
+}
+
+/// Computes scalar subqueries before the nodes in which the optimiser would leave them.
+fn with_values(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let computed = rewrite_plan(plan, |node| {
+        let is_value = |part: &Expr| Ok(matches!(part, Expr::ScalarSubquery(_)));
+        let here = matches!(
+            node,
+            LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) | LogicalPlan::Sort(_) | LogicalPlan::Join(_)
+        );
+        if !here || !node.expressions().iter().any(|expr| expr.exists(is_value).unwrap_or_default()) {
+            return Ok(Transformed::no(node));
+        }
+        let names = NamePreserver::new(&node);
+        let mut values = Vec::new();
+        let exprs = node.expressions().into_iter().map(|expr| {
+            let name = names.save(&expr);
+            let expr = expr.transform_up(|part| match part {
+                Expr::ScalarSubquery(_) => {
+                    let column = format!("value {}", values.len() + 1);
+                    values.push(part.alias(&column));
+                    Ok(Transformed::yes(Expr::Column(Column::from_name(column))))
+                }
+                part => Ok(Transformed::no(part)),
+            });
+            Ok(name.restore(expr?.data))
+        });
+        let exprs = exprs.collect::<Result<Vec<_>>>()?;
+        let mut inputs: Vec<LogicalPlan> = node.inputs().into_iter().cloned().collect();
+        let columns = inputs[0].schema().columns().into_iter().map(Expr::Column);
+        inputs[0] = LogicalPlanBuilder::from(inputs[0].clone()).project(columns.chain(values))?.build()?;
+        let wanted = node.schema().columns().into_iter().map(Expr::Column).collect::<Vec<_>>();
+        let node = node.with_new_exprs(exprs, inputs)?.recompute_schema()?;
+        match node.schema().fields().len() == wanted.len() {
+            true => Ok(Transformed::yes(node)),
+            false => LogicalPlanBuilder::from(node).project(wanted)?.build().map(Transformed::yes),
+        }
+    });
+    computed.map(|computed| computed.data)
+}
+
+/// True if `expr` contains IN or EXISTS with a subquery.
+fn has_subquery(expr: &Expr) -> bool {
+    let mut found = false;
+    let _ = expr.apply(|part| {
+        found |= matches!(part, Expr::InSubquery(_) | Expr::Exists(_));
+        Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
+    });
+    found
+}
+
+/// Replaces the subqueries in a WHERE.
+fn filtered(filter: Filter, config: &dyn OptimizerConfig) -> Result<LogicalPlan> {
+    let columns = filter.input.schema().columns();
+    let mut marks = Marks { rows: Arc::unwrap_or_clone(filter.input), config };
+    let mut all = Vec::new();
+    for part in split_conjunction_owned(filter.predicate).into_iter().map(plain) {
+        match part {
+            Expr::InSubquery(predicate) if predicate.negated => {
+                let (value, nulls) = (predicate.expr.as_ref(), null_rows(&predicate.subquery)?);
+                all.extend(nulls.map(|nulls| exists(nulls, true)));
+                if value.nullable(marks.rows.schema())? {
+                    let any = marks.mark(exists(predicate.subquery.clone(), false))?;
+                    all.push(value.clone().is_not_null().or(!any));
+                }
+                all.push(Expr::InSubquery(predicate));
+            }
+            Expr::InSubquery(_) | Expr::Exists(_) => all.push(part),
+            part if has_subquery(&part) => all.push(marks.value(part, true)?),
+            part => all.push(part),
+        }
+    }
+    let Some(all) = conjunction(all) else { return internal_err!("a condition without parts") };
+    let wider = marks.rows.schema().fields().len() > columns.len();
+    let rows = LogicalPlanBuilder::from(marks.rows).filter(all)?;
+    match wider {
+        true => rows.project(columns.into_iter().map(Expr::Column))?.build(),
+        false => rows.build(),
+    }
+}
+
+/// Replaces the subqueries in a node that computes values from its input's rows.
+fn valued(node: LogicalPlan, config: &dyn OptimizerConfig) -> Result<LogicalPlan> {
+    let names = NamePreserver::new(&node);
+    let inputs = node.inputs();
+    let [input] = inputs.as_slice() else { return internal_err!("values of several inputs") };
+    let mut marks = Marks { rows: (*input).clone(), config };
+    let exprs = node.expressions().into_iter().map(|expr| {
+        let name = names.save(&expr);
+        Ok(name.restore(marks.value(expr, false)?))
+    });
+    let exprs = exprs.collect::<Result<Vec<_>>>()?;
+    node.with_new_exprs(exprs, vec![marks.rows])?.recompute_schema()
+}
+
+/// Moves a NOT around `EXISTS` or `IN` into it.
+fn plain(expr: Expr) -> Expr {
+    match expr {
+        Expr::Not(inner) => match *inner {
+            Expr::InSubquery(predicate) => Expr::InSubquery(InSubquery { negated: !predicate.negated, ..predicate }),
+            Expr::Exists(predicate) => Expr::Exists(Exists { negated: !predicate.negated, ..predicate }),
+            other => Expr::Not(Box::new(other)),
+        },
+        other => other,
+    }
+}
+
+fn exists(subquery: Subquery, negated: bool) -> Expr {
+    Expr::Exists(Exists { subquery, negated })
+}
+
+/// The rows of an IN's subquery that are NULL; None if its column is not nullable.
+fn null_rows(query: &Subquery) -> Result<Option<Subquery>> {
+    let schema = query.subquery.schema();
+    if schema.fields().first().is_none_or(|field| !field.is_nullable()) {
+        return Ok(None);
+    }
+    let value = Expr::Column(Column::from(schema.qualified_field(0)));
+    let rows = LogicalPlanBuilder::new_from_arc(Arc::clone(&query.subquery)).filter(value.is_null())?.build()?;
+    Ok(Some(query.with_plan(Arc::new(rows))))
+}
+
+/// A plan whose rows get marks.
+struct Marks<'a> {
+    rows: LogicalPlan,
+    config: &'a dyn OptimizerConfig,
+}
+
+impl Marks<'_> {
+    /// Replaces the subqueries in `expr` by marks. `null_as_false` is true if NULL and false have the same effect there.
+    fn value(&mut self, expr: Expr, null_as_false: bool) -> Result<Expr> {
+        match plain(expr) {
+            Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
+                let (left, right) = (self.value(*left, null_as_false)?, self.value(*right, null_as_false)?);
+                Ok(Expr::BinaryExpr(BinaryExpr::new(Box::new(left), op, Box::new(right))))
+            }
+            Expr::Exists(predicate) => {
+                let mark = self.mark(exists(predicate.subquery, false))?;
+                Ok(if predicate.negated { !mark } else { mark })
+            }
+            Expr::InSubquery(predicate) => {
+                let negated = predicate.negated;
+                let found = self.contains(InSubquery { negated: false, ..predicate }, null_as_false && !negated)?;
+                Ok(if negated { !found } else { found })
+            }
+            other => Ok(other.map_children(|part| self.value(part, false).map(Transformed::yes))?.data),
+        }
+    }
+
+    /// The value of `x IN (query)`, from marks.
+    fn contains(&mut self, predicate: InSubquery, null_as_false: bool) -> Result<Expr> {
+        let found = self.mark(Expr::InSubquery(predicate.clone()))?;
+        if null_as_false {
+            return Ok(found);
+        }
+        let null = || Expr::Literal(ScalarValue::Boolean(None), None);
+        let mut unknown = Vec::new();
+        if predicate.expr.nullable(self.rows.schema())? {
+            let any = self.mark(exists(predicate.subquery.clone(), false))?;
+            unknown.push(predicate.expr.as_ref().clone().is_null().and(any));
+        }
+        if let Some(nulls) = null_rows(&predicate.subquery)? {
+            unknown.push(self.mark(exists(nulls, false))?);
+        }
+        match unknown.into_iter().reduce(Expr::or) {
+            None => Ok(found),
+            Some(unknown) => when(found, lit(true)).when(unknown, null()).otherwise(lit(false)),
+        }
+    }
+
+    /// Adds a mark: a column that is true for rows for which `predicate`, an IN or EXISTS that is not negated, holds. Returns the column.
+    fn mark(&mut self, predicate: Expr) -> Result<Expr> {
+        let rows = std::mem::replace(&mut self.rows, LogicalPlanBuilder::empty(false).build()?);
+        // the optimiser's rule turns a subquery into a mark if it is inside of another condition
+        let filter = LogicalPlan::Filter(Filter::try_new(predicate.is_not_null(), Arc::new(rows))?);
+        let made = DecorrelatePredicateSubquery::new().rewrite(filter, self.config)?.data;
+        if let LogicalPlan::Projection(projection) = &made
+            && let LogicalPlan::Filter(filter) = projection.input.as_ref()
+            && let Expr::IsNotNull(mark) = &filter.predicate
+            && matches!(mark.as_ref(), Expr::Column(_))
+        {
+            self.rows = filter.input.as_ref().clone();
+            return Ok(mark.as_ref().clone());
+        }
+        plan_err!("this query in IN or EXISTS reads the rows around it in a way that is not yet supported")
+    }
+}

@@ -1,0 +1,175 @@
+//! Processes statements in order: declarations, settings and queries, and then the steps of the whole pipeline.
+
+pub(crate) mod casing;
+pub(crate) mod functions;
+pub(crate) mod inserts;
+pub(crate) mod schema_inference;
+pub(crate) mod steps;
+pub(crate) mod tables;
+pub(crate) mod views;
+
+use crate::names::catalog::Catalog;
+use crate::names::{new_catalog, time_zone};
+use crate::queries::Queries;
+use crate::text::configuration::{TIME_ZONE, is_utc};
+use crate::text::create_table::ColumnText;
+use crate::text::dialect::normal;
+use crate::text::place::Text;
+use crate::text::reads::Reads;
+use crate::text::settings::{self, Dialect};
+use crate::text::walk::walk;
+use crate::text::{Kind, Statement, create_function};
+use casing::NameCasing;
+use functions::{CompiledFunctions, FunctionDef};
+use highwater_connector::{self as connector, OptionText};
+use highwater_core::error::{Error, Result};
+use highwater_plan::Connectors;
+use highwater_plan::Settings;
+use sqlparser::ast::Ident;
+use sqlparser::tokenizer::Location;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+/// The state of planning: what the statements so far have declared and set.
+pub(crate) struct Session<'a> {
+    pub text: Text<'a>,
+    pub catalog: Catalog,
+    pub settings: Settings,
+    /// Each table as its connector is given it. Reading and writing share one definition: it notes which options either has used, so that
+    /// the rest can be reported as unused.
+    pub definitions: BTreeMap<String, Rc<connector::Table>>,
+    /// The columns that were inferred for tables, from their data or their query.
+    pub inferred: BTreeMap<String, Vec<ColumnText>>,
+    /// The names of the views, in the order in which they are declared.
+    pub views: Vec<String>,
+    /// The functions of CREATE FUNCTION in order, for descriptions.
+    pub functions: Vec<FunctionDef>,
+    /// The functions of CREATE FUNCTION, compiled.
+    pub loaded: CompiledFunctions,
+    /// Number of readers of each name in all queries.
+    pub reads: BTreeMap<String, usize>,
+    /// The names of columns with the capitals that the text gives them.
+    pub casing: NameCasing,
+    /// Notes for EXPLAIN on how statements and options of other systems were translated.
+    pub notes: Vec<String>,
+    /// Tables, views and functions whose statements have errors, by the names that [`Kind::declared_name`] gives them.
+    pub broken: BTreeSet<String>,
+}
+
+impl<'a> Session<'a> {
+    /// A session that has declared nothing yet. The readers of each name are counted in all `statements`.
+    pub fn new(text: Text<'a>, statements: &[Statement], connectors: &dyn Connectors) -> Self {
+        let mut reads = Reads(BTreeMap::new());
+        for statement in statements {
+            let query = match &statement.kind {
+                Kind::CreateView(view) => {
+                    // a materialized view has one more reader: the server
+                    *reads.0.entry(normal(&view.name)).or_default() += usize::from(view.materialized);
+                    &view.query
+                }
+                Kind::Insert(insert) => &insert.query,
+                _ => continue,
+            };
+            let _ = walk(query, &mut reads);
+        }
+        Self::with_reads(text, reads.0, connectors)
+    }
+
+    /// A session that has declared nothing yet. `reads` has the number of readers of each name to come.
+    pub fn with_reads(text: Text<'a>, reads: BTreeMap<String, usize>, connectors: &dyn Connectors) -> Self {
+        let mut catalog = new_catalog();
+        catalog.extend(connectors.functions(), connectors.aggregates(), connectors.operators());
+        Session {
+            text,
+            catalog,
+            settings: Settings::default(),
+            definitions: BTreeMap::new(),
+            inferred: BTreeMap::new(),
+            views: Vec::new(),
+            functions: Vec::new(),
+            loaded: CompiledFunctions::default(),
+            reads,
+            casing: NameCasing::default(),
+            notes: Vec::new(),
+            broken: BTreeSet::new(),
+        }
+    }
+
+    /// Plans queries over what is declared so far.
+    pub fn queries(&self) -> Queries<'_> {
+        Queries { text: self.text, catalog: &self.catalog }
+    }
+
+    /// Applies the SETs among `statements`, then `overrides`, as `--set key=value` gives them. Returns their errors.
+    pub fn set(&mut self, statements: &[Statement], overrides: &[(String, String)]) -> Vec<Error> {
+        let given = statements.iter().filter_map(|statement| match &statement.kind {
+            Kind::Set { key, value } => Some((key, value)),
+            _ => None,
+        });
+        let mut dialect = Dialect::default();
+        let set = |(key, value): (&String, &OptionText)| {
+            settings::set(&mut self.settings, &mut dialect, key, value.clone()).err()
+        };
+        let mut wrong: Vec<Error> = given.clone().filter(|(key, _)| *key != TIME_ZONE).filter_map(set).collect();
+        let (zones, overrides): (Vec<_>, Vec<_>) =
+            overrides.iter().cloned().partition(|(key, _)| key.eq_ignore_ascii_case(TIME_ZONE));
+        wrong.extend(settings::set_all(&mut self.settings, &mut dialect, &overrides).err());
+        self.catalog.set_dialect(dialect);
+        let zone = zones.last().map(|(_, zone)| OptionText::from(zone.as_str()));
+        let zone = zone.or_else(|| given.clone().rfind(|(key, _)| *key == TIME_ZONE).map(|(_, zone)| zone.clone()));
+        wrong.extend(zone.and_then(|zone| self.set_time_zone(zone).err()));
+        let mut keys = given.map(|(key, _)| key).chain(overrides.iter().map(|(key, _)| key));
+        if dialect == Dialect::Flink && !keys.any(|key| settings::bounds_state(key)) {
+            // as in Flink, where a join of unbounded tables keeps all rows by default
+            self.settings.unbounded_state = true;
+        }
+        wrong
+    }
+
+    fn set_time_zone(&mut self, zone: OptionText) -> Result<()> {
+        let mut dialect = self.catalog.dialect();
+        if dialect != Dialect::Flink || is_utc(&zone.text) {
+            return settings::set(&mut self.settings, &mut dialect, TIME_ZONE, zone);
+        }
+        self.catalog.set_time_zone(time_zone::parse(&zone.text).map_err(|error| settings::at_value(error, &zone))?);
+        Ok(())
+    }
+
+    /// True if a table, a view or a function has this name, as [`Kind::declared_name`] gives it.
+    pub fn is_declared(&self, name: &str) -> bool {
+        self.catalog.tables.contains_key(name)
+            || self.catalog.views.contains_key(name)
+            || self.functions.iter().any(|function| create_function::catalog_key(&function.name) == name)
+    }
+
+    /// True if the statement reads or writes a table, a view or a function whose own statement has errors.
+    pub fn reads_broken(&self, statement: &Kind) -> bool {
+        let mut names = Reads(BTreeMap::new());
+        let query = match statement {
+            Kind::CreateView(view) => &view.query,
+            Kind::Insert(insert) | Kind::Explain(insert) => {
+                let mut written = insert.table.iter().chain(&insert.ending.late);
+                if written.any(|table| self.broken.contains(&normal(table))) {
+                    return true;
+                }
+                &insert.query
+            }
+            _ => return false,
+        };
+        let _ = walk(query, &mut names);
+        names.0.keys().any(|name| self.broken.contains(name))
+    }
+
+    /// Refuses a name that is declared already. True if the statement is to be skipped, as it has IF NOT EXISTS.
+    fn refuse_taken(&self, name: &Ident, start: Location, if_not_exists: bool) -> Result<bool> {
+        let key = normal(name);
+        match self.is_declared(&key) {
+            false => Ok(false),
+            true if if_not_exists => Ok(true),
+            true => {
+                let error = Error::invalid(format!("'{key}' is declared twice"));
+                Err(self.text.error_at(error.help("give it another name, or write IF NOT EXISTS"), start))
+            }
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Column names with the capitals of the text, for results. Plans have them in lower case.
+
+use crate::text::create_table::ColumnText;
+use crate::text::dialect::normal;
+use crate::text::types::declared;
+use crate::text::walk::walk;
+use arrow::datatypes::{Field, FieldRef};
+use highwater_format::declared::{DeclaredField, same_name};
+use sqlparser::ast::{Expr, Ident, Query, SelectItem, SetExpr, Visitor};
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// The names of columns as typed, by their names in plans.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct NameCasing {
+    columns: BTreeMap<String, DeclaredField>,
+    /// The names of the fields of all ROW types, for rows that have lost their column's declaration.
+    fields: BTreeMap<String, String>,
+}
+
+impl NameCasing {
+    /// Records the name of a table's column.
+    pub fn note_column(&mut self, column: &ColumnText) {
+        self.columns.entry(normal(&column.name)).or_insert_with(|| column.declared.clone());
+        self.note_fields(&column.declared);
+    }
+
+    fn note_fields(&mut self, declared: &DeclaredField) {
+        for part in &declared.parts {
+            self.fields.entry(part.name.to_lowercase()).or_insert_with(|| part.name.clone());
+            self.note_fields(part);
+        }
+    }
+
+    /// `field` under its typed name, and with those of its nested fields.
+    pub fn as_typed(&self, field: &FieldRef) -> Field {
+        let known = self.columns.get(field.name());
+        let mut declared = DeclaredField::of(field);
+        self.restore_case(&mut declared, known);
+        declared.rename(field)
+    }
+
+    /// Takes the names in `plain` from the declaration `known`, and else from any field that has them.
+    fn restore_case(&self, plain: &mut DeclaredField, known: Option<&DeclaredField>) {
+        let known = known.filter(|known| same_name(&known.name, &plain.name));
+        if let Some(typed) = known.map(|known| &known.name).or(self.fields.get(&plain.name)) {
+            plain.name.clone_from(typed);
+        }
+        for (index, part) in plain.parts.iter_mut().enumerate() {
+            self.restore_case(part, known.and_then(|known| known.parts.get(index)));
+        }
+    }
+
+    /// Records a name that a query or a view gives to a column.
+    pub fn note(&mut self, name: &Ident) {
+        let declared = DeclaredField { name: name.value.clone(), precision: None, parts: Vec::new() };
+        self.columns.insert(normal(name), declared);
+    }
+
+    /// Records all column aliases in `query`.
+    pub fn note_query(&mut self, query: &Query) {
+        let _ = walk(query, self);
+    }
+
+    /// `field` with its typed name in [`DeclaredField`] metadata.
+    pub fn on(&self, field: &FieldRef) -> FieldRef {
+        let Some(known) = self.columns.get(field.name()) else { return Arc::clone(field) };
+        let mut declared = known.clone();
+        if !declared.describes(field.data_type()) {
+            declared.parts = DeclaredField::of(field).parts;
+        }
+        Arc::new(declared.on(field.as_ref().clone()))
+    }
+}
+
+impl Visitor for NameCasing {
+    type Break = ();
+
+    fn pre_visit_expr(&mut self, expr: &Expr) -> ControlFlow<()> {
+        if let Expr::Cast { data_type, .. } = expr {
+            self.note_fields(&declared("", data_type));
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
+        if let SetExpr::Select(select) = query.body.as_ref() {
+            for item in &select.projection {
+                if let SelectItem::ExprWithAlias { alias, .. } = item {
+                    self.note(alias);
+                }
+            }
+        }
+        ControlFlow::Continue(())
+    }
+}

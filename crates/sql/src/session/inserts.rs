@@ -1,0 +1,232 @@
+//! `INSERT INTO`: plans the query and casts its columns to those of the table.
+
+use super::Session;
+use super::casing::NameCasing;
+use super::tables::unknown_column;
+use crate::names::row_casts::cast_row;
+use crate::names::{by_type, compile, late, time_zone};
+use crate::planner::Query;
+use crate::queries::{columns_of, project};
+use crate::text::dialect::normal;
+use crate::text::types::assignable;
+use crate::text::{EmitClause, Insert, TrailingClauses};
+use arrow::datatypes::{DataType, Field, Schema};
+use datafusion_common::Column;
+use datafusion_expr::Expr;
+use datafusion_expr::logical_plan::LogicalPlan;
+use datafusion_expr::planner::ContextProvider;
+use highwater_connector::{self as connector, CONNECTOR, OptionText, Options};
+use highwater_core::error::{Error, Result};
+use highwater_format::declared::with_distinct_names;
+use highwater_plan::expr::from_datafusion;
+use highwater_plan::type_name;
+use sqlparser::ast::{self, Distinct, Ident, SelectItem, SetExpr, Spanned};
+use sqlparser::tokenizer::{Location, Span};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+impl Session<'_> {
+    /// Plans an INSERT, its columns cast to those of the table. `number` names the table of a SELECT that is printed.
+    pub fn insert(&self, insert: Insert, number: usize) -> Result<Query> {
+        let start = insert.start;
+        let plan = self.queries().plan(&insert.query, start);
+        let table = insert.table.as_ref().map(|name| self.written_table(name).map(drop)).transpose();
+        let plan = match (plan, table) {
+            (Ok(plan), Ok(_)) => plan,
+            (plan, table) => {
+                let wrong = plan.err().into_iter().chain(table.err()).collect();
+                return Err(Error::join(wrong).expect("one of them is wrong"));
+            }
+        };
+        let (plan, table) = match &insert.table {
+            Some(name) => self.cast_to_table(plan, name, &insert)?,
+            None => {
+                let plan = by_type::printable(plan).map_err(from_datafusion)?;
+                let mut casing = self.casing.clone();
+                casing.note_query(&insert.query);
+                let table = Rc::new(printed(&plan, number, &casing));
+                (plan, table)
+            }
+        };
+        let plan = time_zone::localize_results(plan, self.catalog.options()).map_err(from_datafusion)?;
+        let plan = self.with_lateness(plan, &insert.ending, start)?;
+        let plan = self.queries().optimize(plan).map_err(|error| {
+            self.queries().located(error, &self.queries().with_rewritten_syntax(&insert.query), start)
+        })?;
+        let emit = insert.ending.emit.map(|(clause, _)| clause);
+        let sorted = self.sorted_at(&insert.query);
+        Ok(Query {
+            lateness: insert.ending.lateness.map_or(0, |(lateness, _)| lateness),
+            late: insert.ending.late.as_ref().map(|table| self.written_table(table).map(Rc::new)).transpose()?,
+            plan,
+            table,
+            serves: false,
+            at: start,
+            printed: insert.table.is_none(),
+            emit_final: emit == Some(EmitClause::Final) || sorted.is_some(),
+            sorted,
+            emit_on_close: emit == Some(EmitClause::OnWindowClose),
+            emit_changes: emit == Some(EmitClause::Changes),
+        })
+    }
+
+    /// The place of an ORDER BY that sorts all results: one without a limit.
+    fn sorted_at(&self, query: &ast::Query) -> Option<Location> {
+        let first_rows =
+            |body: &SetExpr| matches!(body, SetExpr::Select(s) if matches!(s.distinct, Some(Distinct::On(_))));
+        let limited = query.limit_clause.is_some() || query.fetch.is_some() || first_rows(&query.body);
+        let order_by = query.order_by.as_ref().filter(|_| !limited)?;
+        Some(self.text.word_before("ORDER", order_by.span().start))
+    }
+
+    /// Applies ALLOWED LATENESS and LATE INTO to the plan of a query.
+    fn with_lateness(&self, plan: LogicalPlan, ending: &TrailingClauses, start: Location) -> Result<LogicalPlan> {
+        let late = ending.late.as_ref().map(|table| ("LATE INTO", table.span.start));
+        let Some((clause, at)) = ending.lateness.map(|(_, at)| ("ALLOWED LATENESS", at)).or(late) else {
+            return Ok(plan);
+        };
+        let plan =
+            late::with_own_views(plan).map_err(|error| self.text.datafusion_error(error, Span::new(start, start)))?;
+        if !late::has_windows(&plan) {
+            let error = Error::invalid(format!("{clause} needs windows: nothing here can come too late"));
+            return Err(self
+                .text
+                .error_at(error.help("GROUP BY window_start, window_end over TUMBLE or another window function"), at));
+        }
+        let Some(name) = &ending.late else { return Ok(plan) };
+        let table = self.written_table(name)?;
+        late::with_late_rows(plan, &table).map_err(|error| self.text.error_at(error, name.span.start))
+    }
+
+    /// The definition of table `name` for writing: without its virtual metadata columns.
+    fn written_table(&self, name: &Ident) -> Result<connector::Table> {
+        let key = normal(name);
+        let written = match self.definitions.get(&key) {
+            Some(table) => table.written(),
+            None if self.catalog.views.contains_key(&key) => {
+                Err(Error::invalid(format!("'{key}' is a view: it cannot be written")))
+            }
+            None => Err(self.catalog.unknown_table(&key)),
+        };
+        written.map_err(|error| self.text.error_at(error, name.span.start))
+    }
+
+    /// Casts a query's columns to those of the table that it is inserted into.
+    fn cast_to_table(
+        &self,
+        plan: LogicalPlan,
+        name: &Ident,
+        insert: &Insert,
+    ) -> Result<(LogicalPlan, Rc<connector::Table>)> {
+        let written = self.written_table(name)?;
+        let target = &written.schema;
+        let targets = self.named_columns(insert, target)?;
+        let given: Vec<(Column, DataType)> =
+            columns_of(&plan).zip(plan.schema().fields().iter().map(|f| f.data_type().clone())).collect();
+        if given.len() != targets.len() {
+            let error = Error::invalid(format!(
+                "the query gives {} column{}, but {} of '{}' are written",
+                given.len(),
+                if given.len() == 1 { "" } else { "s" },
+                targets.len(),
+                written.name
+            ));
+            let names: Vec<&str> = targets.iter().map(|index| target.field(*index).name().as_str()).collect();
+            return Err(self.text.error_at(error.help(format!("the columns are {}", names.join(", "))), insert.start));
+        }
+        let mut exprs = Vec::new();
+        for (index, field) in target.fields().iter().enumerate() {
+            let value = match targets.iter().position(|target| *target == index) {
+                Some(position) => {
+                    let (column, data_type) = &given[position];
+                    cast_to_column(column, data_type, field, &written.name).map_err(|error| {
+                        self.text.error_at(error, item_place(&insert.query, position).unwrap_or(insert.start))
+                    })?
+                }
+                None if field.is_nullable() => compile::null_of(field.data_type())?,
+                None => {
+                    let error = Error::invalid(format!(
+                        "column '{}' of '{}' is NOT NULL, but the INSERT leaves it out",
+                        field.name(),
+                        written.name
+                    ));
+                    return Err(self.text.error_at(error, insert.start));
+                }
+            };
+            exprs.push(value.alias(field.name()));
+        }
+        let plan = project(plan, exprs)
+            .map_err(|error| self.text.datafusion_error(error, Span::new(insert.start, insert.start)))?;
+        Ok((plan, Rc::new(written)))
+    }
+
+    /// The columns that `insert` names, by index in the table's schema; all of them if it names none.
+    fn named_columns(&self, insert: &Insert, table: &Schema) -> Result<Vec<usize>> {
+        if insert.columns.is_empty() {
+            return Ok((0..table.fields().len()).collect());
+        }
+        let mut named = Vec::new();
+        for column in &insert.columns {
+            let error = match table.index_of(&normal(column)) {
+                Ok(index) if named.contains(&index) => Error::invalid(format!("column '{column}' is named twice")),
+                Ok(index) => {
+                    named.push(index);
+                    continue;
+                }
+                Err(_) => unknown_column(&normal(column), table),
+            };
+            return Err(self.text.error_at(error, column.span.start));
+        }
+        Ok(named)
+    }
+}
+
+/// Casts `column`, which has type `given`, to column `field` of `table`.
+fn cast_to_column(column: &Column, given: &DataType, field: &Field, table: &str) -> Result<Expr> {
+    let value = Expr::Column(column.clone());
+    let wanted = field.data_type();
+    if given == wanted {
+        return Ok(value);
+    }
+    if let Some(text) = by_type::opaque_as_text(&value, given).filter(|_| *wanted == DataType::Utf8) {
+        return Ok(text);
+    }
+    if assignable(given, wanted) {
+        return cast_row(value, given, wanted).map_err(from_datafusion);
+    }
+    let (have, want) = (type_name(given), type_name(wanted));
+    let error = format!("column '{}' of '{table}' is {want}, but the query gives {have}", field.name());
+    Err(Error::invalid(error).help(match given.is_nested() {
+        true => "take a part of it: list[1], row['field']".to_owned(),
+        false => format!("write CAST(… AS {want})"),
+    }))
+}
+
+/// The table of a SELECT without an INSERT: it prints to the terminal.
+pub(crate) fn printed(plan: &LogicalPlan, number: usize, casing: &NameCasing) -> connector::Table {
+    let name = if number == 0 { "print".to_owned() } else { format!("print {}", number + 1) };
+    let fields = plan.schema().fields().iter().map(|field| casing.on(field).as_ref().clone()).collect();
+    connector::Table {
+        name,
+        schema: Arc::new(Schema::new(with_distinct_names(fields))),
+        metadata: BTreeMap::new(),
+        primary_key: Vec::new(),
+        key_trusted: false,
+        options: Options::new([(CONNECTOR.name.to_owned(), OptionText::from("print"))]),
+    }
+}
+
+/// The place in the text of the expression for the query's column `position`.
+pub(crate) fn item_place(query: &ast::Query, position: usize) -> Option<Location> {
+    let select = match query.body.as_ref() {
+        SetExpr::Select(select) => select,
+        SetExpr::Values(values) => return Some(values.rows.first()?.content.get(position)?.span().start),
+        _ => return None,
+    };
+    let is_wildcard = |item: &SelectItem| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..));
+    match select.projection.iter().any(is_wildcard) {
+        true => None,
+        false => select.projection.get(position).map(|item| item.span().start),
+    }
+}

@@ -1,0 +1,160 @@
+//! Infers the schema of a table that declares no columns: `CREATE TABLE orders WITH ('connector' = 'file', …)`.
+//!
+//! Files of Parquet and Avro have a schema, files of CSV a header, and topics may have their schema in a registry. The fields of JSON are
+//! sampled from the first records of a file, or the newest of a topic. The definition is then planned as if it had these columns, so the
+//! plan still follows from its text and the connectors' answers.
+
+mod records;
+mod schemas;
+
+pub use records::json_columns;
+pub use schemas::avro_columns;
+pub(crate) use schemas::column_type;
+
+use super::Session;
+use super::tables::check_options;
+use crate::text::create_table::{ColumnKind, ColumnText, CreateTable, parse_element};
+use crate::text::dialect::{DIALECT, normal};
+use crate::text::nesting::parser;
+use crate::text::settings::Dialect;
+use crate::text::tokens::rewrite;
+use crate::text::written::{loose_name, written_name};
+use arrow::datatypes::FieldRef;
+use highwater_connector::flink::translated;
+use highwater_connector::{CONNECTOR, Context, Options, Sample};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::SystemClock;
+use highwater_format::{FileFormat, Format};
+use highwater_plan::Connectors;
+use schemas::{arrow_columns, record_columns};
+use sqlparser::ast::Query;
+use sqlparser::tokenizer::{Location, Token, Tokenizer};
+use std::sync::Arc;
+
+/// Number of records that are read: of the first files, or of each partition of a topic.
+const RECORDS: usize = 1000;
+
+/// The option with the columns that are in names of directories.
+const PARTITION: &str = "partition.by";
+
+/// Names and types in SQL.
+type Columns = Vec<(String, String)>;
+
+impl Session<'_> {
+    /// Infers the columns of `table` from its records, if it declares none but computed ones.
+    ///
+    /// # Errors
+    /// If they cannot be inferred.
+    pub fn infer_columns(&mut self, table: &mut CreateTable, connectors: &dyn Connectors) -> Result<()> {
+        if let Some(inherited) = table.inherits_from.as_ref().and_then(|base| self.inferred.get(base)) {
+            let own = std::mem::take(&mut table.columns);
+            let is_new = |column: &&ColumnText| own.iter().all(|own| normal(&own.name) != normal(&column.name));
+            table.columns = inherited.iter().filter(is_new).chain(&own).cloned().collect();
+        }
+        let is_computed = |column: &ColumnText| matches!(column.kind, ColumnKind::Computed { .. });
+        let declared = !table.columns.iter().all(is_computed) || self.is_declared(&normal(&table.name));
+        if declared || !table.wrong.is_empty() {
+            return Ok(());
+        }
+        if let Some(query) = &table.query {
+            let columns = self.columns_of_query(query, table.name.span.start)?;
+            return self.declare(table, columns);
+        }
+        let dialect = self.catalog.dialect() == Dialect::Flink;
+        let translated = translated(table.options.clone(), dialect, connectors.specs());
+        let options = Options::new(translated.options).with_presets(translated.presets);
+        if !translated.wrong.is_empty() || !check_options(&options, connectors).is_empty() {
+            // reported when the table is created
+            return Ok(());
+        }
+        let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
+        let found = match options.text(&CONNECTOR).and_then(|name| connectors.find(name)) {
+            Some(connector) => connector.sample(&options, RECORDS, &context).and_then(columns_of_sample),
+            None => Ok(None),
+        };
+        let (name, at) = (normal(&table.name), table.name.span.start);
+        let columns = match found {
+            Ok(Some(columns)) if !columns.is_empty() => columns,
+            // computed columns can be enough, as in a table that counts lines and needs only the processing time
+            Ok(_) if !table.columns.is_empty() => return Ok(()),
+            Ok(_) => {
+                let error =
+                    Error::invalid(format!("table \"{name}\" declares no columns, and its records do not name theirs"));
+                let help = match options.file_format("") {
+                    Ok(FileFormat::Records(Format::Csv(_))) => {
+                        "write them after its name: (id BIGINT, …); or 'csv.header' = 'true', if the first line of a file has them"
+                    }
+                    _ => "write them after its name: (id BIGINT, …)",
+                };
+                return Err(self.text.error_at(error.help(help), at));
+            }
+            Err(error) => {
+                let error = error.within(format!("the columns of table \"{name}\", which declares none"));
+                let error = match error.advice() {
+                    Some(_) => error,
+                    None => error.help("write them after its name: (id BIGINT, …)"),
+                };
+                return Err(self.text.error_at(error, at));
+            }
+        };
+        self.declare(table, columns)?;
+        table.columns_inferred = true;
+        self.notes.push(format!(
+            "table \"{name}\": its columns are those that its records have now; `highwater tables … --format sql` writes them down"
+        ));
+        Ok(())
+    }
+
+    /// The columns that `query`, which fills a table at `start`, gives.
+    fn columns_of_query(&self, query: &Query, start: Location) -> Result<Columns> {
+        let plan = self.queries().plan(query, start)?;
+        let mut casing = self.casing.clone();
+        casing.note_query(query);
+        let column = |field: &FieldRef| {
+            let field = casing.as_typed(field);
+            (field.name().clone(), column_type(field.data_type()))
+        };
+        Ok(plan.schema().fields().iter().map(column).collect())
+    }
+
+    /// Adds `columns` before those of `table`.
+    fn declare(&mut self, table: &mut CreateTable, columns: Columns) -> Result<()> {
+        let computed = std::mem::take(&mut table.columns);
+        let directories = table.options.get(PARTITION).map(|option| option.text.clone()).unwrap_or_default();
+        let directories = directories.split(';').map(str::trim).filter(|name| !name.is_empty());
+        let directories = directories.map(|name| (name.to_owned(), "STRING".to_owned()));
+        let mut all = columns;
+        for column in directories {
+            if !all.iter().any(|(name, _)| name.eq_ignore_ascii_case(&column.0)) {
+                all.push(column);
+            }
+        }
+        for (name, data_type) in &all {
+            if computed.iter().any(|column| normal(&column.name).eq_ignore_ascii_case(name)) {
+                continue;
+            }
+            let twice = all.iter().filter(|(other, _)| other.eq_ignore_ascii_case(name)).count() > 1;
+            let name = if twice { written_name(name) } else { loose_name(name) };
+            let element = format!("{name} {data_type}");
+            let invalid_column = || Error::internal(format!("the column {element} cannot be declared"));
+            let mut tokens =
+                Tokenizer::new(&DIALECT, &element).tokenize_with_location().map_err(|_| invalid_column())?;
+            tokens.retain(|token| !matches!(token.token, Token::Whitespace(_) | Token::EOF));
+            let mut parser = parser().with_tokens_with_locations(rewrite(tokens));
+            parse_element(self.text, &mut parser, table).map_err(|_| invalid_column())?;
+        }
+        self.inferred.insert(normal(&table.name), table.columns.clone());
+        table.columns.extend(computed);
+        Ok(())
+    }
+}
+
+/// The columns that `sample` shows. None if its records have no field names.
+fn columns_of_sample(sample: Sample) -> Result<Option<Columns>> {
+    Ok(match sample {
+        Sample::Columns(schema) => Some(arrow_columns(&schema, loose_name)),
+        Sample::Avro(schema) => Some(record_columns(&schema, loose_name)?),
+        Sample::Records(records) => records::columns(&records, loose_name).map(|(columns, _)| columns),
+        Sample::Nameless => None,
+    })
+}

@@ -1,0 +1,345 @@
+//! Plans the steps of all queries: sources and shared views first, then each query, then the tables that are written.
+
+use super::Session;
+use crate::names::processing_time;
+use crate::names::tables::{TableDef, name_by_clock};
+use crate::planner::dead_letters::DeadLetters;
+use crate::planner::{Needs, Planner, Query, Target, collect_lookups, collect_needs};
+use crate::queries::{columns_of, project};
+use crate::text::place::Text;
+use datafusion_common::Column;
+use datafusion_expr::Expr;
+use datafusion_expr::logical_plan::LogicalPlan;
+use highwater_connector::bad::ON_ERROR;
+use highwater_connector::{self as connector, CONNECTOR};
+use highwater_core::error::{Error, Result};
+use highwater_plan::Connectors;
+use highwater_plan::expr::from_datafusion;
+use highwater_plan::{Action, Plan};
+use sqlparser::tokenizer::Location;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+impl Session<'_> {
+    /// Plans the steps of `queries`.
+    ///
+    /// # Errors
+    /// The errors of all tables, views and queries. Readers of an invalid one are not planned, so that each error is reported once.
+    pub fn steps(&self, queries: &[Query], connectors: &dyn Connectors) -> Result<Plan> {
+        if queries.is_empty() {
+            return Err(nothing_written(self.text));
+        }
+        let mut read = Reading::default();
+        for query in queries {
+            read.note(&query.plan, &BTreeSet::from([query.emit_final]));
+        }
+        let views = self.shared_views(&mut read)?;
+        let mut steps = Steps::new(self, connectors, queries);
+        let plans = queries.iter().map(|query| &query.plan).chain(views.iter().map(|view| &view.plan));
+        for plan in plans {
+            steps.planner.count_readers(plan);
+            collect_lookups(plan, &mut steps.looked_up);
+        }
+        steps.read_tables(&read.columns, queries);
+        steps.read_views(&views);
+        steps.run(queries);
+        let written = steps.write();
+        steps.finish(&read.columns, &written)
+    }
+
+    /// The views that are planned once for all their readers, in the order of their declarations. Adds what they read to `read`.
+    fn shared_views(&self, read: &mut Reading) -> Result<Vec<SharedView<'_>>> {
+        let mut views = Vec::new();
+        // last to first, as a view reads only those declared before it
+        for name in self.views.iter().rev() {
+            let (view, Some(needed)) = (&self.catalog.views[name], read.columns.get(name).cloned()) else { continue };
+            if !view.shared {
+                continue;
+            }
+            let columns: Vec<Column> = columns_of(&view.plan).collect();
+            let wanted = needed.iter().map(|index| Expr::Column(columns[*index].clone())).collect();
+            let plan = project(view.plan.clone(), wanted).and_then(|plan| self.queries().optimize(plan));
+            let plan = plan.map_err(from_datafusion)?;
+            let final_modes = read.final_modes.get(name).cloned().unwrap_or_default();
+            read.note(&plan, &final_modes);
+            views.push(SharedView { name, plan, needed, width: columns.len(), final_modes });
+        }
+        views.reverse();
+        Ok(views)
+    }
+
+    /// An error for each option of a table that neither reading nor writing has used.
+    fn unused_options(
+        &self,
+        read: &Needs,
+        written: &BTreeMap<String, Location>,
+        connectors: &dyn Connectors,
+    ) -> Vec<Error> {
+        let mut wrong = Vec::new();
+        for table in self.catalog.tables.values() {
+            let options = &self.definitions[&table.name].options;
+            let read = [&table.name, &name_by_clock(&table.name)].into_iter().any(|name| read.contains_key(name));
+            let written = written.contains_key(&table.name);
+            let name = options.text(&CONNECTOR).unwrap_or_default();
+            let Some(spec) = connectors.specs().iter().find(|spec| spec.name == name) else { continue };
+            let unused = options.unused(&spec.declared(), read, written);
+            wrong.extend(unused.into_iter().map(|error| self.within_table(error, table)));
+        }
+        wrong
+    }
+
+    /// The errors of `plan`, each at the place of the table that its step reads or writes.
+    fn invalid_steps(&self, plan: &Plan, written: &BTreeMap<String, Location>) -> Vec<Error> {
+        let mut wrong = Vec::new();
+        for (id, step) in plan.steps.iter().enumerate() {
+            let Err(error) = plan.check_step(id) else { continue };
+            let place = match &step.action {
+                Action::Sink(sink) => written.get(&sink.table).copied(),
+                Action::Source(source) => self.catalog.tables.get(&source.table).map(|table| table.at),
+                _ => None,
+            };
+            wrong.push(match place {
+                Some(at) => self.text.error_at(error, at),
+                None => error.within(self.text.name),
+            });
+        }
+        wrong
+    }
+
+    /// Places an error about a table at its declaration, unless it has a place already.
+    fn within_table(&self, error: Error, table: &TableDef) -> Error {
+        match error.excerpt() {
+            Some(_) => error,
+            None => self.text.error_at(error.within(format!("table \"{}\"", table.name)), table.at),
+        }
+    }
+}
+
+/// The error for a pipeline without an INSERT.
+pub(crate) fn nothing_written(text: Text) -> Error {
+    let help = "add an INSERT INTO … SELECT …, or a CREATE MATERIALIZED VIEW that can be asked";
+    Error::invalid("the pipeline writes nothing").help(help).within(text.name)
+}
+
+/// The tables and views that queries and shared views read.
+#[derive(Default)]
+struct Reading {
+    /// The columns of each table and view.
+    columns: Needs,
+    /// For each table and view: see [`SharedView::final_modes`].
+    final_modes: BTreeMap<String, BTreeSet<bool>>,
+}
+
+impl Reading {
+    /// Adds what `plan` reads, whose own readers have these modes.
+    fn note(&mut self, plan: &LogicalPlan, final_modes: &BTreeSet<bool>) {
+        let mut own = Needs::new();
+        collect_needs(plan, &mut own);
+        for (name, columns) in own {
+            self.final_modes.entry(name.clone()).or_default().extend(final_modes);
+            self.columns.entry(name).or_default().extend(columns);
+        }
+    }
+}
+
+/// A view that is planned once for all its readers.
+struct SharedView<'a> {
+    name: &'a str,
+    /// The view's optimised plan, which gives the needed columns.
+    plan: LogicalPlan,
+    /// The columns that are read, by index.
+    needed: BTreeSet<usize>,
+    /// Number of all its columns.
+    width: usize,
+    /// Whether its readers want the results of aggregates only at the end of the input (true), as they change (false), or both.
+    final_modes: BTreeSet<bool>,
+}
+
+/// The steps of a pipeline while they are planned.
+struct Steps<'a> {
+    session: &'a Session<'a>,
+    connectors: &'a dyn Connectors,
+    planner: Planner<'a>,
+    /// The tables that are written: those of queries, of late rows, of dead letters.
+    targets: Vec<Target>,
+    wrong: Vec<Error>,
+    /// Tables and views with an error.
+    broken: BTreeSet<String>,
+    /// Tables for which a query that writes them has failed.
+    incomplete: BTreeSet<String>,
+    /// Tables that are joined `FOR SYSTEM_TIME AS OF PROCTIME()`.
+    looked_up: BTreeSet<String>,
+}
+
+impl<'a> Steps<'a> {
+    fn new(session: &'a Session<'a>, connectors: &'a dyn Connectors, queries: &[Query]) -> Self {
+        let mut planner = Planner::new(&session.settings, connectors);
+        planner.set_dialect(session.catalog.dialect());
+        let mut steps = Steps {
+            session,
+            connectors,
+            planner,
+            targets: Vec::new(),
+            wrong: Vec::new(),
+            broken: BTreeSet::new(),
+            incomplete: BTreeSet::new(),
+            looked_up: BTreeSet::new(),
+        };
+        for query in queries {
+            steps.target(&query.table, query.at, query.serves);
+        }
+        for query in queries {
+            if let Some(late) = &query.late {
+                steps.target(late, query.at, false);
+            }
+        }
+        steps
+    }
+
+    /// The target for `table`, which is added if there is none.
+    fn target(&mut self, table: &Rc<connector::Table>, at: Location, serves: bool) -> &mut Target {
+        let known = self.targets.iter().position(|target| target.table.name == table.name);
+        let place = known.unwrap_or_else(|| {
+            self.targets.push(Target { table: Rc::clone(table), serves, streams: Vec::new(), at });
+            self.targets.len() - 1
+        });
+        &mut self.targets[place]
+    }
+
+    /// Adds the sources of the tables that are read.
+    fn read_tables(&mut self, read: &Needs, queries: &[Query]) {
+        let session = self.session;
+        for table in session.catalog.tables.values() {
+            let by_clock = || processing_time::by_clock(table);
+            match (read.get(&table.name), read.get(&name_by_clock(&table.name))) {
+                // one source is enough, as the table has no event time of its own
+                (Some(needed), Some(more)) if table.time.is_none() => {
+                    self.add_source(&by_clock(), &(needed | more), queries);
+                    self.planner.read_as(&table.name, &name_by_clock(&table.name));
+                }
+                // each reads the same columns, so that a test gives both the same rows
+                (Some(needed), Some(more)) => {
+                    let all: BTreeSet<usize> = table.time.iter().map(|(time, _)| *time).chain(needed | more).collect();
+                    self.add_source(&TableDef { read_twice: true, ..by_clock() }, &all, queries);
+                    let clock = table.columns.len();
+                    let own = all.into_iter().filter(|column| *column < clock || needed.contains(&clock)).collect();
+                    self.add_source(table, &own, queries);
+                }
+                (needed, by_its_clock) => {
+                    needed.into_iter().for_each(|needed| self.add_source(table, needed, queries));
+                    by_its_clock.into_iter().for_each(|needed| self.add_source(&by_clock(), needed, queries));
+                }
+            }
+        }
+    }
+
+    fn add_source(&mut self, table: &TableDef, needed: &BTreeSet<usize>, queries: &[Query]) {
+        let reads = |query: &Query| query.reads(&table.name) || query.reads(&table.scan_name());
+        let places = queries.iter().any(|query| query.needs_places() && reads(query));
+        if let Err(error) = self.read_table(table, needed, places) {
+            self.wrong.push(self.session.within_table(error, table));
+            self.broken.extend([table.name.clone(), table.scan_name()]);
+        }
+    }
+
+    fn read_table(&mut self, table: &TableDef, needed: &BTreeSet<usize>, places: bool) -> Result<()> {
+        let session = self.session;
+        let definition = &session.definitions[&table.name];
+        let connector = definition.options.text(&CONNECTOR);
+        let spec = self.connectors.specs().iter().find(|spec| Some(spec.name) == connector);
+        let joined = self.looked_up.contains(&table.name);
+        let is_lookup = |name| self.connectors.find(name).is_some_and(|found| found.is_lookup(definition, joined));
+        if spec.is_some_and(|spec| spec.answers && (!spec.reads || is_lookup(spec.name))) {
+            return self.planner.lookup_table(table, definition, needed);
+        }
+        let dead_letters = self.planner.read_table(table, definition, needed, places)?;
+        // an error in the declaration of the table that takes them is reported already
+        let Some(DeadLetters { from, into }) =
+            dead_letters.filter(|dead_letters| !session.broken.contains(&dead_letters.into))
+        else {
+            return Ok(());
+        };
+        let unknown = || definition.options.value_error(&ON_ERROR, session.catalog.unknown_table(&into));
+        let target_table = Rc::new(session.definitions.get(&into).ok_or_else(unknown)?.written()?);
+        let dead_letters = self.planner.dead_letters(from, &target_table)?;
+        self.target(&target_table, session.catalog.tables[&target_table.name].at, false).streams.push(dead_letters);
+        Ok(())
+    }
+
+    /// Adds the steps of shared views.
+    fn read_views(&mut self, views: &[SharedView]) {
+        for SharedView { name, plan, needed, width, final_modes } in views {
+            let session = self.session;
+            let start = session.catalog.views[*name].start;
+            let locate = |error, at: Option<Location>| session.text.error_at(error, at.unwrap_or(start));
+            if self.reads_broken(plan) {
+                self.broken.insert((*name).to_owned());
+            } else if let Err(error) = self.planner.read_view(name, plan, needed, *width, final_modes, &locate) {
+                self.broken.insert((*name).to_owned());
+                self.wrong.push(error);
+            }
+        }
+    }
+
+    /// Adds the steps of `queries` and gives their rows to the tables that they write.
+    fn run(&mut self, queries: &[Query]) {
+        for query in queries {
+            let text = self.session.text;
+            let locate = |error, at: Option<Location>| text.error_at(error, at.unwrap_or(query.at));
+            let planned = match self.reads_broken(&query.plan) {
+                true => None,
+                false => self.planner.insert(query, &locate).map_err(|error| self.wrong.push(error)).ok(),
+            };
+            let Some((rows, late_rows)) = planned else {
+                self.incomplete.insert(query.table.name.clone());
+                self.incomplete.extend(query.late.as_ref().map(|table| table.name.clone()));
+                continue;
+            };
+            self.target(&query.table, query.at, query.serves).streams.push(rows);
+            if let Some(late) = &query.late {
+                self.target(late, query.at, false).streams.extend(late_rows);
+            }
+        }
+    }
+
+    /// True if `plan` reads a table or a view with an error.
+    fn reads_broken(&self, plan: &LogicalPlan) -> bool {
+        let mut needs = Needs::new();
+        collect_needs(plan, &mut needs);
+        needs.keys().any(|name| self.broken.contains(name))
+    }
+
+    /// Adds the sinks. Returns the names of all tables that are written, with the places of their first INSERTs.
+    fn write(&mut self) -> BTreeMap<String, Location> {
+        let mut written = BTreeMap::new();
+        for target in std::mem::take(&mut self.targets) {
+            let (name, at) = (target.table.name.clone(), target.at);
+            written.insert(name.clone(), at);
+            if self.incomplete.contains(&name) {
+                continue;
+            }
+            if let Err(error) = self.planner.write(target) {
+                self.wrong.push(match (self.session.catalog.tables.get(&name), error.excerpt()) {
+                    (Some(table), None) => self.session.within_table(error, table),
+                    (None, None) => self.session.text.error_at(error, at),
+                    _ => error,
+                });
+            }
+        }
+        written
+    }
+
+    /// The plan, if nothing is wrong with it.
+    fn finish(self, read: &Needs, written: &BTreeMap<String, Location>) -> Result<Plan> {
+        let Steps { session, connectors, planner, mut wrong, .. } = self;
+        let plan = Plan { notes: session.notes.clone(), ..planner.finish() };
+        if wrong.is_empty() {
+            wrong.extend(session.unused_options(read, written, connectors));
+            wrong.extend(session.invalid_steps(&plan, written));
+        }
+        match Error::join(wrong) {
+            Some(error) => Err(error),
+            None => Ok(plan),
+        }
+    }
+}

@@ -1,0 +1,335 @@
+//! `CREATE TABLE`: resolves columns, event time and key, and checks the options.
+
+use super::Session;
+use crate::names::errors::to_datafusion;
+use crate::names::tables::{ColumnDef, TableDef};
+use crate::names::{clock, time_zone};
+use crate::text::create_table::{ColumnKind, CreateTable, WatermarkText};
+use crate::text::dialect::normal;
+use crate::text::settings::Dialect;
+use crate::text::types::{assignable, is_event_time};
+use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef, TimeUnit};
+use datafusion_common::DFSchema;
+use datafusion_common::tree_node::Transformed;
+use datafusion_expr::planner::ContextProvider;
+use datafusion_expr::{Cast, Expr, ExprSchemable};
+use highwater_connector::flink::translated;
+use highwater_connector::{
+    self as connector, CONNECTOR, ConnectorSpec, MetadataColumn, Options, find_metadata, unknown_connector,
+};
+use highwater_core::error::{Error, Result, nearest};
+use highwater_format::declared::with_distinct_names;
+use highwater_functions::opaque::Opaque;
+use highwater_functions::volatile::random_function;
+use highwater_plan::Connectors;
+use highwater_plan::expr::from_datafusion;
+use highwater_plan::expr::tree::Tree;
+use highwater_plan::type_name;
+use sqlparser::ast;
+use sqlparser::tokenizer::{Location, Span};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// A table's schema, the origin of each column, and its event time: the column's index and the expression of the watermark.
+type Columns = (SchemaRef, Vec<ColumnDef>, Option<(usize, Expr)>);
+
+/// The columns of a table's records.
+struct Records {
+    physical: SchemaRef,
+    /// The columns with their names and types as declared, for formats.
+    declared: Vec<Field>,
+    /// The columns that are metadata of the connector, by index.
+    metadata: BTreeMap<usize, MetadataColumn>,
+}
+
+impl Session<'_> {
+    /// Declares a table.
+    ///
+    /// # Errors
+    /// All errors that can be told apart.
+    pub fn create_table(&mut self, mut table: CreateTable, connectors: &dyn Connectors) -> Result<()> {
+        if self.refuse_taken(&table.name, table.name.span.start, table.if_not_exists)? {
+            return Ok(());
+        }
+        let mut wrong = std::mem::take(&mut table.wrong);
+        let dialect = self.catalog.dialect() == Dialect::Flink;
+        let translated = translated(std::mem::take(&mut table.options), dialect, connectors.specs());
+        let options = Options::new(translated.options).with_presets(translated.presets);
+        let notes = translated.notes.into_iter().map(|note| format!("table \"{}\": {note}", normal(&table.name)));
+        self.notes.extend(notes);
+        wrong.extend(translated.wrong);
+        // an unknown connector is reported by `check_options`
+        let connector = options.text(&CONNECTOR);
+        let connector = connectors.specs().iter().find(|spec| Some(spec.name) == connector);
+        let Records { physical, declared, metadata } = self.records(&table, connector, &mut wrong);
+        // an error in a column would be repeated by the columns computed from it
+        let columns = match wrong.is_empty() {
+            true => self.columns(&table, &physical).map_err(|error| wrong.push(error)).ok(),
+            false => None,
+        };
+        let primary_key = self.primary_key(&table, &physical, &metadata, &mut wrong);
+        let at = table.name.span.start;
+        let located = |error: Error| match error.excerpt() {
+            Some(_) => error,
+            None => self.text.error_at(error, at),
+        };
+        wrong.extend(check_options(&options, connectors).into_iter().map(located));
+        if let Some(error) = Error::join(wrong) {
+            return Err(error);
+        }
+        let (schema, columns, time) = columns.ok_or_else(|| Error::internal("a table without columns"))?;
+        for column in &table.columns {
+            self.casing.note_column(column);
+            if let Some(digits) = column.declared.precision {
+                self.catalog.precisions.note(&normal(&column.name), digits);
+            }
+        }
+        let name = normal(&table.name);
+        let place = |key: &usize| columns.iter().position(|c| matches!(c, ColumnDef::Physical(of) if of == key));
+        let key = primary_key.iter().filter_map(place).collect();
+        let definition = connector::Table {
+            name: name.clone(),
+            schema: Arc::new(Schema::new(with_distinct_names(declared))),
+            metadata,
+            primary_key,
+            key_trusted: table.key_trusted,
+            options,
+        };
+        self.definitions.insert(name.clone(), Rc::new(definition));
+        let table = TableDef {
+            name: name.clone(),
+            schema,
+            columns,
+            primary_key: key,
+            physical,
+            time,
+            all_event_time: false,
+            by_clock: false,
+            read_twice: false,
+            at,
+        };
+        self.catalog.tables.insert(name, Arc::new(table));
+        Ok(())
+    }
+
+    /// The columns of the records of `table`.
+    fn records(&self, table: &CreateTable, connector: Option<&ConnectorSpec>, wrong: &mut Vec<Error>) -> Records {
+        let (mut physical, mut declared) = (Vec::new(), Vec::new());
+        let mut metadata = BTreeMap::new();
+        for column in &table.columns {
+            let (data_type, nullable) = match &column.kind {
+                ColumnKind::Computed { .. } => continue,
+                ColumnKind::Physical { data_type, nullable } => (data_type, *nullable),
+                ColumnKind::Metadata { data_type, nullable, name, is_virtual, at } => {
+                    let found = connector.map(|spec| self.metadata(spec, name, data_type, *is_virtual, *at));
+                    match found.transpose() {
+                        Ok(column) => drop(column.map(|column| metadata.insert(physical.len(), column))),
+                        Err(error) => wrong.push(error),
+                    }
+                    (data_type, *nullable)
+                }
+            };
+            let data_type = stored_type(data_type, connector).unwrap_or_else(|error| {
+                wrong.push(self.text.error_at(error, column.name.span.start));
+                DataType::Null
+            });
+            let field = Field::new(normal(&column.name), data_type, nullable);
+            declared.push(column.declared.on(field.clone()));
+            physical.push(field);
+        }
+        Records { physical: Arc::new(Schema::new(physical)), declared, metadata }
+    }
+
+    /// The columns of the PRIMARY KEY, by index among the `physical` ones.
+    fn primary_key(
+        &self,
+        table: &CreateTable,
+        physical: &Schema,
+        metadata: &BTreeMap<usize, MetadataColumn>,
+        wrong: &mut Vec<Error>,
+    ) -> Vec<usize> {
+        let mut primary_key = Vec::new();
+        for column in &table.primary_key {
+            let error = match physical.index_of(&normal(column)) {
+                Ok(index) if metadata.contains_key(&index) => {
+                    Error::invalid(format!("column '{column}' is metadata: it cannot be a key"))
+                }
+                Ok(index) => {
+                    primary_key.push(index);
+                    continue;
+                }
+                Err(_) => unknown_column(&normal(column), physical),
+            };
+            wrong.push(self.text.error_at(error, column.span.start));
+        }
+        primary_key
+    }
+
+    /// Resolves the columns of a table and its event time.
+    fn columns(&self, table: &CreateTable, physical: &Schema) -> Result<Columns> {
+        let mut fields: Vec<FieldRef> = Vec::new();
+        let mut columns = Vec::new();
+        let mut seen = physical.fields().to_vec();
+        let mut computed: BTreeMap<String, Expr> = BTreeMap::new();
+        for column in &table.columns {
+            let name = normal(&column.name);
+            match &column.kind {
+                ColumnKind::Physical { .. } | ColumnKind::Metadata { .. } => {
+                    let index = physical.index_of(&name).map_err(|error| Error::internal(error.to_string()))?;
+                    fields.push(Arc::clone(&physical.fields()[index]));
+                    columns.push(ColumnDef::Physical(index));
+                }
+                ColumnKind::Computed { value, at } => {
+                    let (value, field) = self.computed(value, &name, &seen, *at)?;
+                    let value = value.transform_up(|part| match &part {
+                        Expr::Column(column) => match computed.get(column.name()) {
+                            Some(inner) if random_function(inner).is_some() => {
+                                Err(to_datafusion(reads_random(column.name())))
+                            }
+                            Some(inner) => Ok(Transformed::yes(inner.clone())),
+                            None => Ok(Transformed::no(part)),
+                        },
+                        _ => Ok(Transformed::no(part)),
+                    });
+                    let value = value.map_err(|error| self.text.error_at(from_datafusion(error), *at))?.data;
+                    computed.insert(name, value.clone());
+                    seen.push(Arc::clone(&field));
+                    fields.push(field);
+                    columns.push(ColumnDef::Computed(value));
+                }
+            }
+        }
+        let schema = Arc::new(Schema::new(fields));
+        let time = table.watermark.as_ref().map(|watermark| self.watermark(watermark, &schema)).transpose()?;
+        Ok((schema, columns, time))
+    }
+
+    /// Finds the connector's metadata `name` for a column of type `data_type`.
+    fn metadata(
+        &self,
+        connector: &ConnectorSpec,
+        name: &str,
+        data_type: &DataType,
+        is_virtual: bool,
+        at: Location,
+    ) -> Result<MetadataColumn> {
+        let find = || {
+            let spec = find_metadata(connector.metadata, connector.name, name)?;
+            if matches!(data_type, DataType::Timestamp(_, None)) && time_zone::of(self.catalog.options()).is_some() {
+                let error = Error::invalid(format!(
+                    "metadata '{}' as a TIMESTAMP would be in UTC, not in the local time zone",
+                    spec.name
+                ));
+                return Err(error.help("declare the column TIMESTAMP_LTZ(3)"));
+            }
+            let own = (spec.data_type)();
+            let fits = assignable(&own, data_type) && (is_virtual || !spec.writable || assignable(data_type, &own));
+            match fits {
+                true => Ok(MetadataColumn { spec, is_virtual }),
+                false => {
+                    let (own, declared) = (type_name(&own), type_name(data_type));
+                    let error =
+                        format!("metadata '{}' is {own}, which a column of type {declared} cannot hold", spec.name);
+                    Err(Error::invalid(error).help(format!("declare the column {own}")))
+                }
+            }
+        };
+        find().map_err(|error| self.text.error_at(error, at))
+    }
+
+    /// Plans a computed column over `fields`: its expression and its field.
+    fn computed(&self, value: &ast::Expr, name: &str, fields: &[FieldRef], at: Location) -> Result<(Expr, FieldRef)> {
+        let schema =
+            DFSchema::from_unqualified_fields(fields.to_vec().into(), Default::default()).map_err(from_datafusion)?;
+        let mut value = value.clone();
+        clock::rewrite(&mut value);
+        let value = self.queries().value(&value, &schema, at)?;
+        let data_type =
+            value.get_type(&schema).map_err(|error| self.text.datafusion_error(error, Span::new(at, at)))?;
+        let value = match data_type {
+            // Timestamps are kept in microseconds.
+            DataType::Timestamp(unit, zone) if unit != TimeUnit::Microsecond => {
+                Expr::Cast(Cast::new(Box::new(value), DataType::Timestamp(TimeUnit::Microsecond, zone)))
+            }
+            _ => value,
+        };
+        let (_, field) =
+            value.to_field(&schema).map_err(|error| self.text.datafusion_error(error, Span::new(at, at)))?;
+        let value = clock::as_column(value).map_err(from_datafusion)?;
+        Ok((value, Arc::new(field.as_ref().clone().with_name(name))))
+    }
+
+    fn watermark(&self, watermark: &WatermarkText, schema: &Schema) -> Result<(usize, Expr)> {
+        let at = watermark.column.span.start;
+        let name = normal(&watermark.column);
+        let Ok(index) = schema.index_of(&name) else {
+            return Err(self.text.error_at(unknown_column(&name, schema), at));
+        };
+        let data_type = schema.field(index).data_type();
+        if !is_event_time(data_type) {
+            let error = Error::invalid(format!("column '{name}' cannot be event time: it is {}", type_name(data_type)))
+                .help("event time is a TIMESTAMP or TIMESTAMP_LTZ; a computed column can make one: ts AS to_timestamp_millis(ms)");
+            return Err(self.text.error_at(error, at));
+        }
+        let row = DFSchema::try_from(schema.clone()).map_err(from_datafusion)?;
+        let value = self.queries().value(&watermark.value, &row, watermark.at)?;
+        let given = value
+            .get_type(&row)
+            .map_err(|error| self.text.datafusion_error(error, Span::new(watermark.at, watermark.at)))?;
+        match given {
+            DataType::Timestamp(..) if given == *data_type => Ok((index, value)),
+            DataType::Timestamp(..) => Ok((index, Expr::Cast(Cast::new(Box::new(value), data_type.clone())))),
+            other => {
+                let error = Error::invalid(format!("a watermark is a moment, but this is {}", type_name(&other)))
+                    .help(format!("write {name} - INTERVAL '5' SECOND, for rows that come at most 5 seconds late"));
+                Err(self.text.error_at(error, watermark.at))
+            }
+        }
+    }
+}
+
+/// The type in which `connector` gets a column of the `declared` type. No format has opaque types, but they can be printed.
+fn stored_type(declared: &DataType, connector: Option<&ConnectorSpec>) -> Result<DataType> {
+    let Some(opaque) = Opaque::within(declared) else { return Ok(declared.clone()) };
+    if connector.is_some_and(|spec| matches!(spec.name, "print" | "blackhole")) {
+        return Ok(DataType::Utf8);
+    }
+    Err(Error::invalid(format!("a {} cannot be read from a table or written to one", opaque.name())).help(
+        match opaque {
+            Opaque::Bitmap => "declare it BYTES: bitmap_from_bytes(…) reads it, and bitmap_to_bytes(…) writes it",
+            Opaque::Variant => "declare it STRING: parse_json(…) reads it, and json_string(…) writes it",
+        },
+    ))
+}
+
+/// The error for a computed column that reads the random column `name`: it would call the function again.
+fn reads_random(name: &str) -> Error {
+    Error::invalid(format!("a computed column cannot read '{name}', which is random"))
+        .help("compute it in a view of the table")
+}
+
+/// Checks a table's options against those of its connector: unknown names and invalid values.
+pub(super) fn check_options(options: &Options, connectors: &dyn Connectors) -> Vec<Error> {
+    let name = match options.required(&CONNECTOR) {
+        Ok(name) => name,
+        Err(error) => return vec![error],
+    };
+    let specs = connectors.specs();
+    match specs.iter().find(|spec| spec.name == name) {
+        Some(spec) => options.check(&spec.declared()),
+        None => {
+            let names: Vec<&str> = specs.iter().map(|spec| spec.name).collect();
+            vec![unknown_connector(options, name, &names)]
+        }
+    }
+}
+
+pub(super) fn unknown_column(name: &str, schema: &Schema) -> Error {
+    let names = || schema.fields().iter().map(|field| field.name().as_str());
+    let error = Error::invalid(format!("unknown column '{name}'"));
+    match nearest(name, names()) {
+        Some(near) => error.help(format!("did you mean '{near}'?")),
+        None => error.help(format!("the columns are {}", names().collect::<Vec<_>>().join(", "))),
+    }
+}

@@ -1,0 +1,116 @@
+//! `CREATE VIEW`, and the query that serves a materialized view.
+
+use super::Session;
+use super::casing::NameCasing;
+use super::inserts::printed;
+use crate::names::tables::ViewDef;
+use crate::names::{temporal, time_zone};
+use crate::planner::Query;
+use crate::queries::multiset::Multiset;
+use crate::queries::{columns_of, project};
+use crate::text::dialect::normal;
+use crate::text::walk::walk;
+use crate::text::{CreateView, nesting};
+use datafusion_expr::Expr;
+use datafusion_expr::logical_plan::LogicalPlan;
+use datafusion_expr::planner::ContextProvider;
+use highwater_connector as connector;
+use highwater_core::error::{Error, Result};
+use sqlparser::ast::{self, Ident};
+use sqlparser::tokenizer::{Location, Span};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl Session<'_> {
+    /// Declares a view. Returns its name if it is materialized.
+    pub fn create_view(&mut self, view: CreateView, start: Location) -> Result<Option<Ident>> {
+        if self.refuse_taken(&view.name, view.name.span.start, view.if_not_exists)? {
+            return Ok(None);
+        }
+        let mut plan = self.queries().plan(&view.query, start)?;
+        if !view.columns.is_empty() {
+            let width = plan.schema().fields().len();
+            if width != view.columns.len() {
+                let error =
+                    Error::invalid(format!("the view names {} columns, but its query has {width}", view.columns.len()));
+                return Err(self.text.error_at(error, view.columns[0].span.start));
+            }
+        }
+        let names = match view.columns.is_empty() {
+            false => Some(view.columns.iter().map(normal).collect()),
+            // a materialized view is refused instead: whoever queries it must know its columns' names
+            true => distinct_names(&plan).filter(|_| !view.materialized),
+        };
+        if let Some(names) = names {
+            let renamed = columns_of(&plan).zip(names).map(|(column, name)| Expr::Column(column).alias(name)).collect();
+            plan =
+                project(plan, renamed).map_err(|error| self.text.datafusion_error(error, Span::new(start, start)))?;
+        }
+        self.casing.note_query(&view.query);
+        let _ = walk(&view.query, &mut self.catalog.precisions);
+        view.columns.iter().for_each(|name| self.casing.note(name));
+        let schema = Arc::new(plan.schema().as_arrow().clone());
+        let name = normal(&view.name);
+        let shared = self.reads.get(&name).is_some_and(|reads| *reads > 1) && !has_open_windows(&plan);
+        self.catalog.views.insert(name.clone(), Arc::new(ViewDef { plan, schema, shared, start }));
+        self.views.push(name);
+        Ok(view.materialized.then_some(view.name))
+    }
+
+    /// The query for all rows of the view `name`, which is to be served. None without a name.
+    pub fn serving_query(&self, name: Option<Ident>, start: Location) -> Result<Option<Query>> {
+        let Some(name) = name else { return Ok(None) };
+        let (place, name) = (name.span.start, normal(&name));
+        let fields = self.catalog.views[&name].schema.fields();
+        let twice = |n: &usize| fields[..*n].iter().any(|other| other.name() == fields[*n].name());
+        if let Some(n) = (0..fields.len()).find(twice) {
+            let error = Error::invalid(format!("'{name}' has two columns that are called '{}'", fields[n].name()));
+            return Err(self.text.error_at(error.help("name them apart: SELECT … AS other_name"), place));
+        }
+        let text = all_rows(&name);
+        let parsed = nesting::parser().try_with_sql(&text).and_then(|mut parser| parser.parse_query());
+        let query = parsed.map_err(|error| Error::internal(error.to_string()))?;
+        let plan = self
+            .queries()
+            .sql()
+            .sql_statement_to_plan(ast::Statement::Query(query))
+            .and_then(|plan| time_zone::localize_results(plan, self.catalog.options()))
+            .and_then(|plan| self.queries().optimize(plan));
+        let plan = plan.map_err(|error| self.text.datafusion_error(error, Span::new(start, start)))?;
+        let table = connector::Table { name, ..printed(&plan, 0, &NameCasing::default()) };
+        Ok(Some(Query { serves: true, printed: false, emit_final: false, ..Query::at_end(plan, table, start) }))
+    }
+}
+
+/// Distinct names for the columns of `plan`, numbered as Flink does: the second `a` becomes `a0`. None if its names are distinct.
+fn distinct_names(plan: &LogicalPlan) -> Option<Vec<String>> {
+    let own: Vec<&String> = plan.schema().fields().iter().map(|field| field.name()).collect();
+    let mut taken: BTreeSet<String> = own.iter().map(|name| (*name).clone()).collect();
+    if taken.len() == own.len() {
+        return None;
+    }
+    let mut seen = BTreeSet::new();
+    let mut free = |name: &String| (0..).map(|n| format!("{name}{n}")).find(|name| taken.insert(name.clone()));
+    let named = own.into_iter().map(|name| match seen.insert(name) {
+        true => name.clone(),
+        false => free(name).expect("numbers do not end"),
+    });
+    Some(named.collect())
+}
+
+/// True if `plan` gives rows with window columns, or with row numbers, that no aggregate or join in it has consumed. Such a view is
+/// planned into each reader, whose GROUP BY or filter may bound them.
+fn has_open_windows(plan: &LogicalPlan) -> bool {
+    match plan {
+        LogicalPlan::Aggregate(_) | LogicalPlan::Join(_) => false,
+        plan if temporal::is_temporal(plan) => false,
+        plan if Multiset::of(plan).is_some() => false,
+        LogicalPlan::Extension(_) | LogicalPlan::Window(_) => true,
+        other => other.inputs().into_iter().any(has_open_windows),
+    }
+}
+
+/// The query for all rows of the table or view `name`.
+pub fn all_rows(name: &str) -> String {
+    format!("SELECT * FROM \"{}\"", name.replace('"', "\"\""))
+}

@@ -1,0 +1,195 @@
+//! `CREATE FUNCTION`: arguments, result, and the file with the code.
+
+use super::dialect::normal;
+use super::parts::{Failure, parse_name, parse_options, parse_type};
+use super::place::Text;
+use arrow::datatypes::DataType;
+use highwater_connector::OptionText;
+use highwater_core::error::{Error, Result, nearest};
+use sqlparser::ast::Ident;
+use sqlparser::keywords::Keyword;
+use sqlparser::parser::Parser;
+use sqlparser::tokenizer::{Location, Token};
+use std::collections::BTreeMap;
+
+/// The parsed statement.
+#[derive(Debug)]
+pub(crate) struct CreateFunction {
+    pub name: Ident,
+    pub if_not_exists: bool,
+    pub aggregate: bool,
+    pub arguments: Vec<(String, DataType)>,
+    pub states: Vec<(String, DataType)>,
+    pub returns: DataType,
+    pub strict: bool,
+    /// The name of the file, and its place in the text.
+    pub file: (String, Location),
+    pub options: BTreeMap<String, OptionText>,
+    pub wrong: Vec<Error>,
+}
+
+/// The name of a function among those of tables and views: with `()` after it.
+pub(crate) fn catalog_key(name: &str) -> String {
+    format!("{name}()")
+}
+
+/// Parses what follows `CREATE [AGGREGATE] FUNCTION`.
+pub(super) fn parse_create_function(
+    text: Text,
+    parser: &mut Parser,
+    aggregate: bool,
+) -> Result<CreateFunction, Failure> {
+    let if_not_exists = parser.parse_keywords(&[Keyword::IF, Keyword::NOT, Keyword::EXISTS]);
+    let name = parse_name(text, parser)?;
+    let at = name.span.start;
+    let wrong_at = |error: Error, at: Location| Err(Failure::Located(text.error_at(error, at)));
+    let mut wrong = Vec::new();
+    let form = match aggregate {
+        true => "CREATE AGGREGATE FUNCTION f(a BIGINT) RETURNS BIGINT STATE (sum BIGINT) LANGUAGE wasm AS 'f.wasm'",
+        false => "CREATE FUNCTION f(a BIGINT) RETURNS BIGINT LANGUAGE wasm AS 'f.wasm'",
+    };
+    let found = parser.peek_token();
+    if matches!(&found.token, Token::Word(word) if word.keyword == Keyword::AS) {
+        let error = Error::invalid("functions in Java and Python are not taken");
+        let help = format!("write it in a language that becomes WebAssembly, and declare its arguments: {form}");
+        return wrong_at(error.help(help), at);
+    }
+    if found.token != Token::LParen {
+        let error = Error::invalid("behind a function's name its arguments stand, in parentheses");
+        return wrong_at(error.help(format!("write {form}")), at);
+    }
+    let arguments = parse_typed(text, parser, &mut wrong)?;
+    let Clauses { returns, states, file, language, strict, options } = parse_clauses(text, parser, &mut wrong)?;
+    let absent = |what: &str| {
+        Failure::Located(
+            text.error_at(Error::invalid(format!("this function has no {what}")).help(format!("write {form}")), at),
+        )
+    };
+    if !language && file.is_some() {
+        return Err(absent("LANGUAGE"));
+    }
+    let found = parser.peek_token();
+    if let Token::Word(word) = &found.token {
+        let clauses = ["RETURNS", "LANGUAGE", "AS", "STATE", "WITH", "CALLED"];
+        let near = nearest(&word.value.to_uppercase(), clauses).map(|near| format!("did you mean {near}?"));
+        let error = Error::invalid(format!("expected a clause of CREATE FUNCTION, found {word}"));
+        return wrong_at(error.help(near.unwrap_or_else(|| format!("write {form}"))), found.span.start);
+    }
+    if arguments.is_empty() {
+        let error = Error::invalid("a function takes at least one argument");
+        return wrong_at(error.help("a value that is always the same can stand in the query itself"), at);
+    }
+    let states = match (aggregate, states) {
+        (true, Some((states, _))) if !states.is_empty() => states,
+        (true, Some((_, at))) => return wrong_at(Error::invalid("a state has at least one column"), at),
+        (true, None) => return Err(absent("STATE")),
+        (false, None) => Vec::new(),
+        (false, Some((_, at))) => {
+            let error = Error::invalid("a function of rows has no STATE");
+            return wrong_at(error.help("one value for many rows is given by CREATE AGGREGATE FUNCTION"), at);
+        }
+    };
+    let returns = returns.ok_or_else(|| absent("RETURNS"))?;
+    let file = file.ok_or_else(|| absent("file"))?;
+    Ok(CreateFunction { name, if_not_exists, aggregate, arguments, states, returns, strict, file, options, wrong })
+}
+
+/// The clauses after the arguments, as far as they are there.
+#[derive(Default)]
+struct Clauses {
+    returns: Option<DataType>,
+    /// The columns of STATE, and its place.
+    states: Option<(Vec<(String, DataType)>, Location)>,
+    file: Option<(String, Location)>,
+    language: bool,
+    strict: bool,
+    options: BTreeMap<String, OptionText>,
+}
+
+/// Parses the clauses after the arguments, up to the first word that starts none.
+fn parse_clauses(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Result<Clauses, Failure> {
+    let mut clauses = Clauses::default();
+    loop {
+        let clause = parser.peek_token();
+        let Token::Word(word) = &clause.token else { return Ok(clauses) };
+        let first = match word.keyword {
+            Keyword::RETURNS => {
+                parser.next_token();
+                if parser.parse_keywords(&[Keyword::NULL, Keyword::ON, Keyword::NULL, Keyword::INPUT]) {
+                    clauses.strict = true;
+                    true
+                } else {
+                    clauses.returns.replace(parse_type(text, parser, wrong)?.1).is_none()
+                }
+            }
+            Keyword::CALLED => {
+                parser.next_token();
+                parser.expect_keywords(&[Keyword::ON, Keyword::NULL, Keyword::INPUT])?;
+                true
+            }
+            Keyword::LANGUAGE => {
+                parser.next_token();
+                check_language(text, &parser.parse_identifier()?)?;
+                !std::mem::replace(&mut clauses.language, true)
+            }
+            Keyword::AS => {
+                parser.next_token();
+                let at = parser.peek_token().span.start;
+                clauses.file.replace((parser.parse_literal_string()?, at)).is_none()
+            }
+            Keyword::WITH => {
+                parser.next_token();
+                parse_options(text, parser, &mut clauses.options, wrong)?;
+                true
+            }
+            _ if word.value.eq_ignore_ascii_case("STATE") => {
+                parser.next_token();
+                clauses.states.replace((parse_typed(text, parser, wrong)?, clause.span.start)).is_none()
+            }
+            _ => return Ok(clauses),
+        };
+        if !first {
+            let error = Error::invalid(format!("{word} is said twice"));
+            return Err(Failure::Located(text.error_at(error, clause.span.start)));
+        }
+    }
+}
+
+/// Refuses functions in another language than WebAssembly.
+fn check_language(text: Text, name: &Ident) -> Result<(), Failure> {
+    if name.value.eq_ignore_ascii_case("wasm") {
+        return Ok(());
+    }
+    let error = Error::invalid(format!("functions in {} are not supported", name.value));
+    let help = match nearest(&name.value.to_lowercase(), ["wasm"]) {
+        Some(near) => format!("did you mean '{near}'?"),
+        None => "LANGUAGE wasm is: many languages compile to it; a program in Rust can bring along \
+                 functions of its own, too"
+            .to_owned(),
+    };
+    Err(Failure::Located(text.error_at(error.help(help), name.span.start)))
+}
+
+/// Parses `(name TYPE, …)`, which may be empty.
+fn parse_typed(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Result<Vec<(String, DataType)>, Failure> {
+    parser.expect_token(&Token::LParen)?;
+    let mut columns: Vec<(String, DataType)> = Vec::new();
+    while parser.peek_token().token != Token::RParen {
+        let name = parser.parse_identifier()?;
+        if matches!(parser.peek_token().token, Token::Comma | Token::RParen) {
+            let error =
+                Error::invalid(format!("'{name}' has no type, or no name")).help("write name TYPE: (price DOUBLE)");
+            return Err(Failure::Located(text.error_at(error, name.span.start)));
+        }
+        let (key, at) = (normal(&name), name.span.start);
+        if columns.iter().any(|(other, _)| *other == key) {
+            wrong.push(text.error_at(Error::invalid(format!("'{key}' is there twice")), at));
+        }
+        columns.push((key, parse_type(text, parser, wrong)?.1));
+        if !parser.consume_token(&Token::Comma) {
+            break;
+        }
+    }
+    parser.expect_token(&Token::RParen)?;
+    Ok(columns)
+}

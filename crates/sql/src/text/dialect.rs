@@ -1,0 +1,307 @@
+//! The SQL dialect: sqlparser's generic one, except for the precedence of some operators.
+
+use super::calls::call;
+use super::json_syntax;
+use sqlparser::ast::helpers::attached_token::AttachedToken;
+use sqlparser::ast::{Array, BinaryOperator, CaseWhen, CastKind, Expr, Ident};
+use sqlparser::dialect::{Dialect, GenericDialect, Precedence};
+use sqlparser::keywords::Keyword;
+use sqlparser::parser::{Parser, ParserError};
+use sqlparser::tokenizer::Token;
+use std::any::TypeId;
+
+/// The dialect with which all SQL is parsed.
+pub(crate) const DIALECT: Highwater = Highwater;
+
+/// Behaves as [`GenericDialect`], and passes for it where sqlparser asks for the dialect's type.
+#[derive(Debug)]
+pub(crate) struct Highwater;
+
+/// Forwards the methods in which the generic dialect differs from the trait's defaults.
+macro_rules! as_generic {
+    ($($question:ident)*) => {
+        $(fn $question(&self) -> bool {
+            GenericDialect.$question()
+        })*
+    };
+}
+
+impl Dialect for Highwater {
+    fn dialect(&self) -> TypeId {
+        GenericDialect.dialect()
+    }
+
+    fn is_delimited_identifier_start(&self, ch: char) -> bool {
+        GenericDialect.is_delimited_identifier_start(ch)
+    }
+
+    fn is_identifier_start(&self, ch: char) -> bool {
+        GenericDialect.is_identifier_start(ch)
+    }
+
+    fn is_identifier_part(&self, ch: char) -> bool {
+        GenericDialect.is_identifier_part(ch)
+    }
+
+    /// `a = b IN (…)` compares `a` with the result of `b IN (…)`. sqlparser groups it the other way round, and LIKE, too.
+    fn prec_value(&self, precedence: Precedence) -> u8 {
+        let generic = GenericDialect.prec_value(precedence);
+        let comparison = GenericDialect.prec_value(Precedence::Eq);
+        match precedence {
+            Precedence::Like | Precedence::Between => comparison + 1,
+            // keeps the order of the operators above these
+            Precedence::Pipe | Precedence::Colon | Precedence::Caret | Precedence::Ampersand | Precedence::Xor => {
+                generic + 1
+            }
+            _ => generic,
+        }
+    }
+
+    /// If the arguments after a word such as CAST are wrong, sqlparser parses them again as those of a function. So an error within ten
+    /// such calls is parsed a thousand times. Before a parenthesis these words cannot be anything else, so here they are parsed once.
+    /// `user` without a parenthesis is a column and not a function.
+    fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+        if let Some(call) = json_syntax::parse_call(parser) {
+            return Some(call);
+        }
+        let keyword = |place: usize| match &parser.peek_nth_token_ref(place).token {
+            Token::Word(word) => word.keyword,
+            _ => Keyword::NoKeyword,
+        };
+        let is_call = parser.peek_nth_token_ref(1).token == Token::LParen;
+        let read: fn(&mut Parser) -> Result<Expr, ParserError> = match keyword(0) {
+            Keyword::NOT => |parser| parser.parse_not(),
+            Keyword::CASE if keyword(1) == Keyword::WHEN => |parser| parser.parse_case_expr(),
+            Keyword::CASE => parse_simple_case,
+            Keyword::MAP if parser.peek_nth_token_ref(1).token == Token::LBracket => parse_map,
+            Keyword::CAST if is_call => |parser| parser.parse_cast_expr(CastKind::Cast),
+            Keyword::TRY_CAST if is_call => |parser| parser.parse_cast_expr(CastKind::TryCast),
+            Keyword::EXTRACT if is_call => |parser| parser.parse_extract_expr(),
+            Keyword::CEIL if is_call => |parser| parser.parse_ceil_floor_expr(true),
+            Keyword::FLOOR if is_call => |parser| parser.parse_ceil_floor_expr(false),
+            Keyword::USER if !is_call => return Some(parser.parse_identifier().map(Expr::Identifier)),
+            _ => return None,
+        };
+        parser.next_token();
+        Some(read(parser))
+    }
+
+    /// Also reads `BETWEEN SYMMETRIC`. sqlparser takes everything after `IS DISTINCT FROM` as its right side, `AND` and `OR` included.
+    fn parse_infix(&self, parser: &mut Parser, left: &Expr, _: u8) -> Option<Result<Expr, ParserError>> {
+        const IS_DISTINCT: &[Keyword] = &[Keyword::IS, Keyword::DISTINCT, Keyword::FROM];
+        const IS_NOT_DISTINCT: &[Keyword] = &[Keyword::IS, Keyword::NOT, Keyword::DISTINCT, Keyword::FROM];
+        if let Some(test) = json_syntax::parse_is_json(parser, left) {
+            return Some(test);
+        }
+        match &parser.peek_token_ref().token {
+            Token::Word(word) if word.keyword == Keyword::IS => {}
+            Token::Word(word) if [Keyword::BETWEEN, Keyword::NOT].contains(&word.keyword) => {
+                return self.parse_symmetric(parser, left);
+            }
+            _ => return None,
+        }
+        let distinct = parser.parse_keywords(IS_DISTINCT);
+        if !distinct && !parser.parse_keywords(IS_NOT_DISTINCT) {
+            return None;
+        }
+        let right = parser.parse_subexpr(self.prec_value(Precedence::Is));
+        Some(right.map(|right| {
+            let sides = (Box::new(left.clone()), Box::new(right));
+            if distinct { Expr::IsDistinctFrom(sides.0, sides.1) } else { Expr::IsNotDistinctFrom(sides.0, sides.1) }
+        }))
+    }
+
+    as_generic! {
+        supports_unicode_string_literal
+        supports_partition_by_after_order_by
+        supports_array_join_syntax
+        supports_group_by_expr
+        supports_group_by_with_modifier
+        supports_left_associative_joins_without_parens
+        supports_connect_by
+        supports_match_recognize
+        supports_pipe_operator
+        supports_start_transaction_modifier
+        supports_window_function_null_treatment_arg
+        supports_dictionary_syntax
+        supports_window_clause_named_window_reference
+        supports_parenthesized_set_variables
+        supports_select_wildcard_except
+        support_map_literal_syntax
+        allow_extract_custom
+        allow_extract_single_quotes
+        supports_extract_comma_syntax
+        supports_create_view_comment_syntax
+        supports_parens_around_table_factor
+        supports_values_as_table_factor
+        supports_create_index_with_clause
+        supports_explain_with_utility_options
+        supports_limit_comma
+        supports_update_order_by
+        supports_from_first_select
+        supports_projection_trailing_commas
+        supports_asc_desc_in_column_definition
+        supports_try_convert
+        supports_bitwise_shift_operators
+        supports_comment_on
+        supports_load_extension
+        supports_named_fn_args_with_assignment_operator
+        supports_struct_literal
+        supports_empty_projections
+        supports_nested_comments
+        supports_multiline_comment_hints
+        supports_user_host_grantee
+        supports_string_escape_constant
+        supports_array_typedef_with_brackets
+        supports_match_against
+        supports_set_names
+        supports_comma_separated_set_assignments
+        supports_filter_during_aggregation
+        supports_select_wildcard_exclude
+        supports_data_type_signed_suffix
+        supports_interval_options
+        supports_quote_delimited_string
+        supports_select_wildcard_replace
+        supports_select_wildcard_ilike
+        supports_select_wildcard_rename
+        supports_optimize_table
+        supports_install
+        supports_detach
+        supports_prewhere
+        supports_with_fill
+        supports_limit_by
+        supports_interpolate
+        supports_settings
+        supports_select_format
+        supports_comment_optimizer_hint
+        supports_constraint_keyword_without_name
+        supports_key_column_option
+        supports_comma_separated_trim
+        supports_cte_without_as
+        supports_select_item_multi_column_alias
+        supports_xml_expressions
+    }
+}
+
+impl Highwater {
+    /// Reads `x [NOT] BETWEEN [A]SYMMETRIC a AND b`.
+    fn parse_symmetric(&self, parser: &mut Parser, left: &Expr) -> Option<Result<Expr, ParserError>> {
+        const VARIANTS: [(&[Keyword], bool, bool); 4] = [
+            (&[Keyword::BETWEEN, Keyword::SYMMETRIC], false, true),
+            (&[Keyword::NOT, Keyword::BETWEEN, Keyword::SYMMETRIC], true, true),
+            (&[Keyword::BETWEEN, Keyword::ASYMMETRIC], false, false),
+            (&[Keyword::NOT, Keyword::BETWEEN, Keyword::ASYMMETRIC], true, false),
+        ];
+        let (_, negated, symmetric) = VARIANTS.into_iter().find(|(words, ..)| parser.parse_keywords(words))?;
+        let bound = |parser: &mut Parser| parser.parse_subexpr(self.prec_value(Precedence::Between));
+        let read = |parser: &mut Parser| {
+            let low = bound(parser)?;
+            parser.expect_keyword_is(Keyword::AND)?;
+            let high = bound(parser)?;
+            let between = |low: &Expr, high: &Expr| Expr::Between {
+                expr: Box::new(left.clone()),
+                negated,
+                low: Box::new(low.clone()),
+                high: Box::new(high.clone()),
+            };
+            if !symmetric {
+                return Ok(between(&low, &high));
+            }
+            let op = if negated { BinaryOperator::And } else { BinaryOperator::Or };
+            let (left, right) = (Box::new(between(&low, &high)), Box::new(between(&high, &low)));
+            Ok(Expr::Nested(Box::new(Expr::BinaryOp { left, op, right })))
+        };
+        Some(read(parser))
+    }
+}
+
+/// Parses `CASE x WHEN a, b THEN … END`, whose `CASE` is consumed already; sqlparser allows one value after WHEN.
+fn parse_simple_case(parser: &mut Parser) -> Result<Expr, ParserError> {
+    let case_token = AttachedToken(parser.get_current_token().clone());
+    let operand = Some(Box::new(parser.parse_expr()?));
+    let mut conditions = Vec::new();
+    parser.expect_keyword_is(Keyword::WHEN)?;
+    loop {
+        let values = parser.parse_comma_separated(Parser::parse_expr)?;
+        parser.expect_keyword_is(Keyword::THEN)?;
+        let result = parser.parse_expr()?;
+        conditions.extend(values.into_iter().map(|condition| CaseWhen { condition, result: result.clone() }));
+        if !parser.parse_keyword(Keyword::WHEN) {
+            break;
+        }
+    }
+    let otherwise = parser.parse_keyword(Keyword::ELSE);
+    let else_result = otherwise.then(|| parser.parse_expr().map(Box::new)).transpose()?;
+    let end_token = AttachedToken(parser.expect_keyword(Keyword::END)?);
+    Ok(Expr::Case { case_token, end_token, operand, conditions, else_result })
+}
+
+/// Parses `MAP[key, value, …]`, whose `MAP` is consumed already.
+fn parse_map(parser: &mut Parser) -> Result<Expr, ParserError> {
+    let span = parser.get_current_token().span;
+    parser.expect_token(&Token::LBracket)?;
+    let mut sides = [Vec::new(), Vec::new()];
+    if !parser.consume_token(&Token::RBracket) {
+        for (place, part) in parser.parse_comma_separated(Parser::parse_expr)?.into_iter().enumerate() {
+            sides[place % 2].push(part);
+        }
+        if sides[0].len() != sides[1].len() {
+            return parser.expected("a value for the last key", parser.peek_token());
+        }
+        parser.expect_token(&Token::RBracket)?;
+    }
+    let list = |elem| Expr::Array(Array { elem, named: true });
+    Ok(call("map_from_arrays", sides.map(list).into(), span))
+}
+
+/// An identifier as the catalog has it: in lower case, unless it is quoted.
+pub(crate) fn normal(name: &Ident) -> String {
+    match name.quote_style {
+        Some(_) => name.value.clone(),
+        None => name.value.to_lowercase(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn user_is_a_column() {
+        for sql in ["user", "u.user", "user.name", "upper(user)"] {
+            let expr = parsed(&DIALECT, sql);
+            assert_eq!(expr.to_string(), sql);
+            assert!(!format!("{expr:?}").contains("args: None"), "{expr:?}");
+        }
+    }
+
+    fn parsed(dialect: &dyn Dialect, sql: &str) -> Expr {
+        Parser::new(dialect).try_with_sql(sql).unwrap().parse_expr().unwrap()
+    }
+
+    #[test]
+    fn is_distinct_from_ends_before_and() {
+        for sql in ["a IS DISTINCT FROM b + 1 AND c", "a IS NOT DISTINCT FROM b + 1 OR c"] {
+            assert!(matches!(parsed(&DIALECT, sql), Expr::BinaryOp { .. }), "{sql}");
+            let generic = parsed(&GenericDialect, sql);
+            assert!(!matches!(generic, Expr::BinaryOp { .. }), "sqlparser reads it right now: `parse_infix` can go");
+        }
+    }
+
+    #[test]
+    fn invalid_arguments_are_parsed_once() {
+        let wrong = format!("{}a{}", "CAST(".repeat(60), " AS BIGINT)".repeat(59));
+        assert!(Parser::new(&DIALECT).try_with_sql(&wrong).unwrap().parse_expr().is_err());
+        let again = parsed(&GenericDialect, "CAST(a, b)");
+        assert!(matches!(again, Expr::Function(_)), "sqlparser reads it once now: `parse_prefix` can go");
+    }
+
+    #[test]
+    fn in_list_has_precedence_over_comparison() {
+        for sql in ["a = b IN (1, 2)", "a = b LIKE 'x' || 'y'", "a <> b NOT BETWEEN c | 1 AND d ^ 2"] {
+            assert!(matches!(parsed(&DIALECT, sql), Expr::BinaryOp { .. }), "{sql}");
+            let generic = parsed(&GenericDialect, sql);
+            assert!(!matches!(generic, Expr::BinaryOp { .. }), "sqlparser reads it right now: `prec_value` can go");
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! `INCLUDE 'tables.sql';`: the statements of another file, for declarations that several pipelines share.
+//!
+//! The file's text takes the statement's place. Generated line directives record the file and line of the text after them, so that [`Text`]
+//! finds the places of errors. A file that is included again, by whichever file, adds nothing.
+
+use super::dialect::DIALECT;
+use super::place::{Text, offset, origin_line};
+use super::tokens::is_words;
+use highwater_core::access;
+use highwater_core::error::{Error, Result};
+use highwater_format::text;
+use sqlparser::tokenizer::{Token, Tokenizer};
+use std::borrow::Cow;
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+
+/// `text` with the files that it includes. Their paths are relative to `folder`, by default that of the including file.
+///
+/// # Errors
+/// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) for a file that cannot be read, at its name.
+pub(crate) fn expanded<'a>(text: Text<'a>, folder: Option<&Path>) -> Result<Cow<'a, str>> {
+    // most texts include nothing, and cost only this search
+    if !text.sql.as_bytes().windows(7).any(|word| word.eq_ignore_ascii_case(b"include")) {
+        return Ok(Cow::Borrowed(text.sql));
+    }
+    let mut seen = vec![PathBuf::from(text.name)];
+    insert(text, folder, &mut seen).map(Cow::Owned)
+}
+
+fn insert(text: Text, folder: Option<&Path>, seen: &mut Vec<PathBuf>) -> Result<String> {
+    let mut tokens = Vec::new();
+    // the parser reports text that cannot be tokenized
+    let _ = Tokenizer::new(&DIALECT, text.sql).tokenize_with_location_into_buf(&mut tokens);
+    tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
+    let mut made = String::with_capacity(text.sql.len());
+    let mut copied = 0;
+    for statement in tokens.split_inclusive(|token| token.token == Token::SemiColon) {
+        let [first, file, end @ ..] = statement else { continue };
+        let Token::SingleQuotedString(name) = &file.token else { continue };
+        if !is_words(statement, &["INCLUDE"]) || end.iter().any(|token| token.token != Token::SemiColon) {
+            continue;
+        }
+        let end = end.last().unwrap_or(file).span.end;
+        let path = folder.unwrap_or(Path::new(text.name).parent().unwrap_or(Path::new(""))).join(name);
+        made.push_str(&text.sql[copied..offset(text.sql, first.span.start)]);
+        copied = offset(text.sql, end);
+        let same = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        if !seen.iter().any(|seen| same(seen) == same(&path)) {
+            seen.push(path.clone());
+            access::check_file(&path).map_err(|error| text.error_over(error, file.span))?;
+            let sql = std::fs::read(&path).map_err(|error| Error::invalid(error.to_string())).and_then(text::decode);
+            let sql = sql.map_err(|error| {
+                let error = Error::invalid(format!("'{}' cannot be read: {}", path.display(), error.message()));
+                text.error_over(error.help("a file is named as it lies from the folder of this one"), file.span)
+            })?;
+            let name = path.display().to_string();
+            let own = insert(Text { name: &name, sql: &sql }, None, seen)?;
+            // the semicolon ends a last statement that has none
+            write!(made, "\n{}{own}\n;\n{}", origin_line(&name, 1), origin_line(text.name, end.line))
+                .expect("a string takes every text");
+            // what follows in the line keeps its column
+            made.extend(std::iter::repeat_n(' ', usize::try_from(end.column).unwrap_or(1).saturating_sub(1)));
+        }
+    }
+    made.push_str(&text.sql[copied..]);
+    Ok(made)
+}

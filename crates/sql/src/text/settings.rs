@@ -1,0 +1,308 @@
+//! The settings of a pipeline: `SET` and `--set`.
+
+use super::place::Text;
+use super::{Kind, configuration, statements};
+use highwater_connector::{NamedOption, OptionSpec, OptionText, Options, Preset, Takes};
+use highwater_core::error::{Error, Result};
+use highwater_plan::{Interval, Settings, Tick, WhenAllIdle};
+use std::time::Duration;
+
+const NAME: OptionSpec = OptionSpec::both(
+    "pipeline.name",
+    Takes::Form("a name"),
+    Preset::Is("pipeline"),
+    "what the pipeline is called in messages: letters, digits, `-` and `_`, 64 at most",
+);
+const TICK: OptionSpec = OptionSpec::both(
+    "tick",
+    Takes::Form("a duration, or `N rows`"),
+    Preset::Is("100ms"),
+    "when an epoch ends: after so long, or for bounded input after so many rows of each split",
+);
+const INFLIGHT_BYTES: OptionSpec = OptionSpec::both(
+    "inflight_bytes",
+    Takes::Bytes,
+    Preset::Is("64 MiB"),
+    "what the sources of a worker may have given out in epochs that are not written yet",
+);
+const INFLIGHT_EPOCHS: OptionSpec =
+    OptionSpec::both("inflight_epochs", Takes::Whole(1, 1 << 20), Preset::Is("4"), "how many epochs may be under way");
+const IDLE_TIMEOUT: OptionSpec = OptionSpec::both(
+    "idle_timeout",
+    Takes::DurationOrOff,
+    Preset::Is("1m"),
+    "after how long without data a split is left out of the watermark",
+);
+const WHEN_ALL_IDLE: OptionSpec = OptionSpec::both(
+    "when_all_idle",
+    Takes::Choice(&["hold", "wall_clock"]),
+    Preset::Is("hold"),
+    "what the watermark does when every split is silent",
+);
+const MAX_FUTURE: OptionSpec =
+    OptionSpec::both("max_future", Takes::Duration, Preset::Is("24h"), "how far ahead of the clock event time may be");
+
+const CHECKPOINT_STORE: OptionSpec = OptionSpec::both(
+    "checkpoint_store",
+    Takes::Text,
+    Preset::None("none: a run begins where the definition says"),
+    "where checkpoints are kept: a directory, or a URL that begins with `s3://`, `gs://` or `az://`",
+);
+const CHECKPOINT_INTERVAL: OptionSpec = OptionSpec::both(
+    "checkpoint_interval",
+    Takes::Form("a duration, or `N epochs`"),
+    Preset::None("1 s in a directory, 10 s elsewhere; 10 epochs where a tick is a number of rows"),
+    "how far apart checkpoints are",
+);
+const CHECKPOINT_RETAIN: OptionSpec = OptionSpec::both(
+    "checkpoint_retain",
+    Takes::Whole(1, 10_000),
+    Preset::Is("3"),
+    "how many checkpoints are kept, besides savepoints",
+);
+
+const STATE_TTL: OptionSpec = OptionSpec::both(
+    "state_ttl",
+    Takes::DurationOrOff,
+    Preset::Is("off"),
+    "how long rows of tables with a watermark count in joins, rankings and aggregates without windows, by event time",
+);
+const UNBOUNDED_STATE: OptionSpec = OptionSpec::both(
+    "unbounded_state",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether a step may keep all rows of a table that does not end",
+);
+const MEMORY_LIMIT: OptionSpec = OptionSpec::both(
+    "memory_limit",
+    Takes::Bytes,
+    Preset::None("a little below the container's limit"),
+    "memory of each process: near it sources read less, beyond it the run ends",
+);
+const STATE_MEMORY: OptionSpec = OptionSpec::both(
+    "state_memory",
+    Takes::Bytes,
+    Preset::None("a quarter of the memory limit"),
+    "state that each process keeps in memory: beyond it the largest steps move theirs to the local disk",
+);
+
+const DIALECT: OptionSpec = OptionSpec::both(
+    "dialect",
+    Takes::Choice(&["highwater", "flink"]),
+    Preset::Is("highwater"),
+    "whose meaning functions, casts and the order of NULLs have where systems disagree",
+);
+
+/// All settings, for documents and help.
+pub const SETTINGS: &[&OptionSpec] = &[
+    &NAME,
+    &TICK,
+    &INFLIGHT_BYTES,
+    &INFLIGHT_EPOCHS,
+    &IDLE_TIMEOUT,
+    &WHEN_ALL_IDLE,
+    &MAX_FUTURE,
+    &CHECKPOINT_STORE,
+    &CHECKPOINT_INTERVAL,
+    &CHECKPOINT_RETAIN,
+    &STATE_TTL,
+    &UNBOUNDED_STATE,
+    &MEMORY_LIMIT,
+    &STATE_MEMORY,
+    &DIALECT,
+];
+
+/// The meaning of names and operators that systems disagree about.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Dialect {
+    /// As docs/sql.md has them: PostgreSQL's, mostly.
+    #[default]
+    Highwater,
+    /// As Flink has them.
+    Flink,
+}
+
+impl From<&str> for Dialect {
+    fn from(choice: &str) -> Self {
+        if choice == "flink" { Dialect::Flink } else { Dialect::Highwater }
+    }
+}
+
+/// True for the name of the setting `pipeline.name`, in any case.
+pub fn names_pipeline(setting: &str) -> bool {
+    setting.eq_ignore_ascii_case(NAME.name)
+}
+
+/// True for the name of a setting that bounds state, in any case.
+pub(crate) fn bounds_state(setting: &str) -> bool {
+    [STATE_TTL.name, UNBOUNDED_STATE.name].iter().any(|name| setting.eq_ignore_ascii_case(name))
+}
+
+/// True if `text` sets `pipeline.name`.
+pub fn is_named(text: Text) -> bool {
+    let sets_name = |kind: &Kind| matches!(kind, Kind::Set { key, .. } if names_pipeline(key));
+    statements::parse(text).iter().any(|statement| sets_name(&statement.kind))
+}
+
+/// Changes one setting.
+pub(crate) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &str, value: OptionText) -> Result<()> {
+    if key == configuration::TIME_ZONE {
+        // in Flink's dialect the session takes this key itself
+        let error = Error::invalid(format!("the time zone '{}' needs a file of SQL in Flink's dialect", value.text))
+            .help("add SET 'dialect' = 'flink', or write ts AT TIME ZONE 'Europe/Berlin' where the time of a place is meant");
+        return if configuration::is_utc(&value.text) { Ok(()) } else { Err(at_value(error, &value)) };
+    }
+    let given = Options::settings([(key.to_lowercase(), value)]);
+    let declared: Vec<NamedOption> = SETTINGS.iter().map(|spec| NamedOption::from(*spec)).collect();
+    if let Some(error) = given.check(&declared).into_iter().next() {
+        return Err(error);
+    }
+    if let Some(choice) = given.if_given(&DIALECT, Options::choice)? {
+        *dialect = choice.into();
+    }
+    if let Some(text) = given.text_if_given(&NAME) {
+        settings.name = name(text).map_err(|error| given.value_error(&NAME, error))?;
+    }
+    if let Some(text) = given.text_if_given(&TICK) {
+        settings.tick = tick(text).map_err(|error| given.value_error(&TICK, error))?;
+    }
+    if let Some(bytes) = given.if_given(&INFLIGHT_BYTES, Options::bytes)? {
+        let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes > 0);
+        settings.inflight_bytes = bytes.ok_or_else(|| given.wrong(&INFLIGHT_BYTES, "at least one byte is needed"))?;
+    }
+    if let Some(bytes) = given.if_given(&MEMORY_LIMIT, Options::bytes)? {
+        if bytes < 1 << 20 {
+            return Err(given.wrong(&MEMORY_LIMIT, "no process runs in less than 1 MiB; give a unit, as in '4 GiB'"));
+        }
+        settings.memory_limit = Some(bytes);
+    }
+    if let Some(bytes) = given.if_given(&STATE_MEMORY, Options::bytes)? {
+        settings.state_memory = Some(bytes);
+    }
+    if let Some(epochs) = given.if_given(&INFLIGHT_EPOCHS, Options::whole)? {
+        settings.inflight_epochs = epochs;
+    }
+    if let Some(timeout) = given.if_given(&IDLE_TIMEOUT, Options::duration_or_off)? {
+        settings.idle_timeout = timeout;
+    }
+    if let Some(choice) = given.if_given(&WHEN_ALL_IDLE, Options::choice)? {
+        settings.when_all_idle = when_all_idle(choice);
+    }
+    if let Some(ahead) = given.if_given(&MAX_FUTURE, Options::duration)? {
+        settings.max_future = ahead;
+    }
+    if let Some(store) = given.text_if_given(&CHECKPOINT_STORE) {
+        settings.checkpoint_store = (!store.is_empty()).then(|| store.to_owned());
+    }
+    if let Some(text) = given.text_if_given(&CHECKPOINT_INTERVAL) {
+        settings.checkpoint_interval =
+            Some(interval(text).map_err(|error| given.value_error(&CHECKPOINT_INTERVAL, error))?);
+    }
+    if let Some(checkpoints) = given.if_given(&CHECKPOINT_RETAIN, Options::whole)? {
+        settings.checkpoint_retain = checkpoints;
+    }
+    if let Some(ttl) = given.if_given(&STATE_TTL, Options::duration_or_off)? {
+        settings.state_ttl = ttl;
+    }
+    if let Some(allowed) = given.if_given(&UNBOUNDED_STATE, Options::flag)? {
+        settings.unbounded_state = allowed;
+    }
+    Ok(())
+}
+
+/// Puts `error` at the place of `value`, if that is in a text.
+pub(crate) fn at_value(error: Error, value: &OptionText) -> Error {
+    match &value.places {
+        Some((_, place)) => error.at(place.clone()),
+        None => error,
+    }
+}
+
+/// Parses the value of the setting `state_ttl`, which a hint has, too: a duration or `off`.
+pub(crate) fn state_ttl(text: &str) -> Result<Option<Duration>> {
+    let given = Options::settings([(STATE_TTL.name.to_owned(), OptionText::from(text))]);
+    given.duration_or_off(&STATE_TTL)
+}
+
+/// Changes settings as `--set key=value` does; errors name that option.
+pub(crate) fn set_all(settings: &mut Settings, dialect: &mut Dialect, overrides: &[(String, String)]) -> Result<()> {
+    overrides.iter().try_for_each(|(key, value)| {
+        match configuration::setting(key.clone(), OptionText::from(value.as_str()))? {
+            Kind::Set { key, value } => set(settings, dialect, &key, value),
+            // a key of Flink that needs no equivalent
+            _ => Ok(()),
+        }
+        .map_err(|error| error.within(format!("--set {key}={value}")))
+    })
+}
+
+fn name(value: &str) -> Result<String> {
+    let good =
+        (1..=64).contains(&value.len()) && value.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
+    match good {
+        true => Ok(value.to_owned()),
+        false => Err(Error::invalid(format!("'{value}' cannot be a pipeline's name"))
+            .help("a name has 1 to 64 letters, digits, hyphens and underscores")),
+    }
+}
+
+fn tick(value: &str) -> Result<Tick> {
+    let help = "write a duration such as '100 ms' or a number of rows such as '10000 rows'";
+    let rows = value.strip_suffix("rows").or_else(|| value.strip_suffix("row"));
+    let tick = match rows {
+        Some(rows) => rows.trim().replace('_', "").parse().ok().filter(|rows| *rows > 0).map(Tick::Rows),
+        None => humantime::parse_duration(value).ok().filter(|every| !every.is_zero()).map(Tick::Every),
+    };
+    tick.ok_or_else(|| Error::invalid(format!("'{value}' is not a tick")).help(help))
+}
+
+fn interval(value: &str) -> Result<Interval> {
+    let epochs = value.strip_suffix("epochs").or_else(|| value.strip_suffix("epoch"));
+    let interval = match epochs {
+        Some(epochs) => epochs.trim().replace('_', "").parse().ok().filter(|epochs| *epochs > 0).map(Interval::Epochs),
+        None => humantime::parse_duration(value).ok().filter(|every| !every.is_zero()).map(Interval::Every),
+    };
+    interval.ok_or_else(|| {
+        Error::invalid(format!("'{value}' is not a distance between checkpoints"))
+            .help("write a duration such as '10 s' or a number of epochs such as '20 epochs'")
+    })
+}
+
+/// Converts a value of `when_all_idle`: the watermark's behaviour while every split is idle.
+pub(crate) fn when_all_idle(choice: &str) -> WhenAllIdle {
+    match choice {
+        "wall_clock" => WhenAllIdle::FollowWallClock,
+        _ => WhenAllIdle::Hold,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn declared_defaults_match_settings() {
+        let zero = Duration::ZERO;
+        let mut settings = Settings {
+            name: String::new(),
+            tick: Tick::Rows(1),
+            inflight_bytes: 0,
+            inflight_epochs: 0,
+            idle_timeout: None,
+            when_all_idle: WhenAllIdle::FollowWallClock,
+            max_future: zero,
+            checkpoint_store: None,
+            checkpoint_interval: None,
+            checkpoint_retain: 0,
+            state_ttl: Some(zero),
+            unbounded_state: true,
+            memory_limit: None,
+            state_memory: None,
+        };
+        for spec in SETTINGS {
+            let Preset::Is(text) = spec.preset else { continue };
+            set(&mut settings, &mut Dialect::default(), spec.name, OptionText::from(text)).unwrap();
+        }
+        assert_eq!(settings, Settings::default());
+    }
+}

@@ -1,0 +1,448 @@
+//! Splits a text into statements and parses them: sqlparser's grammar, and ours for tables, SET, EMIT and statement sets.
+//!
+//! The text is cut at its semicolons, so an error stays within its statement. Syntax that sqlparser cannot read (`TABLE t` inside a
+//! window function's arguments, a trailing `EMIT`, `MAP<K, V>`, `ROW<…>`) is rewritten token by token before parsing; tokens keep their
+//! places.
+
+use super::create_function::{catalog_key, parse_create_function};
+use super::create_table::{like, parse_create_table};
+use super::dialect::{DIALECT, normal};
+use super::namespace::Namespaces;
+use super::nesting::{parse_query, parser};
+use super::option_hints::OptionHints;
+use super::parts::{
+    Failure, parse_column_names, parse_dotted, parse_name, parse_option_value, parse_word, skip_comment,
+};
+use super::place::Text;
+use super::tokens::{is_words, rewrite, rewrite_row_types, sets_flink_dialect, unquote_backtick_names};
+use super::trailing_clauses::{refuse_trailing_clauses, take_trailing_clauses};
+use super::{CreateView, Insert, Kind, Statement, TrailingClauses, alter_table, bare_values, configuration};
+use highwater_core::error::{Error, Result, nearest};
+use sqlparser::ast::Ident;
+use sqlparser::keywords::Keyword;
+use sqlparser::parser::Parser;
+use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Tokenizer, Whitespace, Word};
+
+/// Parses all statements of `text`, in order. Those with errors are [`Kind::Wrong`].
+pub(crate) fn parse(text: Text) -> Vec<Statement> {
+    let mut tokens = Vec::new();
+    let unreadable = Tokenizer::new(&DIALECT, text.sql).tokenize_with_location_into_buf(&mut tokens).err();
+    let of_flink = sets_flink_dialect(&tokens);
+    if of_flink {
+        unquote_backtick_names(&mut tokens);
+    }
+    let mut tokens = tokens.into_iter().filter(significant_tokens()).peekable();
+    let mut statements = Vec::new();
+    let mut open_set: Option<Location> = None;
+    let mut namespaces = Namespaces::default();
+    let mut hints = OptionHints::default();
+    while tokens.peek().is_some() {
+        let mut statement: Vec<_> = tokens.by_ref().take_while(|t| t.token != Token::SemiColon).collect();
+        let Some(first) = statement.first() else { continue };
+        let start = first.span.start;
+        if is_words(&statement, &["BEGIN", "STATEMENT", "SET"]) && statement.len() == 3 {
+            open_set = Some(start);
+            continue;
+        }
+        if is_words(&statement, &["EXECUTE", "STATEMENT", "SET", "BEGIN"]) {
+            open_set = Some(start);
+            statement.drain(..4);
+        }
+        if open_set.is_some() && statement.len() == 1 && is_words(&statement, &["END"]) {
+            open_set = None;
+            continue;
+        }
+        if statement.is_empty() {
+            continue;
+        }
+        if of_flink && INFORMATIONAL.iter().any(|words| is_words(&statement, words)) {
+            let note = format!(
+                "{} shows nothing in a pipeline: `highwater tables` and `highwater sql` do",
+                statement[0].token
+            );
+            statements.push(Statement { start, kind: Kind::Ignored(note) });
+            continue;
+        }
+        let is_declared = |name: &str| {
+            statements.iter().any(|known: &Statement| known.kind.declared_name().is_some_and(|known| known == name))
+        };
+        match namespaces.read(text, &statement, is_declared) {
+            Some(Ok(())) => continue,
+            Some(Err(error)) => {
+                statements.push(Statement { start, kind: Kind::Wrong(error, None) });
+                continue;
+            }
+            None => namespaces.strip(&mut statement),
+        }
+        if of_flink && !is_declared(&catalog_key("current_database")) {
+            namespaces.replace_current_database(&mut statement);
+        }
+        if alter_table::changes_options(&statement) {
+            // earlier copies keep the old options
+            like::resolve(text, &mut statements);
+            let error = alter_table::apply(text, &statement, &mut statements).err();
+            statements.extend(error.map(|error| Statement { start, kind: Kind::Wrong(error, None) }));
+            continue;
+        }
+        for table in hints.extract(&mut statement) {
+            let declared = declared_name(&table);
+            let wrong = |error| Statement { start, kind: Kind::Wrong(error, declared) };
+            statements.push(parse_statement(text, table).unwrap_or_else(wrong));
+        }
+        let declared = declared_name(&statement);
+        // tokenizing stopped in the last statement
+        let cut = unreadable.as_ref().filter(|_| tokens.peek().is_none());
+        let parsed = match cut {
+            Some(error) => Err(text.tokenizer_error(error)),
+            None => parse_statement(text, statement),
+        };
+        let statement = parsed.unwrap_or_else(|error| Statement { start, kind: Kind::Wrong(error, declared) });
+        let insert = filled(&statement);
+        statements.push(statement);
+        statements.extend(insert);
+    }
+    like::resolve(text, &mut statements);
+    let wrong = |error, start| Statement { start, kind: Kind::Wrong(error, None) };
+    match (unreadable, open_set) {
+        (Some(error), _) if !statements.iter().any(|statement| matches!(statement.kind, Kind::Wrong(..))) => {
+            let at = error.location;
+            statements.push(wrong(text.tokenizer_error(&error), at));
+        }
+        (None, Some(start)) => {
+            let error = Error::invalid("this statement set is not closed").help("add END; after its last INSERT");
+            statements.push(wrong(text.error_at(error, start), start));
+        }
+        _ => {}
+    }
+    statements
+}
+
+/// The first words of statements that only show something, or choose functions. Scripts for Flink have them between others.
+const INFORMATIONAL: [&[&str]; 7] = [
+    &["SHOW"],
+    &["DESCRIBE"],
+    &["DESC"],
+    &["ANALYZE", "TABLE"],
+    &["LOAD", "MODULE"],
+    &["UNLOAD", "MODULE"],
+    &["USE", "MODULES"],
+];
+
+/// The INSERT in `CREATE TABLE … AS SELECT …`.
+fn filled(statement: &Statement) -> Option<Statement> {
+    let Kind::CreateTable(table) = &statement.kind else { return None };
+    let insert = Insert {
+        start: statement.start,
+        table: Some(table.name.clone()),
+        columns: Vec::new(),
+        query: table.query.clone()?,
+        ending: TrailingClauses::default(),
+    };
+    Some(Statement { start: statement.start, kind: Kind::Insert(insert) })
+}
+
+/// A filter for tokens that matter: no white space, and no comments except hints.
+fn significant_tokens() -> impl FnMut(&TokenWithSpan) -> bool {
+    let mut select = false;
+    move |token| match &token.token {
+        Token::Whitespace(Whitespace::MultiLineComment(text)) => {
+            text.starts_with('+') && (select || name_of_hint(text).is_some())
+        }
+        Token::Whitespace(_) | Token::EOF => false,
+        other => {
+            select = matches!(other, Token::Word(word) if word.keyword == Keyword::SELECT);
+            true
+        }
+    }
+}
+
+/// The name of a hint: `OPTIONS` in the comment `+ OPTIONS('a' = 'b')`. None if it does not look like one.
+fn name_of_hint(text: &str) -> Option<&str> {
+    let (name, _) = text.strip_prefix('+')?.split_once('(')?;
+    let name = name.trim();
+    let word = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    word.then_some(name)
+}
+
+/// Refuses hints that do not follow SELECT. Those with the options of a table have been taken out before.
+fn refuse_hints(text: Text, tokens: &[TokenWithSpan]) -> Result<()> {
+    let select = |token: &TokenWithSpan| matches!(&token.token, Token::Word(word) if word.keyword == Keyword::SELECT);
+    for (place, token) in tokens.iter().enumerate() {
+        let Token::Whitespace(Whitespace::MultiLineComment(comment)) = &token.token else { continue };
+        let before = tokens[..place].iter().rev().find(|token| !matches!(token.token, Token::Whitespace(_)));
+        if before.is_some_and(select) {
+            continue;
+        }
+        let name = name_of_hint(comment).unwrap_or_default();
+        let error = Error::invalid(format!("the hint {name} has no meaning here"));
+        let help = match name.eq_ignore_ascii_case("OPTIONS") {
+            true => "it follows the name of a table: FROM orders /*+ OPTIONS('key' = 'value') */",
+            false => "hints follow the word SELECT: SELECT /*+ STATE_TTL('table' = '1 day') */ …",
+        };
+        return Err(text.error_over(error.help(help), token.span));
+    }
+    Ok(())
+}
+
+/// The name that a statement declares, as in [`Kind::declared_name`], found from its first words alone.
+fn declared_name(tokens: &[TokenWithSpan]) -> Option<String> {
+    let mut words = tokens.iter().filter(|token| !matches!(token.token, Token::Whitespace(_)));
+    let mut next =
+        || words.next().and_then(|token| if let Token::Word(word) = &token.token { Some(word) } else { None });
+    if next()?.keyword != Keyword::CREATE {
+        return None;
+    }
+    let skipped = [
+        Keyword::TEMPORARY,
+        Keyword::TEMP,
+        Keyword::SYSTEM,
+        Keyword::AGGREGATE,
+        Keyword::FUNCTION,
+        Keyword::MATERIALIZED,
+        Keyword::TABLE,
+        Keyword::VIEW,
+        Keyword::IF,
+        Keyword::NOT,
+        Keyword::EXISTS,
+    ];
+    let mut function = false;
+    let name = std::iter::from_fn(next).find(|word| {
+        function |= word.keyword == Keyword::FUNCTION;
+        !skipped.contains(&word.keyword)
+    })?;
+    let name = normal(&Ident { value: name.value.clone(), quote_style: name.quote_style, span: Span::empty() });
+    Some(if function { catalog_key(&name) } else { name })
+}
+
+fn parse_statement(text: Text, tokens: Vec<TokenWithSpan>) -> Result<Statement> {
+    let with_bare_rows = || read_statement(text, bare_values::with_parentheses(&tokens)?).ok();
+    read_statement(text, tokens.clone()).or_else(|error| with_bare_rows().ok_or(error)).map_err(|error| {
+        let place = error.excerpt().map(|place| Location::new(place.line as u64, place.column as u64));
+        // an unknown first word has advice already, but a similar keyword is better
+        let first = place == Some(tokens[0].span.start);
+        match place.filter(|_| first || error.advice().is_none()).and_then(|at| advice(&tokens, at)) {
+            Some(advice) => error.help(advice),
+            None => error,
+        }
+    })
+}
+
+/// Flink's options of EXPLAIN, which are ignored: the plan always has all details.
+const DETAILS: [&str; 4] = ["ESTIMATED_COST", "CHANGELOG_MODE", "JSON_EXECUTION_PLAN", "PLAN_ADVICE"];
+
+fn read_statement(text: Text, mut tokens: Vec<TokenWithSpan>) -> Result<Statement> {
+    let start = tokens[0].span.start;
+    let end = tokens[tokens.len() - 1].span.end;
+    refuse_hints(text, &tokens)?;
+    let explain = is_words(&tokens, &["EXPLAIN"]);
+    if explain {
+        let skipped = if is_words(&tokens[1..], &["PLAN", "FOR"]) { 3 } else { 1 };
+        tokens.drain(..skipped);
+        let detail = |token: &TokenWithSpan| {
+            token.token == Token::Comma || DETAILS.iter().any(|word| is_words(std::slice::from_ref(token), &[*word]))
+        };
+        let details = tokens.iter().take_while(|token| detail(token)).count();
+        tokens.drain(..details);
+        if tokens.is_empty() {
+            return Err(text.error_at(Error::invalid("EXPLAIN needs an INSERT or a SELECT after it"), start));
+        }
+    }
+    let ending = take_trailing_clauses(text, &mut tokens)?;
+    if is_words(&tokens, &["CREATE"])
+        && tokens.iter().take(3).any(|token| is_words(std::slice::from_ref(token), &["TABLE"]))
+    {
+        rewrite_row_types(&mut tokens);
+    }
+    let mut parser = parser().with_tokens_with_locations(rewrite(tokens));
+    let kind = parse_kind(text, &mut parser, start, ending).map_err(|error| match error {
+        Failure::Parser(error) => text.parser_error(error, end),
+        Failure::Located(error) => error,
+    })?;
+    let kind = match (explain, kind) {
+        (false, kind) => kind,
+        (true, Kind::Insert(insert)) => Kind::Explain(insert),
+        (true, _) => return Err(text.error_at(Error::invalid("EXPLAIN takes an INSERT or a SELECT"), start)),
+    };
+    let rest = parser.peek_token();
+    match rest.token {
+        Token::EOF => Ok(Statement { start, kind }),
+        other => {
+            Err(text
+                .error_at(Error::invalid(format!("expected the end of the statement, found {other}")), rest.span.start))
+        }
+    }
+}
+
+fn parse_kind(text: Text, parser: &mut Parser, start: Location, ending: TrailingClauses) -> Result<Kind, Failure> {
+    if parser.parse_keyword(Keyword::CREATE) {
+        return parse_create(text, parser, &ending);
+    }
+    if parser.parse_keyword(Keyword::SET) {
+        refuse_trailing_clauses(text, &ending, "SET")?;
+        return parse_set(text, parser);
+    }
+    if parser.parse_keyword(Keyword::INSERT) {
+        let (table, columns) = parse_target(text, parser)?;
+        let query = parse_query(parser)?;
+        return Ok(Kind::Insert(Insert { start, table: Some(table), columns, query, ending }));
+    }
+    let first = parser.peek_token();
+    if parse_word(parser, "ADD") && parse_word(parser, "JAR") {
+        parser.parse_literal_string()?;
+        return Ok(Kind::Ignored("ADD JAR is not needed: connectors and formats are built in".to_owned()));
+    }
+    match &first.token {
+        Token::Word(Word { keyword: Keyword::SELECT | Keyword::WITH | Keyword::VALUES, .. }) | Token::LParen => {
+            let query = parse_query(parser)?;
+            Ok(Kind::Insert(Insert { start, table: None, columns: Vec::new(), query, ending }))
+        }
+        other => {
+            let error = Error::invalid(format!("a statement cannot start with {other}")).help(instead_of(other));
+            Err(Failure::Located(text.error_at(error, first.span.start)))
+        }
+    }
+}
+
+/// Parses what follows CREATE.
+fn parse_create(text: Text, parser: &mut Parser, ending: &TrailingClauses) -> Result<Kind, Failure> {
+    let _ = parser.parse_keyword(Keyword::TEMPORARY) || parser.parse_keyword(Keyword::TEMP);
+    if parser.parse_keyword(Keyword::TABLE) {
+        refuse_trailing_clauses(text, ending, "CREATE TABLE")?;
+        return Ok(Kind::CreateTable(Box::new(parse_create_table(text, parser)?)));
+    }
+    let materialized = parser.parse_keyword(Keyword::MATERIALIZED);
+    if materialized {
+        refuse_trailing_clauses(text, ending, "CREATE MATERIALIZED VIEW")?;
+        let found = parser.peek_token();
+        if matches!(&found.token, Token::Word(word) if word.keyword == Keyword::TABLE) {
+            let error = Error::invalid("CREATE MATERIALIZED TABLE is not supported");
+            let help = "CREATE MATERIALIZED VIEW is kept up to date, too: always, so it has no FRESHNESS";
+            return Err(Failure::Located(text.error_at(error.help(help), found.span.start)));
+        }
+        parser.expect_keyword_is(Keyword::VIEW)?;
+    }
+    if materialized || parser.parse_keyword(Keyword::VIEW) {
+        refuse_trailing_clauses(text, ending, "CREATE VIEW")?;
+        let if_not_exists = parser.parse_keywords(&[Keyword::IF, Keyword::NOT, Keyword::EXISTS]);
+        let name = parse_name(text, parser)?;
+        let columns = parse_column_names(parser)?;
+        skip_comment(parser)?;
+        parser.expect_keyword_is(Keyword::AS)?;
+        let query = parse_query(parser)?;
+        return Ok(Kind::CreateView(CreateView { name, materialized, columns, query, if_not_exists }));
+    }
+    let _ = parse_word(parser, "SYSTEM");
+    let aggregate = parser.parse_keyword(Keyword::AGGREGATE);
+    if parser.parse_keyword(Keyword::FUNCTION) {
+        refuse_trailing_clauses(text, ending, "CREATE FUNCTION")?;
+        return Ok(Kind::CreateFunction(Box::new(parse_create_function(text, parser, aggregate)?)));
+    }
+    let found = parser.peek_token();
+    let error = Error::invalid(format!("CREATE {found} is not supported"))
+        .help("CREATE TABLE, CREATE VIEW, CREATE MATERIALIZED VIEW and CREATE FUNCTION are");
+    Err(Failure::Located(text.error_at(error, found.span.start)))
+}
+
+/// Parses what follows SET.
+fn parse_set(text: Text, parser: &mut Parser) -> Result<Kind, Failure> {
+    let at = parser.peek_token().span.start;
+    let key = parse_dotted(parser)?;
+    let name = Span::new(at, parser.get_current_token().span.end);
+    if !parser.consume_token(&Token::Eq) {
+        parser.expect_keyword_is(Keyword::TO)?;
+    }
+    let value = parse_option_value(text, parser, name)?;
+    configuration::setting(key, value).map_err(Failure::Located)
+}
+
+/// Parses the part between INSERT and the query: a table, and perhaps some of its columns.
+fn parse_target(text: Text, parser: &mut Parser) -> Result<(Ident, Vec<Ident>), Failure> {
+    let unsupported = |parser: &Parser, what: &str, help: &str| {
+        let error = Error::invalid(format!("{what} is not supported")).help(help);
+        Err(Failure::Located(text.error_at(error, parser.get_current_token().span.start)))
+    };
+    if parser.parse_keyword(Keyword::OVERWRITE) {
+        let help = "write INSERT INTO, and 'sink.overwrite' = 'true' among the table's options: then what is there is replaced";
+        return unsupported(parser, "INSERT OVERWRITE", help);
+    }
+    parser.expect_keyword_is(Keyword::INTO)?;
+    let _ = parser.parse_keyword(Keyword::TABLE);
+    let table = parse_name(text, parser)?;
+    if parser.parse_keyword(Keyword::PARTITION) {
+        let help = "let the query give the column: INSERT INTO t (a, day) SELECT a, '2026-01-01' FROM …";
+        return unsupported(parser, "PARTITION (…) of an INSERT", help);
+    }
+    Ok((table, parse_column_names(parser)?))
+}
+
+/// Advice for a statement that starts with `token`, which starts none.
+fn instead_of(token: &Token) -> &'static str {
+    let Token::Word(word) = token else { return STATEMENTS };
+    match word.keyword {
+        Keyword::UPDATE | Keyword::DELETE | Keyword::MERGE | Keyword::TRUNCATE => {
+            "rows that are written stay; into a table with a PRIMARY KEY an INSERT writes the newest row of each key"
+        }
+        Keyword::DROP | Keyword::ALTER => {
+            "a definition creates nothing outside, so nothing is dropped or altered: change its CREATE TABLE"
+        }
+        Keyword::SHOW | Keyword::DESCRIBE | Keyword::DESC => {
+            "`highwater tables FILE` shows tables, and so does the shell `highwater sql FILE`"
+        }
+        _ => STATEMENTS,
+    }
+}
+
+const STATEMENTS: &str =
+    "the statements are CREATE TABLE, CREATE VIEW, CREATE FUNCTION, INSERT INTO, SELECT, EXPLAIN and SET";
+
+/// Keywords that are suggested for misspelt words.
+const WORDS: [&str; 25] = [
+    "SELECT",
+    "FROM",
+    "WHERE",
+    "GROUP",
+    "HAVING",
+    "INSERT",
+    "INTO",
+    "CREATE",
+    "TABLE",
+    "VIEW",
+    "MATERIALIZED",
+    "WITH",
+    "WATERMARK",
+    "PRIMARY",
+    "INTERVAL",
+    "UNION",
+    "DISTINCT",
+    "VALUES",
+    "JOIN",
+    "EMIT",
+    "FINAL",
+    "CHANGES",
+    "LATE",
+    "ALLOWED",
+    "EXPLAIN",
+];
+
+/// Advice for a parser's error at `at`: a word nearby may be misspelt, or a semicolon may be missing before it.
+fn advice(tokens: &[TokenWithSpan], at: Location) -> Option<String> {
+    let here = tokens.iter().position(|token| token.span.start >= at).unwrap_or(tokens.len());
+    let near = |token: &TokenWithSpan| match &token.token {
+        Token::Word(found) if found.quote_style.is_none() && found.keyword == Keyword::NoKeyword => {
+            let keyword = nearest(&found.value, WORDS).filter(|keyword| !keyword.eq_ignore_ascii_case(&found.value))?;
+            Some(format!("did you mean {keyword} instead of {}?", found.value))
+        }
+        _ => None,
+    };
+    let around = [here.checked_sub(1), Some(here), here.checked_sub(2), Some(here + 1)];
+    let suggestion = around.into_iter().flatten().filter_map(|index| tokens.get(index)).find_map(near);
+    let starts = |token: &TokenWithSpan| {
+        let Token::Word(word) = &token.token else { return false };
+        matches!(word.keyword, Keyword::SELECT | Keyword::INSERT | Keyword::CREATE | Keyword::SET | Keyword::EXPLAIN)
+    };
+    let semicolon = || {
+        let new_line = here > 0 && tokens.get(here)?.span.start.line > tokens[here - 1].span.start.line;
+        (new_line && starts(&tokens[here])).then(|| "end the statement before it with ;".to_owned())
+    };
+    suggestion.or_else(semicolon)
+}

@@ -1,0 +1,317 @@
+//! Rewrites syntax that sqlparser cannot read, token by token: `TABLE t` inside a window function's arguments, `MAP<K, V>`, `ROW<…>`,
+//! versions of tables. Tokens keep their places.
+
+use super::types::is_type_name;
+use sqlparser::keywords::Keyword;
+use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Word};
+use std::iter::Peekable;
+use std::vec::IntoIter;
+
+/// The name of a marker argument, which precedes SESSION's keys. No name in a text can equal it, not even a quoted one.
+pub(crate) const PARTITION_BY: &str = "\0PARTITION BY";
+
+/// The name of the marker function for the time of a version. It also marks the argument that `FOR SYSTEM_TIME AS OF` becomes.
+pub(crate) const SYSTEM_TIME: &str = "FOR SYSTEM_TIME AS OF";
+
+/// The marker for LEFT in front of a MATCH_CONDITION.
+pub(crate) const ASOF_LEFT: &str = "ASOF LEFT";
+
+/// The marker for a MATCH_CONDITION that is part of ON.
+pub(crate) const ASOF_ON: &str = "ASOF ON";
+
+/// The name under which the length of WITHIN is put into DEFINE, as sqlparser does not know the clause.
+pub(crate) const WITHIN: &str = "WITHIN";
+
+/// Rewrites syntax that sqlparser cannot read: drops `NOT NULL` and `COMMENT 'text'` within a type and `TABLE` before a name in a
+/// function's arguments, and turns `MAP<K, V>` into `MAP(K, V)`, `ROW<…>` into `STRUCT<…>` and the `PARTITION BY` after a function's
+/// argument into an argument of its own.
+pub(crate) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let tokens = within_defined(tokens);
+    let mut out: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
+    // For each open angle bracket of a type: the token that closes it after the rewrite.
+    let mut closing_brackets: Vec<Token> = Vec::new();
+    let mut tokens = with_match_conditions(tokens).into_iter().peekable();
+    let mut asof_left = false;
+    // The number of open parentheses in the condition of an ASOF LEFT JOIN.
+    let mut closing: Option<usize> = None;
+    while let Some(mut token) = tokens.next() {
+        closing = match (&token.token, closing) {
+            (Token::LParen, Some(open)) => Some(open + 1),
+            (Token::RParen, Some(0)) => {
+                out.push(TokenWithSpan::new(Token::RParen, token.span));
+                None
+            }
+            (Token::RParen, Some(open)) => Some(open - 1),
+            (_, open) => open,
+        };
+        let next = tokens.peek().map(|next| next.token.clone());
+        let in_arguments = matches!(out.last().map(|t| &t.token), Some(Token::LParen | Token::Comma | Token::RArrow));
+        match &token.token {
+            Token::Word(word)
+                if word.keyword == Keyword::TABLE && in_arguments && matches!(next, Some(Token::Word(_))) =>
+            {
+                continue;
+            }
+            Token::Word(word)
+                if word.keyword == Keyword::PARTITION
+                    && matches!(&next, Some(Token::Word(next)) if next.keyword == Keyword::BY)
+                    && matches!(out.last().map(|t| &t.token), Some(Token::RParen | Token::Word(_))) =>
+            {
+                tokens.next();
+                let mark = Token::make_word(PARTITION_BY, Some('"'));
+                out.extend([Token::Comma, mark, Token::Comma].map(|part| TokenWithSpan::new(part, token.span)));
+                continue;
+            }
+            // sqlparser reads no versions in this dialect: `t FOR SYSTEM_TIME AS OF time` becomes `t ("FOR SYSTEM_TIME AS OF", time)`
+            Token::Word(word) if word.keyword == Keyword::FOR && is_system_time(&next) => {
+                out.extend(time_as_argument(&mut tokens, token.span));
+                continue;
+            }
+            // nor ASOF LEFT JOIN: a marker in its condition stands for LEFT
+            Token::Word(word) if word.keyword == Keyword::LEFT && follows(&out, Keyword::ASOF) => {
+                tokens.next_if(|next| matches!(&next.token, Token::Word(word) if word.keyword == Keyword::OUTER));
+                asof_left = true;
+                continue;
+            }
+            Token::LParen if asof_left && follows(&out, Keyword::MATCH_CONDITION) => {
+                asof_left = false;
+                let mark = [Token::make_word(ASOF_LEFT, Some('"')), Token::make_keyword("AND"), Token::LParen];
+                let span = token.span;
+                out.push(token);
+                out.extend(mark.map(|part| TokenWithSpan::new(part, span)));
+                closing = Some(0);
+                continue;
+            }
+            // `STRUCTURED<'class', a INT>` is a ROW
+            Token::Word(word) if word.value.eq_ignore_ascii_case("STRUCTURED") && starts_class(tokens.clone()) => {
+                out.push(TokenWithSpan::new(Token::make_keyword("STRUCT"), token.span));
+                out.extend(tokens.next());
+                tokens.nth(1);
+                closing_brackets.push(Token::Gt);
+                continue;
+            }
+            Token::Word(word) if next == Some(Token::Lt) && is_type_word(word) => {
+                let map = word.keyword == Keyword::MAP;
+                if word.keyword == Keyword::ROW {
+                    token.token = Token::make_keyword("STRUCT");
+                }
+                out.push(token);
+                let mut bracket = tokens.next().expect("peeked at `<` just now");
+                if map {
+                    bracket.token = Token::LParen;
+                }
+                out.push(bracket);
+                closing_brackets.push(if map { Token::RParen } else { Token::Gt });
+                continue;
+            }
+            // nested types are nullable, whatever is declared
+            Token::Word(word)
+                if !closing_brackets.is_empty() && word.quote_style.is_none() && is_type_modifier(word, &next) =>
+            {
+                tokens.next();
+                continue;
+            }
+            Token::Gt if !closing_brackets.is_empty() => token.token = closing_brackets.pop().expect("not empty"),
+            Token::ShiftRight if !closing_brackets.is_empty() => {
+                let Span { start, end } = token.span;
+                for span in [Span::new(start, start), Span::new(end, end)] {
+                    out.push(TokenWithSpan::new(closing_brackets.pop().unwrap_or(Token::Gt), span));
+                }
+                continue;
+            }
+            _ => {}
+        }
+        out.push(token);
+    }
+    out
+}
+
+/// Moves each `WITHIN interval` between PATTERN and DEFINE into DEFINE, as the definition of a variable with that name.
+fn within_defined(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let is = |token: Option<&TokenWithSpan>, keyword: Keyword| match token.map(|token| &token.token) {
+        Some(Token::Word(word)) => word.keyword == keyword,
+        _ => false,
+    };
+    if !tokens.iter().any(|token| is(Some(token), Keyword::MATCH_RECOGNIZE)) {
+        return tokens;
+    }
+    let mut out: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len() + 4);
+    let mut tokens = tokens.into_iter().peekable();
+    while let Some(token) = tokens.next() {
+        let within = matches!(&token.token, Token::Word(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(WITHIN));
+        let after_pattern = matches!(out.last().map(|last| &last.token), Some(Token::RParen));
+        if !within || !after_pattern || !is(tokens.peek(), Keyword::INTERVAL) {
+            out.push(token);
+            continue;
+        }
+        let span = token.span;
+        let mut length = Vec::new();
+        while let Some(part) = tokens.next_if(|next| !is(Some(next), Keyword::DEFINE) && next.token != Token::RParen) {
+            length.push(part);
+        }
+        let word = |token| TokenWithSpan::new(token, span);
+        out.extend(tokens.next_if(|next| is(Some(next), Keyword::DEFINE)));
+        out.extend([word(Token::make_word(WITHIN, Some('"'))), word(Token::make_keyword("AS"))]);
+        out.extend(length);
+        out.push(word(Token::Comma));
+    }
+    out
+}
+
+/// Adds a MATCH_CONDITION to each ASOF JOIN in `tokens` that has only an ON: the parser expects one.
+fn with_match_conditions(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let keyword = |token: &TokenWithSpan| match &token.token {
+        Token::Word(word) => word.keyword,
+        _ => Keyword::NoKeyword,
+    };
+    if !tokens.iter().any(|token| keyword(token) == Keyword::ASOF) {
+        return tokens;
+    }
+    let mut out = Vec::with_capacity(tokens.len() + 4);
+    // for each open parenthesis, and outside of all: whether an ASOF JOIN waits for its condition
+    let mut waits = vec![false];
+    for token in tokens {
+        let open = waits.len();
+        match (&token.token, keyword(&token)) {
+            (Token::LParen, _) => waits.push(false),
+            (Token::RParen, _) if open > 1 => drop(waits.pop()),
+            (_, Keyword::ASOF) => waits[open - 1] = true,
+            (_, Keyword::MATCH_CONDITION) => waits[open - 1] = false,
+            (_, Keyword::ON) if std::mem::take(&mut waits[open - 1]) => {
+                let condition = Token::make_keyword("MATCH_CONDITION");
+                let mark = [condition, Token::LParen, Token::make_word(ASOF_ON, Some('"')), Token::RParen];
+                out.extend(mark.map(|part| TokenWithSpan::new(part, token.span)));
+            }
+            _ => {}
+        }
+        out.push(token);
+    }
+    out
+}
+
+/// True if `<'class', name TYPE` comes next, which no comparison with a text looks like.
+fn starts_class(tokens: impl Iterator<Item = TokenWithSpan>) -> bool {
+    let next: Vec<Token> = tokens.take(5).map(|token| token.token).collect();
+    matches!(&next[..], [Token::Lt, Token::SingleQuotedString(_), Token::Comma, Token::Word(_), Token::Word(word)] if is_type_name(&word.value))
+}
+
+fn follows(tokens: &[TokenWithSpan], keyword: Keyword) -> bool {
+    matches!(tokens.last().map(|last| &last.token), Some(Token::Word(word)) if word.keyword == keyword)
+}
+
+fn is_system_time(token: &Option<Token>) -> bool {
+    matches!(token, Some(Token::Word(word)) if word.keyword == Keyword::SYSTEM_TIME)
+}
+
+/// The tokens that replace `FOR SYSTEM_TIME AS OF time`, whose FOR is at `span` and has been read: `("FOR SYSTEM_TIME AS OF", time)`.
+fn time_as_argument(tokens: &mut Peekable<IntoIter<TokenWithSpan>>, span: Span) -> Vec<TokenWithSpan> {
+    for _ in 0..3 {
+        tokens.next_if(|next| matches!(&next.token, Token::Word(_)));
+    }
+    let mark = [Token::LParen, Token::make_word(SYSTEM_TIME, Some('"')), Token::Comma];
+    let mut out: Vec<TokenWithSpan> = mark.map(|part| TokenWithSpan::new(part, span)).into();
+    let (mut depth, mut operand) = (0, false);
+    while let Some(part) = tokens.next_if(|next| depth > 0 || !ends_time(&next.token, operand)) {
+        match part.token {
+            Token::LParen => depth += 1,
+            Token::RParen => depth -= 1,
+            _ => {}
+        }
+        operand = matches!(part.token, Token::Word(_) | Token::RParen);
+        out.push(part);
+    }
+    out.push(TokenWithSpan::new(Token::RParen, span));
+    out
+}
+
+/// True if `token` ends the time expression of FOR SYSTEM_TIME AS OF. `operand` is true if an operand has just been read.
+fn ends_time(token: &Token, operand: bool) -> bool {
+    match token {
+        Token::Word(word) => operand || matches!(word.keyword, Keyword::AS | Keyword::ON | Keyword::USING),
+        Token::Comma | Token::RParen => true,
+        _ => false,
+    }
+}
+
+/// Turns the types `ROW(a INT, …)` of a table's columns into `ROW<a INT, …>`.
+pub(super) fn rewrite_row_types(tokens: &mut [TokenWithSpan]) {
+    for start in 3..tokens.len().saturating_sub(1) {
+        // a type follows the name of a column or a field, or opens the brackets of another type
+        let typed = match (&tokens[start - 2].token, &tokens[start - 1].token) {
+            (Token::LParen | Token::Comma | Token::Lt, Token::Word(_)) => true,
+            (Token::Word(outer), Token::Lt) => is_type_word(outer),
+            _ => false,
+        };
+        if !typed || !is_words(&tokens[start..], &["ROW"]) || tokens[start + 1].token != Token::LParen {
+            continue;
+        }
+        let mut depth = 0;
+        let end = (start + 1..tokens.len()).find(|place| {
+            match tokens[*place].token {
+                Token::LParen => depth += 1,
+                Token::RParen => depth -= 1,
+                _ => {}
+            }
+            depth == 0
+        });
+        if let Some(end) = end {
+            tokens[start + 1].token = Token::Lt;
+            tokens[end].token = Token::Gt;
+        }
+    }
+}
+
+/// True for `NOT NULL` and `COMMENT 'text'`.
+fn is_type_modifier(word: &Word, next: &Option<Token>) -> bool {
+    match next {
+        Some(Token::Word(next)) => word.keyword == Keyword::NOT && next.keyword == Keyword::NULL,
+        Some(Token::SingleQuotedString(_)) => word.keyword == Keyword::COMMENT,
+        _ => false,
+    }
+}
+
+fn is_type_word(word: &Word) -> bool {
+    word.quote_style.is_none() && matches!(word.keyword, Keyword::MAP | Keyword::ROW | Keyword::ARRAY | Keyword::STRUCT)
+}
+
+/// True if the tokens of a text set Flink's dialect.
+pub(super) fn sets_flink_dialect(tokens: &[TokenWithSpan]) -> bool {
+    let words = tokens.iter().filter_map(|token| match &token.token {
+        Token::Whitespace(_) => None,
+        Token::Word(Word { value: text, .. }) | Token::SingleQuotedString(text) => Some(text.to_lowercase()),
+        other => Some(other.to_string()),
+    });
+    let words: Vec<String> = words.collect();
+    words.windows(4).any(|words| words == ["set", "dialect", "=", "flink"])
+}
+
+/// Makes names in backquotes case-insensitive, like others: Flink's SQL quotes them only to escape keywords.
+pub(super) fn unquote_backtick_names(tokens: &mut [TokenWithSpan]) {
+    for token in tokens {
+        if let Token::Word(word) = &mut token.token
+            && word.quote_style == Some('`')
+            && word.value.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+            && word.value.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+            && word.value.contains(|c: char| c.is_ascii_uppercase())
+        {
+            // without a keyword the word is a name in any position
+            (word.quote_style, word.keyword) = (None, Keyword::NoKeyword);
+        }
+    }
+}
+
+/// True if `tokens` start with `words`, in any case and unquoted.
+pub(crate) fn is_words(tokens: &[TokenWithSpan], words: &[&str]) -> bool {
+    tokens.len() >= words.len()
+        && words
+            .iter()
+            .zip(tokens)
+            .all(|(expected, token)| word(token).is_some_and(|w| w.eq_ignore_ascii_case(expected)))
+}
+
+pub(super) fn word(token: &TokenWithSpan) -> Option<&str> {
+    match &token.token {
+        Token::Word(word) if word.quote_style.is_none() => Some(&word.value),
+        _ => None,
+    }
+}

@@ -1,0 +1,294 @@
+//! Queries of the materialized views of a running pipeline: a SELECT over the rows of one epoch.
+//!
+//! A query is planned like those of a pipeline, with views as its tables, and emits once. As its input ends, it may have what a stream
+//! cannot: ORDER BY sorts the whole result, and LIMIT without ORDER BY takes the first rows in the order of their columns.
+
+use crate::describe::console::view_name;
+use crate::names::compile::refuse_volatile;
+use crate::names::errors::to_datafusion;
+use crate::names::tables::{ColumnDef, TableDef};
+use crate::planner::Query;
+use crate::queries::{columns_of, project};
+use crate::session::Session;
+use crate::session::casing::NameCasing;
+use crate::session::inserts::printed;
+use crate::session::views::all_rows;
+use crate::text::place::Text;
+use crate::text::{Kind, nesting, statements};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion_common::{DFSchema, ScalarValue, plan_err};
+use datafusion_expr::Expr;
+use datafusion_expr::expr::Sort;
+use datafusion_expr::logical_plan::{LogicalPlan, Values};
+use datafusion_expr::simplify::SimplifyContext;
+use datafusion_optimizer::simplify_expressions::ExprSimplifier;
+use highwater_connector::{self as connector, CONNECTOR, OptionText, Options};
+use highwater_core::error::{Error, Result};
+use highwater_format::declared::DeclaredField;
+use highwater_plan::Connectors;
+use highwater_plan::expr::tree::Tree;
+use highwater_plan::views::{ViewPlanner, ViewQuery};
+use highwater_plan::{SortColumn, Tick};
+use sqlparser::ast;
+use sqlparser::tokenizer::Location;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// The connector's name in the definitions of views, for whoever makes their sources.
+const VIEWS: &str = "memory";
+
+/// The name of a query's text in errors.
+const QUERY_NAME: &str = "question";
+
+/// Queries of views in SQL.
+pub(crate) struct SqlViewPlanner;
+
+impl ViewPlanner for SqlViewPlanner {
+    fn plan(&self, sql: &str, views: &[(String, SchemaRef)], connectors: &dyn Connectors) -> Result<ViewQuery> {
+        plan_view_query(Text { name: QUERY_NAME, sql }, views, connectors)
+    }
+
+    fn parameters(&self, sql: &str, views: &[(String, SchemaRef)], connectors: &dyn Connectors) -> Schema {
+        view_query_parameters(Text { name: QUERY_NAME, sql }, views, connectors)
+    }
+
+    fn whole_view(&self, text: &str) -> Option<(String, String)> {
+        let name = view_name(text)?;
+        let query = all_rows(&name);
+        Some((name, query))
+    }
+}
+
+/// Plans the SELECT `text` over `views`, which are given by name and schema. `connectors` must have a source for each view that is read,
+/// and the sink.
+///
+/// # Errors
+/// As [`plan`](crate::plan); any statement but a SELECT is refused.
+pub fn plan_view_query(text: Text, views: &[(String, SchemaRef)], connectors: &dyn Connectors) -> Result<ViewQuery> {
+    nesting::with_stack(|| {
+        with_query(text, views, connectors, |session, query, start| session.view_query(query, start, connectors))
+    })
+}
+
+/// A field for each placeholder in the SELECT `text` whose type follows from its context. A wrong query has none: its errors are reported
+/// when it is planned with values.
+fn view_query_parameters(text: Text, views: &[(String, SchemaRef)], connectors: &dyn Connectors) -> Schema {
+    let infer = |session: &Session, query: &ast::Query, _| {
+        let plan = session.queries().logical(&session.queries().with_rewritten_syntax(query));
+        Ok(plan.and_then(|plan| placeholders(&plan)).unwrap_or_default())
+    };
+    Schema::new(nesting::with_stack(|| with_query(text, views, connectors, infer)).unwrap_or_default())
+}
+
+/// The placeholders of `plan` that have a type.
+fn placeholders(plan: &LogicalPlan) -> datafusion_common::Result<Vec<Field>> {
+    let mut types = plan.get_parameter_types()?;
+    plan.apply_with_subqueries(|node| {
+        let inferred = match node {
+            LogicalPlan::Limit(_) => DataType::Int64,
+            LogicalPlan::Filter(_) => DataType::Boolean,
+            _ => return Ok(TreeNodeRecursion::Continue),
+        };
+        for expr in node.expressions() {
+            if let Expr::Placeholder(placeholder) = expr {
+                types.insert(placeholder.id, Some(inferred.clone()));
+            }
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(types.into_iter().filter_map(|(name, found)| Some(Field::new(name, found?, true))).collect())
+}
+
+/// Reads the SELECT `text`, and gives it to `work` with its start and a session that knows `views`.
+fn with_query<T>(
+    text: Text,
+    views: &[(String, SchemaRef)],
+    connectors: &dyn Connectors,
+    work: impl FnOnce(&Session, &ast::Query, Location) -> Result<T>,
+) -> Result<T> {
+    let statements = statements::parse(text);
+    let mut session = Session::new(text, &statements, connectors);
+    session.settings.tick = Tick::Rows(u64::MAX);
+    session.settings.inflight_bytes = usize::MAX / 2;
+    for (name, schema) in views {
+        session.declare_view(name, schema);
+    }
+    let mut statements = statements.into_iter();
+    let (statement, more) = (statements.next(), statements.next());
+    if let Some(more) = more {
+        return Err(text.error_at(Error::invalid("one question at a time"), more.start));
+    }
+    let statement = statement.ok_or_else(|| Error::invalid("there is no question").help("write SELECT … FROM view"))?;
+    let mut insert = match statement.kind {
+        Kind::Wrong(error, _) => return Err(error),
+        Kind::Insert(insert) if insert.table.is_none() => insert,
+        _ => {
+            let error = Error::invalid("a pipeline that runs can be asked, but not changed");
+            return Err(text.error_at(error.help("write SELECT … FROM view, or SUBSCRIBE view"), statement.start));
+        }
+    };
+    let emit = insert.ending.emit.map(|(_, at)| ("EMIT", at));
+    let lateness = insert.ending.lateness.map(|(_, at)| ("ALLOWED LATENESS", at));
+    let late = insert.ending.late.as_ref().map(|table| ("LATE INTO", table.span.start));
+    if let Some((clause, at)) = emit.or(lateness).or(late) {
+        let error = Error::invalid(format!("{clause} does not belong to a question: it sees the rows of one epoch"));
+        return Err(text.error_at(error.help("leave it out"), at));
+    }
+    fetch_to_limit(&mut insert.query);
+    work(&session, &insert.query, statement.start)
+}
+
+/// Rewrites `FETCH FIRST n ROWS ONLY`, which DataFusion does not plan, to `LIMIT n`.
+fn fetch_to_limit(query: &mut ast::Query) {
+    let Some(ast::Fetch { with_ties: false, percent: false, quantity }) = &query.fetch else { return };
+    let count = quantity.clone().unwrap_or_else(|| ast::Expr::value(ast::Value::Number("1".into(), false)));
+    let none = ast::LimitClause::LimitOffset { limit: None, offset: None, limit_by: Vec::new() };
+    if let ast::LimitClause::LimitOffset { limit: limit @ None, .. } = query.limit_clause.get_or_insert(none) {
+        *limit = Some(count);
+        query.fetch = None;
+    }
+}
+
+/// Replaces the parts of `plan` that never have rows by empty VALUES. In a pipeline such a part is a mistake, but SQL tools ask for the
+/// columns of a view with `WHERE 1 = 0`.
+fn with_empty_values(plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
+    let replace = |node| match node {
+        LogicalPlan::EmptyRelation(empty) if !empty.produce_one_row => {
+            Ok(Transformed::yes(LogicalPlan::Values(Values { schema: empty.schema, values: Vec::new() })))
+        }
+        other => Ok(Transformed::no(other)),
+    };
+    Ok(plan.transform_up(replace)?.data)
+}
+
+/// The value of the constant in LIMIT or OFFSET; none for NULL.
+fn row_count(count: Option<&Expr>, clause: &str) -> datafusion_common::Result<Option<usize>> {
+    let Some(count) = count else { return Ok(None) };
+    let simplifier = ExprSimplifier::new(SimplifyContext::builder().build());
+    match simplifier.coerce(count.clone(), &DFSchema::empty()).and_then(|count| simplifier.simplify(count)) {
+        Ok(Expr::Literal(value, _)) if value.is_null() => Ok(None),
+        Ok(Expr::Literal(value, _)) if value.data_type().is_integer() => match value.cast_to(&DataType::UInt64) {
+            Ok(ScalarValue::UInt64(Some(count))) => Ok(Some(count as usize)),
+            _ => plan_err!("{clause} must be >= 0, '{value}' was provided"),
+        },
+        _ => plan_err!("{clause} takes a whole number"),
+    }
+}
+
+/// The order and the limits of a query, which are applied to its complete result.
+#[derive(Default)]
+struct SortAndLimit {
+    sorted: Vec<Sort>,
+    skip: usize,
+    limit: Option<usize>,
+}
+
+impl Session<'_> {
+    /// Declares the view `name` as a table of the session.
+    fn declare_view(&mut self, name: &str, schema: &SchemaRef) {
+        let options = Options::new([(CONNECTOR.name.to_owned(), OptionText::from(VIEWS))]);
+        let definition = connector::Table {
+            name: name.to_owned(),
+            schema: Arc::clone(schema),
+            metadata: BTreeMap::new(),
+            primary_key: Vec::new(),
+            key_trusted: false,
+            options,
+        };
+        self.definitions.insert(name.to_owned(), Rc::new(definition));
+        let table = TableDef {
+            name: name.to_owned(),
+            schema: Arc::clone(schema),
+            columns: (0..schema.fields().len()).map(ColumnDef::Physical).collect(),
+            primary_key: Vec::new(),
+            physical: Arc::clone(schema),
+            time: None,
+            all_event_time: true,
+            by_clock: false,
+            read_twice: false,
+            at: Location::empty(),
+        };
+        self.catalog.tables.insert(name.to_owned(), Arc::new(table));
+    }
+
+    fn view_query(&self, query: &ast::Query, start: Location, connectors: &dyn Connectors) -> Result<ViewQuery> {
+        let mut query = query;
+        while let ast::SetExpr::Query(inner) = query.body.as_ref()
+            && query.with.is_none()
+            && !has_order_or_limit(query)
+        {
+            query = inner; // parentheses around all of it
+        }
+        // reports all errors but those in ORDER BY and LIMIT
+        let bare = ast::Query { order_by: None, limit_clause: None, fetch: None, ..query.clone() };
+        let mut plan = self.queries().plan(&bare, start)?;
+        refuse_volatile_calls(&plan).map_err(|error| self.queries().located(error, query, start))?;
+        let mut arrangement = SortAndLimit::default();
+        if has_order_or_limit(query) {
+            let query = self.queries().with_rewritten_syntax(query);
+            let whole = self.queries().logical(&query);
+            let whole = whole.map_err(|error| self.queries().located(error, &query, start))?;
+            let split = SortAndLimit::split_off(whole).map_err(|error| self.queries().located(error, &query, start))?;
+            (plan, arrangement) = split;
+        }
+        let width = plan.schema().fields().len() - arrangement.sorted.len();
+        let mut casing = self.casing.clone();
+        casing.note_query(query);
+        let original_name = |field| DeclaredField::of(&casing.on(field)).name;
+        let columns = plan.schema().fields().iter().take(width).map(original_name).collect();
+        // a sink's columns need distinct names
+        let numbered = columns_of(&plan).enumerate().map(|(n, column)| Expr::Column(column).alias(format!("c{n}")));
+        let numbered = numbered.collect();
+        let plan = project(plan, numbered).and_then(|plan| self.queries().optimize(plan)).and_then(with_empty_values);
+        let plan =
+            plan.map_err(|error| self.queries().located(error, &self.queries().with_rewritten_syntax(query), start))?;
+        let table = printed(&plan, 0, &NameCasing::default());
+        let plan = self.steps(&[Query::at_end(plan, table, start)], connectors)?;
+        let SortAndLimit { sorted, skip, limit } = arrangement;
+        let sorted = sorted.iter().enumerate().map(|(n, sort)| SortColumn {
+            column: width + n,
+            descending: !sort.asc,
+            nulls_first: sort.nulls_first,
+        });
+        Ok(ViewQuery { plan, columns, order: sorted.collect(), skip, limit })
+    }
+}
+
+/// Views look append-only here, but a subscription applies the plan to their retractions, too.
+fn refuse_volatile_calls(plan: &LogicalPlan) -> datafusion_common::Result<()> {
+    let check = |expr: &Expr| refuse_volatile(expr).map(|()| TreeNodeRecursion::Continue).map_err(to_datafusion);
+    plan.apply_with_subqueries(|node| node.apply_expressions(check)).map(drop)
+}
+
+/// True if `query` has ORDER BY or a limit.
+fn has_order_or_limit(query: &ast::Query) -> bool {
+    query.order_by.is_some() || query.limit_clause.is_some() || query.fetch.is_some()
+}
+
+impl SortAndLimit {
+    /// Removes ORDER BY and LIMIT from a plan. The expressions to sort by become further columns at its end.
+    fn split_off(plan: LogicalPlan) -> datafusion_common::Result<(LogicalPlan, Self)> {
+        let mut found = SortAndLimit::default();
+        let (mut plan, mut visible) = (plan, None);
+        if let LogicalPlan::Limit(limit) = &plan {
+            found.skip = row_count(limit.skip.as_deref(), "OFFSET")?.unwrap_or(0);
+            found.limit = row_count(limit.fetch.as_deref(), "LIMIT")?;
+            plan = limit.input.as_ref().clone();
+        }
+        // DataFusion hides columns that are only sorted by with a projection above the sort
+        if let LogicalPlan::Projection(projection) = &plan
+            && matches!(projection.input.as_ref(), LogicalPlan::Sort(_))
+        {
+            visible = Some(projection.expr.clone());
+            plan = projection.input.as_ref().clone();
+        }
+        let LogicalPlan::Sort(sort) = plan else { return Ok((plan, found)) };
+        let plan = sort.input.as_ref().clone();
+        let mut exprs = visible.unwrap_or_else(|| columns_of(&plan).map(Expr::Column).collect());
+        exprs.extend(sort.expr.iter().enumerate().map(|(n, sort)| sort.expr.clone().alias(format!("order {n}"))));
+        found.sorted = sort.expr;
+        Ok((project(plan, exprs)?, found))
+    }
+}

@@ -1,0 +1,11 @@
+//! Commands that work on a pipeline's definition or its checkpoint store, without a server.
+
+pub(super) mod explain;
+pub(super) mod init;
+pub(super) mod replay;
+pub(super) mod run;
+pub(super) mod state;
+pub(super) mod stop;
+pub(super) mod tables;
+pub(super) mod test;
+pub(crate) mod verify;

@@ -1,0 +1,219 @@
+//! `highwater explain` and `highwater check`: plan a pipeline without running it.
+
+use crate::cli::print_line;
+use clap::{Args, ValueEnum};
+use highwater_builtin::extensions::Extensions;
+use highwater_checkpoint::decide::{Verdict, match_steps};
+use highwater_checkpoint::log::{Log, Origin};
+use highwater_checkpoint::manifest::Manifest;
+use highwater_checkpoint::store::Store;
+use highwater_core::error::{Error, Result};
+use highwater_format::text;
+use highwater_plan::Connectors;
+use highwater_plan::Plan;
+use highwater_sql::{self as sql, graph};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+/// Arguments of `explain`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    definition: Definition,
+    /// Format of the plan
+    #[arg(long, value_enum, default_value_t = Format::Text)]
+    format: Format,
+}
+
+/// Arguments of `check`.
+#[derive(Debug, Args)]
+pub struct CheckArguments {
+    #[command(flatten)]
+    definition: Definition,
+}
+
+/// Definition of a pipeline: its file, and the settings that the command line changes.
+#[derive(Debug, Clone, Args)]
+pub struct Definition {
+    /// The pipeline: a SQL file, or an operator graph if it ends in .yaml; `-` reads SQL from standard input
+    pub file: PathBuf,
+    /// Change a setting of the file, as `SET 'KEY' = 'VALUE'` would
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = key_value)]
+    pub set: Vec<(String, String)>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Format {
+    /// A tree from the sinks down
+    Text,
+    /// For programs
+    Json,
+    /// A flowchart for documents
+    Mermaid,
+}
+
+/// A planned definition.
+pub struct Planned {
+    /// Plan of the pipeline.
+    pub plan: Plan,
+    /// Location of the definition.
+    pub origin: Origin,
+}
+
+/// Parses the value of `--set`.
+pub fn key_value(text: &str) -> Result<(String, String), String> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+impl Definition {
+    /// Adds the functions that the definition declares to `extensions`.
+    pub fn with_functions(&self, extensions: &Extensions) -> Result<Extensions> {
+        let name = self.file.display().to_string();
+        let loaded = sql::compile_functions(sql::Text { name: &name, sql: &read(&self.file)? }, extensions)?;
+        let known = loaded.scalars.into_iter().fold(extensions.clone(), Extensions::function);
+        Ok(loaded.aggregates.into_iter().fold(known, Extensions::aggregate))
+    }
+
+    /// Reads and plans the definition.
+    pub fn plan(&self, connectors: &dyn Connectors) -> Result<Plan> {
+        self.planned(connectors).map(|planned| planned.plan)
+    }
+
+    /// Reads and plans the definition, and returns the plan with the definition's location.
+    pub fn planned(&self, connectors: &dyn Connectors) -> Result<Planned> {
+        let name = self.file.display().to_string();
+        let text = read(&self.file)?;
+        let text = sql::Text { name: &name, sql: &text };
+        let (plan, named) = match graph::is_graph(&name) {
+            true => (graph::plan(text, &self.set, connectors).map_err(all)?, graph::is_named(text)),
+            false => {
+                let plan = sql::plan(text, &self.set, connectors)?;
+                let plan =
+                    if sql::has_decimals(text) { self.plan_for_stored_state(plan, text, connectors) } else { plan };
+                (plan, sql::is_named(text))
+            }
+        };
+        let named = named || self.set.iter().any(|(setting, _)| sql::names_pipeline(setting));
+        Ok(Planned { plan, origin: self.origin(named) })
+    }
+
+    /// Functions of an SQL definition that mean something else in Flink, if it looks written for Flink and does not set a dialect.
+    fn other_in_flink(&self) -> Result<Vec<String>> {
+        let name = self.file.display().to_string();
+        let set = self.set.iter().any(|(setting, _)| setting.eq_ignore_ascii_case("dialect"));
+        // standard input can be read only once
+        if set || graph::is_graph(&name) || name == "-" {
+            return Ok(Vec::new());
+        }
+        Ok(sql::other_in_flink(sql::Text { name: &name, sql: &read(&self.file)? }))
+    }
+
+    /// `plan`, or the one with DOUBLE for numbers such as `0.9` if only that one fits the state of the newest
+    /// checkpoint: a pipeline started by the first release keeps its types. Other errors of the store are reported
+    /// where it is used.
+    fn plan_for_stored_state(&self, plan: Plan, text: sql::Text, connectors: &dyn Connectors) -> Plan {
+        let newest = |location: &str| -> Result<Option<Manifest>> {
+            let store = Store::existing(location, &plan.settings.name)?;
+            let log = Log::read(&store)?;
+            log.latest_checkpoint().map(|record| Manifest::read(&store, &record.manifest_ref())).transpose()
+        };
+        let Some(Ok(Some(manifest))) = plan.settings.checkpoint_store.as_deref().map(newest) else { return plan };
+        let fits = |plan: &Plan| {
+            let matches = match_steps(&manifest.steps, &plan.identities());
+            matches.iter().all(|step| matches!(step.verdict, Verdict::Kept | Verdict::New))
+        };
+        if fits(&plan) {
+            return plan;
+        }
+        sql::plan_with_doubles(text, &self.set, connectors).ok().filter(fits).unwrap_or(plan)
+    }
+
+    fn origin(&self, named: bool) -> Origin {
+        let folder = match self.file.parent() {
+            Some(folder) if folder != Path::new("") => folder,
+            _ => Path::new("."),
+        };
+        let folder = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
+        let file = match self.file.file_name() {
+            Some(name) if self.file != Path::new("-") => name.to_string_lossy().into_owned(),
+            _ => "standard input".to_owned(),
+        };
+        Origin { file, folder: folder.display().to_string(), named }
+    }
+
+    /// Opens the pipeline's checkpoint store and reads its log. Creates nothing.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) if the pipeline has no checkpoints, or if they belong to another
+    /// definition.
+    pub fn stored(&self, planned: &Planned) -> Result<(Store, Log)> {
+        let settings = &planned.plan.settings;
+        let location = settings.checkpoint_store.as_deref().ok_or_else(|| {
+            Error::invalid(format!("{}: the pipeline has no checkpoints", self.file.display()))
+                .help("SET 'checkpoint_store' to the place where its runs keep them")
+        })?;
+        let store = Store::existing(location, &settings.name)?;
+        let log = Log::read(&store)?;
+        let within = |error: Error| error.within(format!("checkpoint store {}", store.location()));
+        log.expect_definition(&planned.origin).map_err(within)?;
+        Ok((store, log))
+    }
+}
+
+/// Joins all errors of a graph into one.
+pub fn all(wrong: Vec<Error>) -> Error {
+    Error::join(wrong).unwrap_or_else(|| Error::internal("a graph was refused without a reason"))
+}
+
+/// Reads a definition, or another text file that a user has written. `-` is standard input.
+pub fn read(file: &Path) -> Result<String> {
+    let bytes = if file == Path::new("-") {
+        let mut bytes = Vec::new();
+        std::io::stdin().read_to_end(&mut bytes).map(|_| bytes)
+    } else {
+        std::fs::read(file)
+    };
+    let name = file.display();
+    let bytes = bytes.map_err(|error| Error::invalid(format!("{name}: {error}")))?;
+    text::decode(bytes).map_err(|error| error.within(name.to_string()))
+}
+
+/// Reads a definition in SQL. An operator graph is an error.
+pub fn read_sql(file: &Path) -> Result<String> {
+    match graph::is_graph(&file.display().to_string()) {
+        true => Err(Error::invalid(format!("{} is an operator graph, and the shell speaks SQL", file.display()))
+            .help("highwater tables lists its sources, steps and sinks, highwater explain shows its plan")),
+        false => read(file),
+    }
+}
+
+/// Prints the plan.
+pub fn explain(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
+    let plan = arguments.definition.plan(connectors)?;
+    plan.check()?;
+    match arguments.format {
+        Format::Text => print_line(plan.explain_text().trim_end()),
+        Format::Json => print_line(format!("{:#}", plan.explain_json())),
+        Format::Mermaid => print_line(plan.explain_mermaid().trim_end()),
+    }
+}
+
+/// Checks the definition, and prints how many sources, sinks and steps it has.
+pub fn check(arguments: &CheckArguments, connectors: &dyn Connectors) -> Result<()> {
+    let plan = arguments.definition.plan(connectors)?;
+    plan.check()?;
+    let other = arguments.definition.other_in_flink()?;
+    if !other.is_empty() {
+        let mean = if other.len() == 1 { "means" } else { "mean" };
+        eprintln!(
+            "note: {} {mean} something else in Flink, for which this definition seems to be written: SET 'dialect' = 'flink'",
+            other.join(", ")
+        );
+    }
+    let count = |number: usize, what: &str| format!("{number} {what}{}", if number == 1 { "" } else { "s" });
+    let mut counts = vec![count(plan.sources().count(), "source"), count(plan.sinks().count(), "sink")];
+    counts.extend(Some(plan.views().count()).filter(|views| *views > 0).map(|views| count(views, "served view")));
+    counts.push(count(plan.steps.len(), "step"));
+    print_line(format!("{}: {}", arguments.definition.file.display(), counts.join(", ")))
+}

@@ -1,0 +1,255 @@
+//! `highwater replay`: replays recorded epochs and prints their results. The pipeline's sinks are not written, its checkpoint store is only
+//! read.
+
+use super::explain::Definition;
+use arrow::array::{ArrayRef, Int64Array, StringArray};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use clap::{Args, ValueEnum};
+use highwater_builtin::print::{FORMAT, PrintSink};
+use highwater_checkpoint::history::{RecordedEpochs, ReplayStart};
+use highwater_connector::{self as connector, Context, Options, Shard, Sink, SinkInput};
+use highwater_core::batch::WEIGHT;
+use highwater_core::batch::{Batch, batch_of};
+use highwater_core::error::{Error, Result, nearest};
+use highwater_core::time::{Clock, Epoch, SystemClock};
+use highwater_plan::Connectors;
+use highwater_plan::expr::Expr;
+use highwater_runtime::replay::{self, EpochResults, Written};
+use highwater_sql::{self as sql, Text};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tracing::info;
+
+/// Pause before retrying a write to a blocked terminal.
+const FLUSH_PAUSE: Duration = Duration::from_millis(1);
+
+/// Arguments of `replay`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    definition: Definition,
+    /// The checkpoint after which it begins, or `start` for the pipeline's first epoch [default: as early as is recorded]
+    #[arg(long, value_name = "EPOCH", value_parser = begin)]
+    from: Option<ReplayStart>,
+    /// The last epoch; or a condition over the columns of a table that is written, such as "n > 100": it ends with the epoch of the
+    /// first row for which that is true [default: the newest checkpoint]
+    #[arg(long, value_name = "EPOCH|CONDITION")]
+    until: Option<String>,
+    /// Show only the rows of this table
+    #[arg(long, value_name = "NAME")]
+    table: Option<String>,
+    /// Format of the rows [default: a table, or a changelog if rows are retracted]
+    #[arg(long, value_enum)]
+    format: Option<Format>,
+    /// Worker threads
+    #[arg(long, short, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    workers: u16,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Format {
+    /// Aligned columns
+    Table,
+    /// An object a line
+    Json,
+    /// A change a line: +I[…] added, -U[…] and +U[…] replaced, -D[…] deleted
+    Changelog,
+}
+
+fn begin(text: &str) -> Result<ReplayStart, String> {
+    match text {
+        "start" => Ok(ReplayStart::Start),
+        epoch => epoch
+            .parse()
+            .map(ReplayStart::Checkpoint)
+            .map_err(|_| "expected the epoch of a checkpoint, or `start`".into()),
+    }
+}
+
+/// End of the replay.
+enum Until {
+    Newest,
+    Epoch(Epoch),
+    /// The epoch of the first row of this table, by its index, that satisfies the condition.
+    Row(usize, Expr),
+}
+
+/// Replays recorded epochs and prints the rows that they write.
+pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
+    let planned = arguments.definition.planned(connectors)?;
+    planned.plan.check()?;
+    let (store, _) = arguments.definition.stored(&planned)?;
+    let plan = planned.plan;
+    if let Some((_, source)) = plan.sources().find(|(_, source)| source.source.embedded()) {
+        return Err(Error::invalid("what was in the broker 'embedded' went with the run that had it")
+            .within(format!("table \"{}\"", source.table))
+            .help("epochs can be seen again of pipelines that read a broker of their own"));
+    }
+    let tables = replay::written(&plan);
+    let selected_tables = selected_tables(&tables, arguments.table.as_deref())?;
+    let until = until(arguments.until.as_deref(), &tables, &selected_tables, connectors)?;
+    let last = match until {
+        Until::Epoch(epoch) => Some(epoch),
+        Until::Newest | Until::Row(..) => None,
+    };
+    let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
+    let context = Context { embedded_broker: None, clock: Arc::clone(&clock), workers: 1 };
+    let mut printers: BTreeMap<usize, Printer> = BTreeMap::new();
+    for table in &selected_tables {
+        printers.insert(*table, Printer::new(&tables[*table], selected_tables.len() > 1, arguments.format, &context)?);
+    }
+    let recorded = RecordedEpochs::read(&store, arguments.from.unwrap_or_default(), last)?;
+    let (first, last) = (recorded.first(), recorded.last());
+    let mut replaying = replay::start(plan, &store, recorded, arguments.workers.into(), None, clock)?;
+    let mut found = None;
+    let mut show = || -> Result<()> {
+        while let Some(results) = replaying.next_epoch() {
+            if let Until::Row(table, condition) = &until
+                && satisfied(&results, *table, &tables[*table].schema, condition)?
+            {
+                found = Some(results.epoch);
+            }
+            print(&mut printers, results)?;
+            if found.is_some() {
+                break;
+            }
+        }
+        printers.values_mut().try_for_each(|printer| printer.shard.finish())
+    };
+    let show_result = show();
+    let (_, result) = replaying.finish();
+    match show_result {
+        Err(error) if closed_by_reader(&error) => return Ok(()),
+        show_result => show_result?,
+    }
+    result?;
+    match (&until, found) {
+        (Until::Row(..), Some(epoch)) => info!(epoch, "a row of this epoch is as asked for"),
+        (Until::Row(..), None) => info!(first, last, "no row of these epochs is as asked for"),
+        _ => info!(first, last, "these epochs were seen again"),
+    }
+    Ok(())
+}
+
+/// Indexes of the tables whose rows are printed.
+fn selected_tables(tables: &[Written], only: Option<&str>) -> Result<Vec<usize>> {
+    let Some(only) = only else { return Ok((0..tables.len()).collect()) };
+    let found: Vec<usize> = (0..tables.len()).filter(|at| tables[*at].table == only).collect();
+    if !found.is_empty() {
+        return Ok(found);
+    }
+    let names = || tables.iter().map(|table| table.table.as_str());
+    let error = Error::invalid(format!("the pipeline does not write a table '{only}'"));
+    Err(match nearest(only, names()) {
+        Some(near) => error.help(format!("did you mean --table {near}?")),
+        None => error.help(format!("it writes {}", names().collect::<Vec<_>>().join(", "))),
+    })
+}
+
+fn until(
+    text: Option<&str>,
+    tables: &[Written],
+    selected_tables: &[usize],
+    connectors: &dyn Connectors,
+) -> Result<Until> {
+    let Some(text) = text else { return Ok(Until::Newest) };
+    if let Ok(epoch) = text.parse() {
+        return Ok(Until::Epoch(epoch));
+    }
+    let [table] = *selected_tables else {
+        let names: Vec<&str> = selected_tables.iter().map(|table| tables[*table].table.as_str()).collect();
+        return Err(Error::invalid(
+            "the pipeline writes several tables, so a condition needs to know of which one its columns are",
+        )
+        .help(format!("--table is one of {}", names.join(", "))));
+    };
+    let condition = sql::condition(Text { name: "--until", sql: text }, &tables[table].schema, connectors)?;
+    Ok(Until::Row(table, condition))
+}
+
+/// True if a row of `table` satisfies `condition`.
+fn satisfied(results: &EpochResults, table: usize, schema: &SchemaRef, condition: &Expr) -> Result<bool> {
+    for (_, rows) in results.rows.iter().filter(|(of, _)| *of == table) {
+        let columns = rows.columns()[..schema.fields().len()].to_vec();
+        let rows = batch_of(Arc::clone(schema), columns, rows.num_rows())?;
+        if condition.filter(&rows)?.num_rows() > 0 {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn print(printers: &mut BTreeMap<usize, Printer>, results: EpochResults) -> Result<()> {
+    let epoch = results.epoch;
+    for (table, rows) in results.rows {
+        if let Some(printer) = printers.get_mut(&table) {
+            printer.write(epoch, &rows)?;
+        }
+    }
+    for printer in printers.values_mut() {
+        while !printer.shard.flush()? {
+            std::thread::sleep(FLUSH_PAUSE);
+        }
+    }
+    Ok(())
+}
+
+/// Prints the rows of one table, with their epoch as the first column. If several tables are printed, the second column is the table's
+/// name.
+struct Printer {
+    schema: SchemaRef,
+    table: Option<String>,
+    shard: Box<dyn Shard>,
+}
+
+impl Printer {
+    fn new(table: &Written, several: bool, format: Option<Format>, context: &Context) -> Result<Self> {
+        let free = |name: &str| match table.schema.index_of(name) {
+            Ok(_) => format!("__{name}"),
+            Err(_) => name.to_owned(),
+        };
+        let mut fields = vec![Arc::new(Field::new(free("epoch"), DataType::Int64, false))];
+        fields.extend(several.then(|| Arc::new(Field::new(free("table"), DataType::Utf8, false))));
+        let added = fields.len();
+        fields.extend(table.schema.fields().iter().cloned());
+        let given = format.map(|format| {
+            let name = match format {
+                Format::Table => "table",
+                Format::Json => "json",
+                Format::Changelog => "changelog",
+            };
+            (FORMAT.name.to_owned(), name.into())
+        });
+        let printed = connector::Table {
+            name: table.table.clone(),
+            schema: Arc::new(Schema::new(fields.clone())),
+            metadata: BTreeMap::new(),
+            primary_key: table.key.iter().map(|column| column + added).collect(),
+            key_trusted: true,
+            options: Options::new(given),
+        };
+        let input = SinkInput { schema: Arc::clone(&printed.schema), updating: table.updating };
+        let shard = PrintSink::new(&printed, &input)?.open(0, 1, context)?;
+        fields.extend(table.updating.then(|| Arc::new(Field::new(WEIGHT, DataType::Int64, false))));
+        let schema = Arc::new(Schema::new(fields));
+        Ok(Printer { schema, table: several.then(|| table.table.clone()), shard })
+    }
+
+    fn write(&mut self, epoch: Epoch, rows: &Batch) -> Result<()> {
+        let count = rows.num_rows();
+        let epoch = i64::try_from(epoch).unwrap_or(i64::MAX);
+        let mut columns: Vec<ArrayRef> = vec![Arc::new(Int64Array::from(vec![epoch; count]))];
+        if let Some(table) = &self.table {
+            columns.push(Arc::new(StringArray::from_iter_values(std::iter::repeat_n(table, count))));
+        }
+        columns.extend(rows.columns().iter().cloned());
+        self.shard.write(batch_of(Arc::clone(&self.schema), columns, count)?)
+    }
+}
+
+/// True if the reader of standard output has closed the pipe.
+fn closed_by_reader(error: &Error) -> bool {
+    let cause = std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<std::io::Error>());
+    cause.is_some_and(|cause| cause.kind() == std::io::ErrorKind::BrokenPipe)
+}

@@ -1,0 +1,435 @@
+//! `highwater run`: a pipeline on threads, on processes of this machine, or on several machines.
+
+pub(in crate::cli) mod child_process;
+pub(in crate::cli) mod metrics;
+pub(in crate::cli) mod progress;
+pub(in crate::cli) mod supervisor;
+
+use super::explain::{Definition, Planned, read};
+use super::run::metrics::MetricsArguments;
+use super::run::progress::{Progress, REFRESH, relay};
+use super::run::supervisor::supervise;
+use super::stop;
+use crate::cli::shell::ask::SessionThread;
+use crate::cli::signals::Signals;
+use clap::Args;
+use highwater_broker::{self as broker, Broker};
+use highwater_builtin::extensions::Extensions;
+use highwater_checkpoint::log::{Attempt, Order, Origin, Starter};
+use highwater_checkpoint::store::Store;
+use highwater_connector::Context;
+use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::fail;
+use highwater_core::time::{Clock, Epoch, Rewind, SystemClock};
+use highwater_core::tls::Tls;
+use highwater_plan::Connectors;
+use highwater_plan::{Plan, Settings};
+use highwater_runtime::mesh::{self, Deadlines, Identity, Membership, Rendezvous, Secret};
+use highwater_runtime::metrics::Role;
+use highwater_runtime::process::spawn::{Assignment, Children, spawn_with_errors, start_ticks};
+use highwater_runtime::{self as runtime, Environment, Running, StartFrom, StartOptions, Workers};
+use highwater_server::attempt::admin_socket;
+use highwater_server::attempt::child::{
+    self, BROKER_ENV, host, known_suspect, root_process, watch_supervisor, write_suspect,
+};
+use highwater_server::diagnosis::transactions::TransactionMonitor;
+use std::ffi::OsString;
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// Interval at which the end of a run is polled.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const SERVED_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Time that child processes may take to end after the workers of their parent.
+const CHILD_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Arguments of `run`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    definition: Definition,
+    /// Worker threads in each process
+    #[arg(long, short, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    workers: u16,
+    /// Processes on this machine
+    #[arg(long, default_value_t = 1, value_name = "N", conflicts_with = "hosts", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    processes: u16,
+    /// Processes on several machines: a file with the HOST:PORT of each, the same on each machine
+    #[arg(long, value_name = "FILE", requires = "process")]
+    hosts: Option<PathBuf>,
+    /// Index of this process's address in the hosts file, from 0
+    #[arg(long, value_name = "I", requires = "hosts")]
+    process: Option<usize>,
+    /// Address to listen at, if that is not this process's address in the hosts file
+    #[arg(long, value_name = "HOST:PORT", requires = "hosts")]
+    bind: Option<String>,
+    /// The secret that the processes share: 64 hex digits in a file, or in HIGHWATER_MESH_SECRET
+    #[arg(long, value_name = "FILE", requires = "hosts")]
+    secret_file: Option<PathBuf>,
+    /// Encrypt the connections between the machines: a folder with ca.pem, cert.pem and key.pem
+    #[arg(long, value_name = "DIR", requires = "hosts")]
+    tls: Option<PathBuf>,
+    /// Time to wait for the other processes to come
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
+    connect_timeout: Duration,
+    /// Time for which another process may be silent before it counts as dead
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
+    peer_timeout: Duration,
+    /// Begin at a savepoint: its name, or the directory or URL to which it was moved
+    #[arg(long, value_name = "NAME|PLACE", help_heading = "Checkpoints", conflicts_with = "fall_back_to")]
+    from_savepoint: Option<String>,
+    /// Begin at an earlier checkpoint; what was published after it is published again
+    #[arg(long, value_name = "EPOCH", help_heading = "Checkpoints")]
+    fall_back_to: Option<Epoch>,
+    /// Drop all state and read the input again, from `beginning` or from a time, into the same tables
+    #[arg(long, value_name = "FROM", help_heading = "Checkpoints", conflicts_with_all = ["from_savepoint", "fall_back_to"])]
+    reprocess: Option<Rewind>,
+    /// Keep the newest checkpoint as savepoint before-change-EPOCH before anything is read
+    #[arg(long, help_heading = "Checkpoints")]
+    save_first: bool,
+    /// The state of operators that the definition does not have any more may be dropped
+    #[arg(long, help_heading = "Checkpoints")]
+    allow_dropped_state: bool,
+    /// Input that is gone, such as records that a topic has deleted, may be left out
+    #[arg(long, help_heading = "Checkpoints")]
+    accept_gap: bool,
+    /// Records that a checkpoint has kept for a sink, and that its topic refuses for good, may be left out
+    #[arg(long, help_heading = "Checkpoints")]
+    skip_refused: bool,
+    /// Take the pipeline over from the server that runs it
+    #[arg(long, help_heading = "Checkpoints")]
+    take_over: bool,
+    /// End when the run dies, instead of going on from the last checkpoint by itself
+    #[arg(long, help_heading = "Checkpoints")]
+    no_restart: bool,
+    /// Read statements while it runs: SELECT and SUBSCRIBE over its materialized views, SHOW VIEWS; it ends with them
+    #[arg(long)]
+    ask: bool,
+    #[command(flatten)]
+    metrics: MetricsArguments,
+    /// No live line, even on a terminal
+    #[arg(long)]
+    no_progress: bool,
+}
+
+/// The role of this process in the run.
+enum ProcessRole {
+    /// The only process.
+    Single,
+    /// Process 0 on this machine, which has started the others.
+    Parent(Children),
+    /// A process that process 0 has started.
+    Child,
+    /// One process of a run on several machines.
+    Host,
+}
+
+/// Runs the pipeline. Statements of `--ask` may call the functions of `extensions`.
+pub fn run(arguments: Arguments, connectors: &dyn Connectors, extensions: &Extensions) -> Result<()> {
+    let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
+    let assignment = Assignment::from_env()?;
+    let signals = Signals::listen(assignment.is_some(), &clock)?;
+    let Planned { plan, origin } = arguments.definition.planned(connectors)?;
+    plan.check()?;
+    let stored = plan.settings.checkpoint_store.is_some();
+    arguments.refuse_without(stored)?;
+    arguments.check_interactive(&plan)?;
+    let supervised = assignment.is_none() && watch_supervisor()?;
+    let attempt = child::attempt()?;
+    let standalone = assignment.is_none() && !supervised;
+    if standalone
+        && stored
+        && !arguments.no_restart
+        && !arguments.ask
+        && arguments.hosts.is_none()
+        && arguments.definition.file != Path::new("-")
+    {
+        let broker = if plan.needs_embedded_broker() { Some(embedded_broker(&arguments)?) } else { None };
+        return supervise(&plan, broker.as_ref().map(Broker::address).as_deref(), &clock, signals);
+    }
+    let process = assignment.as_ref().map(|child| child.process).or(arguments.process);
+    fail::set_process(process.unwrap_or_default());
+    let on_machine = assignment.as_ref().map_or(0, |child| child.process);
+    let listener = arguments.metrics.open(on_machine)?;
+    let broker = if standalone && plan.needs_embedded_broker() { Some(embedded_broker(&arguments)?) } else { None };
+    let address = broker.as_ref().map(Broker::address).or_else(|| std::env::var(BROKER_ENV).ok());
+    let live = !arguments.no_progress
+        && assignment.is_none()
+        && !arguments.ask
+        && std::io::stderr().is_terminal()
+        && !(std::io::stdout().is_terminal() && plan.sinks().any(|(_, sink)| sink.connector == "print"));
+    let (workers, role) = join(&arguments, assignment, &plan, attempt.as_ref(), address.as_deref(), live, &clock)?;
+    // only process 0 looks for requests in the store: another one could pass a drain on only as a stop
+    let store = match (&plan.settings.checkpoint_store, process.unwrap_or_default()) {
+        (Some(location), 0) => Some(Store::open(location, &plan.settings.name)?),
+        _ => None,
+    };
+    let start_options = arguments.start_options(origin, attempt);
+    let context = Context { embedded_broker: address.clone(), clock: Arc::clone(&clock), workers: 1 };
+    let monitor = (process.unwrap_or_default() == 0).then(|| TransactionMonitor::new(&plan, context));
+    let environment = Environment { embedded_broker: address, start_options, ..Environment::new(Arc::clone(&clock)) };
+    let interactive = arguments.ask && !matches!(role, ProcessRole::Child);
+    let known = interactive.then(|| arguments.definition.with_functions(extensions)).transpose()?;
+    let memory_limit = plan.settings.memory_limit.or_else(highwater_runtime::process::memory::container_limit);
+    let plan = Plan { settings: Settings { memory_limit, ..plan.settings }, ..plan };
+    signals.starting();
+    let running = runtime::start_with(plan, workers, environment)?;
+    if let Some(listener) = listener {
+        listener.serve(&running)?;
+    }
+    if let Some(first) = child::admin_socket() {
+        let processes = if matches!(role, ProcessRole::Single) { 1 } else { usize::from(arguments.processes) };
+        let mut views = running.views();
+        if !views.list().is_empty() {
+            let functions = arguments.definition.with_functions(extensions).unwrap_or_else(|_| extensions.clone());
+            views = views.knowing(Arc::new(functions));
+        }
+        // the pipeline runs even if its admin socket cannot be opened
+        if let Err(error) = admin_socket::open(
+            &admin_socket::path_of(&first, on_machine),
+            &running,
+            processes,
+            views,
+            monitor,
+            metrics::routes(&running),
+        ) {
+            tracing::warn!("{error}");
+        }
+    }
+    let over = Arc::new(AtomicBool::new(false));
+    if let Some(store) = store {
+        let (run_control, over) = (running.control(), Arc::clone(&over));
+        let listen = move || stop::listen(&store, &run_control, &|| over.load(Ordering::Acquire));
+        let thread = std::thread::Builder::new().name("requests".into()).spawn(listen);
+        thread.map_err(|error| Error::unavailable("no thread is left").caused_by(error))?;
+    }
+    let run_control = running.control();
+    let session = known.map(|known| SessionThread::start(running.views(), &run_control, known)).transpose()?;
+    signals.running(Arc::clone(&run_control), session.as_ref().map(SessionThread::control));
+    let result = wait_with_progress(running, &role, live, &clock);
+    signals.close();
+    if let Some(suspect) = run_control.suspect() {
+        write_suspect(&suspect);
+    }
+    over.store(true, Ordering::Release);
+    let session_result = session.map_or(Ok(()), |session| session.end(&result));
+    match (result.and(session_result), role) {
+        // process 0 knows of the failure and reports it for all
+        (Err(_), ProcessRole::Child) => std::process::exit(0),
+        (result, ProcessRole::Parent(children)) => result.and_then(|()| children.wait(CHILD_EXIT_TIMEOUT)),
+        (result, _) => result,
+    }
+}
+
+impl Arguments {
+    /// Refuses options about checkpoints if the pipeline has none.
+    fn refuse_without(&self, stored: bool) -> Result<()> {
+        let given = [
+            (self.from_savepoint.is_some(), "--from-savepoint"),
+            (self.fall_back_to.is_some(), "--fall-back-to"),
+            (self.reprocess.is_some(), "--reprocess"),
+            (self.save_first, "--save-first"),
+            (self.allow_dropped_state, "--allow-dropped-state"),
+            (self.accept_gap, "--accept-gap"),
+            (self.skip_refused, "--skip-refused"),
+            (self.take_over, "--take-over"),
+        ];
+        match given.into_iter().find(|(given, _)| *given && !stored) {
+            Some((_, name)) => Err(Error::invalid(format!("{name} is about checkpoints, and the pipeline has none"))
+                .help("SET 'checkpoint_store' to a directory")),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses `--ask` if there is no view to query, or no way to read statements.
+    fn check_interactive(&self, plan: &Plan) -> Result<()> {
+        if !self.ask {
+            return Ok(());
+        }
+        if plan.views().next().is_none() {
+            return Err(Error::invalid("--ask is about materialized views, and the pipeline has none")
+                .help("declare one: CREATE MATERIALIZED VIEW name AS SELECT …"));
+        }
+        if self.definition.file == Path::new("-") {
+            return Err(Error::invalid("standard input cannot be both the definition and the statements of --ask")
+                .help("put the definition into a file"));
+        }
+        if self.process.unwrap_or_default() > 0 {
+            return Err(Error::invalid("the rows of views are in process 0").help("give --ask to that one"));
+        }
+        Ok(())
+    }
+
+    /// Start options from the command line: the checkpoint to restore, permitted exceptions, and the process that starts the run. The
+    /// pipeline's definition is at `definition`.
+    fn start_options(&self, definition: Origin, attempt: Option<Attempt>) -> StartOptions {
+        let from = match (&self.from_savepoint, self.fall_back_to) {
+            (Some(savepoint), _) => StartFrom::Savepoint(savepoint.clone()),
+            (None, Some(epoch)) => StartFrom::Checkpoint(epoch),
+            (None, None) => self.reprocess.map_or(StartFrom::Latest, StartFrom::Input),
+        };
+        let process = root_process();
+        let starter = Starter {
+            definition,
+            host: host(),
+            process,
+            start_ticks: start_ticks(process).unwrap_or_default(),
+            at: 0,
+            takeovers: 0,
+        };
+        let Arguments { allow_dropped_state: drop_state, accept_gap, skip_refused, take_over, save_first, .. } = *self;
+        let order = Order { attempt, take_over };
+        let (isolate, starter) = (known_suspect(), Some(starter));
+        StartOptions { from, save_first, drop_state, accept_gap, skip_refused, isolate, starter, order }
+    }
+}
+
+/// Connects with the other processes of the run, if it has any. While the `live` line is shown, log lines of child processes go above it.
+fn join(
+    arguments: &Arguments,
+    assignment: Option<Assignment>,
+    plan: &Plan,
+    attempt: Option<&Attempt>,
+    broker: Option<&str>,
+    live: bool,
+    clock: &Arc<dyn Clock>,
+) -> Result<(Workers, ProcessRole)> {
+    // after repeated crashes one worker reads all rows, so that the row being read is the one that crashes it
+    let threads = if known_suspect().is_some() { 1 } else { usize::from(arguments.workers) };
+    let deadlines =
+        Deadlines { connect: arguments.connect_timeout, peer_timeout: arguments.peer_timeout, ..Deadlines::default() };
+    let identity = |secret| Identity {
+        pipeline: plan.settings.name.clone(),
+        // processes of two attempts never belong together
+        generation: attempt.map_or(1, |attempt| attempt.number),
+        fingerprint: plan.fingerprint(),
+        secret,
+    };
+    let tls = arguments.tls.as_deref().map(Tls::open).transpose()?.map(Arc::new);
+    let connect = |secret, process, processes, rendezvous| {
+        let membership = Membership { process, processes, threads, rendezvous };
+        mesh::join_with_tls(&identity(secret), membership, deadlines.clone(), tls.clone(), Arc::clone(clock))
+    };
+    let missing = || {
+        Error::invalid("the processes share no secret")
+            .help("put 64 hex digits into a file for --secret-file, or into HIGHWATER_MESH_SECRET")
+    };
+    if let Some(child) = assignment {
+        child.end_with_parent()?;
+        let secret = Secret::load(None)?.ok_or_else(missing)?;
+        let mesh = connect(secret, child.process, child.processes, Rendezvous::Dial(child.coordinator))?;
+        return Ok((Workers::Mesh(mesh), ProcessRole::Child));
+    }
+    if let Some(file) = &arguments.hosts {
+        let addresses = read_hosts(file)?;
+        let secret = Secret::load(arguments.secret_file.as_deref())?.ok_or_else(missing)?;
+        let rendezvous = Rendezvous::Hosts { addresses: addresses.clone(), bind: arguments.bind.clone() };
+        let process = arguments.process.unwrap_or_default();
+        let mesh = connect(secret, process, addresses.len(), rendezvous).map_err(|error| match error.kind() {
+            // another process has the port; a server's next attempt gets other ports
+            ErrorKind::Fenced if attempt.is_some() => Error::unavailable(error.to_string()),
+            _ => error,
+        })?;
+        return Ok((Workers::Mesh(mesh), ProcessRole::Host));
+    }
+    let processes = if known_suspect().is_some() { 1 } else { usize::from(arguments.processes) };
+    if processes == 1 {
+        return Ok((Workers::Threads(threads), ProcessRole::Single));
+    }
+    if arguments.definition.file == Path::new("-") {
+        return Err(Error::invalid("several processes cannot all read the definition from standard input")
+            .help("put it into a file"));
+    }
+    let secret = Secret::generate()?;
+    let (rendezvous, coordinator) = Rendezvous::coordinate()?;
+    let own_arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
+    let environment: Vec<(OsString, OsString)> =
+        broker.map(|address| (BROKER_ENV.into(), address.into())).into_iter().collect();
+    let errors = live.then(relay).transpose()?;
+    let children = spawn_with_errors(processes, coordinator, &secret, &own_arguments, &environment, errors.as_ref())?;
+    let watched = children.clone();
+    let mesh = connect(secret, 0, processes, rendezvous.unless(move || watched.failure()))?;
+    Ok((Workers::Mesh(mesh), ProcessRole::Parent(children)))
+}
+
+/// Shows the progress of the run until it ends, and returns its result.
+fn wait_with_progress(running: Running, role: &ProcessRole, live: bool, clock: &Arc<dyn Clock>) -> Result<()> {
+    let run_control = running.control();
+    let quiet = matches!(role, ProcessRole::Child);
+    let start = clock.monotonic();
+    let elapsed = || clock.monotonic().saturating_sub(start);
+    let mut progress = Progress::new(live);
+    let mut last_refresh = Duration::ZERO;
+    // poll rarely under a server: it has many idle pipelines, and exit latency matters only after a stop request
+    let longest = if child::admin_socket().is_some() { SERVED_POLL_INTERVAL } else { POLL_INTERVAL };
+    while !running.finished() {
+        // the duration that a short run reports stays exact to 5 %
+        let pause = (elapsed() / 20).clamp(Duration::from_millis(1), longest);
+        std::thread::sleep(if run_control.stopping() { POLL_INTERVAL } else { pause });
+        if !quiet && elapsed().saturating_sub(last_refresh) >= REFRESH {
+            last_refresh = elapsed();
+            progress.show(last_refresh, running.snapshot());
+        }
+    }
+    let peers = running.peers();
+    let (last, result) = running.wait();
+    let result = match result {
+        // such as a broker that does not respond: a run that is being stopped does not wait for it
+        Err(error)
+            if run_control.stopping() && error.kind() == ErrorKind::Unavailable && last.rows(Role::Source) == 0 =>
+        {
+            tracing::warn!("stopped before it had read anything: {error}");
+            Ok(())
+        }
+        result => result,
+    };
+    if !quiet {
+        let outcome = match (&result, run_control.stopping()) {
+            (Err(_), _) => "failed",
+            (_, true) => "stopped",
+            _ => "finished",
+        };
+        progress.finish(elapsed(), &last, outcome);
+    }
+    match (result, role, peers) {
+        (Err(error), ProcessRole::Parent(children), Some(peers)) => Err(children.explain(error, &peers)),
+        (result, ..) => result,
+    }
+}
+
+/// Reads the addresses of a hosts file: one per line, or separated by white space, commas or semicolons.
+fn read_hosts(file: &Path) -> Result<Vec<String>> {
+    let within = |error: Error| error.within(file.display().to_string());
+    let text = read(file)?;
+    let mut hosts: Vec<String> = Vec::new();
+    for (number, line) in text.lines().enumerate() {
+        let line = line.split('#').next().unwrap_or_default();
+        for host in line.split(|c: char| c.is_whitespace() || matches!(c, ',' | ';')).filter(|host| !host.is_empty()) {
+            let wrong = |what: &str| within(Error::invalid(format!("line {}: '{host}' {what}", number + 1)));
+            let (name, port) = host.rsplit_once(':').unwrap_or((host, ""));
+            if name.is_empty() || port.parse::<u16>().is_err() {
+                return Err(wrong("is no HOST:PORT").help("write one HOST:PORT a line, such as 10.0.0.1:7000"));
+            }
+            if hosts.iter().any(|known| known == host) {
+                return Err(wrong("is there twice").help("each process listens at an address of its own"));
+            }
+            hosts.push(host.to_owned());
+        }
+    }
+    match hosts.is_empty() {
+        true => Err(within(Error::invalid("no hosts")).help("write one HOST:PORT a line")),
+        false => Ok(hosts),
+    }
+}
+
+fn embedded_broker(arguments: &Arguments) -> Result<Broker> {
+    if arguments.hosts.is_some() {
+        return Err(Error::invalid("the broker 'embedded' lives in one process, so several machines cannot use it")
+            .help("name a broker that all of them reach in 'properties.bootstrap.servers'"));
+    }
+    Broker::start(broker::Config { listen: "127.0.0.1:0".into(), ..broker::Config::default() })
+}

@@ -1,0 +1,132 @@
+//! The supervisor: restarts a pipeline that has checkpoints. It runs the pipeline in a child process, and starts a new generation when that
+//! dies.
+//!
+//! Errors that a user has to fix end the run: a wrong definition, bad input, a damaged checkpoint, a newer generation
+//! elsewhere. After a crash, or if an external system does not respond, the supervisor restarts the pipeline, at first
+//! without delay and then with longer and longer pauses.
+
+use super::child_process::Supervised;
+use crate::cli::signals::Signals;
+use highwater_checkpoint::log::Log;
+use highwater_checkpoint::store::Store;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Clock, Epoch};
+use highwater_plan::Plan;
+use highwater_runtime::process::spawn::own_program;
+use highwater_server::attempt::child::{ChildEnvironment, ExitReport};
+use highwater_server::attempt::restarts::{End, Next, Restarts, Termination, crash_loop_error, leave_out};
+use rand::Rng;
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::sync::Arc;
+use std::thread;
+
+/// Options with a value that only the first generation gets: later ones resume from checkpoints of their own.
+const FIRST_START_OPTIONS: [&str; 3] = ["--reprocess", "--from-savepoint", "--fall-back-to"];
+/// Options without a value that only the first generation gets.
+const FIRST_START_FLAGS: [&str; 3] = ["--save-first", "--accept-gap", "--allow-dropped-state"];
+
+/// Runs `plan`, generation after generation, until it ends. `signals` are forwarded to its process.
+pub fn supervise(plan: &Plan, broker: Option<&str>, clock: &Arc<dyn Clock>, signals: Signals) -> Result<()> {
+    let location = plan.settings.checkpoint_store.as_deref();
+    let location = location.ok_or_else(|| Error::internal("there is nothing to go on from without checkpoints"))?;
+    let store = Store::open(location, &plan.settings.name)?;
+    let supervised = Arc::new(Supervised::default());
+    signals.supervising(&supervised);
+    let notes = tempfile::tempdir().map_err(|error| Error::unavailable(format!("no temporary directory: {error}")))?;
+    let mut restarts = Restarts::default();
+    let initial = newest(&store);
+    let mut before = initial;
+    loop {
+        let since = clock.monotonic();
+        let first = newest(&store) == initial;
+        let environment = ChildEnvironment {
+            notes: notes.path().to_owned(),
+            suspect: restarts.suspect(),
+            broker,
+            ..ChildEnvironment::default()
+        };
+        let (how, crashed) = match generation(first, &environment, &supervised)? {
+            End::Success => break,
+            End::Fatal(code) => {
+                signals.close();
+                std::process::exit(code);
+            }
+            End::SignalledEarly { .. } if supervised.stop_requested() => {
+                tracing::info!("stopped before it began");
+                break;
+            }
+            End::Restartable { how, .. } if supervised.stop_requested() => {
+                signals.close();
+                return Err(Error::unavailable(format!("while it was to stop {how}"))
+                    .help("what is committed is safe: run it again, and it goes on from the last checkpoint"));
+            }
+            End::Restartable { how, crashed } => (how, crashed),
+            End::SignalledEarly { how } => (how, false),
+        };
+        let now = newest(&store);
+        let read = ExitReport::take(notes.path()).suspect;
+        let uptime = clock.monotonic().saturating_sub(since);
+        let termination = Termination { crashed, advanced: now > before, uptime, read };
+        before = now;
+        let pause = match restarts.next(termination, |table| skips_bad_rows(plan, table)) {
+            Next::Restart { pause, leave_out: row } => {
+                row.iter().try_for_each(|row| leave_out(&store, row))?;
+                pause
+            }
+            Next::GiveUp { row } => {
+                signals.close();
+                return Err(crash_loop_error(&how, now, row.as_ref()));
+            }
+        };
+        let jitter = rand::rng().random_range(0.75..1.25);
+        tracing::warn!("{how}; a new generation starts in {}", humantime::format_duration(pause));
+        thread::sleep(pause.mul_f64(jitter));
+    }
+    signals.close();
+    Ok(())
+}
+
+/// True if the table's `on_error` allows skipping bad rows.
+fn skips_bad_rows(plan: &Plan, table: &str) -> bool {
+    plan.sources().any(|(_, source)| source.table == table && source.bad.on_bad.is_tolerant())
+}
+
+/// The last committed checkpoint, if the log can be read.
+fn newest(store: &Store) -> Option<Epoch> {
+    Log::read(store).ok()?.last_epoch()
+}
+
+/// Runs one generation, from its start to its end. `first` is true for the first one of this supervisor.
+fn generation(first: bool, environment: &ChildEnvironment, supervised: &Supervised) -> Result<End> {
+    let cannot = |error: std::io::Error| {
+        Error::unavailable(format!("cannot start a process: {error}")).help("see the limits on processes and memory")
+    };
+    let program = own_program().map_err(cannot)?;
+    let mut command = Command::new(program);
+    command.args(arguments(first));
+    environment.apply_to(&mut command)?;
+    if let Some(suspect) = environment.suspect {
+        tracing::warn!(table = suspect.table, "the next generation reads row by row, on one worker");
+    }
+    // in its own process group the child gets no Ctrl-C from the terminal: the supervisor forwards it once
+    let status = supervised.run(command.process_group(0)).map_err(cannot)?;
+    Ok(End::of(status))
+}
+
+/// The arguments of this process, for a child. Later generations do not get [`FIRST_START_OPTIONS`] and [`FIRST_START_FLAGS`].
+fn arguments(first: bool) -> Vec<OsString> {
+    let mut kept = Vec::new();
+    let mut given = std::env::args_os().skip(1);
+    while let Some(argument) = given.next() {
+        let text = argument.to_string_lossy().into_owned();
+        let once = FIRST_START_OPTIONS.iter().find(|once| text == **once || text.starts_with(&format!("{once}=")));
+        match once {
+            Some(once) if !first => drop((text == **once).then(|| given.next())),
+            None if !first && FIRST_START_FLAGS.contains(&text.as_str()) => {}
+            _ => kept.push(argument),
+        }
+    }
+    kept
+}

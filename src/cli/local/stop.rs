@@ -1,0 +1,138 @@
+//! `highwater stop` and `highwater savepoint`: control a pipeline through its checkpoint store.
+//!
+//! A request to stop is an object in the store, which the running generation polls for. The response is the `Stop`
+//! record in the log. So it works from any machine that reaches the store, and needs no open port.
+
+use super::explain::Definition;
+use crate::cli::print_line;
+use crate::cli::remote::client::{Output, ServerArguments};
+use crate::cli::remote::pipelines;
+use clap::Args;
+use highwater_checkpoint::control::StopRequest;
+use highwater_checkpoint::log::{Log, Record};
+use highwater_checkpoint::savepoint;
+use highwater_checkpoint::store::Store;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Clock, SystemClock};
+use highwater_plan::Connectors;
+use highwater_runtime::process::control::RunControl;
+use highwater_server::cluster::request::StopOptions;
+use serde_json::json;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval at which requests and responses are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Arguments of `stop`.
+#[derive(Debug, Args)]
+pub struct StopArguments {
+    #[command(flatten)]
+    definition: Definition,
+    /// Close all windows first, as if the input had ended; the pipeline is then finished
+    #[arg(long)]
+    drain: bool,
+    /// Keep the last checkpoint as a savepoint of this name
+    #[arg(long, value_name = "NAME")]
+    savepoint: Option<String>,
+    /// Time to wait until it has stopped
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = humantime::parse_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    server: ServerArguments,
+}
+
+/// Arguments of `savepoint`.
+#[derive(Debug, Args)]
+pub struct SavepointArguments {
+    #[command(flatten)]
+    definition: Definition,
+    /// Name of the savepoint: letters, digits, `-` and `_`
+    #[arg(value_name = "NAME")]
+    name: String,
+}
+
+/// Stops the pipeline wherever it runs, with a last checkpoint. A name without a file is that of a pipeline on a server.
+pub fn stop(arguments: &StopArguments, connectors: &dyn Connectors) -> Result<()> {
+    let server = &arguments.server;
+    // without a server the argument is a definition, which has to be there
+    if let Some(name) = pipelines::name_from_argument(&arguments.definition.file)
+        && (server.is_given() || server.client()?.is_reachable())
+    {
+        let options = StopOptions { drain: arguments.drain, savepoint: arguments.savepoint.clone() };
+        return pipelines::stop(&name, server, &options, arguments.timeout);
+    }
+    let (store, mut log) = arguments.definition.stored(&arguments.definition.planned(connectors)?)?;
+    let generation = log.generation();
+    let within = |error: Error| error.within(format!("checkpoint store {}", store.location()));
+    if let Some((_, Record::Stop { how, .. })) = log.records().last() {
+        return Err(within(Error::invalid(format!("the pipeline does not run: generation {generation} has {how}"))));
+    }
+    if generation == 0 {
+        return Err(within(Error::invalid("the pipeline has never run")));
+    }
+    StopRequest { drain: arguments.drain }.send(&store, generation)?;
+    let clock = SystemClock::default();
+    let stopped = loop {
+        log.refresh()?;
+        let end = log.records().iter().find_map(|(_, record)| match record {
+            Record::Stop { generation: of, how } if *of == generation => Some(how.clone()),
+            _ => None,
+        });
+        if let Some(how) = end {
+            break how;
+        }
+        if log.generation() > generation {
+            return Err(within(Error::unavailable("a new generation has begun meanwhile").help("stop that one")));
+        }
+        if clock.monotonic() >= arguments.timeout {
+            let waited = humantime::format_duration(arguments.timeout);
+            return Err(within(Error::unavailable(format!("generation {generation} has not stopped within {waited}")))
+                .help("does it run? what a run that has died leaves behind is its last checkpoint: nothing has to be stopped"));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    };
+    match (arguments.server.output, log.last_epoch()) {
+        (Output::Json, epoch) => {
+            print_line(json!({ "generation": generation, "status": stopped, "checkpoint": epoch }))?;
+        }
+        (Output::Text, Some(epoch)) => {
+            print_line(format!("generation {generation} has {stopped} with checkpoint {epoch}"))?;
+        }
+        (Output::Text, None) => print_line(format!("generation {generation} has {stopped} without a checkpoint"))?,
+    }
+    match &arguments.savepoint {
+        Some(name) => keep(&store, &mut log, name),
+        None => Ok(()),
+    }
+}
+
+/// Keeps the newest checkpoint as a savepoint.
+pub fn save(arguments: &SavepointArguments, connectors: &dyn Connectors) -> Result<()> {
+    let (store, mut log) = arguments.definition.stored(&arguments.definition.planned(connectors)?)?;
+    keep(&store, &mut log, &arguments.name)
+}
+
+fn keep(store: &Store, log: &mut Log, name: &str) -> Result<()> {
+    let newest = log.latest_checkpoint().map(|committed| committed.epoch);
+    let epoch = newest.ok_or_else(|| Error::invalid("the pipeline has no checkpoint yet"))?;
+    let place = savepoint::save(store, log, log.generation(), epoch, name)?;
+    print_line(format!("savepoint {name}: checkpoint {epoch}, in {place}"))
+}
+
+/// Polls for requests and stops the run by `run_control`, until `over` returns true. Called on a dedicated thread.
+pub fn listen(store: &Store, run_control: &Arc<RunControl>, over: &dyn Fn() -> bool) {
+    while !over() {
+        std::thread::sleep(POLL_INTERVAL);
+        let generation = run_control.generation();
+        // if the store does not respond now, the next poll may succeed
+        let found = (generation > 0).then(|| StopRequest::find(store, generation));
+        let Some(Ok(Some(request))) = found else { continue };
+        match request.drain {
+            true => run_control.drain(),
+            false => run_control.stop(),
+        }
+        tracing::info!("stopping, because `highwater stop` asks for it");
+        return;
+    }
+}

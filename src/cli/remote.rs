@@ -1,0 +1,8 @@
+//! Commands that use the API of a server.
+
+pub(super) mod client;
+pub(super) mod context;
+pub(super) mod node;
+pub(super) mod pipelines;
+pub(super) mod top;
+pub(super) mod why;

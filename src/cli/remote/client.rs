@@ -1,0 +1,273 @@
+//! The HTTP client of `highwater server`, shared by the commands that use its API.
+
+use super::context::file::{Context, Contexts, local_address};
+use crate::cli::escape::{escape_strings, escaped};
+use crate::cli::local::explain::read;
+use crate::cli::print_line;
+use clap::{Args, ValueEnum};
+use highwater_core::error::{Error, Result};
+use highwater_core::tls::certificates;
+use highwater_server::api::problem::Problem;
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Method, Response, Url};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::io::{ErrorKind, Write};
+use std::time::Duration;
+
+/// Connect timeout and response timeout. Planning a definition may take a minute.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The server to ask, and the format of its answer.
+#[derive(Debug, Clone, Args)]
+pub struct ServerArguments {
+    /// Address of the server; else HIGHWATER_SERVER, the current context, or the server on this machine
+    #[arg(long, value_name = "URL", help_heading = "Server")]
+    server: Option<String>,
+    /// A server by the name that `highwater context` has for it
+    #[arg(long, value_name = "NAME", conflicts_with = "server", help_heading = "Server")]
+    context: Option<String>,
+    /// Format of the answer
+    #[arg(long, value_enum, default_value_t = Output::Text, value_name = "FORMAT", help_heading = "Server")]
+    pub output: Output,
+}
+
+/// A format of answers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Output {
+    /// For people
+    Text,
+    /// For programs
+    Json,
+}
+
+/// A connection to a server.
+pub struct Client {
+    address: Url,
+    token: Option<String>,
+    http: reqwest::Client,
+    runtime: tokio::runtime::Runtime,
+    output: Output,
+}
+
+/// Parses the address of a server.
+pub fn parse_address(address: &str) -> Result<Url> {
+    let wrong = |problem: &str| {
+        Error::invalid(format!("'{address}' is not the address of a server: {problem}"))
+            .help(format!("it looks like {}", local_address()))
+    };
+    let url = Url::parse(address).map_err(|error| wrong(&error.to_string()))?;
+    match url.scheme() {
+        "http" | "https" => Ok(url),
+        _ => Err(wrong("it begins with http:// or https://")),
+    }
+}
+
+/// Parses a response. If it is shown as text, its strings are escaped.
+fn parse<T: DeserializeOwned>(reply: &str, output: Output) -> serde_json::Result<T> {
+    let mut value = serde_json::from_str(reply)?;
+    if output == Output::Text {
+        escape_strings(&mut value);
+    }
+    serde_json::from_value(value)
+}
+
+impl ServerArguments {
+    /// The address that `--server` gives, or the environment if no option names a server.
+    fn given_address(&self) -> Option<String> {
+        let inherited =
+            || std::env::var("HIGHWATER_SERVER").ok().filter(|address| !address.is_empty() && self.context.is_none());
+        self.server.clone().or_else(inherited)
+    }
+
+    /// True if an option or the environment names a server.
+    pub fn is_given(&self) -> bool {
+        self.context.is_some() || self.given_address().is_some()
+    }
+
+    /// A client for this server. Nothing is sent yet.
+    pub fn client(&self) -> Result<Client> {
+        let context = match self.given_address() {
+            Some(server) => Context { server, ..Context::default() },
+            None => Contexts::read()?.get(self.context.as_deref())?,
+        };
+        let address = parse_address(&context.server)?;
+        let inherited = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let token = context.token_file.as_deref().map(read).transpose()?.or_else(|| inherited("HIGHWATER_TOKEN"));
+        // a token never travels in clear text, and a server without TLS needs none
+        let token = token.filter(|_| address.scheme() == "https").map(|token| token.trim().to_owned());
+        if token.as_ref().is_some_and(|token| !token.chars().all(|c| c.is_ascii_graphic())) {
+            return Err(Error::invalid("the token is not one word")
+                .help("use what `highwater token` has printed, not the server's file"));
+        }
+        let cannot = |error: &dyn std::fmt::Display| Error::unavailable(format!("no client: {error}"));
+        // a proxy is for remote hosts, and cannot reach this machine's loopback
+        let mut http = reqwest::Client::builder().connect_timeout(CONNECT_TIMEOUT).no_proxy();
+        if let Some(file) = context.ca.or_else(|| inherited("HIGHWATER_CA").map(Into::into)) {
+            let roots: Result<Vec<_>, _> =
+                certificates(&file)?.iter().map(|der| reqwest::Certificate::from_der(der)).collect();
+            http = http.tls_certs_only(roots.map_err(|error| cannot(&error))?);
+        }
+        // the server closes idle connections, which a client that sleeps between its requests would not notice
+        let http = http.pool_max_idle_per_host(0).build();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        Ok(Client {
+            address,
+            token,
+            http: http.map_err(|error| cannot(&error))?,
+            runtime: runtime.map_err(|error| cannot(&error))?,
+            output: self.output,
+        })
+    }
+}
+
+impl Client {
+    /// True if something listens at the server's address. A TLS address was configured explicitly, so its errors are
+    /// worth showing.
+    pub fn is_reachable(&self) -> bool {
+        let reply =
+            self.runtime.block_on(async { self.http.get(self.address.clone()).timeout(CONNECT_TIMEOUT).send().await });
+        !reply.is_err_and(|error| error.is_connect() && self.address.scheme() == "http")
+    }
+
+    /// Sends a request without a body.
+    pub fn get<T: DeserializeOwned>(&self, path: &[&str]) -> Result<T> {
+        self.request_json(Method::GET, path, &[], None)
+    }
+
+    /// Sends a request that changes something.
+    pub fn send<T: DeserializeOwned>(&self, method: Method, path: &[&str], body: &impl Serialize) -> Result<T> {
+        self.send_with(method, path, &[], body)
+    }
+
+    /// As [`Client::send`], with parameters.
+    pub fn send_with<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &[&str],
+        query: &[(&str, String)],
+        body: &impl Serialize,
+    ) -> Result<T> {
+        let body = serde_json::to_string(body).map_err(|error| Error::internal(error.to_string()))?;
+        self.request_json(method, path, query, Some(body))
+    }
+
+    fn request_json<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &[&str],
+        query: &[(&str, String)],
+        body: Option<String>,
+    ) -> Result<T> {
+        self.runtime.block_on(async {
+            let response = self.respond(method, path, query, body, Some(RESPONSE_TIMEOUT)).await?;
+            let text = response.text().await.map_err(|error| self.failed(&error))?;
+            parse(&text, self.output).map_err(|error| self.invalid_response(&error.to_string()))
+        })
+    }
+
+    /// Writes the lines at `path` to standard output as they come, until they end or the pipe is closed.
+    pub fn copy(&self, path: &[&str], query: &[(&str, String)]) -> Result<()> {
+        self.runtime.block_on(async {
+            let mut response = self.respond(Method::GET, path, query, None, None).await?;
+            let mut out = std::io::stdout().lock();
+            let (mut pending, mut ended) = (Vec::new(), false);
+            while !ended {
+                let chunk = response.chunk().await.map_err(|error| self.failed(&error))?;
+                ended = chunk.is_none();
+                pending.extend_from_slice(&chunk.unwrap_or_default());
+                // a chunk may end within a line, or within a character
+                let whole =
+                    if ended { pending.len() } else { memchr::memrchr(b'\n', &pending).map_or(0, |last| last + 1) };
+                let lines = String::from_utf8_lossy(&pending[..whole]);
+                let text = match self.output {
+                    Output::Text => escaped(&lines),
+                    Output::Json => lines.lines().map(|line| json!({ "line": line }).to_string() + "\n").collect(),
+                };
+                pending.drain(..whole);
+                match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+                    Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
+                    Err(error) => return Err(Error::unavailable(format!("standard output: {error}")).caused_by(error)),
+                    Ok(()) => {}
+                }
+            }
+            Ok(())
+        })
+    }
+
+    async fn respond(
+        &self,
+        method: Method,
+        path: &[&str],
+        query: &[(&str, String)],
+        body: Option<String>,
+        timeout: Option<Duration>,
+    ) -> Result<Response> {
+        let mut url = self.address.clone();
+        let segments = url.path_segments_mut().map_err(|()| Error::internal("the address has no path"));
+        segments?.pop_if_empty().extend(["api", "v1"]).extend(path);
+        if !query.is_empty() {
+            url.query_pairs_mut().extend_pairs(query);
+        }
+        let mut request = self.http.request(method, url);
+        if let Some(token) = &self.token {
+            request = request.bearer_auth(token);
+        }
+        if let Some(timeout) = timeout {
+            request = request.timeout(timeout);
+        }
+        if let Some(body) = body {
+            request = request.header(CONTENT_TYPE, "application/json").body(body);
+        }
+        let response = request.send().await.map_err(|error| self.failed(&error))?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
+        }
+        let text = response.text().await.map_err(|error| self.failed(&error))?;
+        match parse::<Problem>(&text, Output::Text) {
+            Ok(problem) => Err(problem.into_error()),
+            Err(_) => Err(self.invalid_response(&status.to_string())),
+        }
+    }
+
+    fn place(&self) -> String {
+        self.address.as_str().trim_end_matches('/').to_owned()
+    }
+
+    fn failed(&self, error: &reqwest::Error) -> Error {
+        let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
+        // OpenSSL's reason is in brackets at the end
+        if let Some(cause) = causes.map(ToString::to_string).find(|cause| cause.contains("certificate verify failed")) {
+            let reason = cause.rsplit('(').next().unwrap_or_default().trim_end_matches(')');
+            return Error::invalid(format!("the certificate of {} is not trusted: {reason}", self.place())).help(
+                "name its authority in HIGHWATER_CA or with `highwater context set --ca`, and a host that is in it",
+            );
+        }
+        if error.is_connect() {
+            return Error::unavailable(format!("no server answers at {}", self.place()))
+                .help("start one with `highwater server`, or name another with --server or --context");
+        }
+        let problem = if error.is_timeout() { "it does not answer in time" } else { "the connection broke" };
+        let failure = Error::unavailable(format!("{}: {problem}", self.place()));
+        let may_need_tls = error.is_request() && !error.is_timeout() && self.address.scheme() == "http";
+        if may_need_tls { failure.help("a server with --tls is reached by https://") } else { failure }
+    }
+
+    fn invalid_response(&self, what: &str) -> Error {
+        Error::unavailable(format!("{} does not answer like a server of pipelines: {what}", self.place()))
+    }
+
+    /// Prints `reply` as JSON if that output is selected, else formatted by `text`.
+    pub fn show<T: Serialize>(&self, reply: &T, text: impl FnOnce(&T) -> String) -> Result<()> {
+        match self.output {
+            Output::Text => print_line(text(reply)),
+            Output::Json => {
+                let value: Value = serde_json::to_value(reply).map_err(|error| Error::internal(error.to_string()))?;
+                print_line(format!("{value:#}"))
+            }
+        }
+    }
+}

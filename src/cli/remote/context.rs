@@ -1,0 +1,92 @@
+//! `highwater context`: lists and changes the context file.
+
+pub(in crate::cli) mod file;
+
+use super::client::{Output, parse_address};
+use super::context::file::{Context, Contexts};
+use crate::cli::local::tables::table;
+use crate::cli::print_line;
+use clap::{Args, Subcommand};
+use highwater_core::error::{Error, Result};
+use serde_json::json;
+use std::path::PathBuf;
+
+/// Arguments of `context`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// List the contexts
+    Ls {
+        /// Format of the list
+        #[arg(long, value_enum, default_value_t = Output::Text, value_name = "FORMAT")]
+        output: Output,
+    },
+    /// Give a server a name, or change the address that a name stands for
+    Set {
+        /// Name of the context
+        name: String,
+        /// Address of the server
+        url: String,
+        /// The authority of the server's certificate; else those of the system
+        #[arg(long, value_name = "FILE")]
+        ca: Option<PathBuf>,
+        /// A file with the token
+        #[arg(long, value_name = "FILE")]
+        token_file: Option<PathBuf>,
+    },
+    /// Make commands ask this server from now on; `local` is the one on this machine
+    Use {
+        /// Name of the context
+        name: String,
+    },
+    /// Remove a context
+    Rm {
+        /// Name of the context
+        name: String,
+    },
+}
+
+/// Lists or changes the contexts.
+pub fn run(arguments: &Arguments) -> Result<()> {
+    let mut all = Contexts::read()?;
+    let done = match &arguments.command {
+        Command::Ls { output: Output::Json } => {
+            return print_line(format!("{:#}", json!({ "current": all.current(), "contexts": all.contexts })));
+        }
+        Command::Ls { output: Output::Text } => {
+            let mut table = table(["context", "server", "current"]);
+            for (name, Context { server, .. }) in &all.contexts {
+                table.add_row([name.as_str(), server, if name == all.current() { "yes" } else { "" }]);
+            }
+            return print_line(table.trim_fmt());
+        }
+        Command::Set { name, url, ca, token_file } => {
+            parse_address(url)?;
+            let find = |file: &PathBuf| {
+                file.metadata()
+                    .and_then(|_| std::path::absolute(file))
+                    .map_err(|error| Error::invalid(format!("{}: {error}", file.display())))
+            };
+            let (ca, token_file) = (ca.as_ref().map(find).transpose()?, token_file.as_ref().map(find).transpose()?);
+            all.contexts.insert(name.clone(), Context { server: url.clone(), ca, token_file });
+            format!("{name} is the server at {url}")
+        }
+        Command::Use { name } => {
+            all.current = Some(name.clone());
+            format!("commands ask {name} now, at {}", all.get(None)?.server)
+        }
+        Command::Rm { name } => {
+            all.get(Some(name))?;
+            all.contexts.remove(name);
+            all.current.take_if(|current| current == name);
+            format!("{name} is removed; commands ask {}", all.current())
+        }
+    };
+    all.write()?;
+    print_line(done)
+}

@@ -1,0 +1,363 @@
+//! Commands about pipelines of a server: `submit`, `ls`, `describe`, `logs`, `start`, `restart`, `rm`, `audit`, and `stop` by name.
+
+use super::client::{Client, ServerArguments};
+use crate::cli::local::explain::{Definition, read};
+use crate::cli::local::tables::table;
+use clap::Args;
+use comfy_table::{ColumnConstraint, Table};
+use highwater_core::error::{Error, Result, report};
+use highwater_core::time::{Clock, Rewind, SystemClock};
+use highwater_server::api::problem::Problem;
+use highwater_server::cluster::record::Name;
+use highwater_server::cluster::request::{StartOptions, StopOptions, Submission};
+use highwater_server::definition::upgrade::DryRun;
+use highwater_server::model::audit::AuditEntry;
+use highwater_server::model::view::{Details, Status, Summary};
+use reqwest::Method;
+use serde_json::json;
+use std::path::Path;
+use std::time::Duration;
+
+/// Interval at which a stopping pipeline is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Arguments of `submit`.
+#[derive(Debug, Args)]
+pub struct SubmitArguments {
+    #[command(flatten)]
+    definition: Definition,
+    /// Name of the pipeline on the server; else the one that the definition gives it, or that of the file
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Worker threads in each process; else as before, at first 1
+    #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    workers: Option<u16>,
+    /// Processes, each on a node of its own if there are enough; else as before, at first 1
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    processes: Option<u16>,
+    /// Say which state would be kept, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Take no savepoint before a pipeline with state is changed
+    #[arg(long, help_heading = "Checkpoints")]
+    no_savepoint: bool,
+    #[command(flatten)]
+    first_start: FirstStartArguments,
+    #[command(flatten)]
+    server: ServerArguments,
+}
+
+/// Options that apply until the pipeline has a checkpoint of its own.
+#[derive(Debug, Args)]
+struct FirstStartArguments {
+    /// Begin at a savepoint: its name, or the directory or URL to which it was moved
+    #[arg(long, value_name = "NAME|PLACE", help_heading = "Checkpoints")]
+    from_savepoint: Option<String>,
+    /// Drop all state and read the input again, from `beginning` or from a time, into the same tables
+    #[arg(long, value_name = "FROM", help_heading = "Checkpoints", conflicts_with = "from_savepoint")]
+    reprocess: Option<Rewind>,
+    /// The state of operators that the definition does not have any more may be dropped
+    #[arg(long, help_heading = "Checkpoints")]
+    allow_dropped_state: bool,
+    /// Input that is gone, such as records that a topic has deleted, may be left out
+    #[arg(long, help_heading = "Checkpoints")]
+    accept_gap: bool,
+    /// Take the pipeline over from another server
+    #[arg(long, help_heading = "Checkpoints")]
+    take_over: bool,
+}
+
+impl FirstStartArguments {
+    fn options(&self) -> StartOptions {
+        let FirstStartArguments { from_savepoint, reprocess, allow_dropped_state, accept_gap, take_over } = self;
+        StartOptions {
+            from_savepoint: from_savepoint.clone(),
+            reprocess: reprocess.map(|rewind| rewind.to_string()),
+            allow_dropped_state: *allow_dropped_state,
+            accept_gap: *accept_gap,
+            take_over: *take_over,
+        }
+    }
+}
+
+/// Arguments of `ls` and `audit`.
+#[derive(Debug, Args)]
+pub struct ListArguments {
+    #[command(flatten)]
+    server: ServerArguments,
+}
+
+/// Arguments of commands about one pipeline.
+#[derive(Debug, Args)]
+pub struct PipelineArguments {
+    /// Name of the pipeline
+    #[arg(value_name = "NAME")]
+    pub name: String,
+    #[command(flatten)]
+    pub server: ServerArguments,
+}
+
+/// Arguments of `start`.
+#[derive(Debug, Args)]
+pub struct StartArguments {
+    #[command(flatten)]
+    pipeline: PipelineArguments,
+    #[command(flatten)]
+    first_start: FirstStartArguments,
+}
+
+/// Arguments of `logs`.
+#[derive(Debug, Args)]
+pub struct LogArguments {
+    /// Name of the pipeline
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// Go on with what is printed from now on
+    #[arg(long, short)]
+    follow: bool,
+    /// Number of the attempt; else the newest
+    #[arg(long, value_name = "N")]
+    attempt: Option<u64>,
+    /// For a pipeline on several nodes, the one whose output is shown; else that of process 0
+    #[arg(long, value_name = "NODE")]
+    node: Option<String>,
+    #[command(flatten)]
+    server: ServerArguments,
+}
+
+/// Submits a definition. It runs as it would with `highwater run` in this folder.
+pub fn submit(arguments: &SubmitArguments) -> Result<()> {
+    let client = arguments.server.client()?;
+    let file = &arguments.definition.file;
+    let text = read(file)?;
+    let directory =
+        std::env::current_dir().map_err(|error| Error::unavailable(format!("the current directory: {error}")))?;
+    let is_input = file == Path::new("-");
+    let folder = file.parent().filter(|_| !is_input).map(|folder| directory.join(folder));
+    let name = file.file_name().filter(|_| !is_input).map(|name| name.to_string_lossy().into_owned());
+    let submission = Submission {
+        definition: text,
+        file: name.unwrap_or_else(|| "pipeline.sql".to_owned()),
+        folder: folder.map(|folder| folder.display().to_string()),
+        directory: Some(directory.display().to_string()),
+        settings: arguments.definition.set.iter().cloned().collect(),
+        workers: arguments.workers,
+        processes: arguments.processes,
+        first_start: arguments.first_start.options(),
+        no_savepoint: arguments.no_savepoint,
+        directory_optional: true,
+    };
+    if arguments.dry_run {
+        let name = arguments.name.clone().map(|name| ("name", name));
+        let effect: DryRun = client.send_with(Method::POST, &["dry-run"], name.as_slice(), &submission)?;
+        client.show(&effect, effect_text)?;
+        return effect.refusal.map_or(Ok(()), |refusal| Err(refusal.into_error()));
+    }
+    let summary: Summary = match &arguments.name {
+        Some(name) => client.send(Method::PUT, &["pipelines", name], &submission)?,
+        None => client.send(Method::POST, &["pipelines"], &submission)?,
+    };
+    client.show(&summary, headline)
+}
+
+fn effect_text(DryRun { name, checkpoint, kept, new, dropped, .. }: &DryRun) -> String {
+    let Some(epoch) = checkpoint else { return format!("{name} has no checkpoint: it would begin without state") };
+    let groups = [("kept", kept), ("new", new), ("dropped", dropped)];
+    let lines =
+        groups.iter().flat_map(|(verdict, all)| all.iter().map(move |state| format!("\n  {verdict:8} {state}")));
+    let lines = Some(lines.collect::<String>()).filter(|lines| !lines.is_empty());
+    format!(
+        "{name}, compared with checkpoint {epoch}:{}",
+        lines.as_deref().unwrap_or(" no step has state, and reading goes on")
+    )
+}
+
+/// Prints the audit log.
+pub fn audit(arguments: &ListArguments) -> Result<()> {
+    let client = arguments.server.client()?;
+    client.show(&client.get(&["audit"])?, |all: &Vec<AuditEntry>| {
+        let mut table = table(["time", "by", "subject", "change"]);
+        for AuditEntry { at, by, subject, change, .. } in all {
+            table.add_row([seconds(at).as_str(), by.as_deref().unwrap_or("-"), subject, change]);
+        }
+        table.trim_fmt()
+    })
+}
+
+/// The report of a change that was rolled back, if there is one.
+fn rollback_text(summary: &Summary) -> Option<String> {
+    summary.rollback.as_ref().map(|rollback| {
+        error_report(&rollback.error, &format!("{}: {} was rolled back", summary.name, rollback.failed))
+    })
+}
+
+/// `words: running for 3m, version 2`.
+fn headline(summary: &Summary) -> String {
+    let Summary { name, status, since_ms, version, nodes, .. } = summary;
+    let since = match status {
+        Status::Starting | Status::Stopping | Status::Restarting => String::new(),
+        _ => format!(" for {}", short(*since_ms)),
+    };
+    let place = if *status == Status::Running { format!(" on {}", nodes.join(", ")) } else { String::new() };
+    format!("{name}: {}{place}{since}, version {version}", status.text())
+}
+
+/// Formats a time in its greatest unit: `45s`, `3m`, `5h`, `12d`.
+fn short(milliseconds: u64) -> String {
+    match milliseconds / 1000 {
+        seconds @ 0..60 => format!("{seconds}s"),
+        seconds @ 60..3600 => format!("{}m", seconds / 60),
+        seconds @ 3600..172_800 => format!("{}h", seconds / 3600),
+        seconds => format!("{}d", seconds / 86_400),
+    }
+}
+
+/// Lists the pipelines.
+pub fn list(arguments: &ListArguments) -> Result<()> {
+    let client = arguments.server.client()?;
+    let all: Vec<Summary> = client.get(&["pipelines"])?;
+    client.show(&all, |all| {
+        if all.is_empty() {
+            return "there are no pipelines: `highwater submit FILE` runs one".to_owned();
+        }
+        let mut table = table(["pipeline", "status", "for", "version", "workers", "attempt", "node"]);
+        for summary in all {
+            let workers = match summary.processes {
+                1 => summary.workers.to_string(),
+                processes => format!("{processes} × {}", summary.workers),
+            };
+            let attempt = summary.attempt.map_or_else(String::new, |attempt| attempt.to_string());
+            let (status, since) = (summary.status.text().to_owned(), short(summary.since_ms));
+            let (version, node) = (summary.version.to_string(), summary.nodes.join(", "));
+            table.add_row([summary.name.clone(), status, since, version, workers, attempt, node]);
+        }
+        let failed = all.iter().filter(|summary| summary.status == Status::Failed);
+        let failed = failed.filter_map(|of| Some(format!("\n\n{}", error_report(of.error.as_ref()?, &of.name))));
+        let rolled_back = all.iter().filter_map(rollback_text).map(|text| format!("\n\n{text}"));
+        table.trim_fmt() + failed.chain(rolled_back).collect::<String>().trim_end()
+    })
+}
+
+/// The error of pipeline `name` as the command line reports it.
+fn error_report(problem: &Problem, name: &str) -> String {
+    report(&problem.clone().into_error().within(name), crate::cli::colour()).trim_end().to_owned()
+}
+
+/// Shows a pipeline with its history.
+pub fn describe(arguments: &PipelineArguments) -> Result<()> {
+    let client = arguments.server.client()?;
+    let details: Details = client.get(&["pipelines", &arguments.name])?;
+    client.show(&details, |details| {
+        let Details { summary, versions, attempts, store, checkpoint, savepoints, .. } = details;
+        let mut parts = vec![headline(summary)];
+        let checkpoint = checkpoint.map_or("no checkpoint yet".to_owned(), |epoch| format!("checkpoint {epoch}"));
+        parts[0].push_str(&format!("\n{checkpoint}, in {store}/{}", summary.name));
+        if !savepoints.is_empty() {
+            parts[0].push_str(&format!("\nsavepoints: {}", savepoints.join(", ")));
+        }
+        parts.extend(summary.error.as_ref().map(|error| error_report(error, &summary.name)));
+        parts.extend(rollback_text(summary));
+        let mut attempt_table = table(["attempt", "version", "node", "started", "ran for", "how it ended"]);
+        for attempt in attempts.iter().take(10) {
+            let run_time =
+                attempt.ended.as_ref().and_then(|ended| between(&attempt.started, ended)).unwrap_or_default();
+            let how = match (&attempt.how, &attempt.error) {
+                (Some(how), Some(error)) if how == "failed" => format!("{how}: {}", error.detail),
+                (how, _) => how.clone().unwrap_or_default(),
+            };
+            let (number, version) = (attempt.attempt.to_string(), attempt.version.to_string());
+            let node = attempt.node.clone().unwrap_or_default();
+            attempt_table.add_row([number, version, node, seconds(&attempt.started), run_time, how]);
+        }
+        // a wrapped timestamp is hard to read; the error of an attempt may wrap
+        if let Some(started) = attempt_table.column_mut(3) {
+            started.set_constraint(ColumnConstraint::ContentWidth);
+        }
+        let mut defined = table(["version", "submitted", "file"]);
+        for version in versions.iter().take(10) {
+            defined.add_row([version.version.to_string(), seconds(&version.submitted), version.file.clone()]);
+        }
+        parts.extend([attempt_table, defined].iter().filter(|table| table.row_count() > 0).map(Table::trim_fmt));
+        parts.join("\n\n")
+    })
+}
+
+/// The time between two moments in RFC 3339.
+fn between(from: &str, to: &str) -> Option<String> {
+    let (from, to) = (humantime::parse_rfc3339(from).ok()?, humantime::parse_rfc3339(to).ok()?);
+    Some(short(to.duration_since(from).ok()?.as_millis() as u64))
+}
+
+/// A time without fractions of a second.
+pub fn seconds(time: &str) -> String {
+    time.split('.').next().unwrap_or_default().replace('T', " ")
+}
+
+/// Prints the captured output of the pipeline.
+pub fn logs(arguments: &LogArguments) -> Result<()> {
+    let mut query = vec![("follow", arguments.follow.to_string())];
+    query.extend(arguments.attempt.map(|attempt| ("attempt", attempt.to_string())));
+    query.extend(arguments.node.clone().map(|node| ("node", node)));
+    arguments.server.client()?.copy(&["pipelines", &arguments.name, "logs"], &query)
+}
+
+/// Starts a pipeline that does not run.
+pub fn start(arguments: &StartArguments) -> Result<()> {
+    let PipelineArguments { name, server } = &arguments.pipeline;
+    let client = server.client()?;
+    let summary: Summary =
+        client.send(Method::POST, &["pipelines", name, "start"], &arguments.first_start.options())?;
+    client.show(&summary, headline)
+}
+
+/// Stops a pipeline and starts it again.
+pub fn restart(arguments: &PipelineArguments) -> Result<()> {
+    let client = arguments.server.client()?;
+    let summary: Summary = client.send(Method::POST, &["pipelines", &arguments.name, "restart"], &json!({}))?;
+    client.show(&summary, headline)
+}
+
+/// Stops a pipeline and removes it from the server.
+pub fn remove(arguments: &PipelineArguments) -> Result<()> {
+    let client = arguments.server.client()?;
+    let details: Details = client.get(&["pipelines", &arguments.name])?;
+    let summary: Summary = client.send(Method::DELETE, &["pipelines", &arguments.name], &json!({}))?;
+    client.show(&summary, |_| format!("{0} is removed; its checkpoints stay in {1}/{0}", arguments.name, details.store))
+}
+
+/// The argument of `highwater stop` as the name of a server's pipeline, if it is a valid name and no such file exists.
+pub fn name_from_argument(file: &Path) -> Option<String> {
+    let name = file.to_str().filter(|text| Name::new(text).is_ok())?;
+    (!file.is_file()).then(|| name.to_owned())
+}
+
+/// Stops a pipeline, and waits until it has stopped.
+pub fn stop(name: &str, server: &ServerArguments, options: &StopOptions, timeout: Duration) -> Result<()> {
+    let client = server.client()?;
+    let _: Summary = client.send(Method::POST, &["pipelines", name, "stop"], options)?;
+    let clock = SystemClock::default();
+    let details = loop {
+        let details: Details = client.get(&["pipelines", name])?;
+        if matches!(details.summary.status, Status::Stopped | Status::Finished | Status::Failed) {
+            break details;
+        }
+        if clock.monotonic() >= timeout {
+            let waited = humantime::format_duration(timeout);
+            return Err(Error::unavailable(format!("{name} has not stopped within {waited}"))
+                .help("it goes on stopping: `highwater describe` shows how far it is"));
+        }
+        clock.sleep(POLL_INTERVAL);
+    };
+    if let Some(error) = details.summary.error.clone() {
+        return Err(error.into_error().within(name));
+    }
+    stopped(&client, &details)
+}
+
+fn stopped(client: &Client, details: &Details) -> Result<()> {
+    client.show(details, |details| {
+        let with =
+            details.checkpoint.map_or("without a checkpoint".to_owned(), |epoch| format!("with checkpoint {epoch}"));
+        format!("{} has {} {with}", details.summary.name, details.summary.status.text())
+    })
+}

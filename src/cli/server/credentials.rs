@@ -1,0 +1,57 @@
+//! `highwater certs` and `highwater token`: the files that a server needs beyond loopback.
+
+use crate::cli::print_line;
+use clap::Args;
+use highwater_core::error::Result;
+use highwater_core::tls::authority::Authority;
+use highwater_server::api::tokens::{self, Principal, Role};
+use highwater_server::cluster::record::Name;
+use std::path::PathBuf;
+
+/// Arguments of `certs`.
+#[derive(Debug, Args)]
+pub struct CertsArguments {
+    /// A node with the DNS names and IP addresses by which it is reached, such as a=a.example.com,10.0.0.1
+    #[arg(value_name = "NODE=HOSTS", required = true, value_parser = node_with_hosts)]
+    nodes: Vec<(Name, Vec<String>)>,
+    /// Folder of the authority, which is created if there is none; each node gets a folder in it
+    #[arg(long, value_name = "DIR", default_value = "certs")]
+    dir: PathBuf,
+    /// Days for which the certificates are valid
+    #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
+    days: u32,
+}
+
+/// Arguments of `token`.
+#[derive(Debug, Args)]
+pub struct TokenArguments {
+    /// Name of the person or program, for the audit
+    name: String,
+    /// read: look and query; operate: also submit, start and stop; admin: also drain nodes and read the audit
+    #[arg(long, value_name = "ROLE", default_value = "read")]
+    role: Role,
+    /// The file that servers get as --tokens; only a hash of the token is added to it
+    #[arg(long, value_name = "FILE", default_value = "tokens")]
+    tokens: PathBuf,
+}
+
+fn node_with_hosts(text: &str) -> Result<(Name, Vec<String>)> {
+    let (node, hosts) = text.split_once('=').unwrap_or((text, text));
+    Ok((Name::of_node(node)?, hosts.split(',').map(str::to_owned).collect()))
+}
+
+/// Issues a certificate for each node.
+pub fn certs(arguments: &CertsArguments) -> Result<()> {
+    let authority = Authority::open(&arguments.dir)?;
+    for (node, hosts) in &arguments.nodes {
+        let folder = arguments.dir.join(node.as_str());
+        authority.issue(&folder, hosts, arguments.days)?;
+        print_line(format!("{}: valid for {} for {} days", folder.display(), hosts.join(", "), arguments.days))?;
+    }
+    Ok(())
+}
+
+/// Issues a token and prints it.
+pub fn token(arguments: &TokenArguments) -> Result<()> {
+    print_line(tokens::issue(&arguments.tokens, &Principal { name: arguments.name.clone(), role: arguments.role })?)
+}

@@ -1,0 +1,115 @@
+//! The hidden commands `inspect`, `compare` and `preview`, which a server runs on definitions. They print their result as JSON.
+
+use crate::cli::local::explain::{Definition, Planned};
+use crate::cli::print_line;
+use clap::Args;
+use highwater_checkpoint::log::Log;
+use highwater_checkpoint::manifest::Manifest;
+use highwater_checkpoint::savepoint::open_savepoint;
+use highwater_checkpoint::store::Store;
+use highwater_core::access;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Clock, SystemClock};
+use highwater_plan::Connectors;
+use highwater_server::attempt::child::{BROKER_ENV, watch_supervisor};
+use highwater_server::definition::inspect::Inspection;
+use highwater_server::definition::preview::{self, PreviewLimits};
+use highwater_server::definition::upgrade::DryRun;
+use serde::Serialize;
+use std::sync::Arc;
+
+/// Arguments of `inspect`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    definition: Definition,
+    /// Checkpoint store of a definition that names none
+    #[arg(long, value_name = "STORE")]
+    default_store: String,
+}
+
+/// Arguments of `compare`.
+#[derive(Debug, Args)]
+pub struct CompareArguments {
+    #[command(flatten)]
+    inspected: Arguments,
+    /// The savepoint to compare with; else the newest checkpoint
+    #[arg(long, value_name = "NAME|PLACE")]
+    from_savepoint: Option<String>,
+}
+
+/// Arguments of `preview`.
+#[derive(Debug, Args)]
+pub struct PreviewArguments {
+    #[command(flatten)]
+    inspected: Arguments,
+    /// Longest time to read
+    #[arg(long, value_name = "N")]
+    seconds: u64,
+    /// Rows to show of each table
+    #[arg(long, value_name = "N")]
+    rows: usize,
+}
+
+impl Arguments {
+    /// The plan as the server runs it: always with checkpoints.
+    fn planned(&self, connectors: &dyn Connectors) -> Result<Planned> {
+        watch_supervisor()?;
+        let needs_store = |error: &Error| error.advice().is_some_and(|hint| hint.contains("SET 'checkpoint_store'"));
+        let planned = match self.definition.planned(connectors) {
+            Ok(planned) if planned.plan.settings.checkpoint_store.is_some() => planned,
+            Err(error) if !error.each().all(needs_store) => return Err(error),
+            _ => {
+                let mut definition = self.definition.clone();
+                definition.set.push(("checkpoint_store".to_owned(), self.default_store.clone()));
+                definition.planned(connectors)?
+            }
+        };
+        planned.plan.check()?;
+        Ok(planned)
+    }
+}
+
+/// Plans a definition and prints the metadata that a server needs.
+pub fn inspect(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
+    let Planned { plan, origin } = arguments.planned(connectors)?;
+    let tolerant = plan.sources().filter(|(_, source)| source.bad.on_bad.is_tolerant());
+    print_json(&Inspection {
+        name: origin.named.then(|| plan.settings.name.clone()),
+        store: plan.settings.checkpoint_store.clone(),
+        tolerant: tolerant.map(|(_, source)| source.table.clone()).collect(),
+        embedded_broker: plan.needs_embedded_broker(),
+        portable: !access::has_checked_files(),
+        explain: plan.explain_text().trim_end().to_owned(),
+    })
+}
+
+/// Compares a definition with the state that it would restore, and prints the result.
+pub fn compare(arguments: &CompareArguments, connectors: &dyn Connectors) -> Result<()> {
+    let plan = arguments.inspected.planned(connectors)?.plan;
+    let store = Store::open(
+        plan.settings.checkpoint_store.as_ref().unwrap_or(&arguments.inspected.default_store),
+        &plan.settings.name,
+    )?;
+    let manifest = match &arguments.from_savepoint {
+        Some(place) => Some(open_savepoint(place, &store)?.1),
+        None => Log::read(&store)?
+            .latest_checkpoint()
+            .map(|newest| Manifest::read(&store, &newest.manifest_ref()))
+            .transpose()?,
+    };
+    let stateless = DryRun { name: plan.settings.name.clone(), ..DryRun::default() };
+    print_json(&manifest.map_or(stateless, |manifest| DryRun::new(&plan, &manifest)))
+}
+
+/// Previews a definition and prints the results.
+pub fn preview(arguments: &PreviewArguments, connectors: &dyn Connectors) -> Result<()> {
+    let plan = arguments.inspected.planned(connectors)?.plan;
+    let limits = PreviewLimits { seconds: arguments.seconds, rows: arguments.rows };
+    let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
+    print_json(&preview::run(plan, limits, std::env::var(BROKER_ENV).ok(), &clock)?)
+}
+
+fn print_json(result: &impl Serialize) -> Result<()> {
+    print_line(serde_json::to_string(result).map_err(|error| Error::internal(error.to_string()))?)
+}

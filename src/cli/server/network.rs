@@ -1,0 +1,104 @@
+//! The network options of `highwater server`, and the rule that it does not listen beyond loopback unprotected.
+
+use clap::Args;
+use highwater_core::access::resolve;
+use highwater_core::error::{Error, Result};
+use highwater_core::tls::{Tls, server_name};
+use highwater_server::api::tokens::Tokens;
+use highwater_server::attempt::child::host;
+use highwater_server::node::{Network, local_path};
+use std::net::{IpAddr, Ipv6Addr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+const INSECURE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Address and protection of a server.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Several machines")]
+pub struct NetworkArguments {
+    /// Address to listen at; any but loopback needs --tls and --tokens
+    #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
+    listen: IpAddr,
+    /// DNS name or IP address by which other nodes reach this one; else that of --listen, or the host's name
+    #[arg(long, value_name = "HOST")]
+    advertise: Option<String>,
+    /// Ports at which pipelines on several nodes meet: one for each such pipeline on this node
+    #[arg(long, value_name = "FIRST-LAST", default_value = "7100-7199", value_parser = port_range)]
+    pub mesh_ports: (u16, u16),
+    /// Folder with ca.pem, cert.pem and key.pem, as `highwater certs` makes it
+    #[arg(long, value_name = "DIR")]
+    tls: Option<PathBuf>,
+    /// File with the tokens that are accepted, as `highwater token` writes it
+    #[arg(long, value_name = "FILE", requires = "tls")]
+    tokens: Option<PathBuf>,
+    /// Listen without TLS and tokens: whoever can connect can run pipelines
+    #[arg(long, conflicts_with = "tls")]
+    insecure: bool,
+    /// Confirm that the directory of --store is the same one on all machines
+    #[arg(long)]
+    shared: bool,
+}
+
+fn port_range(text: &str) -> Result<(u16, u16), &'static str> {
+    let ports = text.split_once('-').and_then(|(first, last)| first.parse().ok().zip(last.parse().ok()));
+    ports.filter(|(first, last)| 0 < *first && first <= last).ok_or("expected a range of ports, such as 7100-7199")
+}
+
+impl NetworkArguments {
+    /// Reads certificate and tokens. `store` is the value of `--store`.
+    pub fn open(&self, store: Option<&str>) -> Result<Network> {
+        let (listen, host) = (self.listen, self.host());
+        if !listen.is_loopback() && !self.insecure && self.tokens.is_none() {
+            return Err(Error::invalid(format!(
+                "--listen {listen} opens the server to other machines, and needs --tls and --tokens"
+            ))
+            .help("`highwater certs` and `highwater token` make their files; --insecure does without"));
+        }
+        if let Some(path) = store.and_then(local_path).filter(|_| !listen.is_loopback() && !self.shared) {
+            return Err(Error::invalid(format!(
+                "--store {} is a directory, which other machines may not see",
+                path.display()
+            ))
+            .help("name a bucket, or say --shared if all nodes mount this same directory"));
+        }
+        server_name(&host).map_err(|_| {
+            Error::invalid(format!("'{host}' is neither a DNS name nor an IP address"))
+                .help("give --advertise one, without scheme and port")
+        })?;
+        let tls = self.tls.as_deref().map(Tls::open).transpose()?.map(Arc::new);
+        if let Some(tls) = &tls {
+            tls.expect_host(&host).map_err(|error| error.help("give --advertise a name that is in the certificate"))?;
+        }
+        if self.insecure {
+            warn_if_insecure()?;
+        }
+        Ok(Network { listen, tls, tokens: self.tokens.as_deref().map(Tokens::open).transpose()?.map(Arc::new) })
+    }
+
+    /// The URL by which others reach the API at `port`.
+    pub fn address(&self, port: u16) -> String {
+        format!("{}://{}:{port}", if self.tls.is_some() { "https" } else { "http" }, self.host())
+    }
+
+    /// The paths that no definition may read or write.
+    pub fn private_paths(&self) -> impl Iterator<Item = PathBuf> {
+        self.tls.iter().chain(&self.tokens).filter_map(|path| resolve(path).ok())
+    }
+
+    fn host(&self) -> String {
+        let own = || if self.listen.is_unspecified() { host() } else { self.listen.to_string() };
+        let host = self.advertise.clone().unwrap_or_else(own);
+        if host.parse::<Ipv6Addr>().is_ok() { format!("[{host}]") } else { host }
+    }
+}
+
+fn warn_if_insecure() -> Result<()> {
+    let warn = || loop {
+        tracing::warn!("--insecure: nothing is encrypted, and whoever can connect can run pipelines");
+        std::thread::sleep(INSECURE_WARNING_INTERVAL);
+    };
+    let spawned = std::thread::Builder::new().name("insecure".into()).spawn(warn);
+    spawned.map(drop).map_err(|error| Error::unavailable("no thread is left").caused_by(error))
+}

@@ -1,0 +1,84 @@
+//! Flink's connectors, formats and options, and what they are translated to.
+
+use highwater::connector::builtin::CONNECTORS;
+use highwater::connector::flink::{option_targets, translated};
+use highwater::connector::{ConnectorSpec, NamedOption, OptionText};
+
+/// Checks what `given` becomes: the options with their values, the defaults that they replace after `+`, then errors.
+fn check(given: &str, expected: &str) {
+    let pair = |option: &str| option.split_once('=').map(|(name, value)| (name.to_owned(), OptionText::from(value)));
+    let result = translated(given.split(", ").filter_map(pair).collect(), false, &CONNECTORS);
+    let options = result.options.iter().map(|(name, option)| format!("{name}={}", option.text));
+    let presets = result.presets.iter().map(|(name, value)| format!("+{name}={value}"));
+    let wrong = result.wrong.iter().map(|error| format!("{error}: {}", error.advice().unwrap_or_default()));
+    assert_eq!(options.chain(presets).chain(wrong).collect::<Vec<_>>().join(", "), expected, "{given}");
+}
+
+#[test]
+fn translates_connector_and_format_names() {
+    check(
+        "connector=upsert-kafka, topic=t, key.format=raw",
+        "connector=kafka, key.format=raw, topic=t, +scan.changelog=upsert",
+    );
+    check("connector=filesystem, path=file:///tmp/x", "connector=file, path=/tmp/x/");
+    check(
+        "connector=jdbc, url=u, driver=d, lookup.cache=NONE, lookup.max-retries=3",
+        "connector=postgres, lookup.retries=3, url=u, +lookup.cache.max-rows=0, +scan.bounded.mode=latest-offset",
+    );
+    check(
+        "connector=kafka, value.format=avro-confluent, value.avro-confluent.url=http://r",
+        "connector=kafka, value.format=avro, value.schema.registry.url=http://r, \
+         +value.avro.record-name=org.apache.flink.avro.generated.record, +value.schema.registry.auto-register=true",
+    );
+    check(
+        "connector=kafka, format=canal-json",
+        "connector=kafka, format 'canal-json' is not supported: changes of rows are read and written as 'debezium-json', \
+         which Debezium writes with its JsonConverter",
+    );
+}
+
+#[test]
+fn translates_option_names() {
+    check("connector=kafka, sink.delivery-guarantee=none", "connector=kafka, delivery=at-least-once");
+    check("connector=kafka, sink.parallelism=4, properties.group.id=g", "connector=kafka, properties.group.id=g");
+    check("connector=file, csv.field-delimiter=;, csv.null-literal=-", "connector=file, csv.delimiter=;, csv.null=-");
+    check("connector=file, json.ignore-parse-errors=true", "connector=file, on_error=null_or_skip");
+    check(
+        "connector=kafka, value.json.encode.ignore-null-fields=true",
+        "connector=kafka, value.json.encode.nulls=false",
+    );
+    check("connector=file, json.fail-on-missing-field=false", "connector=file");
+    check(
+        "connector=file, json.fail-on-missing-field=true",
+        "connector=file, option 'json.fail-on-missing-field' is not supported: declare the columns NOT NULL that must be there",
+    );
+    check(
+        "connector=kafka, properties.auto.offset.reset=latest",
+        "connector=kafka, +scan.startup.fallback=latest-offset",
+    );
+    check("connector=nexmark, first-event.rate=9, next-event.rate=9", "connector=nexmark, first-event.rate=9");
+    check("connector=datagen, fields.at.max-past=5 s", "connector=datagen, fields.at.disorder=5 s");
+    check("connector=file, source.monitor-interval=2 s", "connector=file, scan.follow.interval=2 s, +scan.follow=true");
+}
+
+#[test]
+fn native_options_are_unchanged() {
+    for given in [
+        "connector=kafka, sink.partitioner=round-robin, zebra=1",
+        "connector=nothing, sink.parallelism=2",
+        "format=json",
+    ] {
+        check(given, given);
+    }
+}
+
+#[test]
+fn each_rule_targets_an_existing_option() {
+    let declared: Vec<NamedOption> = CONNECTORS.iter().flat_map(ConnectorSpec::declared).collect();
+    for (name, target) in option_targets() {
+        if let Some(target) = target {
+            assert!(declared.iter().any(|option| option.name == target), "{name} is {target}");
+        }
+        assert!(declared.iter().all(|option| option.name != name), "{name} is ours");
+    }
+}
