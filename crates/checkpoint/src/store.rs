@@ -12,7 +12,7 @@ pub use faults::{Fault, Faults, Operation};
 
 use bytes::Bytes;
 use highwater_core::error::{Error, Result, nearest};
-use highwater_core::time::{Clock, Micros, SystemClock};
+use highwater_core::time::{Backoff, Clock, Micros, SystemClock};
 use rand::rngs::{OsRng, StdRng};
 use rand::{Rng, SeedableRng, TryRngCore};
 use std::fs::File;
@@ -57,24 +57,28 @@ pub struct Entry {
 #[derive(Debug, Clone, Copy)]
 struct RetryPolicy {
     tries: u32,
-    first: Duration,
-    longest: Duration,
+    backoff: Backoff,
 }
 
 impl RetryPolicy {
     /// About half a minute.
-    const REMOTE: RetryPolicy =
-        RetryPolicy { tries: 12, first: Duration::from_millis(50), longest: Duration::from_millis(5000) };
+    const REMOTE: RetryPolicy = RetryPolicy {
+        tries: 12,
+        backoff: Backoff { first: Duration::from_millis(50), longest: Duration::from_millis(5000) },
+    };
     /// Few retries: errors of a local file system are rarely transient.
-    const LOCAL: RetryPolicy =
-        RetryPolicy { tries: 3, first: Duration::from_millis(20), longest: Duration::from_millis(100) };
+    const LOCAL: RetryPolicy = RetryPolicy {
+        tries: 3,
+        backoff: Backoff { first: Duration::from_millis(20), longest: Duration::from_millis(100) },
+    };
     /// Without pauses: there is nothing to wait for.
-    const MEMORY: RetryPolicy = RetryPolicy { tries: 30, first: Duration::ZERO, longest: Duration::ZERO };
+    const MEMORY: RetryPolicy =
+        RetryPolicy { tries: 30, backoff: Backoff { first: Duration::ZERO, longest: Duration::ZERO } };
 
     /// Sleeps after `attempts` attempts: exponential backoff with jitter.
     fn pause(&self, attempts: u32) {
-        if !self.first.is_zero() {
-            let wait = (self.first * 2_u32.pow(attempts.min(16))).min(self.longest);
+        if !self.backoff.first.is_zero() {
+            let wait = (0..attempts).fold(self.backoff.first, |pause, _| self.backoff.after(pause));
             std::thread::sleep(wait.mul_f64(StdRng::from_os_rng().random_range(0.5..1.0)));
         }
     }

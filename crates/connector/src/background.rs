@@ -5,15 +5,14 @@ use crate::{Shard, Stager};
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_core::time::{Clock, PollInterval};
+use highwater_core::time::{Backoff, Clock, PollInterval};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tracing::warn;
 
 /// Pause between two attempts to write: doubles from the first value up to the second.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 
 /// Time for which a write is retried while the server is unavailable, in a run without checkpoints.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -139,7 +138,8 @@ struct WriterThread {
 impl WriterThread {
     /// Writes `rows`, and retries while the server is unavailable.
     fn write(&mut self, rows: &[Batch]) -> Result<()> {
-        let (start, mut pause) = (self.clock.monotonic(), RETRY_PAUSE);
+        let start = self.clock.monotonic();
+        let mut pause = BACKOFF.first;
         loop {
             let written = (self.attempt)(rows);
             *self.retried.lock().unwrap_or_else(PoisonError::into_inner) = written.as_ref().err().map(Error::to_string);
@@ -150,7 +150,7 @@ impl WriterThread {
             }
             warn!(%error, "{}: cannot write now; trying again", self.connector);
             self.clock.sleep(pause);
-            pause = (pause * 2).min(RETRY_PAUSE_MAX);
+            pause = BACKOFF.after(pause);
         }
     }
 }

@@ -2,13 +2,12 @@
 
 use chrono::DateTime;
 use highwater_core::error::{Error, Result};
-use highwater_core::time::{Clock, Micros};
+use highwater_core::time::{Backoff, Clock, Micros};
 use reqwest::StatusCode;
 use reqwest::header::{DATE, HeaderMap, HeaderName, RETRY_AFTER};
 use std::time::Duration;
 
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(10) };
 
 /// Failure of a request.
 pub enum Failure {
@@ -59,13 +58,14 @@ impl RetryPolicy {
     /// error.
     pub fn run<T>(self, clock: &dyn Clock, mut request: impl FnMut() -> std::result::Result<T, Failure>) -> Result<T> {
         let (mut times, mut retries_left, mut retry_after_left) = (0_u32, self.retries, self.retry_after_max);
+        let mut pause = Duration::ZERO;
         loop {
             let (detail, after) = match request() {
                 Ok(response) => return Ok(response),
                 Err(Failure::Permanent(error)) => return Err(error),
                 Err(Failure::Transient(detail, after)) => (detail, after),
             };
-            let pause = PAUSE_MIN.saturating_mul(1 << times.min(10)).min(PAUSE_MAX);
+            pause = BACKOFF.after(pause);
             times += 1;
             let wait = after.filter(|after| !after.is_zero()).unwrap_or(pause);
             match after {

@@ -112,6 +112,22 @@ pub trait Clock: Send + Sync {
     }
 }
 
+/// Exponential backoff: each pause before a retry is twice as long as the one before, within bounds.
+#[derive(Debug, Clone, Copy)]
+pub struct Backoff {
+    /// The pause after the first failure.
+    pub first: Duration,
+    /// The limit of a pause.
+    pub longest: Duration,
+}
+
+impl Backoff {
+    /// The pause that follows `previous`, which is zero at the first failure.
+    pub fn after(self, previous: Duration) -> Duration {
+        previous.saturating_mul(2).clamp(self.first, self.longest)
+    }
+}
+
 /// The operating system's clocks.
 #[derive(Debug, Clone)]
 pub struct SystemClock(Instant);

@@ -9,7 +9,7 @@ use highwater_connector::{Acknowledgement, Context, Polled, Split, SplitStart};
 use highwater_core::batch::BATCH_ROWS;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
-use highwater_core::time::Clock;
+use highwater_core::time::{Backoff, Clock};
 use highwater_format::RECORD_BYTES_MAX;
 use std::mem::take;
 use std::rc::Rc;
@@ -27,8 +27,8 @@ const CHUNKS_MAX: usize = 4;
 /// Interval at which a blocked thread wakes up.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The longest pause between two attempts to connect.
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Pauses between attempts to reconnect.
+const BACKOFF: Backoff = Backoff { first: POLL_INTERVAL, longest: Duration::from_secs(5) };
 
 /// Time that the thread gets at the end of a run to pass the last acknowledgement on.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -158,7 +158,7 @@ impl Feed {
 
     /// Runs `session` again, after growing pauses, while it fails because the server is unavailable.
     pub fn reconnecting(&mut self, mut session: impl FnMut(&mut Feed) -> Result<()>) -> Result<()> {
-        let mut pause = POLL_INTERVAL;
+        let mut pause = BACKOFF.first;
         while !self.is_closed() {
             let before = self.cursor;
             let error = match session(self) {
@@ -167,7 +167,7 @@ impl Feed {
             };
             self.set_caught_up(false);
             self.flush(|_| ())?;
-            pause = if self.cursor == before { RETRY_PAUSE_MAX.min(pause * 2) } else { POLL_INTERVAL };
+            pause = if self.cursor == before { BACKOFF.after(pause) } else { BACKOFF.first };
             warn!(source = self.place, error = error.message(), "changes cannot be read now; trying again");
             self.clock.sleep(pause);
         }

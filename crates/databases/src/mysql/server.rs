@@ -13,8 +13,6 @@ use std::time::Duration;
 
 /// Maximum time for a connection, and that a server may be unavailable when a pipeline starts.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
-
 /// Timeout for a response from the server.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -90,15 +88,7 @@ impl Server {
 
     /// Connects, and waits for a server that is about to start.
     pub(super) fn connect_at_start(&self, clock: &dyn Clock) -> Result<Conn> {
-        let deadline = clock.monotonic() + CONNECT_TIMEOUT;
-        loop {
-            match self.connect() {
-                Err(error) if error.kind() == ErrorKind::Unavailable && clock.monotonic() < deadline => {
-                    clock.sleep(RETRY_PAUSE)
-                }
-                connected => return connected,
-            }
-        }
+        crate::database::at_start(clock, || self.connect())
     }
 }
 

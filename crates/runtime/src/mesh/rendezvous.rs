@@ -8,6 +8,7 @@ use super::handshake::{Credentials, Hello, Kind, Rejection, accept, dial};
 use super::peers::{Message, Watch};
 use super::socket::Socket;
 use highwater_core::error::{Error, Result};
+use highwater_core::time::Backoff;
 use socket2::{SockRef, TcpKeepalive};
 use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
 use std::sync::Arc;
@@ -20,8 +21,7 @@ use std::{fmt, io};
 const PENDING_MAX: usize = 64;
 /// Interval at which the listener checks whether the mesh is closed.
 const ACCEPT_TIMEOUT: Duration = Duration::from_millis(200);
-const BACKOFF_MIN: Duration = Duration::from_millis(20);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(20), longest: Duration::from_secs(1) };
 
 /// Method by which the processes find each other.
 #[derive(Debug)]
@@ -210,7 +210,7 @@ fn reach(
     until: Duration,
     watch: &Arc<Watch>,
 ) -> Result<()> {
-    let mut backoff = BACKOFF_MIN;
+    let mut pause = BACKOFF.first;
     while !watch.has_failed() && watch.clock.monotonic() < until {
         let deadline = watch.deadlines.handshake;
         let attempt = open(address, watch)
@@ -227,8 +227,8 @@ fn reach(
             Err(Rejection::NotAPeer(cause)) => cause,
         };
         watch.update(|state| state.peers[peer].last_error = Some(last_error));
-        thread::sleep(backoff);
-        backoff = (backoff * 2).min(BACKOFF_MAX);
+        thread::sleep(pause);
+        pause = BACKOFF.after(pause);
     }
     Ok(())
 }
@@ -275,7 +275,7 @@ fn spawn_listener(listener: TcpListener, credentials: &Credentials, watch: &Arc<
                 Err(error) => {
                     // too many open files, or a client that closed at once
                     tracing::debug!("a connection could not be accepted: {error}");
-                    thread::sleep(BACKOFF_MIN);
+                    thread::sleep(BACKOFF.first);
                     continue;
                 }
             };

@@ -19,7 +19,7 @@ use highwater_checkpoint::store::Store;
 use highwater_connector::{Context, Publisher, RefusedRecords, ShardName, Sink, Staging};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_core::time::Epoch;
+use highwater_core::time::{Backoff, Epoch};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,8 +29,7 @@ use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use tracing::{info, warn};
 
 /// Pause between two attempts: doubles from the first value up to the second.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 
 /// Builds the operator for one shard and its outbox. On a worker without a shard the operator does nothing, but exists: all
 /// workers have the same dataflow. Its output carries progress only.
@@ -70,7 +69,7 @@ pub fn publisher<'scope>(
     let mut io_thread = IoThread::start("publish", &checkpoints.offload, move |job: Job| shard_publisher.work(job))?;
     builder.build(move |mut capabilities| {
         let mut held = capabilities.pop();
-        let mut retry_pause = RETRY_PAUSE;
+        let mut retry_pause = BACKOFF.first;
         // a job that failed, and when to try it again
         let mut retry: Option<(Job, Duration)> = None;
         let mut finishing = false;
@@ -97,7 +96,7 @@ pub fn publisher<'scope>(
                 Ok(None) => {}
                 Ok(Some(JobResult::Done { published, bytes, has_open_file })) => {
                     site.counters.publishing().done(has_open_file, site.local.context.clock.wall());
-                    retry_pause = RETRY_PAUSE;
+                    retry_pause = BACKOFF.first;
                     site.counters.set_retry(None, 0);
                     let mut outbox = outbox.borrow_mut();
                     outbox.published = outbox.published.max(published);
@@ -112,7 +111,7 @@ pub fn publisher<'scope>(
                     site.counters.failed();
                     site.counters.set_retry(Some(error.to_string()), site.local.context.clock.wall());
                     retry = Some((job, now + retry_pause));
-                    retry_pause = (retry_pause * 2).min(RETRY_PAUSE_MAX);
+                    retry_pause = BACKOFF.after(retry_pause);
                 }
                 Ok(Some(JobResult::Failed(error))) | Err(error) => {
                     site.local.control.fail(error.within(format!("table \"{table}\"")));

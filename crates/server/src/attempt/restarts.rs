@@ -4,7 +4,7 @@ use super::child::UNAVAILABLE;
 use highwater_checkpoint::log::{Log, Record};
 use highwater_checkpoint::store::Store;
 use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_core::time::Epoch;
+use highwater_core::time::{Backoff, Epoch};
 use highwater_runtime::Suspect;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
@@ -13,8 +13,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 /// Pause before the second restart, doubled for each later one. The first restart has none.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(60) };
 
 /// A process that has lived this long was healthy: the next restart has no pause.
 const HEALTHY: Duration = Duration::from_secs(60);
@@ -142,7 +141,7 @@ impl Restarts {
             self.pause_s = 0;
         }
         let pause = Duration::from_secs(self.pause_s);
-        self.pause_s = (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX).as_secs();
+        self.pause_s = BACKOFF.after(pause).as_secs();
         Next::Restart { pause, leave_out }
     }
 }
