@@ -71,7 +71,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "bench/connectors",
             "builtin/http",
             "checkpoint/store",
-            "connector/registry.rs",
+            "core/tasks.rs",
             "databases/cassandra/client.rs",
             "databases/postgres/server.rs",
             "files/delta/engine.rs",
@@ -82,6 +82,8 @@ const OWNERS: &[(&str, &[&str])] = &[
             "server/",
         ],
     ),
+    ("Builder::new_current_thread", &["core/tasks.rs"]),
+    ("tokio::runtime::Builder", &["core/tasks.rs"]),
     ("wasmtime::", &["functions/wasm/sandbox.rs"]),
     (
         "reqwest::",

@@ -154,7 +154,3 @@ fn measure_sink(options: &[(&str, String)], rows: &[Row], run: usize) -> Result<
     }
     meter.stop()
 }
-
-fn runtime() -> Outcome<tokio::runtime::Runtime> {
-    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
-}

@@ -28,6 +28,7 @@ use highwater_connector::{
 };
 use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::{Error, ErrorKind, Result, nearest};
+use highwater_core::tasks::local_runtime;
 use highwater_core::time::Clock;
 use highwater_format::declared::column_called;
 use highwater_format::{Decode, Format};
@@ -271,13 +272,13 @@ impl Lookup for HttpLookup {
         let service = Arc::clone(&self.service);
         let parts = resolved(&service.parts)?;
         let authorization = service.authorization.as_ref().map(Secret::reveal).transpose()?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = local_runtime()?;
         let client = reqwest::Client::builder().timeout(service.timeout).build();
         Ok(Box::new(HttpClient {
             parts,
             authorization,
             decoder: service.decoder()?,
-            runtime: runtime.map_err(|error| Error::unavailable(format!("cannot ask: {error}")))?,
+            runtime,
             client: client.map_err(|error| Error::unavailable(describe(&error)))?,
             clock: Arc::clone(&context.clock),
             service,

@@ -9,6 +9,7 @@
 use crate::retry::{Failure, RetryPolicy};
 use crate::{OptionSpec, Options, Preset, Secret, Takes};
 use highwater_core::error::{Error, ErrorKind, Result, nearest};
+use highwater_core::tasks::local_runtime;
 use highwater_core::time::{Clock, SystemClock};
 use highwater_format::schemas::{Language, RegisteredSchema, Registry, SchemaRegistry, SubjectNameStrategy};
 use reqwest::{Method, StatusCode, Url};
@@ -198,8 +199,7 @@ impl Client {
         url.set_query(query);
         let password = self.password.as_ref().map(Secret::reveal).transpose()?;
         // the runtime lives as long as the call: calls are rare, and threads come and go
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| Error::unavailable(format!("cannot ask: {error}")))?;
+        let runtime = local_runtime()?;
         runtime.block_on(async {
             let client = reqwest::Client::builder().timeout(REQUEST_TIMEOUT).build()?;
             let method = if body.is_some() { Method::POST } else { Method::GET };

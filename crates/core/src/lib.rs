@@ -5,5 +5,6 @@ pub mod batch;
 pub mod error;
 pub mod fail;
 pub mod state;
+pub mod tasks;
 pub mod time;
 pub mod tls;

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
+use highwater_core::tasks::background_runtime;
 use highwater_core::time::Micros;
 use object_store::path::Path;
 use object_store::{GetOptions, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
@@ -196,11 +197,10 @@ impl Storage {
 
 /// The runtime on which the connections of all clients live.
 pub fn runtime() -> Result<Handle> {
-    static RUNTIME: OnceLock<std::io::Result<Runtime>> = OnceLock::new();
-    let start = || tokio::runtime::Builder::new_multi_thread().thread_name("storage").enable_all().build();
-    match RUNTIME.get_or_init(start) {
+    static RUNTIME: OnceLock<Result<Runtime>> = OnceLock::new();
+    match RUNTIME.get_or_init(|| background_runtime("storage", None)) {
         Ok(runtime) => Ok(runtime.handle().clone()),
-        Err(error) => Err(Error::unavailable(format!("no threads for connections: {error}"))),
+        Err(error) => Err(error.clone()),
     }
 }
 

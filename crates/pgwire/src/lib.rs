@@ -30,6 +30,7 @@ use axum::serve::Listener;
 use cancel::CancelKeys;
 use error::{SqlError, code};
 use highwater_core::error::{Error, Result};
+use highwater_core::tasks::local_runtime_with_stack;
 use rows::MemoryPool;
 use socket2::{SockRef, TcpKeepalive};
 use std::sync::Arc;
@@ -98,9 +99,7 @@ pub fn serve(pipelines: Arc<dyn Pipelines>, listener: std::net::TcpListener, acc
         |error: std::io::Error| Error::unavailable(format!("SQL clients cannot be served: {error}")).caused_by(error);
     let address = listener.local_addr().map_err(failed)?;
     listener.set_nonblocking(true).map_err(failed)?;
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime =
-        builder.enable_all().thread_name("sql session").thread_stack_size(STACK_BYTES).build().map_err(failed)?;
+    let runtime = local_runtime_with_stack("sql session", STACK_BYTES)?;
     let listener = {
         let _context = runtime.enter();
         TcpListener::from_std(listener).map_err(failed)?

@@ -42,6 +42,7 @@ use axum::routing::get;
 use axum::{Router, middleware};
 use futures_util::stream;
 use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::tasks::local_runtime;
 use serde::Deserialize;
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -339,7 +340,7 @@ pub fn serve(server: Arc<Server>, listener: TcpListener, connections_max: usize)
         Error::new(ErrorKind::Unavailable, format!("the API cannot be served: {error}")).caused_by(error)
     };
     listener.set_nonblocking(true).map_err(failed)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+    let runtime = local_runtime()?;
     let router = routes(Arc::clone(&server));
     let tls = server.network.tls.clone();
     let serve = move || {

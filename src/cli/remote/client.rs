@@ -6,6 +6,7 @@ use crate::cli::local::explain::read;
 use crate::cli::print_line;
 use clap::{Args, ValueEnum};
 use highwater_core::error::{Error, Result};
+use highwater_core::tasks::local_runtime;
 use highwater_core::tls::certificates;
 use highwater_server::api::problem::Problem;
 use reqwest::header::CONTENT_TYPE;
@@ -112,14 +113,8 @@ impl ServerArguments {
         }
         // the server closes idle connections, which a client that sleeps between its requests would not notice
         let http = http.pool_max_idle_per_host(0).build();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        Ok(Client {
-            address,
-            token,
-            http: http.map_err(|error| cannot(&error))?,
-            runtime: runtime.map_err(|error| cannot(&error))?,
-            output: self.output,
-        })
+        let runtime = local_runtime()?;
+        Ok(Client { address, token, http: http.map_err(|error| cannot(&error))?, runtime, output: self.output })
     }
 }
 

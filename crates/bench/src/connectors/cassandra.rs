@@ -1,7 +1,8 @@
 //! The ScyllaDB driver alone: unlogged batches of ten rows with a timestamp, 32 at once.
 
-use super::{BareClient, Outcome, Row, runtime};
+use super::{BareClient, Outcome, Row};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use highwater_core::tasks::local_runtime;
 use highwater_core::time::{Clock, SystemClock};
 use scylla::client::session::Session;
 use scylla::client::session_builder::SessionBuilder;
@@ -19,7 +20,7 @@ pub(super) struct Bare {
 impl Bare {
     /// Connects to `cassandra://user:password@host:port`.
     pub(super) fn open(url: &str, keyspace: String) -> Outcome<Self> {
-        let (runtime, url) = (runtime()?, url::Url::parse(url)?);
+        let (runtime, url) = (local_runtime()?, url::Url::parse(url)?);
         let host = &url[url::Position::BeforeHost..url::Position::AfterPort];
         let (user, password) = (url.username(), url.password().unwrap_or_default());
         let session = runtime.block_on(SessionBuilder::new().known_node(host).user(user, password).build())?;

@@ -1,7 +1,8 @@
 //! reqwest alone: a `POST` of JSON with an idempotency key for each row, eight at once.
 
-use super::{BareClient, Outcome, Row, runtime};
+use super::{BareClient, Outcome, Row};
 use futures_util::future::try_join_all;
+use highwater_core::tasks::local_runtime;
 
 pub(super) struct Bare {
     url: reqwest::Url,
@@ -12,7 +13,7 @@ pub(super) struct Bare {
 
 impl Bare {
     pub(super) fn open(url: &str, name: String) -> Outcome<Self> {
-        Ok(Bare { url: url.parse()?, name, client: reqwest::Client::builder().build()?, runtime: runtime()? })
+        Ok(Bare { url: url.parse()?, name, client: reqwest::Client::builder().build()?, runtime: local_runtime()? })
     }
 
     async fn post(&self, rows: &[Row]) -> Outcome<()> {

@@ -1,6 +1,7 @@
 //! tokio-postgres alone: upserts of arrays that are sorted by key, as writers must to avoid deadlocks. Neither side uses TLS.
 
-use super::{BareClient, Outcome, Row, runtime};
+use super::{BareClient, Outcome, Row};
+use highwater_core::tasks::local_runtime;
 
 pub(super) struct Bare {
     url: url::Url,
@@ -12,7 +13,7 @@ pub(super) struct Bare {
 
 impl Bare {
     pub(super) fn open(url: &str, schema: String) -> Outcome<Self> {
-        let (runtime, mut url) = (runtime()?, url::Url::parse(url)?);
+        let (runtime, mut url) = (local_runtime()?, url::Url::parse(url)?);
         url.query_pairs_mut().append_pair("sslmode", "disable");
         let (client, connection) = runtime.block_on(tokio_postgres::connect(url.as_str(), tokio_postgres::NoTls))?;
         runtime.spawn(connection);

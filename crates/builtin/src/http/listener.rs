@@ -10,6 +10,7 @@ use futures_util::StreamExt;
 use highwater_core::access;
 use highwater_core::batch::BATCH_ROWS;
 use highwater_core::error::{Error, Result};
+use highwater_core::tasks::local_runtime;
 use highwater_core::time::Clock;
 use highwater_format::RECORD_BYTES_MAX;
 use hyper::body::Incoming;
@@ -84,7 +85,7 @@ impl Listener {
             Error::unavailable(format!("cannot listen on {address}: {error}"))
                 .help("each table needs a free port of its own in 'url'")
         };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+        let runtime = local_runtime()?;
         let deadline = clock.monotonic() + BIND_TIMEOUT;
         let socket = loop {
             match runtime.block_on(async { bind(address) }) {

@@ -14,6 +14,7 @@ use highwater_connector::retry::{Failure, RetryPolicy, describe};
 use highwater_core::batch::{Batch, batch_of};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
+use highwater_core::tasks::local_runtime;
 use highwater_core::time::Clock;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use reqwest::{Method, Response, StatusCode, Url, redirect};
@@ -152,12 +153,12 @@ impl RequestWriter {
         // a redirect may turn a POST into a GET, whose success would acknowledge a row that was never delivered
         let client = reqwest::Client::builder().redirect(redirect::Policy::none());
         let client = client.default_headers(headers).timeout(endpoint.timeout).build();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = local_runtime()?;
         Ok(RequestWriter {
             endpoint: Arc::clone(endpoint),
             parts: resolved(&endpoint.address.parts)?,
             client: client.map_err(|error| Error::unavailable(describe(&error)))?,
-            runtime: runtime.map_err(|error| Error::unavailable(format!("cannot send: {error}")))?,
+            runtime,
             clock: Arc::clone(clock),
         })
     }

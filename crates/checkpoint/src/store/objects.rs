@@ -8,6 +8,7 @@ use super::{Backend, BackendError, Entry};
 use bytes::Bytes;
 use futures_executor::{block_on, block_on_stream};
 use highwater_core::error::{Error, Result};
+use highwater_core::tasks::local_runtime;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
@@ -93,7 +94,7 @@ fn connections() -> Result<Handle> {
         return Ok(handle.clone());
     }
     let failed = |error: std::io::Error| Error::unavailable(format!("no thread for connections: {error}"));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+    let runtime = local_runtime()?;
     let handle = runtime.handle().clone();
     // if two threads come at once, one runtime is kept; the thread of the other stays idle
     std::thread::Builder::new()

@@ -6,6 +6,7 @@ use crate::database::{PASSWORD, USERNAME};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use highwater_connector::{Options, Secret};
 use highwater_core::error::{Error, Result};
+use highwater_core::tasks::background_runtime;
 use scylla::client::execution_profile::ExecutionProfile;
 use scylla::client::session::Session;
 use scylla::client::session_builder::SessionBuilder;
@@ -81,9 +82,7 @@ impl Cluster {
             builder = builder.prefer_datacenter(datacenter.clone());
         }
         // the driver needs a thread between requests, too: it sends keepalives and follows the topology
-        let runtime =
-            tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name("cassandra").enable_all().build();
-        let runtime = runtime.map_err(|error| Error::unavailable(format!("cannot connect: {error}")))?;
+        let runtime = background_runtime("cassandra", Some(1))?;
         let session = set_up(&runtime, builder.build())?.map_err(|error| connection_error(error.to_string()))?;
         self.check_datacenter(&session)?;
         Ok(Client { session: Arc::new(session), runtime })

@@ -5,6 +5,7 @@ use form_urlencoded::parse;
 use highwater_connector::{OptionSpec, Options, Secret};
 use highwater_core::access;
 use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::tasks::local_runtime;
 use highwater_core::time::Clock;
 use native_tls::{Certificate, Identity, TlsConnector};
 use postgres_native_tls::MakeTlsConnector;
@@ -198,8 +199,7 @@ pub(super) struct Client {
 impl Client {
     fn connect(address: &Address, place: String) -> Result<Self> {
         let tls = MakeTlsConnector::new(address.tls()?);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| Error::unavailable(format!("cannot connect: {error}")))?;
+        let runtime = local_runtime()?;
         let limit = CONNECT_TIMEOUT * u32::try_from(address.config.get_hosts().len()).unwrap_or(1);
         let connected = runtime.block_on(async { timeout(limit, address.config.connect(tls)).await });
         let (client, connection) = match connected {

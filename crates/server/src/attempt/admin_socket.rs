@@ -36,6 +36,7 @@ use futures_util::stream;
 use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
+use highwater_core::tasks::local_runtime;
 use highwater_core::time::{Clock, SystemClock, format_micros};
 use highwater_pgwire::ResultKind;
 use highwater_runtime::Running;
@@ -228,7 +229,7 @@ fn serve(path: &Path, router: Router) -> Result<()> {
     let _ = fs::remove_file(path);
     let listener = UnixListener::bind(path).map_err(failed)?;
     listener.set_nonblocking(true).map_err(failed)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+    let runtime = local_runtime()?;
     let serve = move || {
         let served =
             runtime.block_on(async { axum::serve(tokio::net::UnixListener::from_std(listener)?, router).await });
@@ -494,7 +495,7 @@ mod tests {
         let admin = AdminState::new(running.views(), Duration::from_millis(200));
         let open = Arc::clone(&admin.subscriptions);
         serve(&path, admin.routes()).unwrap();
-        let client = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let client = local_runtime().unwrap();
         client.block_on(async {
             let request = Request::builder().uri("/subscribe?sql=rests").body(Body::empty()).unwrap();
             let result = send_request(&path, request).await.unwrap();

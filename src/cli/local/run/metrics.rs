@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use clap::Args;
 use highwater_core::error::{Error, Result};
+use highwater_core::tasks::local_runtime;
 use highwater_runtime::Running;
 use highwater_runtime::metrics::Metrics;
 use highwater_runtime::process::control::RunControl;
@@ -62,7 +63,7 @@ impl MetricsListener {
         let failed = |error: std::io::Error| Error::unavailable(format!("metrics cannot be served: {error}"));
         let address = self.0.local_addr().map_err(failed)?;
         self.0.set_nonblocking(true).map_err(failed)?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+        let runtime = local_runtime()?;
         let router = routes(running);
         let serve = move || {
             runtime.block_on(async {
