@@ -285,6 +285,29 @@ fn files_with_text() -> Vec<(String, String)> {
         .collect()
 }
 
+/// Wrappers rely on the defaults of these traits to pass calls on to what `wrapped` returns.
+#[test]
+fn wrappers_pass_every_call_on() {
+    let mut defaults = 0;
+    for (path, text) in files_with_text() {
+        for block in text.split("\n}\n") {
+            let opens = |start: &str| block.lines().any(|line| line.starts_with(start));
+            if ["Source:", "Split ", "Sink:", "Connectors "].iter().any(|name| opens(&format!("pub trait {name}"))) {
+                let methods = block.split("\n    fn ").skip(1);
+                for method in methods.filter(|method| method.lines().next().unwrap().ends_with('{')) {
+                    let name = method.split('(').next().unwrap();
+                    assert!(name.starts_with("wrapped") || method.contains("self.wrapped"), "{path}: {name}");
+                    defaults += 1;
+                }
+            }
+            if opens("impl Split for") {
+                assert_eq!(block.contains("fn wrapped("), block.contains("fn wrapped_mut("), "{path}");
+            }
+        }
+    }
+    assert!(defaults > 30, "the traits were not found");
+}
+
 /// `autotests` is off, so a file that no program of tests names would never run.
 #[test]
 fn every_test_file_belongs_to_a_program() {

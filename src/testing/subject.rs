@@ -6,7 +6,7 @@
 
 use arrow::datatypes::SchemaRef;
 use highwater_connector::memory::{MemorySink, MemorySource};
-use highwater_connector::{CONNECTOR, Changes, Context, Delivery, Shard, Sink, SinkInput, Source, Staging, Table};
+use highwater_connector::{CONNECTOR, Changes, Context, Delivery, Shard, Sink, SinkInput, Source, Table};
 use highwater_core::error::{Error, Excerpt, Result, nearest};
 use highwater_format::text::decode;
 use highwater_plan::Connectors;
@@ -274,6 +274,10 @@ impl Connectors for RecordingConnectors<'_> {
 struct ChangelogSink(Arc<dyn Sink>);
 
 impl Sink for ChangelogSink {
+    fn wrapped(&self) -> Option<&dyn Sink> {
+        Some(self.0.as_ref())
+    }
+
     fn single(&self) -> bool {
         self.0.single()
     }
@@ -284,13 +288,5 @@ impl Sink for ChangelogSink {
 
     fn changes(&self) -> Changes {
         Changes::All
-    }
-
-    fn embedded(&self) -> bool {
-        self.0.embedded()
-    }
-
-    fn staging(&self) -> Option<&dyn Staging> {
-        self.0.staging()
     }
 }

@@ -318,6 +318,10 @@ struct Paced {
 }
 
 impl Source for Paced {
+    fn wrapped(&self) -> Option<&dyn Source> {
+        Some(&self.inner)
+    }
+
     fn schema(&self) -> SchemaRef {
         self.inner.schema()
     }
@@ -352,6 +356,14 @@ struct PacedSplit {
 }
 
 impl Split for PacedSplit {
+    fn wrapped(&self) -> Option<&dyn Split> {
+        Some(self.inner.as_ref())
+    }
+
+    fn wrapped_mut(&mut self) -> Option<&mut dyn Split> {
+        Some(self.inner.as_mut())
+    }
+
     fn poll(&mut self, rows_max: usize) -> Result<Polled> {
         let due = (self.clock.monotonic() - self.begin).as_secs_f64() * self.rows_per_second;
         match (due as u64).saturating_sub(self.inner.position()) {

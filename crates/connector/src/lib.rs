@@ -44,17 +44,21 @@ use std::time::Duration;
 
 /// A table that is read.
 pub trait Source: Send + Sync {
+    /// The source that this one wraps. Every method with a default then passes its call on, so a wrapper cannot forget one.
+    fn wrapped(&self) -> Option<&dyn Source> {
+        None
+    }
     /// The columns that are read from the external system, without computed ones.
     fn schema(&self) -> SchemaRef;
     /// True if the input ends by itself.
     fn bounded(&self) -> bool;
     /// Whether the rows are final, a changelog or upserts. It decides which columns the splits' batches have.
     fn gives(&self) -> Gives {
-        Gives::Rows
+        self.wrapped().map_or(Gives::Rows, Source::gives)
     }
     /// True if the source reads from the broker called `embedded`, which the process has to start.
     fn embedded(&self) -> bool {
-        false
+        self.wrapped().is_some_and(Source::embedded)
     }
     /// A hash of the rows, if they are in the definition itself. It is a part of the plan's identity: two tables with
     /// the same columns and other rows differ by it.
@@ -67,31 +71,31 @@ pub trait Source: Send + Sync {
     fn splits(&self, context: &Context) -> Result<Vec<String>>;
     /// Like [`Source::splits`], for a pipeline that reads its input again from `rewind`. None if the source cannot choose where it
     /// begins: it is then read as at a first start.
-    fn rewound_splits(&self, _rewind: highwater_core::time::Rewind, _context: &Context) -> Result<Option<Vec<String>>> {
-        Ok(None)
+    fn rewound_splits(&self, rewind: highwater_core::time::Rewind, context: &Context) -> Result<Option<Vec<String>>> {
+        self.wrapped().map_or(Ok(None), |source| source.rewound_splits(rewind, context))
     }
     /// As [`Source::splits`], and called instead of it, for a pipeline that will resume from checkpoints. The source
     /// may reserve something for `owner` in the external system, such as a replication slot. Called again if the run
     /// dies before its first checkpoint.
-    fn reserve(&self, _owner: &Owner, context: &Context) -> Result<Vec<String>> {
-        self.splits(context)
+    fn reserve(&self, owner: &Owner, context: &Context) -> Result<Vec<String>> {
+        self.wrapped().map_or_else(|| self.splits(context), |source| source.reserve(owner, context))
     }
     /// Undoes [`Source::reserve`] when the pipeline's state is removed. `splits` are those of the last checkpoint, if
     /// there is one. Returns a description of what was removed.
-    fn release(&self, _owner: &Owner, _splits: &[SplitStart], _context: &Context) -> Result<Vec<String>> {
-        Ok(Vec::new())
+    fn release(&self, owner: &Owner, splits: &[SplitStart], context: &Context) -> Result<Vec<String>> {
+        self.wrapped().map_or(Ok(Vec::new()), |source| source.release(owner, splits, context))
     }
     /// The phase in which the split called `split` is read.
-    fn phase(&self, _split: &str) -> Phase {
-        Phase::Any
+    fn phase(&self, split: &str) -> Phase {
+        self.wrapped().map_or(Phase::Any, |source| source.phase(split))
     }
     /// The source's guarantee in a pipeline with or without checkpoints, as a line for EXPLAIN.
-    fn guarantee(&self, _checkpoints: bool) -> Option<String> {
-        None
+    fn guarantee(&self, checkpoints: bool) -> Option<String> {
+        self.wrapped()?.guarantee(checkpoints)
     }
     /// The interval between searches for new splits. None: the splits of [`Source::splits`] are all there will be.
     fn discovery_interval(&self) -> Option<Duration> {
-        None
+        self.wrapped()?.discovery_interval()
     }
     /// Lists the splits that were added since `known` were listed, named as by [`Source::splits`]. Called for worker 0
     /// on a dedicated thread, so it may block. The new splits are opened while the others are read.
@@ -99,8 +103,8 @@ pub trait Source: Send + Sync {
     /// # Errors
     /// [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) to be called again later; any other error ends the
     /// run.
-    fn discover(&self, _known: &[String], _context: &Context) -> Result<Vec<String>> {
-        Ok(Vec::new())
+    fn discover(&self, known: &[String], context: &Context) -> Result<Vec<String>> {
+        self.wrapped().map_or(Ok(Vec::new()), |source| source.discover(known, context))
     }
     /// Checks after a restart that each split can be resumed from its recorded position, and returns the splits to
     /// open. Called on worker 0 before anything is opened.
@@ -109,8 +113,11 @@ pub trait Source: Send + Sync {
     /// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) if the next rows are gone, or if the split was replaced
     /// by another of the same name: waiting does not help. The error says how much is missing. With `accept_gap`,
     /// reading continues after the gap instead.
-    fn resume(&self, splits: Vec<SplitStart>, _accept_gap: bool, _context: &Context) -> Result<Vec<SplitStart>> {
-        Ok(splits)
+    fn resume(&self, splits: Vec<SplitStart>, accept_gap: bool, context: &Context) -> Result<Vec<SplitStart>> {
+        match self.wrapped() {
+            Some(source) => source.resume(splits, accept_gap, context),
+            None => Ok(splits),
+        }
     }
     /// Opens the splits that one worker reads, at the start or when new ones are found. Returns them in the order of
     /// `splits`.
@@ -118,8 +125,8 @@ pub trait Source: Send + Sync {
     /// Reports the progress of `pipeline` to the external system, for monitoring tools: a consumer group's offsets, for
     /// example. None if there is no such place, or if the table's options turn it off. The pipeline never reads it
     /// back.
-    fn follower(&self, _pipeline: &str) -> Option<Box<dyn Follower>> {
-        None
+    fn follower(&self, pipeline: &str) -> Option<Box<dyn Follower>> {
+        self.wrapped()?.follower(pipeline)
     }
 }
 
@@ -231,6 +238,14 @@ impl SplitStart {
 
 /// A part of a source, read in order by one worker: a partition, or a range of a file.
 pub trait Split {
+    /// The split that this one wraps. Every method with a default then passes its call on, so a wrapper cannot forget one.
+    fn wrapped(&self) -> Option<&dyn Split> {
+        None
+    }
+    /// The same split as [`Split::wrapped`]. A wrapper implements both.
+    fn wrapped_mut(&mut self) -> Option<&mut dyn Split> {
+        None
+    }
     /// Reads at most `rows_max` rows. Never waits for rows to arrive.
     ///
     /// # Errors
@@ -244,57 +259,57 @@ pub trait Split {
     /// The place of the next row in the external system, where one number cannot hold it: a transaction and a row in
     /// it. Checkpoints keep it beside the position; see [`SplitStart::cursor`].
     fn cursor(&self) -> Option<String> {
-        None
+        self.wrapped()?.cursor()
     }
     /// Called at the end of each epoch. The result is run once all rows polled so far are in a committed checkpoint or, in a
     /// pipeline without checkpoints, written by all sinks. It is dropped if the run fails before. None if neither position nor
     /// cursor has moved since the last call.
     fn acknowledgement(&mut self) -> Option<Acknowledgement> {
-        None
+        self.wrapped_mut()?.acknowledgement()
     }
     /// The origin of row `row` of the last polled batch, for messages: `topic "words", partition 2, offset 17`.
     fn place(&self, row: usize) -> String;
     /// The origin of row `row` of the last polled batch, in separate fields.
     fn origin(&self, row: usize) -> Origin {
-        Origin { place: self.place(row), ..Origin::default() }
+        self.wrapped().map_or_else(|| Origin { place: self.place(row), ..Origin::default() }, |split| split.origin(row))
     }
     /// The raw record of row `row` of the last polled batch, if it is still in memory.
-    fn record(&self, _row: usize) -> Option<Vec<u8>> {
-        None
+    fn record(&self, row: usize) -> Option<Vec<u8>> {
+        self.wrapped()?.record(row)
     }
     /// The bad records that the last call of [`Split::poll`] skipped. The connector finds in the
     /// table's options how to treat them, by [`OnError`](bad::OnError).
     fn take_refused(&mut self) -> Vec<Refused> {
-        Vec::new()
+        self.wrapped_mut().map_or_else(Vec::new, Split::take_refused)
     }
     /// Hands the last polled batch back to its sender, because of the bad row that `error` is about. False if the split cannot,
     /// so that the error ends the run.
-    fn reject(&mut self, _error: &Error) -> bool {
-        false
+    fn reject(&mut self, error: &Error) -> bool {
+        self.wrapped_mut().is_some_and(|split| split.reject(error))
     }
     /// True if no more rows are known to wait, so that the split may count as idle. False while a slow broker or an open
     /// transaction holds rows back.
     fn caught_up(&self) -> bool {
-        true
+        self.wrapped().is_none_or(Split::caught_up)
     }
     /// A watermark that the source itself promises. The split's watermark is the later of this one and the one that follows
     /// from its rows. It never goes back. Except in tests it is a function of the position, so that a replay of recorded
     /// epochs sees the same.
     fn watermark(&self) -> Watermark {
-        Watermark::NONE
+        self.wrapped().map_or(Watermark::NONE, Split::watermark)
     }
     /// True if positions may have gaps, so that the next row may come later than [`Split::position`]: offsets of
     /// records that are invisible to readers.
     fn skips(&self) -> bool {
-        false
+        self.wrapped().is_some_and(Split::skips)
     }
     /// The number of rows that wait to be read, if the external system reports it.
     fn lag_rows(&self) -> Option<u64> {
-        None
+        self.wrapped()?.lag_rows()
     }
     /// The bytes of a database's log that follow the last acknowledged change.
     fn lag_bytes(&self) -> Option<u64> {
-        None
+        self.wrapped()?.lag_bytes()
     }
 }
 
@@ -316,6 +331,10 @@ pub enum Polled {
 
 /// A table that is written.
 pub trait Sink: Send + Sync {
+    /// The sink that this one wraps. Every method with a default then passes its call on, so a wrapper cannot forget one.
+    fn wrapped(&self) -> Option<&dyn Sink> {
+        None
+    }
     /// True if one worker must write all rows: to a terminal, or to a single file.
     fn single(&self) -> bool;
     /// Opens shard `shard` of `shards`. A [single](Sink::single) sink is opened as shard 0 of 1, on one worker.
@@ -324,17 +343,17 @@ pub trait Sink: Send + Sync {
     fn changes(&self) -> Changes;
     /// True if the sink writes to the broker called `embedded`, which the process has to start.
     fn embedded(&self) -> bool {
-        false
+        self.wrapped().is_some_and(Sink::embedded)
     }
     /// The exactly-once side of the sink; none if it can only be written at least once.
     fn staging(&self) -> Option<&dyn Staging> {
-        None
+        self.wrapped()?.staging()
     }
     /// The places at which open transactions, of any writer, keep readers from seeing later rows:
     /// `topic "counts", partition 2, offset 17`. Called only while the pipeline is being inspected, on a thread that
     /// may wait for some seconds.
-    fn open_transactions(&self, _context: &Context) -> Result<Vec<String>> {
-        Ok(Vec::new())
+    fn open_transactions(&self, context: &Context) -> Result<Vec<String>> {
+        self.wrapped().map_or(Ok(Vec::new()), |sink| sink.open_transactions(context))
     }
 }
 

@@ -56,6 +56,10 @@ struct SampleSink {
 }
 
 impl Sink for SampleSink {
+    fn wrapped(&self) -> Option<&dyn Sink> {
+        Some(self.inner.as_ref())
+    }
+
     fn single(&self) -> bool {
         true // one that counts
     }
@@ -82,7 +86,12 @@ impl SampleShard {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 impl Shard for SampleShard {
+    fn retried_error(&self) -> Option<String> {
+        self.inner.retried_error()
+    }
+
     fn take_bytes(&mut self) -> u64 {
         self.inner.take_bytes()
     }

@@ -4,7 +4,7 @@ use super::{PASSWORD, URL, USERNAME};
 use crate::cdc::START_OVER;
 use highwater_connector::{Options, Secret};
 use highwater_core::access;
-use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
 use mysql::prelude::{FromRow, Queryable};
 use mysql::{Conn, DriverError, Opts, OptsBuilder, Params, SslOpts};

@@ -9,7 +9,6 @@ use super::place_of;
 use arrow::array::{Array, ArrayRef, AsArray, StringArray, TimestampMicrosecondArray, UInt32Array};
 use arrow::compute::{CastOptions, cast, cast_with_options, take};
 use arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit};
-use highwater_connector::bad::{Origin, Refused};
 use highwater_connector::metadata::convert;
 use highwater_connector::{MetadataColumn, MetadataSpec, Polled, Split};
 use highwater_core::batch::{Batch, batch_of, take_rows, type_name};
@@ -241,6 +240,14 @@ impl PartitionedSplit {
 }
 
 impl Split for PartitionedSplit {
+    fn wrapped(&self) -> Option<&dyn Split> {
+        Some(self.split.as_ref())
+    }
+
+    fn wrapped_mut(&mut self) -> Option<&mut dyn Split> {
+        Some(self.split.as_mut())
+    }
+
     fn poll(&mut self, rows_max: usize) -> Result<Polled> {
         let (rows, bytes) = match self.split.poll(rows_max)? {
             Polled::Rows { rows, bytes } => (rows, bytes),
@@ -262,26 +269,6 @@ impl Split for PartitionedSplit {
 
     fn place(&self, row: usize) -> String {
         self.split.place(row)
-    }
-
-    fn origin(&self, row: usize) -> Origin {
-        self.split.origin(row)
-    }
-
-    fn record(&self, row: usize) -> Option<Vec<u8>> {
-        self.split.record(row)
-    }
-
-    fn take_refused(&mut self) -> Vec<Refused> {
-        self.split.take_refused()
-    }
-
-    fn caught_up(&self) -> bool {
-        self.split.caught_up()
-    }
-
-    fn skips(&self) -> bool {
-        self.split.skips()
     }
 }
 

@@ -7,11 +7,11 @@
 
 use crate::source::suspect::{LastRead, Skip, Suspect};
 use arrow::datatypes::SchemaRef;
-use highwater_connector::bad::{Origin, Refused};
-use highwater_connector::{Acknowledgement, Context, Gives, Phase, Polled, Source, Split, SplitStart};
+use highwater_connector::bad::Refused;
+use highwater_connector::{Context, Polled, Source, Split, SplitStart};
 use highwater_core::error::{Error, Result};
 use highwater_core::fail;
-use highwater_core::time::{Clock, Watermark};
+use highwater_core::time::Clock;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -31,6 +31,10 @@ pub(super) struct TrackedSource {
 }
 
 impl Source for TrackedSource {
+    fn wrapped(&self) -> Option<&dyn Source> {
+        Some(self.source.as_ref())
+    }
+
     fn schema(&self) -> SchemaRef {
         self.source.schema()
     }
@@ -39,20 +43,8 @@ impl Source for TrackedSource {
         self.source.bounded()
     }
 
-    fn gives(&self) -> Gives {
-        self.source.gives()
-    }
-
-    fn phase(&self, split: &str) -> Phase {
-        self.source.phase(split)
-    }
-
     fn splits(&self, context: &Context) -> Result<Vec<String>> {
         self.source.splits(context)
-    }
-
-    fn discovery_interval(&self) -> Option<Duration> {
-        self.source.discovery_interval()
     }
 
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
@@ -106,6 +98,14 @@ impl TrackedSplit {
 }
 
 impl Split for TrackedSplit {
+    fn wrapped(&self) -> Option<&dyn Split> {
+        Some(self.split.as_ref())
+    }
+
+    fn wrapped_mut(&mut self) -> Option<&mut dyn Split> {
+        Some(self.split.as_mut())
+    }
+
     fn poll(&mut self, rows_max: usize) -> Result<Polled> {
         self.refused.clear();
         let from = self.split.position();
@@ -149,45 +149,13 @@ impl Split for TrackedSplit {
         self.split.place(row)
     }
 
-    fn origin(&self, row: usize) -> Origin {
-        self.split.origin(row)
-    }
-
-    fn record(&self, row: usize) -> Option<Vec<u8>> {
-        self.split.record(row)
-    }
-
     fn take_refused(&mut self) -> Vec<Refused> {
         let mut refused = self.split.take_refused();
         refused.append(&mut self.refused);
         refused
     }
 
-    fn reject(&mut self, error: &Error) -> bool {
-        self.split.reject(error)
-    }
-
     fn caught_up(&self) -> bool {
         self.paused_until.is_none() && self.split.caught_up()
-    }
-
-    fn watermark(&self) -> Watermark {
-        self.split.watermark()
-    }
-
-    fn cursor(&self) -> Option<String> {
-        self.split.cursor()
-    }
-
-    fn lag_bytes(&self) -> Option<u64> {
-        self.split.lag_bytes()
-    }
-
-    fn acknowledgement(&mut self) -> Option<Acknowledgement> {
-        self.split.acknowledgement()
-    }
-
-    fn lag_rows(&self) -> Option<u64> {
-        self.split.lag_rows()
     }
 }

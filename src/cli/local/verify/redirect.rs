@@ -7,12 +7,9 @@ mod as_json;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use highwater_builtin::Builtin;
-use highwater_connector::bad::{Origin, Refused};
-use highwater_connector::{
-    Context, Gives, OptionText, Options, Phase, Polled, Sink, SinkInput, Source, Split, SplitStart, Table,
-};
+use highwater_connector::{Context, OptionText, Options, Polled, Sink, SinkInput, Source, Split, SplitStart, Table};
 use highwater_core::error::{Error, Result};
-use highwater_core::time::{Clock, Watermark};
+use highwater_core::time::Clock;
 use highwater_plan::Connectors;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -149,6 +146,10 @@ struct Paced {
 }
 
 impl Source for Paced {
+    fn wrapped(&self) -> Option<&dyn Source> {
+        Some(self.source.as_ref())
+    }
+
     fn schema(&self) -> SchemaRef {
         self.source.schema()
     }
@@ -157,28 +158,8 @@ impl Source for Paced {
         self.source.bounded()
     }
 
-    fn gives(&self) -> Gives {
-        self.source.gives()
-    }
-
-    fn embedded(&self) -> bool {
-        self.source.embedded()
-    }
-
-    fn digest(&self) -> Option<[u8; 32]> {
-        self.source.digest()
-    }
-
-    fn phase(&self, split: &str) -> Phase {
-        self.source.phase(split)
-    }
-
     fn splits(&self, context: &Context) -> Result<Vec<String>> {
         self.source.splits(context)
-    }
-
-    fn resume(&self, splits: Vec<SplitStart>, accept_gap: bool, context: &Context) -> Result<Vec<SplitStart>> {
-        self.source.resume(splits, accept_gap, context)
     }
 
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
@@ -201,6 +182,14 @@ struct PacedSplit {
 }
 
 impl Split for PacedSplit {
+    fn wrapped(&self) -> Option<&dyn Split> {
+        Some(self.split.as_ref())
+    }
+
+    fn wrapped_mut(&mut self) -> Option<&mut dyn Split> {
+        Some(self.split.as_mut())
+    }
+
     fn poll(&mut self, rows_max: usize) -> Result<Polled> {
         let now = self.clock.monotonic();
         let elapsed = now.saturating_sub(*self.started.get_or_insert(now));
@@ -224,36 +213,8 @@ impl Split for PacedSplit {
         self.split.place(row)
     }
 
-    fn origin(&self, row: usize) -> Origin {
-        self.split.origin(row)
-    }
-
-    fn record(&self, row: usize) -> Option<Vec<u8>> {
-        self.split.record(row)
-    }
-
-    fn take_refused(&mut self) -> Vec<Refused> {
-        self.split.take_refused()
-    }
-
     fn caught_up(&self) -> bool {
         // the split is not idle, but held back
         false
-    }
-
-    fn watermark(&self) -> Watermark {
-        self.split.watermark()
-    }
-
-    fn cursor(&self) -> Option<String> {
-        self.split.cursor()
-    }
-
-    fn lag_bytes(&self) -> Option<u64> {
-        self.split.lag_bytes()
-    }
-
-    fn lag_rows(&self) -> Option<u64> {
-        self.split.lag_rows()
     }
 }

@@ -1,7 +1,7 @@
 //! Reads the rows of a table as records of JSON, the form in which a trial compares them.
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use highwater_connector::{Context, Polled, Source, Split, SplitStart};
+use highwater_connector::{Context, Gives, Polled, Source, Split, SplitStart};
 use highwater_core::batch::batch_of;
 use highwater_core::error::Result;
 use highwater_format::{Encode, Format};
@@ -11,6 +11,15 @@ use std::sync::Arc;
 pub(super) struct AsJson(pub Arc<dyn Source>);
 
 impl Source for AsJson {
+    fn wrapped(&self) -> Option<&dyn Source> {
+        Some(self.0.as_ref())
+    }
+
+    fn gives(&self) -> Gives {
+        // a change is a line like any other
+        Gives::Rows
+    }
+
     fn schema(&self) -> SchemaRef {
         Arc::new(Schema::new(vec![Field::new("line", DataType::Binary, true)]))
     }
@@ -42,6 +51,14 @@ struct JsonSplit {
 }
 
 impl Split for JsonSplit {
+    fn wrapped(&self) -> Option<&dyn Split> {
+        Some(self.split.as_ref())
+    }
+
+    fn wrapped_mut(&mut self) -> Option<&mut dyn Split> {
+        Some(self.split.as_mut())
+    }
+
     fn poll(&mut self, rows_max: usize) -> Result<Polled> {
         let polled = self.split.poll(rows_max)?;
         let Polled::Rows { rows, bytes } = polled else { return Ok(polled) };
