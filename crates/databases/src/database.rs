@@ -1,8 +1,10 @@
 //! The parts that connectors of databases share: credentials, TLS, the wait at the start, and lookups of many keys at once.
-#![cfg_attr(not(all(feature = "cassandra", feature = "redis")), allow(dead_code))]
+#![cfg_attr(
+    not(all(feature = "cassandra", feature = "mysql", feature = "postgres", feature = "redis")),
+    allow(dead_code)
+)]
 
 pub(crate) mod lookup;
-#[cfg(any(feature = "cassandra", feature = "redis"))]
 pub(crate) mod tls;
 
 use highwater_connector::{OptionSpec, Options, Preset, Takes};

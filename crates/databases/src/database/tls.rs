@@ -1,84 +1,80 @@
-//! The client's side of TLS, from the options `ssl.…`. Files are read for each new client, so certificates can be renewed.
+//! The client's side of TLS, the same for all databases. Each has its own words for it, in options or in its address, and its driver
+//! its own API. Files are read for each new client, so certificates can be renewed.
+
+#[cfg(any(feature = "cassandra", feature = "redis"))]
+mod openssl;
 
 use super::{SSL_CA, SSL_CERTIFICATE, SSL_KEY, SSL_MODE};
-use highwater_connector::{OptionSpec, Options};
+use highwater_connector::Options;
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
-use openssl::error::ErrorStack;
-use openssl::pkey::PKey;
-use openssl::ssl::{SslConnector, SslConnectorBuilder, SslMethod, SslVerifyMode};
-use openssl::x509::X509;
-use openssl::x509::store::X509StoreBuilder;
-
-/// OpenSSL's `X509_V_ERR_HOSTNAME_MISMATCH` and `X509_V_ERR_IP_ADDRESS_MISMATCH`.
-const NAME_MISMATCH: [i32; 2] = [62, 64];
+use std::fmt::Display;
 
 /// Advice for a handshake that fails because of a certificate.
 pub const CERTIFICATE_HELP: &str = "look at 'ssl.mode', 'ssl.ca.location' and 'ssl.certificate.location'";
 
-/// The TLS options of a table.
+/// Whether a connection is encrypted, and what is checked of the server's certificate. Each mode asks for more than the one before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Mode {
+    Disable,
+    /// Encrypted if the server can.
+    Prefer,
+    /// Encrypted, with any certificate.
+    Require,
+    /// A trusted authority has signed the certificate.
+    VerifyCa,
+    /// The certificate is also for the host's name.
+    VerifyFull,
+}
+
+impl Mode {
+    /// The names of libpq, which the option `ssl.mode` has, too.
+    pub const LIBPQ: [&str; 5] = ["disable", "prefer", "require", "verify-ca", "verify-full"];
+    /// The names of MySQL's clients.
+    pub const MYSQL: [&str; 5] = ["DISABLED", "PREFERRED", "REQUIRED", "VERIFY_CA", "VERIFY_IDENTITY"];
+
+    /// The mode called `name` among `names`. `parameter` is for the error.
+    pub fn parse(parameter: &str, name: &str, names: [&str; 5]) -> Result<Mode> {
+        let modes = [Mode::Disable, Mode::Prefer, Mode::Require, Mode::VerifyCa, Mode::VerifyFull];
+        names.iter().position(|known| *known == name).map(|index| modes[index]).ok_or_else(|| {
+            Error::invalid(format!("there is no {parameter} '{name}'"))
+                .help(format!("it is one of {}", names.join(", ")))
+        })
+    }
+}
+
+/// The TLS settings of a table.
+#[derive(Default)]
 pub struct Tls {
-    mode: Option<&'static str>,
-    authorities: Option<String>,
+    /// None if the table does not say: the default is the database's.
+    pub mode: Option<Mode>,
+    /// The file with the trusted authorities; none for those of the system.
+    pub authorities: Option<String>,
     /// The files of the client's certificate and key.
-    identity: Option<(String, String)>,
+    pub identity: Option<(String, String)>,
 }
 
 impl Tls {
+    /// Reads the options `ssl.…`.
     pub fn read(options: &Options) -> Result<Self> {
-        let path = |option: &OptionSpec| options.text(option).map(str::to_owned);
-        let identity = match options.is_given(&SSL_CERTIFICATE) || options.is_given(&SSL_KEY) {
-            true => Some((options.required(&SSL_CERTIFICATE)?.to_owned(), options.required(&SSL_KEY)?.to_owned())),
-            false => None,
+        let mode = options.if_given(&SSL_MODE, Options::choice)?;
+        let mode = mode.map(|name| Mode::parse(SSL_MODE.name, name, Mode::LIBPQ)).transpose()?;
+        let identity = if options.is_given(&SSL_CERTIFICATE) || options.is_given(&SSL_KEY) {
+            Some((options.required(&SSL_CERTIFICATE)?.to_owned(), options.required(&SSL_KEY)?.to_owned()))
+        } else {
+            None
         };
-        Ok(Tls { mode: options.if_given(&SSL_MODE, Options::choice)?, authorities: path(&SSL_CA), identity })
-    }
-
-    /// The settings for connections; none without TLS. `by_address` is true if the server's address asks for TLS.
-    pub fn connector(&self, by_address: bool) -> Result<Option<SslConnectorBuilder>> {
-        match (self.mode, by_address || self.authorities.is_some() || self.identity.is_some()) {
-            (None | Some("disable"), false) => return Ok(None),
-            (Some("disable"), true) => {
-                return Err(
-                    Error::invalid("'ssl.mode' is 'disable', but another option asks for TLS").help("leave one out")
-                );
-            }
-            _ => {}
-        }
-        let builder = SslConnector::builder(SslMethod::tls_client());
-        let mut builder = builder.map_err(|error| Error::invalid(format!("TLS: {error}")))?;
-        match self.mode {
-            Some("require") => builder.set_verify(SslVerifyMode::NONE),
-            Some("verify-ca") => builder.set_verify_callback(SslVerifyMode::PEER, |is_valid, chain| {
-                is_valid || NAME_MISMATCH.contains(&chain.error().as_raw())
-            }),
-            _ => {}
-        }
-        self.load_files(&mut builder)?;
-        Ok(Some(builder))
-    }
-
-    fn load_files(&self, builder: &mut SslConnectorBuilder) -> Result<()> {
-        if let Some(path) = &self.authorities {
-            load(path, |pem| {
-                let mut store = X509StoreBuilder::new()?;
-                X509::stack_from_pem(pem)?.into_iter().try_for_each(|authority| store.add_cert(authority))?;
-                builder.set_verify_cert_store(store.build())
-            })?;
-        }
-        let Some((certificate, key)) = &self.identity else { return Ok(()) };
-        load(certificate, |pem| {
-            builder.set_certificate(&*X509::from_pem(pem)?)?;
-            X509::stack_from_pem(pem)?.into_iter().skip(1).try_for_each(|issuer| builder.add_extra_chain_cert(issuer))
-        })?;
-        // without a passphrase OpenSSL would ask for one on the terminal
-        load(key, |pem| builder.set_private_key(&*PKey::private_key_from_pem_passphrase(pem, b"")?))
+        Ok(Tls { mode, authorities: options.text(&SSL_CA).map(str::to_owned), identity })
     }
 }
 
-fn load(path: &str, parse: impl FnOnce(&[u8]) -> Result<(), ErrorStack>) -> Result<()> {
+/// The content of a file with certificates or a key, if a definition may name it.
+pub fn read_pem(path: &str) -> Result<Vec<u8>> {
     access::check_secret(path.as_ref())?;
-    let pem = std::fs::read(path).map_err(|error| Error::invalid(format!("file '{path}' cannot be read: {error}")))?;
-    parse(&pem)
-        .map_err(|error| Error::invalid(format!("file '{path}' has no certificate or key that can be used: {error}")))
+    std::fs::read(path).map_err(|error| Error::invalid(format!("file '{path}' cannot be read: {error}")))
+}
+
+/// The error for a file that the driver cannot parse.
+pub fn unusable_pem(path: &str, error: impl Display) -> Error {
+    Error::invalid(format!("file '{path}' has no certificate or key that can be used: {error}"))
 }

@@ -2,8 +2,8 @@
 
 use super::{PASSWORD, URL, USERNAME};
 use crate::cdc::START_OVER;
+use crate::database::tls::{Mode, Tls, read_pem};
 use highwater_connector::{Options, Secret};
-use highwater_core::access;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
 use mysql::prelude::{FromRow, Queryable};
@@ -32,9 +32,8 @@ pub(super) struct Server {
 
 struct Address {
     options: Opts,
-    tls: Option<SslOpts>,
-    /// True if a server without TLS is accepted, too.
-    allows_plaintext: bool,
+    /// `ssl-mode` and `ssl-ca`.
+    tls: Tls,
 }
 
 impl Server {
@@ -63,12 +62,9 @@ impl Server {
     }
 
     pub(super) fn connect(&self) -> Result<Conn> {
-        let Address { options, tls, allows_plaintext } = self.address()?;
-        if let Some(path) = tls.as_ref().and_then(SslOpts::root_cert_path) {
-            access::check_secret(path)?;
-            path.metadata()
-                .map_err(|error| Error::invalid(format!("file '{}' cannot be read: {error}", path.display())))?;
-        }
+        let Address { options, tls } = self.address()?;
+        let mode = tls.mode.unwrap_or(if tls.authorities.is_some() { Mode::VerifyCa } else { Mode::Prefer });
+        let tls = ssl_options(mode, tls.authorities)?;
         let password = self.password.as_ref().map(Secret::reveal).transpose()?;
         let builder = OptsBuilder::from_opts(options.clone())
             .user(self.username.as_deref().or(options.get_user()))
@@ -80,7 +76,7 @@ impl Server {
             .max_allowed_packet(Some(PACKET_BYTES_MAX))
             .init(vec![SETTINGS]);
         match Conn::new(builder.clone().ssl_opts(tls)) {
-            Err(mysql::Error::DriverError(DriverError::TlsNotSupported)) if allows_plaintext => Conn::new(builder),
+            Err(mysql::Error::DriverError(DriverError::TlsNotSupported)) if mode == Mode::Prefer => Conn::new(builder),
             connected => connected,
         }
         .map_err(error_of)
@@ -100,11 +96,11 @@ impl Address {
         let options = options.ok_or_else(|| {
             Error::invalid("it is no address of a database of MySQL").help("write 'mysql://host:3306/database'")
         })?;
-        let (mut mode, mut authority) = (None, None);
+        let mut tls = Tls::default();
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
             match &*name {
-                "ssl-mode" | "sslMode" => mode = Some(value.to_uppercase()),
-                "ssl-ca" => authority = Some(PathBuf::from(&*value)),
+                "ssl-mode" | "sslMode" => tls.mode = Some(Mode::parse("ssl-mode", &value.to_uppercase(), Mode::MYSQL)?),
+                "ssl-ca" => tls.authorities = Some(value.into_owned()),
                 _ => {
                     return Err(
                         Error::invalid(format!("there is no parameter '{name}'")).help("there are ssl-mode and ssl-ca")
@@ -112,20 +108,20 @@ impl Address {
                 }
             }
         }
-        let mode = mode.as_deref().unwrap_or(if authority.is_some() { "VERIFY_CA" } else { "PREFERRED" });
-        let tls = SslOpts::default().with_root_cert_path(authority);
-        let tls = match mode {
-            "DISABLED" => None,
-            "PREFERRED" | "REQUIRED" => Some(tls.with_danger_accept_invalid_certs(true)),
-            "VERIFY_CA" => Some(tls.with_danger_skip_domain_validation(true)),
-            "VERIFY_IDENTITY" => Some(tls),
-            _ => {
-                return Err(Error::invalid(format!("there is no ssl-mode '{mode}'"))
-                    .help("it is one of DISABLED, PREFERRED, REQUIRED, VERIFY_CA, VERIFY_IDENTITY"));
-            }
-        };
-        Ok(Address { options, tls, allows_plaintext: mode == "PREFERRED" })
+        Ok(Address { options, tls })
     }
+}
+
+/// The driver's settings; none without TLS.
+fn ssl_options(mode: Mode, authorities: Option<String>) -> Result<Option<SslOpts>> {
+    if mode == Mode::Disable {
+        return Ok(None);
+    }
+    // the driver reads the file itself, but neither asks the server's policy nor names the file in its errors
+    authorities.as_deref().map(read_pem).transpose()?;
+    let options = SslOpts::default().with_root_cert_path(authorities.map(PathBuf::from));
+    let options = options.with_danger_accept_invalid_certs(mode < Mode::VerifyCa);
+    Ok(Some(options.with_danger_skip_domain_validation(mode == Mode::VerifyCa)))
 }
 
 /// The rows of a statement. The library's own methods panic if a value has another type.

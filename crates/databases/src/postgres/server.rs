@@ -1,9 +1,9 @@
 //! Connections to a server: its address, encryption, time limits, and what its errors mean for the caller.
 
 use super::{PASSWORD, URL, USERNAME};
+use crate::database::tls::{Mode, Tls, read_pem, unusable_pem};
 use form_urlencoded::parse;
 use highwater_connector::{OptionSpec, Options, Secret};
-use highwater_core::access;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::tasks::local_runtime;
 use highwater_core::time::Clock;
@@ -85,12 +85,8 @@ impl Server {
 /// An address, with the parameters that are not the library's own.
 pub(super) struct Address {
     pub(super) config: Config,
-    /// `sslmode`, with libpq's values.
-    mode: String,
-    /// Files in PEM: `sslrootcert`, `sslcert`, `sslkey`.
-    authority: Option<String>,
-    certificate: Option<String>,
-    key: Option<String>,
+    /// `sslmode`, `sslrootcert`, `sslcert` and `sslkey`.
+    tls: Tls,
 }
 
 impl Address {
@@ -121,15 +117,13 @@ impl Address {
             let error = Error::invalid(reason(&error));
             error.help("write 'postgres://host:5432/database', and parameters of libpq behind a ?")
         })?;
-        let mode = mode.unwrap_or_else(|| "prefer".to_owned());
-        config.ssl_mode(match mode.as_str() {
-            "disable" => SslMode::Disable,
-            "allow" | "prefer" => SslMode::Prefer,
-            "require" | "verify-ca" | "verify-full" => SslMode::Require,
-            _ => {
-                let error = Error::invalid(format!("there is no sslmode '{mode}'"));
-                return Err(error.help("it is one of disable, prefer, require, verify-ca, verify-full"));
-            }
+        // libpq's `allow` differs from `prefer` only in what it tries first
+        let mode =
+            mode.filter(|name| name != "allow").map(|name| Mode::parse("sslmode", &name, Mode::LIBPQ)).transpose()?;
+        config.ssl_mode(match mode {
+            Some(Mode::Disable) => SslMode::Disable,
+            None | Some(Mode::Prefer) => SslMode::Prefer,
+            Some(Mode::Require | Mode::VerifyCa | Mode::VerifyFull) => SslMode::Require,
         });
         if certificate.is_some() != key.is_some() {
             return Err(Error::invalid("sslcert and sslkey belong together: one of them is missing"));
@@ -138,29 +132,29 @@ impl Address {
         if config.get_application_name().is_none() {
             config.application_name("highwater");
         }
-        Ok(Address { config, mode, authority, certificate, key })
+        Ok(Address { config, tls: Tls { mode, authorities: authority, identity: certificate.zip(key) } })
     }
 
     /// The client's side of encryption. As in libpq a certificate is checked only in the verifying modes, or if there
     /// is an authority to check it by.
     pub(super) fn tls(&self) -> Result<TlsConnector> {
         let mut builder = TlsConnector::builder();
-        let verified = self.mode.starts_with("verify") || (self.mode == "require" && self.authority.is_some());
+        let Tls { mode, authorities, identity } = &self.tls;
+        let mode = mode.unwrap_or(Mode::Prefer);
+        let verified = mode >= Mode::VerifyCa || (mode == Mode::Require && authorities.is_some());
         // to read the system's authorities takes longer than to connect
         builder.danger_accept_invalid_certs(!verified).disable_built_in_roots(!verified);
-        builder.danger_accept_invalid_hostnames(self.mode != "verify-full");
-        let wrong = |path: &str, error: native_tls::Error| {
-            Error::invalid(format!("file '{path}' has no certificate or key that can be used: {error}"))
-        };
-        if let Some(path) = self.authority.as_deref().filter(|path| *path != "system") {
-            for authority in Certificate::stack_from_pem(&read(path)?).map_err(|error| wrong(path, error))? {
+        builder.danger_accept_invalid_hostnames(mode != Mode::VerifyFull);
+        if let Some(path) = authorities.as_deref().filter(|path| *path != "system") {
+            for authority in Certificate::stack_from_pem(&read_pem(path)?).map_err(|error| unusable_pem(path, error))? {
                 builder.add_root_certificate(authority);
             }
             builder.disable_built_in_roots(true);
         }
-        if let (Some(certificate), Some(key)) = (&self.certificate, &self.key) {
-            let identity = Identity::from_pkcs8(&read(certificate)?, &read(key)?).map_err(|error| {
-                wrong(key, error).help("the key is in PKCS #8: `openssl pkcs8 -topk8 -nocrypt -in old.key` makes one")
+        if let Some((certificate, key)) = identity {
+            let identity = Identity::from_pkcs8(&read_pem(certificate)?, &read_pem(key)?).map_err(|error| {
+                unusable_pem(key, error)
+                    .help("the key is in PKCS #8: `openssl pkcs8 -topk8 -nocrypt -in old.key` makes one")
             })?;
             builder.identity(identity);
         }
@@ -180,11 +174,6 @@ impl Address {
         let hosts: Vec<String> = self.config.get_hosts().iter().enumerate().map(host).collect();
         format!("{}/{}", hosts.join(","), self.config.get_dbname().unwrap_or_default())
     }
-}
-
-fn read(path: &str) -> Result<Vec<u8>> {
-    access::check_secret(path.as_ref())?;
-    std::fs::read(path).map_err(|error| Error::invalid(format!("file '{path}' cannot be read: {error}")))
 }
 
 /// A blocking connection. It is driven only during a call.
@@ -333,7 +322,9 @@ mod tests {
     fn parses_libpq_and_jdbc_urls() {
         let check = |url: &str, expected: &str| {
             let found = match Address::parse(url) {
-                Ok(address) => format!("{} {}", address.display(), address.mode),
+                Ok(address) => {
+                    format!("{} {}", address.display(), Mode::LIBPQ[address.tls.mode.unwrap_or(Mode::Prefer) as usize])
+                }
                 Err(error) => format!("error: {error}"),
             };
             assert_eq!(found, expected, "{url}");
