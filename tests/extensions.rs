@@ -301,6 +301,22 @@ fn a_program_lists_and_tries_its_own_parts() {
 }
 
 #[test]
+fn a_test_of_a_pipeline_knows_the_aggregates_of_its_program() {
+    let folder = tempfile::tempdir().unwrap();
+    let test = folder.path().join("spreads.sql");
+    let text = format!(
+        "USE PIPELINE '{}';
+         INSERT INTO numbers VALUES (3), (9), (1), (5);
+         END;
+         ASSERT TABLE spreads IS VALUES ('threes', 6), ('others', 4);",
+        root().join("examples/extensions/spreads.sql").display()
+    );
+    std::fs::write(&test, text).unwrap();
+    let (code, out, err) = run(&["test", test.to_str().unwrap()]);
+    assert_eq!(code, Some(0), "{out}{err}");
+}
+
+#[test]
 fn mistakes_about_parts_of_a_program_are_answered_as_others_are() {
     let folder = tempfile::tempdir().unwrap();
     let good = std::fs::read_to_string(root().join("examples/extensions/totals.yaml")).unwrap();
