@@ -8,7 +8,7 @@ cargo := cargo
 debug := $(or $(CARGO_TARGET_DIR),target)/debug/highwater
 release := $(or $(CARGO_TARGET_DIR),target)/release/highwater
 
-.PHONY: help build demo demo-kafka check test test-connectors page api-fuzz kills trial alerts sim soak fuzz bench bench-connectors bench-updating install dist deny
+.PHONY: help build demo demo-kafka check unit profiling test test-connectors page api-fuzz kills trial alerts sim soak fuzz bench bench-connectors bench-updating install dist deny
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -29,6 +29,13 @@ check: ## Format, lints and links of the documentation, without running anything
 	$(cargo) fmt --all --check
 	$(cargo) clippy --locked --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(cargo) doc --locked --no-deps
+
+unit: ## The inline tests of all crates, or those with TEST in their name
+	$(cargo) test --locked --lib -- $(TEST)
+
+profiling: ## An optimized program with symbols, which is soon built again after an edit
+	@tools/need.sh build
+	$(cargo) build --locked --profile profiling --bin highwater
 
 test: ## Everything that CI runs
 	@tools/test.sh
