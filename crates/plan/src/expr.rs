@@ -1,6 +1,6 @@
 //! Expressions and aggregates over batches: those of DataFusion, wrapped in types of our own.
 //!
-//! Apart from `sql` this is the only room that names DataFusion. Everything here is vectorised and synchronous: there is one call for each
+//! Apart from the crates `sql` and `functions`, only this module names DataFusion. Everything here is vectorised and synchronous: there is one call for each
 //! batch, none for a row. Columns are bound by index; the names in a batch do not matter.
 
 mod aggregate;

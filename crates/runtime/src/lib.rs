@@ -1,4 +1,4 @@
-//! The only module that uses timely: workers, epoch progress, exchange, and the adapters that run operators on timely.
+//! The only crate that uses timely: workers, epoch progress, exchange, and the adapters that run operators on timely.
 //!
 //! ```text
 //! metronome ─orders─▶ sources ─batches─▶ stateless ─▶ exchange by key ─▶ staged operators ─▶ sinks ─▶ probe

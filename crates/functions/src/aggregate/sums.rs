@@ -1,5 +1,5 @@
 //! Corrects DataFusion's `sum` and `avg`. With OVER, a sum that overflows becomes an error, and a mean of decimals is rounded; after GROUP
-//! BY the room `expr` does the same. The type of a mean has four more digits after the point than the values, but only as far as the
+//! BY `highwater_plan::expr` does the same. The type of a mean has four more digits after the point than the values, but only as far as the
 //! maximum precision allows.
 
 use arrow::datatypes::{DECIMAL128_MAX_PRECISION, DataType, FieldRef};
