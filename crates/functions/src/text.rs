@@ -9,3 +9,4 @@ pub(crate) mod splits;
 pub(crate) mod standard;
 pub(crate) mod substrings;
 pub(crate) mod urls;
+pub(crate) mod words;

@@ -1,8 +1,8 @@
 //! Functions that extract a substring, with the names and numbering of Flink. A delimiter or pattern that is a constant is prepared once
 //! for each batch; a pattern must be one. The result is NULL if there is no such substring.
 
+use super::words::{offset, separator_bits};
 use crate::arguments::{by_row, numbers, texts};
-use crate::{offset, separator_bits};
 use arrow::array::{ArrayRef, AsArray, StringArray, StringBuilder};
 use arrow::datatypes::DataType;
 use datafusion_common::{Result, ScalarValue, exec_err, plan_err};
