@@ -33,22 +33,26 @@ impl Records {
     }
 
     /// Appends a record. The caller keeps the total below 2 GiB.
+    #[inline]
     pub fn push(&mut self, record: &[u8]) {
         self.bytes.extend_from_slice(record);
         self.ends.push(i32::try_from(self.bytes.len()).expect("a batch of records stays below 2 GiB"));
     }
 
     /// The number of records.
+    #[inline]
     pub fn len(&self) -> usize {
         self.ends.len() - 1
     }
 
     /// True if there are no records.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// The size of all records, in bytes.
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.bytes.len()
     }
@@ -124,6 +128,7 @@ pub struct Frame<'a> {
 impl Framing {
     /// Splits off the first record of `bytes`, which must begin with a record. None if its newline is missing, unless the stream is
     /// `at_end`.
+    #[inline]
     pub fn first<'a>(&self, bytes: &'a [u8], at_end: bool) -> Option<Frame<'a>> {
         let newline = match self {
             Framing::Lines { .. } => memchr(b'\n', bytes),
@@ -144,6 +149,7 @@ impl Framing {
     }
 
     /// True if `record` is not a record but a line to be skipped.
+    #[inline]
     pub fn skips(&self, record: &[u8]) -> bool {
         let (Framing::Lines { skips } | Framing::Quoted { skips, .. }) = self;
         match skips {

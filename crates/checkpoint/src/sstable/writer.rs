@@ -29,6 +29,7 @@ pub struct SsTableWriter {
 
 impl SsTableWriter {
     /// Adds a record. Its token must not be less than the last one.
+    #[inline]
     pub fn push(&mut self, token: Token, record: &[u8]) -> Result<()> {
         if self.tokens.last() != Some(&token) {
             debug_assert!(self.tokens.last() < Some(&token));

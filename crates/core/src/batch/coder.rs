@@ -23,6 +23,7 @@ pub struct EncodedRows {
 
 impl EncodedRows {
     /// Row `n`.
+    #[inline]
     pub fn row(&self, n: usize) -> &[u8] {
         self.rows.as_ref().map_or(&[], |rows| rows.row(n).data())
     }

@@ -37,6 +37,7 @@ pub fn nulls_in(columns: &[ArrayRef]) -> Option<NullBuffer> {
 }
 
 /// The worker, of `workers`, that owns keys with this hash.
+#[inline]
 pub fn owner(hash: u64, workers: usize) -> usize {
     let group = (hash % KEY_GROUPS as u64) as usize;
     group * workers / KEY_GROUPS

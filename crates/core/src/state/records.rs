@@ -11,6 +11,7 @@ pub type Token = u64;
 pub const GROUP_BITS: u32 = KEY_GROUPS.ilog2();
 
 /// The token of a key with this hash. The key group comes first, so the share of any worker is one range of tokens.
+#[inline]
 pub fn token_of(hash: u64) -> Token {
     hash.rotate_right(GROUP_BITS)
 }
@@ -40,6 +41,7 @@ impl TokenRange {
     }
 
     /// True if `token` is in the range.
+    #[inline]
     pub fn contains(self, token: Token) -> bool {
         self.first <= token && token <= self.last
     }
@@ -84,6 +86,7 @@ pub struct Records {
 
 impl Records {
     /// Adds a record at the end.
+    #[inline]
     pub fn push(&mut self, token: Token, record: &[u8]) {
         self.bytes.extend_from_slice(record);
         self.tokens.push(token);
@@ -91,6 +94,7 @@ impl Records {
     }
 
     /// The token of each record.
+    #[inline]
     pub fn tokens(&self) -> &[Token] {
         &self.tokens
     }
@@ -106,6 +110,7 @@ impl Records {
     }
 
     /// All records, with their tokens.
+    #[inline]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (Token, &[u8])> {
         self.tokens.iter().enumerate().map(|(n, token)| (*token, self.record(n)))
     }
