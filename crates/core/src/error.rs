@@ -3,7 +3,7 @@
 //! An [`Error`] is one sentence about the cause, the places it passed on its way up (outermost first when printed), and a [`ErrorKind`]
 //! that determines what to do. Text is lower case and has no full stop, so that places and cause read as one line:
 //! `sink "counts": topic "counts", partition 3: message too large`. An error about a text has an [`Excerpt`] of it, and may carry further
-//! errors in the same text; [`report`] shows all of it.
+//! errors in the same text; [`report()`] shows all of it.
 
 pub mod poison;
 pub mod report;

@@ -2,7 +2,7 @@
 //!
 //! SQL finds a column in whatever case its name is typed, so plans use the name in lower case. Times are kept in microseconds, whatever
 //! precision a column has. Records follow the declaration instead: a field is called `userId`, and a number in a TIMESTAMP(3) is in
-//! milliseconds. So the columns of a [`Table`](highwater_connector::Table) carry their declaration as metadata of their fields, and formats
+//! milliseconds. So the columns of a `Table` carry their declaration as metadata of their fields, and formats
 //! follow it.
 
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef, TimeUnit};

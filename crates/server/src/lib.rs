@@ -14,15 +14,15 @@
 //! <store>/_cluster/definitions/<pipeline>/<n>      version n of a definition
 //! <store>/<pipeline>/…                             the pipeline's checkpoints
 //! ```
-//! [`state`] folds the log into the current state. [`decide`] compares that with the processes that run here, and
-//! returns the next actions; it reads no clock and has no side effects. [`supervisor`] executes the actions. So a
+//! [`cluster::state`] folds the log into the current state. [`cluster::decide`] compares that with the processes that run here, and
+//! returns the next actions; it reads no clock and has no side effects. [`attempt::supervisor`] executes the actions. So a
 //! server that dies loses nothing: the next one reads the log and continues.
 //!
-//! Several servers in one store are a cluster. [`contacts`] does failure detection and leader election; [`placement`]
-//! chooses the nodes of an attempt. [`upgrade`] guards changes of a running pipeline.
+//! Several servers in one store are a cluster. [`cluster::contacts`] does failure detection and leader election; [`cluster::placement`]
+//! chooses the nodes of an attempt. [`definition::upgrade`] guards changes of a running pipeline.
 //!
-//! A pipeline's process reports its statistics to the server through its [`admin_socket`]. [`live`] serves them, and
-//! [`why`] diagnoses stalls from them.
+//! A pipeline's process reports its statistics to the server through its [`attempt::admin_socket`]. [`model::live`] serves them, and
+//! [`diagnosis::why`] diagnoses stalls from them.
 //!
 //! Each attempt to run a pipeline has a number, which is in the log before a process starts. The process writes it into
 //! the pipeline's own log, which refuses an older attempt that starts late. So two processes never both commit, even if

@@ -6,7 +6,7 @@
 //! Decoding copies nothing where the bytes are aligned to 8.
 //!
 //! These bytes come from peers only: the data connections that carry them are made after both sides have proven the mesh's secret (see
-//! [`runtime::mesh`](highwater_runtime::mesh)), and nothing more is read from an unauthenticated one. Should the bytes be wrong all the same,
+//! `runtime::mesh`), and nothing more is read from an unauthenticated one. Should the bytes be wrong all the same,
 //! decoding them is an error.
 
 use super::{Batch, batch_of, from_arrow};

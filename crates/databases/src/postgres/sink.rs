@@ -1,5 +1,5 @@
 //! Writes rows to a table, either as they come, or exactly once: then they are kept with their checkpoint, and
-//! [published](super::publish) after its commit.
+//! published after its commit.
 //!
 //! Rows that are written as they come leave on a dedicated thread, an epoch or more in a transaction. If it is not
 //! known whether a transaction was committed, it is repeated.

@@ -1,6 +1,6 @@
 //! Open files for reading: a bounded number of them, whatever the number of splits.
 //!
-//! A [`Handle`] is a file by name. It is opened when bytes are read, and closed when too many others are open. When it is
+//! A [`FileHandle`] is a file by name. It is opened when bytes are read, and closed when too many others are open. When it is
 //! opened again it must be the same file: one that was replaced meanwhile is an error.
 
 use crate::storage::download::Download;

@@ -1,4 +1,4 @@
-//! Conversions between instants and the local times of a zone, for [`time_zone`](highwater_sql::names::time_zone).
+//! Conversions between instants and the local times of a zone, for Flink's `table.local-time-zone`.
 //!
 //! A conversion shifts values and keeps their type. Casts and functions work in UTC, so they read a shifted instant as its local time.
 

@@ -9,7 +9,7 @@
 //! ```
 //! A proof is blake3, keyed with the secret, over the role and every frame before it, both nonces included. It is
 //! compared in constant time. The listener identifies itself only after the dialer's proof. Frames have at most
-//! [`FRAME_MAX`] bytes, and the whole handshake has one deadline. The preamble and the length of the first frame stay
+//! `FRAME_MAX` bytes, and the whole handshake has one deadline. The preamble and the length of the first frame stay
 //! the same in every version, so that two versions can recognize each other. Without TLS below it, the proof rejects
 //! clients without the secret, but does not protect against an attacker who can modify packets.
 
