@@ -338,7 +338,7 @@ impl Reader {
     pub fn step(&mut self, mut on_record: impl FnMut(&[u8])) -> Result<()> {
         let mut any = false;
         loop {
-            match self.queue.next() {
+            match self.queue.poll() {
                 Some(QueueItem::Record(record)) => {
                     self.position = record.offset() + 1;
                     on_record(record.value().unwrap_or_default());

@@ -176,7 +176,7 @@ pub(crate) fn object<'a>(
     let text = std::str::from_utf8(record)
         .map_err(|error| format!("not UTF-8 at byte {} of the record: {CONVERT}", error.valid_up_to()))?;
     let mut scanner = Scanner::new(text);
-    match scanner.next() {
+    match scanner.peek() {
         None => Err("the record is empty".into()),
         Some(b'{') if text.trim() == "{" => {
             Err("an object that goes on in the next line: write each on one line (jq -c . FILE)".into())
@@ -185,7 +185,7 @@ pub(crate) fn object<'a>(
         Some(b'[') => Err("an array, not an object: write each element on a line of its own (jq -c '.[]' FILE)".into()),
         Some(_) => Err("not an object".into()),
     }?;
-    match scanner.next() {
+    match scanner.peek() {
         None => Ok(()),
         Some(_) if text.contains('\r') && !text.contains('\n') => {
             Err("its lines end with a carriage return alone: write newlines (tr '\\r' '\\n')".into())

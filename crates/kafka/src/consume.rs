@@ -133,7 +133,7 @@ impl PartitionQueue {
     }
 
     /// The next item of the queue; none if it is empty. Never waits.
-    pub fn next(&mut self) -> Option<QueueItem<'_>> {
+    pub fn poll(&mut self) -> Option<QueueItem<'_>> {
         if self.next == self.taken.len() {
             self.refill();
         }

@@ -169,7 +169,7 @@ impl Progress<'_> {
         let start = clock.monotonic();
         let mut interval = PollInterval::default();
         while position < bound {
-            match queue.next() {
+            match queue.poll() {
                 Some(QueueItem::Record(record)) => {
                     position = record.offset() + 1;
                     interval.reset();

@@ -706,7 +706,7 @@ impl Split for KafkaSplit {
         let mut gathered = None;
         let mut bytes = 0;
         while self.offsets.len() < rows_max && bytes < BATCH_BYTES {
-            let failure = match self.queue.next() {
+            let failure = match self.queue.poll() {
                 None => break,
                 Some(QueueItem::Record(record)) if self.range.is_past_end(record.offset()) => {
                     self.position = record.offset();

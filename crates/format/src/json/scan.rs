@@ -44,7 +44,7 @@ impl<'a> Scanner<'a> {
 
     /// Skips white space and peeks at the next byte; `None` at the end.
     #[inline(always)]
-    pub fn next(&mut self) -> Option<u8> {
+    pub fn peek(&mut self) -> Option<u8> {
         loop {
             let byte = *self.text.as_bytes().get(self.at)?;
             if byte > b' ' || !matches!(byte, b' ' | b'\n' | b'\r' | b'\t') {
@@ -57,7 +57,7 @@ impl<'a> Scanner<'a> {
     /// Consumes `byte` if it comes next.
     #[inline(always)]
     pub fn take(&mut self, byte: u8) -> bool {
-        let is_next = self.next() == Some(byte);
+        let is_next = self.peek() == Some(byte);
         self.at += usize::from(is_next);
         is_next
     }
@@ -65,7 +65,7 @@ impl<'a> Scanner<'a> {
     /// The error message if something other than `wanted` comes next.
     #[cold]
     fn unexpected(&mut self, wanted: &str) -> String {
-        match self.next() {
+        match self.peek() {
             None => "the record ends in the middle of its object".into(),
             Some(_) => {
                 let found = self.text[self.at..].chars().next().unwrap_or_default();
@@ -77,7 +77,7 @@ impl<'a> Scanner<'a> {
     /// Consumes a string and returns it with its quotes.
     #[inline(always)]
     fn string(&mut self, wanted: &str) -> Result<&'a str, String> {
-        if self.next() != Some(b'"') {
+        if self.peek() != Some(b'"') {
             return Err(self.unexpected(wanted));
         }
         let (start, bytes) = (self.at, self.text.as_bytes());
@@ -101,7 +101,7 @@ impl<'a> Scanner<'a> {
     /// Consumes a value and returns its text.
     #[inline(always)]
     pub fn value(&mut self) -> Result<&'a str, String> {
-        let (first, start) = (self.next(), self.at);
+        let (first, start) = (self.peek(), self.at);
         match first {
             Some(b'"') => return self.string("\""),
             Some(b'{' | b'[') => self.nested()?,
@@ -114,7 +114,7 @@ impl<'a> Scanner<'a> {
     fn nested(&mut self) -> Result<(), String> {
         let mut open = Open { objects: [0; DEPTH_MAX / 64], depth: 0 };
         loop {
-            match self.next() {
+            match self.peek() {
                 Some(byte @ (b'{' | b'[')) => {
                     self.at += 1;
                     open.push(byte == b'{')?;
@@ -305,7 +305,7 @@ mod tests {
     /// Compares the scanner with `serde_json` on `text`.
     fn check(text: &str) {
         let mut scanner = Scanner::new(text);
-        let own = scanner.value().and_then(|value| match scanner.next() {
+        let own = scanner.value().and_then(|value| match scanner.peek() {
             None => Ok(value),
             Some(_) => Err("more".into()),
         });

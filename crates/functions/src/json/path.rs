@@ -75,11 +75,11 @@ impl Path {
         let mut scanner = Scanner::new(document);
         // the first step reads the whole document anyway
         let (first, rest) = match self.steps.split_first() {
-            Some((Step::Member(name), rest)) if scanner.next() == Some(b'{') => (member(&mut scanner, name), rest),
+            Some((Step::Member(name), rest)) if scanner.peek() == Some(b'{') => (member(&mut scanner, name), rest),
             _ => (scanner.value().map(Some), self.steps.as_slice()),
         };
         let first = first.map_err(|_| WRONG)?;
-        if scanner.next().is_some() {
+        if scanner.peek().is_some() {
             return Err(WRONG);
         }
         let first = first.ok_or(NOTHING)?;

@@ -77,7 +77,7 @@ fn needs_rescaling(op: Operator, left: Digits, right: Digits) -> bool {
     }
 }
 
-/// The function to call for `left op right` if Arrow's operator [has too few digits](needs_rescaling), or if `exactly` the type of Flink's result is
+/// The function to call for `left op right` if Arrow's operator has too few digits, or if `exactly` the type of Flink's result is
 /// wanted. None if the operator will do.
 pub fn instead_of(op: Operator, left: &DataType, right: &DataType, exactly: bool) -> Option<Arc<ScalarUDF>> {
     let decimal = |t: &DataType| matches!(t, DataType::Decimal128(..));
