@@ -2,11 +2,13 @@
 //!
 //! tests/released/7cd9b95 has the documents, examples and pipelines of that release as they were, its command line, and stores that it wrote.
 //! `tests/released/make.sh PROGRAM VERSION` adds those of a later one: each version of a stored format brings its own.
-//! Those in tests/released/runs were made with `HIGHWATER_STATE_MEMORY=0`: manifest 2 and object 3.
+
+pub mod archive;
+mod stores;
 
 use crate::readme::{Block, blocks, check, is_like, run, split_commands, workplace};
-use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use archive::releases;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,10 +28,6 @@ mod extensions;
 mod views;
 
 const HIGHWATER: &str = env!("CARGO_BIN_EXE_highwater");
-
-fn releases() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")
-}
 
 fn first() -> PathBuf {
     releases().join("7cd9b95")
@@ -162,63 +160,4 @@ fn the_released_command_line_is_still_understood() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert!(calls.lines().count() > 60);
-}
-
-/// What stands in the tables that a pipeline wrote below `out`, a line each; changes are added up.
-fn standing(out: &Path) -> BTreeSet<String> {
-    let mut rows: BTreeMap<String, i64> = BTreeMap::new();
-    for table in fs::read_dir(out).unwrap().map(|entry| entry.unwrap().path()) {
-        let name = table.file_name().unwrap().to_str().unwrap().to_owned();
-        let parts = fs::read_dir(&table).unwrap().map(|entry| entry.unwrap().path());
-        for part in parts.filter(|part| part.file_name().unwrap().to_str().unwrap().starts_with("part-")) {
-            for line in fs::read_to_string(&part).unwrap().lines() {
-                let record: Value = serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
-                let mut add = |row: &Value, weight| *rows.entry(format!("{name} {row}")).or_default() += weight;
-                match record.get("op") {
-                    Some(_) => [("before", -1), ("after", 1)]
-                        .into_iter()
-                        .filter(|(side, _)| !record[side].is_null())
-                        .for_each(|(side, weight)| add(&record[side], weight)),
-                    None => add(&record, 1),
-                }
-            }
-        }
-    }
-    rows.into_iter().filter(|(_, copies)| *copies != 0).map(|(row, copies)| format!("{copies} {row}")).collect()
-}
-
-fn unpack(archive: &Path, folder: &Path) {
-    let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(folder).status().unwrap();
-    assert!(unpacked.success(), "{}", archive.display());
-}
-
-/// A store is one of a run that was stopped half-way; what was written when it has gone on is what an undisturbed run of the release wrote.
-#[test]
-fn stores_of_each_release_open_whole() {
-    let releases = fs::read_dir(releases()).unwrap().map(|entry| entry.unwrap().path());
-    let mut opened = 0;
-    for release in releases.filter(|path| path.join("stores").is_dir()) {
-        for (number, store) in files(&release.join("stores"), "gz").iter().enumerate() {
-            let folder = tempfile::tempdir().unwrap();
-            unpack(store, folder.path());
-            let workers = ["1", "3"][number % 2];
-            let run = ["run", "p.sql", "--no-progress", "--log", "warn", "--workers", workers];
-            let output = Command::new(HIGHWATER)
-                .args(run)
-                .env("HIGHWATER_STATE_MEMORY", ["", "", "0"][number % 3])
-                .current_dir(folder.path())
-                .output()
-                .unwrap();
-            let said = String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success(), "{}: {said}", store.display());
-            let whole = tempfile::tempdir().unwrap();
-            unpack(&release.join("whole").join(store.file_name().unwrap()), whole.path());
-            let (found, wanted) = (standing(&folder.path().join("out")), standing(&whole.path().join("out")));
-            let missing: Vec<&String> = wanted.difference(&found).take(5).collect();
-            let surplus: Vec<&String> = found.difference(&wanted).take(5).collect();
-            assert!(missing.is_empty() && surplus.is_empty(), "{}: {missing:#?} {surplus:#?}", store.display());
-            opened += 1;
-        }
-    }
-    assert!(opened >= 4);
 }

@@ -1,0 +1,55 @@
+# Functions for the scripts that write the stores of a release. It takes their first two arguments: the program and its version.
+
+program=$(realpath "${1:?the program}") version=${2:?its version}
+shift 2
+released=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+tools=$released/../../tools
+work=$(mktemp -d /tmp/released.XXXXXX)
+chmod 755 "$work"
+trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$work"' EXIT
+
+# enter FILE: changes to a new folder that has FILE as p.sql
+enter() {
+  cd "$(mktemp -d "$work/XXX")"
+  cp "$1" p.sql
+}
+
+# pack ARCHIVE FILE…
+pack() {
+  local archive=$released/$version/$1.tar.gz
+  mkdir -p "$(dirname "$archive")"
+  tar --sort=name --owner=0 --group=0 --numeric-owner -cf - "${@:2}" | gzip -9n >"$archive"
+  echo "$version/$1: $(stat -c %s "$archive") bytes"
+}
+
+# await COMMAND…: repeats it until it succeeds
+await() {
+  local deadline=$((SECONDS + 300))
+  until "$@" >/dev/null 2>&1; do
+    [ $SECONDS -lt $deadline ] || { echo "this never succeeded: $*" >&2; exit 1; }
+    sleep 0.1
+  done
+}
+
+run_arguments=(--no-progress --no-restart --log warn)
+
+# run [ARGUMENT…]: runs p.sql to its end
+run() { "$program" run p.sql "${run_arguments[@]}" "$@"; }
+
+# killed_at PLACE[@VISIT] [ARGUMENT…]: runs p.sql until it kills itself there
+killed_at() {
+  local place=$1 code=0
+  [[ $place == *@* ]] || place+=@1
+  { HIGHWATER_FAIL=$place:kill "$program" run p.sql "${run_arguments[@]}" "${@:2}" 2>&3 || code=$?; } 3>&2 2>/dev/null
+  [ $code = 137 ] || { echo "$PWD/p.sql ended with $code before $place" >&2; exit 1; }
+}
+
+has_written() { [ "$(cat out/*/part-* | wc -l)" -ge "$1" ]; }
+
+# stopped_after ROWS [ARGUMENT…]: runs p.sql until so many rows are below out/, and stops it with a checkpoint
+stopped_after() {
+  "$program" run p.sql "${run_arguments[@]}" "${@:2}" &
+  await has_written "$1"
+  kill $!
+  wait $!
+}

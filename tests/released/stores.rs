@@ -1,0 +1,82 @@
+//! The state of operators, as each release stored it.
+//!
+//! A store is one of a run that was cut short. When it has gone on, the output is that of an undisturbed run of a release.
+//! The stores in tests/released/runs were made with `HIGHWATER_STATE_MEMORY=0`: manifest 2 and object 3.
+
+use super::HIGHWATER;
+use super::archive::{assert_same_rows, list, name_of, of_each_release, read, releases, unpack, written_rows};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use std::fs::File;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+/// The comment of a pipeline whose input does not end.
+const ENDLESS: &str = "-- It is stopped when";
+
+/// Goes on from `store` on so many workers. With a `state_memory` of "0" all state that can spill does so.
+fn check_store(store: &Path, workers: &str, state_memory: &str) {
+    let what = format!("{} on {workers} workers, state_memory '{state_memory}'", store.display());
+    let pipeline = name_of(store).split('.').next().unwrap();
+    let own = store.parent().unwrap().with_file_name("whole");
+    let answers = of_each_release(&format!("whole/{pipeline}.tar.gz"));
+    let answer = answers.iter().find(|answer| answer.starts_with(&own)).unwrap_or(&answers[0]);
+    let wanted = written_rows(&unpack(answer).path().join("out"));
+
+    let folder = unpack(store);
+    let out = folder.path().join("out");
+    let log = folder.path().join("log");
+    assert_ne!(written_rows(&out), wanted, "{what}: nothing is left to do");
+    let mut run = Command::new(HIGHWATER)
+        .args(["run", "p.sql", "--no-progress", "--no-restart", "--workers", workers])
+        .env("HIGHWATER_STATE_MEMORY", state_memory)
+        .current_dir(&folder)
+        .stderr(File::create(&log).unwrap())
+        .spawn()
+        .unwrap();
+    if read(&folder.path().join("p.sql")).contains(ENDLESS) {
+        let deadline = Instant::now() + Duration::from_secs(120);
+        while run.try_wait().unwrap().is_none() {
+            if written_rows(&out).len() >= wanted.len() || Instant::now() > deadline {
+                kill(Pid::from_raw(run.id() as i32), Signal::SIGTERM).unwrap();
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+    assert!(run.wait().unwrap().success(), "{what}: {}", read(&log));
+    assert_same_rows(&written_rows(&out), &wanted, &what);
+}
+
+fn check_release(release: &str) {
+    let stores = list(&releases().join(release).join("stores"));
+    assert!(stores.len() >= 5, "{release} has {} stores", stores.len());
+    for (number, store) in stores.iter().enumerate() {
+        check_store(store, ["1", "3"][number % 2], ["", "", "0"][number % 3]);
+    }
+}
+
+#[test]
+fn stores_of_7cd9b95_open_whole() {
+    check_release("7cd9b95");
+}
+
+#[test]
+fn the_first_stores_with_sorted_runs_open_whole() {
+    check_release("runs");
+}
+
+#[test]
+fn stores_of_f470350_open_whole() {
+    check_release("f470350");
+}
+
+/// f470350 could not spill these steps: first rows by processing time, `OVER` and `ORDER BY` by time, and `current_watermark`.
+#[test]
+fn state_that_f470350_kept_in_memory_opens_whole_with_any_budget() {
+    // each with the budget that `check_release` does not give it
+    for (name, state_memory) in [("endless", "0"), ("flink_event_time", ""), ("flink_processing_time", "0")] {
+        check_store(&releases().join(format!("f470350/stores/{name}.tar.gz")), "2", state_memory);
+    }
+}
