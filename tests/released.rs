@@ -1,14 +1,15 @@
-//! Promises to those who use the first release, commit 7cd9b95: what they wrote keeps working, and what it stored opens, whole.
+//! Promises to those who use a release, commits 7cd9b95 and f470350: what they wrote keeps working, and what it stored opens, whole.
 //!
-//! tests/released/7cd9b95 has the documents, examples and pipelines of that release as they were, its command line, and stores that it wrote.
-//! `tests/released/make.sh PROGRAM VERSION` adds those of a later one: each version of a stored format brings its own.
+//! tests/released/VERSION has the documents, examples, pipelines and command lines of a release as they were, as far as no earlier one has
+//! them, and stores that it wrote. `tests/released/make.sh PROGRAM VERSION` writes the stores of a new release. Those that need an external
+//! system are opened by tests/connectors/released.rs, that of a server by tests/server/released.rs.
 
 pub mod archive;
 mod stores;
 
 use crate::readme::{Block, blocks, check, is_like, run, split_commands, workplace};
 use archive::releases;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,11 +27,19 @@ mod extensions;
 #[allow(dead_code)]
 #[path = "released/7cd9b95/examples/views.rs"]
 mod views;
+// The only example of f470350 with other code.
+#[allow(dead_code)]
+#[path = "released/f470350/examples/extensions/operator.rs"]
+mod operator_with_snapshot;
 
 const HIGHWATER: &str = env!("CARGO_BIN_EXE_highwater");
 
 fn first() -> PathBuf {
     releases().join("7cd9b95")
+}
+
+fn second() -> PathBuf {
+    releases().join("f470350")
 }
 
 fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
@@ -42,11 +51,26 @@ fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     found
 }
 
+fn pages(release: &Path) -> Vec<PathBuf> {
+    files(&release.join("docs"), "md").into_iter().chain([release.join("README.md")]).collect()
+}
+
 #[test]
-fn definitions_in_released_documents_are_still_accepted() {
+fn definitions_in_the_documents_of_7cd9b95_are_still_accepted() {
+    check_documents(&first(), &BTreeSet::new());
+}
+
+#[test]
+fn definitions_in_the_documents_of_f470350_are_still_accepted() {
+    let earlier = pages(&first()).iter().flat_map(|page| blocks(page)).map(|block| block.text).collect();
+    check_documents(&second(), &earlier);
+}
+
+/// Checks and runs the blocks of a release's documents, except those with a text of an `earlier` release.
+fn check_documents(release: &Path, earlier: &BTreeSet<String>) {
     let mut wrong = Vec::new();
     let mut checked = 0;
-    for page in files(&first().join("docs"), "md").into_iter().chain([first().join("README.md")]) {
+    for page in pages(release) {
         let folder = workplace(&first());
         let mut parts = String::new();
         for Block { place, info, text } in blocks(&page) {
@@ -55,6 +79,7 @@ fn definitions_in_released_documents_are_still_accepted() {
                     parts.push_str(&text);
                     continue;
                 }
+                _ if earlier.contains(&text) => continue,
                 ["sql", "test", file] => {
                     fs::write(folder.path().join(file), text).unwrap();
                     run(&format!("highwater test {file}"), folder.path())
@@ -70,12 +95,18 @@ fn definitions_in_released_documents_are_still_accepted() {
                 ["console"] => {
                     for (command, expected) in split_commands(&text) {
                         let (code, printed) = run(command, folder.path());
-                        // the rows of a pipeline are promised, the words of an explanation are not
-                        let same = !command.contains("highwater run")
-                            || is_like(&printed.lines().collect::<Vec<_>>(), &expected);
+                        let is_refused = expected.iter().any(|line| line.starts_with("error"));
+                        // the rows of a pipeline are promised, the words of an explanation or an error are not
+                        let same = if !command.contains("highwater run") {
+                            true
+                        } else if is_refused {
+                            code == 2
+                        } else {
+                            is_like(&printed.lines().collect::<Vec<_>>(), &expected)
+                        };
                         // `timeout` says with a code of its own that it ended the pipeline, as the document wants it
                         let ended = code == 0 || code == 124 && command.starts_with("timeout ");
-                        if !ended && !expected.iter().any(|line| line.starts_with("error")) || !same {
+                        if !ended && !is_refused || !same {
                             wrong.push(format!("{place}: `{command}` printed\n{printed}"));
                         }
                     }
@@ -96,13 +127,12 @@ fn definitions_in_released_documents_are_still_accepted() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
-    assert!(checked > 15, "{checked} definitions were found");
+    assert!(checked > 10, "{checked} definitions were found");
 }
 
 #[test]
 fn released_pipelines_are_still_accepted() {
-    for folder in ["pipelines", "pipelines/nexmark"] {
-        let folder = first().join(folder);
+    for folder in [first().join("pipelines"), first().join("pipelines/nexmark"), second().join("pipelines")] {
         let yaml = fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path());
         let yaml = yaml.filter(|path| path.extension().is_some_and(|end| end == "yaml"));
         for path in files(&folder, "sql").into_iter().chain(yaml) {
@@ -147,10 +177,47 @@ fn options_settings_and_metrics_keep_their_names_and_defaults() {
     }
 }
 
+/// The options in the generated tables of `page`: the table's name and the option's, each with its default.
+fn listed_options(page: &Path) -> BTreeMap<(String, String), String> {
+    let mut options = BTreeMap::new();
+    for section in archive::read(page).split("<!-- options: ").skip(1) {
+        let (table, rest) = section.split_once(" -->").unwrap();
+        let (rows, _) = rest.split_once("<!-- end -->").unwrap();
+        for row in rows.lines().filter(|line| line.starts_with("| `")) {
+            let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+            options.insert((table.to_owned(), cells[1].to_owned()), cells[3].to_owned());
+        }
+    }
+    options
+}
+
+/// options.md has the first three columns of all tables of options in the documents of f470350.
+#[test]
+fn the_options_and_metrics_of_f470350_keep_their_names_and_defaults() {
+    let pages = files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("docs"), "md");
+    let new: BTreeMap<_, _> = pages.iter().flat_map(|page| listed_options(page)).collect();
+    let text: String = pages.iter().map(|page| archive::read(page)).collect();
+    let old = listed_options(&second().join("options.md"));
+    assert!(old.len() > 200, "only {} options were found", old.len());
+    for (option, default) in old {
+        let Some(found) = new.get(&option) else {
+            panic!("{option:?} is gone; a renamed option keeps its old name beside it");
+        };
+        // other defaults are described in words
+        let is_value = default.starts_with('`') && default.ends_with('`') && default.matches('`').count() == 2;
+        assert!(!is_value || *found == default, "the default of {option:?} was {default}, and is {found}");
+    }
+    let metrics = table_rows(&second().join("docs/metrics.md"));
+    assert!(metrics.len() > 30, "only {} metrics were found", metrics.len());
+    for (name, cells) in metrics {
+        assert!(text.contains(&format!("| {name} | {} |", cells[0])), "the {} {name} is gone", cells[0]);
+    }
+}
+
 /// A line of `commands.txt` is a call that the release understood; with `--help` behind it nothing is run, but all of it is read.
 #[test]
 fn the_released_command_line_is_still_understood() {
-    let calls = fs::read_to_string(first().join("commands.txt")).unwrap();
+    let calls: String = archive::of_each_release("commands.txt").iter().map(|path| archive::read(path)).collect();
     let mut wrong = Vec::new();
     for call in calls.lines() {
         let output = Command::new(HIGHWATER).args(call.split_whitespace()).arg("--help").output().unwrap();
@@ -159,5 +226,5 @@ fn the_released_command_line_is_still_understood() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    assert!(calls.lines().count() > 60);
+    assert!(calls.lines().count() > 200);
 }
