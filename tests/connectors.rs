@@ -15,6 +15,8 @@ mod mysql_changes;
 #[cfg(feature = "redis")]
 #[path = "connectors/redis.rs"]
 mod redis;
+#[path = "connectors/released.rs"]
+mod released;
 #[path = "connectors/runs.rs"]
 mod runs;
 #[path = "support/sources.rs"]

@@ -1,0 +1,380 @@
+//! Positions of sources, and markers and staged records of sinks, as a release stored them.
+//!
+//! tests/released/connectors/make.sh says where each run was cut short. A test sets the external system up as it was then, and lets the
+//! pipeline go on: in the end each row is there once.
+
+#[path = "../released/archive.rs"]
+mod archive;
+
+use super::runs::{Process, Server, eventually};
+use archive::{assert_same_rows, list, of_each_release, read, unpack, written_rows};
+use axum::http::{HeaderMap, Method, Uri};
+use highwater::broker::{Broker, Config};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::{Arc, Mutex};
+use tempfile::TempDir;
+
+/// The keys that the pipelines delete from their table `kept`.
+const DELETED: [u64; 4] = [11, 14, 17, 20];
+
+/// An unpacked archive: p.sql, its store, and what the external system had.
+struct Archive(TempDir);
+
+impl Archive {
+    /// The archive `name` of each release.
+    fn all(name: &str) -> impl Iterator<Item = Archive> {
+        of_each_release(&format!("connectors/{name}.tar.gz")).into_iter().map(|path| Archive(unpack(&path)))
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn read(&self, name: &str) -> String {
+        read(&self.path(name))
+    }
+
+    fn set_address(&self, address: &str) {
+        fs::write(self.path("p.sql"), self.read("p.sql").replace("$ADDRESS", address)).unwrap();
+    }
+
+    /// Starts on two workers, as the release ran.
+    fn start(&self, file: &str) -> Process {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_highwater"));
+        command.args(["run", file, "--no-progress", "--no-restart", "--workers", "2"]).current_dir(&self.0);
+        Process(command.stderr(File::create(self.path("log")).unwrap()).spawn().unwrap())
+    }
+
+    #[track_caller]
+    fn run_to_end(&self, file: &str) {
+        assert!(self.start(file).wait().success(), "{}", self.read("log"));
+    }
+
+    /// Runs p.sql, whose input does not end, until its output `is_complete`.
+    fn run_until(&self, is_complete: impl Fn(&BTreeSet<String>) -> bool) {
+        let mut process = self.start("p.sql");
+        eventually("the output is complete", || {
+            assert_eq!(process.0.try_wait().unwrap(), None, "{}", self.read("log"));
+            is_complete(&self.output())
+        });
+        process.signal(Signal::SIGTERM);
+        assert!(process.wait().success(), "{}", self.read("log"));
+    }
+
+    /// Copies tables, each given by its name and options, into the output.
+    fn copy_to_output(&self, tables: &[(&str, &str)]) {
+        let copy = |(name, options): &(&str, &str)| {
+            format!(
+                "CREATE TABLE {name} (id BIGINT, txt STRING) WITH ({options});
+                 CREATE TABLE {name}_copy WITH ('connector' = 'file', 'path' = 'out/{name}/', 'format' = 'json')
+                 AS SELECT * FROM {name};"
+            )
+        };
+        fs::write(self.path("copy.sql"), tables.iter().map(copy).collect::<String>()).unwrap();
+        self.run_to_end("copy.sql");
+    }
+
+    fn output(&self) -> BTreeSet<String> {
+        written_rows(&self.path("out"))
+    }
+
+    /// Checks that the output has these tables, each with the rows 1 to 60.
+    #[track_caller]
+    fn assert_has_all_rows(&self, tables: &[&str]) {
+        let row = |table: &str, id: u64| format!("1 {table} {}", json!({"id": id, "txt": format!("row {id}")}));
+        let wanted = tables.iter().flat_map(|table| (1..=60).map(move |id| row(table, id))).collect();
+        assert_same_rows(&self.output(), &wanted, "the output");
+    }
+}
+
+/// Checks that `lines` are the rows 1 to 60 as `id|txt`, except those with the `deleted` ids.
+#[track_caller]
+fn assert_rows_except(deleted: &[u64], lines: impl IntoIterator<Item = impl Into<String>>) {
+    let mut found: Vec<String> = lines.into_iter().map(Into::into).collect();
+    let mut wanted: Vec<String> =
+        (1..=60).filter(|id| !deleted.contains(id)).map(|id| format!("{id}|row {id}")).collect();
+    found.sort();
+    wanted.sort();
+    assert_eq!(found, wanted);
+}
+
+#[track_caller]
+fn output_of(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
+}
+
+#[test]
+fn files_get_each_row_once() {
+    for archive in Archive::all("files") {
+        archive.run_to_end("p.sql");
+        archive.copy_to_output(&[
+            ("held", "'connector' = 'file', 'path' = 'held/', 'format' = 'parquet'"),
+            ("single", "'connector' = 'file', 'path' = 'single.csv', 'format' = 'csv'"),
+        ]);
+        archive.assert_has_all_rows(&["rolled", "held", "single"]);
+    }
+}
+
+#[test]
+#[cfg(feature = "delta")]
+fn delta_tables_get_each_row_once() {
+    for archive in Archive::all("delta") {
+        archive.run_to_end("p.sql");
+        archive.copy_to_output(&[
+            ("rolled", "'connector' = 'delta', 'path' = 'rolled'"),
+            ("held", "'connector' = 'delta', 'path' = 'held'"),
+        ]);
+        archive.assert_has_all_rows(&["rolled", "held"]);
+    }
+}
+
+#[test]
+#[cfg(feature = "delta")]
+fn files_and_delta_tables_are_read_on_from_their_middle() {
+    for archive in Archive::all("half_read") {
+        archive::relocate_files(archive.0.path());
+        archive.run_to_end("p.sql");
+        archive.assert_has_all_rows(&["lines", "packed", "parquet", "avro", "delta", "changes"]);
+    }
+}
+
+/// Starts the stand-in for Google Cloud Storage with the objects of `archive`. Markers and positions are the same in all stores.
+fn start_bucket(archive: &Archive) -> (Process, String) {
+    fn upload(path: &Path, url: &str) {
+        if path.is_file() {
+            output_of(Command::new("curl").args(["-fsS", "--noproxy", "*", "-H", "Expect:", url, "-T"]).arg(path));
+        }
+        list(path).iter().for_each(|entry| upload(entry, &format!("{url}/{}", archive::name_of(entry))));
+    }
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tools/stores/gcs.py");
+    let mut process = Process(Command::new("python3").arg(script).stdout(Stdio::piped()).spawn().unwrap());
+    let line = BufReader::new(process.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    let address = format!("http://127.0.0.1:{}", line.strip_prefix("port ").unwrap());
+    upload(&archive.path("bucket"), &format!("{address}/bucket"));
+    archive.set_address(&address);
+    (process, address)
+}
+
+#[test]
+fn an_object_store_gets_each_row_once() {
+    for archive in Archive::all("objects") {
+        let (_bucket, address) = start_bucket(&archive);
+        archive.run_to_end("p.sql");
+        let key = r#"{"disable_oauth": true, "client_email": "", "private_key": "", "private_key_id": ""}"#;
+        let options = |table: &str| {
+            format!(
+                "'connector' = 'file', 'path' = 'gs://bucket/{table}/', 'format' = 'json',
+                 'gs.endpoint' = '{address}', 'gs.service-account-key' = '{key}'"
+            )
+        };
+        archive.copy_to_output(&[("rolled", &options("rolled")), ("held", &options("held"))]);
+        archive.assert_has_all_rows(&["rolled", "held"]);
+    }
+}
+
+#[test]
+#[cfg(feature = "delta")]
+fn followed_files_objects_and_delta_tables_give_only_their_new_rows() {
+    for archive in Archive::all("followed") {
+        let _bucket = start_bucket(&archive);
+        archive::relocate_files(archive.0.path());
+        archive.run_until(|rows| rows.len() >= 3 * 60);
+        archive.assert_has_all_rows(&["files", "delta", "objects"]);
+    }
+}
+
+/// The topics are those of the release's development broker, so its directory is opened, too.
+#[test]
+fn a_topic_is_read_on_and_gets_each_row_once() {
+    for archive in Archive::all("kafka") {
+        let config = Config { listen: "127.0.0.1:0".into(), dir: Some(archive.path("broker")), ..Config::default() };
+        let broker = Broker::start(config).unwrap();
+        archive.set_address(&broker.address());
+        archive.run_to_end("p.sql");
+        let options = format!(
+            "'connector' = 'kafka', 'properties.bootstrap.servers' = '{}', 'topic' = 'copies', 'format' = 'json',
+             'scan.startup.mode' = 'earliest-offset', 'scan.bounded.mode' = 'latest-offset'",
+            broker.address()
+        );
+        archive.copy_to_output(&[("copies", &options)]);
+        archive.assert_has_all_rows(&["copies"]);
+    }
+}
+
+#[test]
+fn staged_requests_are_repeated_with_their_idempotency_keys() {
+    for archive in Archive::all("http") {
+        let received = Arc::new(Mutex::new(Vec::new()));
+        let noted = Arc::clone(&received);
+        let note = move |method: Method, uri: Uri, headers: HeaderMap, body: String| async move {
+            let key = headers["idempotency-key"].to_str().unwrap();
+            noted.lock().unwrap().push(format!("{method} {uri} {key} {}", body.trim()));
+        };
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+        archive.set_address(&format!("http://{}", listener.local_addr().unwrap()));
+        runtime.spawn(axum::serve(listener, axum::Router::new().fallback(note)).into_future());
+        archive.run_to_end("p.sql");
+
+        let earlier = archive.read("requests.txt");
+        let received = received.lock().unwrap();
+        let new: Vec<&str> = received
+            .iter()
+            .map(String::as_str)
+            .filter(|request| earlier.lines().all(|line| line != *request))
+            .collect();
+        assert!(new.len() < received.len(), "no request was repeated");
+        let mut rows = BTreeMap::new();
+        for request in earlier.lines().chain(new) {
+            let [method, path, _, body] = request.splitn(4, ' ').collect::<Vec<_>>()[..] else { panic!("{request}") };
+            if method == "DELETE" {
+                assert!(rows.remove(path).is_some(), "{request} comes with a second key");
+            } else {
+                let body: Value = body.parse().unwrap();
+                let row = format!("{}|{}", &path[1..], body["txt"].as_str().unwrap());
+                assert!(rows.insert(path, row).is_none(), "{request} comes with a second key");
+            }
+        }
+        assert_rows_except(&DELETED, rows.into_values());
+    }
+}
+
+/// Checks the output of a pipeline that counts the rows 1 to `newest` of a database.
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+fn assert_counts_each_insertion_once(archive: &Archive, newest: u64) {
+    archive.run_until(|rows| rows.iter().any(|row| row.contains(&format!("\"newest\":{newest}"))));
+    let totals = json!({"n": newest, "total": newest * (newest + 1) / 2, "newest": newest});
+    assert_eq!(archive.output(), BTreeSet::from([format!("1 totals {totals}")]));
+}
+
+#[cfg(feature = "postgres")]
+mod postgres {
+    use super::*;
+
+    /// Starts a server of the test's own: its first table gets the OID that the release saw.
+    fn start(archive: &Archive) -> Option<Server> {
+        let server =
+            Server::start("postgres", "ls /usr/lib/postgresql/*/bin/initdb || command -v initdb", "start", &[])?;
+        output_of(psql(&server).arg("-f").arg(archive.path("database.sql")));
+        archive.set_address(&server.address);
+        Some(server)
+    }
+
+    fn psql(server: &Server) -> Command {
+        let mut command = Command::new("psql");
+        command.args([&server.address, "-XqAt", "-v", "ON_ERROR_STOP=1"]);
+        command
+    }
+
+    fn query(server: &Server, sql: &str) -> String {
+        output_of(psql(server).args(["-c", sql]))
+    }
+
+    #[test]
+    fn tables_get_each_row_once() {
+        for archive in Archive::all("postgres") {
+            let Some(server) = start(&archive) else { return };
+            archive.run_to_end("p.sql");
+            assert_rows_except(&[], query(&server, "SELECT * FROM copies").lines());
+            assert_rows_except(&DELETED, query(&server, "SELECT * FROM kept").lines());
+        }
+    }
+
+    /// The slot has a transaction before the cursor, the one that was read in part, and a later one.
+    #[test]
+    fn changes_go_on_inside_a_transaction() {
+        for archive in Archive::all("postgres_changes") {
+            let Some(server) = start(&archive) else { return };
+            query(&server, "INSERT INTO events SELECT generate_series(41, 50000)");
+            let old = archive.read("last_commit.txt");
+            let new = query(&server, &archive.read("last_commit.sql"));
+            archive::relocate(&archive.path("store"), &format!("{}+", old.trim()), &format!("{new}+"));
+            query(&server, "INSERT INTO events SELECT generate_series(50001, 50020)");
+            assert_counts_each_insertion_once(&archive, 50020);
+        }
+    }
+}
+
+/// The server gets the id and the binary log of the one that the release read, so the cursor holds as it is.
+#[test]
+#[cfg(feature = "mysql")]
+#[ignore = "needs MySQL"]
+fn changes_of_mysql_go_on_in_its_binary_log() {
+    use mysql::prelude::Queryable;
+
+    for archive in Archive::all("mysql_changes") {
+        let Some(server) = Server::start("mysql", "command -v mysqld || command -v micromamba", "start", &[]) else {
+            return;
+        };
+        let mut connection = mysql::Conn::new(server.address.as_str()).unwrap();
+        connection.query_drop("CREATE DATABASE released").unwrap();
+        connection.query_drop("CREATE TABLE released.events (id bigint)").unwrap();
+        server.script("kill", &[]);
+        for file in list(&archive.path("data")) {
+            fs::copy(&file, server.folder.join("data").join(archive::name_of(&file))).unwrap();
+        }
+        server.script("start", &["--watch-pid", &std::process::id().to_string()]);
+        archive.set_address(&format!("{}/released", server.address));
+        assert_counts_each_insertion_once(&archive, 60);
+    }
+}
+
+#[test]
+#[cfg(feature = "redis")]
+fn redis_gets_the_staged_writes_and_deletions() {
+    for archive in Archive::all("redis") {
+        let Some(server) = Server::start("redis", "command -v redis-cli && command -v redis-check-rdb", "start", &[])
+        else {
+            return;
+        };
+        let send = |commands: &str| {
+            fs::write(archive.path("input"), commands).unwrap();
+            let input = File::open(archive.path("input")).unwrap();
+            output_of(Command::new("redis-cli").args(["-u", &format!("redis://{}", server.address)]).stdin(input))
+        };
+        send(&archive.read("commands.txt"));
+        archive.set_address(&server.address);
+        archive.run_to_end("p.sql");
+        for (table, command, deleted) in [("copies", "HGET $ txt\n", &[][..]), ("kept", "GET $\n", &DELETED[..])] {
+            let keys = send(&format!("KEYS {table}:*\n"));
+            let values = send(&keys.lines().map(|key| command.replace('$', key)).collect::<String>());
+            let rows = keys.lines().zip(values.lines());
+            assert_rows_except(deleted, rows.map(|(key, value)| format!("{}|{value}", &key[table.len() + 1..])));
+        }
+    }
+}
+
+#[test]
+#[cfg(feature = "cassandra")]
+#[ignore = "needs Cassandra"]
+fn cassandra_gets_the_staged_writes_and_deletions() {
+    use scylla::client::session_builder::SessionBuilder;
+
+    for archive in Archive::all("cassandra") {
+        let Some(server) = Server::start("cassandra", "command -v java && command -v mvn", "start", &[]) else {
+            return;
+        };
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let builder = SessionBuilder::new().known_node(&server.address).user("cassandra", "cassandra");
+        let session = runtime.block_on(builder.fetch_schema_metadata(false).build()).unwrap();
+        let execute = |statement: &str| runtime.block_on(session.query_unpaged(statement, ())).expect(statement);
+        for statement in archive.read("statements.cql").lines() {
+            execute(statement);
+        }
+        archive.set_address(&server.address);
+        archive.run_to_end("p.sql");
+        for (table, deleted) in [("copies", &[][..]), ("kept", &DELETED[..])] {
+            let result = execute(&format!("SELECT id, txt FROM released.{table}")).into_rows_result().unwrap();
+            let rows = result.rows::<(i64, &str)>().unwrap().map(Result::unwrap);
+            assert_rows_except(deleted, rows.map(|(id, txt)| format!("{id}|{txt}")));
+        }
+    }
+}

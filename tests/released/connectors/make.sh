@@ -1,0 +1,214 @@
+#!/usr/bin/env bash
+# Writes the stores of tests/connectors/released.rs: make.sh PATH/OF/highwater VERSION [NAME…]
+#
+# VERSION/connectors/NAME.tar.gz has NAME.sql as p.sql, the store of a run that was cut short, and what the external system had then.
+# It needs the servers of tools/, jq, and Python with the packages pymysql and cassandra-driver.
+set -euo pipefail
+here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+source "$here/../making.sh"
+
+client() { python3 "$here/clients.py" "$@"; }
+use_address() { sed -i "s|\$ADDRESS|$1|" p.sql; }
+rows() { seq "$1" "$2" | sed 's/.*/{"id":&,"txt":"row &"}/'; }
+
+# Slow input lets the sinks publish each checkpoint before the next one.
+slow_down() { sed -i "s/'number-of-rows'/'rows-per-second' = '3', &/" p.sql; }
+
+# Leaves two checkpoints published, and the records of the third in the store.
+kill_before_publishing() {
+  slow_down
+  killed_at commit.recorded@3 --workers 2
+}
+
+# write_rows FROM TO OPTIONS: lets the program write these rows to a table with these options
+write_rows() {
+  rows "$1" "$2" >"$work/rows.jsonl"
+  echo "CREATE TABLE a (id BIGINT, txt STRING) WITH ('connector' = 'file', 'path' = '$work/rows.jsonl', 'format' = 'json');
+        CREATE TABLE b (id BIGINT, txt STRING) WITH ($3); INSERT INTO b SELECT * FROM a" >"$work/write.sql"
+  "$program" run "$work/write.sql" "${run_arguments[@]}" --workers 1
+}
+
+# A copy of a file has another inode and time of creation. The test needs the old ones to put the new ones in their place.
+note_identities() { stat -c '%n %i-%.9W' in/* | sed -E 's/\.([0-9]{9})$/\1/' >identities.txt; }
+
+start_bucket() {
+  local log
+  log=$(mktemp "$work/XXX")
+  python3 "$tools/stores/gcs.py" >"$log" &
+  await grep port "$log"
+  bucket=http://127.0.0.1:$(sed 's/^port //' "$log")/bucket
+  use_address "${bucket%/*}"
+}
+
+download_bucket() {
+  curl -fsS --noproxy '*' "$bucket?list-type=2" | grep -oP '<Key>\K[^<]*' | while read -r key; do
+    curl -fsS --noproxy '*' --create-dirs -o "bucket/$key" "$bucket/$key"
+  done
+}
+
+# start_server NAME: starts tools/NAME.sh in $server, and sets $address
+start_server() {
+  server=$(mktemp -d /tmp/released-server.XXXXXX)
+  address=$("$tools/$1.sh" start "$server" --watch-pid $$)
+}
+
+make_files() { kill_before_publishing; }
+
+make_delta() { kill_before_publishing; }
+
+# The marker of the second checkpoint lists a part that does not have its name yet.
+make_objects() {
+  start_bucket
+  slow_down
+  killed_at publish.committed@2 --workers 2
+  download_bucket
+}
+
+# The marker is of a checkpoint that is published in part.
+make_kafka() {
+  "$program" broker --dir broker --listen 127.0.0.1:0 --partitions 1 >"$work/broker.log" 2>&1 &
+  local broker=$!
+  await grep 127.0.0.1: "$work/broker.log"
+  address=$(grep -o -m 1 '127.0.0.1:[0-9]*' "$work/broker.log" | head -n 1)
+  use_address "$address"
+  write_rows 1 60 "'connector' = 'kafka', 'properties.bootstrap.servers' = '$address', 'topic' = 'numbers', 'format' = 'json', 'topic.create' = 'true'"
+  killed_at commit.recorded --workers 2 --set 'checkpoint_interval=3 epochs'
+  # with another number of workers the records are published before a row is read
+  killed_at publish.committed@3 --workers 1
+  kill $broker
+  wait $broker || true
+}
+
+make_postgres() {
+  start_server postgres
+  use_address "$address"
+  psql -Xq "$address" -c 'CREATE TABLE copies (id bigint, txt text); CREATE TABLE kept (id bigint PRIMARY KEY, txt text)'
+  kill_before_publishing
+  pg_dump --inserts --no-owner "$address" | grep -v '^--\|^$\|^\\\|^SET \|set_config' >database.sql
+}
+
+make_redis() {
+  start_server redis
+  use_address "$address"
+  kill_before_publishing
+  local cli=(redis-cli -u "redis://$address") key
+  for key in $("${cli[@]}" keys 'copies:*'); do echo "HSET $key$("${cli[@]}" hgetall "$key" | sed 's/.*/ "&"/' | tr -d '\n')"; done >commands.txt
+  for key in $("${cli[@]}" keys 'kept:*'); do echo "SET $key \"$("${cli[@]}" get "$key")\""; done >>commands.txt
+}
+
+make_cassandra() {
+  start_server cassandra
+  use_address "$address"
+  local table statements=("CREATE KEYSPACE released WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}")
+  for table in copies kept; do statements+=("CREATE TABLE released.$table (id bigint PRIMARY KEY, txt text)"); done
+  client cql "$address" "${statements[@]}"
+  kill_before_publishing
+  printf '%s\n' "${statements[@]}" >statements.cql
+  for table in copies kept; do
+    client cql "$address" "SELECT id, txt, writetime(txt) FROM released.$table" |
+      sed -E "s/(.*)\|(.*)\|(.*)/INSERT INTO released.$table (id, txt) VALUES (\1, '\2') USING TIMESTAMP \3/"
+  done >>statements.cql
+}
+
+# The service has the requests of the third checkpoint, but the store does not know that.
+make_http() {
+  python3 "$here/clients.py" receive requests.txt >"$work/port" &
+  await grep . "$work/port"
+  use_address "http://127.0.0.1:$(cat "$work/port")"
+  slow_down
+  killed_at publish.flushed@3 --workers 1
+}
+
+make_half_read() {
+  mkdir in
+  rows 1 60 >in/rows.jsonl
+  gzip -kn in/rows.jsonl
+  write_rows 1 60 "'connector' = 'file', 'path' = 'in/rows.parquet', 'format' = 'parquet'"
+  write_rows 1 60 "'connector' = 'file', 'path' = 'in/rows.avro', 'format' = 'avro'"
+  write_rows 1 60 "'connector' = 'delta', 'path' = 'lake'"
+  # the updates lack the old rows, which only the state has
+  { rows 1 60 | jq -c '{op: "c", after: (.txt = "old")}'; rows 1 60 | jq -c '{op: "u", before: {id}, after: .}'; } >in/changes.jsonl
+  note_identities
+  killed_at commit.recorded@3 --workers 2
+}
+
+# Rows 1 to 20 are there at the start, those up to 40 come while it runs, the others after its stop.
+make_followed() {
+  start_bucket
+  mkdir in
+  add() {
+    rows "$1" $(($1 + 9)) >>in/growing.jsonl
+    rows $(($1 + 10)) $(($1 + 19)) >"in/$1.jsonl"
+    write_rows "$1" $(($1 + 19)) "'connector' = 'delta', 'path' = 'lake'"
+    rows "$1" $(($1 + 19)) | curl -fsS --noproxy '*' -X PUT --data-binary @- "$bucket/in/$1.jsonl"
+  }
+  add 1
+  (await has_written 60 && add 21) &
+  stopped_after 120 --workers 2
+  note_identities
+  add 41
+  download_bucket
+}
+
+# The cursor is inside the last transaction. database.sql makes all that came before that transaction.
+make_postgres_changes() {
+  start_server postgres
+  use_address "$address"
+  sql() { psql -XqAt -v ON_ERROR_STOP=1 "$address" -c "$1"; }
+  local table='CREATE TABLE events (id bigint); INSERT INTO events SELECT generate_series(1, 20);' slot publication
+  local small='INSERT INTO events SELECT generate_series(21, 40);'
+  sql "$table"
+  stopped_after 1 --workers 2
+  slot=$(sql 'SELECT slot_name FROM pg_replication_slots WHERE NOT temporary')
+  publication=$(sql 'SELECT pubname FROM pg_publication')
+  { echo "$table"
+    pg_dump --schema-only --no-owner "$address" | grep '^[A-Z]* PUBLICATION'
+    echo "SELECT pg_create_logical_replication_slot('$slot', 'pgoutput');"
+    echo "$small"; } >database.sql
+  sql "$small"
+  sql 'INSERT INTO events SELECT generate_series(41, 50000)'
+  # the message that begins a transaction has the LSN of its commit
+  echo "SELECT max(('x' || encode(substr(data, 2, 8), 'hex'))::bit(64)::bigint)
+        FROM pg_logical_slot_peek_binary_changes('$slot', NULL, NULL, 'proto_version', '1', 'publication_names', '$publication')
+        WHERE get_byte(data, 0) = ascii('B')" >last_commit.sql
+  sql "$(cat last_commit.sql)" >last_commit.txt
+  # the run is asked to stop while it stands still at the first rows of the large transaction
+  HIGHWATER_FAIL=row.41@1:pause "$program" run p.sql "${run_arguments[@]}" --workers 2 --set 'inflight_bytes=1 KiB' &
+  await grep ') T ' /proc/$!/stat
+  kill -TERM $!
+  kill -CONT $!
+  wait $! || wait $!
+  [[ $("$program" state show p.sql --json) == *"$(cat last_commit.txt)"+[1-9]* ]] ||
+    { echo "the last checkpoint is not inside the transaction: try again" >&2; exit 1; }
+}
+
+# data/ has the server's binary log and its id. The cursor is behind the 20 rows of a transaction, and one more transaction follows.
+make_mysql_changes() {
+  start_server mysql
+  use_address "$address/released"
+  insert() { client mysql "$address" "INSERT INTO released.events VALUES $(seq -s , -f '(%g)' "$1" "$2")"; }
+  has_read() { grep -q "\"newest\":$1" out/totals/part-*; }
+  client mysql "$address" 'CREATE DATABASE released' 'CREATE TABLE released.events (id bigint)'
+  insert 1 20
+  stopped_after 1 --workers 2
+  client mysql "$address" 'FLUSH BINARY LOGS'
+  insert 21 40
+  "$program" run p.sql "${run_arguments[@]}" --workers 2 &
+  await has_read 40
+  kill $!
+  wait $!
+  insert 41 60
+  client mysql "$address" 'FLUSH BINARY LOGS'
+  mkdir data
+  cp "$server"/data/{auto.cnf,binlog.0*} data
+  (cd data && printf './%s\n' binlog.0* >binlog.index)
+}
+
+names=("$@")
+[ $# -gt 0 ] || mapfile -t names < <(basename -s .sql "$here"/*.sql)
+for name in "${names[@]}"; do
+  enter "$here/$name.sql"
+  "make_$name"
+  cp "$here/$name.sql" p.sql
+  pack "connectors/$name" .
+done
