@@ -11,6 +11,7 @@ mod operations;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod preview;
+mod released;
 mod security;
 mod several;
 mod telemetry;

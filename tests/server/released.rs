@@ -1,0 +1,162 @@
+//! A server that takes over the store and the directory of a release, and keeps that release's API and metrics.
+//!
+//! tests/released/server/make.sh says what the release's server has done.
+
+use super::{Machine, PATIENCE, wait_for};
+use crate::released::archive::{of_each_release, read, relocate, relocate_files, unpack};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The parts of `old` that `new` lacks or has changed. An array may have more elements, an object more fields.
+fn find_lost(old: &Value, new: &Value, path: &str) -> Vec<String> {
+    match (old, new) {
+        (Value::Object(old), _) => {
+            old.iter().flat_map(|(key, old)| find_lost(old, &new[key], &format!("{path}.{key}"))).collect()
+        }
+        (Value::Array(old), Value::Array(new)) => {
+            let lost = old.iter().filter(|old| !new.iter().any(|new| find_lost(old, new, path).is_empty()));
+            lost.map(|old| format!("{path} lacks {old}")).collect()
+        }
+        _ if old == new => Vec::new(),
+        _ => vec![format!("{path} was {old}, and is {new}")],
+    }
+}
+
+#[track_caller]
+fn assert_keeps(old: &Value, new: &Value, what: &str) {
+    let lost = find_lost(old, new, what);
+    assert!(lost.is_empty(), "{}", lost.join("\n"));
+}
+
+/// The names and types of the metrics in a scrape, and each name with each of its labels.
+fn describe_metrics(text: &str) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for line in text.lines() {
+        if line.starts_with("# TYPE ") {
+            found.insert(line.to_owned());
+        } else if let Some((name, labels)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
+            let labels = labels.split(',').map(|label| label.split(['=', '}']).next().unwrap());
+            found.extend(labels.map(|label| format!("{name} has the label {label}")));
+        }
+    }
+    found
+}
+
+/// Waits until the server has all metrics of `released`: some appear only with a checkpoint or a watermark.
+fn assert_keeps_metrics(machine: &Machine, released: &str) {
+    let released = describe_metrics(released);
+    let start = Instant::now();
+    loop {
+        let missing = &released - &describe_metrics(&machine.http("GET /metrics", &[], "").body);
+        if missing.is_empty() {
+            return;
+        }
+        assert!(start.elapsed() < PATIENCE, "{missing:#?}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+/// Unpacks the folder of a release's server, as if that server had run there.
+fn machine_of(archive: &Path) -> Machine {
+    let machine = Machine::unstarted(Arc::new(unpack(archive)), Some("one"));
+    let old = read(&machine.path("folder.txt"));
+    let new = machine.folder.path().canonicalize().unwrap();
+    let new = new.to_str().unwrap();
+    relocate(&machine.path("store"), old.trim(), new);
+    relocate_files(machine.folder.path());
+    for answer in fs::read_dir(machine.path("answers")).unwrap().map(|entry| entry.unwrap().path()) {
+        fs::write(&answer, read(&answer).replace(old.trim(), new)).unwrap();
+    }
+    machine
+}
+
+fn released_answer(machine: &Machine, name: &str) -> Value {
+    read(&machine.path(&format!("answers/{name}.json"))).parse().unwrap()
+}
+
+fn wait_for_totals(machine: &Machine, end: u64) {
+    let row = wait_for("totals", || {
+        let answer = machine.post("/pipelines/totals/query", &[], &json!({"sql": "SELECT n, total FROM totals"}));
+        let row = (answer.status == 200).then(|| answer.json()["rows"][0].clone())?;
+        (row[0].as_u64()? >= end).then_some(row)
+    });
+    assert_eq!(row, json!([end, (0..end).sum::<u64>()]));
+}
+
+#[test]
+fn the_pipelines_of_a_released_server_go_on() {
+    for archive in of_each_release("server.tar.gz") {
+        let mut machine = machine_of(&archive);
+        machine.append(20..30);
+        machine.start();
+
+        // it was running when its server was killed
+        machine.wait_for_copies(30);
+        let listed = machine.ask(&["ls"]);
+        assert!(!listed.contains("removed"), "{listed}");
+        for name in ["totals", "done", "broken"] {
+            let mut old = released_answer(&machine, name);
+            old.as_object_mut().unwrap().remove("since_ms");
+            assert_keeps(&old, &machine.describe(name), name);
+        }
+        let mut audit = released_answer(&machine, "audit");
+        // the words of a change are not promised
+        for entry in audit.as_array_mut().unwrap() {
+            entry.as_object_mut().unwrap().remove("change");
+        }
+        let newer = machine.http("GET /api/v1/audit", &[], "").json();
+        assert_keeps(&audit, &newer, "audit");
+
+        assert_eq!(machine.post("/pipelines/copy/restart", &[("Idempotency-Key", "once")], &json!({})).status, 202);
+        assert_eq!(machine.http("GET /api/v1/audit", &[], "").json(), newer, "the release has granted this request");
+
+        machine.ask(&["start", "totals"]);
+        wait_for_totals(&machine, 30);
+        assert_keeps_metrics(&machine, &read(&archive.with_file_name("metrics.txt")));
+
+        machine.ask(&["stop", "totals"]);
+        machine.ask(&["start", "totals", "--from-savepoint", "ten"]);
+        wait_for_totals(&machine, 30);
+    }
+}
+
+#[test]
+fn released_tokens_and_contexts_are_read() {
+    for archive in of_each_release("server.tar.gz") {
+        let mut machine = Machine::unstarted(Arc::new(unpack(&archive)), None);
+        let contexts: Value = machine.ask(&["context", "ls", "--output", "json"]).parse().unwrap();
+        assert_eq!(contexts["contexts"]["kept"]["server"], "http://127.0.0.1:7421");
+
+        let token = read(&machine.path("answers/token.txt")).trim().to_owned();
+        machine.ask(&["certs", "node=127.0.0.1"]);
+        machine.options = ["--tls", "certs/node", "--tokens", "tokens"].map(str::to_owned).into();
+        machine.environment = vec![("HIGHWATER_CA", "certs/ca.pem".to_owned())];
+        machine.start();
+        assert_ne!(machine.run(&["ls"]).0, 0, "it needs a token");
+        machine.environment.push(("HIGHWATER_TOKEN", token));
+        machine.ask(&["ls"]);
+        let (code, _, said) = machine.run(&["audit"]);
+        assert!(code != 0 && said.contains("admin"), "the token's role is read: {said}");
+    }
+}
+
+#[test]
+fn the_api_keeps_its_released_routes_and_fields() {
+    let new = Machine::new(&[]).http("GET /api/v1/openapi.json", &[], "").json();
+    for path in of_each_release("openapi.json") {
+        let old: Value = read(&path).parse().unwrap();
+        assert_keeps(&old, &new, "openapi");
+        // a request that was complete is still complete
+        let operations = old["paths"].as_object().unwrap().values().flat_map(|path| path.as_object().unwrap().values());
+        let bodies =
+            operations.filter_map(|call| call["requestBody"]["content"]["application/json"]["schema"]["$ref"].as_str());
+        for body in bodies {
+            let required = format!("{}/required", &body[1..]);
+            assert_eq!(new.pointer(&required), old.pointer(&required), "{body}");
+        }
+    }
+}
