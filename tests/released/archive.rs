@@ -53,8 +53,11 @@ pub fn written_rows(out: &Path) -> BTreeSet<String> {
     let mut rows: BTreeMap<String, i64> = BTreeMap::new();
     for table in list(out) {
         let name = name_of(&table);
-        let parts = list(&table).into_iter().filter(|part| name_of(part).starts_with("part-"));
-        let text: String = parts.map(|part| read(&part)).collect();
+        let mut parts = list(&table);
+        parts.retain(|part| name_of(part).starts_with("part-"));
+        // part-0-9 comes before part-0-10
+        parts.sort_by_key(|part| name_of(part).len());
+        let text: String = parts.iter().map(|part| read(part)).collect();
         for (place, line) in text.lines().enumerate() {
             let record: Value = serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
             let label = if name.starts_with("sorted_") { format!("{name} #{place}") } else { name.to_owned() };
@@ -98,6 +101,9 @@ pub fn relocate(store: &Path, old: &str, new: &str) {
                 fs::write(manifest, after).unwrap();
             }
             fs::write(path, reseal(&record.replace(old, new))).unwrap();
+        }
+        for manifest in list(&pipeline.join("savepoints")).iter().map(|savepoint| savepoint.join("manifest.json")) {
+            fs::write(&manifest, reseal(&read(&manifest).replace(old, new))).unwrap();
         }
     }
     assert!(is_named, "{} does not name {old}", store.display());
