@@ -501,6 +501,18 @@ fn paths(store: &Store) -> Vec<String> {
 const HOUR: Duration = Duration::from_secs(3600);
 
 #[test]
+fn a_sweep_leaves_files_that_are_no_state() {
+    let clock = Arc::new(Hands(AtomicI64::new(1_700_000_000_000_000)));
+    let store = lived(&clock);
+    let others = ["ca-key.pem", "a/key.pem", "games/part-0-0.json"];
+    others.iter().for_each(|path| store.put(path, Bytes::from_static(b"not the pipeline's")).unwrap());
+    clock.0.fetch_add(7_200_000_000, Ordering::SeqCst);
+    let swept = sweep(&store, &mut Log::read(&store).unwrap(), 2, clock.wall(), HOUR).unwrap();
+    let left = paths(&store);
+    assert!(swept.objects > 0 && others.iter().all(|path| left.contains(&(*path).to_owned())), "{left:?}");
+}
+
+#[test]
 fn a_sweep_keeps_what_is_needed_and_nothing_else() {
     let clock = Arc::new(Hands(AtomicI64::new(1_700_000_000_000_000)));
     let store = lived(&clock);

@@ -29,13 +29,14 @@ pub struct Swept {
     pub records: u64,
 }
 
-/// Keeps the last `retain` checkpoints, the one that a restart needs, and all savepoints. Deletes everything else, except objects younger
+/// Keeps the last `retain` checkpoints, the one that a restart needs, and all savepoints. Deletes all other state, except objects younger
 /// than `age_min` at `now`, by the store's clock.
 ///
 /// # Errors
 /// `Corrupt` if a kept manifest is damaged: nothing is deleted. `Fenced` if another process sweeps.
 pub fn sweep(store: &Store, log: &mut Log, retain: usize, now: Micros, age_min: Duration) -> Result<Swept> {
-    let objects = store.list("")?;
+    let mut objects = store.list("")?;
+    objects.retain(|entry| is_state(&entry.path));
     log.refresh()?;
     let needed = mark(store, log, retain)?;
     let mut swept = Swept::default();
@@ -72,6 +73,13 @@ pub fn sweep(store: &Store, log: &mut Log, retain: usize, now: Micros, age_min: 
         swept.bytes += entry.bytes;
     }
     Ok(swept)
+}
+
+/// False for files that only share the pipeline's folder, such as those of a sink.
+pub fn is_state(path: &str) -> bool {
+    let folder = path.split_once('/').map_or("", |(folder, _)| folder);
+    let is_generation = folder.strip_prefix('g').is_some_and(|number| number.parse::<u64>().is_ok());
+    is_generation || ["control", "gc", "log", "savepoints"].contains(&folder)
 }
 
 /// Paths of the objects that a checkpoint in progress may refer to, whatever their age.

@@ -9,6 +9,7 @@ use highwater_checkpoint::manifest::{Manifest, SourceState};
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
 use highwater_checkpoint::savepoint::{self, open_savepoint, savepoint_at};
 use highwater_checkpoint::store::{Store, pipelines};
+use highwater_checkpoint::sweep::is_state;
 use highwater_core::batch::format_bytes;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_core::time::{Epoch, format_micros};
@@ -295,13 +296,6 @@ fn rm_all(place: &Place, connectors: &dyn Connectors) -> Result<()> {
         true => print_line(json!({"removed": removed})),
         false => removed.iter().try_for_each(|what| print_line(format!("{what} is removed"))),
     }
-}
-
-/// False for files that only share the pipeline's folder, such as those of a sink.
-fn is_state(path: &str) -> bool {
-    let folder = path.split_once('/').map_or("", |(folder, _)| folder);
-    let is_generation = folder.strip_prefix('g').is_some_and(|number| number.parse::<u64>().is_ok());
-    is_generation || ["control", "gc", "log", "savepoints"].contains(&folder)
 }
 
 fn show(arguments: &ShowArguments, connectors: &dyn Connectors) -> Result<()> {
