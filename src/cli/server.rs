@@ -71,8 +71,8 @@ struct AccessArguments {
 }
 
 impl AccessArguments {
-    /// The policy of a server with its own folder `directory`, and `store`.
-    fn policy(&self, directory: &Path, store: &str) -> Result<Policy> {
+    /// The policy of a server with its own folder `directory`, `store` and the credentials in `network`.
+    fn policy(&self, directory: &Path, store: &str, network: &NetworkArguments) -> Result<Policy> {
         let existing = |option: &str, paths: &[PathBuf]| -> Result<Vec<PathBuf>> {
             let find = |path: &PathBuf| {
                 let missing = || {
@@ -92,12 +92,17 @@ impl AccessArguments {
             return Err(Error::invalid(format!("--env {name}=…: the option takes a name without a value"))
                 .help(format!("set the variable in the server's environment, and give `--env {name}`")));
         }
-        let private =
-            [directory.to_owned()].into_iter().chain(local_path(store).and_then(|store| resolve(store).ok())).collect();
+        let mut private = vec![directory.to_owned()];
+        private.extend(local_path(store).and_then(|store| resolve(store).ok()));
+        private.extend(network.private_paths());
+        // a changed context would send an admin's token to another server
+        private.extend(xdg_folder("XDG_CONFIG_HOME", ".config").and_then(|folder| resolve(&folder).ok()));
+        private.extend(std::env::current_exe().ok());
         Ok(Policy {
             files,
             secrets: existing("--secrets", &self.secrets)?,
             private,
+            cluster: network.cluster_files(),
             variables: self.env.clone(),
             read_only: false,
         })
@@ -139,8 +144,7 @@ pub fn run(arguments: Arguments) -> Result<()> {
     };
     let sql_listener = arguments.postgres.map(bind_sql).transpose()?;
     let address = arguments.network.address(listener.local_addr().map_err(taken)?.port());
-    let mut policy = arguments.access.policy(&directory, &store)?;
-    policy.private.extend(arguments.network.private_paths());
+    let policy = arguments.access.policy(&directory, &store, &arguments.network)?;
     let places = Places { policy, store, directory };
     let name = arguments.name.as_deref().map(Name::of_node).transpose()?;
     let cores = || std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);

@@ -5,13 +5,13 @@ use serde_json::json;
 use std::net::TcpStream;
 use std::os::unix::fs::symlink;
 
-fn reading(path: &str) -> String {
+pub fn reading(path: &str) -> String {
     format!(
         "CREATE TABLE t (line STRING) WITH ('connector' = 'file', 'path' = '{path}', 'format' = 'raw'); SELECT line FROM t;"
     )
 }
 
-fn writing(path: &str) -> String {
+pub fn writing(path: &str) -> String {
     format!(
         "CREATE TABLE t (line STRING) WITH ('connector' = 'file', 'path' = '{path}', 'format' = 'raw'); INSERT INTO t SELECT 'x';"
     )

@@ -1,5 +1,6 @@
 //! A server with TLS and tokens, as curl and the commands see it.
 
+use super::guards::{reading, writing};
 use super::{COPY, Machine, folder_with};
 use serde_json::Value;
 use std::fs;
@@ -88,6 +89,32 @@ fn every_route_needs_its_role() {
         audit.iter().map(|entry| ["by", "change"].map(|field| entry[field].as_str().unwrap())).collect();
     assert_eq!(audit, [["to-operate", "remove"], ["to-admin", "run version 1 on 1 worker"]]);
     assert!(!machine.said().contains("hw_"));
+}
+
+#[test]
+fn role_operate_reaches_no_key_and_no_token() {
+    let (machine, tokens) = secured();
+    fs::write(machine.path("ops.token"), &tokens[2]).unwrap();
+    fs::create_dir(machine.path("data")).unwrap();
+    fs::write(machine.path("data/env.sh"), format!("export HIGHWATER_TOKEN={}\n", tokens[2])).unwrap();
+    std::os::unix::fs::symlink("../certs/ca-key.pem", machine.path("data/link")).unwrap();
+    let preview = |text: &str| {
+        let body = serde_json::json!({ "text": text }).to_string();
+        curl(&machine, "/api/v1/preview", &["--oauth2-bearer", &tokens[1], "--data", &body]).1
+    };
+    let paths = ["certs/ca-key.pem", "certs/other/key.pem", "certs/other/", "certs/*-key.pem", "ops.token", "data/e*"];
+    let mut definitions = Vec::from(paths.map(reading));
+    definitions.extend(["data/link", "${file:certs/other/key.pem}", "${file:ops.token}"].map(reading));
+    definitions.extend(["certs/other/ca.pem", "certs/ca-key.pem"].map(writing));
+    definitions.push("INCLUDE 'ops.token';".to_owned());
+    definitions.push("CREATE FUNCTION f(n INT) RETURNS INT LANGUAGE wasm AS 'data/link'; SELECT f(1);".to_owned());
+    for definition in definitions {
+        let shown = preview(&definition);
+        assert!(shown.contains("closed to pipelines"), "{definition}: {shown}");
+        assert!(!shown.contains("PRIVATE KEY") && !shown.contains("hw_"), "{definition}: {shown}");
+    }
+    assert!(preview(&writing("config/highwater/contexts.json")).contains("the server's own directory"));
+    assert!(preview(&reading("copy.sql")).contains("INSERT INTO copies"));
 }
 
 #[test]

@@ -5,8 +5,15 @@
 //!
 //! Paths are compared after `..` and symbolic links are resolved. This confines definitions, which cannot create links. It is no sandbox
 //! against a local user who replaces a link between the check and its use.
+//!
+//! Keys and tokens are closed even within the allowed directories: with one of them role `operate` could act as an admin or as a node.
+
+mod credentials;
+
+pub use credentials::{ClusterFiles, TOKEN_PREFIX};
 
 use crate::error::{Error, Result};
+use credentials::{Credential, has_reserved_name};
 use serde::{Deserialize, Serialize};
 use std::path::{Component, Path, PathBuf};
 use std::sync::OnceLock;
@@ -14,6 +21,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The environment variable with the policy, as JSON.
 pub const POLICY_ENV: &str = "HIGHWATER_ACCESS";
+
+/// Variables with credentials of the cluster, which no `*` in [`Policy::variables`] matches.
+const CREDENTIAL_VARIABLES: [&str; 2] = ["HIGHWATER_TOKEN", "HIGHWATER_MESH_SECRET"];
 
 static HAS_CHECKED_FILES: AtomicBool = AtomicBool::new(false);
 
@@ -26,6 +36,9 @@ pub struct Policy {
     pub secrets: Vec<PathBuf>,
     /// The server's own directories, which no definition may use.
     pub private: Vec<PathBuf>,
+    /// The server's certificate and list of tokens.
+    #[serde(default)]
+    pub cluster: ClusterFiles,
     /// Names of variables for `${env:…}`. A `*` at the end matches any suffix.
     pub variables: Vec<String>,
     /// True while a definition is checked or previewed: reading must have no side effects.
@@ -43,30 +56,64 @@ enum Zone {
 impl Policy {
     fn zone(&self, path: &Path) -> Option<Zone> {
         let path = resolve(path).ok()?;
+        // the environment of a process has the token of whoever started it
+        let process = path.strip_prefix("/proc").ok().and_then(|rest| rest.iter().next()?.to_str());
+        if process.is_some_and(|id| id.parse::<u32>().is_ok()) {
+            return None;
+        }
         let zones = [(Zone::Files, &self.files), (Zone::Secrets, &self.secrets), (Zone::Private, &self.private)];
         let roots = zones.into_iter().flat_map(|(zone, roots)| roots.iter().map(move |root| (root, zone)));
         let around = roots.filter(|(root, _)| path.starts_with(root));
         around.map(|(root, zone)| (root.components().count(), zone)).max().map(|(_, zone)| zone)
     }
 
-    /// Refuses a path outside of [`Policy::files`]. The error does not tell whether the path exists.
+    /// Refuses a path outside of [`Policy::files`], without telling whether it exists, and a file with a key or a token.
     pub fn check_file(&self, path: &Path) -> Result<()> {
-        match self.zone(path) {
-            Some(Zone::Files) => Ok(()),
-            zone => Err(refusal(path, zone, "--files", &self.files)),
+        let zone = self.zone(path);
+        if zone != Some(Zone::Files) {
+            return Err(refusal(path, zone, "--files", &self.files));
         }
+        let resolved = resolve(path).map_err(|_| refusal(path, None, "--files", &self.files))?;
+        if let Some(credential) = self.cluster.find_credential(&resolved) {
+            return Err(closed(path, credential).help("keep keys and tokens apart from the files of pipelines"));
+        }
+        if has_reserved_name(path) || has_reserved_name(&resolved) {
+            let message = format!(
+                "'{}' is named like a certificate, a key or a token, so it is closed to pipelines",
+                path.display()
+            );
+            return Err(Error::invalid(message).help("if it is a file of data, give it another name"));
+        }
+        Ok(())
     }
 
+    /// Refuses a path outside of [`Policy::files`] and [`Policy::secrets`], and the credentials of the cluster. Of those a token or a
+    /// node's key is allowed if its own folder is one for secrets: then it is meant for pipelines.
     fn check_secret(&self, path: &Path) -> Result<()> {
-        match self.zone(path) {
-            Some(Zone::Files | Zone::Secrets) => Ok(()),
-            zone => Err(refusal(path, zone, "--secrets", &self.secrets)),
+        let zone = self.zone(path);
+        if !matches!(zone, Some(Zone::Files | Zone::Secrets)) {
+            return Err(refusal(path, zone, "--secrets", &self.secrets));
+        }
+        let resolved = resolve(path).map_err(|_| refusal(path, None, "--secrets", &self.secrets))?;
+        let folder = path.parent().and_then(|folder| resolve(&Path::new(".").join(folder)).ok());
+        let is_given = folder.is_some_and(|folder| self.secrets.contains(&folder));
+        match self.cluster.find_credential(&resolved) {
+            None | Some(Credential::OtherKey) => Ok(()),
+            Some(key @ Credential::AuthorityKey) => {
+                Err(closed(path, key).help("use a key that was made for the pipeline"))
+            }
+            Some(_) if is_given => Ok(()),
+            Some(credential) => Err(closed(path, credential).help(
+                "if role operate may learn it, start the server with `--secrets DIR` for the folder that it is in",
+            )),
         }
     }
 
     fn check_variable(&self, name: &str) -> Result<()> {
-        let matches =
-            |allowed: &String| allowed.strip_suffix('*').map_or(allowed == name, |start| name.starts_with(start));
+        let matches = |allowed: &String| match allowed.strip_suffix('*') {
+            Some(start) => name.starts_with(start) && !CREDENTIAL_VARIABLES.contains(&name),
+            None => allowed == name,
+        };
         match self.variables.iter().any(matches) {
             true => Ok(()),
             false => {
@@ -75,6 +122,10 @@ impl Policy {
             }
         }
     }
+}
+
+fn closed(path: &Path, credential: Credential) -> Error {
+    Error::invalid(format!("'{}' holds {}, so it is closed to pipelines", path.display(), credential.text()))
 }
 
 fn refusal(path: &Path, zone: Option<Zone>, option: &str, allowed: &[PathBuf]) -> Error {
@@ -144,4 +195,97 @@ pub fn check_variable(name: &str) -> Result<()> {
 /// True if this process checks or previews a definition, so that sources must have no side effects.
 pub fn is_read_only() -> bool {
     policy().is_some_and(|policy| policy.read_only)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tls::authority::Authority;
+    use std::fs;
+
+    /// The layout of docs/operations.md as node `a` sees it, and the one token that it accepts.
+    fn layout(root: &Path) -> (Policy, String) {
+        let authority = Authority::open(&root.join("certs")).unwrap();
+        for folder in ["certs/a", "certs/b", "moved/c"] {
+            authority.issue(&root.join(folder), &["localhost".to_owned()], 1).unwrap();
+        }
+        let foreign = Authority::open(&root.join("foreign")).unwrap();
+        foreign.issue(&root.join("certs/kafka"), &["localhost".to_owned()], 1).unwrap();
+        let token = format!("hw_{}", "ab".repeat(32));
+        fs::write(root.join("tokens"), format!("# ours\nops admin {}\n", blake3::hash(token.as_bytes()))).unwrap();
+        let policy = Policy {
+            files: vec![root.to_owned()],
+            private: vec![root.join("certs/a"), root.join("tokens")],
+            cluster: ClusterFiles { tls: Some(root.join("certs/a")), tokens: Some(root.join("tokens")) },
+            ..Policy::default()
+        };
+        (policy, token)
+    }
+
+    /// Checks the refusal of `path` as a table and as a secret; an empty text stands for none.
+    #[track_caller]
+    fn check(policy: &Policy, path: &Path, as_table: &str, as_secret: &str) {
+        for (result, expected) in [(policy.check_file(path), as_table), (policy.check_secret(path), as_secret)] {
+            let found = result.err().map(|error| error.to_string()).unwrap_or_default();
+            assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{path:?}: '{found}'");
+        }
+    }
+
+    #[test]
+    fn keys_and_tokens_are_closed_under_any_name() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().canonicalize().unwrap();
+        let (policy, token) = layout(&root);
+        let read = |name: &str| fs::read_to_string(root.join(name)).unwrap();
+        let unknown_token = token.replace("ab", "cd");
+        for (name, text) in [
+            ("ca.key", read("certs/ca-key.pem")),
+            ("backup.txt", format!("node a:\n{}", read("certs/a/key.pem"))),
+            ("b.txt", read("certs/b/key.pem")),
+            ("tokens-of-b", read("tokens")),
+            ("env.sh", format!("export HIGHWATER_TOKEN={token}\n")),
+            ("other-cluster", format!("{unknown_token}\n")),
+            ("kafka.token", "of another service".to_owned()),
+            ("rows.txt", format!("GET /{unknown_token}\n{}x admin {}\n", read("certs/kafka/key.pem"), "0".repeat(64))),
+        ] {
+            fs::write(root.join(name), text).unwrap();
+        }
+        let wide: Vec<u8> = format!("\u{feff}{token}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        fs::write(root.join("powershell.txt"), wide).unwrap();
+        std::os::unix::fs::symlink(root.join("certs/b/ca.pem"), root.join("link")).unwrap();
+        for (names, refusal) in [
+            (&["certs/ca-key.pem", "foreign/ca-key.pem", "new/ca-key.pem", "ca.key"][..], "a certificate authority"),
+            (&["certs/b/key.pem", "moved/c/key.pem", "backup.txt", "b.txt"], "the key of a node"),
+            (&["env.sh", "other-cluster", "powershell.txt"], "an API token"),
+            (&["tokens-of-b"], "list of tokens"),
+            (&["certs/a/key.pem", "tokens"], "the server's own"),
+            (&["rows.txt", "new.txt", "certs"], ""),
+        ] {
+            names.iter().for_each(|name| check(&policy, &root.join(name), refusal, refusal));
+        }
+        check(&policy, &root.join("certs/kafka/key.pem"), "a private key", "");
+        for name in ["certs/ca.pem", "certs/b/cert.pem", "link", "kafka.token", "new.token"] {
+            check(&policy, &root.join(name), "is named like", "");
+        }
+    }
+
+    #[test]
+    fn a_folder_for_secrets_opens_its_own_keys_but_never_that_of_the_authority() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().canonicalize().unwrap();
+        let policy = Policy { secrets: vec![root.join("certs"), root.join("moved/c")], ..layout(&root).0 };
+        check(&policy, &root.join("moved/c/key.pem"), "for secrets", "");
+        check(&policy, &root.join("certs/b/key.pem"), "for secrets", "the key of a node");
+        check(&policy, &root.join("certs/ca-key.pem"), "for secrets", "a certificate authority");
+    }
+
+    #[test]
+    fn the_environment_does_not_give_credentials_away() {
+        let policy = Policy { files: vec!["/".into()], variables: vec!["*".into()], ..Policy::default() };
+        check(&policy, Path::new("/proc/self/environ"), "outside of", "outside of");
+        assert!(policy.check_variable("HIGHWATER_LOG").is_ok());
+        assert!(policy.check_variable("HIGHWATER_TOKEN").unwrap_err().to_string().contains("does not let"));
+        let policy = Policy { variables: vec!["HIGHWATER_TOKEN".into()], ..policy };
+        assert!(policy.check_variable("HIGHWATER_TOKEN").is_ok());
+    }
 }

@@ -343,8 +343,8 @@ impl FileSource {
     }
 
     /// The files that match `path` now.
-    fn files(&self) -> Result<Vec<PathBuf>> {
-        let files = find::files(&self.path)?;
+    fn files(&self, known: impl Fn(&Path) -> bool) -> Result<Vec<PathBuf>> {
+        let files = find::files(&self.path, known)?;
         match files.is_empty() && self.discovery_interval.is_none() {
             true => Err(Error::unavailable(format!("no file matches '{}'", self.path))),
             false => Ok(files),
@@ -561,7 +561,7 @@ impl Source for FileSource {
         });
         let known = known.collect::<Result<HashMap<_, _>>>()?;
         let mut names = Vec::new();
-        for path in self.files()? {
+        for path in self.files(|path| path.to_str().is_some_and(|path| known.contains_key(path)))? {
             match path.to_str().and_then(|path| known.get(path)) {
                 None => names.extend(self.file_splits(&path)?.iter().map(FileSplit::name)),
                 Some((Part::Followed, identity)) => {
@@ -584,7 +584,7 @@ impl Source for FileSource {
             return Ok(vec![FileSplit::stream("-").name()]);
         }
         let mut names = Vec::new();
-        for path in self.files()? {
+        for path in self.files(|_| false)? {
             names.extend(self.file_splits(&path)?.iter().map(FileSplit::name));
         }
         Ok(names)
@@ -603,6 +603,10 @@ impl Source for FileSource {
             if position.is_some_and(|position| file_split.ended_at(position)) {
                 opened.push(Box::new(Ended { path: file_split.path }));
                 continue;
+            }
+            if file_split.path != "-" {
+                // a restored split was not found by this process
+                access::check_file(file_split.path.as_ref())?;
             }
             let handle = |size| FileHandle::new(&file_split.path, size, &shared.files);
             let split = self.decoder(&file_split, *position, &handle, &shared)?;

@@ -1,9 +1,9 @@
 //! The network options of `highwater server`, and the rule that it does not listen beyond loopback unprotected.
 
 use clap::Args;
-use highwater_core::access::resolve;
+use highwater_core::access::{ClusterFiles, resolve};
 use highwater_core::error::{Error, Result};
-use highwater_core::tls::{Tls, server_name};
+use highwater_core::tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, Tls, server_name};
 use highwater_server::api::tokens::Tokens;
 use highwater_server::attempt::child::host;
 use highwater_server::node::{Network, local_path};
@@ -84,7 +84,17 @@ impl NetworkArguments {
 
     /// The paths that no definition may read or write.
     pub fn private_paths(&self) -> impl Iterator<Item = PathBuf> {
-        self.tls.iter().chain(&self.tokens).filter_map(|path| resolve(path).ok())
+        // each file of the folder may be a link that leads out of it
+        let files =
+            self.tls.iter().flat_map(|folder| [CA_FILE, CERTIFICATE_FILE, KEY_FILE].map(|name| folder.join(name)));
+        self.tls.iter().chain(&self.tokens).cloned().chain(files).filter_map(|path| resolve(&path).ok())
+    }
+
+    /// The files by which the keys and tokens of the cluster are recognised elsewhere.
+    pub fn cluster_files(&self) -> ClusterFiles {
+        // not resolved: a renewal may change where a link leads
+        let absolute = |path: &Option<PathBuf>| std::path::absolute(path.as_ref()?).ok();
+        ClusterFiles { tls: absolute(&self.tls), tokens: absolute(&self.tokens) }
     }
 
     fn host(&self) -> String {

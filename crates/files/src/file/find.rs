@@ -19,11 +19,11 @@ const METADATA_PREFIXES: [&str; 8] = [
     "_delta_log",
 ];
 
-/// The files, sorted; there may be none.
-pub(super) fn files(path: &str) -> Result<Vec<PathBuf>> {
+/// The files, sorted; there may be none. Those that are `known` have been checked against the access policy before.
+pub(super) fn files(path: &str, known: impl Fn(&Path) -> bool) -> Result<Vec<PathBuf>> {
     access::check_file(path.as_ref())?;
     let files = matching(path)?;
-    for file in &files {
+    for file in files.iter().filter(|file| !known(file)) {
         // a link may lead out of the directory
         access::check_file(file)?;
         if access::is_read_only() && file.metadata().is_ok_and(|found| found.file_type().is_fifo()) {

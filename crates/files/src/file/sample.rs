@@ -56,7 +56,7 @@ fn first(options: &Options) -> Result<(Arc<dyn ReadAt>, String)> {
         let name = storage.url(&first.key);
         return Ok((Arc::new(Download::new(storage, first)), name));
     }
-    let files = find::files(path)?;
+    let files = find::files(path, |_| false)?;
     let first = files.first().ok_or_else(missing)?;
     let size = fs::metadata(first).map_err(|error| unreadable(first, &error))?.len();
     let name = first.to_string_lossy().into_owned();

@@ -19,6 +19,7 @@ use arrow::datatypes::SchemaRef;
 use highwater_connector::{
     Changes, Context, OptionSpec, Options, Preset, Publisher, Shard, ShardName, Sink, Stager, Staging, Table, Takes,
 };
+use highwater_core::access;
 use highwater_core::batch::Batch;
 use highwater_core::batch::with_weight;
 use highwater_core::error::{Error, Result};
@@ -295,6 +296,8 @@ impl FileShard {
             true => self.sink.path.clone(),
             false => {
                 let folder = self.sink.path.join(directory);
+                // the directory of a partition may be a link
+                access::check_file(&folder)?;
                 fs::create_dir_all(&folder).map_err(|error| unwritable(&folder, error))?;
                 let extension = (self.sink.format.extension(), self.sink.compression.extension());
                 folder.join(format!("part-{}-{number}.{}{}", self.shard, extension.0, extension.1))

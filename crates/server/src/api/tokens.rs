@@ -1,5 +1,6 @@
 //! API tokens, in a file with one line for each: name, role, and the BLAKE3 hash of the token.
 
+use highwater_core::access::TOKEN_PREFIX;
 use highwater_core::error::{Error, Result};
 use highwater_core::tls::reload::Reloading;
 use highwater_format::text;
@@ -76,7 +77,7 @@ pub fn issue(file: &Path, principal: &Principal) -> Result<String> {
         return Err(Error::invalid(format!("{} has a token '{name}' already", file.display()))
             .help("delete its line to revoke it"));
     }
-    let token = format!("hw_{}", Secret::generate()?.reveal());
+    let token = format!("{TOKEN_PREFIX}{}", Secret::generate()?.reveal());
     let is_line_open = std::fs::read(file).is_ok_and(|bytes| bytes.last().is_some_and(|last| *last != b'\n'));
     let line =
         format!("{}{name} {} {}\n", if is_line_open { "\n" } else { "" }, role.text(), blake3::hash(token.as_bytes()));

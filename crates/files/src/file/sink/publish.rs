@@ -24,6 +24,7 @@ use crate::file::partition::Partition;
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::DataType;
 use highwater_connector::{Publisher, ShardName, Stager};
+use highwater_core::access;
 use highwater_core::batch::{Batch, batch_of};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Clock, Epoch};
@@ -254,13 +255,20 @@ impl FilePublisher {
         self.clear_staging_dir()
     }
 
+    /// The path of a file that a marker names. Markers lie among the files of pipelines, so a pipeline may have written this one.
+    fn checked_path(&self, name: impl AsRef<Path>) -> Result<PathBuf> {
+        let path = self.root.join(name);
+        access::check_file(&path)?;
+        Ok(path)
+    }
+
     /// Gives the files that `marker` lists their names, unless they have them already, and removes the files that they
     /// replace.
     fn apply_marker(&self, marker: &Marker, temporaries: &HashMap<String, PathBuf>) -> Result<()> {
         let mut folders = HashSet::new();
         for (temporary, name) in &marker.files {
             let Some(temporary) = temporaries.get(temporary) else { continue };
-            let path = self.root.join(name);
+            let path = self.checked_path(name)?;
             let folder = directory(&path);
             fs::create_dir_all(folder).map_err(|error| unwritable(folder, error))?;
             step(&path)?;
@@ -268,8 +276,9 @@ impl FilePublisher {
             folders.insert(folder.to_owned());
         }
         for (number, (name, inode, created)) in marker.remove.iter().enumerate() {
-            let path = self.root.join(name);
-            let same = fs::metadata(&path).is_ok_and(|now| Identity::of(&now) == Identity(*inode, *created));
+            let path = self.checked_path(name)?;
+            let same =
+                fs::metadata(&path).is_ok_and(|now| now.is_file() && Identity::of(&now) == Identity(*inode, *created));
             if same && !marker.files.iter().any(|(_, new)| new == name) {
                 step(&path)?;
                 // Via the staging directory, which no longer exists if another publisher has taken over.
