@@ -14,10 +14,10 @@
 
 mod bench;
 mod broker;
-mod escape;
 mod generate;
 pub(crate) mod local;
 mod log_filter;
+mod log_lines;
 mod remote;
 mod server;
 mod shell;
@@ -27,6 +27,7 @@ mod telemetry;
 use crate::cli::local::verify::redirect::Redirected;
 use clap::{CommandFactory, Parser, Subcommand, ValueEnum};
 use highwater_builtin::extensions::Extensions;
+use highwater_core::error::terminal::{visible, visible_json, visible_lines};
 use highwater_core::error::{Error, ErrorKind, Result, report};
 use highwater_server::attempt::child;
 use local::run::progress;
@@ -219,10 +220,13 @@ fn start_logging(cli: &Cli) -> Telemetry {
     let wanted = if cli.log == DEFAULT_LOG { preset } else { &cli.log };
     let parsed = || EnvFilter::try_new(log_filter::directives(wanted));
     let filter = || parsed().unwrap_or_else(|_| EnvFilter::new(preset));
-    let lines = tracing_subscriber::fmt::layer().with_writer(|| progress::LogLines);
+    let lines = tracing_subscriber::fmt::layer();
     let mut layers = vec![match cli.log_format {
-        LogFormat::Plain => lines.with_target(false).with_ansi(colour()).with_filter(filter()).boxed(),
-        LogFormat::Json => lines.json().with_filter(filter()).boxed(),
+        LogFormat::Plain => {
+            let lines = lines.with_writer(|| progress::LogLines).fmt_fields(log_lines::VisibleFields);
+            lines.with_target(false).with_ansi(colour()).with_filter(filter()).boxed()
+        }
+        LogFormat::Json => lines.with_writer(|| log_lines::JsonLines).json().with_filter(filter()).boxed(),
     }];
     let telemetry = match cli.command {
         Command::Run(_) | Command::Server(_) => Telemetry::from_env(),
@@ -241,8 +245,24 @@ fn colour() -> bool {
     std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// Writes `text` and a line break to standard output. A closed pipe is no error: its reader needs no more output.
+/// Writes lines for people to standard output, with their control characters escaped.
 fn print_line(text: impl std::fmt::Display) -> Result<()> {
+    print_styled(visible_lines(&text.to_string()))
+}
+
+/// Writes JSON or another format for programs to standard output: byte for byte, unless that is a terminal.
+fn print_data(text: impl std::fmt::Display) -> Result<()> {
+    if std::io::stdout().is_terminal() { print_styled(visible_json(&text.to_string())) } else { print_styled(text) }
+}
+
+/// Writes a remark of one line to standard error, with its control characters escaped.
+fn print_note(text: impl std::fmt::Display) {
+    eprintln!("{}", visible(&text.to_string()));
+}
+
+/// Writes `text` and a line break to standard output as it is, for the sake of its colours: the caller has escaped what it quotes. A closed
+/// pipe is no error: its reader needs no more output.
+fn print_styled(text: impl std::fmt::Display) -> Result<()> {
     match writeln!(std::io::stdout().lock(), "{text}") {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
             Err(Error::unavailable(format!("standard output: {error}")).caused_by(error))

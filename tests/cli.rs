@@ -69,6 +69,42 @@ fn bash_takes_the_completions() {
 }
 
 #[test]
+fn rows_and_names_do_not_steer_the_terminal() {
+    const TEXT: &str = "x\x1b[2J\r\x7f\u{9b}\u{202e}\nERROR forged";
+    let folder = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: String| fs::write(folder.path().join(name), text).unwrap();
+    let table = |kind: &str, options: &str| {
+        format!("CREATE TABLE t (s {kind}) WITH ('connector' = 'file', 'path' = 'in/', 'format' = 'json'{options});")
+    };
+    fs::create_dir(folder.path().join("in")).unwrap();
+    write(&format!("in/{TEXT}"), format!("{}\n", serde_json::json!({ "s": TEXT })));
+    let strings = table("STRING", "");
+    write("changes.sql", format!("SET 'checkpoint_store' = 'store'; {strings} SELECT s, count(*) FROM t GROUP BY s;"));
+    write("names.sql", format!("{strings} CREATE VIEW v AS SELECT s AS \"{TEXT}\" FROM t; SELECT * FROM v;"));
+    write("refused.sql", format!("{} SELECT s FROM t;", table("INT", "")));
+    // a log line quotes the filter that it cannot read
+    let filter = format!("[{TEXT}");
+    for command in [
+        &["run", "changes.sql"][..],
+        &["state", "show", "changes.sql"],
+        &["replay", "changes.sql", "--from", "start"],
+        &["run", "names.sql"],
+        &["explain", "names.sql"],
+        &["tables", "names.sql"],
+        &["run", "refused.sql"],
+        &["check", "changes.sql", "--log", &filter],
+    ] {
+        let (_, out, err) = call(folder.path(), command);
+        let shown = out + &err;
+        assert!(shown.contains("ERROR forged"), "{command:?}: {shown:?}");
+        assert!(!shown.contains(['\x1b', '\r', '\x7f', '\u{9b}', '\u{202e}']), "{command:?}: {shown:?}");
+        assert!(!shown.lines().any(|line| line.trim_start().starts_with("ERROR forged")), "{command:?}: {shown:?}");
+    }
+    let json = good(folder.path(), &["tables", "names.sql", "--format", "json"]);
+    assert!(json.contains("\x7f\u{9b}\u{202e}"), "a pipe gets the bytes: {json:?}");
+}
+
+#[test]
 fn a_misspelt_word_is_answered_with_the_right_one() {
     let folder = tempfile::tempdir().unwrap();
     let check = |arguments: &[&str], expected: &str| {

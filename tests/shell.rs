@@ -470,6 +470,14 @@ fn at_a_terminal_it_edits_completes_remembers_and_is_interrupted() {
 }
 
 #[test]
+fn json_on_a_terminal_has_no_control_characters() {
+    let folder = tempfile::tempdir().unwrap();
+    let arguments = ["--format", "json", "-c", "SELECT 'a\u{9b}\u{202e}' AS s"];
+    Terminal::new(folder.path(), &arguments).see(r#"{"s":"a\u009b\u202e"}"#);
+    assert_eq!(pipe(folder.path(), &arguments, "").1, "{\"s\":\"a\u{9b}\u{202e}\"}\n");
+}
+
+#[test]
 fn whoever_interrupts_a_script_means_the_script() {
     let folder = tempfile::tempdir().unwrap();
     let mut command = command(folder.path(), &["--format", "json"]);

@@ -1,7 +1,7 @@
 //! `highwater bench`: measures the throughput of this machine, beside that of hand-written loops.
 
 use super::local::run::progress::short;
-use super::print_line;
+use super::{print_data, print_line};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, presets};
@@ -85,7 +85,7 @@ impl Arguments {
     fn print(&self, workload: &str, results: &(impl Serialize + Display)) -> Result<()> {
         let mut line = json!(results);
         line["case"] = json!({ "workload": workload });
-        print_line(if self.json { line.to_string() } else { results.to_string() })
+        if self.json { print_data(line) } else { print_line(results) }
     }
 }
 
@@ -154,7 +154,7 @@ fn measure_rates(arguments: &Arguments) -> Result<()> {
     if arguments.json {
         let failed = |error: serde_json::Error| Error::internal(error.to_string());
         return suite.run(|measured| {
-            if let Err(error) = as_json(measured, earlier.as_ref()).map_err(failed).and_then(print_line) {
+            if let Err(error) = as_json(measured, earlier.as_ref()).map_err(failed).and_then(print_data) {
                 tracing::error!("{error}");
             }
         });

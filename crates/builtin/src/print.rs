@@ -5,6 +5,8 @@
 //! default of an updating query. A retraction directly before an insertion counts as a replacement, if the table declares no
 //! PRIMARY KEY or both rows have the same key. In JSON the weight of a change is in `__weight`.
 //!
+//! Tables and changelogs show control characters as escapes. JSON keeps its bytes, unless it goes to a terminal.
+//!
 //! A terminal can stop (Ctrl-S, a pager), so a dedicated thread writes. Each flush gives it one text, and the next
 //! flush waits until it is written.
 
@@ -18,12 +20,13 @@ use highwater_connector::{
 };
 use highwater_core::batch::Batch;
 use highwater_core::batch::WEIGHT;
+use highwater_core::error::terminal::{visible, visible_json};
 use highwater_core::error::{Error, Result};
 use highwater_format::declared::with_names;
 use highwater_format::json::{JsonEncoder, Settings};
 use highwater_format::{Encode, out_of_range, with_field_names};
 use std::cmp::Ordering;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::sync::Arc;
 
 /// A sink that prints rows on standard output.
@@ -97,7 +100,7 @@ impl PrintSink {
     /// Checks the options.
     pub fn new(table: &Table, input: &SinkInput) -> Result<Self> {
         let prefix = table.options.text(&IDENTIFIER).filter(|identifier| !identifier.is_empty());
-        let prefix = prefix.map(|identifier| format!("{identifier}> ")).unwrap_or_default();
+        let prefix = prefix.map(|identifier| format!("{}> ", visible(identifier))).unwrap_or_default();
         let style = match table.options.if_given(&FORMAT, Options::choice)? {
             Some("table") => Style::Table,
             Some("json") => Style::Json,
@@ -124,7 +127,9 @@ impl Sink for PrintSink {
 
     fn open(&self, _shard: usize, _shards: usize, _context: &Context) -> Result<Box<dyn Shard>> {
         let output = if self.to_stderr { Output::start(io::stderr())? } else { Output::start(io::stdout())? };
-        Ok(Box::new(PrintShard { printer: Printer::new(self)?, rows: Vec::new(), text: Vec::new(), bytes: 0, output }))
+        let to_terminal = if self.to_stderr { io::stderr().is_terminal() } else { io::stdout().is_terminal() };
+        let printer = Printer { to_terminal, ..Printer::new(self)? };
+        Ok(Box::new(PrintShard { printer, rows: Vec::new(), text: Vec::new(), bytes: 0, output }))
     }
 
     fn changes(&self) -> Changes {
@@ -280,6 +285,8 @@ struct Printer {
     key: Vec<usize>,
     prefix: String,
     json: Option<JsonEncoder>,
+    /// True if the text goes straight to a terminal.
+    to_terminal: bool,
     /// Widths of the columns in a table; empty until the header is printed.
     widths: Vec<usize>,
 }
@@ -295,13 +302,22 @@ impl Printer {
             Style::Table | Style::Changelog => None,
         };
         let (style, updating, key, prefix) = (sink.style, sink.updating, sink.key.clone(), sink.prefix.clone());
-        Ok(Printer { style, schema: Arc::clone(&sink.schema), updating, key, prefix, json, widths: Vec::new() })
+        Ok(Printer {
+            style,
+            schema: Arc::clone(&sink.schema),
+            updating,
+            key,
+            prefix,
+            json,
+            to_terminal: false,
+            widths: Vec::new(),
+        })
     }
 
     fn print(&mut self, rows: &Batch, text: &mut Vec<u8>) -> Result<()> {
         let start = text.len();
         match (&mut self.json, self.style) {
-            (Some(json), _) => lines(&json.encode(rows)?, text),
+            (Some(json), _) => lines(&json.encode(rows)?, self.to_terminal, text),
             (None, Style::Changelog) => self.changelog(rows, text)?,
             (None, _) => self.table(rows, text)?,
         }
@@ -320,6 +336,7 @@ impl Printer {
         let columns = formatters(&displayed)?;
         for (row, (change, times)) in self.changes(rows)?.into_iter().enumerate() {
             let cells = columns.iter().map(|column| column.value(row).to_string()).collect::<Vec<_>>().join(", ");
+            let cells = visible(&cells);
             for _ in 0..times {
                 text.extend_from_slice(format!("{change}[{cells}]\n").as_bytes());
             }
@@ -330,12 +347,13 @@ impl Printer {
     fn table(&mut self, rows: &Batch, text: &mut Vec<u8>) -> Result<()> {
         let changes = self.updating.then(|| self.changes(rows)).transpose()?;
         let mut headers = vec!["op".to_owned(); usize::from(self.updating)];
-        headers.extend(self.schema.fields().iter().map(|field| field.name().clone()));
+        headers.extend(self.schema.fields().iter().map(|field| visible(field.name()).into_owned()));
         let mut columns: Vec<Vec<String>> =
             changes.iter().map(|all| all.iter().map(|one| one.0.to_owned()).collect()).collect();
         let displayed = self.displayed(rows)?;
         for column in formatters(&displayed)? {
-            columns.push((0..rows.num_rows()).map(|row| visible(column.value(row).to_string())).collect());
+            columns
+                .push((0..rows.num_rows()).map(|row| visible(&column.value(row).to_string()).into_owned()).collect());
         }
         let first = self.widths.is_empty();
         self.widths.resize(headers.len(), 0);
@@ -420,19 +438,13 @@ fn formatters(columns: &[ArrayRef]) -> Result<Vec<ArrayFormatter<'_>>> {
     formatters.collect::<Result<_, _>>().map_err(|error| Error::invalid(format!("cannot print a column: {error}")))
 }
 
-/// Escapes control characters, so that a cell stays on its line.
-fn visible(cell: String) -> String {
-    match cell.contains(char::is_control) {
-        true => {
-            cell.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
-        }
-        false => cell,
-    }
-}
-
-fn lines(records: &BinaryArray, text: &mut Vec<u8>) {
+fn lines(records: &BinaryArray, to_terminal: bool, text: &mut Vec<u8>) {
     for record in records.iter().flatten() {
-        text.extend_from_slice(record);
+        if to_terminal {
+            text.extend_from_slice(visible_json(&String::from_utf8_lossy(record)).as_bytes());
+        } else {
+            text.extend_from_slice(record);
+        }
         text.push(b'\n');
     }
 }
@@ -499,6 +511,13 @@ mod tests {
         // with a key, neighbours that differ in it are two changes
         check(Style::Changelog, true, &[0], &[&[("to", 1, -1), ("be", 1, 1)]], "-D[to, 1]\n+I[be, 1]\n");
         check(Style::Changelog, true, &[0], &[&[("to", 1, -1), ("to", 2, 1)]], "-U[to, 1]\n+U[to, 2]\n");
+    }
+
+    #[test]
+    fn a_changelog_escapes_control_characters_and_json_keeps_them() {
+        let rows: [&[_]; 1] = [&[("a\n\x1b\u{9b}\u{202e}", 1, 1)]];
+        check(Style::Changelog, true, &[], &rows, "+I[a\\n\\u{1b}\\u{9b}\\u{202e}, 1]\n");
+        check(Style::Json, false, &[], &rows, "{\"word\":\"a\\n\\u001b\u{9b}\u{202e}\",\"n\":1}\n");
     }
 
     #[test]

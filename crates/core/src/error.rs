@@ -7,6 +7,7 @@
 
 pub mod poison;
 pub mod report;
+pub mod terminal;
 
 pub use report::report;
 

@@ -8,6 +8,7 @@ use crate::{
 use arrow::datatypes::Schema;
 use highwater_connector::{Asking, Delivery, Gives};
 use highwater_core::batch::{format_bytes, type_name};
+use highwater_core::error::terminal::visible;
 use highwater_core::time::Micros;
 use serde_json::{Value, json};
 use std::fmt::Write;
@@ -30,7 +31,7 @@ impl Plan {
             self.draw(id, None, "", "", &mut drawn, &mut text);
         }
         for (number, note) in self.notes.iter().enumerate() {
-            writeln!(text, "{}note: {note}", if number == 0 { "\n" } else { "" }).expect(INFALLIBLE);
+            writeln!(text, "{}note: {}", if number == 0 { "\n" } else { "" }, visible(note)).expect(INFALLIBLE);
         }
         text
     }
@@ -38,15 +39,16 @@ impl Plan {
     /// Draws step `id`: its first line after `first`, the others and its inputs after `rest`.
     fn draw(&self, id: StepId, route: Option<&Input>, first: &str, rest: &str, drawn: &mut [bool], text: &mut String) {
         let step = &self.steps[id];
-        let by = route.map(|input| format!("{}: ", self.route_text(input))).unwrap_or_default();
+        let by = route.map(|input| format!("{}: ", visible(&self.route_text(input)))).unwrap_or_default();
         let seen = std::mem::replace(&mut drawn[id], true);
-        writeln!(text, "{first}{by}{}{}", step.name, if seen { " (see above)" } else { "" }).expect(INFALLIBLE);
+        writeln!(text, "{first}{by}{}{}", visible(&step.name), if seen { " (see above)" } else { "" })
+            .expect(INFALLIBLE);
         if seen {
             return;
         }
         let indent = if step.inputs.is_empty() { "   " } else { "│  " };
         for line in self.details(id) {
-            writeln!(text, "{rest}{indent}  {line}").expect(INFALLIBLE);
+            writeln!(text, "{rest}{indent}  {}", visible(&line)).expect(INFALLIBLE);
         }
         for (position, input) in step.inputs.iter().enumerate() {
             let last = position + 1 == step.inputs.len();

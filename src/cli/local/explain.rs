@@ -1,6 +1,6 @@
 //! `highwater explain` and `highwater check`: plan a pipeline without running it.
 
-use crate::cli::print_line;
+use crate::cli::{print_data, print_line};
 use clap::{Args, ValueEnum};
 use highwater_builtin::extensions::Extensions;
 use highwater_checkpoint::decide::{Verdict, match_steps};
@@ -194,8 +194,8 @@ pub fn explain(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()>
     plan.check()?;
     match arguments.format {
         Format::Text => print_line(plan.explain_text().trim_end()),
-        Format::Json => print_line(format!("{:#}", plan.explain_json())),
-        Format::Mermaid => print_line(plan.explain_mermaid().trim_end()),
+        Format::Json => print_data(format!("{:#}", plan.explain_json())),
+        Format::Mermaid => print_data(plan.explain_mermaid().trim_end()),
     }
 }
 

@@ -134,12 +134,16 @@ fn over_topic(name: &str, topic: Topic, graph: bool) -> (&'static str, &'static 
             return (include_str!("init/records.sql"), include_str!("init/records.yaml"), parts);
         }
         Topic::Missing(Some(near)) => {
-            eprintln!("there is no topic \"{name}\" yet, so the pipeline creates it; or did you mean \"{near}\"?");
+            crate::cli::print_note(format!(
+                "there is no topic \"{name}\" yet, so the pipeline creates it; or did you mean \"{near}\"?"
+            ));
         }
-        Topic::Missing(None) => eprintln!("there is no topic \"{name}\" yet, so the pipeline creates it"),
-        Topic::Unknown(reason) => {
-            eprintln!("the columns of topic \"{name}\" are not known, so a record is one text: {reason}")
+        Topic::Missing(None) => {
+            crate::cli::print_note(format!("there is no topic \"{name}\" yet, so the pipeline creates it"))
         }
+        Topic::Unknown(reason) => crate::cli::print_note(format!(
+            "the columns of topic \"{name}\" are not known, so a record is one text: {reason}"
+        )),
         Topic::Text => {}
     }
     (include_str!("init/kafka.sql"), include_str!("init/kafka.yaml"), vec![("{create}", create.to_owned())])

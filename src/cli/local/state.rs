@@ -2,7 +2,7 @@
 
 use super::explain::{Definition, key_value};
 use super::tables::table;
-use crate::cli::print_line;
+use crate::cli::{print_data, print_line};
 use clap::{Args, Subcommand};
 use highwater_checkpoint::log::{Committed, Log, Record};
 use highwater_checkpoint::manifest::{Manifest, SourceState};
@@ -175,7 +175,7 @@ fn ls(place: &Place, connectors: &dyn Connectors) -> Result<()> {
         })
         .collect();
     if place.json {
-        return print_line(format!("{:#}", ls_json(&store, &log, &lines)));
+        return print_data(format!("{:#}", ls_json(&store, &log, &lines)));
     }
     let mut parts = vec![format!("{} · generation {}", store.location(), log.generation())];
     let mut generations = table(["generation", "workers", "began with", "program", "plan", "record"]);
@@ -269,7 +269,7 @@ fn rm(arguments: &RmArguments, connectors: &dyn Connectors) -> Result<()> {
     let store = arguments.place.open(connectors)?;
     savepoint::remove(&store, &mut Log::read(&store)?, name)?;
     match arguments.place.json {
-        true => print_line(json!({"removed": name})),
+        true => print_data(json!({"removed": name})),
         false => print_line(format!("savepoint {name} is removed")),
     }
 }
@@ -293,7 +293,7 @@ fn rm_all(place: &Place, connectors: &dyn Connectors) -> Result<()> {
     store.list("")?.iter().filter(|entry| is_state(&entry.path)).try_for_each(|entry| store.delete(&entry.path))?;
     removed.push(format!("the state in {}", store.location()));
     match place.json {
-        true => print_line(json!({"removed": removed})),
+        true => print_data(json!({"removed": removed})),
         false => removed.iter().try_for_each(|what| print_line(format!("{what} is removed"))),
     }
 }
@@ -320,7 +320,7 @@ fn show(arguments: &ShowArguments, connectors: &dyn Connectors) -> Result<()> {
         }
     };
     match place.json {
-        true => print_line(format!("{:#}", show_json(&store, &manifest))),
+        true => print_data(format!("{:#}", show_json(&store, &manifest))),
         false => print_line(show_text(&store, &manifest)),
     }
 }

@@ -4,9 +4,9 @@
 //! record in the log. So it works from any machine that reaches the store, and needs no open port.
 
 use super::explain::Definition;
-use crate::cli::print_line;
 use crate::cli::remote::client::{Output, ServerArguments};
 use crate::cli::remote::pipelines;
+use crate::cli::{print_data, print_line};
 use clap::Args;
 use highwater_checkpoint::control::StopRequest;
 use highwater_checkpoint::log::{Log, Record};
@@ -94,7 +94,7 @@ pub fn stop(arguments: &StopArguments, connectors: &dyn Connectors) -> Result<()
     };
     match (arguments.server.output, log.last_epoch()) {
         (Output::Json, epoch) => {
-            print_line(json!({ "generation": generation, "status": stopped, "checkpoint": epoch }))?;
+            print_data(json!({ "generation": generation, "status": stopped, "checkpoint": epoch }))?;
         }
         (Output::Text, Some(epoch)) => {
             print_line(format!("generation {generation} has {stopped} with checkpoint {epoch}"))?;

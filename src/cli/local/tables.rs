@@ -1,9 +1,10 @@
 //! `highwater tables` and `highwater functions`: the names that a query can use.
 
 use super::explain::{Definition, all, read};
-use crate::cli::print_line;
+use crate::cli::{print_data, print_line};
 use clap::{Args, ValueEnum};
-use comfy_table::{ContentArrangement, Table, presets};
+use comfy_table::{ColumnConstraint, ContentArrangement, presets};
+use highwater_core::error::terminal::visible;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_plan::Connectors;
 use highwater_sql::{self as sql, FunctionInfo, Relation, Text, graph};
@@ -61,10 +62,10 @@ pub fn tables(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> 
         false => sql::relations(text, connectors)?,
     };
     match arguments.format {
-        TablesFormat::Json => print_line(format!("{:#}", Value::from_iter(relations.iter().map(relation_json)))),
+        TablesFormat::Json => print_data(format!("{:#}", Value::from_iter(relations.iter().map(relation_json)))),
         TablesFormat::Sql => {
             let tables: Vec<&str> = relations.iter().filter_map(|table| table.declaration.as_deref()).collect();
-            print_line(tables.join("\n\n"))
+            print_data(tables.join("\n\n"))
         }
         TablesFormat::Text if relations.is_empty() => print_line(format!("{name} declares no tables")),
         TablesFormat::Text => print_line(relations.iter().map(describe).collect::<Vec<_>>().join("\n\n")),
@@ -101,7 +102,7 @@ fn headline(relation: &Relation) -> String {
     }
     parts.extend(relation.watermark.as_ref().map(|watermark| format!("WATERMARK FOR {watermark}")));
     parts.push(relation.place.clone());
-    parts.join(" · ")
+    visible(&parts.join(" · ")).into_owned()
 }
 
 fn relation_json(relation: &Relation) -> Value {
@@ -153,7 +154,7 @@ pub fn functions(arguments: &FunctionArguments, connectors: &dyn Connectors) -> 
                     "aliases": function.aliases,
                 })
             };
-            print_line(format!("{:#}", Value::from_iter(found.iter().map(function))))
+            print_data(format!("{:#}", Value::from_iter(found.iter().map(function))))
         }
         Format::Text => print_line(function_table(&found)),
     }
@@ -208,15 +209,42 @@ pub fn function_table(functions: &[FunctionInfo]) -> String {
 
 /// An empty table, as wide as the terminal; without a terminal its width is not limited.
 pub fn table<const N: usize>(header: [&str; N]) -> Table {
-    let mut table = Table::new();
+    let mut table = comfy_table::Table::new();
     table.load_preset(presets::NOTHING).set_header(header);
     if std::io::stdout().is_terminal() {
         table.set_content_arrangement(ContentArrangement::Dynamic);
     }
-    table
+    Table(table)
+}
+
+/// A table for people, whose cells show control characters as escapes.
+pub struct Table(comfy_table::Table);
+
+impl Table {
+    /// Appends a row.
+    pub fn add_row(&mut self, cells: impl IntoIterator<Item = impl AsRef<str>>) {
+        self.0.add_row(cells.into_iter().map(|cell| visible(cell.as_ref()).into_owned()).collect::<Vec<_>>());
+    }
+
+    /// Keeps the cells of a column from being wrapped.
+    pub fn keep_unwrapped(&mut self, column: usize) {
+        if let Some(column) = self.0.column_mut(column) {
+            column.set_constraint(ColumnConstraint::ContentWidth);
+        }
+    }
+
+    /// Number of rows, without the header.
+    pub fn row_count(&self) -> usize {
+        self.0.row_count()
+    }
+
+    /// The table as text, without blanks at the ends of its lines.
+    pub fn trim_fmt(&self) -> String {
+        self.0.trim_fmt()
+    }
 }
 
 /// Width in characters of the terminal that standard error goes to; none if it is no terminal.
 pub fn terminal_width() -> Option<usize> {
-    Table::new().use_stderr().width().filter(|width| *width > 0).map(usize::from)
+    comfy_table::Table::new().use_stderr().width().filter(|width| *width > 0).map(usize::from)
 }

@@ -1,10 +1,11 @@
 //! `highwater test`: runs tests of pipelines. Prints one line for each file, and for failed tests the rows that differ.
 
 use super::explain::read;
-use crate::cli::{colour, exit_code, print_error, print_line};
+use crate::cli::{colour, exit_code, print_data, print_error, print_line, print_styled};
 use crate::testing::{self, CaseOutcome, Difference, Failure, Options, Outcome, Row};
 use clap::{Args, ValueEnum};
 use comfy_table::{Cell, Color, ContentArrangement, Table, presets};
+use highwater_core::error::terminal::visible;
 use highwater_core::error::{Error, ErrorKind, Result, report};
 use highwater_plan::Connectors;
 use highwater_sql::Text;
@@ -72,8 +73,8 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> ExitCode {
     }
     let output = match arguments.format {
         Format::Text => Ok(()),
-        Format::Json => print_line(format!("{:#}", as_json(&tested, arguments.seed))),
-        Format::Junit => print_line(as_junit(&tested)),
+        Format::Json => print_data(format!("{:#}", as_json(&tested, arguments.seed))),
+        Format::Junit => print_data(as_junit(&tested)),
     };
     if let Err(error) = output {
         print_error(&error);
@@ -93,10 +94,11 @@ fn count(number: usize, what: &str) -> String {
 }
 
 fn show(one: &Tested) -> Result<()> {
+    let file = visible(&one.file);
     let outcome = match &one.outcome {
         Ok(outcome) => outcome,
         Err(error) => {
-            print_line(format!("{} {}", word("WRONG", Color::Red), one.file))?;
+            print_styled(format!("{} {file}", word("WRONG", Color::Red)))?;
             print_error(error);
             return Ok(());
         }
@@ -105,21 +107,21 @@ fn show(one: &Tested) -> Result<()> {
     let assertions = count(outcome.assertions(), "assertion");
     if outcome.holds() {
         let runs = count(outcome.cases.iter().map(|case| case.runs).sum(), "run");
-        print_line(format!("{}     {}: {cases}, {assertions}, {runs}", word("ok", Color::Green), one.file))?;
+        print_styled(format!("{}     {file}: {cases}, {assertions}, {runs}", word("ok", Color::Green)))?;
     } else {
         let failed = outcome.cases.iter().filter(|case| !case.failures.is_empty()).count();
-        print_line(format!("{} {}: {failed} of {cases} failed", word("FAILED", Color::Red), one.file))?;
+        print_styled(format!("{} {file}: {failed} of {cases} failed", word("FAILED", Color::Red)))?;
     }
     for case in &outcome.cases {
         let of_case = |text: &str| match &case.name {
-            Some(name) => format!("test '{name}': {text}"),
+            Some(name) => format!("test '{}': {text}", visible(name)),
             None => text.to_owned(),
         };
         for failure in &case.failures {
             let failure = Failure { what: of_case(&failure.what), ..failure.clone() };
-            print_line(format!("\n{}", report(&failure.error(), coloured()).trim_end()))?;
+            print_styled(format!("\n{}", report(&failure.error(), coloured()).trim_end()))?;
             if let Some(difference) = &failure.difference {
-                print_line(table(difference))?;
+                print_styled(table(difference))?;
             }
         }
         for left_out in &case.left_out {
@@ -147,10 +149,12 @@ fn word(text: &str, colour: Color) -> String {
 fn table(difference: &Difference) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
-    table.set_header([String::new()].into_iter().chain(difference.columns.iter().cloned()));
+    table.set_header(
+        [String::new()].into_iter().chain(difference.columns.iter().map(|name| visible(name).into_owned())),
+    );
     let mut add = |rows: &[Row], mark: &str, colour: Color| {
         for row in rows.iter().take(ROWS_MAX) {
-            let cells = [mark.to_owned()].into_iter().chain(row.0.iter().map(|cell| on_a_line(cell)));
+            let cells = [mark.to_owned()].into_iter().chain(row.0.iter().map(|cell| visible(cell).into_owned()));
             table.add_row(cells.map(|cell| if coloured() { Cell::new(cell).fg(colour) } else { Cell::new(cell) }));
         }
         if rows.len() > ROWS_MAX {
@@ -164,11 +168,6 @@ fn table(difference: &Difference) -> String {
         text.push_str(&format!("\n  and {} as expected", count(difference.same, "row")));
     }
     text
-}
-
-/// Escapes control characters, so that a cell stays on its line.
-fn on_a_line(cell: &str) -> String {
-    cell.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
 }
 
 fn as_json(tested: &[Tested], seed: u64) -> Value {

@@ -1,10 +1,10 @@
 //! The HTTP client of `highwater server`, shared by the commands that use its API.
 
 use super::context::file::{Context, Contexts, local_address};
-use crate::cli::escape::{escape_strings, escaped};
 use crate::cli::local::explain::read;
-use crate::cli::print_line;
+use crate::cli::{print_data, print_styled};
 use clap::{Args, ValueEnum};
+use highwater_core::error::terminal::{visible, visible_json, visible_lines};
 use highwater_core::error::{Error, Result};
 use highwater_core::tasks::local_runtime;
 use highwater_core::tls::certificates;
@@ -14,7 +14,7 @@ use reqwest::{Method, Response, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use std::io::{ErrorKind, Write};
+use std::io::{ErrorKind, IsTerminal, Write};
 use std::time::Duration;
 
 /// Connect timeout and response timeout. Planning a definition may take a minute.
@@ -73,6 +73,19 @@ fn parse<T: DeserializeOwned>(reply: &str, output: Output) -> serde_json::Result
         escape_strings(&mut value);
     }
     serde_json::from_value(value)
+}
+
+fn escape_strings(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = visible(text).into_owned(),
+        Value::Array(items) => items.iter_mut().for_each(escape_strings),
+        Value::Object(fields) => {
+            // the report of an error escapes its excerpt itself, and moves the underline to match
+            let others = fields.iter_mut().filter(|(name, value)| !(*name == "place" && value.is_object()));
+            others.for_each(|(_, value)| escape_strings(value));
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
 }
 
 impl ServerArguments {
@@ -178,10 +191,11 @@ impl Client {
                     if ended { pending.len() } else { memchr::memrchr(b'\n', &pending).map_or(0, |last| last + 1) };
                 let lines = String::from_utf8_lossy(&pending[..whole]);
                 let text = match self.output {
-                    Output::Text => escaped(&lines),
+                    Output::Text => visible_lines(&lines).into_owned(),
                     Output::Json => lines.lines().map(|line| json!({ "line": line }).to_string() + "\n").collect(),
                 };
                 pending.drain(..whole);
+                let text = if out.is_terminal() { visible_json(&text) } else { text.as_str().into() };
                 match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
                     Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
                     Err(error) => return Err(Error::unavailable(format!("standard output: {error}")).caused_by(error)),
@@ -222,7 +236,7 @@ impl Client {
             return Ok(response);
         }
         let text = response.text().await.map_err(|error| self.failed(&error))?;
-        match parse::<Problem>(&text, Output::Text) {
+        match serde_json::from_str::<Problem>(&text) {
             Ok(problem) => Err(problem.into_error()),
             Err(_) => Err(self.invalid_response(&status.to_string())),
         }
@@ -255,13 +269,13 @@ impl Client {
         Error::unavailable(format!("{} does not answer like a server of pipelines: {what}", self.place()))
     }
 
-    /// Prints `reply` as JSON if that output is selected, else formatted by `text`.
+    /// Prints `reply` as JSON if that output is selected, else formatted by `text`. The strings of a reply have been escaped for that.
     pub fn show<T: Serialize>(&self, reply: &T, text: impl FnOnce(&T) -> String) -> Result<()> {
         match self.output {
-            Output::Text => print_line(text(reply)),
+            Output::Text => print_styled(text(reply)),
             Output::Json => {
                 let value: Value = serde_json::to_value(reply).map_err(|error| Error::internal(error.to_string()))?;
-                print_line(format!("{value:#}"))
+                print_data(format!("{value:#}"))
             }
         }
     }

@@ -5,7 +5,7 @@ pub(in crate::cli) mod file;
 use super::client::{Output, parse_address};
 use super::context::file::{Context, Contexts};
 use crate::cli::local::tables::table;
-use crate::cli::print_line;
+use crate::cli::{print_data, print_line};
 use clap::{Args, Subcommand};
 use highwater_core::error::{Error, Result};
 use serde_json::json;
@@ -56,7 +56,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let mut all = Contexts::read()?;
     let done = match &arguments.command {
         Command::Ls { output: Output::Json } => {
-            return print_line(format!("{:#}", json!({ "current": all.current(), "contexts": all.contexts })));
+            return print_data(format!("{:#}", json!({ "current": all.current(), "contexts": all.contexts })));
         }
         Command::Ls { output: Output::Text } => {
             let mut table = table(["context", "server", "current"]);

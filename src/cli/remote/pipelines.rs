@@ -2,9 +2,8 @@
 
 use super::client::{Client, ServerArguments};
 use crate::cli::local::explain::{Definition, read};
-use crate::cli::local::tables::table;
+use crate::cli::local::tables::{Table, table};
 use clap::Args;
-use comfy_table::{ColumnConstraint, Table};
 use highwater_core::error::{Error, Result, report};
 use highwater_core::time::{Clock, Rewind, SystemClock};
 use highwater_server::api::problem::Problem;
@@ -270,9 +269,7 @@ pub fn describe(arguments: &PipelineArguments) -> Result<()> {
             attempt_table.add_row([number, version, node, seconds(&attempt.started), run_time, how]);
         }
         // a wrapped timestamp is hard to read; the error of an attempt may wrap
-        if let Some(started) = attempt_table.column_mut(3) {
-            started.set_constraint(ColumnConstraint::ContentWidth);
-        }
+        attempt_table.keep_unwrapped(3);
         let mut defined = table(["version", "submitted", "file"]);
         for version in versions.iter().take(10) {
             defined.add_row([version.version.to_string(), seconds(&version.submitted), version.file.clone()]);

@@ -1,7 +1,7 @@
 //! The hidden commands `inspect`, `compare` and `preview`, which a server runs on definitions. They print their result as JSON.
 
 use crate::cli::local::explain::{Definition, Planned};
-use crate::cli::print_line;
+use crate::cli::print_data;
 use clap::Args;
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::manifest::Manifest;
@@ -111,5 +111,5 @@ pub fn preview(arguments: &PreviewArguments, connectors: &dyn Connectors) -> Res
 }
 
 fn print_json(result: &impl Serialize) -> Result<()> {
-    print_line(serde_json::to_string(result).map_err(|error| Error::internal(error.to_string()))?)
+    print_data(serde_json::to_string(result).map_err(|error| Error::internal(error.to_string()))?)
 }

@@ -1,5 +1,6 @@
 //! The shell's line editor: history, completion, statements of several lines.
 
+use highwater_core::error::terminal::is_control;
 use highwater_core::error::{Error, Result};
 use highwater_plan::Connectors;
 use highwater_sql::{self as sql, Relation};
@@ -59,7 +60,8 @@ impl Prompt {
                 let columns = relation.columns.iter().map(|column| column.name.clone());
                 std::iter::once(relation.name.clone()).chain(columns)
             });
-            words.relations = names.collect();
+            // the editor writes a completion to the terminal as it is
+            words.relations = names.filter(|name| !name.contains(is_control)).collect();
         }
     }
 

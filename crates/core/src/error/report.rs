@@ -1,6 +1,7 @@
 //! Renders errors for people: the message, the source line with the span underlined, and advice.
 
-use super::{Error, Excerpt};
+use super::terminal::{visible, visible_lines};
+use super::{Error, ErrorKind, Excerpt};
 use annotate_snippets::renderer::DecorStyle;
 use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet};
 
@@ -14,11 +15,13 @@ pub fn report(error: &Error, colour: bool) -> String {
     let mut text = String::new();
     let mut count = 0;
     for error in error.each() {
-        let mut title = Group::with_title(Level::ERROR.primary_title(error.title()));
+        // a line feed in an error about data is part of a value; in others it is layout, and the renderer indents the next line
+        let escape = if error.kind() == ErrorKind::Data { visible } else { visible_lines };
+        let mut title = Group::with_title(Level::ERROR.primary_title(escape(&error.title()).into_owned()));
         if let Some(excerpt) = error.excerpt() {
             title = title.element(snippet(excerpt));
         }
-        let help = error.advice().map(|advice| Group::with_title(Level::HELP.secondary_title(advice)));
+        let help = error.advice().map(|advice| Group::with_title(Level::HELP.secondary_title(escape(advice))));
         let groups: Vec<Group> = [title].into_iter().chain(help).collect();
         if count > 0 {
             text.push('\n');
@@ -40,10 +43,11 @@ pub fn report(error: &Error, colour: bool) -> String {
 fn snippet(excerpt: &Excerpt) -> Snippet<'_, annotate_snippets::Annotation<'_>> {
     let byte = |column: usize| excerpt.text.char_indices().nth(column).map_or(excerpt.text.len(), |(at, _)| at);
     let start = excerpt.column - 1;
-    let span = byte(start)..byte(start + excerpt.length);
-    Snippet::source(excerpt.text.as_str())
+    let escaped_byte = |column: usize| visible_lines(&excerpt.text[..byte(column)]).len();
+    let span = escaped_byte(start)..escaped_byte(start + excerpt.length);
+    Snippet::source(visible_lines(&excerpt.text))
         .line_start(excerpt.line)
-        .path(excerpt.file.as_str())
+        .path(visible(&excerpt.file))
         .annotation(AnnotationKind::Primary.span(span))
 }
 
@@ -82,6 +86,17 @@ help: did you mean 'topic'?
         let end =
             "error: unknown option 'topc'\n --> p.sql:7:3\n  |\n7 | ab\n  |   ^\n  |\nhelp: did you mean 'topic'?\n";
         check("ab", 3, 1, end);
+    }
+
+    #[test]
+    fn control_characters_are_escaped_and_the_underline_follows() {
+        let expected = "error: unknown option 'topc'\n --> p.sql:7:3\n  |\n7 | \\u{9b} 'topc'\n  |        ^^^^^^\n  |\nhelp: did you mean 'topic'?\n";
+        check("\u{9b} 'topc'", 3, 6, expected);
+        let error = Error::data("'a\nerror: \u{9b}' is no number").help("did you mean '\x1b[2J'?");
+        assert_eq!(
+            report(&error, false),
+            "error: 'a\\nerror: \\u{9b}' is no number\nhelp: did you mean '\\u{1b}[2J'?\n"
+        );
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Progress of a run: one live line on a terminal, otherwise a log line every few seconds.
 
 use crate::cli::local::tables::terminal_width;
+use highwater_core::error::terminal::visible;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Watermark;
 use highwater_runtime::metrics::{Role, Snapshot, StepSnapshot};
@@ -140,7 +141,7 @@ impl Progress {
                 self.before.as_ref().map_or((Duration::ZERO, 0), |(then, before)| (*then, before.steps[number].rows));
             let rate = step.rows.saturating_sub(rows) as f64 / elapsed.saturating_sub(since).as_secs_f64().max(1e-3);
             let arrow = if step.role == Role::Source { "←" } else { "→" };
-            parts.push(format!("{arrow} {} {} rows/s{}", table(step), short(rate), lag(step)));
+            parts.push(format!("{arrow} {} {} rows/s{}", visible(table(step)), short(rate), lag(step)));
         }
         let marks = now.steps.iter().filter(|step| step.role == Role::Source).map(|step| step.watermark);
         if let Some(mark) = marks.min().filter(|mark| *mark != Watermark::NONE && *mark != Watermark::END) {
