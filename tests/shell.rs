@@ -157,6 +157,20 @@ SELECT 1 +;
 }
 
 #[test]
+fn commands_say_what_they_take_and_nothing_runs_after_the_last() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("open.sql"), "CREATE VIEW v AS SELECT 1 AS a -- without a semicolon").unwrap();
+    let typed = "\\wait\n\\format jsn\n\\format json now\n\\format json\nSELECT a FROM v;\n\\?\n\\q\nSELECT never;";
+    let (code, out, err) = pipe(folder.path(), &["open.sql"], typed);
+    for part in ["\\wait is for a pipeline that runs", "did you mean 'json'?", "\\format has too many arguments"] {
+        assert!(err.contains(part), "{part:?} is missing in\n{err}");
+    }
+    assert_eq!((code, err.matches("error: ").count()), (2, 3), "{err}");
+    assert!(out.starts_with("{\"a\":1}\n") && out.lines().all(|line| line.chars().count() < 80), "{out}");
+    assert_eq!(pipe(folder.path(), &["-c", "\\q", "-c", "\\format"], ""), (0, String::new(), String::new()));
+}
+
+#[test]
 fn a_file_gives_its_tables_and_a_command_its_exit_code() {
     let folder = tempfile::tempdir().unwrap();
     let definition = format!("{TABLES}INSERT INTO copy SELECT n FROM even;\nSELECT n FROM even;\n");

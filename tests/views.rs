@@ -417,6 +417,33 @@ window_start        | sum
 }
 
 #[test]
+fn a_script_has_the_formats_and_commands_of_the_shell() {
+    let statements = "\\wait
+\\format changelog
+SELECT digit FROM most ORDER BY digit;
+\\format table
+\\format
+SUBSCRIBE most;
+\\?
+exit;
+SELECT never;";
+    let (code, out, err) = script(NUMBERS, &[], statements);
+    assert_eq!((code, err.as_str()), (0, ""), "{out}");
+    let expected = "+I[0]
++I[9]
+2 rows, epoch 2, watermark end
+table
+op | digit |  sum
+---+-------+-----
++I |     0 | 3250
++I |     9 | 3225
+-- epoch 2, watermark end
+";
+    let help = out.strip_prefix(expected).unwrap_or_else(|| panic!("{out}"));
+    assert!(help.contains("\\wait") && help.lines().all(|line| line.chars().count() < 80), "{help}");
+}
+
+#[test]
 fn a_script_ends_with_its_first_mistake() {
     let (code, out, err) = script(NUMBERS, &[], "SHOW VIEWS; SELECT digit FROM digit; SHOW VIEWS;");
     assert_eq!(code, 2, "{out}{err}");

@@ -47,9 +47,12 @@ const WIDTH_MAX: usize = 1000;
 
 /// Layout of printed rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Style {
+pub enum Style {
+    /// Aligned columns under one header.
     Table,
+    /// An object a line.
     Json,
+    /// A change a line.
     Changelog,
 }
 
@@ -143,25 +146,12 @@ impl Sink for PrintSink {
 /// # Errors
 /// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) for a type that cannot be shown.
 pub fn text_of(rows: &Batch, changes: bool, json: bool) -> Result<String> {
-    let columns = rows.num_columns() - usize::from(changes);
-    let fields: Vec<_> = rows.schema().fields().iter().take(columns).cloned().collect();
     let style = match (json, changes) {
         (true, _) => Style::Json,
         (false, true) => Style::Changelog,
         (false, false) => Style::Table,
     };
-    // the key is unknown, so no row is shown as the replacement of another
-    let sink = PrintSink {
-        schema: Arc::new(Schema::new(fields)),
-        style,
-        updating: changes,
-        key: (0..columns).collect(),
-        prefix: String::new(),
-        to_stderr: false,
-    };
-    let mut text = Vec::new();
-    Printer::new(&sink)?.print(rows, &mut text)?;
-    Ok(String::from_utf8_lossy(&text).into_owned())
+    Printer::for_rows(rows, changes, style)?.format(rows)
 }
 
 struct PrintShard {
@@ -278,7 +268,7 @@ fn closed() -> Error {
 }
 
 /// Formats rows as text.
-struct Printer {
+pub struct Printer {
     style: Style,
     schema: SchemaRef,
     updating: bool,
@@ -292,6 +282,34 @@ struct Printer {
 }
 
 impl Printer {
+    /// A printer for batches with the columns of `rows`. With `changes` the last of them is a weight.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) for a type that cannot be shown.
+    pub fn for_rows(rows: &Batch, changes: bool, style: Style) -> Result<Printer> {
+        let columns = rows.num_columns() - usize::from(changes);
+        let fields: Vec<_> = rows.schema().fields().iter().take(columns).cloned().collect();
+        // the key is unknown, so no row is shown as the replacement of another
+        Printer::new(&PrintSink {
+            schema: Arc::new(Schema::new(fields)),
+            style,
+            updating: changes,
+            key: (0..columns).collect(),
+            prefix: String::new(),
+            to_stderr: false,
+        })
+    }
+
+    /// The lines of `rows`, each with its newline. The header of a table comes with the first call.
+    ///
+    /// # Errors
+    /// If a value cannot be shown.
+    pub fn format(&mut self, rows: &Batch) -> Result<String> {
+        let mut text = Vec::new();
+        self.print(rows, &mut text)?;
+        Ok(String::from_utf8_lossy(&text).into_owned())
+    }
+
     fn new(sink: &PrintSink) -> Result<Printer> {
         let json = match sink.style {
             Style::Json => {

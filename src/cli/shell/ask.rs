@@ -3,12 +3,12 @@
 //! Statements come from the terminal, or from a script on standard input. After the last one the pipeline is stopped. On a terminal, Ctrl-C
 //! ends the running statement, or the pipeline if there is none. A script ends at its first error.
 
-use super::prompt::Prompt;
-use super::stdin_lines::Lines;
+use super::format::Format;
+use super::repl::{Backend, Repl};
 use crate::cli::local::tables::{describe, function_table, matching, table};
-use crate::cli::{print_error, print_line};
+use crate::cli::{print_data, print_error, print_line};
 use highwater_builtin::extensions::Extensions;
-use highwater_builtin::print::text_of;
+use highwater_builtin::print::Printer;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_plan::type_name;
 use highwater_runtime::process::control::RunControl;
@@ -25,20 +25,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Interval at which a subscription without changes reports its progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
-
-const HELP: &str = "\
-Statements end with a semicolon and may have several lines.
-
-  SELECT …                        the rows of one epoch, the last that is complete
-  SUBSCRIBE v                     the rows of a view and then its changes, until Ctrl-C
-  SUBSCRIBE (SELECT a FROM v WHERE …)
-  SHOW VIEWS    DESCRIBE v        what there is
-  SHOW FUNCTIONS LIKE 'array%'    what can be called
-
-  \\format [auto|json]             how rows are shown
-  \\wait [5s]                      wait for the end of the pipeline's input, or so long
-  \\?                              this
-  \\q                              stop the pipeline and leave (or Ctrl-D)";
 
 /// The thread that reads statements and runs them.
 pub struct SessionThread {
@@ -83,10 +69,9 @@ impl SessionThread {
         let views = views.knowing(Arc::new(extensions.clone()));
         let run_control = Arc::clone(run_control);
         let interactive = std::io::stdin().is_terminal();
-        let mut session =
-            Session { views, extensions, interactive, json: false, pending: String::new(), control: control.clone() };
+        let mut repl = Repl::new(Session { views, extensions, interactive, control: control.clone() }, Format::Auto);
         let serve_session = move || {
-            let result = session.run();
+            let result = if interactive { repl.read_terminal() } else { repl.read_script() };
             run_control.stop();
             result
         };
@@ -116,92 +101,32 @@ impl SessionThread {
     }
 }
 
+/// The back end of the shell that answers from the views of a running pipeline.
 struct Session {
     views: Views,
     extensions: Extensions,
     interactive: bool,
-    json: bool,
-    /// Input without a complete statement.
-    pending: String,
     control: SessionControl,
 }
 
-impl Session {
-    /// Reads statements and runs them until the last one.
-    fn run(&mut self) -> Result<()> {
-        if self.interactive {
-            print_line("Statements end with a semicolon; \\? helps, \\q stops the pipeline.")?;
-            let mut prompt = Prompt::new(&self.extensions)?;
-            prompt.set_relations(&self.relations());
-            while !self.control.is_closed() {
-                let Some(typed) = prompt.read()? else { break };
-                if let Err(error) = self.feed(&typed) {
-                    self.pending.clear();
-                    print_error(&error);
-                }
-            }
-            return Ok(());
-        }
-        let mut lines = Lines::default();
-        while !self.control.is_closed()
-            && let Some(line) = lines.next()
-        {
-            self.feed(&line?)?;
-        }
-        // the last statement needs no semicolon
-        let last = std::mem::take(&mut self.pending);
-        if self.control.is_closed() { Ok(()) } else { self.statement(last.trim_start()) }
+impl Backend for Session {
+    const GREETING: &'static str = "Statements end with a semicolon; \\? helps, \\q stops the pipeline.";
+    const HELP: &'static str = "
+  SELECT …                             the rows of the last complete epoch
+  SUBSCRIBE v                          a view's rows and changes, until Ctrl-C
+  SUBSCRIBE (SELECT a FROM v WHERE …)  the same for a part of it
+  SHOW VIEWS    DESCRIBE v             what there is
+  SHOW FUNCTIONS LIKE 'array%'         what can be called
+
+  \\wait [5s]                           wait until the input ends, or so long";
+    const LEAVING: &'static str = "stop the pipeline and leave";
+    const STOPS_AT_ERROR: bool = true;
+
+    fn execute(&mut self, statement: &str, format: Format) -> Result<()> {
+        self.run_statement(statement.trim_start(), format)
     }
 
-    /// Appends input, and runs the statements that are complete.
-    fn feed(&mut self, typed: &str) -> Result<()> {
-        if self.pending.trim().is_empty() && typed.trim_start().starts_with('\\') {
-            return self.command(typed.trim());
-        }
-        self.pending.push_str(typed);
-        if !self.pending.ends_with('\n') {
-            self.pending.push('\n');
-        }
-        while let Some(end) = sql::statement_end(&self.pending).filter(|_| !self.control.is_closed()) {
-            let rest = self.pending.split_off(end);
-            let statement = std::mem::replace(&mut self.pending, rest);
-            self.statement(statement.trim_start())?;
-        }
-        let bare = self.pending.trim();
-        if bare.eq_ignore_ascii_case("exit") || bare.eq_ignore_ascii_case("quit") {
-            self.control.close();
-        }
-        Ok(())
-    }
-
-    /// Runs a backslash command.
-    fn command(&mut self, line: &str) -> Result<()> {
-        match line.split_whitespace().collect::<Vec<_>>().as_slice() {
-            ["\\q"] => self.control.close(),
-            ["\\?"] => print_line(HELP)?,
-            ["\\format"] => print_line(if self.json { "json" } else { "auto" })?,
-            ["\\format", "auto"] => self.json = false,
-            ["\\format", "json"] => self.json = true,
-            ["\\format", name] => {
-                return Err(
-                    Error::invalid(format!("there is no format '{name}' here")).help("the formats are auto, json")
-                );
-            }
-            ["\\wait"] => self.wait(Duration::MAX),
-            ["\\wait", time] => {
-                let time = humantime::parse_duration(time);
-                self.wait(time.map_err(|_| Error::invalid("how long?").help("write \\wait 5s, or \\wait alone"))?);
-            }
-            other => {
-                let word = other.first().copied().unwrap_or_default();
-                return Err(Error::invalid(format!("there is no command {word}")).help("\\? lists what there is"));
-            }
-        }
-        Ok(())
-    }
-
-    /// Waits for the end of the pipeline's input, at most for `time`.
-    fn wait(&self, time: Duration) {
+    fn wait(&mut self, time: Duration) -> Result<()> {
         let mut waited = Duration::ZERO;
         self.watch(true);
         while waited < time && !self.views.ended() && !self.is_interrupted() {
@@ -210,8 +135,23 @@ impl Session {
             waited += pause;
         }
         self.watch(false);
+        Ok(())
     }
 
+    fn relations(&self) -> Result<Vec<Relation>> {
+        Ok(self.views.list().iter().map(relation).collect())
+    }
+
+    fn extensions(&self) -> &Extensions {
+        &self.extensions
+    }
+
+    fn is_closed(&self) -> bool {
+        self.control.is_closed()
+    }
+}
+
+impl Session {
     /// Marks the begin or end of output that a user watches. In a script Ctrl-C always ends the whole script.
     fn watch(&self, watching: bool) {
         self.control.interrupted.store(false, Ordering::SeqCst);
@@ -223,23 +163,19 @@ impl Session {
         self.control.interrupted.load(Ordering::SeqCst) || self.control.is_closed()
     }
 
-    fn statement(&mut self, statement: &str) -> Result<()> {
+    fn run_statement(&self, statement: &str, format: Format) -> Result<()> {
         match sql::request(statement)? {
-            Request::Nothing => Ok(()),
-            Request::Leave => {
-                self.control.close();
-                Ok(())
-            }
+            Request::Nothing | Request::Leave => Ok(()),
             Request::Select(_) => {
                 // Ctrl-C ends this statement, not the pipeline
                 self.watch(true);
-                let printed = self.select(statement);
+                let printed = self.select(statement, format);
                 self.watch(false);
                 printed
             }
             Request::Subscribe(from) => {
                 self.watch(true);
-                let printed = self.subscribe(&statement[from..]);
+                let printed = self.subscribe(&statement[from..], format);
                 self.watch(false);
                 printed
             }
@@ -252,7 +188,7 @@ impl Session {
                 print_line(list.trim_fmt())
             }
             Request::Describe(name) => {
-                let relations = self.relations();
+                let relations = self.relations()?;
                 let names = || relations.iter().map(|relation| relation.name.as_str());
                 let found = relations.iter().find(|relation| relation.name == name).ok_or_else(|| {
                     let error = Error::invalid(format!("unknown view '{name}'"));
@@ -273,55 +209,44 @@ impl Session {
         }
     }
 
-    fn select(&self, statement: &str) -> Result<()> {
+    fn select(&self, statement: &str, format: Format) -> Result<()> {
         let result = self.views.query(statement)?;
         let rows = result.rows();
         let last = format!("{rows} row{}, epoch {}, watermark {}", plural(rows), result.epoch, result.watermark);
         let batch = result.whole()?;
-        let text = text_of(&batch, false, self.json)?;
-        match self.json {
-            true => {
-                print_text(&text)?;
-                eprintln!("{last}");
-                Ok(())
-            }
-            false => print_line(format!("{text}{last}")),
-        }
+        print_rows(&Printer::for_rows(&batch, false, format.style(false))?.format(&batch)?)?;
+        print_status(&last, format)
     }
 
-    fn subscribe(&self, what: &str) -> Result<()> {
+    fn subscribe(&self, what: &str, format: Format) -> Result<()> {
         let mut subscription = self.views.subscribe(what)?;
         if self.interactive {
             eprintln!("Ctrl-C ends this; the pipeline goes on");
         }
         let mut idle = Duration::ZERO;
         let mut changed = false;
+        // one for all epochs, so that a table has one header
+        let mut printer = None;
         while !subscription.ended() && !self.is_interrupted() {
             match subscription.poll(POLL_INTERVAL)? {
                 None => idle += POLL_INTERVAL,
                 Some(Event::Changes { rows, .. }) => {
                     changed = true;
-                    print_text(&text_of(&rows, true, self.json)?)?;
+                    let printer = match &mut printer {
+                        Some(printer) => printer,
+                        None => printer.insert(Printer::for_rows(&rows, true, format.style(true))?),
+                    };
+                    print_rows(&printer.format(&rows)?)?;
                 }
                 Some(Event::Progress { epoch, watermark }) => {
                     if changed || idle >= PROGRESS_EVERY || subscription.ended() {
-                        let line = format!("-- epoch {epoch}, watermark {watermark}");
-                        if self.json {
-                            eprintln!("{line}")
-                        } else {
-                            print_line(line)?
-                        }
+                        print_status(&format!("-- epoch {epoch}, watermark {watermark}"), format)?;
                         (changed, idle) = (false, Duration::ZERO);
                     }
                 }
             }
         }
         Ok(())
-    }
-
-    /// Descriptions of the views, as SHOW and DESCRIBE print them.
-    fn relations(&self) -> Vec<Relation> {
-        self.views.list().iter().map(relation).collect()
     }
 }
 
@@ -347,12 +272,18 @@ fn relation(view: &ViewInfo) -> Relation {
     }
 }
 
-/// Prints `text`, which ends with a line break or is empty.
-fn print_text(text: &str) -> Result<()> {
-    match text.strip_suffix('\n') {
-        Some(text) => print_line(text),
-        None => Ok(()),
+/// Prints the lines of a [`Printer`], which has escaped all but JSON.
+fn print_rows(text: &str) -> Result<()> {
+    text.strip_suffix('\n').map_or(Ok(()), print_data)
+}
+
+/// Prints a line about the rows. Beside JSON it goes to standard error, so that standard output has only JSON.
+fn print_status(line: &str, format: Format) -> Result<()> {
+    if format == Format::Json {
+        eprintln!("{line}");
+        return Ok(());
     }
+    print_line(line)
 }
 
 fn plural(rows: usize) -> &'static str {

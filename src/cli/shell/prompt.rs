@@ -19,8 +19,8 @@ const PROMPT: &str = "highwater> ";
 const HISTORY_MAX: usize = 10_000;
 
 /// The backslash commands, for completion.
-const COMMANDS: [&str; 7] =
-    ["\\?", "\\q", "\\format", "\\format auto", "\\format table", "\\format changelog", "\\format json"];
+const COMMANDS: [&str; 8] =
+    ["\\?", "\\q", "\\format", "\\format auto", "\\format table", "\\format changelog", "\\format json", "\\wait"];
 
 /// SQL keywords, for completion.
 const KEYWORDS: &str = "AND ARRAY AS ASC BETWEEN BIGINT BOOLEAN BYTES BY CASE CAST CHANGES CLOSE CREATE DATE DAY DECIMAL DESC \
