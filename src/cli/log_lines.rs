@@ -1,7 +1,7 @@
 //! Keeps the values that log lines quote from steering a terminal or forging a line.
 
 use super::local::run::progress::LogLines;
-use highwater_core::error::terminal::{visible, visible_json};
+use highwater_core::terminal::{visible, visible_json};
 use std::io::{self, IsTerminal, Write};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::FormatFields;

@@ -20,8 +20,8 @@ use highwater_connector::{
 };
 use highwater_core::batch::Batch;
 use highwater_core::batch::WEIGHT;
-use highwater_core::error::terminal::{visible, visible_json};
 use highwater_core::error::{Error, Result};
+use highwater_core::terminal::{visible, visible_json};
 use highwater_format::declared::with_names;
 use highwater_format::json::{JsonEncoder, Settings};
 use highwater_format::{Encode, out_of_range, with_field_names};

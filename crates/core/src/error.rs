@@ -7,7 +7,6 @@
 
 pub mod poison;
 pub mod report;
-pub mod terminal;
 
 pub use report::report;
 

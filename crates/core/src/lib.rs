@@ -6,5 +6,6 @@ pub mod error;
 pub mod fail;
 pub mod state;
 pub mod tasks;
+pub mod terminal;
 pub mod time;
 pub mod tls;

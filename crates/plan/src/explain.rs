@@ -8,7 +8,7 @@ use crate::{
 use arrow::datatypes::Schema;
 use highwater_connector::{Asking, Delivery, Gives};
 use highwater_core::batch::{format_bytes, type_name};
-use highwater_core::error::terminal::visible;
+use highwater_core::terminal::visible;
 use highwater_core::time::Micros;
 use serde_json::{Value, json};
 use std::fmt::Write;

@@ -5,8 +5,8 @@ use crate::cli::{colour, exit_code, print_data, print_error, print_line, print_s
 use crate::testing::{self, CaseOutcome, Difference, Failure, Options, Outcome, Row};
 use clap::{Args, ValueEnum};
 use comfy_table::{Cell, Color, ContentArrangement, Table, presets};
-use highwater_core::error::terminal::visible;
 use highwater_core::error::{Error, ErrorKind, Result, report};
+use highwater_core::terminal::visible;
 use highwater_plan::Connectors;
 use highwater_sql::Text;
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! The shell's line editor: history, completion, statements of several lines.
 
-use highwater_core::error::terminal::is_control;
 use highwater_core::error::{Error, Result};
+use highwater_core::terminal::is_control;
 use highwater_plan::Connectors;
 use highwater_sql::{self as sql, Relation};
 use rustyline::completion::{Completer, Pair};

@@ -1,7 +1,7 @@
 //! Renders errors for people: the message, the source line with the span underlined, and advice.
 
-use super::terminal::{visible, visible_lines};
 use super::{Error, ErrorKind, Excerpt};
+use crate::terminal::{visible, visible_lines};
 use annotate_snippets::renderer::DecorStyle;
 use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet};
 

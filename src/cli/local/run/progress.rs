@@ -1,8 +1,8 @@
 //! Progress of a run: one live line on a terminal, otherwise a log line every few seconds.
 
 use crate::cli::local::tables::terminal_width;
-use highwater_core::error::terminal::visible;
 use highwater_core::error::{Error, Result};
+use highwater_core::terminal::visible;
 use highwater_core::time::Watermark;
 use highwater_runtime::metrics::{Role, Snapshot, StepSnapshot};
 use indicatif::{ProgressBar, ProgressStyle};
