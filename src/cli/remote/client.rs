@@ -80,7 +80,7 @@ fn escape_strings(value: &mut Value) {
         Value::String(text) => *text = visible(text).into_owned(),
         Value::Array(items) => items.iter_mut().for_each(escape_strings),
         Value::Object(fields) => {
-            // the report of an error escapes its excerpt itself, and moves the underline to match
+            // the report of an error makes its excerpt safe itself; escapes here would shift it under the underline
             let others = fields.iter_mut().filter(|(name, value)| !(*name == "place" && value.is_object()));
             others.for_each(|(_, value)| escape_strings(value));
         }

@@ -102,7 +102,7 @@ impl Backend for Standalone {
 
     fn wait(&mut self, _limit: Duration) -> Result<()> {
         Err(Error::invalid("\\wait is for a pipeline that runs")
-            .help("`highwater run FILE --ask` runs one; here each statement waits for its own input"))
+            .help("`highwater run FILE --ask` runs one and takes this command"))
     }
 
     fn relations(&self) -> Result<Vec<Relation>> {

@@ -1,7 +1,7 @@
 //! Renders errors for people: the message, the source line with the span underlined, and advice.
 
 use super::{Error, ErrorKind, Excerpt};
-use crate::terminal::{visible, visible_lines};
+use crate::terminal::{is_control, visible, visible_lines};
 use annotate_snippets::renderer::DecorStyle;
 use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet};
 
@@ -41,11 +41,12 @@ pub fn report(error: &Error, colour: bool) -> String {
 }
 
 fn snippet(excerpt: &Excerpt) -> Snippet<'_, annotate_snippets::Annotation<'_>> {
-    let byte = |column: usize| excerpt.text.char_indices().nth(column).map_or(excerpt.text.len(), |(at, _)| at);
+    // one character for one, so that columns keep their numbers
+    let text = excerpt.text.replace(|character| is_control(character) && character != '\t', "\u{fffd}");
+    let byte = |column: usize| text.char_indices().nth(column).map_or(text.len(), |(at, _)| at);
     let start = excerpt.column - 1;
-    let escaped_byte = |column: usize| visible_lines(&excerpt.text[..byte(column)]).len();
-    let span = escaped_byte(start)..escaped_byte(start + excerpt.length);
-    Snippet::source(visible_lines(&excerpt.text))
+    let span = byte(start)..byte(start + excerpt.length);
+    Snippet::source(text)
         .line_start(excerpt.line)
         .path(visible(&excerpt.file))
         .annotation(AnnotationKind::Primary.span(span))
@@ -89,8 +90,8 @@ help: did you mean 'topic'?
     }
 
     #[test]
-    fn control_characters_are_escaped_and_the_underline_follows() {
-        let expected = "error: unknown option 'topc'\n --> p.sql:7:3\n  |\n7 | \\u{9b} 'topc'\n  |        ^^^^^^\n  |\nhelp: did you mean 'topic'?\n";
+    fn control_characters_are_not_shown() {
+        let expected = "error: unknown option 'topc'\n --> p.sql:7:3\n  |\n7 | \u{fffd} 'topc'\n  |   ^^^^^^\n  |\nhelp: did you mean 'topic'?\n";
         check("\u{9b} 'topc'", 3, 6, expected);
         let error = Error::data("'a\nerror: \u{9b}' is no number").help("did you mean '\x1b[2J'?");
         assert_eq!(
