@@ -141,7 +141,7 @@ fn check_restorable(subject: &Subject, script: &Script) -> Result<(), String> {
     for step in &subject.plan.steps {
         match &step.action {
             Action::Custom(custom) if !custom.restores() => {
-                return Err(format!("operator \"{}\" cannot be kept in checkpoints", custom.name()));
+                return Err(format!("operator \"{}\" does not support checkpoints", custom.name()));
             }
             _ => {}
         }
@@ -152,7 +152,7 @@ fn check_restorable(subject: &Subject, script: &Script) -> Result<(), String> {
         !read.step.by_processing_time() && read.step.idle_timeout.is_some_and(|timeout| timeout <= passes)
     };
     match subject.sources.iter().find(|(_, read)| has_idle_timeout(read)) {
-        Some((table, _)) => Err(format!("for how long table \"{table}\" has been silent is not kept in checkpoints")),
+        Some((table, _)) => Err(format!("checkpoints do not keep how long table \"{table}\" has been idle")),
         None => Ok(()),
     }
 }

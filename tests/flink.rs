@@ -121,7 +121,7 @@ fn wrong_arguments_are_explained() {
     for (expression, expected) in [
         ("BITMAP_FROM_BYTES(x'0102')", "no 32-bit Roaring bitmap"),
         ("PARSE_JSON('')", "it is no JSON"),
-        (r#"PARSE_JSON('{"a": 1, "a": 2}')"#, "a key twice"),
+        (r#"PARSE_JSON('{"a": 1, "a": 2}')"#, "a duplicate key"),
         ("OBJECT_OF('C', 'a')", "followed by its value"),
         ("OBJECT_OF('C', 'a', 1, 'a', 2)", "'a' twice"),
         ("OBJECT_UPDATE(OBJECT_OF('C', 'a', 1), 'b', 2)", "no field 'b'"),

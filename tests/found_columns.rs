@@ -89,10 +89,10 @@ fn what_has_no_columns_is_said() {
     fs::write(folder.path().join("t.txt"), "1,2\n").unwrap();
     let path = folder.path().display();
     for (options, reason) in [
-        (format!("'connector' = 'file', 'path' = '{path}/t.txt', 'format' = 'csv'"), "its records do not name theirs"),
-        (format!("'connector' = 'file', 'path' = '{path}/t.txt', 'format' = 'raw'"), "its records do not name theirs"),
+        (format!("'connector' = 'file', 'path' = '{path}/t.txt', 'format' = 'csv'"), "its records have no field names"),
+        (format!("'connector' = 'file', 'path' = '{path}/t.txt', 'format' = 'raw'"), "its records have no field names"),
         (format!("'connector' = 'file', 'path' = '{path}/none.json', 'format' = 'json'"), "none.json"),
-        ("'connector' = 'datagen'".to_owned(), "its records do not name theirs"),
+        ("'connector' = 'datagen'".to_owned(), "its records have no field names"),
     ] {
         let wrong = declared(&format!("CREATE TABLE t WITH ({options});")).unwrap_err();
         assert!(wrong.contains(reason), "{options}: {wrong}");

@@ -142,7 +142,7 @@ fn a_module_that_does_not_keep_to_the_protocol_is_refused_when_it_is_planned() {
     for (module, expected) in [
         (
             format!("{ALLOC} (func (export \"cal_raw\"))"),
-            "it exports neither 'call_raw' nor 'call'|help: it exports 'cal_raw': call that 'call_raw'",
+            "it exports neither 'call_raw' nor 'call'|help: it exports 'cal_raw': rename that to 'call_raw'",
         ),
         (
             format!("{ALLOC} (func (export \"call_raw\") (param i64 i32) (result i32) (i32.const 0))"),
@@ -157,7 +157,7 @@ fn a_module_that_does_not_keep_to_the_protocol_is_refused_when_it_is_planned() {
             format!(
                 "(memory (export \"memory\") 1) (func (export \"malloc\") (param i32) (result i32) (i32.const 64)) {call}"
             ),
-            "it does not export 'alloc'|help: it exports 'malloc': call that 'alloc'",
+            "it does not export 'alloc'|help: it exports 'malloc': rename that to 'alloc'",
         ),
         (
             format!("(memory 1) (func (export \"alloc\") (param i32) (result i32) (i32.const 64)) {call}"),
@@ -171,7 +171,7 @@ fn a_module_that_does_not_keep_to_the_protocol_is_refused_when_it_is_planned() {
         ),
         (
             format!("(import \"wasi_snapshot_preview1\" \"fd_write\" (func)) {ALLOC} {call}"),
-            "it imports 'wasi_snapshot_preview1.fd_write'|help: a function gets nothing from outside",
+            "it imports 'wasi_snapshot_preview1.fd_write'|help: a function cannot have imports",
         ),
         (
             format!("{ALLOC} {call} (func $loop (loop (br 0))) (start $loop)"),
@@ -207,7 +207,7 @@ fn a_module_that_does_not_keep_to_the_protocol_is_refused_when_it_is_planned() {
     assert!(said.contains("it does not export 'accumulate'"), "{said}");
     let said =
         of("CREATE AGGREGATE FUNCTION f(a BIGINT) RETURNS BIGINT STATE (s ARRAY<INT>) LANGUAGE wasm AS 'f.wasm'");
-    assert!(said.contains("takes, keeps and gives no ARRAY, MAP or ROW"), "{said}");
+    assert!(said.contains("cannot have an ARRAY, MAP or ROW"), "{said}");
 }
 
 #[test]
@@ -294,13 +294,13 @@ fn what_a_guest_does_wrong_ends_the_run_and_names_it() {
             "its alloc gave 65, which is not a multiple of 16",
         ),
         (call("(i32.const 16)").replace("(i32.const 64)", "(i32.const 65520)"), "", "its alloc gave room of"),
-        (call("(i32.const 16)").replace("(i32.const 64)", "(i32.const 0)"), "", "its alloc has no"),
+        (call("(i32.const 16)").replace("(i32.const 64)", "(i32.const 0)"), "", "its alloc could not allocate"),
         (
             call("(i32.const 16)")
                 .replace("call_raw", "call")
                 .replace("(result i32) (i32.const 16)", "(result i64) (i64.const 0x1000000004)"),
             "",
-            "it gave what is no Arrow IPC stream",
+            "it gave an invalid Arrow IPC stream",
         ),
     ] {
         let started = Instant::now();

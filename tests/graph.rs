@@ -338,7 +338,7 @@ sinks:
             "1:27: setting 'tick': '5' is not a tick (write a duration…",
             "13:34: there is no source or step 'textz' (did you mean 'texts'?)",
             "5:22: type STRNG is not supported (did you mean STRING?)",
-            "16:13: these steps read each other in a circle: e reads f reads e (rows flow from sources to sinks)",
+            "16:13: these steps form a cycle: e reads f reads e (rows flow from sources to sinks)",
             "14:56: unknown column 'txt' (did you mean 'text'?)",
             "15:50: 'texts' has no column 'txet' (did you mean 'text'?)",
         ],
@@ -385,7 +385,7 @@ fn mistakes_in_expressions_are_shown_inside_of_their_strings() {
     );
     check_wrong(
         &with_step("op: filter\nfrom: bids\nwhere: 'bidder = ''x'"),
-        &["21:22: this text has no end (add the ' that ends it; a ' inside of a text is written twice)"],
+        &["21:22: this string literal is not closed (add the closing '; a ' inside a string is written twice)"],
     );
     check_wrong(
         &with_step("op: project\nfrom: bids\ncolumns: { a: price +, b: bidder || 1 +, c: bidder }"),
@@ -402,14 +402,14 @@ fn mistakes_in_expressions_are_shown_inside_of_their_strings() {
 fn mistakes_in_the_graph() {
     check_wrong(
         &with_step("op: window\nfrom: lines\ntime: line\ntumble: 1 minute"),
-        &["21:11: a window goes by event time, but column 'line' has no watermark (…"],
+        &["21:11: a window needs event time, but column 'line' has no watermark (…"],
     );
     check_wrong(
         &with_step("op: window\nfrom: bids\ntime: ts\ntumble: 1\nhop: { size: 5min }"),
         &[
             "22:13: '1' is not a duration: time unit needed, for example 1sec or 1ms (write one such as '5s', '1 minute' or '1h 30min')",
             "23:10: a hop has no 'slide' ('slide' is a duration: how far apart windows start)",
-            "18:5: op 'window' has one of tumble, hop, cumulate, session, but here is tumble and hop",
+            "18:5: op 'window' needs exactly one of tumble, hop, cumulate, session, but has tumble and hop",
         ],
     );
     check_wrong(
@@ -430,7 +430,7 @@ fn mistakes_in_the_graph() {
     );
     check_wrong(
         &with_step("op: distinct\nfrom: o"),
-        &["20:11: 'o' is a sink: its rows have left (read what the sink reads)"],
+        &["20:11: 'o' is a sink, so it cannot be read (read the sink's input instead)"],
     );
     check_wrong(
         &with_step("op: project\nfrom: bids\ncolumns: [auction]\nkeep: [bider]"),
@@ -459,15 +459,13 @@ fn mistakes_in_the_yaml() {
     check_wrong(
         "a: b: c",
         &[
-            "1:5: this is not YAML: mapping values are not allowed in this context (a text with ': ' in it stands in quotes…",
+            "1:5: this is not YAML: mapping values are not allowed in this context (a text with ': ' in it must be quoted…",
         ],
     );
     check_wrong("a: 'x' = y", &["1:8: this is not YAML: …"]);
     check_wrong(
         "a: *b",
-        &[
-            "1:4: this is not YAML: while parsing node, found unknown anchor (a text that starts with * stands in quotes)",
-        ],
+        &["1:4: this is not YAML: while parsing node, found unknown anchor (a text that starts with * must be quoted)"],
     );
     check_wrong("a: !x y", &["1:4: tags such as !x have no meaning here (put a text that starts with ! into quotes)"]);
     check_wrong("sources: []\nsinks: []\nsinks: []", &["3:1: 'sinks' is there twice"]);

@@ -268,15 +268,19 @@ fn what_is_wrong_with_a_file_is_told_with_its_place() {
             "the pipeline has no table 'tt' that is read",
         ),
         ("INSERT INTO t (kk) VALUES ('a');\nASSERT TABLE sums EMPTY;", "1:16", "unknown column 'kk'"),
-        ("INSERT INTO t VALUES ('a');\nASSERT TABLE sums EMPTY;", "1:15", "these rows have 1 column, but 2 are wanted"),
+        (
+            "INSERT INTO t VALUES ('a');\nASSERT TABLE sums EMPTY;",
+            "1:15",
+            "these rows have 1 column, but 2 are expected",
+        ),
         (
             "INSERT INTO t VALUES ('a', 'b');\nASSERT TABLE sums EMPTY;",
             "1:15",
             "cannot cast string 'b' to value of Int64 type",
         ),
         ("ASSERT TABLE sum EMPTY;", "1:14", "the pipeline has no table 'sum' that is written"),
-        ("ASSERT TABLE sums IS VALUES (1);", "1:22", "these rows have 1 column, but 2 are wanted"),
-        ("ASSERT CHANGELOG OF sums IS VALUES ('a', 1);", "1:29", "these rows have 2 columns, but 3 are wanted"),
+        ("ASSERT TABLE sums IS VALUES (1);", "1:22", "these rows have 1 column, but 2 are expected"),
+        ("ASSERT CHANGELOG OF sums IS VALUES ('a', 1);", "1:29", "these rows have 2 columns, but 3 are expected"),
         ("ASSERT CHANGELOG OF sums IS VALUES ('I', 'a', 1);", "1:1", "I is no kind of change"),
         (
             "ADVANCE WATERMARK TO TIMESTAMP '2026-01-01 00:00:00';\nASSERT TABLE sums EMPTY;",

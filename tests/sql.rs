@@ -348,13 +348,13 @@ fn late_rows_need_windows_and_a_table_that_takes_them() {
             "CREATE TABLE l (what STRING NOT NULL) WITH ('connector' = 'kafka');\nSELECT window_end {windows} LATE INTO l"
         ),
         "2:92",
-        "column 'what' of 'l' is NOT NULL, but late rows may have none",
+        "column 'what' of 'l' is NOT NULL, but it may be NULL in late rows",
         "watermark",
     );
     check_error(
         "SELECT window_end, bidder FROM tumble(bids, ts, INTERVAL '1' MINUTE) LATE INTO counts",
         "1:1",
-        "nothing here waits for a window to close, so no row can come too late for one",
+        "LATE INTO and ALLOWED LATENESS need a query that waits for windows to close",
         "GROUP BY window_start",
     );
     check_error(
@@ -366,7 +366,7 @@ fn late_rows_need_windows_and_a_table_that_takes_them() {
     check_error(
         "SELECT window_end FROM session(bids, ts, INTERVAL '1' MINUTE) GROUP BY window_end, bidder LATE INTO counts",
         "1:1",
-        "LATE INTO has to know whose the sessions are",
+        "LATE INTO needs the key of the sessions: SESSION has no PARTITION BY",
         "PARTITION BY key",
     );
 }
@@ -707,8 +707,8 @@ JOIN tumble(bids, ts, INTERVAL '1' MINUTE) AS b ON a.bidder = b.bidder AND a.win
         "a join without windows",
     );
     joins("SELECT line FROM lines WHERE line IN (SELECT bidder FROM bids)", "1:30", "a semi join without windows");
-    joins("SELECT line FROM lines WHERE line NOT IN (SELECT bidder FROM bids)", "1:1", "IN or EXISTS with a query");
-    joins("SELECT line, line IN (SELECT bidder FROM bids) FROM lines", "1:14", "IN or EXISTS with a query");
+    joins("SELECT line FROM lines WHERE line NOT IN (SELECT bidder FROM bids)", "1:1", "an IN or EXISTS subquery");
+    joins("SELECT line, line IN (SELECT bidder FROM bids) FROM lines", "1:14", "an IN or EXISTS subquery");
     joins("SELECT line FROM lines EXCEPT ALL SELECT bidder FROM bids", "1:1", "EXCEPT ALL");
     joins(
         "SELECT row_number() OVER (PARTITION BY bidder) FROM bids",
@@ -725,7 +725,7 @@ JOIN tumble(bids, ts, INTERVAL '1' MINUTE) AS b ON a.bidder = b.bidder AND a.win
     joins(
         "SELECT 1 FROM bids WHERE price > 1 OR EXISTS (SELECT 1 FROM latest WHERE n > price)",
         "1:1",
-        "IN or EXISTS with a query",
+        "an IN or EXISTS subquery",
     );
     check_error(
         "SELECT 1 FROM bids RIGHT JOIN UNNEST(tags) AS t (tag) ON tag = bidder",
@@ -760,7 +760,7 @@ JOIN tumble(bids, ts, INTERVAL '1' MINUTE) AS b ON a.bidder = b.bidder AND a.win
     check_error(
         "SELECT array_agg(map([bidder], tags)) FROM bids",
         "1:23",
-        "array_agg of a MAP is refused: no MAP is before another",
+        "array_agg of a MAP is refused: MAP values have no order",
         "map_entries",
     );
     check_error(
@@ -778,7 +778,7 @@ JOIN tumble(bids, ts, INTERVAL '1' MINUTE) AS b ON a.bidder = b.bidder AND a.win
     check_error(
         "SELECT 1 FROM bids WHERE price > 1 AND false",
         "1:1",
-        "a query without rows: its WHERE is never true",
+        "the query returns no rows: its WHERE is never true",
         "",
     );
 }
@@ -808,7 +808,7 @@ fn metadata_columns_are_what_the_connector_has() {
         "column 'topic' is metadata: it cannot be a key",
         "",
     );
-    check("topic STRING METADATA GENERATED ALWAYS AS (a)", "1:37", "a computed column is not METADATA", "");
+    check("topic STRING METADATA GENERATED ALWAYS AS (a)", "1:37", "a computed column cannot be METADATA", "");
     let create = "CREATE TABLE t (a INT, at BIGINT METADATA FROM 'offset') WITH ('connector' = 'kafka');\n";
     check_error(
         &format!("{create}INSERT INTO t SELECT 1, 2"),
@@ -828,7 +828,7 @@ fn metadata_columns_are_what_the_connector_has() {
 fn mistakes_have_a_place_and_advice() {
     check_error("SELECT line FROM", "1:17", "expected identifier, but the statement ends here", "");
     check_error("SELEC line FROM lines", "1:1", "a statement cannot start with SELEC", "did you mean SELECT");
-    check_error("SELECT 'a FROM lines", "1:8", "this text has no end", "add the '");
+    check_error("SELECT 'a FROM lines", "1:8", "this string literal is not closed", "add the closing '");
     check_error(
         "INSERT INTO counts SELECT line FROM lines",
         "1:1",
@@ -876,7 +876,7 @@ fn mistakes_have_a_place_and_advice() {
         "CREATE TABLE t (a TIMESTAMP(12)) WITH ('connector' = 'x')",
         "1:19",
         "a precision of 12 is not supported",
-        "9 is the most",
+        "the maximum is 9",
     );
     check_error(
         "CREATE TABLE t (a INT, WATERMARK FOR a AS a) WITH ('connector' = 'x')",
@@ -889,7 +889,7 @@ fn mistakes_have_a_place_and_advice() {
     check_error(
         "SELECT window_end, count(*) FROM TABLE(TUMBLE(TABLE lines, DESCRIPTOR(line), INTERVAL '1' MINUTE)) GROUP BY window_end",
         "1:71",
-        "a window goes by event time, but column 'line' has no watermark",
+        "a window needs event time, but column 'line' has no watermark",
         "WATERMARK FOR line AS line - INTERVAL '5' SECOND",
     );
     check_error(
@@ -913,19 +913,19 @@ fn mistakes_have_a_place_and_advice() {
     check_error(
         "SELECT window_end, auction FROM session(bids PARTITION BY auction, ts, INTERVAL '1' MINUTE) WHERE price > 5 GROUP BY window_end, auction",
         "1:1",
-        "a session is made of all rows of its key, so they cannot be filtered behind SESSION",
-        "filter inside",
+        "the output of SESSION cannot be filtered before it is aggregated: a session depends on all rows of its key",
+        "filter its input",
     );
     check_error(
         "SELECT window_end, bidder FROM session(bids PARTITION BY auction, ts, INTERVAL '1' MINUTE) GROUP BY window_end, bidder",
         "1:1",
-        "this GROUP BY has other keys than the PARTITION BY of its SESSION",
+        "the keys of this GROUP BY differ from the PARTITION BY of its SESSION",
         "the columns of PARTITION BY",
     );
     check_error(
         "SELECT window_end, auction FROM session(bids PARTITION BY auction, ts, INTERVAL '1' MINUTE)",
         "1:1",
-        "a session's bounds are known only when it has closed, so its rows cannot be read one by one",
+        "the output of SESSION must be aggregated: a session's bounds are known only when it has closed",
         "GROUP BY window_start",
     );
     check_error(
@@ -999,7 +999,7 @@ fn an_upsert_key_must_be_the_key_of_the_results() {
     let error = check(&format!("INSERT INTO latest SELECT upper(word), count(*) {words};")).err().unwrap();
     assert_eq!(
         error.to_string(),
-        "p.sql:10:1: table \"latest\" keeps the newest row of each (word), but the query's results are told apart by the columns of its GROUP BY"
+        "p.sql:10:1: table \"latest\" keeps the newest row of each (word), but the query's results are keyed by the columns of its GROUP BY"
     );
     let error = check(
         "CREATE TABLE odd (word STRING, n BIGINT, PRIMARY KEY (n) NOT ENFORCED) WITH ('connector' = 'kafka', 'changes' = 'upsert');

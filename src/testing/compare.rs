@@ -94,7 +94,7 @@ fn hold(subject: &Subject, result: &RunResult, check: &Check) -> Option<Failure>
                 }
                 Err(row) => {
                     let what =
-                        format!("table '{}' takes a row back that it does not hold: {}", view.table, row.0.join(", "));
+                        format!("table '{}' retracts a row that it does not hold: {}", view.table, row.0.join(", "));
                     return Some(failure(what, Some("this is a bug in Highwater"), None));
                 }
             }

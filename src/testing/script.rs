@@ -193,7 +193,7 @@ impl Compiler<'_> {
                 };
                 if passes < 0 {
                     let now = self.now.map(format_micros).unwrap_or_default();
-                    return Err(Error::invalid(format!("it is {now} already")).at(statement.place.clone()));
+                    return Err(Error::invalid(format!("the clock is already at {now}")).at(statement.place.clone()));
                 }
                 self.pass(passes, &statement.place);
                 Ok(())
@@ -303,7 +303,7 @@ impl Compiler<'_> {
             && before(first) > Watermark::at(micros)
         {
             let error = Error::invalid(format!("the watermark of '{first}' is at {} already", before(first)));
-            return Err(error.help("it never goes back, and rows make it, too").at(place.clone()));
+            return Err(error.help("a watermark never goes back, and rows advance it, too").at(place.clone()));
         }
         for name in tables {
             let before = self.marks.get(&name).copied().unwrap_or(Watermark::NONE);
@@ -332,8 +332,8 @@ impl Compiler<'_> {
         let read = self.subject.source(table)?;
         let gives = read.step.source.gives();
         if is_delete && gives == Gives::Rows {
-            let error = Error::invalid(format!("rows of table '{}' are not retracted", table.name));
-            return Err(error.help("those of a stream of changes are: one in 'format' = 'debezium-json', or with 'scan.changelog' = 'upsert'").at(table.place.clone()));
+            let error = Error::invalid(format!("table '{}' is append-only: its rows cannot be retracted", table.name));
+            return Err(error.help("only a stream of changes has retractions: a table with 'format' = 'debezium-json' or 'scan.changelog' = 'upsert'").at(table.place.clone()));
         }
         if self.ended.contains(&table.name) {
             return Err(Error::invalid(format!("table '{}' has ended", table.name)).at(table.place.clone()));
@@ -565,8 +565,8 @@ fn kinds(rows: &mut [Row], keyed: bool, table: &Named, place: &Excerpt) -> Resul
     }
     let mixed = |row: &Row| row.0.first().is_some_and(|kind| kind.ends_with('1'));
     if kinds == Kinds::Symbols && rows.iter().any(mixed) {
-        let error =
-            Error::invalid("changes have either numbers or letters").help("write '+I', '-U', '+U' and '-D' only");
+        let error = Error::invalid("changes cannot mix numeric weights and row kinds")
+            .help("write '+I', '-U', '+U' and '-D' only");
         return Err(error.at(place.clone()));
     }
     Ok(kinds)

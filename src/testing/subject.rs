@@ -253,7 +253,7 @@ impl Connectors for RecordingConnectors<'_> {
     }
 
     fn lookup(&self, table: &Table, _: &[usize]) -> Result<Arc<dyn highwater_connector::Lookup>> {
-        let error = "a test asks no service, and what a table that is looked up answers cannot be given to it yet";
+        let error = "a test calls no external service, and cannot yet supply the rows of a lookup table";
         Err(table
             .options
             .value_error(&CONNECTOR, Error::invalid(error))

@@ -128,7 +128,7 @@ fn value_types(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
     let [document, path, given, _, _, _, _] = arguments else { return type_mismatch("json_value", arguments) };
     let given = if given.is_null() || given.is_string() { DataType::Utf8 } else { given.clone() };
     if given.is_nested() {
-        return exec_err!("JSON_VALUE returns no {given}: use JSON_QUERY for arrays and objects");
+        return exec_err!("JSON_VALUE cannot return {given}: use JSON_QUERY for arrays and objects");
     }
     let mut types = documents("json_value", &[document.clone(), path.clone()], 2..=2)?;
     types.extend([&given, &given, &given, &DataType::Boolean, &DataType::Boolean].map(Clone::clone));
@@ -207,7 +207,7 @@ fn rows(columns: &[ArrayRef]) -> Vec<Option<Row<'_>>> {
                     found => Ok(found),
                 }),
             },
-            None => Row { lax: false, found: Err("the path has no such form as $.name[0]") },
+            None => Row { lax: false, found: Err("the path is not of the form $.name[0]") },
         }));
     }
     rows
@@ -217,7 +217,7 @@ fn rows(columns: &[ArrayRef]) -> Vec<Option<Row<'_>>> {
 fn raised<T>(function: &str, columns: &[ArrayRef], row: usize, miss: Miss) -> Result<T> {
     const EXCERPT_CHARS_MAX: usize = 200;
     let reason = match miss {
-        Miss::Empty => "there is no value, and ERROR ON EMPTY asks for one",
+        Miss::Empty => "there is no value, and ERROR ON EMPTY is given",
         Miss::Error(reason) => reason,
     };
     let mut document: String = columns[0].as_string::<i32>().value(row).chars().take(EXCERPT_CHARS_MAX + 1).collect();

@@ -83,15 +83,15 @@ pub fn watermark_argument(expr: &Expr) -> Option<&Expr> {
 
 /// The error for a call of `function` outside of filters and projections.
 pub fn unsupported_context(function: &str) -> Error {
-    Error::invalid(format!("{function}() cannot be called here: it is not a function of the rows")).help(
-        "call it in the SELECT list or the WHERE of a pipeline's query, such as one in FROM, and use that column here",
+    Error::invalid(format!("{function}() cannot be called here: it is not deterministic")).help(
+        "call it in the SELECT list or the WHERE of a pipeline's query, such as a subquery in FROM, and use that column here",
     )
 }
 
 /// The error for a call of `function` over a changelog.
 pub fn over_changelog(function: &str) -> Error {
     Error::invalid(format!(
-        "{function}() cannot be called over rows that change: a retraction would get another value than its row"
+        "{function}() cannot be called over updating rows: a retraction would get a different value than the row that it retracts"
     ))
     .help("call it while the rows are append-only, before they are grouped or ranked; for an id, hash the key: md5(…)")
 }

@@ -129,8 +129,8 @@ impl DeclaredFunction {
         let types: Vec<DataType> = self.arguments.iter().map(|(_, data_type)| data_type.clone()).collect();
         if !types.iter().chain(&self.states).chain([&self.returns]).all(buffers::is_plain) {
             return Err(self
-                .wrong("an aggregate function in WebAssembly takes, keeps and gives no ARRAY, MAP or ROW")
-                .help("the types are numbers, DECIMAL, BOOLEAN, STRING, BYTES and those of time"));
+                .wrong("an aggregate function in WebAssembly cannot have an ARRAY, MAP or ROW as argument, state or result")
+                .help("the supported types are numbers, DECIMAL, BOOLEAN, STRING, BYTES, and date and time types"));
         }
         let guest = Guest::load(self, &[Entry::Accumulate, Entry::Merge, Entry::Result])?;
         let shape = Arc::new(groups::Shape {

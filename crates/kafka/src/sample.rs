@@ -37,8 +37,8 @@ pub(crate) fn of_table(options: &Options, records: usize, context: &Context) -> 
         Format::Avro(settings) => (settings.registry, settings.schema),
         Format::DebeziumAvro(settings) => (settings.avro.registry, settings.avro.schema),
         Format::Protobuf(_) => {
-            let error = Error::invalid("the columns of Protocol Buffers are declared");
-            return Err(error.help("write them after its name, by the names of the message's fields"));
+            let error = Error::invalid("the columns of a Protobuf table cannot be inferred");
+            return Err(error.help("declare them after the table's name, with the names of the message's fields"));
         }
     };
     if let Some(schema) = schema {

@@ -180,7 +180,7 @@ impl Plan {
         };
         if let Some(id) = step.inputs.iter().find_map(|input| drops_keys(&self.steps, input.from)).filter(|_| !keyed) {
             return Err(Error::invalid(format!(
-                "table \"{}\" keeps the newest row of each key, but step \"{}\" may leave a key without a row",
+                "table \"{}\" keeps the newest row of each key, but step \"{}\" may delete a key's row",
                 sink.table, self.steps[id].name
             ))
             .help(
@@ -216,7 +216,7 @@ impl Plan {
                 self.steps[retraction_origin(&self.steps, *from)].name
             ))
             .help(format!(
-                "if that cannot be, declare PRIMARY KEY ({}) NOT ENFORCED; else GROUP BY these columns",
+                "if it never does, declare PRIMARY KEY ({}) NOT ENFORCED; else GROUP BY these columns",
                 names(primary)
             )));
         }
@@ -235,7 +235,7 @@ impl Plan {
         };
         let columns = if of_groups { "the columns of its GROUP BY" } else { "the PRIMARY KEY of its source" };
         Err(Error::invalid(format!(
-            "table \"{}\" keeps the newest row of each ({}), but the query's results are told apart by {columns}",
+            "table \"{}\" keeps the newest row of each ({}), but the query's results are keyed by {columns}",
             sink.table,
             names(primary)
         ))

@@ -669,11 +669,13 @@ impl Plan {
     pub fn check(&self) -> Result<()> {
         if self.sinks().next().is_none() && self.views().next().is_none() {
             return Err(Error::invalid("the pipeline writes nothing")
-                .help("add an INSERT INTO … SELECT …, or a CREATE MATERIALIZED VIEW that can be asked"));
+                .help("add an INSERT INTO … SELECT …, or a CREATE MATERIALIZED VIEW to query"));
         }
         if let (Tick::Rows(_), Some(Interval::Every(_))) = (self.settings.tick, self.settings.checkpoint_interval) {
-            return Err(Error::invalid("where epochs end by rows, checkpoints are so many epochs apart")
-                .help("SET 'checkpoint_interval' to a number such as '10 epochs'"));
+            return Err(Error::invalid(
+                "when 'tick' is a number of rows, 'checkpoint_interval' must be a number of epochs",
+            )
+            .help("SET 'checkpoint_interval' to a number such as '10 epochs'"));
         }
         (0..self.steps.len()).try_for_each(|id| self.check_step(id))
     }

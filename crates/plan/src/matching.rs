@@ -113,15 +113,15 @@ impl Matching {
     /// Refuses patterns whose matches would have no end, no rows, or no row to resume from.
     pub fn check(&self) -> Result<()> {
         if self.pattern.len() > VARIABLES_MAX {
-            let wrong = format!("the pattern has {} variables; {VARIABLES_MAX} are the most", self.pattern.len());
+            let wrong = format!("the pattern has {} variables; the limit is {VARIABLES_MAX}", self.pattern.len());
             return Err(Error::invalid(wrong));
         }
         if let Some(of) = self.pattern.iter().find(|of| of.max.is_some_and(|max| max == 0 || max < of.min)) {
-            let wrong = format!("variable {} could have no rows", of.name);
+            let wrong = format!("the quantifier of variable {} allows no rows", of.name);
             return Err(Error::invalid(wrong).help("write the smaller number first, and a larger one above 0: {1,3}"));
         }
         if self.pattern.iter().all(|variable| variable.min == 0) {
-            return Err(Error::invalid("the pattern could match no rows at all")
+            return Err(Error::invalid("the pattern allows an empty match")
                 .help("give one variable at least one row, such as A+ instead of A*"));
         }
         // all variables after it are optional
@@ -131,7 +131,7 @@ impl Matching {
                 "variable {name} is greedy and may be the last one, so a match would end only with a row that is not {name}"
             );
             return Err(Error::invalid(wrong).help(format!(
-                "add a variable for that row, as in PATTERN (… {name}+ X) DEFINE X AS NOT (…), or take few rows: {name}+?"
+                "add a variable for that row, as in PATTERN (… {name}+ X) DEFINE X AS NOT (…), or make the quantifier reluctant: {name}+?"
             )));
         }
         match self.skip {

@@ -106,7 +106,7 @@ impl Fragment {
         let [TokenWithSpan { token: Token::Word(word), span }] = tokens.as_slice() else {
             return Err(text.wrong(
                 Error::invalid(format!("'{}' is not a name", self.text))
-                    .help("a name has letters, digits and _, and starts with no digit; any other stands in double quotes inside the quotes: '\"…\"'"),
+                    .help("a name has letters, digits and _, and starts with no digit; any other name needs double quotes inside the quotes: '\"…\"'"),
                 self,
             ));
         };
@@ -150,7 +150,7 @@ impl Fragment {
     ) -> Result<Vec<TokenWithSpan>> {
         let tokens = rewrite(self.tokens(text)?);
         if tokens.is_empty() {
-            return Err(text.error_at(Error::invalid("nothing stands here"), self.start().into()));
+            return Err(text.error_at(Error::invalid("this value is empty"), self.start().into()));
         }
         let mut parser = parser().with_tokens_with_locations(tokens.clone());
         read(&mut parser).map_err(|error| match error {

@@ -251,10 +251,8 @@ impl<'a> Planner<'a> {
             self.sorted(&mut stream, order);
         }
         if (query.late.is_some() || query.lateness > 0) && self.waits_for_windows(stream.base).is_none() {
-            return Err(Error::invalid(
-                "nothing here waits for a window to close, so no row can come too late for one",
-            )
-            .help("GROUP BY window_start, window_end, or leave LATE INTO and ALLOWED LATENESS out"));
+            return Err(Error::invalid("LATE INTO and ALLOWED LATENESS need a query that waits for windows to close")
+                .help("GROUP BY window_start, window_end, or leave LATE INTO and ALLOWED LATENESS out"));
         }
         self.check_emit(query, &stream)?;
         self.project_to(&mut stream, query.plan.schema().fields())?;
@@ -367,8 +365,8 @@ impl<'a> Planner<'a> {
             LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: true, schema }) => {
                 self.values(Arc::new(schema.as_arrow().clone()), &[Vec::new()])
             }
-            LogicalPlan::EmptyRelation(_) => Err(Error::invalid("a query without rows: its WHERE is never true")
-                .help("leave it out; a LIMIT of 0 asks for no rows, either")),
+            LogicalPlan::EmptyRelation(_) => Err(Error::invalid("the query returns no rows: its WHERE is never true")
+                .help("leave it out; LIMIT 0 returns no rows either")),
             other => Err(Error::invalid(format!("not yet supported: {}", other.display()))),
         }
     }

@@ -267,9 +267,11 @@ fn settings(text: Text, wrong: &mut Vec<Error>) -> Vec<(String, String)> {
             Kind::Ignored(_) => {}
             Kind::Wrong(error, _) => wrong.push(error),
             _ => {
-                let error = Error::invalid("the pipeline is in a file of its own, so no part of it stands here");
-                let error =
-                    error.help("of its statements only SET may; or leave out USE PIPELINE and define it all here");
+                let error = Error::invalid(
+                    "USE PIPELINE takes the pipeline from another file, so it cannot be defined here, too",
+                );
+                let error = error
+                    .help("only SET may be added here; or leave out USE PIPELINE and define the whole pipeline here");
                 wrong.push(text.error_at(error, statement.start));
             }
         }
@@ -300,7 +302,7 @@ impl Found<'_> {
         };
         let error = match near {
             Some(near) => Error::invalid("no statement starts like this").help(format!("did you mean {near}?")),
-            None => Error::invalid("this belongs to the pipeline, which is complete before the first test")
+            None => Error::invalid("this statement defines the pipeline, so it must come before the first test")
                 .help("define it above all rows and tests; rows for it come by INSERT INTO table VALUES …"),
         };
         Err(self.text.error_at(error, first.start))
@@ -333,7 +335,7 @@ impl Found<'_> {
             let at = parser.peek_token().span;
             let path = parser.parse_literal_string()?;
             if !self.cases.is_empty() || self.file.is_some() {
-                return wrong(Error::invalid("the pipeline is known already"), span.start);
+                return wrong(Error::invalid("the pipeline is already defined"), span.start);
             }
             self.file = Some((path, text.excerpt(at)));
             return Ok(());
@@ -341,7 +343,7 @@ impl Found<'_> {
         if parse_word(parser, "TEST") {
             let name = parser.parse_literal_string()?;
             if self.cases.first().is_some_and(|case| case.name.is_none()) {
-                let error = Error::invalid("statements before the first TEST would belong to none");
+                let error = Error::invalid("statements before the first TEST would belong to no test");
                 return wrong(error.help("write TEST 'name'; above them"), span.start);
             }
             if self.cases.iter().any(|case| case.name.as_ref() == Some(&name)) {
@@ -452,7 +454,9 @@ fn time_spec(text: Text, parser: &mut Parser) -> Result<TimeSpec, Failure> {
         };
         return match time_spec {
             Some(ScalarValue::TimestampMicrosecond(Some(micros), _)) => Ok(TimeSpec::At(micros)),
-            _ => Err(wrong("this is not a moment".into(), "write a constant such as TIMESTAMP '2026-01-01 12:00:00'")),
+            _ => {
+                Err(wrong("this is not a timestamp".into(), "write a constant such as TIMESTAMP '2026-01-01 12:00:00'"))
+            }
         };
     }
     let help = "write a constant such as INTERVAL '1' MINUTE";
@@ -499,14 +503,17 @@ mod tests {
         assert_eq!(table.name, "T");
         assert!(matches!(statements[1].kind, StatementKind::Time(TimeSpec::After(120_000_000))), "{statements:?}");
         for (wrong, message) in [
-            ("ADVANCE TIME BY INTERVAL '1' MONTH", "this counts months, which are not of one length"),
+            ("ADVANCE TIME BY INTERVAL '1' MONTH", "this is in months, which vary in length"),
             ("ADVANCE TIME BY INTERVAL '-1' SECOND", "time does not go back"),
-            ("ADVANCE TIME TO 'noon'", "this is not a moment"),
+            ("ADVANCE TIME TO 'noon'", "this is not a timestamp"),
             ("ADVANCE CLOCK", "expected WATERMARK or TIME, found CLOCK"),
             ("TICK 1", "expected the end of the statement, found 1"),
-            ("TEST 'x'; USE PIPELINE 'q.sql'", "the pipeline is known already"),
-            ("TICK; SET 'tick' = '1s'", "this belongs to the pipeline, which is complete before the first test"),
-            ("TICK; CREATE VIEW v AS SELECT 1", "the pipeline is in a file of its own, so no part of it stands here"),
+            ("TEST 'x'; USE PIPELINE 'q.sql'", "the pipeline is already defined"),
+            ("TICK; SET 'tick' = '1s'", "this statement defines the pipeline, so it must come before the first test"),
+            (
+                "TICK; CREATE VIEW v AS SELECT 1",
+                "USE PIPELINE takes the pipeline from another file, so it cannot be defined here, too",
+            ),
             ("TICK", "nothing is asserted"),
         ] {
             let error = read(&format!("USE PIPELINE 'p.sql';\n{wrong};")).unwrap_err().to_string();

@@ -118,9 +118,9 @@ fn with_query<T>(
     let mut statements = statements.into_iter();
     let (statement, more) = (statements.next(), statements.next());
     if let Some(more) = more {
-        return Err(text.error_at(Error::invalid("one question at a time"), more.start));
+        return Err(text.error_at(Error::invalid("only one query can be run at a time"), more.start));
     }
-    let statement = statement.ok_or_else(|| Error::invalid("there is no question").help("write SELECT … FROM view"))?;
+    let statement = statement.ok_or_else(|| Error::invalid("the query is empty").help("write SELECT … FROM view"))?;
     let mut insert = match statement.kind {
         Kind::Wrong(error, _) => return Err(error),
         Kind::Insert(insert) if insert.table.is_none() => insert,
@@ -133,7 +133,8 @@ fn with_query<T>(
     let lateness = insert.ending.lateness.map(|(_, at)| ("ALLOWED LATENESS", at));
     let late = insert.ending.late.as_ref().map(|table| ("LATE INTO", table.span.start));
     if let Some((clause, at)) = emit.or(lateness).or(late) {
-        let error = Error::invalid(format!("{clause} does not belong to a question: it sees the rows of one epoch"));
+        let error =
+            Error::invalid(format!("{clause} is not allowed in a query of views: it sees the rows of one epoch"));
         return Err(text.error_at(error.help("leave it out"), at));
     }
     fetch_to_limit(&mut insert.query);

@@ -148,7 +148,7 @@ impl Finish {
             _ => {
                 let sum = i64::try_from(sum).ok().filter(|sum| (least..=greatest).contains(sum));
                 let narrow =
-                    || exec_datafusion_err!("the sum is more than its type holds: take it of CAST(… AS BIGINT)");
+                    || exec_datafusion_err!("the sum is out of range for its type: use the sum of CAST(… AS BIGINT)");
                 Some(sum.ok_or_else(narrow)?)
             }
         })

@@ -84,11 +84,11 @@ fn shares(call: &AccumulatorArgs) -> Result<Vec<f64>> {
     let one_row = RecordBatchOptions::new().with_row_count(Some(1));
     let row = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &one_row)?;
     let shares = call.exprs[1].evaluate(&row).and_then(|shares| shares.into_array(1));
-    let Ok(shares) = shares else { return plan_err!("the share that percentile() takes must be a constant") };
+    let Ok(shares) = shares else { return plan_err!("the fraction that percentile() takes must be a constant") };
     let shares = if let DataType::List(_) = shares.data_type() { shares.as_list::<i32>().value(0) } else { shares };
     let shares: Vec<f64> = cast(&shares, &DataType::Float64)?.as_primitive::<Float64Type>().iter().flatten().collect();
     match shares.iter().find(|share| !(0.0..=1.0).contains(*share)) {
-        Some(share) => plan_err!("percentile() takes a share between 0 and 1, not {share}"),
+        Some(share) => plan_err!("percentile() takes a fraction between 0 and 1, not {share}"),
         None => Ok(shares),
     }
 }

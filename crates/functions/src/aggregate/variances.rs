@@ -172,7 +172,7 @@ impl Accumulator for PowerSums {
         let value = variance.to_i128().map(|variance| if self.statistic.root { variance.isqrt() } else { variance });
         let value = value.and_then(|value| ScalarValue::from(i64::try_from(value).ok()?).cast_to(&self.result).ok());
         value.ok_or_else(|| {
-            exec_datafusion_err!("the variance is more than its type holds: take it of CAST(… AS DOUBLE)")
+            exec_datafusion_err!("the variance is out of range for its type: use the variance of CAST(… AS DOUBLE)")
         })
     }
 

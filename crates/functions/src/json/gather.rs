@@ -95,7 +95,7 @@ fn object(group: &str) -> Result<String> {
     names.sort_unstable();
     if let Some(twice) = names.windows(2).find(|names| names[0] == names[1]) {
         return Err(Error::data(format!("JSON_OBJECTAGG: the key '{}' comes twice in a group", twice[0]))
-            .help("group by the key, too, in a query in FROM, and choose one value there"));
+            .help("also group by the key in a subquery in FROM, and choose one value there"));
     }
     Ok(canonical(&text).unwrap_or(text))
 }

@@ -65,7 +65,7 @@ fn normalized(value: &str, duplicates: bool, depth: usize) -> Result<String, &'s
             for (key, value) in members(value).ok_or(NO_JSON)? {
                 let member = format!("{}:{}", quoted(&key), inner(value)?);
                 if sorted.insert(key, member).is_some() && !duplicates {
-                    return Err("an object has a key twice, which a second argument TRUE allows");
+                    return Err("an object has a duplicate key; pass TRUE as the second argument to allow that");
                 }
             }
             Ok(format!("{{{}}}", sorted.into_values().collect::<Vec<_>>().join(",")))
@@ -75,7 +75,7 @@ fn normalized(value: &str, duplicates: bool, depth: usize) -> Result<String, &'s
             Ok(format!("[{}]", elements.collect::<Result<Vec<_>, _>>()?.join(",")))
         }
         Some(b'"') => Ok(quoted(&scalar(value).ok_or(NO_JSON)?)),
-        Some(b'-' | b'0'..=b'9') => number(value).ok_or("a number is more than a DOUBLE holds"),
+        Some(b'-' | b'0'..=b'9') => number(value).ok_or("a number is out of range for DOUBLE"),
         _ => Ok(value.to_owned()),
     }
 }

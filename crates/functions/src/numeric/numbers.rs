@@ -287,7 +287,7 @@ fn rounded(columns: &[ArrayRef], given: &DataType, up: bool) -> Result<ArrayRef>
                 let zeros = places(row).min(0).saturating_neg();
                 let digits = without(numbers.value(row).into(), zeros, up);
                 let number = digits * 10_i128.pow(u32::try_from(zeros).unwrap_or(u32::MAX).min(20));
-                Some(i64::try_from(number).or_else(|_| exec_err!("{number} has no room in a BIGINT")))
+                Some(i64::try_from(number).or_else(|_| exec_err!("{number} is out of range for BIGINT")))
             };
             let rounded = by_row(columns, rounded).map(Option::transpose).collect::<Result<Int64Array>>()?;
             Ok(cast_with_options(&rounded, given, &CastOptions { safe: false, ..Default::default() })?)

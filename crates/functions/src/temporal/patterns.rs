@@ -219,7 +219,7 @@ fn letters(all: &str, rest: &str, first: char) -> Result<(Part, usize)> {
         let mut from = 0;
         loop {
             let Some(end) = quoted[from..].find('\'').map(|at| from + at) else {
-                return exec_err!("the pattern '{all}' has a ' without its end");
+                return exec_err!("the pattern '{all}' has an unclosed '");
             };
             if !quoted[end + 1..].starts_with('\'') {
                 return Ok((Part::Text(quoted[..end].replace("''", "'")), end + 2));
@@ -274,7 +274,7 @@ fn letters(all: &str, rest: &str, first: char) -> Result<(Part, usize)> {
         'x' | 'Z' => Part::Offset { colon: count > 2, z: false },
         _ => {
             return exec_err!(
-                "the pattern '{all}' has the letter '{first}', which stands for nothing: write text in quotes"
+                "the pattern '{all}' has the unknown pattern letter '{first}': put literal text in quotes"
             );
         }
     };

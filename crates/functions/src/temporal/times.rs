@@ -119,14 +119,14 @@ pub fn is_length(data_type: &DataType) -> bool {
 
 fn interval_of(nanos: i128) -> Result<IntervalMonthDayNano, DataFusionError> {
     let days = i32::try_from(nanos.div_euclid(DAY_NANOS))
-        .map_err(|_| exec_datafusion_err!("an interval has no room for that many days"))?;
+        .map_err(|_| exec_datafusion_err!("the number of days is out of range for an interval"))?;
     let rest = i64::try_from(nanos.rem_euclid(DAY_NANOS)).expect("it is less than a day");
     Ok(IntervalMonthDayNano::new(0, days, rest))
 }
 
 fn times(columns: &[ArrayRef]) -> Result<ArrayRef> {
     let intervals = columns[0].as_primitive::<IntervalMonthDayNanoType>();
-    let wide = || exec_datafusion_err!("an interval has no room for this product");
+    let wide = || exec_datafusion_err!("the product is out of range for an interval");
     let whole = |interval: IntervalMonthDayNano, number: i64| {
         Ok::<_, DataFusionError>(IntervalMonthDayNano {
             months: i32::try_from(i64::from(interval.months).saturating_mul(number)).map_err(|_| wide())?,
@@ -247,9 +247,7 @@ impl ScalarUDFImpl for Format {
         if let Some(pattern) = pattern {
             match pattern.contains('%') {
                 true if StrftimeItems::new(pattern).any(|item| matches!(item, Item::Error)) => {
-                    return exec_err!(
-                        "the pattern '{pattern}' has a % that stands for nothing: minutes are %M, seconds %S"
-                    );
+                    return exec_err!("the pattern '{pattern}' has an unknown % specifier: minutes are %M, seconds %S");
                 }
                 true => {}
                 false => drop(Pattern::read(pattern, self.style)?),

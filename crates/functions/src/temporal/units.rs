@@ -108,7 +108,7 @@ impl Unit {
             Unit::Century => Length::Months(1200),
             Unit::Millennium => Length::Months(12_000),
             _ => {
-                return plan_err!("{self} has no length that times could be counted by: use DAY, HOUR or another unit");
+                return plan_err!("{self} is not a unit that times can be counted in: use DAY, HOUR or another unit");
             }
         })
     }

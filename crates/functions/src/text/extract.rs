@@ -211,7 +211,7 @@ fn constants<'a>(name: &str, call: &'a ScalarFunctionArgs) -> Result<(Option<&'a
         [ColumnarValue::Scalar(ScalarValue::Utf8(text)), ColumnarValue::Scalar(ScalarValue::Int64(number))] => {
             Ok((text.as_deref(), *number))
         }
-        _ => plan_err!("{name}: what is looked for must be a constant"),
+        _ => plan_err!("{name}: the pattern or delimiter must be a constant"),
     }
 }
 

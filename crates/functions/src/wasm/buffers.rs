@@ -115,7 +115,7 @@ pub(super) fn read(memory: &[u8], address: u32, columns: &[(&DataType, usize)]) 
             data_type => rows * data_type.primitive_width().ok_or_else(|| format!("a column of {data_type}"))?,
         };
         let column = column.add_buffer(Buffer::from(bytes(memory, values, width, "values")?));
-        column.build().map(make_array).map_err(|error| format!("a column that is none: {error}"))
+        column.build().map(make_array).map_err(|error| format!("an invalid column: {error}"))
     };
     columns.iter().enumerate().map(column).collect()
 }

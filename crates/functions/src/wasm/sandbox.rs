@@ -327,7 +327,7 @@ fn compile(declared: &DeclaredFunction) -> Result<Module> {
     }
     if declared.code.len() > FILE_BYTES_MAX {
         let error = declared.wrong(format!("the file has {} bytes", declared.code.len()));
-        let advice = format!("{FILE_BYTES_MAX} are the most: build it with optimisation and without debug symbols");
+        let advice = format!("the limit is {FILE_BYTES_MAX}: build it with optimisation and without debug symbols");
         return Err(error.help(advice));
     }
     let none = |reason: String| {
@@ -343,7 +343,7 @@ fn compile(declared: &DeclaredFunction) -> Result<Module> {
     })?;
     if let Some(import) = module.imports().next() {
         let error = declared.wrong(format!("it imports '{}.{}'", import.module(), import.name()));
-        let advice = "a function gets nothing from outside: compile it for wasm32-unknown-unknown, not for WASI";
+        let advice = "a function cannot have imports: compile it for wasm32-unknown-unknown, not for WASI";
         return Err(error.help(advice));
     }
     let mut known = known();
@@ -355,7 +355,7 @@ fn compile(declared: &DeclaredFunction) -> Result<Module> {
 /// Advice to rename an export whose name is similar to `name`.
 fn instead(module: &Module, name: &str) -> Option<String> {
     let names: Vec<&str> = module.exports().map(|export| export.name()).collect();
-    nearest(name, names).map(|near| format!("it exports '{near}': call that '{name}'"))
+    nearest(name, names).map(|near| format!("it exports '{near}': rename that to '{name}'"))
 }
 
 impl Instance {
@@ -374,7 +374,7 @@ impl Instance {
             u32::try_from(size).map_err(|_| Error::data(format!("a batch has {size} bytes, too many for it")))?;
         let address = self.alloc.call(&mut self.store, length)?;
         if address == 0 {
-            return Err(Failure::Guest(wasmtime::Error::msg(format!("its alloc has no {size} bytes"))));
+            return Err(Failure::Guest(wasmtime::Error::msg(format!("its alloc could not allocate {size} bytes"))));
         }
         if !(address as usize).is_multiple_of(ALIGNMENT) {
             return Err(Failure::Host(Error::data(format!(
@@ -422,7 +422,7 @@ impl Instance {
         let length = i32::try_from(message.len()).map_err(|_| Error::data("a batch has too many bytes for it"))?;
         let answer = self.call(Entry::Call, &[Val::I32(address.cast_signed()), Val::I32(length)])?;
         let answer = self.text(answer, "a message").map_err(invalid_result)?;
-        let none = |error: arrow::error::ArrowError| invalid_result(format!("what is no Arrow IPC stream: {error}"));
+        let none = |error: arrow::error::ArrowError| invalid_result(format!("an invalid Arrow IPC stream: {error}"));
         let batches =
             StreamReader::try_new(answer, None).and_then(Iterator::collect::<Result<Vec<_>, _>>).map_err(none)?;
         match batches.as_slice() {

@@ -221,7 +221,7 @@ impl AggregateUDFImpl for AggregateFunction {
             Err(DataFusionError::External(Box::new(error)))
         };
         if call.is_distinct {
-            return unsupported("DISTINCT", "select the distinct rows in a query in FROM, and aggregate those");
+            return unsupported("DISTINCT", "select the distinct rows in a subquery in FROM, and aggregate those");
         }
         if !call.ordering_fields.is_empty() {
             return unsupported("ORDER BY", "its result does not depend on the order of rows: leave it out");

@@ -164,10 +164,10 @@ impl<N: ArrowNativeTypeOp> Merge<N> for Total {
 }
 
 fn overflow_error(what: &str, data_type: &DataType) -> DataFusionError {
-    let error = Error::data(format!("the {what} is more than a {} holds", type_name(data_type)));
+    let error = Error::data(format!("the {what} is out of range for {}", type_name(data_type)));
     let help = match data_type {
-        DataType::Decimal128(..) => "take it of CAST(… AS DOUBLE), which has room for it, but fewer exact digits",
-        _ => "take it of CAST(… AS DECIMAL(38, 0)), which has more digits",
+        DataType::Decimal128(..) => "aggregate CAST(… AS DOUBLE), which has a larger range, but fewer exact digits",
+        _ => "aggregate CAST(… AS DECIMAL(38, 0)), which has more digits",
     };
     DataFusionError::External(Box::new(error.help(help)))
 }
@@ -419,7 +419,7 @@ mod tests {
         let (most, least) = (Some(i64::MAX), Some(i64::MIN));
         assert_eq!(sum(vec![most, Some(1), most, None, least, Some(2)]).unwrap(), [Some(i64::MAX - 1), Some(3)]);
         assert_eq!(sum(vec![None, least]).unwrap(), [None, least]);
-        assert!(sum(vec![most, Some(0), Some(1)]).unwrap_err().to_string().contains("more than a BIGINT holds"));
+        assert!(sum(vec![most, Some(0), Some(1)]).unwrap_err().to_string().contains("out of range for BIGINT"));
         assert!(sum(vec![least, Some(0), Some(-1)]).is_err());
     }
 

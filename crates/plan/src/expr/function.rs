@@ -157,7 +157,7 @@ pub(super) fn checked(what: &str, values: &ArrayRef, wanted: &DataType, rows: us
     match given == rows && found == wanted {
         true => Ok(()),
         false => Err(Error::invalid(format!(
-            "{what} gave {given} values of type {found} for {rows} {of}, not as many of type {wanted}"
+            "{what} returned {given} values of type {found} for {rows} {of}; expected one for each, of type {wanted}"
         ))),
     }
 }

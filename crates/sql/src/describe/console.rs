@@ -133,7 +133,7 @@ pub fn request(statement: &str) -> Result<Request> {
             return Err(match nearest(what, ["TABLES", "VIEWS", "FUNCTIONS"]) {
                 Some(near) => error.help(format!("did you mean SHOW {near}?")),
                 None => {
-                    error.help("SHOW TABLES, SHOW VIEWS and SHOW FUNCTIONS are; DESCRIBE t shows a table's columns")
+                    error.help("the supported forms are SHOW TABLES, SHOW VIEWS and SHOW FUNCTIONS; DESCRIBE t shows a table's columns")
                 }
             });
         }

@@ -138,8 +138,8 @@ impl<'a> Lower<'a> {
             let key = called(self.text, name);
             match known.get(&key) {
                 Some(&"sink") => {
-                    let error = Error::invalid(format!("'{key}' is a sink: its rows have left"));
-                    self.report(error.help("read what the sink reads"), name);
+                    let error = Error::invalid(format!("'{key}' is a sink, so it cannot be read"));
+                    self.report(error.help("read the sink's input instead"), name);
                 }
                 None if !broken.contains(&key) => {
                     let error = Error::invalid(format!("there is no source or step '{key}'"));
@@ -199,7 +199,7 @@ impl<'a> Lower<'a> {
                 let turn = cycle.iter().position(|step| *step == first).unwrap_or_default();
                 let walk = cycle.iter().cycle().skip(turn).take(cycle.len() + 1).map(|step| names[*step].as_str());
                 let walk = walk.collect::<Vec<_>>().join(" reads ");
-                let error = Error::invalid(format!("these steps read each other in a circle: {walk}"));
+                let error = Error::invalid(format!("these steps form a cycle: {walk}"));
                 self.report(error.help("rows flow from sources to sinks"), &graph.steps[first].name);
             }
             path.into_iter().chain(cycle).for_each(|step| done[step] = true);
@@ -288,7 +288,7 @@ impl<'a> Lower<'a> {
             Op::TopN { key, order, rows, rank } => {
                 let key = self.key(step, key.as_ref())?;
                 if key.is_empty() {
-                    let error = Error::invalid("the first rows of what? These rows are in no windows and have no key");
+                    let error = Error::invalid("top_n needs windows or a key, and these rows have neither");
                     return Err(self.text.wrong(error.help("put a step with op: window before it"), &step.name));
                 }
                 self.top_n(step, &key, order, rows, rank.as_ref())
@@ -296,7 +296,7 @@ impl<'a> Lower<'a> {
             Op::Join { kind, on, as_of, newest, columns } => {
                 let time = match (as_of, newest) {
                     (Some(_), Some(newest)) => {
-                        let error = Error::invalid("a join goes by as_of or by match, not by both");
+                        let error = Error::invalid("a join takes as_of or match, not both");
                         return Err(self.text.wrong(error, newest));
                     }
                     (None, None) => None,

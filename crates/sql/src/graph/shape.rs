@@ -223,7 +223,7 @@ impl Check<'_> {
         if !object.one_of.is_empty() && given.len() != 1 {
             let found = if given.is_empty() { "none of them".to_owned() } else { given.join(" and ") };
             let error = Error::invalid(format!(
-                "{} has one of {}, but here is {found}",
+                "{} needs exactly one of {}, but has {found}",
                 object.called(),
                 object.one_of.join(", ")
             ));

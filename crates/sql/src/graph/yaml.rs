@@ -126,11 +126,11 @@ impl Loader<'_> {
             }
             Event::Alias(anchor) => {
                 let Some(node) = self.anchors.get(&anchor).cloned() else {
-                    return Err(self.source.wrong(Error::invalid("an alias inside of what it stands for"), at));
+                    return Err(self.source.wrong(Error::invalid("an alias refers to an anchor that contains it"), at));
                 };
                 self.repeated += node.size();
                 if self.repeated > REPEATED_MAX {
-                    return Err(self.source.wrong(Error::invalid("aliases repeat too much"), at));
+                    return Err(self.source.wrong(Error::invalid("aliases expand to too many nodes"), at));
                 }
                 self.put(node, 0, wrong);
             }
@@ -260,20 +260,20 @@ impl<'a> Source<'a> {
         }
         let help = match message {
             message if message.contains("mapping values are not allowed") => {
-                "a text with ': ' in it stands in quotes; if this is a key, is it indented as its neighbours are?"
+                "a text with ': ' in it must be quoted; if this is a key, is it indented as its neighbours are?"
             }
             message if message.contains("unknown anchor") || message.contains("alias") => {
-                "a text that starts with * stands in quotes"
+                "a text that starts with * must be quoted"
             }
-            message if message.contains("anchor") => "a text that starts with & stands in quotes",
+            message if message.contains("anchor") => "a text that starts with & must be quoted",
             message if message.contains("cannot start any token") => {
-                "a text that starts with @, %, ` or a tab stands in quotes"
+                "a text that starts with @, %, ` or a tab must be quoted"
             }
             message if message.contains("quoted scalar") => {
                 "is a quote missing? A quote inside single quotes is written twice"
             }
             _ => {
-                "is it indented as its neighbours are? A text that starts with a quote or a bracket stands in quotes as a whole"
+                "is it indented as its neighbours are? A text that starts with a quote or a bracket must be quoted as a whole"
             }
         };
         self.wrong(Error::invalid(format!("this is not YAML: {message}")).help(help), at)
@@ -393,7 +393,7 @@ mod tests {
             let below = format!("*a{}, ", level - 1).repeat(9);
             exponential.push_str(&format!("a{level}: &a{level} [{below}x]\n"));
         }
-        check(&exponential, "aliases repeat too much");
+        check(&exponential, "aliases expand to too many nodes");
         check("a: 1\n---\nb: 2\n", "a second document");
     }
 }

@@ -268,7 +268,7 @@ fn widened(plan: &LogicalPlan) -> Result<(LogicalPlan, Column)> {
 
 fn no_source() -> DataFusionError {
     let error =
-        Error::invalid("the clock gives the time at which a row was read, and here it cannot be told from which table");
+        Error::invalid("processing time is the time at which a row was read, and here it is unclear from which table");
     let help = "write it in a SELECT … FROM table, or declare a column of the table: read_at AS PROCTIME()";
     to_datafusion(error.help(help))
 }

@@ -135,9 +135,9 @@ impl RelationPlanner for CustomFunctions {
         };
         let mut values = arguments.into_iter().map(|argument| match argument {
             FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => Ok(value),
-            _ => Err(wrong("arguments have no names here".into())),
+            _ => Err(wrong("named arguments are not supported here".into())),
         });
-        let data = values.next().ok_or_else(|| wrong("the rows are missing".into()))??;
+        let data = values.next().ok_or_else(|| wrong("the table argument is missing".into()))??;
         let input = plain(context.plan(relation(data).map_err(&wrong)?)?)?;
         let mut key = Vec::new();
         match values.next().transpose()? {
@@ -150,14 +150,14 @@ impl RelationPlanner for CustomFunctions {
                         _ => {
                             return Err(at(
                                 &value,
-                                Error::invalid("a key here is a column, not an expression")
-                                    .help("compute it in a query that stands in the table's place"),
+                                Error::invalid("PARTITION BY takes columns here, not expressions")
+                                    .help("compute it in a subquery in place of the table"),
                             ));
                         }
                     }
                 }
             }
-            Some(other) => return Err(at(&other, Error::invalid(format!("{name} takes rows and nothing else")))),
+            Some(other) => return Err(at(&other, Error::invalid(format!("{name} takes only a table argument")))),
         }
         let node = CustomCall::new(input, key, Arc::clone(operator)).map_err(|error| match error.find_root() {
             datafusion_common::DataFusionError::External(inner) => match inner.downcast_ref::<Error>() {

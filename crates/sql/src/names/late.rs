@@ -95,9 +95,9 @@ fn late_into(assign: &WindowAssign, table: &connector::Table) -> Result<LateInto
             .help(format!("declare it as {have}")));
         }
         if !field.is_nullable() && matches!(column, LateColumn::Nothing | LateColumn::Place) {
-            let error = format!("column '{name}' of '{}' is NOT NULL, but late rows may have none", table.name);
+            let error = format!("column '{name}' of '{}' is NOT NULL, but it may be NULL in late rows", table.name);
             return Err(Error::invalid(error).help(
-                "it takes the columns of the rows that the window goes over, and reason, watermark, window_start, window_end, place",
+                "a table of late rows takes the columns of the window's input, and reason, watermark, window_start, window_end, place",
             ));
         }
         columns.push(column);

@@ -244,7 +244,7 @@ fn add_variables(
                 let error = Error::invalid(format!("variable {name} is in the pattern twice"));
                 return Err(at(
                     &Place(name.span),
-                    error.help("give each place its own variable, with the same condition if need be"),
+                    error.help("give each occurrence its own variable, with the same condition if need be"),
                 ));
             }
             variables.push(Variable { name: called, min: 1, max: Some(1), greedy: false, condition: None });
@@ -261,7 +261,7 @@ fn add_variables(
             let before = variables.len();
             add_variables(inner, variables, context)?;
             let ([variable], false) = (&mut variables[before..], matches!(**inner, P::Repetition(..))) else {
-                return no("a quantifier behind several variables", "repeat single variables, such as A+ B+");
+                return no("a quantifier on a group of variables", "repeat single variables, such as A+ B+");
             };
             (variable.min, variable.max) = match *quantifier {
                 RepetitionQuantifier::ZeroOrMore => (0, None),

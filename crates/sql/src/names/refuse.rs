@@ -75,7 +75,7 @@ impl Visitor for SupportCheck<'_> {
         let asof = |join: &&Join| matches!(join.join_operator, JoinOperator::AsOf { .. });
         if let Some(join) = select.from.iter().flat_map(|table| &table.joins).find(asof) {
             if matches!(join.join_operator, JoinOperator::AsOf { constraint: JoinConstraint::On(_), .. }) {
-                let error = Error::invalid("the condition of this ASOF JOIN has no comparison of times, or several");
+                let error = Error::invalid("the condition of this ASOF JOIN must have exactly one comparison of times");
                 let help = "write ON a.key = b.key AND a.ts >= b.ts: the newest row of b at or before that of a";
                 return ControlFlow::Break((error.help(help), join.relation.span()));
             }
@@ -167,7 +167,7 @@ const OF_FLINK: [(&str, &str); 8] = [
     ("current_database", "only Flink's dialect has databases: write SET 'dialect' = 'flink' in the file"),
     (
         "ml_predict",
-        "a model is asked as a service: JOIN a table WITH ('connector' = 'http', …) FOR SYSTEM_TIME AS OF PROCTIME()",
+        "call the model as a service: JOIN a table WITH ('connector' = 'http', …) FOR SYSTEM_TIME AS OF PROCTIME()",
     ),
     ("raise_error", "a row with NULL in a column that is NOT NULL ends the pipeline"),
     (
@@ -252,14 +252,14 @@ impl SupportCheck<'_> {
         let name = function.name.to_string().to_lowercase();
         if let Some(WindowType::NamedWindow(window)) = &function.over {
             let error = Error::invalid(format!("unknown window '{window}'"));
-            let help = format!("define it behind the SELECT: WINDOW {window} AS (PARTITION BY … ORDER BY …)");
+            let help = format!("define it after the SELECT: WINDOW {window} AS (PARTITION BY … ORDER BY …)");
             return ControlFlow::Break((error.help(help), window.span));
         }
         if group_windows::is_bound(&name) {
             let window = name.split('_').next().unwrap_or_default().to_uppercase();
             let error = Error::invalid(format!("{} needs GROUP BY {window}(…)", function.name));
             let help =
-                "both have the same arguments; over TABLE(TUMBLE(…)) the columns are window_start and window_end";
+                "give both the same arguments; over TABLE(TUMBLE(…)) use the columns window_start and window_end";
             return ControlFlow::Break((error.help(help), function.name.span()));
         }
         if function.over.is_some() && self.catalog.has_window_function(&name) {
@@ -284,7 +284,11 @@ impl SupportCheck<'_> {
             }
             // DataFusion's nth_value needs sorted input
             "nth_value" => {
-                return unsupported(&function.name, "nth_value is", "array_agg(x ORDER BY y)[n] is the n-th");
+                return unsupported(
+                    &function.name,
+                    "nth_value is",
+                    "use array_agg(x ORDER BY y)[n] for the n-th value",
+                );
             }
             "unnest_outer" => {
                 return unsupported(&function.name, "unnest_outer is", "unnest drops rows without elements");
@@ -301,7 +305,7 @@ impl SupportCheck<'_> {
                 return ControlFlow::Break((error, function.name.span()));
             }
         };
-        let error = Error::invalid(format!("{name}() is refused: it is not a function of the rows"));
+        let error = Error::invalid(format!("{name}() is refused: it is not deterministic"));
         ControlFlow::Break((error.help(reason), function.name.span()))
     }
 }

@@ -19,7 +19,7 @@ impl Text<'_> {
             let quoted = self.excerpt(Span::new(span.start, span.start)).quoted();
             let help = match (quoted, help) {
                 (Some(text), Some(help)) if !help.starts_with("did you mean") => {
-                    Some(format!("text stands in single quotes: '{text}'; in double quotes there is a name"))
+                    Some(format!("a string needs single quotes: '{text}'; double quotes are for identifiers"))
                 }
                 (_, help) => help,
             };
@@ -56,8 +56,8 @@ const RULES: &[Rule] = &[
     (r"Cannot coerce arithmetic expression (.+) ([-+*/%]) (.+) to valid types", |c| {
         let time = [&c[1], &c[3]].iter().any(|side| side.starts_with("Timestamp") || side.starts_with("Date"));
         let help = match time {
-            true => "to a time an interval can be added: … + INTERVAL '5' SECOND",
-            false => "both sides must be numbers; CAST(… AS BIGINT) makes one of a text",
+            true => "add an interval to a time: … + INTERVAL '5' SECOND",
+            false => "both sides must be numbers; CAST(… AS BIGINT) converts a string",
         };
         (format!("{} {} {} cannot be computed", sql(&c[1]), &c[2], sql(&c[3])), help)
     }),
@@ -65,7 +65,7 @@ const RULES: &[Rule] = &[
         let time = [&c[1], &c[2]].iter().any(|side| side.starts_with("Timestamp"));
         let help = match time {
             true => "a time is compared with a time: TIMESTAMP '2026-01-01 00:00:00', or to_timestamp_millis(number)",
-            false => "CAST(… AS type) makes one side of the other's type",
+            false => "convert one side to the type of the other with CAST(… AS type)",
         };
         (format!("{} cannot be compared with {}", sql(&c[1]), sql(&c[2])), help)
     }),
@@ -74,7 +74,7 @@ const RULES: &[Rule] = &[
         (format!("column '{}' must appear in GROUP BY or in an aggregate", &c[1]), help)
     }),
     (r"Failed to coerce (?:then|case) \((.+)\) and (?:else|when) \((.+)\) to common types", |c| {
-        let help = "CAST(… AS type) in one of them makes both the same";
+        let help = "give both branches the same type with CAST(… AS type)";
         (format!("a CASE gives {} in one branch and {} in another", sql(&c[1]), sql(&c[2])), help)
     }),
     (r"Cannot cast string '(.*)' to value of (.+) type", |c| {
@@ -93,21 +93,24 @@ const RULES: &[Rule] = &[
         (format!("a condition is a BOOLEAN, but this is {}", sql(&c[1])), "compare it with something")
     }),
     (r"Aggregate functions are not allowed in the WHERE clause", |_| {
-        ("an aggregate cannot stand in WHERE".into(), "HAVING, after GROUP BY, chooses among the results of aggregates")
+        ("aggregate functions are not allowed in WHERE".into(), "filter on aggregates with HAVING, after GROUP BY")
     }),
     (r"Aggregate function calls cannot be nested: '(\w+)\(.* is nested inside '(\w+)\(", |c| {
-        let help = "aggregate first in a query in FROM, with a window in its GROUP BY";
-        (format!("an aggregate of an aggregate: {} in {}", &c[1], &c[2]), help)
+        let help = "aggregate first in a subquery in FROM, with a window in its GROUP BY";
+        (format!("aggregate functions cannot be nested: {} in {}", &c[1], &c[2]), help)
     }),
     (r"unnest\(\) can only be applied to array", |_| {
-        ("unnest takes a list".into(), "split_words(text) and string_to_array(text, ',') make one of a text")
+        ("unnest takes a list".into(), "split_words(text) and string_to_array(text, ',') turn a string into a list")
     }),
     (r"Too many columns! The subquery", |_| {
-        let help = "for several write EXISTS (SELECT 1 FROM … WHERE x = a AND y = b)";
-        ("a query that is compared with a value gives one column".into(), help)
+        let help = "to compare several columns, write EXISTS (SELECT 1 FROM … WHERE x = a AND y = b)";
+        ("a subquery that is compared with a value must return one column".into(), help)
     }),
     (r"annot access field at argument \d+: type (.+) is not Struct", |c| {
-        (format!("{} has no fields", sql(&c[1])), "those of a ROW, and the keys of a MAP, are named so")
+        (
+            format!("{} has no fields", sql(&c[1])),
+            "only the fields of a ROW and the keys of a MAP can be accessed this way",
+        )
     }),
     (r"Unsupported Interval Expression", |_| {
         (
@@ -153,9 +156,9 @@ fn rephrase(error: &DataFusionError) -> Rephrased {
                 let help = match nearest(field.name(), names.iter().copied()) {
                     Some(near) => format!("did you mean '{near}'?"),
                     None if WINDOW_COLUMNS.contains(&field.name()) => {
-                        "windows have it: FROM tumble(table, time, INTERVAL '1' MINUTE)".into()
+                        "this column comes from a window function: FROM tumble(table, time, INTERVAL '1' MINUTE)".into()
                     }
-                    None if names.is_empty() => "no columns are in reach here".into(),
+                    None if names.is_empty() => "no columns are in scope here".into(),
                     None => format!("the columns here are {}", names.join(", ")),
                 };
                 (format!("unknown column '{}'", field.flat_name()), Some(help))

@@ -184,7 +184,7 @@ fn computed(binary: BinaryExpr) -> Result<Transformed<Expr>> {
         // a division by zero may be in a branch that no row reaches
         Err(error) if error.kind() == ErrorKind::Data && sides.1 != Operator::Divide => {
             let (left, op, right) = sides;
-            plan_err!("{left} {op} {right} is more than {} holds", type_name(&expr.get_type(&DFSchema::empty())?))
+            plan_err!("{left} {op} {right} is out of range for {}", type_name(&expr.get_type(&DFSchema::empty())?))
         }
         Err(_) => Ok(Transformed::no(expr)),
     }

@@ -274,7 +274,7 @@ impl Elements {
                         Error::invalid(format!("UNNEST takes a list or a MAP, but this is {}", type_name(&other)));
                     return Err(at(
                         list,
-                        error.help("split_words(text) and string_to_array(text, ',') make a list of a text"),
+                        error.help("split_words(text) and string_to_array(text, ',') turn a string into a list"),
                     ));
                 }
             });
@@ -358,7 +358,7 @@ fn named(rows: LogicalPlan, parts: Vec<Part>, fields: bool, alias: Option<TableA
         let (given, other) = (values(false)?.len(), element.get_type(rows.schema())?);
         let error = match parts.as_slice() {
             [Part { field: None, .. }] => {
-                format!("UNNEST gives {}, which has not {} fields to name", type_name(&other), names.len())
+                format!("UNNEST gives {}, which does not have {} fields to name", type_name(&other), names.len())
             }
             _ => format!("UNNEST gives {given} columns here, but {} are named", names.len()),
         };

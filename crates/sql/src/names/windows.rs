@@ -217,8 +217,8 @@ impl RelationPlanner for WindowFunctions {
             Expr::Column(column) => Ok(column),
             _ => Err(at(
                 expr,
-                Error::invalid(format!("{} goes by columns, not by an expression", call.function))
-                    .help("compute it in a column of the table, or in a query that stands in the table's place"),
+                Error::invalid(format!("{} takes columns, not expressions", call.function))
+                    .help("compute it in a column of the table, or in a subquery in place of the table"),
             )),
         };
         let time = column(&call.time)?;
@@ -241,7 +241,7 @@ fn windows(
     for (what, interval) in intervals {
         let micros = micros(what, interval, context)?;
         if micros.unsigned_abs() > LENGTH_MAX {
-            return Err(at(interval, Error::invalid(format!("{what} is longer than all of time"))));
+            return Err(at(interval, Error::invalid(format!("{what} is out of range"))));
         }
         if micros <= 0 && *what != OFFSET {
             return Err(at(
@@ -264,7 +264,7 @@ fn windows(
     let help = format!("write {}", function.usage());
     let wrong = |reason: String| Err(at(&intervals[0].1, Error::invalid(reason).help(help.clone())));
     if size / slide > WINDOWS_OF_A_ROW_MAX {
-        return wrong(format!("each row would lie in {} windows; {WINDOWS_OF_A_ROW_MAX} are the most", size / slide));
+        return wrong(format!("each row would lie in {} windows; the limit is {WINDOWS_OF_A_ROW_MAX}", size / slide));
     }
     match function {
         Function::Cumulate if size % slide != 0 => wrong("CUMULATE's size is not a multiple of its step".into()),
@@ -361,7 +361,9 @@ impl Call {
                 }
                 FunctionArg::ExprNamed { name: expr, .. } => return Err(wrong(format!("there is no argument {expr}"))),
             };
-            let FunctionArgExpr::Expr(value) = value else { return Err(wrong("an argument is a * here".into())) };
+            let FunctionArgExpr::Expr(value) = value else {
+                return Err(wrong("* is not allowed as an argument here".into()));
+            };
             match values.get_mut(position) {
                 Some(slot) => *slot = Some(value),
                 None => {
@@ -444,7 +446,7 @@ fn micros(what: &str, interval: &ast::Expr, context: &mut dyn RelationPlannerCon
         Expr::Negative(value) => (*value, -1),
         value => (value, 1),
     };
-    interval_micros(&value).map_err(wrong)?.checked_mul(sign).ok_or_else(|| wrong("is longer than all of time"))
+    interval_micros(&value).map_err(wrong)?.checked_mul(sign).ok_or_else(|| wrong("is out of range"))
 }
 
 /// The length of a literal interval in microseconds, or the reason why it has none.
@@ -453,13 +455,13 @@ pub(crate) fn interval_micros(value: &Expr) -> std::result::Result<i64, &'static
         return Err("is not an interval");
     };
     if value.months != 0 {
-        return Err("counts months, which are not of one length");
+        return Err("is in months, which vary in length");
     }
     if value.nanoseconds % 1000 != 0 {
         return Err("is finer than a microsecond");
     }
     let micros = i64::from(value.days).checked_mul(86_400_000_000);
-    micros.and_then(|days| days.checked_add(value.nanoseconds / 1000)).ok_or("is longer than all of time")
+    micros.and_then(|days| days.checked_add(value.nanoseconds / 1000)).ok_or("is out of range")
 }
 
 fn unknown(name: &ObjectName) -> datafusion_common::DataFusionError {

@@ -187,7 +187,7 @@ fn check_session_keys(stream: &Stream, aggregate: &Aggregate) -> Result<()> {
         .collect();
     match keys == partition.iter().map(|row| Some(*row)).collect() {
         true => Ok(()),
-        false => Err(Error::invalid("this GROUP BY has other keys than the PARTITION BY of its SESSION")
+        false => Err(Error::invalid("the keys of this GROUP BY differ from the PARTITION BY of its SESSION")
             .help("GROUP BY window_start, window_end and the columns of PARTITION BY")),
     }
 }
@@ -240,7 +240,7 @@ fn grouping(stream: &mut Stream, attached: Option<usize>, emit_final: bool) -> R
             [Some(start), Some(end)] => Grouping::Attached { start, end },
             _ => {
                 return Err(Error::invalid(
-                    "this GROUP BY goes by one bound of windows whose other bound is not in its input",
+                    "this GROUP BY uses one of window_start and window_end, and the other is not in its input",
                 )
                 .help("GROUP BY window_start, window_end in the inner query and select both"));
             }

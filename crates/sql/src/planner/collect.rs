@@ -91,14 +91,14 @@ impl Planner<'_> {
         self.materialize(&mut body)?;
         if !is_in_recursion(&self.steps, body.base) {
             return Err(Error::invalid(format!(
-                "the second query of '{}' does not read it, so it is no recursion",
+                "the recursive term of '{}' does not refer to it, so the query is not recursive",
                 query.name
             ))
-            .help("leave RECURSIVE out, or read it in the second query"));
+            .help("leave RECURSIVE out, or refer to it in the query after UNION"));
         }
         if let Some(step) = self.unsupported_in_recursion(body.base) {
             return Err(Error::invalid(format!("step \"{}\" cannot be part of a recursion", self.steps[step].name))
-                .help("filters, projections, joins without windows, UNION and aggregates can"));
+                .help("a recursion can contain filters, projections, joins without windows, UNION and aggregates"));
         }
         let again = Input { from: body.base, route: Route::Forward };
         let action = Action::Recurse { round, distinct: query.is_distinct };
@@ -162,8 +162,9 @@ impl Planner<'_> {
                 _ => String::new(),
             };
             return Err(Error::invalid(format!("{what} has to keep all rows{table}")).help(
-                "give the query windows, as in JOIN … ON a.window_start = b.window_start AND a.window_end = b.window_end AND …; or SET 'state_ttl' \
-                 to how long rows count, by event time; or allow it: SET 'unbounded_state' = 'true'",
+                "give the query windows, as in JOIN … ON a.window_start = b.window_start AND a.window_end = \
+                 b.window_end AND …; or SET 'state_ttl' to how long rows are kept, by event time; or allow it: SET \
+                 'unbounded_state' = 'true'",
             ));
         }
         let emit = if input_spec.ttl.is_some() { Emit::Updating } else { stream.emit };
@@ -187,7 +188,7 @@ impl Planner<'_> {
     pub(super) fn with_retention(&mut self, hint: &StateTtl, emit_final: bool) -> Result<Stream> {
         let mut stream = self.lower(&hint.input, emit_final)?;
         if matches!(hint.retention, Retention::For(_)) && !stream.roles.contains(&Role::Time) {
-            return Err(Error::invalid("the hint STATE_TTL goes by event time, and what it names has none")
+            return Err(Error::invalid("the hint STATE_TTL needs event time, and the input that it names has none")
                 .help("declare a WATERMARK in CREATE TABLE, and have the query select its column"));
         }
         stream.retention = Some(hint.retention);

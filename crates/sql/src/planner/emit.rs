@@ -30,7 +30,7 @@ impl Planner<'_> {
                 let error = format!(
                     "EMIT CHANGES needs results that change, but those of step \"{step}\" leave when their window closes"
                 );
-                Err(Error::invalid(error).help("leave EMIT CHANGES out, or GROUP BY something else than a window's bounds, such as date_trunc('minute', ts)"))
+                Err(Error::invalid(error).help("leave EMIT CHANGES out, or GROUP BY something other than a window's bounds, such as date_trunc('minute', ts)"))
             }
             _ => Ok(()),
         }

@@ -78,7 +78,7 @@ impl Planner<'_> {
             // a scalar subquery joins without a condition
             (None, None) if on.is_empty() && is_value(plans[1]) && !one_row(plans[1]) => {
                 return Err(Error::invalid(
-                    "a query that stands for a value gives one row, and this one may give several",
+                    "a scalar subquery must return at most one row, and this one may return several",
                 )
                 .help("aggregate it, as in (SELECT max(x) FROM …), or take its first row: ORDER BY … LIMIT 1"));
             }
@@ -202,7 +202,7 @@ impl Planner<'_> {
     fn join_always(&mut self, streams: &mut [Stream; 2], join_spec: JoinStep) -> Result<Stream> {
         let what = match join_spec.kind {
             kind if kind.is_multiset() => kind.name().to_uppercase(),
-            JoinKind::Mark => "IN or EXISTS with a query".to_owned(),
+            JoinKind::Mark => "an IN or EXISTS subquery".to_owned(),
             JoinKind::Anti => "an anti join without windows".to_owned(),
             kind => format!("a {} without windows", kind.name()),
         };

@@ -48,7 +48,7 @@ impl Planner<'_> {
                 (Lateness::Sessions { time, gap, keys }, route, "its session would have closed")
             }
             Pending::Sessions { partition: None, .. } => {
-                return Err(Error::invalid("LATE INTO has to know whose the sessions are")
+                return Err(Error::invalid("LATE INTO needs the key of the sessions: SESSION has no PARTITION BY")
                     .help("write SESSION(TABLE t PARTITION BY key, DESCRIPTOR(ts), gap)"));
             }
         };

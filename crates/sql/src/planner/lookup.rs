@@ -50,10 +50,8 @@ impl Planner<'_> {
         needed: &BTreeSet<usize>,
     ) -> Result<()> {
         if table.time.is_some() {
-            return Err(Error::invalid(
-                "a table that is looked up has no watermark: it is what it is when it is asked",
-            )
-            .help("leave WATERMARK out"));
+            return Err(Error::invalid("a lookup table cannot have a watermark: a lookup sees its current rows")
+                .help("leave WATERMARK out"));
         }
         let mut physical = BTreeSet::new();
         for column in needed {
@@ -61,8 +59,10 @@ impl Planner<'_> {
                 ColumnDef::Physical(index) => drop(physical.insert(*index)),
                 ColumnDef::Computed(_) => {
                     let name = table.schema.field(*column).name();
-                    return Err(Error::invalid(format!("column '{name}' is computed, in a table that is looked up"))
-                        .help("compute it in the query"));
+                    return Err(Error::invalid(format!(
+                        "column '{name}' is computed, which a lookup table does not support"
+                    ))
+                    .help("compute it in the query"));
                 }
             }
         }
@@ -111,7 +111,7 @@ impl Planner<'_> {
             let changing = self.changing(left.base);
             let changing = changing.trim_end_matches(',');
             return Err(Error::invalid(format!(
-                "a lookup takes append-only rows before JOIN, not {changing}: an answer could not be retracted"
+                "a lookup join needs append-only rows on its left side, not {changing}: a looked-up row could not be retracted"
             ))
             .help("look up before the rows are aggregated, or count in windows"));
         }
@@ -195,8 +195,10 @@ fn key_values(
             |expr: &Logical| results.column_place(without_casts(expr), right.schema()) == Some(Place::Row(key));
         let Some(at) = pairs.iter().position(|([_, expr], _)| is_key(expr)) else {
             let key = results.rows.field(key).name();
-            return Err(Error::invalid(format!("the condition leaves '{key}' open, by which '{name}' is looked up"))
-                .help(format!("write ON … = {key}; other conditions may follow")));
+            return Err(Error::invalid(format!(
+                "the join condition has no equality on '{key}', a lookup key of '{name}'"
+            ))
+            .help(format!("write ON … = {key}; other conditions may follow")));
         };
         let ([value, _], _) = pairs.remove(at);
         let wanted = results.rows.field(key).data_type();

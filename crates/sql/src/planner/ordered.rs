@@ -22,8 +22,8 @@ use sqlparser::tokenizer::Location;
 use std::sync::Arc;
 
 /// Advice for ORDER BY over an unbounded table: the equivalent in windows.
-const FIRST_ROWS: &str = "for those of each window, number them: SELECT … FROM (SELECT *, row_number() OVER \
-                          (PARTITION BY window_start, window_end ORDER BY x DESC) AS n FROM …) WHERE n <= 10";
+const FIRST_ROWS: &str = "for the first rows of each window, number them: SELECT … FROM (SELECT *, row_number() \
+                          OVER (PARTITION BY window_start, window_end ORDER BY x DESC) AS n FROM …) WHERE n <= 10";
 
 impl Planner<'_> {
     /// The order of `stream` if it is the result of `ORDER BY … LIMIT`, else empty.
@@ -111,7 +111,7 @@ impl Planner<'_> {
                 // values are distinct, so ORDER BY decides already
                 "array_agg" | "string_agg" if call.params.distinct && ordered => {}
                 name @ ("array_agg" | "first_value" | "last_value") if has_map(&value.get_type(schema)?) => {
-                    let error = Error::invalid(format!("{name} of a MAP is refused: no MAP is before another"))
+                    let error = Error::invalid(format!("{name} of a MAP is refused: MAP values have no order"))
                         .help("map_entries(…) makes a list of it, and lists have an order");
                     refused = Some((error, place_of(value)));
                 }
@@ -148,7 +148,7 @@ fn order_error(function: &str, value: &Logical) -> Error {
     let value = bare(value).map_or("x", |column| column.name.as_str());
     let error = Error::invalid(format!("{function} is refused: its result depends on which row comes first"));
     match function {
-        "any_value" => error.help(format!("min({value}) is one value, too, and always the same")),
+        "any_value" => error.help(format!("min({value}) also picks one value, and is deterministic")),
         _ => error.help(format!("say which row is meant: {function}({value} ORDER BY …)")),
     }
 }

@@ -112,8 +112,8 @@ impl Planner<'_> {
             LogicalPlan::SubqueryAlias(alias) => return self.first_of(&alias.input, skip, limit, emit_final),
             LogicalPlan::Sort(sort) => sort,
             _ => {
-                return Err(Error::invalid("LIMIT without ORDER BY would leave open which rows")
-                    .help("say which come first: ORDER BY … LIMIT n"));
+                return Err(Error::invalid("LIMIT without ORDER BY is not deterministic")
+                    .help("say which rows come first: ORDER BY … LIMIT n"));
             }
         };
         let mut stream = self.lower(&sort.input, emit_final)?;
@@ -252,7 +252,10 @@ fn compile_over(call: &WindowFunction, bound: &DFSchema, stream: &Stream, order:
         && matches!(function.name(), "array_agg" | "string_agg" | "any_value")
         && params.order_by.is_empty()
     {
-        return Err(Error::invalid(format!("{} OVER needs an ORDER BY: a set has no order", function.name())));
+        return Err(Error::invalid(format!(
+            "{} OVER needs an ORDER BY: without one the order of rows is undefined",
+            function.name()
+        )));
     }
     let labels: Vec<String> = args.iter().map(ToString::to_string).collect();
     let sorted: Vec<String> = order

@@ -52,7 +52,7 @@ impl Planner<'_> {
         if left.emit == Emit::Updating {
             let changing = self.changing(left.base);
             let error = format!(
-                "FOR SYSTEM_TIME AS OF PROCTIME() takes append-only rows before JOIN, not {}",
+                "FOR SYSTEM_TIME AS OF PROCTIME() needs append-only rows on the left side of the join, not {}",
                 changing.trim_end_matches(',')
             );
             return Err(Error::invalid(error).help("leave it out: a JOIN of results that change is kept up to date"));

@@ -60,7 +60,7 @@ impl Planner<'_> {
 
         let [Some(start), Some(end)] = stream.bounds_of(id) else {
             return Err(Error::invalid(
-                "row_number goes by one bound of windows whose other bound is not in its input",
+                "row_number is partitioned by one of window_start and window_end, and the other is not in its input",
             )
             .help("select window_start and window_end in the inner query"));
         };

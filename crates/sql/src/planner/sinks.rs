@@ -96,7 +96,8 @@ impl Planner<'_> {
                 Err(wrong.help(format!("leave the option out; with checkpoints {}", staging.how())))
             }
             Some("exactly-once") if !stored => {
-                let wrong = options.wrong(&DELIVERY, "that needs checkpoints, and the pipeline has none");
+                let wrong =
+                    options.wrong(&DELIVERY, "exactly-once delivery needs checkpoints, and the pipeline has none");
                 Err(wrong.help("SET 'checkpoint_store' to a directory"))
             }
             Some("exactly-once") => Ok(Delivery::ExactlyOnce),

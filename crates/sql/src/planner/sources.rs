@@ -159,7 +159,7 @@ impl Planner<'_> {
     fn retention(&self, table: &TableDef, options: &Options) -> Result<Option<Retention>> {
         let own = options.if_given(&STATE_TTL, Options::duration_or_off)?;
         if own.is_some() && table.time.is_none() {
-            let wrong = options.wrong(&STATE_TTL, "rows count by event time, and this table has none");
+            let wrong = options.wrong(&STATE_TTL, "a state TTL needs event time, and this table has none");
             return Err(wrong.help("declare a WATERMARK, or leave the option out"));
         }
         Ok(table.time.as_ref().map(|_| Retention::from(own.unwrap_or(self.settings.state_ttl))))

@@ -53,8 +53,8 @@ impl Planner<'_> {
         if stream.pending.as_ref().is_some_and(PendingWindows::sessions) {
             let column = predicate.column_refs().into_iter().find_map(|column| column.spans.first());
             self.error_location = column.map(|span| Location::new(span.start.line, span.start.column));
-            return Err(Error::invalid("a session is made of all rows of its key, so they cannot be filtered behind SESSION")
-                .help("filter inside: SESSION((SELECT … WHERE …) PARTITION BY …, DESCRIPTOR(ts), gap); only the columns of PARTITION BY can be filtered by behind it"));
+            return Err(Error::invalid("the output of SESSION cannot be filtered before it is aggregated: a session depends on all rows of its key")
+                .help("filter its input: SESSION((SELECT … WHERE …) PARTITION BY …, DESCRIPTOR(ts), gap); after SESSION, a filter can use only the columns of PARTITION BY"));
         }
         stream.compact();
         let bound = stream.bind(schema)?;
@@ -121,7 +121,7 @@ impl Planner<'_> {
                     Error::invalid("unnest of a ROW is not yet supported").help("select its fields: value['name']")
                 }
                 true => Error::invalid("two unnests in one SELECT are not yet supported")
-                    .help("put one of them into a query in FROM"),
+                    .help("put one of them into a subquery in FROM"),
             });
         };
         if !unnest.struct_type_columns.is_empty() || unnest.options.preserve_nulls() {
@@ -130,8 +130,8 @@ impl Planner<'_> {
             );
         }
         if stream.pending.as_ref().is_some_and(PendingWindows::sessions) {
-            return Err(Error::invalid("a session is made of all rows of its key, so their lists cannot become rows behind SESSION")
-                .help("unnest inside: SESSION((SELECT …, unnest(list) AS element FROM …) PARTITION BY …, DESCRIPTOR(ts), gap)"));
+            return Err(Error::invalid("the output of SESSION cannot be unnested before it is aggregated: a session depends on all rows of its key")
+                .help("unnest its input: SESSION((SELECT …, unnest(list) AS element FROM …) PARTITION BY …, DESCRIPTOR(ts), gap)"));
         }
         stream.compact();
         // a list that is also selected as it is needs a copy

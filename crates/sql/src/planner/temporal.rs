@@ -77,8 +77,10 @@ impl Planner<'_> {
         if streams[0].emit == Emit::Updating {
             let changing = self.changing(streams[0].base);
             let changing = changing.trim_end_matches(',');
-            return Err(Error::invalid(format!("{what} takes append-only rows before JOIN, not {changing}"))
-                .help("join the rows before they are aggregated, or count in windows"));
+            return Err(Error::invalid(format!(
+                "{what} needs append-only rows on the left side of the join, not {changing}"
+            ))
+            .help("join the rows before they are aggregated, or count in windows"));
         }
         let before = self.check_times(join, &streams)?;
         for (side, stream) in streams.iter_mut().enumerate() {
@@ -135,27 +137,27 @@ impl Planner<'_> {
         let table = named(&join.right);
         let has_time = |side: usize, expr: &Logical| time_of(&streams[side], Some((expr, plans[side]))).is_some();
         let no_watermark = |what: &str, name: &str| {
-            Error::invalid(format!("{what} goes by event time, but column '{name}' has no watermark"))
+            Error::invalid(format!("{what} needs event time, but column '{name}' has no watermark"))
                 .help(format!("declare one in CREATE TABLE: WATERMARK FOR {name} AS {name} - INTERVAL '5' SECOND"))
         };
         match &join.newest {
             Newest::At(time) => {
                 let Some(column) = bare(without_casts(time)) else {
-                    return Err(Error::invalid("FOR SYSTEM_TIME AS OF goes by a column, not by an expression")
-                        .help("name the event-time column of the table before JOIN"));
+                    return Err(Error::invalid("FOR SYSTEM_TIME AS OF takes a column, not an expression")
+                        .help("name the event-time column of the join's left side"));
                 };
                 if !has_time(0, time) {
                     return Err(match join.left.schema().maybe_index_of_column(column) {
                         Some(_) => no_watermark("FOR SYSTEM_TIME AS OF", column.name()),
                         None => Error::invalid(format!(
-                            "FOR SYSTEM_TIME AS OF goes by a time of the rows before JOIN, but '{}' is not theirs",
+                            "FOR SYSTEM_TIME AS OF takes a time column of the join's left side, but '{}' is not from that side",
                             column.name()
                         ))
-                        .help("name the event-time column of the table before JOIN"),
+                        .help("name the event-time column of the join's left side"),
                     });
                 }
                 if time_of(&streams[1], None).is_none() {
-                    return Err(Error::invalid(format!("the versions of {table} go by event time, but it has no watermark"))
+                    return Err(Error::invalid(format!("a temporal join needs the event time of {table}, but it has no watermark"))
                         .help("declare one in CREATE TABLE, WATERMARK FOR updated AS updated - INTERVAL '5' SECOND, and keep that column in views; \
                                a table that is aggregated has no versions"));
                 }
@@ -163,8 +165,8 @@ impl Planner<'_> {
             }
             Newest::Match(comparison) => {
                 let wrong = || {
-                    Err(Error::invalid("MATCH_CONDITION compares the event times of both tables")
-                        .help("write MATCH_CONDITION (a.ts >= b.ts): the newest row of b at or before that of a; with > before it"))
+                    Err(Error::invalid("MATCH_CONDITION must compare the event times of both tables")
+                        .help("write MATCH_CONDITION (a.ts >= b.ts): the newest row of b at or before that of a; with >, strictly before it"))
                 };
                 let Logical::BinaryExpr(BinaryExpr { left, op, right }) = comparison else { return wrong() };
                 let is_left = |expr: &Logical| {
@@ -201,7 +203,7 @@ impl Planner<'_> {
                     return Err(Error::invalid(format!(
                         "ASOF JOIN takes append-only rows, but {table} is a stream of changes"
                     ))
-                    .help("its versions are joined by FOR SYSTEM_TIME AS OF"));
+                    .help("join its versions with FOR SYSTEM_TIME AS OF"));
                 }
                 Ok(before)
             }
@@ -218,7 +220,7 @@ impl Planner<'_> {
         };
         let table = named(&join.right);
         let Some(key) = key_of(&join.right) else {
-            return Err(Error::invalid(format!("FOR SYSTEM_TIME AS OF needs a key of which {table} has versions, and none is known")).help(
+            return Err(Error::invalid(format!("FOR SYSTEM_TIME AS OF needs a primary key of {table}, and none is known")).help(
                 "declare PRIMARY KEY (column) NOT ENFORCED in CREATE TABLE; ASOF JOIN … MATCH_CONDITION (a.ts >= b.ts) needs none",
             ));
         };
@@ -233,7 +235,7 @@ impl Planner<'_> {
                 Some(at) => on.push(pairs.remove(at).0),
                 None => {
                     self.error_location = join.condition.as_ref().and_then(place_of).or(self.error_location);
-                    return Err(Error::invalid(format!("the condition leaves '{name}' open, which is in the key of {table}: a row would meet several versions"))
+                    return Err(Error::invalid(format!("the join condition has no equality on '{name}', which is in the key of {table}: a row would match several versions"))
                         .help(format!("write ON … = {name} for every column of its PRIMARY KEY; other conditions may follow")));
                 }
             }
@@ -275,14 +277,16 @@ impl Planner<'_> {
                 // a retraction would end its key's version, though the key may have other rows
                 if stream.emit == Emit::Updating {
                     return Err(Error::invalid(
-                        "a view of the newest rows of keys has versions only where rows are not retracted",
+                        "a deduplicating view can be a versioned table only if its input is append-only",
                     )
                     .help("join the table itself, by its PRIMARY KEY"));
                 }
                 let order = numbering(window).and_then(|call| Some(call.params.order_by.first()?.expr.clone()));
                 if order.is_none_or(|order| time_of(&stream, Some((&order, &window.input))).is_none()) {
-                    return Err(Error::invalid("a view whose versions are joined keeps the newest rows by event time")
-                        .help("ORDER BY the column that has the WATERMARK, DESC"));
+                    return Err(Error::invalid(
+                        "a deduplicating view can be a versioned table only if it keeps the newest row by event time",
+                    )
+                    .help("ORDER BY the column that has the WATERMARK, DESC"));
                 }
                 let mut builder = ProjectBuilder::default();
                 for (row, field) in stream.rows.fields().iter().enumerate() {

@@ -7,8 +7,9 @@ use highwater_core::error::{ErrorKind, Result};
 use highwater_plan::{Action, Emit, Input, Route, is_fully_recomputed};
 
 /// Advice for a view whose rows would grow without bound.
-const BOUNDS: &str = "let it have a row for each key: SELECT key, count(*) AS n FROM … GROUP BY key; or SET 'state_ttl' to how long rows \
-                      count, by event time, which the view then selects; or allow it: SET 'unbounded_state' = 'true'";
+const BOUNDS: &str = "aggregate by key: SELECT key, count(*) AS n FROM … GROUP BY key; or SET 'state_ttl' to how \
+                      long rows are kept, and select the event-time column in the view; or allow it: SET \
+                      'unbounded_state' = 'true'";
 
 impl Planner<'_> {
     /// Adds the step that serves `stream` as `view`. After a restart it gets its rows again if collections rebuild them; other rows are

@@ -24,7 +24,7 @@ impl Planner<'_> {
         };
         if let Some(what) = unsupported {
             return Err(Error::invalid(format!("{what} {} are not supported", self.changing(stream.base)))
-                .help("TUMBLE, HOP and CUMULATE go over what stands when a window closes; what comes later is dropped and counted"));
+                .help("TUMBLE, HOP and CUMULATE use the rows that are current when a window closes; later changes are dropped and counted"));
         }
         if stream.pending.is_some() {
             assign_windows(self, &mut stream)?;
@@ -37,18 +37,16 @@ impl Planner<'_> {
                 let name = &assign.time.name;
                 self.error_location =
                     assign.time.spans.first().map(|span| Location::new(span.start.line, span.start.column));
-                return Err(Error::invalid(format!(
-                    "a window goes by event time, but column '{name}' has no watermark"
-                ))
-                .help(match updating {
-                    true => "results that change have the event time of a table only behind filters, projections and row_number(); \
-                             window the rows before they are joined or aggregated"
-                        .to_owned(),
-                    false => format!(
-                        "declare one in CREATE TABLE: WATERMARK FOR {name} AS {name} - INTERVAL '5' SECOND; \
-                         over the results of a window, go by its window_time"
-                    ),
-                }));
+                return Err(Error::invalid(format!("a window needs event time, but column '{name}' has no watermark"))
+                    .help(match updating {
+                        true => "updating results keep a table's event time only through filters, projections and \
+                             row_number(); window the rows before they are joined or aggregated"
+                            .to_owned(),
+                        false => format!(
+                            "declare one in CREATE TABLE: WATERMARK FOR {name} AS {name} - INTERVAL '5' SECOND; over \
+                         the results of a window, use its window_time"
+                        ),
+                    }));
             }
         };
         let windows = match &assign.windows {
@@ -89,8 +87,8 @@ pub(super) fn assign_windows(planner: &mut Planner, stream: &mut Stream) -> Resu
         None => return Ok(()),
         Some(PendingWindows { time, windows: Pending::Fixed(windows) }) => (time, windows),
         Some(PendingWindows { windows: Pending::Sessions { .. }, .. }) => {
-            return Err(Error::invalid("a session's bounds are known only when it has closed, so its rows cannot be read one by one")
-                .help("GROUP BY window_start, window_end and the columns of PARTITION BY; compute with the bounds around that"));
+            return Err(Error::invalid("the output of SESSION must be aggregated: a session's bounds are known only when it has closed")
+                .help("GROUP BY window_start, window_end and the columns of PARTITION BY; compute with the bounds in an outer query"));
         }
     };
     let width = stream.rows.fields().len();

@@ -29,7 +29,10 @@ fn sets_of(set: &GroupingSet) -> Result<Vec<Vec<Expr>>> {
         GroupingSet::Rollup(keys) => (0..=keys.len()).map(|count| keys[..count].to_vec()).collect(),
         GroupingSet::GroupingSets(sets) => sets.clone(),
         GroupingSet::Cube(keys) if keys.len() > CUBE_KEYS_MAX => {
-            return plan_err!("CUBE of {} columns has too many sets; {CUBE_KEYS_MAX} are the most", keys.len());
+            return plan_err!(
+                "CUBE of {} columns has too many grouping sets; the limit is {CUBE_KEYS_MAX} columns",
+                keys.len()
+            );
         }
         GroupingSet::Cube(keys) => (0..1_usize << keys.len())
             .map(|chosen| (0..keys.len()).filter(|key| chosen >> key & 1 == 1).map(|key| keys[key].clone()).collect())
@@ -39,7 +42,7 @@ fn sets_of(set: &GroupingSet) -> Result<Vec<Vec<Expr>>> {
 
 fn expanded(aggregate: &Aggregate) -> Result<LogicalPlan> {
     let [Expr::GroupingSet(set)] = aggregate.group_expr.as_slice() else {
-        return plan_err!("a GROUP BY of sets has nothing beside them");
+        return plan_err!("grouping sets cannot be combined with other expressions in GROUP BY");
     };
     let keys: Vec<Expr> = grouping_set_to_exprlist(&aggregate.group_expr)?.into_iter().cloned().collect();
     let sets = sets_of(set)?;
@@ -49,7 +52,7 @@ fn expanded(aggregate: &Aggregate) -> Result<LogicalPlan> {
     let mut all: Option<LogicalPlanBuilder> = None;
     for (number, set) in sets.iter().enumerate() {
         if sets[..number].iter().any(|other| other.len() == set.len() && set.iter().all(|key| other.contains(key))) {
-            return plan_err!("a GROUP BY has the same set twice");
+            return plan_err!("a GROUP BY has the same grouping set twice");
         }
         let id = keys.iter().fold(0_u64, |id, key| id << 1 | u64::from(!set.contains(key)));
         let id = Expr::Literal(ScalarValue::UInt64(Some(id)).cast_to(&id_type)?, None);
@@ -72,7 +75,7 @@ fn expanded(aggregate: &Aggregate) -> Result<LogicalPlan> {
             Some(all) => all.union(rows.build()?)?,
         });
     }
-    let Some(all) = all else { return plan_err!("a GROUP BY has no set") };
+    let Some(all) = all else { return plan_err!("a GROUP BY has no grouping set") };
     let all = all.build()?;
     let column = |place: usize| Expr::Column(Column::from(all.schema().qualified_field(place)));
     let moved = |call: &Expr| {

@@ -35,10 +35,12 @@ pub(super) fn with_marks(plan: LogicalPlan, config: &dyn OptimizerConfig) -> Res
             }
             LogicalPlan::Join(_) => {
                 plan_err!(
-                    "IN or EXISTS with a query is not yet supported in ON: make it a condition of WHERE, or of a query in FROM"
+                    "an IN or EXISTS subquery is not yet supported in ON: move it to WHERE, or into a subquery in FROM"
                 )
             }
-            _ => plan_err!("IN or EXISTS with a query is not yet supported here: make it a column of a query in FROM"),
+            _ => {
+                plan_err!("an IN or EXISTS subquery is not yet supported here: make it a column of a subquery in FROM")
+            }
         }
     });
     rewritten.map(|rewritten| rewritten.data)
@@ -226,6 +228,6 @@ impl Marks<'_> {
             self.rows = filter.input.as_ref().clone();
             return Ok(mark.as_ref().clone());
         }
-        plan_err!("this query in IN or EXISTS reads the rows around it in a way that is not yet supported")
+        plan_err!("this form of correlated subquery in IN or EXISTS is not yet supported")
     }
 }

@@ -44,15 +44,15 @@ pub fn plan_rows(
     if given.len() != schema.fields().len() {
         let count = |n: usize| format!("{n} column{}", if n == 1 { "" } else { "s" });
         let names: Vec<&str> = schema.fields().iter().map(|field| field.name().as_str()).collect();
-        let error = Error::invalid(format!("these rows have {}, but {} are wanted", count(given.len()), names.len()));
-        return Err(text.error_at(error.help(format!("they are {}", names.join(", "))), start));
+        let error = Error::invalid(format!("these rows have {}, but {} are expected", count(given.len()), names.len()));
+        return Err(text.error_at(error.help(format!("the expected columns are {}", names.join(", "))), start));
     }
     let mut exprs = Vec::new();
     for (position, ((column, from), field)) in given.into_iter().zip(schema.fields()).enumerate() {
         let to = field.data_type();
         if !can_cast_types(&from, to) {
             let (from, to) = (type_name(&from), type_name(to));
-            let error = Error::invalid(format!("column '{}' is {to}, and this is {from}", field.name()));
+            let error = Error::invalid(format!("column '{}' is {to}, but this value is {from}", field.name()));
             return Err(text.error_at(error, item_place(&rows.query, position).unwrap_or(start)));
         }
         let expr = Expr::Column(column);

@@ -100,7 +100,7 @@ impl Session<'_> {
         }
         let memory = options.bytes(&MEMORY)?;
         if !(1 << 16..=MEMORY_MAX).contains(&memory) {
-            return Err(located(options.wrong(&MEMORY, "a function has from 64 KiB to 4 GiB")));
+            return Err(located(options.wrong(&MEMORY, "a function's memory must be from 64 KiB to 4 GiB")));
         }
         let limits = Limits { fuel: options.whole(&FUEL)?, memory };
         let (file, file_at) = &function.file;
@@ -109,7 +109,7 @@ impl Session<'_> {
         access::check_file(&path).map_err(|error| self.text.error_at(error, *file_at))?;
         let code = std::fs::read(&path).map_err(|error| {
             let error = Error::invalid(format!("'{}' cannot be read: {error}", path.display()));
-            let help = "a function's file is named as it lies from the folder of the definition";
+            let help = "the path of a function's file is relative to the folder of the definition";
             self.text.error_at(error.help(help), *file_at)
         })?;
         let signature = {

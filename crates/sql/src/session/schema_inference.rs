@@ -78,21 +78,22 @@ impl Session<'_> {
             // computed columns can be enough, as in a table that counts lines and needs only the processing time
             Ok(_) if !table.columns.is_empty() => return Ok(()),
             Ok(_) => {
-                let error =
-                    Error::invalid(format!("table \"{name}\" declares no columns, and its records do not name theirs"));
+                let error = Error::invalid(format!(
+                    "table \"{name}\" declares no columns, and its records have no field names to infer them from"
+                ));
                 let help = match options.file_format("") {
                     Ok(FileFormat::Records(Format::Csv(_))) => {
-                        "write them after its name: (id BIGINT, …); or 'csv.header' = 'true', if the first line of a file has them"
+                        "declare them after the table's name: (id BIGINT, …); or set 'csv.header' = 'true', if the first line of a file has them"
                     }
-                    _ => "write them after its name: (id BIGINT, …)",
+                    _ => "declare them after the table's name: (id BIGINT, …)",
                 };
                 return Err(self.text.error_at(error.help(help), at));
             }
             Err(error) => {
-                let error = error.within(format!("the columns of table \"{name}\", which declares none"));
+                let error = error.within(format!("inferring the columns of table \"{name}\""));
                 let error = match error.advice() {
                     Some(_) => error,
-                    None => error.help("write them after its name: (id BIGINT, …)"),
+                    None => error.help("declare them after the table's name: (id BIGINT, …)"),
                 };
                 return Err(self.text.error_at(error, at));
             }
@@ -100,7 +101,7 @@ impl Session<'_> {
         self.declare(table, columns)?;
         table.columns_inferred = true;
         self.notes.push(format!(
-            "table \"{name}\": its columns are those that its records have now; `highwater tables … --format sql` writes them down"
+            "table \"{name}\": its columns are inferred from its current records; `highwater tables … --format sql` prints them"
         ));
         Ok(())
     }

@@ -117,7 +117,7 @@ impl Session<'_> {
 
 /// The error for a pipeline without an INSERT.
 pub(crate) fn nothing_written(text: Text) -> Error {
-    let help = "add an INSERT INTO … SELECT …, or a CREATE MATERIALIZED VIEW that can be asked";
+    let help = "add an INSERT INTO … SELECT …, or a CREATE MATERIALIZED VIEW to query";
     Error::invalid("the pipeline writes nothing").help(help).within(text.name)
 }
 

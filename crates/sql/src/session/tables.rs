@@ -281,8 +281,9 @@ impl Session<'_> {
             DataType::Timestamp(..) if given == *data_type => Ok((index, value)),
             DataType::Timestamp(..) => Ok((index, Expr::Cast(Cast::new(Box::new(value), data_type.clone())))),
             other => {
-                let error = Error::invalid(format!("a watermark is a moment, but this is {}", type_name(&other)))
-                    .help(format!("write {name} - INTERVAL '5' SECOND, for rows that come at most 5 seconds late"));
+                let error =
+                    Error::invalid(format!("a watermark must be a timestamp, but this is {}", type_name(&other)))
+                        .help(format!("write {name} - INTERVAL '5' SECOND, for rows that come at most 5 seconds late"));
                 Err(self.text.error_at(error, watermark.at))
             }
         }

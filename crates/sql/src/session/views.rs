@@ -65,7 +65,7 @@ impl Session<'_> {
         let twice = |n: &usize| fields[..*n].iter().any(|other| other.name() == fields[*n].name());
         if let Some(n) = (0..fields.len()).find(twice) {
             let error = Error::invalid(format!("'{name}' has two columns that are called '{}'", fields[n].name()));
-            return Err(self.text.error_at(error.help("name them apart: SELECT … AS other_name"), place));
+            return Err(self.text.error_at(error.help("give them different names: SELECT … AS other_name"), place));
         }
         let text = all_rows(&name);
         let parsed = nesting::parser().try_with_sql(&text).and_then(|mut parser| parser.parse_query());

@@ -21,12 +21,12 @@ enum Key {
 /// The key of the local time zone, which only Flink's dialect has.
 pub(crate) const TIME_ZONE: &str = "table.local-time-zone";
 
-const EXACTLY_ONCE: &str = "state is always as after each row once";
+const EXACTLY_ONCE: &str = "state is always exactly once";
 const SHELL: &str = "it is about Flink's shell";
 const CLUSTER: &str = "it is about Flink's cluster";
 const PLANNING: &str = "it is about how Flink plans and runs, not about results";
 const STATE: &str =
-    "state of Flink cannot be read: leave it out, and let the pipeline read its topics from where it should begin";
+    "Flink's state cannot be read: leave the setting out, and set where the pipeline starts reading its topics";
 const WORKERS: &str = "`highwater run --workers` says on how many workers a pipeline runs";
 
 /// The keys. A trailing `*` matches any suffix; the first match counts.
@@ -40,7 +40,7 @@ const KEYS: &[(&str, Key)] = &[
     ("execution.checkpointing.num-retained", Setting("checkpoint_retain")),
     ("state.checkpoints.num-retained", Setting("checkpoint_retain")),
     ("execution.checkpointing.mode", Unused(EXACTLY_ONCE)),
-    ("execution.checkpointing.*", Unused("one checkpoint is under way at a time, and none holds rows up")),
+    ("execution.checkpointing.*", Unused("only one checkpoint runs at a time, and it does not block rows")),
     ("parallelism.default", Unused(WORKERS)),
     ("table.exec.resource.default-parallelism", Unused(WORKERS)),
     (TIME_ZONE, Setting(TIME_ZONE)),
@@ -121,10 +121,12 @@ pub(super) fn setting(key: String, mut value: OptionText) -> Result<Kind> {
         }
         Unused(reason) => Ok(Kind::Ignored(format!("setting '{key}' is not needed: {reason}"))),
         Restricted(values, _) if values.iter().any(|only| only.eq_ignore_ascii_case(&value.text)) => {
-            Ok(Kind::Ignored(format!("setting '{key}' says what holds in any case")))
+            Ok(Kind::Ignored(format!("setting '{key}' is not needed: this value is always in effect")))
         }
         Restricted(_, advice) => {
-            let error = Error::invalid(format!("'{}' of setting '{key}' has no equal", value.text)).help(advice);
+            let error =
+                Error::invalid(format!("value '{}' of setting '{key}' has no equivalent in Highwater", value.text))
+                    .help(advice);
             Err(match value.places {
                 Some((_, place)) => error.at(place),
                 None => error,
@@ -189,7 +191,11 @@ mod tests {
             "ONE_PHASE",
             "setting 'table.optimizer.agg-phase-strategy' is not needed",
         );
-        check("table.sql-dialect", "default", "setting 'table.sql-dialect' says what holds");
+        check(
+            "table.sql-dialect",
+            "default",
+            "setting 'table.sql-dialect' is not needed: this value is always in effect",
+        );
         check("execution.runtime-mode", "batch", "write EMIT FINAL");
     }
 }

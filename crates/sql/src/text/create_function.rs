@@ -50,12 +50,12 @@ pub(super) fn parse_create_function(
     };
     let found = parser.peek_token();
     if matches!(&found.token, Token::Word(word) if word.keyword == Keyword::AS) {
-        let error = Error::invalid("functions in Java and Python are not taken");
-        let help = format!("write it in a language that becomes WebAssembly, and declare its arguments: {form}");
+        let error = Error::invalid("functions in Java and Python are not supported");
+        let help = format!("write it in a language that compiles to WebAssembly, and declare its arguments: {form}");
         return wrong_at(error.help(help), at);
     }
     if found.token != Token::LParen {
-        let error = Error::invalid("behind a function's name its arguments stand, in parentheses");
+        let error = Error::invalid("expected the function's arguments, in parentheses, after its name");
         return wrong_at(error.help(format!("write {form}")), at);
     }
     let arguments = parse_typed(text, parser, &mut wrong)?;
@@ -77,16 +77,16 @@ pub(super) fn parse_create_function(
     }
     if arguments.is_empty() {
         let error = Error::invalid("a function takes at least one argument");
-        return wrong_at(error.help("a value that is always the same can stand in the query itself"), at);
+        return wrong_at(error.help("write a constant in the query itself"), at);
     }
     let states = match (aggregate, states) {
         (true, Some((states, _))) if !states.is_empty() => states,
-        (true, Some((_, at))) => return wrong_at(Error::invalid("a state has at least one column"), at),
+        (true, Some((_, at))) => return wrong_at(Error::invalid("STATE needs at least one column"), at),
         (true, None) => return Err(absent("STATE")),
         (false, None) => Vec::new(),
         (false, Some((_, at))) => {
-            let error = Error::invalid("a function of rows has no STATE");
-            return wrong_at(error.help("one value for many rows is given by CREATE AGGREGATE FUNCTION"), at);
+            let error = Error::invalid("a scalar function has no STATE");
+            return wrong_at(error.help("for an aggregate, write CREATE AGGREGATE FUNCTION"), at);
         }
     };
     let returns = returns.ok_or_else(|| absent("RETURNS"))?;
@@ -149,7 +149,7 @@ fn parse_clauses(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Res
             _ => return Ok(clauses),
         };
         if !first {
-            let error = Error::invalid(format!("{word} is said twice"));
+            let error = Error::invalid(format!("{word} is given twice"));
             return Err(Failure::Located(text.error_at(error, clause.span.start)));
         }
     }
@@ -163,9 +163,9 @@ fn check_language(text: Text, name: &Ident) -> Result<(), Failure> {
     let error = Error::invalid(format!("functions in {} are not supported", name.value));
     let help = match nearest(&name.value.to_lowercase(), ["wasm"]) {
         Some(near) => format!("did you mean '{near}'?"),
-        None => "LANGUAGE wasm is: many languages compile to it; a program in Rust can bring along \
-                 functions of its own, too"
-            .to_owned(),
+        None => "use LANGUAGE wasm: many languages compile to it; a Rust program can also register functions of its \
+                 own"
+        .to_owned(),
     };
     Err(Failure::Located(text.error_at(error.help(help), name.span.start)))
 }

@@ -107,8 +107,8 @@ pub(super) fn parse_create_table(text: Text, parser: &mut Parser) -> Result<Crea
     if let Token::Word(word) = &found.token
         && word.keyword == Keyword::AS
     {
-        let error = Error::invalid("this table does not say where its rows are").help(
-            "write WITH ('connector' = '…', …) before AS; for a name of the query alone write CREATE VIEW … AS SELECT …",
+        let error = Error::invalid("this table has no connector").help(
+            "write WITH ('connector' = '…', …) before AS; to only name the query, write CREATE VIEW … AS SELECT …",
         );
         return Err(Failure::Located(text.error_at(error, found.span.start)));
     }
@@ -119,7 +119,7 @@ pub(super) fn parse_create_table(text: Text, parser: &mut Parser) -> Result<Crea
     if !parser.parse_keyword(Keyword::WITH) {
         let found = parser.peek_token();
         let error = match found.token {
-            Token::EOF => Error::invalid("this table does not say where its rows are"),
+            Token::EOF => Error::invalid("this table has no connector"),
             other => Error::invalid(format!("expected WITH, found {other}")),
         };
         let at = if found.span.start.line == 0 { table.name.span.start } else { found.span.start };
@@ -163,7 +163,7 @@ pub(crate) fn parse_element(text: Text, parser: &mut Parser, table: &mut CreateT
         parser.expect_keyword_is(Keyword::AS)?;
         let watermark = WatermarkText { column, value: parser.parse_expr()?, at };
         if table.watermark.replace(watermark).is_some() {
-            wrong(text, table, at, "a table has one watermark");
+            wrong(text, table, at, "a table can have only one watermark");
         }
         return Ok(());
     }
@@ -228,7 +228,7 @@ fn parse_column(text: Text, parser: &mut Parser, table: &mut CreateTable, at: Lo
         }
     }
     let kind = match (computed, metadata) {
-        (Some(_), Some((.., at))) => return refuse(text, at, "a computed column is not METADATA"),
+        (Some(_), Some((.., at))) => return refuse(text, at, "a computed column cannot be METADATA"),
         (None, Some((name, is_virtual, at))) => {
             ColumnKind::Metadata { data_type: data_type.1, nullable, name, is_virtual, at }
         }
@@ -266,7 +266,7 @@ fn parse_not_enforced(parser: &mut Parser) -> bool {
 
 fn set_primary_key(text: Text, table: &mut CreateTable, columns: Vec<Ident>, at: Location) {
     if !table.primary_key.is_empty() {
-        wrong(text, table, at, "a table has one primary key");
+        wrong(text, table, at, "a table can have only one primary key");
     }
     table.primary_key = columns;
 }

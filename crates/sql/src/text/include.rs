@@ -51,7 +51,7 @@ fn insert(text: Text, folder: Option<&Path>, seen: &mut Vec<PathBuf>) -> Result<
             let sql = std::fs::read(&path).map_err(|error| Error::invalid(error.to_string())).and_then(text::decode);
             let sql = sql.map_err(|error| {
                 let error = Error::invalid(format!("'{}' cannot be read: {}", path.display(), error.message()));
-                text.error_over(error.help("a file is named as it lies from the folder of this one"), file.span)
+                text.error_over(error.help("the path is relative to the folder of this file"), file.span)
             })?;
             let name = path.display().to_string();
             let own = insert(Text { name: &name, sql: &sql }, None, seen)?;

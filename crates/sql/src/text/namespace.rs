@@ -30,7 +30,8 @@ impl Default for Namespaces {
 
 const DEFAULT_DATABASE: &str = "default_database";
 
-const ONE_PLACE: &str = "leave it out: all tables of a text are in one place, and each is declared by CREATE TABLE";
+const ONE_PLACE: &str =
+    "leave it out: all tables of a definition share one namespace, and each is declared by CREATE TABLE";
 
 impl Namespaces {
     /// Reads a statement about catalogs or databases, or a DROP IF EXISTS of a name for which `is_declared` is false. None for any other

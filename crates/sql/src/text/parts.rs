@@ -30,9 +30,12 @@ pub(crate) fn parse_name(text: Text, parser: &mut Parser) -> Result<Ident, Failu
     let ObjectName(parts) = parser.parse_object_name(false)?;
     match <[_; 1]>::try_from(parts).ok().and_then(|[part]| part.as_ident().cloned()) {
         Some(name) => Ok(name),
-        None => Err(Failure::Located(
-            text.error_at(Error::invalid("a name has one part here: there are no catalogs or schemas"), at),
-        )),
+        None => {
+            Err(Failure::Located(text.error_at(
+                Error::invalid("qualified names are not supported here: there are no catalogs or schemas"),
+                at,
+            )))
+        }
     }
 }
 

@@ -100,8 +100,8 @@ impl Text<'_> {
     /// Rephrases a tokenizer's error and puts it at its place.
     pub(crate) fn tokenizer_error(&self, error: &TokenizerError) -> Error {
         let rewritten = match error.message.as_str() {
-            "Unterminated string literal" => Error::invalid("this text has no end")
-                .help("add the ' that ends it; a ' inside of a text is written twice"),
+            "Unterminated string literal" => Error::invalid("this string literal is not closed")
+                .help("add the closing '; a ' inside a string is written twice"),
             "Unexpected EOF while in a multi-line comment" => {
                 Error::invalid("a comment is not closed").help("add */ at its end")
             }

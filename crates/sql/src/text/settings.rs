@@ -148,8 +148,8 @@ pub fn is_named(text: Text) -> bool {
 pub(crate) fn set(settings: &mut Settings, dialect: &mut Dialect, key: &str, value: OptionText) -> Result<()> {
     if key == configuration::TIME_ZONE {
         // in Flink's dialect the session takes this key itself
-        let error = Error::invalid(format!("the time zone '{}' needs a file of SQL in Flink's dialect", value.text))
-            .help("add SET 'dialect' = 'flink', or write ts AT TIME ZONE 'Europe/Berlin' where the time of a place is meant");
+        let error = Error::invalid(format!("the time zone '{}' needs a SQL file in Flink's dialect", value.text))
+            .help("add SET 'dialect' = 'flink', or write ts AT TIME ZONE 'Europe/Berlin' where local time is meant");
         return if configuration::is_utc(&value.text) { Ok(()) } else { Err(at_value(error, &value)) };
     }
     let given = Options::settings([(key.to_lowercase(), value)]);
@@ -263,7 +263,7 @@ fn interval(value: &str) -> Result<Interval> {
         None => humantime::parse_duration(value).ok().filter(|every| !every.is_zero()).map(Interval::Every),
     };
     interval.ok_or_else(|| {
-        Error::invalid(format!("'{value}' is not a distance between checkpoints"))
+        Error::invalid(format!("'{value}' is not a checkpoint interval"))
             .help("write a duration such as '10 s' or a number of epochs such as '20 epochs'")
     })
 }

@@ -316,7 +316,7 @@ fn parse_create(text: Text, parser: &mut Parser, ending: &TrailingClauses) -> Re
         let found = parser.peek_token();
         if matches!(&found.token, Token::Word(word) if word.keyword == Keyword::TABLE) {
             let error = Error::invalid("CREATE MATERIALIZED TABLE is not supported");
-            let help = "CREATE MATERIALIZED VIEW is kept up to date, too: always, so it has no FRESHNESS";
+            let help = "use CREATE MATERIALIZED VIEW: it is always up to date, so it has no FRESHNESS";
             return Err(Failure::Located(text.error_at(error.help(help), found.span.start)));
         }
         parser.expect_keyword_is(Keyword::VIEW)?;
@@ -339,7 +339,7 @@ fn parse_create(text: Text, parser: &mut Parser, ending: &TrailingClauses) -> Re
     }
     let found = parser.peek_token();
     let error = Error::invalid(format!("CREATE {found} is not supported"))
-        .help("CREATE TABLE, CREATE VIEW, CREATE MATERIALIZED VIEW and CREATE FUNCTION are");
+        .help("the supported forms are CREATE TABLE, CREATE VIEW, CREATE MATERIALIZED VIEW and CREATE FUNCTION");
     Err(Failure::Located(text.error_at(error, found.span.start)))
 }
 
@@ -380,10 +380,10 @@ fn instead_of(token: &Token) -> &'static str {
     let Token::Word(word) = token else { return STATEMENTS };
     match word.keyword {
         Keyword::UPDATE | Keyword::DELETE | Keyword::MERGE | Keyword::TRUNCATE => {
-            "rows that are written stay; into a table with a PRIMARY KEY an INSERT writes the newest row of each key"
+            "written rows cannot be changed; an INSERT into a table with a PRIMARY KEY upserts the newest row of each key"
         }
         Keyword::DROP | Keyword::ALTER => {
-            "a definition creates nothing outside, so nothing is dropped or altered: change its CREATE TABLE"
+            "a definition creates nothing in external systems, so there is nothing to drop or alter: change its CREATE TABLE"
         }
         Keyword::SHOW | Keyword::DESCRIBE | Keyword::DESC => {
             "`highwater tables FILE` shows tables, and so does the shell `highwater sql FILE`"

@@ -91,7 +91,7 @@ pub(super) fn refuse_trailing_clauses(text: Text, ending: &TrailingClauses, what
     let late = ending.late.as_ref().map(|table| ("LATE INTO", table.span.start));
     let Some((clause, at)) = emit.or(lateness).or(late) else { return Ok(()) };
     let help = match what.contains("MATERIALIZED") {
-        true => "leave it out: who reads the view sees every change",
+        true => "leave it out: readers of the view see every change",
         false => "write it at the end of the INSERT",
     };
     let error = Error::invalid(format!("{clause} does not belong to {what}")).help(help);

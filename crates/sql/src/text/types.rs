@@ -162,7 +162,8 @@ pub(crate) fn is_ltz(name: &str) -> bool {
 fn micros(precision: &Option<u64>) -> Result<(), Error> {
     match precision {
         Some(digits) if *digits > 9 => {
-            Err(Error::invalid(format!("a precision of {digits} is not supported")).help("9 is the most: nanoseconds"))
+            Err(Error::invalid(format!("a precision of {digits} is not supported"))
+                .help("the maximum is 9: nanoseconds"))
         }
         _ => Ok(()),
     }

@@ -58,7 +58,9 @@ impl Reader {
         };
         match parts.iter().find(unreadable) {
             Some(_) => {
-                exec_err!("no time can be read by the pattern '{pattern}': use the letters y M d D H h a m s S E X")
+                exec_err!(
+                    "the pattern '{pattern}' cannot be used to parse a time: use the letters y M d D H h a m s S E X"
+                )
             }
             None => Ok(Reader { parts, parse_mode }),
         }

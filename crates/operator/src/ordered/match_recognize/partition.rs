@@ -196,8 +196,10 @@ fn rows_until(counts: &[u32], spec: &Matching) -> Result<usize> {
         }
     };
     if rows == 0 {
-        return Err(Error::data("AFTER MATCH SKIP goes to the first row of a match, which would be found for ever")
-            .help("skip to a later variable, or write AFTER MATCH SKIP TO NEXT ROW"));
+        return Err(Error::data(
+            "AFTER MATCH SKIP goes to the first row of a match, so the same match would repeat for ever",
+        )
+        .help("skip to a later variable, or write AFTER MATCH SKIP TO NEXT ROW"));
     }
     Ok(rows as usize)
 }

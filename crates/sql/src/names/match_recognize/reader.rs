@@ -114,7 +114,7 @@ impl Reader<'_> {
             _ => Err(at(
                 expr,
                 Error::invalid(format!("{clause} of MATCH_RECOGNIZE takes columns, not expressions"))
-                    .help("compute it in a query that stands in the table's place: FROM (SELECT …) MATCH_RECOGNIZE"),
+                    .help("compute it in a subquery in place of the table: FROM (SELECT …) MATCH_RECOGNIZE"),
             )),
         }
     }
@@ -135,7 +135,7 @@ impl Reader<'_> {
         }
         let data_type = self.input.field_from_column(&order[0].0)?.data_type();
         if !matches!(data_type, DataType::Timestamp(..)) || order[0].1.descending {
-            let error = Error::invalid("a pattern is matched in the order of event time, the earliest row first");
+            let error = Error::invalid("the ORDER BY of MATCH_RECOGNIZE must begin with event time, ascending");
             return Err(at(&first.expr, error.help(help)));
         }
         Ok(order)
@@ -185,7 +185,7 @@ impl Reader<'_> {
         let mut found = named.found.into_iter();
         match (found.next(), found.next()) {
             (variable, None) => Ok(variable.flatten()),
-            _ => Err(at(value, Error::invalid("this value names rows of several variables")
+            _ => Err(at(value, Error::invalid("this expression refers to several pattern variables")
                 .help("FIRST, LAST and aggregates look at one row at a time: compute with their results, as in SUM(A.x) + SUM(B.x)"))),
         }
     }

@@ -96,8 +96,8 @@ fn aligned(windows: Windows, zone: Tz) -> Result<Windows> {
 }
 
 fn unsupported(reason: String) -> datafusion_common::DataFusionError {
-    let help = "let the windows go by local time: declare local_ts AS CAST(ts AS TIMESTAMP(3)) and the WATERMARK FOR it, \
-                with an hour more of delay if clocks are set back there";
+    let help = "use local time for the windows: declare local_ts AS CAST(ts AS TIMESTAMP(3)) and the WATERMARK FOR \
+                it, with an hour more of delay if clocks are set back there";
     to_datafusion(Error::invalid(reason).help(help))
 }
 

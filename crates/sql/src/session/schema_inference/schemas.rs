@@ -13,7 +13,7 @@ pub fn avro_columns(schema: &str) -> Result<Vec<(String, String)>> {
 
 /// As [`avro_columns`]. `write` writes the names of nested fields.
 pub(super) fn record_columns(schema: &str, write: fn(&str) -> String) -> Result<Vec<(String, String)>> {
-    let wrong = || Error::data("the schema of the messages is not that of a record in Avro");
+    let wrong = || Error::data("the schema of the messages is not an Avro record");
     let schema: Value = serde_json::from_str(schema).map_err(|_| wrong())?;
     let mut named = Map::new();
     let fields = changed(&schema).unwrap_or(&schema)["fields"].as_array().ok_or_else(wrong)?;

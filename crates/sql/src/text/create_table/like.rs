@@ -112,9 +112,8 @@ pub(in crate::text) fn resolve(text: Text, statements: &mut [Statement]) {
             None => {
                 let error = match before.iter().find(|statement| declared(statement)).map(|found| &found.kind) {
                     Some(Kind::Wrong(..)) => Error::invalid(format!("table '{name}' has an error itself")),
-                    Some(_) => {
-                        Error::invalid(format!("'{name}' is no table")).help("LIKE takes a table of CREATE TABLE")
-                    }
+                    Some(_) => Error::invalid(format!("'{name}' is no table"))
+                        .help("LIKE takes a table that is declared by CREATE TABLE"),
                     None => {
                         Error::invalid(format!("there is no table '{name}' before this one")).help("declare it first")
                     }
