@@ -391,7 +391,7 @@ fn what_cannot_take_or_carry_changes_is_refused_by_name() {
             "{source} {} INSERT INTO w SELECT id, name FROM t;",
             file("id BIGINT, name STRING, PRIMARY KEY (name)", "debezium-json")
         ),
-        &["told apart by the PRIMARY KEY of its source", "declare PRIMARY KEY (id) NOT ENFORCED"],
+        &["keyed by the PRIMARY KEY of its source", "declare PRIMARY KEY (id) NOT ENFORCED"],
     );
     let trusted = format!(
         "{unkeyed} {} INSERT INTO w SELECT id, name FROM t;",
@@ -426,7 +426,7 @@ fn what_cannot_take_or_carry_changes_is_refused_by_name() {
             "CREATE TABLE k (id BIGINT) WITH ('connector' = 'kafka', 'topic' = 'k', 'properties.bootstrap.servers' = 'localhost:1', \
              'format' = 'json', 'scan.changelog' = 'upsert'); {out} SELECT id FROM k;"
         ),
-        &["the table has no PRIMARY KEY", "NOT ENFORCED"],
+        &["an upsert table needs a PRIMARY KEY", "NOT ENFORCED"],
     );
 }
 

@@ -774,8 +774,14 @@ fn a_partition_that_cannot_be_is_refused() {
     };
     assert_eq!(failure("x/", "wrd"), "option 'partition.by': there is no column 'wrd' / did you mean 'word'?");
     assert_eq!(failure("x/", "n;n"), "option 'partition.by': column 'n' is there twice / ");
-    assert_eq!(failure("x/", "n;word"), "option 'partition.by': no column would be left for the files / ");
-    assert_eq!(failure("x", "n"), "option 'path': partitions are directories, and this is a file / write 'x/'");
+    assert_eq!(
+        failure("x/", "n;word"),
+        "option 'partition.by': all columns are partition columns, so none is left for the files / "
+    );
+    assert_eq!(
+        failure("x", "n"),
+        "option 'path': a partitioned table needs a directory, but 'path' names a file / write 'x/'"
+    );
     // a file whose path does not say the value
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("in.jsonl");
@@ -790,10 +796,10 @@ fn a_partition_that_cannot_be_is_refused() {
     };
     drop(path);
     assert_eq!(read_it("n=7/in").unwrap(), ["to|7"]);
-    assert_eq!(read_it("n=x/in").unwrap_err(), "file \"DIR/n=x/in\": directory \"n=x\" is no BIGINT");
+    assert_eq!(read_it("n=x/in").unwrap_err(), "file \"DIR/n=x/in\": directory \"n=x\" is not a valid BIGINT");
     assert_eq!(
         read_it("m=7/in").unwrap_err(),
-        "file \"DIR/m=7/in\": no directory in its path is called \"n=…\", after column \"n\""
+        "file \"DIR/m=7/in\": its path has no directory \"n=…\" for partition column \"n\""
     );
 }
 
@@ -980,7 +986,7 @@ fn a_file_is_followed_line_by_line() {
     fs::write(&path, "a\nb\n").unwrap();
     assert_eq!(next_rows(&mut *split, &clock), ["b"]);
     fs::write(&path, "longer than it was\nc\n").unwrap();
-    let anew = "it was written anew: what was read of it is not there any more";
+    let anew = "it was overwritten: the content that was read is gone";
     assert_eq!(next_rows(&mut *split, &clock), [format!("log\": {anew}")]);
     fs::write(&path, "a\n").unwrap();
     let log = text_file(&path, &follow).unwrap();
@@ -1011,7 +1017,7 @@ fn a_file_is_followed_line_by_line() {
         failure("-", &[("format", "text")]),
         "option 'scan.follow': standard input is read to its end in any case"
     );
-    let grows_not = "option 'scan.follow': a file of this kind does not grow";
+    let grows_not = "option 'scan.follow': a file of this kind cannot be followed as it grows";
     assert_eq!(failure("x.parquet", &[("format", "parquet")]), grows_not);
     assert_eq!(failure("x.gz", &[("format", "text")]), grows_not);
 }

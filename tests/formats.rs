@@ -292,7 +292,7 @@ fn bad_json_is_explained() {
         b"{\"n\":1,\"t\":\"\xff\"}",
         "not UTF-8 at byte 12 of the record: convert it, perhaps with iconv -f WINDOWS-1252 -t UTF-8",
     );
-    check(b"{\"n\":1,\"t\":\"\\ud800\"}", "column \"t\": \\ud800 is no character");
+    check(b"{\"n\":1,\"t\":\"\\ud800\"}", "column \"t\": \\ud800 is not a valid Unicode escape");
     let deep = [b"{\"n\":1,\"x\":".to_vec(), b"[".repeat(10_000), b"]".repeat(10_000), b"}".to_vec()].concat();
     check(&deep, "arrays and objects are nested more than 512 deep");
     let open = [b"{\"n\":".to_vec(), b"[".repeat(1_000_000)].concat();

@@ -317,7 +317,7 @@ fn reading_starts_where_it_is_told(bootstrap: &str) {
         refused("partition:0,offset:9;partition:1,offset:0")
             .contains("partition 0: offset 9 is not in the partition, which holds 0 up to 3")
     );
-    assert!(refused("partition:0,offset:1").contains("says nothing of partition 1"));
+    assert!(refused("partition:0,offset:1").contains("has no offset for partition 1"));
     assert!(
         refused("partition:0,offset:1;partition:7,offset:1").contains("there is no partition 7; the last one is 1")
     );
@@ -764,7 +764,7 @@ fn a_definition_that_cannot_work_is_refused() {
         refused(&[("scan.startup.mode", "timestamp")]).starts_with("option 'scan.startup.timestamp-millis' is missing")
     );
     let offsets = |text| refused(&[("scan.bounded.mode", "specific-offsets"), ("scan.bounded.specific-offsets", text)]);
-    assert!(offsets("0:1").contains("'0:1' does not read 'partition:0,offset:42'"));
+    assert!(offsets("0:1").contains("'0:1' does not have the form 'partition:0,offset:42'"));
     assert!(offsets("partition:0,offset:1;partition:0,offset:2").contains("partition 0 is given twice"));
     assert!(refused(&[("topic", "a;b; a")]).contains("\"a\" is given twice"));
     assert!(refused(&[("topic", "a topic")]).contains("'a topic' is not a topic's name"));
@@ -778,9 +778,9 @@ fn a_definition_that_cannot_work_is_refused() {
     let apart = ("value.fields-include", "EXCEPT_KEY");
     assert!(
         refused(&[("key.fields", "line"), ("key.fields-prefix", "k_"), apart])
-            .contains("\"line\" of the key does not start")
+            .contains("key column \"line\" does not start")
     );
-    assert!(refused(&[("topic-pattern", "w.*")]).contains("the topic is given, too"));
+    assert!(refused(&[("topic-pattern", "w.*")]).contains("it cannot be combined with 'topic'"));
     assert!(refused(&[("scan.topic-partition-discovery.interval", "0s")]).contains("it cannot be zero"));
     let number = table(
         &[("n", DataType::Int64)],

@@ -553,12 +553,12 @@ fn topics_have_their_schemas_in_a_registry() {
         &Builtin::default(),
     );
     let error = error.err().unwrap().to_string();
-    assert!(error.contains("for all to see") && !error.contains("pass@"), "{error}");
+    assert!(error.contains("visible to everyone") && !error.contains("pass@"), "{error}");
 
     // who is not known gets a reason
     let stranger = Place { login: "", folder: tempfile::tempdir().unwrap(), ..place };
     let error = stranger.read("id BIGINT", topic, "avro", "").unwrap_err();
-    assert!(error.to_string().contains("refuses to answer: 401"), "{error}");
+    assert!(error.to_string().contains("denies access: 401"), "{error}");
     // nobody there
     let closed = ClosedPort::new();
     let nobody = Place { url: format!("http://{}", closed.address), folder: tempfile::tempdir().unwrap(), ..stranger };

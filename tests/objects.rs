@@ -448,11 +448,14 @@ fn formats_of_files_are_refused_where_there_are_records_and_the_other_way_round(
     };
     let help =
         "use it with connector 'file'; records can be json, csv, raw, debezium-json, debezium-avro, avro or protobuf";
-    assert_eq!(kafka("parquet"), format!("format 'parquet' is one of files, and here are records / {help}"));
+    assert_eq!(
+        kafka("parquet"),
+        format!("format 'parquet' is a file format, but this connector carries single records / {help}")
+    );
     let error = source(&table(&schema, "x", "protobuf", &[]), &[0]).err().unwrap();
-    assert_eq!(error.to_string(), "format 'protobuf' is one of records in topics, and a file is no such");
+    assert_eq!(error.to_string(), "format 'protobuf' is for records in topics, not for files");
     let error = source(&table(&schema, "-", "avro", &[]), &[0]).err().unwrap();
-    assert_eq!(error.to_string(), "option 'path': files of rows are not read from standard input");
+    assert_eq!(error.to_string(), "option 'path': Parquet and Avro cannot be read from standard input");
 
     let unnamed = self::schema(&[("a b", DataType::Int64)]);
     let input = SinkInput { schema: Arc::clone(&unnamed), updating: false };

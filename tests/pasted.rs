@@ -112,7 +112,7 @@ fn what_became_of_options_is_noted() {
         [
             "table \"totals\": connector 'upsert-kafka' is 'kafka' with 'scan.changelog' = 'upsert'",
             "table \"totals\": option 'sink.parallelism' is not needed: all workers of the run share the work",
-            "table \"totals\": option 'value.json.fail-on-missing-field' says what holds in any case",
+            "table \"totals\": option 'value.json.fail-on-missing-field' is not needed: this value is always in effect",
         ]
     );
 }

@@ -306,7 +306,7 @@ fn a_file_that_is_no_longer_what_it_was_is_refused_or_left() {
         format!("file \"DIR/a\": it had 8 bytes and has only 6 now; it was read up to byte 4 / {help}")
     );
     fs::write(&path, "6\n7\n8\n9\n10\n").unwrap();
-    let anew = "it was written anew: what was read of it is not there any more";
+    let anew = "it was overwritten: the content that was read is gone";
     assert_eq!(refused(), format!("file \"DIR/a\": {anew}; it was read up to byte 4 / {help}"));
     fs::write(directory.path().join("b"), "1\n2\n3\n4\n").unwrap();
     fs::rename(directory.path().join("b"), &path).unwrap();
@@ -368,7 +368,7 @@ fn what_comes_once_cannot_be_read_again() {
                 .map(|mut all| all.remove(0))
         };
         let error = said(directory.path(), &resume(Some(5), false).unwrap_err());
-        let expected = "what was read of it before the restart cannot be read again, nor what was on its way / start anew, or accept the gap to go on with what comes now; a file or a topic can be read on after a restart";
+        let expected = "a stream cannot be read again after a restart: what was read before and what was in flight are lost / start anew, or accept the gap to go on with new input; a file or a topic can be resumed after a restart";
         assert_eq!(error, format!("{place}: {expected}"));
         assert_eq!(resume(Some(5), true).unwrap(), SplitStart::whole(&name));
         let ended = resume(Some(u64::MAX), false).unwrap();

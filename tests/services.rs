@@ -198,7 +198,7 @@ fn a_service_that_says_when_to_come_back_is_asked_again_then() {
         let (kind, said) =
             outcome(&words(&["abc"]), &sizes(&format!("{}/{{word}}", web.address), &options)).unwrap_err();
         assert_eq!(kind, ErrorKind::Unavailable);
-        assert!(said.contains("429") && said.contains("to be asked again after "), "{said}");
+        assert!(said.contains("429") && said.contains(", retry after "), "{said}");
         assert_eq!(web.take_asked().len(), 1);
     }
 }

@@ -208,12 +208,12 @@ fn tables_and_values_that_do_not_fit_are_named() {
     for (table, column, said) in [
         ("absent", "txt STRING", "does not exist"),
         ("strict", "other STRING", "there is no column 'other'"),
-        ("strict", "txt INT", "column 'txt': it is INT here and text there"),
+        ("strict", "txt INT", "column 'txt': it is declared as INT, but is text in Cassandra"),
         ("strict", "u STRING", "id = '2': column 'u': 'x' is no uuid"),
         ("strict", "n INT", "id = '2': column 'n': a value does not fit"),
-        ("strict", "l ARRAY<INT>", "id = '2': column 'l': a collection there cannot hold NULL"),
+        ("strict", "l ARRAY<INT>", "id = '2': column 'l': a Cassandra collection cannot hold NULL"),
         ("counts", "n BIGINT", "a counter cannot be written"),
-        ("clustered", "txt STRING", "the primary key there is (txt, id)"),
+        ("clustered", "txt STRING", "the primary key in Cassandra is (txt, id)"),
     ] {
         writing(&format!("id BIGINT, {column}"), &node.options(table), &rows).fails(&[&node.0.address, table, said]);
     }

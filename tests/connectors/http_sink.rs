@@ -144,7 +144,7 @@ fn a_refused_row_ends_the_run_until_it_may_be_left_out() {
         service.applied().into_iter().find(|request| request.line.starts_with("PUT /a%2F%C3%A9?token=s3")).unwrap();
     assert_eq!(first.headers["authorization"], "Bearer s3 cr:t");
     assert_eq!(first.headers["content-type"], "application/x-own");
-    writing("id STRING", &options, &[json!({"id": ".."})]).fails(&["id = '..'", "no address can have"]);
+    writing("id STRING", &options, &[json!({"id": ".."})]).fails(&["id = '..'", "a path segment cannot be empty"]);
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn the_benchmark_sends_the_same_rows_as_its_bare_client() {
 fn wrong_definitions_are_refused() {
     for (more, said) in [
         ("'delivery' = 'exactly-once'", "may write a record again"),
-        ("'http.sink.request.batch.size' = '2'", "a request has several rows"),
+        ("'http.sink.request.batch.size' = '2'", "cannot be used with batches of rows"),
         ("'http.sink.retry-codes' = '4xx'", "'4xx' is no status"),
         ("'http.sink.header.Idempotency-Key' = 'a'", "no header that can be set"),
     ] {

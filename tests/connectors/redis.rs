@@ -223,13 +223,13 @@ fn certificates_and_passwords_are_checked() {
 #[test]
 fn wrong_definitions_are_refused() {
     for (nodes, prefix, more, said) in [
-        ("http://h", "k", RAW, "no address of Redis"),
-        ("redis://:secret@h", "k", RAW, "for all to see"),
+        ("http://h", "k", RAW, "not a Redis address"),
+        ("redis://:secret@h", "k", RAW, "visible to everyone"),
         ("h", "{name}", RAW, "no column 'name'"),
         ("h", "}", RAW, "not in pairs"),
         ("h", "{id}{txt}", HASH, "no separator"),
         ("h", "{txt}", HASH, "not the table's PRIMARY KEY"),
-        ("h", "k", "'format' = 'debezium-json'", "not a change"),
+        ("h", "k", "'format' = 'debezium-json'", "cannot use a changelog format"),
         ("h", "k", "'format' = 'json', 'sink.ttl' = '0 s'", "it is 0"),
     ] {
         assert_says(&mistake(&options(nodes, prefix, more)), &[said]);

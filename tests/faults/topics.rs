@@ -157,7 +157,8 @@ fn records_that_their_topic_refuses_for_good_stop_it_until_a_person_leaves_them_
     for _ in 0..2 {
         let (code, err) = job.run(ONE);
         assert_eq!(code, 3, "{err}");
-        for part in ["table \"copies\"", &output, "refuses a record for good", "max.message.bytes", "--skip-refused"] {
+        for part in ["table \"copies\"", &output, "permanently rejects a record", "max.message.bytes", "--skip-refused"]
+        {
             assert!(err.contains(part), "{part} is not in {err}");
         }
     }

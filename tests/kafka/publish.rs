@@ -492,7 +492,7 @@ pub fn records_that_are_refused_for_good_can_be_left_out(bootstrap: &str) {
             // the broker may not know its new setting yet
             Err(error) => {
                 assert_eq!(error.kind(), ErrorKind::Data, "{error:?}");
-                assert!(said(&error).contains("refuses a record for good"), "{}", said(&error));
+                assert!(said(&error).contains("permanently rejects a record"), "{}", said(&error));
                 left_out.push(publisher.refused().expect("it can tell which"));
             }
         }

@@ -133,7 +133,7 @@ fn every_door_opens_to_who_has_the_key_and_to_nobody_else() {
         assert_eq!(
             refusal(&sasl, &absent),
             "option 'properties.sasl.password': file '/no/such/password' cannot be read: No such file or directory (os \
-             error 2) / is it where the pipeline runs?"
+             error 2) / does the file exist where the pipeline runs?"
         );
 
         let all = door.sasl(true, "PLAIN", "alice-secret");

@@ -44,7 +44,7 @@ pub fn a_pattern_fits_topics_and_new_ones_are_found(bootstrap: &str) {
     assert_eq!(read_all(&bounded), [vec!["first", "second"], vec!["old"], vec![]]);
     let none = pattern(bootstrap, &format!("{prefix}-[xy]"), &[TO_THE_END]);
     let error = none.splits(&context()).unwrap_err();
-    assert!(error.to_string().contains(&format!("fits the pattern '{prefix}-[xy]'")), "{error}");
+    assert!(error.to_string().contains(&format!("matches the pattern '{prefix}-[xy]'")), "{error}");
 }
 
 pub fn new_partitions_are_found(bootstrap: &str) {

@@ -168,9 +168,14 @@ fn a_table_that_does_not_fit_is_refused_before_there_are_rows() {
         "column \"price\" is numeric there, and DOUBLE here",
     );
     let price = ("price", DataType::Decimal128(10, 3));
-    check(&[price, needed.clone()], &[], &[], "column \"price\" keeps 2 digits behind the point, and has 3 here");
-    check(&[("twice", DataType::Int64), needed.clone()], &[], &[], "column \"twice\" is GENERATED there");
-    check(&[id], &[], &[], "column \"needed\" there is NOT NULL, and this table does not write it");
+    check(
+        &[price, needed.clone()],
+        &[],
+        &[],
+        "column \"price\" has scale 2 in PostgreSQL, but is declared with scale 3",
+    );
+    check(&[("twice", DataType::Int64), needed.clone()], &[], &[], "column \"twice\" is GENERATED in PostgreSQL");
+    check(&[id], &[], &[], "column \"needed\" is NOT NULL in PostgreSQL, and this table does not write it");
     check(&whole, &[1], &[], &format!("ALTER TABLE \"public\".\"{name}\" ADD PRIMARY KEY (\"needed\")"));
     let reader = format!("reader_{name}");
     check(
@@ -224,8 +229,8 @@ fn values_that_do_not_fit_are_refused_with_their_row() {
         uuid,
         "row with id = 2: column \"short\": the text has 4 characters, and there is room for 3",
     );
-    check(2, "\0", Some(""), uuid, "column \"short\": the text has a character 0");
-    check(2, "", None, uuid, "row with id = 2: column \"must\": it is NULL, and NOT NULL there");
+    check(2, "\0", Some(""), uuid, "column \"short\": the text has a NUL character");
+    check(2, "", None, uuid, "row with id = 2: column \"must\": it is NULL, but the column is NOT NULL in PostgreSQL");
     check(2, "", Some(""), "x", "row with id = 2: invalid input syntax for type uuid: \"x\"");
     check(13, "", Some(""), uuid, "row with id = 13: new row for relation");
     assert_eq!(server.sql(&format!("SELECT count(*) FROM {name}")), "0", "a transaction is written whole");

@@ -199,7 +199,7 @@ fn tables_that_cannot_be_followed_are_refused_and_left_as_they_are() {
     for (name, columns, more, expected) in [
         ("bare", KEYED, "", "ALTER TABLE bare REPLICA IDENTITY FULL"),
         ("bare", "g INT", INSERTS, "is GENERATED"),
-        ("bare", "v DATE", INSERTS, "is text there, and DATE here"),
+        ("bare", "v DATE", INSERTS, "is text in PostgreSQL, but is declared as DATE"),
         ("bare", "id INT", ", 'slot.name' = 'A b'", "small letters"),
         ("seen", KEYED, "", "no changes of views"),
         ("keyed", "id INT", "", "declare PRIMARY KEY (id)"),

@@ -445,8 +445,8 @@ impl Desk {
 
 fn failure(refusal: Refusal) -> Error {
     match refusal {
-        Refusal::Fenced => Error::new(ErrorKind::Fenced, "another publishes this shard, or it took too long"),
-        other => Error::unavailable(format!("it is not known what is published: {other:?}")),
+        Refusal::Fenced => Error::new(ErrorKind::Fenced, "another process publishes this shard, or it took too long"),
+        other => Error::unavailable(format!("the outcome of the transaction is unknown: {other:?}")),
     }
 }
 

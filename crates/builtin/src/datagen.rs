@@ -620,11 +620,11 @@ mod tests {
         check(&[("fields.small.null-rate", "1.1")], "option 'fields.small.null-rate': from 0 to 1 are possible");
         check(
             &[("fields.part.distribution", "zipf")],
-            "option 'fields.part.distribution': 'zipf' is not one of uniform, normal, exponential, which this column can have",
+            "option 'fields.part.distribution': 'zipf' is not one of the distributions that this column can have: uniform, normal, exponential",
         );
         check(
             &[("fields.line.distribution", "normal"), ("fields.line.mean", "1e9")],
-            "option 'fields.line.distribution': no value would be likely enough to come",
+            "option 'fields.line.distribution': the distribution gives every value a probability of 0",
         );
         check(
             &[("fields.part.distribution", "normal"), ("fields.part.deviation", "-1")],

@@ -173,7 +173,7 @@ impl Address {
             return Err(wrong("it does not begin with http:// or https://"));
         }
         if url.split(['/', '?']).nth(2).is_some_and(|host| host.contains('@')) {
-            return Err(wrong("a password in an address is for all to see").help("use 'http.authorization'"));
+            return Err(wrong("a password in a URL is visible to everyone").help("use 'http.authorization'"));
         }
         let segments =
             segments(url).map_err(|reason| wrong(&reason).help("write {column}, and nothing else in braces"))?;
@@ -185,7 +185,7 @@ impl Address {
                 let error = wrong(&format!("the table has no column '{name}'"));
                 return Err(match nearest(name, names) {
                     Some(near) => error.help(format!("did you mean {{{near}}}?")),
-                    None => error.help("in braces stands the name of a column"),
+                    None => error.help("braces must contain the name of a column"),
                 });
             };
             if !has_one_text(table.schema.field(column).data_type()) {
@@ -223,7 +223,7 @@ impl HttpLookup {
         let Address { url, parts, columns: named } = Address::read(table)?;
         if named.is_empty() {
             return Err(options
-                .wrong(&URL, "no column stands in it, so every row would get the same answer")
+                .wrong(&URL, "it has no {column} placeholder, so every row would get the same response")
                 .help("put the key there: 'http://host/customers/{name}'"));
         }
         let mut wanted = [columns, &named].concat();
@@ -234,7 +234,7 @@ impl HttpLookup {
         let key: Vec<usize> = named.iter().map(place).collect();
         let format = options.format("")?;
         if format.changes() {
-            return Err(options.wrong(&highwater_connector::formats::FORMAT, "an answer is a row, not a change of one"));
+            return Err(options.wrong(&highwater_connector::formats::FORMAT, "a lookup cannot use a changelog format"));
         }
         let values: Vec<usize> = (0..schema.fields().len()).filter(|column| !key.contains(column)).collect();
         let service = Service {
@@ -319,9 +319,9 @@ impl HttpClient {
         let url = Url::parse(&url).map_err(|error| place(Error::invalid(format!("it is not an address: {error}"))))?;
         let body = service.retry.run(self.clock.as_ref(), || self.send(url.clone()));
         let body = body.map_err(|error| match error.kind() {
-            ErrorKind::Unavailable => place(error.help(
-                "look whether the service answers; 'lookup.retries' and 'lookup.timeout' say how patient the table is",
-            )),
+            ErrorKind::Unavailable => {
+                place(error.help("check that the service answers, or raise 'lookup.retries' and 'lookup.timeout'"))
+            }
             _ => place(error),
         })?;
         self.row(key, body).map_err(place)
@@ -335,7 +335,7 @@ impl HttpClient {
         self.decoder.prepare(&record)?;
         let row = self.decoder.decode(&record);
         let row = row.map_err(|bad| {
-            let help = "an answer is one record of the table's 'format'";
+            let help = "a response must be one record in the table's 'format'";
             Error::new(ErrorKind::Data, format!("the answer cannot be read: {}", bad.reason)).help(help)
         })?;
         let mut columns: Vec<Option<ArrayRef>> = vec![None; schema.fields().len()];
@@ -381,11 +381,13 @@ impl HttpClient {
                     return Err(Failure::of_status(status, response.headers(), self.clock.wall()));
                 }
                 StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                    let error = Error::invalid(format!("it refuses to answer: {status}"));
+                    let error = Error::invalid(format!("the service denies access: {status}"));
                     return Err(error.help("look at 'http.authorization'").into());
                 }
                 _ if !status.is_success() => {
-                    return Err(Error::invalid(format!("no answer but {status}")).help("look at 'url'").into());
+                    return Err(Error::invalid(format!("the service answered with status {status}"))
+                        .help("look at 'url'")
+                        .into());
                 }
                 _ => {}
             }
@@ -451,7 +453,7 @@ fn segments(url: &str) -> std::result::Result<Vec<Segment>, String> {
         _ => "",
     };
     if !host.contains(['/', '?']) && found.len() > 1 {
-        return Err("the service's own address depends on the key".into());
+        return Err("a {column} placeholder cannot be in the host or port".into());
     }
     Ok(found)
 }
@@ -479,7 +481,7 @@ mod tests {
         assert_eq!(display("http://h/a"), "http://h/a");
         assert_eq!(display("http://h/{a"), "a { has no } behind it");
         assert_eq!(display("http://h/a}"), "a } has no { before it");
-        assert_eq!(display("http://{a}.h/x"), "the service's own address depends on the key");
+        assert_eq!(display("http://{a}.h/x"), "a {column} placeholder cannot be in the host or port");
     }
 
     #[test]

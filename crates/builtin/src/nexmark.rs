@@ -197,7 +197,7 @@ impl Nexmark {
         };
         if shape.group > 1 && shape.group.is_multiple_of(GROUP_STEP) {
             let text =
-                format!("a group is gone through in steps of {GROUP_STEP}, so its size must not be a multiple of that");
+                format!("a group is traversed in steps of {GROUP_STEP}, so its size must not be a multiple of that");
             return Err(options.wrong(&GROUP, text));
         }
         let rows = kind.map_or(shape.round(), |kind| shape.proportions[kind as usize]);

@@ -78,7 +78,7 @@ const CONNECTORS_REFUSED: &[(&str, &str)] = &[
 ];
 
 const DEBEZIUM: &str = "let Debezium write the changes to a topic: 'connector' = 'kafka', 'format' = 'debezium-json'";
-const SINK_CONNECTOR: &str = "write to a topic with a PRIMARY KEY, from which Kafka Connect fills it";
+const SINK_CONNECTOR: &str = "write to a topic with a PRIMARY KEY, and let Kafka Connect copy it to the target";
 
 const WORKERS: &str = "all workers of the run share the work";
 const NUMBERS: &str = "numbers are written with all their digits";
@@ -109,7 +109,7 @@ const OPTIONS: &[(&str, Rule)] = &[
         "sink.rolling-policy.inactivity-interval",
         Ignored("'sink.rolling-policy.rollover-interval' bounds the age of a file"),
     ),
-    ("sink.rolling-policy.check-interval", Ignored("each checkpoint looks")),
+    ("sink.rolling-policy.check-interval", Ignored("files are checked at each checkpoint")),
     ("source.monitor-interval", Renamed("scan.follow.interval")),
     ("source.path.regex-pattern", Refused("write a glob: 'path' = 'logs/**/*.json'")),
     ("sink.shuffle-by-partition.enable", Ignored("each worker writes files of its own")),
@@ -120,7 +120,7 @@ const OPTIONS: &[(&str, Rule)] = &[
         "sink.partition-commit.policy.kind",
         Refused("leave it out: files appear when they are complete, and no _SUCCESS is written beside them"),
     ),
-    ("auto-compaction", Only("false", "a file has as much as 'sink.rolling.bytes' says")),
+    ("auto-compaction", Only("false", "'sink.rolling.bytes' sets the size of files")),
     ("s3.path-style-access", Renamed("s3.path.style.access")),
     // delta
     ("table-path", Renamed("path")),
@@ -131,7 +131,7 @@ const OPTIONS: &[(&str, Rule)] = &[
     ("lookup.cache", Defaults("lookup.cache.max-rows", &[("NONE", "0"), ("PARTIAL", "10000")])),
     ("lookup.partial-cache.max-rows", Renamed("lookup.cache.max-rows")),
     ("lookup.partial-cache.expire-after-write", Renamed("lookup.cache.ttl")),
-    ("lookup.partial-cache.cache-missing-key", Only("true", "keys without a row are remembered, too")),
+    ("lookup.partial-cache.cache-missing-key", Only("true", "missing keys are always cached")),
     ("lookup.max-retries", Renamed("lookup.retries")),
     ("scan.fetch-size", Ignored(SNAPSHOT)),
     ("scan.partition.*", Ignored(SNAPSHOT)),
@@ -144,7 +144,7 @@ const OPTIONS: &[(&str, Rule)] = &[
     ("scan.snapshot.fetch.size", Ignored(SNAPSHOT)),
     ("connect.timeout", Ignored(ALWAYS_RETRIED)),
     ("connect.max-retries", Ignored(ALWAYS_RETRIED)),
-    ("server-id", Ignored("each connection draws an id of its own")),
+    ("server-id", Ignored("each connection picks a random id of its own")),
     ("server-time-zone", Ignored("times are read in UTC")),
     // datagen
     ("fields.*.max-past", Renamed("fields.*.disorder")),
@@ -281,7 +281,9 @@ impl Translated {
                 }
                 let other = given.get(&target).or_else(|| self.options.get(&target));
                 if other.is_some_and(|other| other.text != option.text) {
-                    let error = Error::invalid(format!("option '{name}' is '{target}', which has another value here"));
+                    let error = Error::invalid(format!(
+                        "option '{name}' is another name for '{target}', which is given a different value"
+                    ));
                     self.wrong.push(at_name(&option, error.help("leave one of them out")));
                 }
                 self.options.insert(target, option);
@@ -291,7 +293,7 @@ impl Translated {
                 self.presets.insert(target, translated_value(&option.text, values));
             }
             Only(value, _) if option.text.eq_ignore_ascii_case(value) => {
-                self.notes.push(format!("option '{name}' says what holds in any case"));
+                self.notes.push(format!("option '{name}' is not needed: this value is always in effect"));
             }
             Ignored(reason) => self.notes.push(format!("option '{name}' is not needed: {reason}")),
             Only(_, hint) | Refused(hint) => {

@@ -255,7 +255,7 @@ impl Options {
             FileFormat::Parquet(_) | FileFormat::Avro(_) => {
                 let option = FORMAT.under(prefix);
                 let name = self.text(option.clone()).unwrap_or_default();
-                let wrong = format!("format '{name}' is one of files, and here are records");
+                let wrong = format!("format '{name}' is a file format, but this connector carries single records");
                 Err(self.value_error(option, Error::invalid(wrong)).help(
                     "use it with connector 'file'; records can be json, csv, raw, debezium-json, debezium-avro, avro or protobuf",
                 ))
@@ -291,7 +291,7 @@ impl Options {
             _ => {}
         }
         if matches!(name, "protobuf" | "debezium-avro") {
-            let wrong = format!("format '{name}' is one of records in topics, and a file is no such");
+            let wrong = format!("format '{name}' is for records in topics, not for files");
             return Err(self
                 .value_error(FORMAT.under(prefix), Error::invalid(wrong))
                 .help("files can be json, csv, raw, parquet or avro"));
@@ -323,7 +323,10 @@ impl Options {
                 csv.escape =
                     self.if_given(CSV_ESCAPE.under(prefix), Options::character)?.filter(|own| csv.quote != Some(*own));
                 if csv.quote == Some(csv.delimiter) || csv.escape == Some(csv.delimiter) {
-                    return Err(self.wrong(CSV_DELIMITER.under(prefix), "it is the quote or the escape character, too"));
+                    return Err(self.wrong(
+                        CSV_DELIMITER.under(prefix),
+                        "the delimiter must differ from the quote and the escape character",
+                    ));
                 }
                 csv.null = self.required(CSV_NULL.under(prefix))?.to_owned();
                 csv.comments = self.flag(CSV_COMMENTS.under(prefix))?;

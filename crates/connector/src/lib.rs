@@ -690,16 +690,25 @@ pub trait Connector: Send + Sync {
     /// `columns` are the columns of `table.schema` that the pipeline needs, by index and in order; there may be none. A
     /// source that can skip columns reads only these. The columns of its [`Source::schema`] are matched by name.
     fn source(&self, table: &Table, _columns: &[usize]) -> Result<Arc<dyn Source>> {
-        Err(Error::internal(format!("connector of table \"{}\" says that it reads, but does not", table.name)))
+        Err(Error::internal(format!(
+            "connector of table \"{}\" declares a source, but does not implement one",
+            table.name
+        )))
     }
     /// Checks the definition of a lookup table. Called only if the spec has `answers`. `columns` are as for
     /// [`Connector::source`], but the [`Lookup::schema`] must also have those of the key.
     fn lookup(&self, table: &Table, _columns: &[usize]) -> Result<Arc<dyn Lookup>> {
-        Err(Error::internal(format!("connector of table \"{}\" says that it answers, but does not", table.name)))
+        Err(Error::internal(format!(
+            "connector of table \"{}\" declares lookups, but does not implement them",
+            table.name
+        )))
     }
     /// Checks the definition of a table that is written. Called only if the spec has `writes`.
     fn sink(&self, table: &Table, _input: &SinkInput) -> Result<Arc<dyn Sink>> {
-        Err(Error::internal(format!("connector of table \"{}\" says that it writes, but does not", table.name)))
+        Err(Error::internal(format!(
+            "connector of table \"{}\" declares a sink, but does not implement one",
+            table.name
+        )))
     }
     /// True if `table` is a lookup table and not a source. Called only if the spec has both `reads` and `answers`. `joined` is
     /// true if a query joins the table `FOR SYSTEM_TIME AS OF PROCTIME()`.

@@ -249,7 +249,9 @@ impl Options {
     /// `error` about the value of option `name`. If the value comes from a reference, the message must not show it.
     fn hide(&self, name: &str, error: Error) -> Error {
         match self.given.get(name).filter(|_| self.resolved.contains_key(name)) {
-            Some(option) => Error::invalid(format!("what '{}' stands for is not what it takes", option.text)),
+            Some(option) => {
+                Error::invalid(format!("'{}' resolves to a value that is not valid for this option", option.text))
+            }
             None => error,
         }
     }
@@ -475,12 +477,9 @@ impl Options {
                 Side::Both => read || written,
             };
             let about = option.spec.about.split(';').next().unwrap_or_default().replace('`', "'");
-            let error = Error::invalid(format!("option '{name}' changes nothing here"));
+            let error = Error::invalid(format!("option '{name}' has no effect here"));
             used.then(|| {
-                self.at_name(
-                    name,
-                    error.help(format!("nothing asks for it, with the other options as they are: {about}")),
-                )
+                self.at_name(name, error.help(format!("it is not used with the other options as they are: {about}")))
             })
         });
         unused.collect()
@@ -559,7 +558,7 @@ pub fn bytes(text: &str) -> Result<u64> {
 
 fn time(text: &str) -> Result<Micros> {
     let nanos = string_to_timestamp_nanos(text).map_err(|_| {
-        Error::invalid(format!("'{text}' is not a moment")).help("write one such as '2026-01-01T00:00:00Z'")
+        Error::invalid(format!("'{text}' is not a timestamp")).help("write one such as '2026-01-01T00:00:00Z'")
     })?;
     Ok(nanos.div_euclid(1000))
 }
@@ -620,7 +619,7 @@ mod tests {
     fn referenced_values_are_resolved_and_redacted() {
         check(
             &[("topic", "${env:PATH}"), ("rows", "$${"), ("properties.x", "${env:NO_SUCH}")],
-            &["option 'rows': what '$${' stands for is not what it takes / "],
+            &["option 'rows': '$${' resolves to a value that is not valid for this option / "],
         );
         check(
             &[("topic", "${env:NO_SUCH}")],
@@ -652,7 +651,7 @@ mod tests {
         options.required(&TOPIC).unwrap();
         assert!(options.unused(&declared, false, true).is_empty(), "it is there for the other side");
         let unused = options.unused(&declared, true, false);
-        assert_eq!(unused[0].to_string(), "option 'rows' changes nothing here");
+        assert_eq!(unused[0].to_string(), "option 'rows' has no effect here");
         options.whole::<u64>(&ROWS).unwrap();
         assert!(options.unused(&declared, true, false).is_empty());
     }

@@ -92,7 +92,7 @@ pub fn named(options: &Options, prefix: &str) -> Result<Option<Registry>> {
         return Err(wrong("it is not one of http or https".into()));
     }
     if !url.username().is_empty() || url.password().is_some() {
-        let error = options.wrong(URL.under(prefix), "a password in a URL is for all to see");
+        let error = options.wrong(URL.under(prefix), "a password in a URL is visible to everyone");
         return Err(error.help("use 'schema.registry.username' and 'schema.registry.password'"));
     }
     let naming = match options.choice(STRATEGY.under(prefix))? {
@@ -106,7 +106,7 @@ pub fn named(options: &Options, prefix: &str) -> Result<Option<Registry>> {
     let password = options.text(own.clone()).and(written).map(Secret::new);
     let username = match (options.text(USERNAME.under(prefix)), &password) {
         (None, Some(_)) => {
-            let error = options.wrong(PASSWORD.under(prefix), "whose? there is no name");
+            let error = options.wrong(PASSWORD.under(prefix), "a password is given without a username");
             return Err(error.help("add 'schema.registry.username'"));
         }
         (username, _) => username.map(str::to_owned),
@@ -224,11 +224,11 @@ impl Client {
             let response_body: Option<Value> = serde_json::from_slice(&bytes).ok();
             match status {
                 _ if status.is_success() => response_body.map(Response::Found).ok_or_else(|| {
-                    let error = Error::invalid("what answers is no schema registry: its answer is not JSON");
+                    let error = Error::invalid("the server is not a schema registry: its response is not JSON");
                     error.help("look at 'schema.registry.url'").into()
                 }),
                 StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                    let error = Error::invalid(format!("it refuses to answer: {status}"));
+                    let error = Error::invalid(format!("the service denies access: {status}"));
                     Err(error.help("look at 'schema.registry.username' and 'schema.registry.password'").into())
                 }
                 _ if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
@@ -250,7 +250,9 @@ impl Client {
             Response::Found(response) => response,
             Response::Refused(StatusCode::NOT_FOUND, ..) => return Ok(None),
             Response::Refused(status, code, words) => {
-                return Err(Error::invalid(format!("it does not give the schema: {status}, {code}: {words}")));
+                return Err(Error::invalid(format!(
+                    "the registry did not return the schema: {status}, {code}: {words}"
+                )));
             }
         };
         let language = match response["schemaType"].as_str() {
@@ -258,7 +260,8 @@ impl Client {
             Some("PROTOBUF") => Language::Protobuf,
             Some(_) => Language::Other,
         };
-        let text = response["schema"].as_str().ok_or_else(|| Error::data("it gives a schema without a text"))?;
+        let text =
+            response["schema"].as_str().ok_or_else(|| Error::data("the registry's response has no schema text"))?;
         Ok(Some(RegisteredSchema { language, text: text.to_owned(), references: self.references(&response, timeout)? }))
     }
 
@@ -272,7 +275,7 @@ impl Client {
                 continue;
             }
             if found.len() == REFERENCES_MAX {
-                return Err(Error::data(format!("it refers to more than {REFERENCES_MAX} others")));
+                return Err(Error::data(format!("the schema refers to more than {REFERENCES_MAX} other schemas")));
             }
             let (subject, version) =
                 (reference["subject"].as_str().unwrap_or_default(), reference["version"].to_string());
@@ -348,23 +351,24 @@ impl SchemaRegistry for Client {
         let id = match self.request_until_found(call, NEW_SCHEMA_TIMEOUT)? {
             Response::Found(response) => response["id"].as_u64().and_then(|id| u32::try_from(id).ok()),
             Response::Refused(StatusCode::NOT_FOUND, code, _) if !self.registers => {
-                let what =
-                    if code == 40401 { "there is no such subject" } else { "the schema of the table is not in it" };
+                let what = if code == 40401 {
+                    "there is no such subject"
+                } else {
+                    "the table's schema is not registered under this subject"
+                };
                 return Err(self.with_known_subjects(Error::invalid(what), subject));
             }
             Response::Refused(StatusCode::CONFLICT, _, words) => {
                 return Err(Error::invalid(format!(
-                    "the schema of the table does not go with those that are there: {words}"
+                    "the table's schema is incompatible with those of the subject: {words}"
                 ))
-                .help("change the columns so that both can be read, or the compatibility of the subject"));
+                .help("change the columns to be compatible, or change the subject's compatibility level"));
             }
             Response::Refused(status, code, words) => {
-                return Err(Error::invalid(format!(
-                    "the registry does not take the schema: {status}, {code}: {words}"
-                )));
+                return Err(Error::invalid(format!("the registry rejects the schema: {status}, {code}: {words}")));
             }
         };
-        let id = id.ok_or_else(|| Error::invalid("the registry gives no number for the schema"))?;
+        let id = id.ok_or_else(|| Error::invalid("the registry returned no id for the schema"))?;
         locked(&self.ids).insert(key, id);
         Ok(id)
     }

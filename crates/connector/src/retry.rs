@@ -22,7 +22,7 @@ impl Failure {
     pub fn of_status(status: StatusCode, headers: &HeaderMap, wall: Micros) -> Self {
         let after = retry_after(headers, wall);
         let detail = match after {
-            Some(after) => format!("{status}, to be asked again after {}", humantime::format_duration(after)),
+            Some(after) => format!("{status}, retry after {}", humantime::format_duration(after)),
             None => status.to_string(),
         };
         Failure::Transient(detail, after)

@@ -65,13 +65,13 @@ pub(crate) fn resolve(text: &str) -> Result<Cow<'_, str>> {
         resolved.push_str(before);
         let help = "references are ${env:NAME} and ${file:/path}; a plain ${ is written $${";
         let Some((reference, after)) = reference.split_once('}') else {
-            return Err(Error::invalid("a reference has no end").help(help));
+            return Err(Error::invalid("a reference has no closing brace").help(help));
         };
         resolved.push_str(&match reference.split_once(':') {
             Some(("env", name)) => variable(name)?,
             Some(("file", path)) => file(Path::new(path))?,
-            Some((kind, _)) => return Err(Error::invalid(format!("there are no references to '{kind}:'")).help(help)),
-            None => return Err(Error::invalid("a reference does not say to what").help(help)),
+            Some((kind, _)) => return Err(Error::invalid(format!("unknown kind of reference '{kind}:'")).help(help)),
+            None => return Err(Error::invalid("a reference must begin with 'env:' or 'file:'").help(help)),
         });
         rest = after;
     }
@@ -93,8 +93,9 @@ fn variable(name: &str) -> Result<String> {
 fn file(path: &Path) -> Result<String> {
     access::check_secret(path)?;
     let wrong = |what: String| Error::invalid(format!("file '{}' {what}", path.display()));
-    let unreadable =
-        |error: std::io::Error| wrong(format!("cannot be read: {error}")).help("is it where the pipeline runs?");
+    let unreadable = |error: std::io::Error| {
+        wrong(format!("cannot be read: {error}")).help("does the file exist where the pipeline runs?")
+    };
     let metadata = path.metadata().map_err(unreadable)?;
     if metadata.len() > FILE_BYTES_MAX {
         return Err(wrong("is too large for a value".into()));
@@ -132,9 +133,9 @@ mod tests {
         check("a$${b}", "a${b}");
         check("${env:NO_SUCH_THING}", "error: environment variable 'NO_SUCH_THING' is not set");
         check("${file:/no/such}", "error: file '/no/such' cannot be read: No such file or directory (os error 2)");
-        check("${vault:x}", "error: there are no references to 'vault:'");
-        check("secret${x", "error: a reference has no end");
-        check("${hunter2}", "error: a reference does not say to what");
+        check("${vault:x}", "error: unknown kind of reference 'vault:'");
+        check("secret${x", "error: a reference has no closing brace");
+        check("${hunter2}", "error: a reference must begin with 'env:' or 'file:'");
         assert_eq!(format!("{:?}", Secret::new("hunter2")), "Secret");
 
         // as Notepad and PowerShell save it

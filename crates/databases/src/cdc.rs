@@ -38,7 +38,7 @@ pub(crate) fn field<T: FromStr>(split: &SplitStart, key: &str) -> Result<T> {
 }
 
 fn foreign(split: &SplitStart) -> Error {
-    Error::invalid(format!("split \"{}\" of the checkpoint is not of this connector", split.id()))
+    Error::invalid(format!("split \"{}\" of the checkpoint belongs to another connector", split.id()))
         .help("give the table another name, so that it is read from its start")
 }
 

@@ -221,7 +221,8 @@ fn check_changelog_columns(partition: &Partition, table: &Table) -> Result<()> {
     match partition.is_empty() {
         true => Ok(()),
         false => {
-            let wrong = "files of changes have all columns of their rows";
+            let wrong =
+                "a changelog format keeps all columns in the file, so none can come from the path or from metadata";
             let option = if table.options.is_given(&PARTITION) { &PARTITION } else { &FORMAT };
             Err(table.options.wrong(option, wrong).help("leave PARTITIONED BY and columns of METADATA out"))
         }
@@ -295,15 +296,15 @@ impl FileSource {
                 };
             }
             _ if path == "-" => {
-                let help = "read a file, or a format of lines";
-                return Err(options.wrong(&PATH, "files of rows are not read from standard input").help(help));
+                let help = "read a file, or use a line-based format";
+                return Err(options.wrong(&PATH, "Parquet and Avro cannot be read from standard input").help(help));
             }
             _ if options.choice(&MISSING_COLUMNS)? == "null" => missing = Missing::Null,
             _ => {}
         }
         let follow = options.flag(&FOLLOW)?;
         let many = path.ends_with('/') || find::has_wildcard(path);
-        let help = "follow a directory or a glob, or a file of lines";
+        let help = "follow a directory, a glob, or a file in a line-based format";
         if follow && path == "-" {
             return Err(options.wrong(&FOLLOW, "standard input is read to its end in any case").help(help));
         }
@@ -314,7 +315,7 @@ impl FileSource {
             FileFormat::Parquet(_) | FileFormat::Avro(_) => false,
         };
         if follow && !many && !grows {
-            return Err(options.wrong(&FOLLOW, "a file of this kind does not grow").help(help));
+            return Err(options.wrong(&FOLLOW, "a file of this kind cannot be followed as it grows").help(help));
         }
         let interval = if follow && many { Some(options.duration(&FOLLOW_INTERVAL)?) } else { None };
         Ok(FileSource {
@@ -367,7 +368,7 @@ impl FileSource {
             return match records {
                 Some(_) => Ok(vec![FileSplit::stream(name)]),
                 None => {
-                    Err(Error::invalid("it is no regular file, which a format of rows needs").within(place_of(name)))
+                    Err(Error::invalid("it is not a regular file, which Parquet and Avro need").within(place_of(name)))
                 }
             };
         }

@@ -109,7 +109,7 @@ impl AvroReader {
         let mut written: Value = serde_json::from_str(&written.json_string)
             .map_err(|error| Error::data(format!("it is corrupt: its schema is not JSON: {error}")))?;
         if written["type"] != "record" {
-            return Err(Error::data("what it holds are no records"));
+            return Err(Error::data("the file's schema is not an Avro record"));
         }
         strip_uuid_types(&mut written);
         let whole = decoder(&written, None)?;
@@ -185,7 +185,7 @@ impl AvroReader {
         let fitting = |length: &u64| {
             start.checked_add(*length).and_then(|end| end.checked_add(SYNC_MARKER_BYTES)).is_some_and(|end| end <= size)
         };
-        let rows = rows.and_then(|rows| usize::try_from(rows).ok()).ok_or_else(|| wrong("no number of rows"))?;
+        let rows = rows.and_then(|rows| usize::try_from(rows).ok()).ok_or_else(|| wrong("no row count"))?;
         let length = length.and_then(|length| u64::try_from(length).ok()).ok_or_else(|| wrong("no length"))?;
         if !fitting(&length) {
             return Err(wrong(&format!("it should have {length} bytes, but the file ends before")));
@@ -208,7 +208,7 @@ impl AvroReader {
     /// Moves on to the block after that of `head`. `sync_marker` is the one found at its end.
     fn pass(&mut self, head: &Head, sync_marker: &[u8]) -> Result<()> {
         if sync_marker != self.sync_marker {
-            return Err(wrong("no mark at its end"));
+            return Err(wrong("no sync marker at its end"));
         }
         self.at = head.start + head.length + SYNC_MARKER_BYTES;
         Ok(())
@@ -242,7 +242,7 @@ impl AvroReader {
         value.push(0);
         let made = guarded(|| match decoder.decode(&value)? {
             decoded if decoded == value.len() => decoder.flush(),
-            _ => Err(AvroError::ParseError("its rows and its bytes do not end together".into())),
+            _ => Err(AvroError::ParseError("the block's row count does not match its length".into())),
         })?;
         let made = made.ok_or_else(|| Error::internal("a block of rows was decoded into nothing"))?;
         let list = made.column(0).as_list::<i32>();
@@ -538,7 +538,7 @@ pub(crate) fn check_types(schema: &Schema) -> Result<()> {
     check_names(schema.fields())?;
     refuse_types("avro", schema, |data_type| match data_type {
         DataType::Interval(_) => Some("write a number of seconds or days"),
-        DataType::UInt64 => Some("Avro has no number that large: declare BIGINT or DECIMAL(20, 0)"),
+        DataType::UInt64 => Some("Avro has no integer type that large: declare BIGINT or DECIMAL(20, 0)"),
         DataType::Map(entries, _) => match entries.data_type() {
             DataType::Struct(fields) if *fields[0].data_type() == DataType::Utf8 => None,
             _ => Some("the keys of Avro's maps are strings"),
@@ -572,7 +572,7 @@ impl From<AvroError> for Failure {
         let text = reason(&error);
         Failure(match error {
             AvroError::IoError(_, cause) => Error::unavailable(format!("cannot read it: {cause}")),
-            AvroError::NYI(_) => Error::data(format!("it has what is not supported: {text}")),
+            AvroError::NYI(_) => Error::data(format!("it uses an Avro feature that is not supported: {text}")),
             _ => Error::data(format!("it is corrupt, or no Avro file: {text}")),
         })
     }

@@ -60,7 +60,7 @@ impl Reader {
     fn new(id: u32, schema: &str, references: &[(String, String)], table: &SchemaRef) -> Result<Self, String> {
         let mut written = with_references(schema, references)?;
         if written["type"] != "record" {
-            return Err("it describes no record".into());
+            return Err("the schema is not an Avro record".into());
         }
         strip_uuid_types(&mut written);
         let with_advice = |error: Error| match error.advice() {
@@ -105,7 +105,7 @@ impl Reader {
                 match before - self.decoder.capacity() {
                     0 => return Err(failure("it is cut off".into())),
                     1 if consumed == message.len() => {}
-                    _ => return Err(failure("there is more behind its value".into())),
+                    _ => return Err(failure("there are trailing bytes after the value".into())),
                 }
             }
             let rows = self.decoder.flush().map_err(|error| failure(reason(&error)))?;
@@ -217,7 +217,7 @@ fn written(schema: &SchemaRef, settings: &Settings) -> Result<(String, String)> 
         .map_err(|error| unsupported_schema("avro", format!("the schema is no JSON: {error}")))?;
     let name = parsed["name"].as_str().unwrap_or_default();
     if parsed["type"] != "record" || name.is_empty() {
-        return Err(unsupported_schema("avro", "the schema describes no record with a name"));
+        return Err(unsupported_schema("avro", "the schema is not a named Avro record"));
     }
     let full = match parsed["namespace"].as_str().filter(|space| !space.is_empty() && !name.contains('.')) {
         Some(namespace) => format!("{namespace}.{name}"),

@@ -116,7 +116,7 @@ fn written_out(
     depth: usize,
 ) -> Result<Value, String> {
     if depth > DEPTH_MAX {
-        return Err(format!("more than {DEPTH_MAX} types are in each other"));
+        return Err(format!("types are nested more than {DEPTH_MAX} deep"));
     }
     match schema {
         Value::String(name) => match declared.get(name).filter(|_| !known.contains(name)) {

@@ -364,7 +364,7 @@ impl Decode for CsvDecoder {
         }
         let columns: Vec<&str> = self.table.fields().iter().map(|column| column.name().as_str()).collect();
         warn_once(format!(
-            "a header names none of the table's columns, so they are read by position: {} are {}",
+            "the header names none of the table's columns, so they are read by position: {} are read as {}",
             names.join(", "),
             columns.join(", ")
         ));
@@ -450,7 +450,7 @@ fn of_texts(texts: &StringArray, kind: &DataType) -> Result<ArrayRef, String> {
             let zone = Tz::from_str(zone.as_deref().unwrap_or("+00:00")).map_err(|error| reason(&error))?;
             column::<TimestampMicrosecondType>(texts, kind, |text| scalars::timestamp(text, &zone))
         }
-        other => Err(format!("no text is {}", type_name(other))),
+        other => Err(format!("CSV text cannot be read as {}", type_name(other))),
     }
 }
 
@@ -485,7 +485,7 @@ fn push_records(
                 true => "'csv.escape-character' = '\\'",
                 false => "'csv.disable-quote-character' = 'true'",
             };
-            warn_once(format!("text stands behind the closing quote of a field: is {hint} missing?"));
+            warn_once(format!("there is text after the closing quote of a field: is {hint} missing?"));
         }
         let before = decoder.capacity();
         let mut consumed = 0;

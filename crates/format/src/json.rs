@@ -141,12 +141,12 @@ impl JsonDecoder {
         }
         let advice = match ["payload", "schema"].iter().all(|part| names.iter().any(|name| name == part)) {
             true => {
-                "; in an envelope of Kafka Connect they are in \"payload\": declare that as a ROW, or read changes as 'debezium-json'"
+                "; in a Kafka Connect envelope the columns are in \"payload\": declare that as a ROW, or read changes as 'debezium-json'"
             }
             false => "",
         };
         warn_once(format!(
-            "no column of the table is in its records, so {} is NULL: their fields are {}{advice}",
+            "the records have none of the table's columns, so {} is NULL: their fields are {}{advice}",
             columns.join(", "),
             names.join(", ")
         ));

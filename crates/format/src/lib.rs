@@ -275,7 +275,9 @@ fn first_bad(range: Range<usize>, mut decode: impl FnMut(Range<usize>) -> Result
             Err(_) => end = middle,
         }
     }
-    let reason = decode(start..end).err().unwrap_or_else(|| "the record cannot be read among its neighbours".into());
+    let reason = decode(start..end)
+        .err()
+        .unwrap_or_else(|| "the record cannot be decoded together with the others of its batch".into());
     BadRecord { index: start, reason }
 }
 

@@ -325,7 +325,7 @@ impl From<ParquetError> for Failure {
             ParquetError::External(cause) if cause.is::<io::Error>() => {
                 Error::unavailable(format!("cannot read it: {cause}"))
             }
-            ParquetError::NYI(_) => Error::data(format!("it has what is not supported: {text}")),
+            ParquetError::NYI(_) => Error::data(format!("it uses a Parquet feature that is not supported: {text}")),
             _ => Error::data(format!("it is corrupt, or no Parquet file: {text}")),
         })
     }

@@ -68,7 +68,7 @@ impl DeclaredMessage {
         let bytes = std::fs::read(path).map_err(|error| at(Error::invalid(format!("cannot read it: {error}"))))?;
         if path.extension().is_none_or(|extension| extension != "proto") {
             let pool = DescriptorPool::decode(bytes.as_slice())
-                .map_err(|error| at(Error::invalid(format!("it is no set of descriptors: {error}"))))?;
+                .map_err(|error| at(Error::invalid(format!("it is not a descriptor set: {error}"))))?;
             return Ok(DeclaredMessage { descriptor: message(pool.all_messages(), name).map_err(at)?, source: None });
         }
         let source = String::from_utf8(bytes).map_err(|_| at(Error::invalid("it is no text")))?;
@@ -121,7 +121,7 @@ fn compiled_text(schema: &RegisteredSchema) -> Result<(DescriptorPool, &'static 
 /// The column type of a field. `wanted` is the type of the table's column: only the parts that it has are looked at.
 fn column_type(field: &FieldDescriptor, wanted: Option<&DataType>, depth: usize) -> Result<DataType, String> {
     if depth > DEPTH_MAX {
-        return Err(format!("message \"{}\" is in itself", field.full_name()));
+        return Err(format!("message \"{}\" is recursive", field.full_name()));
     }
     if let (true, Kind::Message(entry)) = (field.is_map(), field.kind()) {
         let (key, value) = (entry.map_entry_key_field(), entry.map_entry_value_field());
@@ -257,7 +257,7 @@ fn array_of(values: &[Option<&Value>], kind: &Kind, to: &DataType) -> Result<Arr
                 let nanos = part(2).and_then(|value| value.as_i32()).unwrap_or_default();
                 let micros =
                     seconds.checked_mul(1_000_000).and_then(|micros| micros.checked_add(i64::from(nanos / 1000)));
-                micros.ok_or_else(|| format!("{seconds} seconds are no time"))
+                micros.ok_or_else(|| format!("{seconds} seconds are out of range for a timestamp"))
             };
             let all = values
                 .iter()
@@ -481,7 +481,7 @@ impl Decode for ProtobufDecoder {
                     let (own, body) = split_schema_id(record).and_then(|(_, rest)| place_of(rest))?;
                     match own == path {
                         true => Ok(body),
-                        false => Err(format!("it is message {own:?} of its schema, those before it {path:?}")),
+                        false => Err(format!("the record is message {own:?} of its schema, but the records before it are message {path:?}")),
                     }
                 })
             })
@@ -505,7 +505,7 @@ fn place_of(mut bytes: &[u8]) -> Result<(Vec<usize>, &[u8]), String> {
         }
         None
     };
-    let wrong = || "the place of its message in the schema is cut off or corrupt".to_owned();
+    let wrong = || "the record's message index is truncated or corrupt".to_owned();
     let count = number().ok_or_else(wrong)?;
     if count > DEPTH_MAX {
         return Err(wrong());
@@ -569,7 +569,7 @@ fn fields_text(fields: &Fields, depth: usize, text: &mut String) -> Result<()> {
                 other => {
                     return Err(unsupported_schema(
                         "protobuf",
-                        format!("column \"{name}\" is {other}, for which it has no type"),
+                        format!("column \"{name}\" is {other}, which has no Protobuf type"),
                     )
                     .help("CAST it, to STRING or BIGINT, or say which message it is with 'protobuf.descriptor'"));
                 }
@@ -627,7 +627,7 @@ impl ProtobufEncoder {
             if !arrow::compute::can_cast_types(column.data_type(), &kind) {
                 return Err(unsupported_schema(
                     "protobuf",
-                    format!("column \"{}\" is {}, and its field {kind}", column.name(), column.data_type()),
+                    format!("column \"{}\" is {}, but its Protobuf field is {kind}", column.name(), column.data_type()),
                 )
                 .help("CAST it in the query"));
             }

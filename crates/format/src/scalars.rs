@@ -146,7 +146,7 @@ fn with_seconds(text: &str) -> Option<String> {
 /// Reads a number as a DATE, in days since 1970.
 pub(crate) fn date_of_number(text: &str) -> Result<i32, String> {
     let days = whole(text).filter(|days| DAYS.contains(days));
-    days.ok_or_else(|| format!("{text} days since 1970 are no date of the years 1 to 9999"))
+    days.ok_or_else(|| format!("{text} days since 1970 is not a date in the years 1 to 9999"))
 }
 
 /// Reads a number of `unit`s since 1970 as a TIMESTAMP, in microseconds.
@@ -158,14 +158,14 @@ pub(crate) fn timestamp_of_number(text: &str, unit: TimeUnit) -> Result<i64, Str
         let advice = likely.map_or(String::new(), |(unit, precision)| {
             format!(": declare TIMESTAMP({precision}) if they are {}", plural(*unit))
         });
-        format!("{text} {} since 1970 are no time of the years 1 to 9999{advice}", plural(unit))
+        format!("{text} {} since 1970 is not a time in the years 1 to 9999{advice}", plural(unit))
     })
 }
 
 /// Reads a number of `unit`s since midnight as a TIME, in microseconds.
 pub(crate) fn time_of_number(text: &str, unit: TimeUnit) -> Result<i64, String> {
     let micros = micros(text, unit).filter(|micros| (0..DAY_MICROS).contains(micros));
-    micros.ok_or_else(|| format!("{text} {} since midnight are no time of a day", plural(unit)))
+    micros.ok_or_else(|| format!("{text} {} since midnight is not a time of day", plural(unit)))
 }
 
 fn plural(unit: TimeUnit) -> &'static str {
@@ -233,7 +233,7 @@ pub fn out_of_range(column: &ArrayRef) -> Option<String> {
         }
         DataType::Time64(TimeUnit::Microsecond) => {
             extreme::<Time64MicrosecondType>(column, |micros| (0..DAY_MICROS).contains(&micros))
-                .map(|micros| format!("{micros} microseconds since midnight are no time of a day"))
+                .map(|micros| format!("{micros} microseconds since midnight is not a time of day"))
         }
         DataType::Struct(_) => column.as_struct().columns().iter().find_map(out_of_range),
         DataType::List(_) => out_of_range(column.as_list::<i32>().values()),
@@ -316,7 +316,7 @@ mod tests {
         assert_eq!(timestamp_of_number("1767261600123000999", TimeUnit::Nanosecond), Ok(micros));
         assert_eq!(timestamp_of_number("-1", TimeUnit::Nanosecond), Ok(-1));
         let wrong = timestamp_of_number("1767261600123000", TimeUnit::Millisecond).unwrap_err();
-        let expected = "1767261600123000 milliseconds since 1970 are no time of the years 1 to 9999";
+        let expected = "1767261600123000 milliseconds since 1970 is not a time in the years 1 to 9999";
         assert_eq!(wrong, format!("{expected}: declare TIMESTAMP(6) if they are microseconds"));
         assert!(timestamp_of_number("1e300", TimeUnit::Second).is_err_and(|wrong| wrong.ends_with("9999")));
         assert_eq!(date_of_number("20440"), Ok(20_440));

@@ -113,8 +113,8 @@ impl fmt::Debug for Registry {
 pub fn split_schema_id(message: &[u8]) -> Result<(u32, &[u8]), String> {
     match message.split_first_chunk::<FRAME_BYTES>() {
         Some(([MAGIC, id @ ..], rest)) => Ok((u32::from_be_bytes(*id), rest)),
-        Some(_) => Err("it does not open with the number of its schema (a 0 and 4 bytes)".into()),
-        None => Err(format!("{} bytes are too few for the number of its schema", message.len())),
+        Some(_) => Err("the record does not begin with a schema id (a zero byte and 4 bytes)".into()),
+        None => Err(format!("{} bytes are too few for a schema id", message.len())),
     }
 }
 

@@ -38,7 +38,10 @@ fn utf8(bytes: Vec<u8>) -> Result<String> {
 }
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String> {
-    let wrong = || Error::invalid("the text begins as UTF-16, but is not").help("save it as UTF-8");
+    let wrong = || {
+        Error::invalid("the text begins with a UTF-16 byte order mark, but is not valid UTF-16")
+            .help("save it as UTF-8")
+    };
     let (pairs, rest) = bytes.as_chunks::<2>();
     if !rest.is_empty() {
         return Err(wrong());
@@ -75,7 +78,7 @@ mod tests {
     fn invalid_text_is_reported_with_its_line() {
         check(b"one\ntw\xf6", "error: the text is not UTF-8: line 2 has the byte 0xF6");
         check(b"\xff\xfe\0\0S\0\0\0", "error: the text is in UTF-32");
-        check(b"\xff\xfeS", "error: the text begins as UTF-16, but is not");
-        check(b"\xff\xfe\x00\xd8S\0", "error: the text begins as UTF-16, but is not");
+        check(b"\xff\xfeS", "error: the text begins with a UTF-16 byte order mark, but is not valid UTF-16");
+        check(b"\xff\xfe\x00\xd8S\0", "error: the text begins with a UTF-16 byte order mark, but is not valid UTF-16");
     }
 }

@@ -167,7 +167,7 @@ impl ClientContext for ClientMonitor {
         match error.rdkafka_error_code() {
             Some(Code::Authentication | Code::SaslAuthenticationFailed | Code::UnsupportedSASLMechanism) => {
                 state.permanent_error = Some(match reason.strip_prefix(TOKEN_ERROR_PREFIX) {
-                    Some(reason) => (format!("there is no token to show: {reason}"), TOKEN_HELP),
+                    Some(reason) => (format!("no OAuth token is available: {reason}"), TOKEN_HELP),
                     None => (format!("the broker refuses this client: {reason}"), CREDENTIALS_HELP),
                 });
             }
@@ -281,7 +281,9 @@ impl<C: ClientContext> ClusterClient<'_, C> {
                 Some(Code::LeaderNotAvailable) => {}
                 None | Some(Code::UnknownTopicOrPartition | Code::UnknownTopic) => match presence {
                     Presence::Known if waited >= METADATA_LAG_TIMEOUT => {
-                        return Err(Error::unavailable(format!("{brokers} do not know it yet, or not any more")));
+                        return Err(Error::unavailable(format!(
+                            "{brokers} do not know the topic yet, or no longer know it"
+                        )));
                     }
                     Presence::OnDemand if waited >= CREATION_TIMEOUT => return Err(self.missing(topic, brokers)),
                     Presence::Named if waited >= NAMED_TOPIC_TIMEOUT => return Err(self.missing(topic, brokers)),

@@ -106,7 +106,7 @@ impl Limits {
             humantime::format_duration(most)
         ))
         .help(format!(
-            "write NULL for the moment of writing, leave such rows out, or raise the topic's message.timestamp.{setting}.max.ms"
+            "write NULL to use the time of writing, leave such rows out, or raise the topic's message.timestamp.{setting}.max.ms"
         )))
     }
 }
@@ -114,12 +114,12 @@ impl Limits {
 /// The error for a broker's response `code`, if it will never accept the record; none if a retry may help.
 pub(crate) fn refusal(code: Code) -> Option<Error> {
     let of_record = |reason: &str, help: &str| {
-        Some(Error::data(format!("the broker refuses a record for good: {reason}")).help(help))
+        Some(Error::data(format!("the broker permanently rejects a record: {reason}")).help(help))
     };
     match code {
         Code::InvalidRecord | Code::InvalidDifferentRecord => of_record(
             "it is not valid in this topic",
-            "a compacted topic takes only records with a key, and none takes any timestamp (message.timestamp.…); the broker's log says more",
+            "a compacted topic needs records with a key, and a topic may limit timestamps (message.timestamp.…); the broker's log says more",
         ),
         Code::InvalidTimestamp => of_record(
             "its timestamp is too far from the broker's clock",
@@ -127,7 +127,7 @@ pub(crate) fn refusal(code: Code) -> Option<Error> {
         ),
         Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidMessageSize => of_record(
             "it is too large",
-            "raise max.message.bytes of the topic; if this user may not read that setting, say it here: 'properties.batch.size'",
+            "raise max.message.bytes of the topic; if this user may not read that setting, give the limit in 'properties.batch.size'",
         ),
         Code::UnsupportedCompressionType | Code::UnsupportedForMessageFormat => {
             Some(Error::invalid(format!("the broker refuses: {code}")).help("choose another 'sink.compression'"))
@@ -197,7 +197,7 @@ mod tests {
         assert_eq!(
             at(&defaults, HOUR + 1).unwrap(),
             "a record's timestamp is 2026-01-01T01:00:00.001000Z, and the topic takes none that is more than 1h ahead of the clock / \
-             write NULL for the moment of writing, leave such rows out, or raise the topic's message.timestamp.after.max.ms"
+             write NULL to use the time of writing, leave such rows out, or raise the topic's message.timestamp.after.max.ms"
         );
         // the one setting for both sides of older brokers; newer settings take precedence
         let older = [("message.timestamp.difference.max.ms", "1000"), (after, any.as_str())];

@@ -70,7 +70,9 @@ pub(crate) fn named(options: &Options, written: &str) -> Result<Option<String>> 
     let Some(text) = options.text(&TOPIC) else { return Ok(None) };
     let name = topic_name(options, &TOPIC, text)?;
     match name == written {
-        true => Err(options.wrong(&TOPIC, "it is the topic that is written").help("name another one, or none")),
+        true => Err(options
+            .wrong(&TOPIC, "the progress topic cannot be the topic that the table writes")
+            .help("name another one, or none")),
         false => Ok(Some(name)),
     }
 }
@@ -117,7 +119,7 @@ impl Progress<'_> {
         let has_retention = setting("retention.ms") != "-1" || setting("retention.bytes") != "-1";
         if setting("cleanup.policy").split(',').any(|policy| policy.trim() == "delete") && has_retention {
             return Err(Error::invalid(format!(
-                "its cleanup.policy is '{}': it would forget what was published",
+                "its cleanup.policy is '{}', which would delete the markers of what was published",
                 setting("cleanup.policy")
             ))
             .help("set its cleanup.policy to compact"));
@@ -159,7 +161,7 @@ impl Progress<'_> {
             return Ok(None);
         }
         let consumer = Arc::new(self.consumer()?);
-        let wrong = |reason: String| Error::internal(format!("librdkafka does not read it: {reason}"));
+        let wrong = |reason: String| Error::internal(format!("librdkafka cannot read it: {reason}"));
         let mut queue =
             PartitionQueue::new(&consumer, topic, partition).ok_or_else(|| wrong("no such partition".into()))?;
         let mut assignment = TopicPartitionList::with_capacity(1);
@@ -176,7 +178,10 @@ impl Progress<'_> {
                     if record.key() == Some(key.as_bytes()) {
                         let value = record.value().unwrap_or_default();
                         last = serde_json::from_slice(value).map_err(|error| {
-                            let error = Error::invalid(format!("offset {}: this is no marker: {error}", position - 1));
+                            let error = Error::invalid(format!(
+                                "offset {}: the record is not a progress marker: {error}",
+                                position - 1
+                            ));
                             error.help("let nobody else write to this topic")
                         })?;
                     }

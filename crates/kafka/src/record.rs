@@ -147,11 +147,11 @@ impl Layout {
         let layout = Layout { table: Arc::clone(schema), key, value, metadata, primary, upserts: false };
         match layout.value.format.changes() {
             true if except_key => {
-                let error = options.wrong(&VALUE_INCLUDE, "a change has its whole rows in the value");
+                let error = options.wrong(&VALUE_INCLUDE, "a changelog format needs all columns in the value");
                 Err(error.help("leave the option out"))
             }
             _ if layout.key.as_ref().is_some_and(|key| key.format.changes()) => {
-                let error = options.wrong(FORMAT.under("key."), "a key is no change of a row");
+                let error = options.wrong(FORMAT.under("key."), "a key cannot use a changelog format");
                 Err(error.help("keys can be json, csv or raw"))
             }
             _ => Ok(layout),
@@ -165,20 +165,20 @@ impl Layout {
         if layout.value.format.changes() {
             if let Some(column) = table.metadata.keys().next() {
                 let error = format!(
-                    "column \"{}\" is metadata, which a row that is retracted does not have",
+                    "column \"{}\" is metadata, which a retracted row does not have",
                     table.schema.field(*column).name()
                 );
                 return Err(options
                     .wrong(FORMAT.under(""), error)
-                    .help("leave the column out: it is of the record, not of the row"));
+                    .help("leave the column out: it belongs to the Kafka record, not to the row"));
             }
             if upserts {
-                let error = options.wrong(&CHANGELOG, "records of this format are changes already");
+                let error = options.wrong(&CHANGELOG, "this format is a changelog already");
                 return Err(error.help("leave the option out"));
             }
         }
         if upserts && layout.primary.is_empty() {
-            let error = options.wrong(&CHANGELOG, "the newest row of what? the table has no PRIMARY KEY");
+            let error = options.wrong(&CHANGELOG, "an upsert table needs a PRIMARY KEY");
             return Err(error.help("declare PRIMARY KEY (…) NOT ENFORCED with the columns of the record's key"));
         }
         Ok(Layout { upserts, ..layout })
@@ -292,7 +292,7 @@ fn column(table: &Table, name: &str) -> Result<usize> {
     let (options, schema) = (&table.options, &table.schema);
     match column_called(schema, name) {
         Some(index) if table.metadata.contains_key(&index) => {
-            Err(options.wrong(&KEY_FIELDS, format!("column \"{name}\" is metadata, which is beside the key")))
+            Err(options.wrong(&KEY_FIELDS, format!("column \"{name}\" is metadata, so it cannot be part of the key")))
         }
         Some(index) => Ok(index),
         None => {
@@ -310,14 +310,14 @@ fn key_schema(options: &Options, table: &Schema, columns: &[usize], except_key: 
     let prefix = options.text(&KEY_PREFIX).unwrap_or_default();
     if !prefix.is_empty() && !except_key {
         return Err(options
-            .wrong(&KEY_PREFIX, "the columns of the key are in the value, too")
+            .wrong(&KEY_PREFIX, "a prefix cannot be used while the key columns are in the value, too")
             .help("add 'value.fields-include' = 'EXCEPT_KEY'"));
     }
     let field = |column: &usize| {
         let field = table.field(*column);
         let starts = field.name().get(..prefix.len()).is_some_and(|start| same_name(start, prefix));
         let name = field.name().get(prefix.len()..).filter(|name| starts && !name.is_empty()).ok_or_else(|| {
-            options.wrong(&KEY_PREFIX, format!("column \"{}\" of the key does not start with it", field.name()))
+            options.wrong(&KEY_PREFIX, format!("key column \"{}\" does not start with this prefix", field.name()))
         })?;
         Ok(field.clone().with_name(name))
     };
@@ -610,7 +610,7 @@ impl RowWriter {
                 // librdkafka takes 0 for "now"
                 if let Some(early) = times.iter().flatten().find(|micros| *micros < 1000) {
                     let error = format!("a record's timestamp is {}", highwater_core::time::format_micros(early));
-                    return Err(Error::data(error).help("write one after 1970, or NULL for the moment of writing"));
+                    return Err(Error::data(error).help("write one after 1970, or NULL to use the time of writing"));
                 }
                 Some(times)
             }

@@ -397,7 +397,7 @@ impl KafkaShard {
             }
             // after a restart the producer makes smaller ones
             Code::MessageSizeTooLarge if self.settings.batch_bytes().is_some_and(|most| most < self.batch_bytes) => {
-                Error::unavailable("the topic takes only smaller batches than before")
+                Error::unavailable("the topic's limit on the size of batches was lowered")
             }
             Code::MessageTimedOut => {
                 let reason =

@@ -238,7 +238,7 @@ impl KafkaSource {
             if topics.is_empty() {
                 match self.discovery_interval {
                     None => return Err(self.topics.none(&requests.brokers)),
-                    Some(_) => debug!("kafka: no topic fits the pattern yet"),
+                    Some(_) => debug!("kafka: no topic matches the pattern yet"),
                 }
             }
             let of_topic = |topic: String| {
@@ -295,7 +295,7 @@ impl KafkaSource {
                 )));
             }
             let offset_of = |partition| {
-                let missing = || Error::invalid(format!("option '{option}' says nothing of partition {partition}"));
+                let missing = || Error::invalid(format!("option '{option}' has no offset for partition {partition}"));
                 offsets.get(partition).copied().ok_or_else(missing)
             };
             partitions.iter().map(offset_of).collect()
@@ -843,7 +843,7 @@ pub(crate) fn known_offsets(offsets: &[Option<i64>]) -> Result<Vec<i64>> {
 fn specific(options: &Options, option: &OptionSpec, topics: &Topics) -> Result<Offsets> {
     let text = options.required(option)?;
     if topics.only().is_none() {
-        return Err(options.wrong(option, "which topic's partitions? it works with one topic only"));
+        return Err(options.wrong(option, "specific offsets work with a single topic only"));
     }
     let mut offsets = Offsets::new();
     for part in text.split(';').filter(|part| !part.trim().is_empty()) {
@@ -853,7 +853,7 @@ fn specific(options: &Options, option: &OptionSpec, topics: &Topics) -> Result<O
             (partition >= 0 && offset >= 0).then_some((partition, offset))
         });
         let Some((partition, offset)) = numbers else {
-            return Err(options.wrong(option, format!("'{part}' does not read 'partition:0,offset:42'")));
+            return Err(options.wrong(option, format!("'{part}' does not have the form 'partition:0,offset:42'")));
         };
         if offsets.insert(partition, offset).is_some() {
             return Err(options.wrong(option, format!("partition {partition} is given twice")));

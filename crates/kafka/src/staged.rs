@@ -103,7 +103,7 @@ impl<'a> Staged<'a> {
                 .zip(schema.fields())
                 .all(|(column, field)| column.data_type() == field.data_type());
         if !fits {
-            return Err(Error::internal(format!("these are no final records of a topic: {:?}", batch.schema())));
+            return Err(Error::internal(format!("these are not staged Kafka records: {:?}", batch.schema())));
         }
         Ok(Staged {
             partitions: batch.column(0).as_primitive::<Int32Type>(),

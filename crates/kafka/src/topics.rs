@@ -41,7 +41,9 @@ pub(crate) enum Topics {
 impl Topics {
     pub(crate) fn read(options: &Options) -> Result<Self> {
         match (options.text(&TOPIC), options.text(&PATTERN)) {
-            (Some(_), Some(_)) => Err(options.wrong(&PATTERN, "the topic is given, too").help("leave one of them out")),
+            (Some(_), Some(_)) => {
+                Err(options.wrong(&PATTERN, "it cannot be combined with 'topic'").help("leave one of them out"))
+            }
             (None, None) => Err(options.required(&TOPIC).err().unwrap_or_else(|| Error::internal("no topic"))),
             (Some(names), None) => {
                 let names: Vec<String> =
@@ -96,8 +98,8 @@ impl Topics {
             Topics::Named(names) => names.join(";"),
             Topics::Matching { text, .. } => text.clone(),
         };
-        Error::invalid(format!("no topic at {brokers} fits the pattern '{text}'"))
-            .help("correct 'topic-pattern', which has to fit the whole name, or create a topic")
+        Error::invalid(format!("no topic at {brokers} matches the pattern '{text}'"))
+            .help("correct 'topic-pattern', which has to match the whole name, or create a topic")
     }
 }
 
@@ -105,7 +107,7 @@ impl Topics {
 pub(crate) fn discovery_interval(options: &Options, bounded: bool) -> Result<Option<Duration>> {
     let interval = options.duration_or_off(&DISCOVERY)?;
     if interval.is_some_and(|interval| interval.is_zero()) {
-        return Err(options.wrong(&DISCOVERY, "it cannot be zero").help("write 'off' not to look"));
+        return Err(options.wrong(&DISCOVERY, "it cannot be zero").help("write 'off' to disable discovery"));
     }
     Ok(interval.filter(|_| !bounded))
 }

@@ -140,7 +140,7 @@ fn unsupported_tables_are_refused_also_by_a_running_writer() {
         (
             r#""configuration":{"#,
             r#""configuration":{"delta.setTransactionRetentionDuration":"interval 1 day""#,
-            "markers expire",
+            "expires the txn markers",
         ),
         (r#""configuration":{"#, r#""configuration":{"delta.constraints.a":"id > 0""#, "CHECK constraints"),
         (r#"metadata\":{"#, r#"metadata\":{\"delta.generationExpression\":\"1\""#, "generated columns"),

@@ -202,7 +202,7 @@ fn shape(field: &Field, options: &Options, names: &[&'static str], normal: (f64,
     };
     let given = options.if_given(DISTRIBUTION.of(name), Options::choice)?.unwrap_or(names[0]);
     if !names.contains(&given) {
-        let text = format!("'{given}' is not one of {}, which this column can have", names.join(", "));
+        let text = format!("'{given}' is not one of the distributions that this column can have: {}", names.join(", "));
         return Err(options.wrong(DISTRIBUTION.of(name), text));
     }
     Ok(match given {
@@ -219,7 +219,7 @@ fn ranks(count: usize, shape: Shape) -> Result<Ranks, String> {
             "{count} different values are too many for this distribution; at most {RANKS_MAX} are possible"
         ));
     }
-    Ranks::new(count, shape).ok_or_else(|| "no value would be likely enough to come".to_owned())
+    Ranks::new(count, shape).ok_or_else(|| "the distribution gives every value a probability of 0".to_owned())
 }
 
 /// The least and the greatest integer of a type, within the range of i64.

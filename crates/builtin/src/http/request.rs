@@ -200,7 +200,7 @@ impl RequestWriter {
 
     async fn send(&self, request: &Request<'_>) -> Result<(), Failure> {
         if request.values.matches('/').count() != self.endpoint.address.columns.len() {
-            let error = Error::invalid("the checkpoint has requests for an address with other columns");
+            let error = Error::invalid("the checkpoint has pending requests for a 'url' with different placeholders");
             return Err(error.help("put the earlier columns into 'url' again").into());
         }
         let url = Url::parse(&url(&self.parts, request));

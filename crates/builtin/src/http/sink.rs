@@ -93,7 +93,8 @@ pub fn new(table: &Table) -> Result<Arc<dyn Sink>> {
             .help("write 'format' = 'json'"));
     }
     if (batch_size > 1 || format.changes()) && !address.columns.is_empty() {
-        let error = options.wrong(&URL, "columns stand in it, but a request has several rows, or a change of one");
+        let error =
+            options.wrong(&URL, "{column} placeholders cannot be used with batches of rows or with a changelog format");
         return Err(error.help("write an address without braces"));
     }
     let changes = match key.is_empty() {
@@ -189,7 +190,8 @@ impl HttpTable {
         for (place, value) in values.iter().enumerate() {
             let in_path = address.parts.contains(&Part::Key { place, in_path: true });
             if key.column(place).is_null(0) || in_path && matches!(value.as_str(), "" | "." | "..") {
-                let error = Error::data("no address can have NULL, or in its path an empty name, '.' or '..'");
+                let error =
+                    Error::data("a value in the URL cannot be NULL, and a path segment cannot be empty, '.' or '..'");
                 return Err(error.help("leave such rows out with WHERE").within(described(&key, &values)));
             }
             encode(value, &mut joined);

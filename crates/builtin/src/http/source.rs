@@ -121,7 +121,9 @@ impl Webhook {
 
     fn listen(&self, context: &Context) -> Result<Listener> {
         if access::is_read_only() {
-            return Err(Error::invalid("a preview takes no webhooks: it would acknowledge rows that nobody keeps"));
+            return Err(Error::invalid(
+                "a preview cannot receive webhooks: it would acknowledge rows that are not stored",
+            ));
         }
         let authorization = self.authorization.as_ref().map(Secret::reveal).transpose()?;
         if authorization.as_ref().is_some_and(|header| header.is_empty() || header.ends_with(' ')) {

@@ -366,7 +366,7 @@ fn invalid_definitions_are_rejected() {
     check(
         "bid",
         &[("out-of-order.group-size", "1906")],
-        "option 'out-of-order.group-size': a group is gone through in steps of 953, so its size must not be a multiple of that",
+        "option 'out-of-order.group-size': a group is traversed in steps of 953, so its size must not be a multiple of that",
     );
     check("bid", &[("type", "auction")], "nexmark's auctions have no column \"auction\"");
     let mut table = table("bid", &[]);

@@ -111,7 +111,7 @@ fn elements(column: &ArrayRef, offsets: &[i32], values: &ArrayRef, cql_type: &Co
     let elements = encode(&take(values, &used, None).map_err(from_arrow)?, cql_type)?;
     match elements.null_count() {
         0 => Ok(elements),
-        _ => Err(Error::data("a collection there cannot hold NULL")),
+        _ => Err(Error::data("a Cassandra collection cannot hold NULL")),
     }
 }
 
@@ -136,7 +136,7 @@ fn vectors(column: &ArrayRef, element: &ColumnType, dimensions: u16) -> Result<B
     each_valid(column, |row, out| {
         if list.value_length(row) != i32::from(dimensions) {
             return Err(Error::data(format!(
-                "the vector there has {dimensions} elements, not {}",
+                "the Cassandra vector has {dimensions} elements, not {}",
                 list.value_length(row)
             )));
         }

@@ -42,7 +42,7 @@ impl Target {
         // only the server can tell a missing table from metadata that could not be fetched
         client.prepare(&format!("SELECT * FROM {name}")).map_err(|error| match (error.kind(), error.advice()) {
             (ErrorKind::Invalid, None) => {
-                error.help("create it; a name that was created without quotes has small letters")
+                error.help("create it; a name that was created without quotes is in lower case")
             }
             _ => error,
         })?;
@@ -70,9 +70,9 @@ impl Target {
         let sizes = usize::from(place == 0 && self.partition == 1)..=KEY_BYTES_MAX;
         match values.null_count() == 0 && values.offsets().lengths().all(|size| sizes.contains(&size)) {
             true => Ok(values),
-            false => {
-                Err(column.locate(Error::data("a key there cannot be NULL or over 64 KiB, nor a partition key empty")))
-            }
+            false => Err(column.locate(Error::data(
+                "a Cassandra key cannot be NULL or over 64 KiB, and a partition key cannot be empty",
+            ))),
         }
     }
 

@@ -66,7 +66,7 @@ pub(super) fn fixed<const N: usize>(bytes: &[u8]) -> Result<[u8; N]> {
 }
 
 pub(super) fn malformed() -> Error {
-    Error::data("the bytes of a value are not of its type")
+    Error::data("a value's bytes are not valid for its type")
 }
 
 /// Appends an unsigned vint: the leading ones of its first byte count the bytes that follow.
@@ -180,7 +180,11 @@ pub(super) fn find(kind: &str, name: &str, names: &[&str]) -> Result<usize> {
 }
 
 pub(super) fn mismatch(arrow_type: &DataType, cql_type: &ColumnType) -> Error {
-    let error = Error::invalid(format!("it is {} here and {} there", type_name(arrow_type), cql_name(cql_type)));
+    let error = Error::invalid(format!(
+        "it is declared as {}, but is {} in Cassandra",
+        type_name(arrow_type),
+        cql_name(cql_type)
+    ));
     error.help("docs/cassandra.md lists which types go together")
 }
 

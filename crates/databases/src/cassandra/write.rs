@@ -55,7 +55,7 @@ impl SinkTable {
             Some(key) if self.key.is_empty() || BTreeSet::from_iter(&key) == BTreeSet::from_iter(&self.key) => {
                 Ok((client, target, key))
             }
-            _ => Err(Error::invalid(format!("the primary key there is ({})", target.key.join(", ")))
+            _ => Err(Error::invalid(format!("the primary key in Cassandra is ({})", target.key.join(", ")))
                 .help("declare these columns, and the same PRIMARY KEY or none")),
         }
     }

@@ -238,7 +238,7 @@ impl FeedSplit {
         fetch: impl FnOnce(&mut Feed) -> Result<()> + Send + 'static,
     ) -> Result<Box<dyn Split>> {
         if start.name.starts_with(super::SNAPSHOT) && start.position.is_some() {
-            return Err(Error::invalid("a snapshot cannot be read from its middle")
+            return Err(Error::invalid("a partly read snapshot cannot be resumed")
                 .help(super::START_OVER)
                 .within(place));
         }

@@ -86,8 +86,8 @@ pub fn lookup_key(table: &Table, option: &OptionSpec) -> Result<Vec<usize>> {
     match table.options.text(option) {
         Some(text) => text.split(';').map(str::trim).map(column).collect(),
         None if table.primary_key.is_empty() => {
-            Err(Error::invalid("by which columns is the table looked up? it has no PRIMARY KEY")
-                .help("declare PRIMARY KEY (…) NOT ENFORCED, or name them: 'lookup.key' = 'customer'"))
+            Err(Error::invalid("the lookup table has no PRIMARY KEY to look rows up by")
+                .help("declare PRIMARY KEY (…) NOT ENFORCED, or name the key columns: 'lookup.key' = 'customer'"))
         }
         None => Ok(table.primary_key.clone()),
     }
@@ -132,9 +132,9 @@ impl Asker for DatabaseClient {
             })
         });
         let found = found.map_err(|error| match error.kind() {
-            ErrorKind::Unavailable => error.help(
-                "look whether the server answers; 'lookup.retries' and 'lookup.timeout' say how patient the table is",
-            ),
+            ErrorKind::Unavailable => {
+                error.help("check that the server answers, or raise 'lookup.retries' and 'lookup.timeout'")
+            }
             _ => error,
         })?;
         self.spec.rows_by_key(keys, found)

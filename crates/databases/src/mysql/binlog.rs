@@ -136,7 +136,8 @@ impl Decoder<'_> {
                 Ok(())
             }
             Some(EventData::IncidentEvent(_)) => {
-                Err(Error::invalid("the server says that its log lacks changes").help(START_OVER))
+                Err(Error::invalid("the binary log has an incident event: changes are missing from it")
+                    .help(START_OVER))
             }
             _ => Ok(()),
         }
@@ -194,7 +195,10 @@ impl Decoder<'_> {
             Some(Effect::Writes) => Err(logged_without("binlog_format = 'ROW'")),
             // tools for online schema changes swap in a copy with the same rows
             Some(Effect::Renames) => {
-                warn!(table = name, "renamed: changes are read of the table that has this name from now on");
+                warn!(
+                    table = name,
+                    "the table was renamed: from now on changes are read from whichever table has this name"
+                );
                 Ok(())
             }
             None => Ok(()),

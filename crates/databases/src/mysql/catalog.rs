@@ -73,8 +73,10 @@ impl Relation {
     pub(super) fn check_logged(&self, conn: &mut Conn) -> Result<()> {
         check_settings(conn)?;
         if self.engine.as_deref() != Some("InnoDB") {
-            return Err(Error::invalid("only tables of InnoDB have snapshots that fit a place in the log")
-                .help("read it once, with 'scan.startup.mode' = 'snapshot'"));
+            return Err(Error::invalid(
+                "only an InnoDB table has a snapshot that is consistent with a position in the binary log",
+            )
+            .help("read it once, with 'scan.startup.mode' = 'snapshot'"));
         }
         for (name, kind, charset) in &self.columns {
             if let Some(charset) = charset.as_deref().filter(|set| *set != "latin1" && !UNCONVERTED.contains(set)) {
@@ -90,7 +92,7 @@ impl Relation {
             WHERE constraint_schema = DATABASE() AND table_name = ? \
             AND (delete_rule IN ('CASCADE', 'SET NULL') OR update_rule IN ('CASCADE', 'SET NULL'))";
         for key in query::<String>(conn, cascades, (&self.name,))? {
-            warn!(table = self.name, key, "the log does not have the changes that this foreign key cascades");
+            warn!(table = self.name, key, "changes that this foreign key cascades are not in the binary log");
         }
         Ok(())
     }
@@ -169,7 +171,7 @@ impl LogFiles {
     pub(super) fn find(&self, server: &str, offset: u64) -> Result<(&str, u32)> {
         let (number, position) = ((offset >> 32) as u32, offset as u32);
         let what = match self.files.get(&number) {
-            _ if server != self.server => "it is another server than the one that was read",
+            _ if server != self.server => "this is not the server that was read before",
             Some((name, size)) if u64::from(position) <= *size => return Ok((name, position)),
             _ => "the binary log was purged or reset",
         };

@@ -42,7 +42,7 @@ impl Server {
         if !url.is_reference() {
             let address = Address::parse(&url.reveal()?).map_err(|error| options.value_error(&URL, error))?;
             if address.options.get_pass().is_some() {
-                let error = options.wrong(&URL, "a password in an address is for all to see");
+                let error = options.wrong(&URL, "a password in a URL is visible to everyone");
                 return Err(error.help("write 'password' = '${env:MYSQL_PWD}'"));
             }
         }
@@ -94,7 +94,7 @@ impl Address {
         let (base, query) = url.split_once('?').unwrap_or((url, ""));
         let options = Opts::from_url(base).ok().filter(|options| options.get_db_name().is_some());
         let options = options.ok_or_else(|| {
-            Error::invalid("it is no address of a database of MySQL").help("write 'mysql://host:3306/database'")
+            Error::invalid("it is not the URL of a MySQL database").help("write 'mysql://host:3306/database'")
         })?;
         let mut tls = Tls::default();
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {

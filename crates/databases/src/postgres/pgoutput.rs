@@ -86,7 +86,7 @@ impl<'a> Decoder<'a> {
             let kind = all[place].1;
             if before.get(column).is_some_and(|before| before.kind != kind) {
                 let table = &self.relation.name;
-                warn!(table, column = name, "its type has changed; rows that were read keep their old values");
+                warn!(table, column = name, "its type has changed; rows that were already read keep their old values");
             }
             self.columns.push(Column { place, kind });
         }

@@ -235,8 +235,8 @@ impl Marker {
             _ => error,
         })?;
         match ended.is_empty() {
-            true => warn!(shard = self.shard, "postgres: someone else holds the marker row"),
-            false => info!(shard = self.shard, "postgres: ended the connection of a publisher that stood still"),
+            true => warn!(shard = self.shard, "postgres: another session holds the lock on the marker row"),
+            false => info!(shard = self.shard, "postgres: terminated the connection of a stalled publisher"),
         }
         Ok(())
     }
@@ -259,7 +259,7 @@ impl Marker {
     fn change_own(&self, client: &Client, update: &str, more: &[&(dyn ToSql + Sync)]) -> Result<()> {
         let parameters = [&self.shard()[..], more].concat();
         match client.execute(&client.prepare(update)?, &parameters)? {
-            0 => Err(Error::new(ErrorKind::Fenced, "another publishes this shard")),
+            0 => Err(Error::new(ErrorKind::Fenced, "another process publishes this shard")),
             _ => Ok(()),
         }
     }

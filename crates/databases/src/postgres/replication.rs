@@ -80,7 +80,7 @@ impl Stream {
         let client = table.server.connect(&table.name.display())?;
         let mut relation = Relation::describe(&client, table)?;
         if relation.oid != self.oid {
-            return Err(Error::invalid("it is another table than the one that was read before").help(START_OVER));
+            return Err(Error::invalid("this is not the table that was read before").help(START_OVER));
         }
         relation.check_published(&client, &table.layout)?;
         let (slot, offset) = (Slot { client: &client, name: &self.slot }, feed.cursor().offset);

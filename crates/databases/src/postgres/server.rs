@@ -47,7 +47,7 @@ impl Server {
         if !url.is_reference() {
             let address = Address::parse(&url.reveal()?).map_err(|error| options.value_error(&URL, error))?;
             if address.config.get_password().is_some() {
-                let error = options.wrong(&URL, "a password in an address is for all to see");
+                let error = options.wrong(&URL, "a password in a URL is visible to everyone");
                 return Err(error.help("write 'password' = '${env:PGPASSWORD}'"));
             }
         }
@@ -93,7 +93,7 @@ impl Address {
     fn parse(url: &str) -> Result<Self> {
         let bare = url.strip_prefix("jdbc:").unwrap_or(url);
         if !bare.starts_with("postgres://") && !bare.starts_with("postgresql://") {
-            let error = Error::invalid("it is no address of PostgreSQL");
+            let error = Error::invalid("it is not a PostgreSQL URL");
             return Err(error.help(match bare.len() < url.len() {
                 true => "other databases can be filled from a topic, by Kafka Connect",
                 false => "write 'postgres://host:5432/database'",
@@ -154,7 +154,7 @@ impl Address {
         if let Some((certificate, key)) = identity {
             let identity = Identity::from_pkcs8(&read_pem(certificate)?, &read_pem(key)?).map_err(|error| {
                 unusable_pem(key, error)
-                    .help("the key is in PKCS #8: `openssl pkcs8 -topk8 -nocrypt -in old.key` makes one")
+                    .help("the key must be in PKCS #8: `openssl pkcs8 -topk8 -nocrypt -in old.key` converts one")
             })?;
             builder.identity(identity);
         }
@@ -332,7 +332,7 @@ mod tests {
         check("postgres://db/shop", "db:5432/shop prefer");
         check("jdbc:postgresql://db:5433/shop?sslmode=verify-full&connect_timeout=3", "db:5433/shop verify-full");
         check("postgres://ann@a:1,b:2/shop?target_session_attrs=read-write", "a:1,b:2/shop prefer");
-        check("jdbc:mysql://db/shop", "error: it is no address of PostgreSQL");
+        check("jdbc:mysql://db/shop", "error: it is not a PostgreSQL URL");
         check("postgres://db/shop?sslmode=on", "error: there is no sslmode 'on'");
         check("postgres://db/shop?sslcert=a.pem", "error: sslcert and sslkey belong together: one of them is missing");
         check("postgres://db/shop?colour=red", "error: invalid connection string: unknown option `colour`");

@@ -159,9 +159,9 @@ impl Target {
             known.iter().filter(|column| column.is_not_null && !column.has_default && !column.is_generated);
         if let Some(Column { name, .. }) = needed.find(is_left_out) {
             return Err(Error::invalid(format!(
-                "column \"{name}\" there is NOT NULL, and this table does not write it"
+                "column \"{name}\" is NOT NULL in PostgreSQL, and this table does not write it"
             ))
-            .help("declare the column here, or give it a DEFAULT there"));
+            .help("declare the column here, or give it a DEFAULT in PostgreSQL"));
         }
         target.check_key(client)?;
         target.check_rights(client)?;
@@ -186,8 +186,10 @@ impl Target {
         }
         let names: Vec<String> = self.key.iter().map(|column| quoted(&self.columns[*column].name)).collect();
         let names = names.join(", ");
-        Err(Error::invalid(format!("nothing there keeps ({names}) unique, the PRIMARY KEY here"))
-            .help(format!("ALTER TABLE {text} ADD PRIMARY KEY ({names}), or declare the key that it has")))
+        Err(Error::invalid(format!(
+            "the PostgreSQL table has no unique constraint on ({names}), the declared PRIMARY KEY"
+        ))
+        .help(format!("ALTER TABLE {text} ADD PRIMARY KEY ({names}), or declare the key that it has")))
     }
 
     /// Fails if this role may not write the table.
@@ -308,7 +310,7 @@ impl Column {
     fn check_type(&self, field: &Field) -> Result<()> {
         let name = &self.name;
         if self.is_generated {
-            return Err(Error::invalid(format!("column \"{name}\" is GENERATED there: it cannot be written"))
+            return Err(Error::invalid(format!("column \"{name}\" is GENERATED in PostgreSQL: it cannot be written"))
                 .help("leave it out of this table"));
         }
         if !self.takes(field.data_type()) {
@@ -316,16 +318,16 @@ impl Column {
         }
         match (field.data_type(), self.scale()) {
             (DataType::Decimal128(_, scale), Some(kept)) if i32::from(*scale) > kept => Err(Error::invalid(format!(
-                "column \"{name}\" keeps {kept} digits behind the point, and has {scale} here"
+                "column \"{name}\" has scale {kept} in PostgreSQL, but is declared with scale {scale}"
             ))
-            .help(format!("declare it with {kept} here, and round in the query"))),
+            .help(format!("declare it with scale {kept}, and round in the query"))),
             _ => Ok(()),
         }
     }
 
     fn mismatch(&self, field: &Field) -> Error {
         let (remote, local) = (&self.type_name, type_name(field.data_type()));
-        Error::invalid(format!("column \"{}\" is {remote} there, and {local} here", self.name)).help(
+        Error::invalid(format!("column \"{}\" is {remote} in PostgreSQL, but is declared as {local}", self.name)).help(
             "docs/postgres.md lists which types go together; a STRING goes with any column, as PostgreSQL reads it",
         )
     }
@@ -374,14 +376,14 @@ impl Column {
             && values.null_count() > 0
             && let Some(row) = (0..values.len()).find(|row| values.is_null(*row))
         {
-            return Ok(Some((row, "it is NULL, and NOT NULL there".into())));
+            return Ok(Some((row, "it is NULL, but the column is NOT NULL in PostgreSQL".into())));
         }
         if *values.data_type() == DataType::Utf8 {
             let (texts, most) = (values.as_string::<i32>(), self.length().unwrap_or(usize::MAX));
             let refused = texts.iter().enumerate().find_map(|(row, text)| {
                 let text = text?;
                 if memchr::memchr(0, text.as_bytes()).is_some() {
-                    return Some((row, "the text has a character 0, which PostgreSQL does not keep".into()));
+                    return Some((row, "the text has a NUL character, which PostgreSQL cannot store".into()));
                 }
                 // most texts are shorter than that in bytes already
                 let length = if text.len() > most { text.trim_end_matches(' ').chars().count() } else { 0 };

@@ -108,7 +108,7 @@ impl Wire {
         let [read_only] = wire.query("SHOW transaction_read_only")?;
         match (config.get_target_session_attrs(), read_only.as_str()) {
             (TargetSessionAttrs::ReadWrite, "on") | (TargetSessionAttrs::ReadOnly, "off") => {
-                Err(Error::unavailable("no host is as target_session_attrs demands"))
+                Err(Error::unavailable("no host satisfies target_session_attrs"))
             }
             _ => Ok(wire),
         }

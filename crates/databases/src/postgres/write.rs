@@ -124,7 +124,7 @@ impl RowWriter {
         let is_double = self.table.key.is_empty() && has_code(&error, &SqlState::UNIQUE_VIOLATION);
         let error = if is_double {
             error.help(
-                "rows are only added: declare the PRIMARY KEY of the table, and a newer row replaces the one before it",
+                "without a PRIMARY KEY rows are only inserted: declare the table's PRIMARY KEY, so that a newer row replaces the one before it",
             )
         } else {
             error

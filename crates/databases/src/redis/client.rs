@@ -94,7 +94,7 @@ impl Client {
             self.slots.extend(slots.filter_map(Slot::new).map(|slot| (slot, connection)));
         }
         match self.connections.is_empty() {
-            true => Err(Error::unavailable(format!("{seed} is of a cluster that has no slots assigned"))),
+            true => Err(Error::unavailable(format!("{seed} belongs to a cluster that has no slots assigned"))),
             false => Ok(()),
         }
     }

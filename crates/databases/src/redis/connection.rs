@@ -32,7 +32,7 @@ impl Servers {
         if !nodes.is_reference() {
             let urls = urls(&nodes.reveal()?).map_err(|error| options.value_error(&NODES, error))?;
             if urls.iter().any(|url| url.password().is_some()) {
-                let error = options.wrong(&NODES, "a password in an address is for all to see");
+                let error = options.wrong(&NODES, "a password in a URL is visible to everyone");
                 return Err(error.help("write 'password' = '${env:REDIS_PASSWORD}'"));
             }
         }
@@ -71,7 +71,7 @@ fn urls(nodes: &str) -> Result<Vec<Url>> {
     };
     let parse = |node: &str| Url::parse(&format!("{}{node}", if node.contains("://") { "" } else { "redis://" }));
     let urls: Option<_> = nodes.split(',').map(|node| parse(node.trim()).ok().filter(is_valid)).collect();
-    urls.ok_or_else(|| Error::invalid("it is no address of Redis").help("write 'host:6379' or 'redis://host:6379/0'"))
+    urls.ok_or_else(|| Error::invalid("it is not a Redis address").help("write 'host:6379' or 'redis://host:6379/0'"))
 }
 
 fn database(url: &Url) -> &str {

@@ -36,7 +36,7 @@ impl Layout {
         // the subject in a schema registry is named after the table
         let format = format.map(|format| format.with_topic(&table.name, "value"));
         if format.as_ref().is_some_and(Format::changes) {
-            return Err(options.wrong(FORMAT.under(prefix), "a value is a row, not a change of one"));
+            return Err(options.wrong(FORMAT.under(prefix), "a Redis value cannot use a changelog format"));
         }
         let with_key =
             options.if_given(&FIELDS, Options::choice)?.map_or(format != Some(Format::Raw), |fields| fields == "ALL");
@@ -81,7 +81,7 @@ impl KeyTemplate {
         }
         template.suffix.push_str(text);
         match template.columns.is_empty() {
-            true => Err("no column stands in it, so all rows would have the same key".into()),
+            true => Err("it has no {column} placeholder, so all rows would have the same key".into()),
             false => Ok(template),
         }
     }
@@ -89,7 +89,7 @@ impl KeyTemplate {
     fn push_column(&mut self, name: &str, schema: &Schema) -> Result<(), String> {
         let column = column_called(schema, name).ok_or_else(|| format!("the table has no column '{name}'"))?;
         if self.suffix.is_empty() && !self.parts.is_empty() {
-            return Err(format!("no separator stands before {{{name}}}, so different rows may have the same key"));
+            return Err(format!("there is no separator before {{{name}}}, so different rows may have the same key"));
         }
         let place = self.columns.iter().position(|other| *other == column).unwrap_or(self.columns.len());
         if place == self.columns.len() {

@@ -140,7 +140,9 @@ impl Committer {
         }
         match self.owner() == owner {
             true => Ok(false),
-            false => Err(self.log.locate(Error::new(ErrorKind::Fenced, "another run of the pipeline writes it now"))),
+            false => Err(self
+                .log
+                .locate(Error::new(ErrorKind::Fenced, "another run of the pipeline is writing the table now"))),
         }
     }
 
@@ -223,7 +225,7 @@ pub(super) fn check_marker_retention(snapshot: &Snapshot) -> Result<()> {
     match snapshot.metadata_configuration().contains_key(EXPIRY_PROPERTY) {
         false => Ok(()),
         true => Err(Error::invalid(format!(
-            "with {EXPIRY_PROPERTY} the markers expire that keep rows from being written twice"
+            "{EXPIRY_PROPERTY} expires the txn markers that keep rows from being written twice"
         ))
         .help("unset that property of the table, or set 'delivery' = 'at-least-once'")),
     }

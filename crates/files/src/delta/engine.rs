@@ -146,7 +146,7 @@ impl store::ObjectStore for Adapter {
         let range = match options.range {
             None => None,
             Some(GetRange::Bounded(range)) => Some(range),
-            Some(_) => return Err(unsupported("a file whose size the log does not have")),
+            Some(_) => return Err(unsupported("a file whose size is not in the log")),
         };
         let start = range.as_ref().map_or(0, |range| range.start);
         let get = move |storage: &Storage, key: &str| match options.head {

@@ -81,7 +81,9 @@ enum Start {
 impl Follow {
     fn of(options: &Options) -> Result<Follow> {
         if options.is_given(&VERSION) {
-            return Err(options.wrong(&VERSION, "one version cannot be followed").help("use 'startingVersion'"));
+            return Err(options
+                .wrong(&VERSION, "a fixed version cannot be combined with 'scan.follow'")
+                .help("use 'startingVersion'"));
         }
         let start = match options.text(&STARTING_VERSION) {
             None => Start::Snapshot,

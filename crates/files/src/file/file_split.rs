@@ -105,7 +105,8 @@ impl FileSplit {
             },
         };
         if self.part == Part::Stream {
-            let lost = "what was read of it before the restart cannot be read again, nor what was on its way";
+            let lost =
+                "a stream cannot be read again after a restart: what was read before and what was in flight are lost";
             return position.map(|_| lost.into());
         }
         let now = match now {
@@ -171,7 +172,7 @@ impl FileSplit {
             (Some(cause), now) => {
                 let help = match self.part {
                     Part::Stream => {
-                        "start anew, or accept the gap to go on with what comes now; a file or a topic can be read on after a restart"
+                        "start anew, or accept the gap to go on with new input; a file or a topic can be resumed after a restart"
                     }
                     Part::Followed => "put the file back, or accept the gap to go on with what is there now",
                     _ => "put the file back as it was, or accept the gap to go on without the rest of it",

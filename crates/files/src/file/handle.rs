@@ -22,7 +22,7 @@ const OPEN_MAX: usize = 128;
 pub(crate) const REPLACED: &str = "another file was put in its place while it was followed";
 
 /// The error message for a file whose content was replaced in place.
-pub(crate) const REWRITTEN: &str = "it was written anew: what was read of it is not there any more";
+pub(crate) const REWRITTEN: &str = "it was overwritten: the content that was read is gone";
 
 /// Open files, the one that was used last at the end.
 #[derive(Debug, Default)]

@@ -29,7 +29,7 @@ use std::time::Duration;
 
 /// Interval between checks whether a followed file has grown.
 const SIZE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-pub(super) const FOLLOW_HELP: &str = "append to a file that is followed, or give what comes a new name";
+pub(super) const FOLLOW_HELP: &str = "only append to a followed file, or write new data to a new file";
 /// When a followed file has grown, this many bytes before the position are compared with those that were read before.
 const SEEN_BYTES: usize = 1 << 10;
 

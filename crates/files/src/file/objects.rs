@@ -37,7 +37,7 @@ impl ObjectSource {
         let location = Location::of(&table.options, &PATH)?;
         let files = FileSource::from_options(table, columns)?;
         if files.follow && files.discovery_interval.is_none() {
-            let wrong = table.options.wrong(&FOLLOW, "a file in a store is read once");
+            let wrong = table.options.wrong(&FOLLOW, "a file in an object store or HDFS cannot be followed");
             return Err(wrong.help("follow a directory, whose path ends with '/', or a glob"));
         }
         Ok(ObjectSource { files: Arc::new(files), location, budgets: Budgets::default() })
@@ -61,7 +61,7 @@ impl ObjectSource {
     /// The object of `file_split` as it was listed, and the bytes of it that belong to the split.
     fn object(&self, file_split: &FileSplit) -> Result<(Object, Range<u64>)> {
         let elsewhere = || {
-            Error::invalid(format!("it is not read to its end, and is not in {}", self.location.origin))
+            Error::invalid(format!("it was only partly read, and is not in {}", self.location.origin))
                 .within(place_of(&file_split.path))
                 .help("set 'path' as it was")
         };

@@ -69,10 +69,10 @@ impl Partition {
             let plain = matches!(kind, DataType::Utf8 | DataType::Boolean | DataType::Date32 | DataType::Timestamp(..));
             if !plain && !kind.is_integer() {
                 return Err(Error::invalid(format!(
-                    "column '{name}' of type {} cannot name directories",
+                    "column '{name}' of type {} cannot be a partition column",
                     type_name(kind)
                 ))
-                .help("text, integers, booleans, dates and timestamps can"));
+                .help("partition columns can be text, integers, booleans, dates or timestamps"));
             }
             if columns.contains(&index) {
                 return Err(Error::invalid(format!("column '{name}' is there twice")));
@@ -80,7 +80,7 @@ impl Partition {
             columns.push(index);
         }
         if columns.len() == schema.fields().len() {
-            return Err(Error::invalid("no column would be left for the files"));
+            return Err(Error::invalid("all columns are partition columns, so none is left for the files"));
         }
         Ok(Partition { directories: columns, metadata: BTreeMap::new() })
     }
@@ -188,13 +188,13 @@ impl Partition {
             parts.find(|(own, _)| same(own, &name)).map(|(_, value)| value)
         };
         let text = named(str::eq).or_else(|| named(same_name)).ok_or_else(|| {
-            Error::data(format!("no directory in its path is called \"{name}=…\", after column \"{declared}\""))
+            Error::data(format!("its path has no directory \"{name}=…\" for partition column \"{declared}\""))
         })?;
         let text: ArrayRef = Arc::new(StringArray::from(vec![(text != NULL).then(|| unescape(text))]));
         cast_with_options(&text, field.data_type(), &CastOptions { safe: false, ..CastOptions::default() }).map_err(
             |_| {
                 Error::data(format!(
-                    "directory \"{name}={}\" is no {}",
+                    "directory \"{name}={}\" is not a valid {}",
                     text.as_string::<i32>().value(0),
                     type_name(field.data_type())
                 ))

@@ -21,7 +21,7 @@ use std::time::Duration;
 /// If there is no such file, or it cannot be read.
 pub fn columns(options: &Options, records: usize, context: &Context) -> Result<Sample> {
     if options.required(&PATH)? == "-" {
-        return Err(options.wrong(&PATH, "standard input is read only once, so its columns are declared"));
+        return Err(options.wrong(&PATH, "standard input can be read only once, so its columns must be declared"));
     }
     Ok(match format_of(options)? {
         FileFormat::Parquet(_) => {

@@ -122,7 +122,7 @@ impl Rolling {
     pub fn of_uploads(options: &Options, partitioned: bool) -> Result<Rolling> {
         let rolling = Rolling::of(options, partitioned)?;
         if rolling.bytes > UPLOAD_BYTES_MAX {
-            return Err(options.wrong(&ROLLING_BYTES, "a part has at most 4 GiB here"));
+            return Err(options.wrong(&ROLLING_BYTES, "an uploaded part can have at most 4 GiB"));
         }
         let interval = if options.is_given(&ROLLING_INTERVAL) { rolling.interval } else { Some(UPLOAD_INTERVAL) };
         Ok(Rolling { interval, ..rolling })
@@ -148,7 +148,7 @@ impl FileSink {
         let rolling = match path.ends_with('/') {
             true => Some(Rolling::of(options, partition.depth() > 0)?),
             false if partition.depth() > 0 => {
-                let wrong = options.wrong(&PATH, "partitions are directories, and this is a file");
+                let wrong = options.wrong(&PATH, "a partitioned table needs a directory, but 'path' names a file");
                 return Err(wrong.help(format!("write '{path}/'")));
             }
             false => None,

@@ -128,7 +128,7 @@ impl Stream {
             match decompressed {
                 Ok(true) => {}
                 Ok(false) => return wrong(format!("and it has only {} now", self.received)),
-                Err(error) => return wrong(format!("and it cannot be read on after {}: {error}", self.received)),
+                Err(error) => return wrong(format!("and it cannot be read beyond {}: {error}", self.received)),
             }
             self.received += self.rest.len() as u64;
             new_bytes += self.rest.len();

@@ -23,8 +23,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 /// Advice for decimals that Kafka Connect wrote as bytes.
-const DECIMAL_BYTES: &str =
-    "if it stands for bytes, keep the schemas in the records, or set decimal.handling.mode = string in Debezium";
+const DECIMAL_BYTES: &str = "if the value is a decimal encoded as bytes, keep the schemas in the records, or set decimal.handling.mode = string in Debezium";
 
 /// The JSON text of one field in each record; `None` where it is missing or null.
 pub(crate) type Values<'a> = Vec<Option<&'a str>>;
@@ -191,7 +190,7 @@ impl ColumnReader {
             }
             T::Map(entries, ordered) => self.map(entries, *ordered, values, lenient),
             T::Struct(fields) => self.rows(fields, values, lenient),
-            other => Err(Mismatch::at(0, format!("no value is {}", type_name(other)))),
+            other => Err(Mismatch::at(0, format!("JSON cannot be read as {}", type_name(other)))),
         }
     }
 

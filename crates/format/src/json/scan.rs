@@ -249,13 +249,16 @@ fn unescaped(mut rest: &str) -> Result<String, String> {
             b't' => '\t',
             b'u' => {
                 let (letter, length) = letter(rest).ok_or_else(|| {
-                    format!("\\{} is no character", rest.chars().take("ud842\\udfb7".len()).collect::<String>())
+                    format!(
+                        "\\{} is not a valid Unicode escape",
+                        rest.chars().take("ud842\\udfb7".len()).collect::<String>()
+                    )
                 })?;
                 rest = &rest[length..];
                 text.push(letter);
                 continue;
             }
-            _ => return Err(format!("\\{} stands for nothing", rest.chars().next().unwrap_or_default())),
+            _ => return Err(format!("\\{} is not a valid escape", rest.chars().next().unwrap_or_default())),
         });
         rest = &rest[1..];
     }

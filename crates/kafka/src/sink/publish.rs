@@ -245,7 +245,7 @@ impl TopicPublisher {
                 topic = self.topic,
                 epoch = marker.epoch,
                 rows = marker.rows_done,
-                "kafka: a checkpoint was published in part, and no more of it comes"
+                "kafka: a checkpoint was only partly published, and the rest will not follow"
             );
         }
         let skip = started.as_ref().map_or(0, |marker| marker.rows_done);
@@ -438,15 +438,15 @@ impl TopicPublisher {
         let failure = match codes.iter().flatten().find(|code| !matches!(code, Code::Fatal)).copied() {
             _ if codes.iter().flatten().any(is_fenced) => Error::new(
                 ErrorKind::Fenced,
-                "another publishes this shard, or the broker has ended a transaction that was open for too long",
+                "another process publishes this shard, or the broker has aborted a transaction that was open for too long",
             ),
             Some(code @ Code::MessageSizeTooLarge) => match self.settings.batch_bytes() {
                 // the next publisher makes smaller ones
                 Some(most) if most < self.batch_bytes => {
-                    Error::unavailable("the topic takes only smaller batches than before")
+                    Error::unavailable("the topic's limit on the size of batches was lowered")
                 }
                 None if self.batch_bytes > 1 => {
-                    self.disable_batching("the topic takes smaller batches, and does not say how small")
+                    self.disable_batching("the topic rejects batches as too large, and its limit is unknown")
                 }
                 _ => refusal(code).expect("a record that is too large stays so"),
             },
@@ -457,7 +457,10 @@ impl TopicPublisher {
             code => code.and_then(refusal).unwrap_or_else(|| {
                 let reason = self.producer.context().monitor.reason().map(|reason| format!(": {reason}"));
                 let what = code.map_or_else(|| error.to_string(), |code| code.to_string());
-                Error::unavailable(format!("it is not known what is published: {what}{}", reason.unwrap_or_default()))
+                Error::unavailable(format!(
+                    "the outcome of the transaction is unknown: {what}{}",
+                    reason.unwrap_or_default()
+                ))
             }),
         };
         failure.caused_by(error).within(self.place())
@@ -537,7 +540,7 @@ impl History {
         if self.reached > now.reached {
             let ((epoch, rows), (now, rows_now)) = (self.reached, now.reached);
             let reason = format!(
-                "it says that checkpoint {now} is published up to record {rows_now}, and said {epoch}, record {rows}, before"
+                "it says that checkpoint {now} is published up to record {rows_now}, but earlier it said checkpoint {epoch}, record {rows}"
             );
             return Err(lost(progress, &reason));
         }
@@ -547,7 +550,7 @@ impl History {
 
 fn lost(topic: &str, reason: &str) -> Error {
     Error::invalid(format!("sink history lost: {reason}")).within(format!("topic \"{topic}\"")).help(
-        "what was published cannot be told any more; to write everything anew, remove the pipeline's checkpoints or rename the pipeline",
+        "it is no longer known what was published; to write everything anew, remove the pipeline's checkpoints or rename the pipeline",
     )
 }
 
@@ -590,11 +593,11 @@ fn init(
                 ))
             }
             Code::Fenced | Code::ProducerFenced | Code::InvalidProducerEpoch => {
-                Error::new(ErrorKind::Fenced, "another publisher of this shard came at the same time")
+                Error::new(ErrorKind::Fenced, "another publisher of this shard started at the same time")
             }
             _ => {
                 let reason = cluster.monitor.reason().map(|reason| format!(": {reason}")).unwrap_or_default();
-                Error::unavailable(format!("the brokers do not give it{reason}"))
+                Error::unavailable(format!("the brokers did not initialize the transactional id{reason}"))
             }
         };
         return Err(place(failure).caused_by(error));

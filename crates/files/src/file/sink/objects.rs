@@ -42,7 +42,8 @@ impl ObjectSink {
             return Err(wrong.help("leave the option out, or end 'path' with '/'"));
         }
         if each_epoch && files.overwrite {
-            let wrong = options.wrong(&OVERWRITE, "with 'at-least-once' a restart would delete the rows before it");
+            let wrong = options
+                .wrong(&OVERWRITE, "with 'at-least-once', a restart would delete the rows written before the restart");
             return Err(wrong.help("leave one of the two options out"));
         }
         Ok(ObjectSink { files: Arc::new(files), location, each_epoch })

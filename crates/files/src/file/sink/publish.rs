@@ -479,7 +479,7 @@ impl FilePublisher {
     fn or_fenced(&self, error: Error) -> Error {
         match self.staging_dir.exists() {
             true => error,
-            false => Error::new(ErrorKind::Fenced, "another run of the pipeline writes it now")
+            false => Error::new(ErrorKind::Fenced, "another run of the pipeline is writing the table now")
                 .within(place(&self.sink.path)),
         }
     }
@@ -594,9 +594,9 @@ fn is_staging_dir(name: &str, shard: usize) -> bool {
 fn read_marker(path: &Path) -> Result<Marker> {
     let text = fs::read(path).map_err(|error| unwritable(path, error))?;
     serde_json::from_slice(&text).map_err(|error| {
-        Error::unavailable(format!("it is no marker: {error}"))
+        Error::unavailable(format!("it is not a valid commit marker: {error}"))
             .within(place(path))
-            .help("it says what was published, so nothing can be written until it is as it was")
+            .help("the marker records what was published, so nothing can be written until it is restored")
     })
 }
 

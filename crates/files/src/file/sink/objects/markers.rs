@@ -84,9 +84,9 @@ impl MarkedFiles {
         let storage = &self.target.storage;
         let (_, content) = storage.get(key, None)?.ok_or_else(|| self.fenced())?;
         let marker: Marker = serde_json::from_slice(&content).map_err(|error| {
-            Error::corrupt(format!("it is no marker: {error}"))
+            Error::corrupt(format!("it is not a valid commit marker: {error}"))
                 .within(storage.place(key))
-                .help("it says what was published, so nothing can be written until it is as it was")
+                .help("the marker records what was published, so nothing can be written until it is restored")
         })?;
         match marker.table == self.marker.table {
             true => Ok(marker),
@@ -133,7 +133,7 @@ impl MarkedFiles {
     }
 
     fn fenced(&self) -> Error {
-        Error::new(ErrorKind::Fenced, "another run of the pipeline writes it now")
+        Error::new(ErrorKind::Fenced, "another run of the pipeline is writing the table now")
             .within(self.target.storage.place(&self.target.key))
     }
 }
