@@ -235,7 +235,7 @@ fn start_logging(cli: &Cli) -> Telemetry {
     layers.extend(telemetry.iter().flat_map(|telemetry| telemetry.layers(filter())));
     tracing_subscriber::registry().with(layers).init();
     if let Err(error) = parsed() {
-        tracing::warn!(error = error.to_string(), "--log {wanted} cannot be read, so it is --log {preset}");
+        tracing::warn!(error = error.to_string(), "--log {wanted} is not valid; using --log {preset}");
     }
     telemetry.inspect_err(|error| tracing::warn!("no telemetry is exported: {error}")).unwrap_or_default()
 }

@@ -315,7 +315,7 @@ fn a_start_counts_on_keeps_the_incarnation_and_restores_the_last_checkpoint_befo
     assert_eq!(Log::read(&store).unwrap().start(1, "aa", "0.1").unwrap(), 4);
     assert_eq!(Log::read(&store).unwrap().latest_checkpoint().unwrap().epoch, 10);
     let error = successor.start_from(1, "aa", "0.1", Some(11)).unwrap_err();
-    assert_eq!(error.advice(), Some("these are: 10, 20, 30"));
+    assert_eq!(error.advice(), Some("the checkpoints are 10, 20, 30"));
 }
 
 #[test]
@@ -822,7 +822,7 @@ fn the_program_lists_and_shows_what_a_store_holds() {
     };
     bad(2, &["state", "ls", "stat"], "there is no such directory");
     bad(2, &["state", "ls", "state", "--pipeline", "order"], "did you mean --pipeline orders?");
-    bad(2, &["state", "show", "state", "--checkpoint", "9"], "there are 7, 8");
+    bad(2, &["state", "show", "state", "--checkpoint", "9"], "the checkpoints are 7, 8");
     bad(2, &["state", "show", "p.sql", "--set", "checkpoint_store="], "the pipeline has no checkpoints");
     assert!(!folder.path().join("stat").exists(), "looking creates nothing");
     let record = folder.path().join("state/orders/log/00000000000000000001.json");

@@ -276,11 +276,11 @@ fn wrong_peers(address: SocketAddr) {
     );
     check(
         |_, member| member.threads = 3,
-        "it counts 2 processes with 2 threads, this process 2 processes with 3 threads",
+        "it expects 2 processes with 2 threads, this process expects 2 processes with 3 threads",
     );
     check(
         |_, member| (member.process, member.processes) = (2, 3),
-        "it counts 2 processes with 2 threads, this process 3 processes with 2 threads",
+        "it expects 2 processes with 2 threads, this process expects 3 processes with 2 threads",
     );
 }
 

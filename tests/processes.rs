@@ -534,7 +534,8 @@ sinks: [{ name: shown, from: numbers, connector: print }]",
     ] {
         let (code, out, err) = place.run(arguments);
         assert_eq!((code, out.as_str()), (2, ""), "{arguments:?}: {err}");
-        let refused = format!("gives its pipeline no name, and what is kept here is that of {kept}");
+        let refused =
+            format!("does not name its pipeline, and the checkpoints under the default name belong to {kept}");
         assert!(err.contains(&refused), "{arguments:?}: {err}");
     }
     // with a name it has a place of its own, and begins at its beginning

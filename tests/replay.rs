@@ -330,8 +330,8 @@ fn go_on(outside: &Arc<Outside>, text: &str, connectors: &dyn Fn(&Arc<Life>) -> 
 
 #[test]
 fn input_that_is_not_what_it_was_is_refused() {
-    const ANEW: &str = "it was written anew";
-    const OTHER: &str = "the input is not what it was";
+    const ANEW: &str = "it was overwritten";
+    const OTHER: &str = "the input has changed since it was recorded";
     let folder = tempfile::tempdir().expect("a folder can be made");
     let file = folder.path().join("a.json");
     // a file that begins otherwise is refused as another one, so lines are long and what changes stands far behind its beginning
@@ -416,7 +416,7 @@ fn a_stretch_follows_the_branch_that_was_gone_on_with() {
         assert_eq!(rows(said), rows(before), "both have read everything");
         let error =
             RecordedEpochs::read(&store, ReplayStart::Checkpoint(first[3]), None).expect_err("it was left behind");
-        assert!(error.to_string().contains("does not lead to the last epoch"), "{error}");
+        assert!(error.to_string().contains("is not an ancestor of the last requested epoch"), "{error}");
         let error = RecordedEpochs::read(&store, ReplayStart::Checkpoint(1_000_000), None).expect_err("it never was");
         assert!(error.to_string().contains("checkpoint 1000000 is not kept"), "{error}");
         let error = RecordedEpochs::read(&store, ReplayStart::Start, Some(1_000_000)).expect_err("it never was");
@@ -538,7 +538,7 @@ INSERT INTO counts SELECT window_start, item, count(*) FROM TUMBLE(orders, at, I
         );
         assert_eq!(code, 0, "{err}");
         assert!(out.lines().last().unwrap().contains("\"id\":29,"), "{out}");
-        assert!(err.contains("a row of this epoch is as asked for epoch=5"), "{err}");
+        assert!(err.contains("a row of this epoch matches the condition epoch=5"), "{err}");
     }
     let both = good(folder.path(), &["replay", "p.sql", "--from", "start"]);
     assert!(both.contains("epoch | table  | start") && both.contains("epoch | table | id | watermark"), "{both}");

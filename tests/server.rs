@@ -579,7 +579,7 @@ fn a_repeated_request_is_granted_once() {
     machine.wait_for_status("pipeline", "running");
     assert_eq!(machine.post("/pipelines/pipeline/restart", &key, &json!({})).status, 202);
     let other = machine.post("/pipelines/pipeline/stop", &key, &json!({}));
-    assert!(other.status == 422 && other.body.contains("was that of another request"), "{}", other.body);
+    assert!(other.status == 422 && other.body.contains("was already used for a different request"), "{}", other.body);
     assert_eq!(machine.describe("pipeline")["attempt"], 2);
     assert_eq!(machine.describe("pipeline")["status"], "running");
 }

@@ -467,13 +467,13 @@ help: did you mean 'digits'?
     check("SUBSCRIBE (SELECT * FROM digits JOIN most USING (digit));", "a subscription sees the rows of one view");
     check("SUBSCRIBE (SELECT * FROM digits ORDER BY digit);", "a subscription has no ORDER BY and no LIMIT");
     check("SELECT digit FROM digits ORDER BY digits;", "unknown column 'digits'");
-    check("SELECT digit FROM digits EMIT FINAL;", "EMIT does not belong to a question");
+    check("SELECT digit FROM digits EMIT FINAL;", "EMIT is not allowed in a query of views");
     check("DROP VIEW digits;", "a pipeline that runs can be asked, but not changed");
     check("DESCRIBE digts;", "help: did you mean 'digits'?");
     check("\\wiat", "there is no command \\wiat");
     let without = "CREATE TABLE t (n INT) WITH ('connector' = 'blackhole'); INSERT INTO t SELECT 1;";
     let (code, _, err) = script(without, &[], "SHOW VIEWS;");
-    assert!(code == 2 && err.contains("--ask is about materialized views, and the pipeline has none"), "{err}");
+    assert!(code == 2 && err.contains("--ask queries materialized views, and the pipeline has none"), "{err}");
 }
 
 /// A question may call what its pipeline may.
@@ -580,7 +580,7 @@ fn a_subscriber_who_does_not_listen_is_cut_off_and_may_begin_again() {
         let Some(Ok(Event::Progress { epoch: 0, .. })) = slow.next() else { panic!("all of that is told") };
         let error = slow.next().unwrap().unwrap_err();
         assert!(
-            error.to_string().starts_with("the subscription is too slow: it has heard all up to epoch 0"),
+            error.to_string().starts_with("the subscription is too slow: it has received everything up to epoch 0"),
             "{error}"
         );
         assert!(slow.next().is_none() && gone.nth(2).is_some_and(|event| event.is_err()));

@@ -113,7 +113,7 @@ impl AccessArguments {
 pub fn run(arguments: Arguments) -> Result<()> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let network = arguments.network.open(arguments.store.as_deref())?;
-    let no_home = || Error::invalid("there is no home directory to keep anything in").help("--dir names a folder");
+    let no_home = || Error::invalid("there is no home directory for the server's data").help("--dir names a folder");
     let directory = arguments.dir.or_else(|| xdg_folder("XDG_STATE_HOME", ".local/state")).ok_or_else(no_home)?;
     let cannot = |path: &Path, error: std::io::Error| {
         Error::unavailable(format!("{}: {error}", path.display())).help("--dir names another folder").caused_by(error)
@@ -186,7 +186,7 @@ fn listen(server: &Arc<Server>, clock: &Arc<dyn Clock>) -> Result<()> {
                 Some(_) => std::process::exit(FORCED_EXIT_CODE),
                 None => {
                     first = Some(clock.monotonic());
-                    tracing::info!("stopping: pipelines go on with the next server; a second signal ends at once");
+                    tracing::info!("stopping: pipelines resume with the next server; a second signal exits at once");
                     server.notify(Notification::Stop);
                 }
             }

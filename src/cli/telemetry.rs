@@ -140,7 +140,7 @@ impl LogExporter for WarningExporter {
     async fn export(&self, batch: LogBatch<'_>) -> OTelSdkResult {
         let result = self.inner.export(batch).await;
         if let (false, Err(error)) = (self.is_failing.swap(result.is_err(), Ordering::Relaxed), &result) {
-            tracing::warn!(%error, "the collector at OTEL_EXPORTER_OTLP_ENDPOINT takes nothing; telemetry is dropped until it does");
+            tracing::warn!(%error, "the collector at OTEL_EXPORTER_OTLP_ENDPOINT accepts no data; telemetry is dropped until it does");
         }
         result
     }

@@ -241,7 +241,7 @@ fn a_definition_is_checked_for_an_editor() {
     let graph = check("sources: [", "yaml");
     assert!(!graph["problems"].as_array().unwrap().is_empty(), "{graph}");
     let refused = machine.post("/check", &[], &json!({ "text": "", "folder": "nowhere" }));
-    assert!(refused.status == 422 && refused.body.contains("no folder here"), "{}", refused.body);
+    assert!(refused.status == 422 && refused.body.contains("not a folder on the server"), "{}", refused.body);
 }
 
 /// While nothing happens checkpoints are complete and leave nothing in the store; a run that dies meanwhile loses nothing.

@@ -211,7 +211,7 @@ fn why_names_a_missing_node_and_a_silent_leader() {
     wait_for("pipeline", || follower.ask(&["ls"]).contains("pinned").then_some(()));
     follower.explains("pinned", "not_placed", "node 'c', which is drained");
     signal(leader, Signal::SIGSTOP);
-    follower.explains("pinned", "no_leader", "which leads, is silent");
+    follower.explains("pinned", "no_leader", ", is silent, so no pipeline is scheduled");
 }
 
 #[test]

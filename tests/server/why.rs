@@ -114,7 +114,7 @@ fn open_transactions_in_the_input_and_in_the_output() {
         topic(&at, "out")
     );
     machine.submit("copy", &format!("{tables} {WINDOWS} INSERT INTO copies SELECT n FROM numbers;"), &[]);
-    machine.explains("copy", "unreadable_split", "has rows that cannot be read");
+    machine.explains("copy", "unreadable_split", "has rows that have been unreadable");
     let is_named =
         || machine.ask(&["why", "copy"]).contains("open transaction at topic \"out\", partition 0, offset 0");
     wait_for("transaction", || is_named().then_some(()));
@@ -144,7 +144,7 @@ fn a_broker_that_is_gone_and_the_backlog_behind_it() {
     drop(output);
     backlog.commit_transaction(PATIENCE).unwrap();
     machine.explains("at-least-once", "cannot_write", "sink copies cannot write, and tries again");
-    machine.explains("at-least-once", "slow_sink", "sources wait for it");
+    machine.explains("at-least-once", "slow_sink", "the sources are backpressured");
     machine.explains("at-least-once", "split_behind", "59m 59s behind the others");
     machine.explains("exactly-once", "cannot_publish", "sink copies");
 }
@@ -160,7 +160,7 @@ fn a_heavy_function_on_all_rows_or_on_those_of_one_key() {
         )
     };
     machine.submit("all", &heavy("numbers"), &[]);
-    machine.explains("all", "slow_step", "takes longer than rows need to come");
+    machine.explains("all", "slow_step", "cannot keep up with its input");
     machine.ask(&["stop", "all"]);
     machine.submit(
         "one",

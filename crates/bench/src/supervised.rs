@@ -55,7 +55,7 @@ impl Supervised {
                 return Err(self.ended(&format!("with {status} before {what}")));
             }
             if clock.monotonic().saturating_sub(since) > timeout {
-                return Err(Error::internal(format!("after {timeout:?} it is not so that {what}")));
+                return Err(Error::internal(format!("timed out after {timeout:?} waiting until {what}")));
             }
             std::thread::sleep(POLL_INTERVAL);
         }

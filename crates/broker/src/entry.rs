@@ -319,9 +319,9 @@ impl JournalEntry {
             8 => JournalEntry::Offsets { group: input.text()?, offsets: input.list(read_offset)? },
             9 => JournalEntry::GroupDeleted { group: input.text()? },
             10 => JournalEntry::Instance { number: input.i64()? },
-            _ => return Err(Disconnect("unknown kind of fact")),
+            _ => return Err(Disconnect("unknown kind of ledger entry")),
         };
-        if input.is_empty() { Ok(entry) } else { Err(Disconnect("fact is too long")) }
+        if input.is_empty() { Ok(entry) } else { Err(Disconnect("ledger entry is too long")) }
     }
 }
 

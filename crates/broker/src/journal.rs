@@ -49,7 +49,7 @@ impl Journal {
         while let Some((entry, after)) = split_first(rest) {
             state.apply(entry.map_err(|Disconnect(reason)| {
                 let at = stored.len() - rest.len();
-                Error::data(format!("the fact at byte {at} cannot be read: {reason}"))
+                Error::data(format!("the ledger entry at byte {at} cannot be read: {reason}"))
                     .help("start the development broker with another directory, or remove this one")
                     .within(place.clone())
             })?);
@@ -126,7 +126,10 @@ mod tests {
             let stored = [MAGIC, &frame(&JournalEntry::Topic { name: "t".into(), id: 1, partitions })].concat();
             fs::write(&path, &stored).expect("writable");
             let error = Journal::open(dir.path(), false).err().expect("it is refused").to_string();
-            assert!(error.contains("the fact at byte 9 cannot be read: no topic has so many partitions"), "{error}");
+            assert!(
+                error.contains("the ledger entry at byte 9 cannot be read: no topic has so many partitions"),
+                "{error}"
+            );
             assert_eq!(fs::read(&path).expect("readable"), stored);
         }
     }

@@ -191,8 +191,10 @@ fn listen(address: &str) -> Result<TcpListener> {
         .map_err(|error| Error::invalid(format!("{address:?} is not an address to listen on: {error}")))?
         .collect();
     if !candidates.iter().all(|candidate| candidate.ip().is_loopback()) {
-        return Err(Error::invalid(format!("will not listen on {address}: whoever reaches it could read and write"))
-            .help("it has no authentication, so use 127.0.0.1 or localhost; for other machines, run Apache Kafka"));
+        return Err(Error::invalid(format!(
+            "will not listen on {address}: anyone who can reach that address could read and write"
+        ))
+        .help("it has no authentication, so use 127.0.0.1 or localhost; for other machines, run Apache Kafka"));
     }
     TcpListener::bind(&candidates[..]).map_err(|error| unavailable(address, error))
 }
@@ -221,7 +223,7 @@ fn accept(server: &Arc<Server>, listener: &TcpListener) {
             continue;
         };
         if open.len() >= server.config.connections_max {
-            tracing::warn!("a connection too many is closed: {} are open", open.len());
+            tracing::warn!("connection limit reached, closing a new connection: {} are open", open.len());
             continue;
         }
         let stream = Arc::new(stream);

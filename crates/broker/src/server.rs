@@ -48,7 +48,7 @@ impl Server {
         let topics = Topics::new(Some(storage), config.memory_limit);
         let partitions: usize = state.topics.values().map(|(_, partitions)| *partitions as usize).sum();
         if partitions > PARTITIONS_MAX {
-            return Err(Error::data(format!("its topics have {partitions} partitions, {PARTITIONS_MAX} are the most"))
+            return Err(Error::data(format!("its topics have {partitions} partitions; the limit is {PARTITIONS_MAX}"))
                 .within(format!("directory {:?}", dir.display())));
         }
         for (name, (id, partitions)) in &state.topics {

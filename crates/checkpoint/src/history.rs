@@ -63,13 +63,13 @@ impl RecordedEpochs {
         let ended = end.ended && until.is_none_or(|until| until >= end.epoch);
         bindings.retain(|binding| until.is_none_or(|until| binding.epoch <= until));
         if bindings.windows(2).any(|two| two[0].epoch >= two[1].epoch) {
-            return Err(place(Error::corrupt("the log binds epochs that do not follow each other")));
+            return Err(place(Error::corrupt("the epochs recorded in the log are out of order")));
         }
         if bindings.is_empty() {
             let first_epoch = checkpoint.as_ref().map_or(0, |manifest| manifest.epoch);
             let help = match oldest(&chain[..chain.len() - 1]) {
                 Some(oldest) => format!("begin with an earlier checkpoint; the oldest that is kept is {oldest}"),
-                None => "run the pipeline on: what comes after its next checkpoint can be seen again".to_owned(),
+                None => "resume the pipeline: the epochs after its next checkpoint can be replayed".to_owned(),
             };
             return Err(place(
                 Error::invalid(format!("nothing is recorded after checkpoint {first_epoch}")).help(help),
@@ -110,7 +110,7 @@ fn end(log: &Log, until: Option<Epoch>) -> Result<Committed<'_>> {
         let known: Vec<Epoch> = known.map(|binding| binding.epoch).collect();
         let error = Error::invalid(format!("epoch {until} is not recorded"));
         match (known.iter().min(), known.iter().max()) {
-            (Some(first), Some(last)) => error.help(format!("epochs {first} to {last} are")),
+            (Some(first), Some(last)) => error.help(format!("the recorded epochs are {first} to {last}")),
             _ => error,
         }
     })
@@ -193,18 +193,18 @@ fn oldest(chain: &[Committed<'_>]) -> Option<Epoch> {
 fn checkpoint_not_found(log: &Log, chain: &[Committed<'_>], epoch: Epoch) -> Error {
     let known: Vec<String> = chain.iter().map(|committed| committed.epoch.to_string()).collect();
     let error = match log.checkpoint(epoch) {
-        Some(_) => Error::invalid(format!("checkpoint {epoch} does not lead to the last epoch that is asked for")),
+        Some(_) => Error::invalid(format!("checkpoint {epoch} is not an ancestor of the last requested epoch")),
         None => Error::invalid(format!("checkpoint {epoch} is not kept")),
     };
-    error.help(format!("these are, and lead there: {}", known.join(", ")))
+    error.help(format!("the retained checkpoints that lead to the last requested epoch are {}", known.join(", ")))
 }
 
 fn swept(chain: &[Committed<'_>]) -> Error {
-    let error = Error::invalid("the log does not know the pipeline's first epochs any more");
+    let error = Error::invalid("the pipeline's first epochs are no longer in the log");
     match oldest(chain) {
-        Some(oldest) => {
-            error.help(format!("the oldest checkpoint that is kept is {oldest}; 'checkpoint_retain' says how many are"))
-        }
+        Some(oldest) => error.help(format!(
+            "the oldest retained checkpoint is {oldest}; 'checkpoint_retain' sets how many are retained"
+        )),
         None => error,
     }
 }

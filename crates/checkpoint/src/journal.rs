@@ -162,7 +162,7 @@ impl<R: Clone + PartialEq + Serialize + DeserializeOwned> Journal<R> {
                 return Ok(());
             }
         }
-        Err(self.store.about("log", Error::unavailable("it is swept faster than it can be read")))
+        Err(self.store.about("log", Error::unavailable("the log is being truncated faster than it can be read")))
     }
 
     /// Returns false if records were swept meanwhile.
@@ -174,7 +174,12 @@ impl<R: Clone + PartialEq + Serialize + DeserializeOwned> Journal<R> {
         for (number, sum) in &boundary.kept {
             match self.store.get_within(&path(*number), RECORD_BYTES_MAX)? {
                 Some(bytes) if checksum(&bytes) == *sum => self.take(*number, &bytes)?,
-                Some(_) => return Err(self.wrong(*number, "it is not the record that was kept when the log was swept")),
+                Some(_) => {
+                    return Err(self.wrong(
+                        *number,
+                        "the record differs from the one that was retained when the log was truncated",
+                    ));
+                }
                 None if swept(self)? => return Ok(false),
                 None => return Err(self.wrong(*number, "it is missing")),
             }
@@ -227,7 +232,8 @@ impl<R: Clone + PartialEq + Serialize + DeserializeOwned> Journal<R> {
     /// `Fenced` if another process has moved it further.
     pub fn advance(&mut self, boundary: Boundary) -> Result<()> {
         let bytes = seal(&boundary)?;
-        let concurrent_sweep = || Error::new(ErrorKind::Fenced, "the log is swept by someone else, too");
+        let concurrent_sweep =
+            || Error::new(ErrorKind::Fenced, "another process is truncating the log at the same time");
         if let Created::Existed(existing) = self.store.create(&boundary_path(boundary.number), bytes)?
             && unseal::<Boundary>(&existing)? != boundary
         {
@@ -289,7 +295,9 @@ fn read_boundary(store: &Store) -> Result<Boundary> {
         let boundary: Boundary = unseal(&bytes).map_err(|error| store.about(&path, error))?;
         let ordered = boundary.kept.windows(2).all(|two| two[0].0 < two[1].0);
         if boundary.number != number || !ordered || boundary.kept.last().is_some_and(|(kept, _)| *kept > number) {
-            return Err(store.about(&path, Error::corrupt("it is the boundary of another place")));
+            return Err(
+                store.about(&path, Error::corrupt("the truncation boundary does not match its position in the log"))
+            );
         }
         return Ok(boundary);
     }

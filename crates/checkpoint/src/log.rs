@@ -341,8 +341,11 @@ impl Log {
         let file = &definition.file;
         let known = if known.file == *file { known.path().display().to_string() } else { known.file.clone() };
         let name = self.journal.store().location().rsplit('/').next().unwrap_or_default();
-        let error = format!("{file} gives its pipeline no name, and what is kept here is that of {known}");
-        let hint = format!("SET 'pipeline.name' to a name of its own; with '{name}' it goes on where {known} was");
+        let error =
+            format!("{file} does not name its pipeline, and the checkpoints under the default name belong to {known}");
+        let hint = format!(
+            "SET 'pipeline.name' to a name of its own; with '{name}' it resumes from the checkpoints of {known}"
+        );
         Err(Error::invalid(error).help(hint))
     }
 
@@ -361,7 +364,7 @@ impl Log {
         };
         let error = format!("generation {newest} of the pipeline has begun{by}; this is generation {generation}");
         Err(Error::new(ErrorKind::Fenced, error)
-            .help("a pipeline runs once, and the newer run goes on; two pipelines need two values of 'pipeline.name'"))
+            .help("only the newest run of a pipeline continues; two pipelines need two values of 'pipeline.name'"))
     }
 
     /// The checkpoints that are kept, in the order of the log.
@@ -435,7 +438,7 @@ impl Log {
             let kept: Vec<String> = self.checkpoints().map(|committed| committed.epoch.to_string()).collect();
             let help = match kept.as_slice() {
                 [] => "there are no checkpoints".to_owned(),
-                kept => format!("these are: {}", kept.join(", ")),
+                kept => format!("the checkpoints are {}", kept.join(", ")),
             };
             return Err(Error::invalid(format!("checkpoint {epoch} is not kept")).help(help));
         }
@@ -457,7 +460,7 @@ impl Log {
             Ok(Record::Start {
                 incarnation: log.incarnation().unwrap_or(&new_id).to_owned(),
                 generation: log.generation().checked_add(1).ok_or_else(|| {
-                    log.journal.store().about("log", Error::corrupt("it has a generation after which there is none"))
+                    log.journal.store().about("log", Error::corrupt("the generation number has reached its maximum"))
                 })?,
                 workers,
                 fingerprint: fingerprint.to_owned(),

@@ -209,7 +209,7 @@ fn write_sections(sections: &[Section], raw: bool) -> Result<Written> {
     hasher.update(sum.as_bytes());
     if bytes.len() as u64 > OBJECT_BYTES_MAX {
         return Err(Error::unavailable(
-            "what a worker has learnt since the last checkpoint is too large for one object",
+            "one worker's state changes since the last checkpoint are too large for one object",
         )
         .help("take checkpoints more often, or use more workers"));
     }
@@ -235,7 +235,7 @@ fn write_ipc(batches: &[Batch], bytes: &mut Vec<u8>) -> Result<()> {
 pub fn decode(bytes: &Bytes) -> Result<Vec<Section>> {
     let damaged = |what: &str| Error::corrupt(format!("it cannot be read: {what}"));
     if bytes.len() < HEAD + TAIL || !bytes.starts_with(MAGIC) {
-        return Err(damaged("it is not an object of a checkpoint, or cut off"));
+        return Err(damaged("it is not a checkpoint object, or it is truncated"));
     }
     let (sealed, sum) = bytes.split_at(bytes.len() - blake3::OUT_LEN);
     if blake3::hash(sealed).as_bytes() != sum {
@@ -248,7 +248,7 @@ pub fn decode(bytes: &Bytes) -> Result<Vec<Section>> {
 fn decode_known(bytes: &Bytes) -> Result<Vec<Section>> {
     let damaged = |what: &str| Error::corrupt(format!("it cannot be read: {what}"));
     if bytes.len() < HEAD + TAIL || !bytes.starts_with(MAGIC) {
-        return Err(damaged("it is not an object of a checkpoint, or cut off"));
+        return Err(damaged("it is not a checkpoint object, or it is truncated"));
     }
     let sealed = &bytes[..bytes.len() - blake3::OUT_LEN];
     let number = |at: usize| {
@@ -259,7 +259,7 @@ fn decode_known(bytes: &Bytes) -> Result<Vec<Section>> {
     }
     let end = sealed.len() - 4;
     let start = end.checked_sub(number(end) as usize).filter(|start| *start >= HEAD);
-    let start = start.ok_or_else(|| damaged("its index is longer than itself"))?;
+    let start = start.ok_or_else(|| damaged("its index is longer than the object"))?;
     let index: Vec<Stored> =
         serde_json::from_slice(&sealed[start..end]).map_err(|error| damaged(&format!("its index: {error}")))?;
     let mut rest = &sealed[HEAD..start];
@@ -286,13 +286,13 @@ fn section(stored: Stored, packed: &[u8]) -> Result<Section> {
     let SectionInfo { step, kind, table, until, .. } = stored.info;
     match kind {
         SectionKind::State => {
-            let first = batches.first().ok_or_else(|| Error::corrupt("it has no rows, not even none"))?;
+            let first = batches.first().ok_or_else(|| Error::corrupt("the state section has no record batch"))?;
             let rows = match batches.as_slice() {
                 [only] => only.clone(),
                 several => concat_batches(&first.schema(), several).map_err(corrupt)?,
             };
             if stored.keys.iter().any(|key| *key >= rows.num_columns()) {
-                return Err(Error::corrupt("a key is none of its columns"));
+                return Err(Error::corrupt("a key column is out of range"));
             }
             Ok(Section::State { step, table: Table { name: table, rows, keys: stored.keys, until } })
         }

@@ -107,7 +107,10 @@ pub fn unpack(batch: &Batch) -> Result<Batch> {
             continue;
         };
         let column = unpacked(&original, column).ok_or_else(|| {
-            Error::corrupt(format!("its column \"{}\" is not packed as it says: {original:?}", field.name()))
+            Error::corrupt(format!(
+                "its column \"{}\" does not match its declared encoding: {original:?}",
+                field.name()
+            ))
         })?;
         let field = Field::new(field.name(), column.data_type().clone(), field.is_nullable());
         fields.push(Arc::new(field.with_metadata(metadata)));

@@ -133,7 +133,7 @@ impl SsTable {
             SsTable { content, layout: layout.clone(), blocks: Vec::new(), filter: RwLock::default(), origin, stored };
         let Layout { index, filter, range, .. } = layout;
         if ![index.start, index.end, filter.start, filter.end, object.bytes].is_sorted() || range.first > range.last {
-            return Err(table.damaged("its index or filter is not within it"));
+            return Err(table.damaged("its index or filter is out of bounds"));
         }
         let entries = table.read(index.clone())?;
         table.blocks =

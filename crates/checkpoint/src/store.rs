@@ -207,7 +207,7 @@ impl Store {
                 Some(existing) => Ok(Created::Existed(existing)),
                 // the store could not decide between two creates, or the object was deleted at once
                 None => Err(BackendError::Transient(Error::unavailable(
-                    "the store says that it is there, and that it is not",
+                    "the store reports that the object exists, but does not return it",
                 ))),
             },
             Err(other) => Err(other),
@@ -367,7 +367,7 @@ fn parse(location: &str) -> Result<Location<'_>> {
         .then_some(bucket)
         .or_else(|| prefix.split('/').find(|part| !part.is_empty() && !is_valid_segment(part)))
     {
-        return Err(Error::invalid(format!("'{text}' cannot stand in it"))
+        return Err(Error::invalid(format!("'{text}' is not a valid bucket name or path segment"))
             .help("use letters, digits, '-', '_', '.' and '=' only; credentials come from the environment"));
     }
     Ok(Location::Bucket { scheme, bucket, prefix })
@@ -425,7 +425,7 @@ mod tests {
         assert!(refused("hdfs://name/here").contains("s3://, gs:// or az://"));
         assert!(refused("s3:///here").contains("names no bucket"));
         assert!(refused("s3://key:secret@bucket/here").contains("credentials come from the environment"));
-        assert!(refused("gs://bucket/../here").contains("'..' cannot stand in it"));
+        assert!(refused("gs://bucket/../here").contains("'..' is not a valid bucket name or path segment"));
         assert!(refused("").contains("it is empty"));
     }
 

@@ -132,8 +132,8 @@ pub fn start(
     clock: Arc<dyn Clock>,
 ) -> Result<RunningReplay> {
     if plan.sinks().next().is_none() {
-        return Err(Error::invalid("the pipeline writes no table, so there is nothing to see again")
-            .help("`highwater run FILE --ask` asks its views"));
+        return Err(Error::invalid("the pipeline writes no table, so there is nothing to replay")
+            .help("`highwater run FILE --ask` queries its views"));
     }
     let states = fit(&plan, &recorded)?;
     let context = Context { embedded_broker: embedded_broker.clone(), clock: Arc::clone(&clock), workers };
@@ -204,13 +204,13 @@ impl RunningReplay {
 /// Refuses a plan that cannot take the state or does not read the recorded tables. Warns if the plan may give other results.
 /// Returns, for each step, the name of its state in the checkpoint before them.
 fn fit(plan: &Plan, recorded: &RecordedEpochs) -> Result<BTreeMap<String, String>> {
-    let hint = "see them again with the definition as it was";
+    let hint = "replay with the definition as it was then";
     let mut states = BTreeMap::new();
     if let Some(manifest) = &recorded.checkpoint {
         let matches = match_steps(&manifest.steps, &plan.identities());
         if let Some(other) = matches.iter().find(|matched| matched.verdict != Verdict::Kept) {
             return Err(Error::invalid(format!(
-                "the pipeline is not the one that checkpoint {} is of: step \"{}\" is another",
+                "the definition has changed since checkpoint {}: step \"{}\" differs",
                 manifest.epoch, other.step
             ))
             .help(hint));
@@ -220,7 +220,9 @@ fn fit(plan: &Plan, recorded: &RecordedEpochs) -> Result<BTreeMap<String, String
     let read = |table: &str| plan.sources().any(|(_, source)| source.table == table);
     let bound = recorded.bindings.iter().flat_map(|binding| &binding.sources);
     if let Some(missing) = bound.map(|bound| &bound.source).find(|table| !read(table)) {
-        let error = Error::invalid(format!("the recorded epochs have rows of table \"{missing}\", which is not read"));
+        let error = Error::invalid(format!(
+            "the recorded epochs have rows of table \"{missing}\", which the definition does not read"
+        ));
         return Err(error.help(hint));
     }
     let fingerprint = blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();

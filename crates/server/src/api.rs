@@ -295,7 +295,7 @@ async fn not_found(received: Received) -> Failure {
 }
 
 async fn not_allowed(received: Received) -> Failure {
-    let error = Error::invalid(format!("{} cannot be asked for {}", received.uri().path(), received.method()));
+    let error = Error::invalid(format!("{} does not allow the method {}", received.uri().path(), received.method()));
     failure(&error.help("/api/v1/openapi.json describes what there is"), StatusCode::METHOD_NOT_ALLOWED)
 }
 

@@ -142,7 +142,7 @@ fn over_topic(name: &str, topic: Topic, graph: bool) -> (&'static str, &'static 
             crate::cli::print_note(format!("there is no topic \"{name}\" yet, so the pipeline creates it"))
         }
         Topic::Unknown(reason) => crate::cli::print_note(format!(
-            "the columns of topic \"{name}\" are not known, so a record is one text: {reason}"
+            "the columns of topic \"{name}\" cannot be inferred, so each record is read as one string: {reason}"
         )),
         Topic::Text => {}
     }

@@ -82,9 +82,9 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
     let (store, _) = arguments.definition.stored(&planned)?;
     let plan = planned.plan;
     if let Some((_, source)) = plan.sources().find(|(_, source)| source.source.embedded()) {
-        return Err(Error::invalid("what was in the broker 'embedded' went with the run that had it")
+        return Err(Error::invalid("the records of the broker 'embedded' were lost when its run ended")
             .within(format!("table \"{}\"", source.table))
-            .help("epochs can be seen again of pipelines that read a broker of their own"));
+            .help("only a pipeline that reads an external broker can be replayed"));
     }
     let tables = replay::written(&plan);
     let selected_tables = selected_tables(&tables, arguments.table.as_deref())?;
@@ -125,9 +125,9 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
     }
     result?;
     match (&until, found) {
-        (Until::Row(..), Some(epoch)) => info!(epoch, "a row of this epoch is as asked for"),
-        (Until::Row(..), None) => info!(first, last, "no row of these epochs is as asked for"),
-        _ => info!(first, last, "these epochs were seen again"),
+        (Until::Row(..), Some(epoch)) => info!(epoch, "a row of this epoch matches the condition"),
+        (Until::Row(..), None) => info!(first, last, "no row of these epochs matches the condition"),
+        _ => info!(first, last, "these epochs were replayed"),
     }
     Ok(())
 }
@@ -159,10 +159,8 @@ fn until(
     }
     let [table] = *selected_tables else {
         let names: Vec<&str> = selected_tables.iter().map(|table| tables[*table].table.as_str()).collect();
-        return Err(Error::invalid(
-            "the pipeline writes several tables, so a condition needs to know of which one its columns are",
-        )
-        .help(format!("--table is one of {}", names.join(", "))));
+        return Err(Error::invalid("the pipeline writes several tables, so a condition needs --table")
+            .help(format!("--table is one of {}", names.join(", "))));
     };
     let condition = sql::condition(Text { name: "--until", sql: text }, &tables[table].schema, connectors)?;
     Ok(Until::Row(table, condition))

@@ -238,7 +238,7 @@ impl Arguments {
             (self.take_over, "--take-over"),
         ];
         match given.into_iter().find(|(given, _)| *given && !stored) {
-            Some((_, name)) => Err(Error::invalid(format!("{name} is about checkpoints, and the pipeline has none"))
+            Some((_, name)) => Err(Error::invalid(format!("{name} needs checkpoints, and the pipeline has none"))
                 .help("SET 'checkpoint_store' to a directory")),
             None => Ok(()),
         }
@@ -250,7 +250,7 @@ impl Arguments {
             return Ok(());
         }
         if plan.views().next().is_none() {
-            return Err(Error::invalid("--ask is about materialized views, and the pipeline has none")
+            return Err(Error::invalid("--ask queries materialized views, and the pipeline has none")
                 .help("declare one: CREATE MATERIALIZED VIEW name AS SELECT …"));
         }
         if self.definition.file == Path::new("-") {
@@ -258,7 +258,7 @@ impl Arguments {
                 .help("put the definition into a file"));
         }
         if self.process.unwrap_or_default() > 0 {
-            return Err(Error::invalid("the rows of views are in process 0").help("give --ask to that one"));
+            return Err(Error::invalid("the rows of views are in process 0").help("give --ask to process 0"));
         }
         Ok(())
     }

@@ -337,7 +337,7 @@ fn checkpoint(store: &Store, epoch: Option<Epoch>) -> Result<Manifest> {
         let error = Error::invalid(format!("{}: there is {what}", store.location()));
         match known.as_slice() {
             [] => error,
-            known => error.help(format!("there are {}", known.join(", "))),
+            known => error.help(format!("the checkpoints are {}", known.join(", "))),
         }
     })?;
     Manifest::read(store, &committed.manifest_ref())

@@ -83,12 +83,16 @@ pub fn stop(arguments: &StopArguments, connectors: &dyn Connectors) -> Result<()
             break how;
         }
         if log.generation() > generation {
-            return Err(within(Error::unavailable("a new generation has begun meanwhile").help("stop that one")));
+            return Err(within(
+                Error::unavailable("a new generation has begun meanwhile").help("stop the new generation"),
+            ));
         }
         if clock.monotonic() >= arguments.timeout {
             let waited = humantime::format_duration(arguments.timeout);
             return Err(within(Error::unavailable(format!("generation {generation} has not stopped within {waited}")))
-                .help("does it run? what a run that has died leaves behind is its last checkpoint: nothing has to be stopped"));
+                .help(
+                    "is it still running? a run that has died leaves only its last checkpoint, and needs no stopping",
+                ));
         }
         std::thread::sleep(POLL_INTERVAL);
     };

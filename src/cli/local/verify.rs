@@ -150,7 +150,7 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
         humantime::format_duration(Duration::from_millis(clock.monotonic().as_millis() as u64)),
     ))?;
     if faults < arguments.kills {
-        print_line("the input had ended before the last fault: give a smaller --rows-per-second for more")?;
+        print_line("the input ended before the last fault: lower --rows-per-second to inject more faults")?;
     }
     if !log.records().iter().any(|(_, record)| matches!(record, Record::Stop { .. })) {
         return Err(Error::internal("the run ended, but its log does not say so"));

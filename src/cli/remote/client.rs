@@ -252,7 +252,7 @@ impl Client {
         if let Some(cause) = causes.map(ToString::to_string).find(|cause| cause.contains("certificate verify failed")) {
             let reason = cause.rsplit('(').next().unwrap_or_default().trim_end_matches(')');
             return Error::invalid(format!("the certificate of {} is not trusted: {reason}", self.place())).help(
-                "name its authority in HIGHWATER_CA or with `highwater context set --ca`, and a host that is in it",
+                "name its certificate authority in HIGHWATER_CA or with `highwater context set --ca`, and use a host name that is in the certificate",
             );
         }
         if error.is_connect() {
@@ -266,7 +266,7 @@ impl Client {
     }
 
     fn invalid_response(&self, what: &str) -> Error {
-        Error::unavailable(format!("{} does not answer like a server of pipelines: {what}", self.place()))
+        Error::unavailable(format!("the response of {} is not that of a Highwater server: {what}", self.place()))
     }
 
     /// Prints `reply` as JSON if that output is selected, else formatted by `text`. The strings of a reply have been escaped for that.

@@ -78,13 +78,13 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         }
         Command::Use { name } => {
             all.current = Some(name.clone());
-            format!("commands ask {name} now, at {}", all.get(None)?.server)
+            format!("commands now use context {name}, at {}", all.get(None)?.server)
         }
         Command::Rm { name } => {
             all.get(Some(name))?;
             all.contexts.remove(name);
             all.current.take_if(|current| current == name);
-            format!("{name} is removed; commands ask {}", all.current())
+            format!("{name} is removed; commands use {}", all.current())
         }
     };
     all.write()?;

@@ -81,8 +81,8 @@ fn drain(name: &str, timeout: Duration, server: &ServerArguments) -> Result<()> 
     while !node.pipelines.is_empty() {
         if clock.monotonic() >= timeout {
             let (waited, left) = (humantime::format_duration(timeout), node.pipelines.join(", "));
-            return Err(Error::unavailable(format!("after {waited} there still run on {name}: {left}"))
-                .help("they go on stopping: `highwater node ls` shows how far it is"));
+            return Err(Error::unavailable(format!("after {waited} these pipelines still run on {name}: {left}"))
+                .help("they are still stopping: `highwater node ls` shows the progress"));
         }
         clock.sleep(POLL_INTERVAL);
         let nodes: Vec<NodeView> = client.get(&["nodes"])?;

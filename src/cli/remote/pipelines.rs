@@ -341,7 +341,7 @@ pub fn stop(name: &str, server: &ServerArguments, options: &StopOptions, timeout
         if clock.monotonic() >= timeout {
             let waited = humantime::format_duration(timeout);
             return Err(Error::unavailable(format!("{name} has not stopped within {waited}"))
-                .help("it goes on stopping: `highwater describe` shows how far it is"));
+                .help("it is still stopping: `highwater describe` shows the progress"));
         }
         clock.sleep(POLL_INTERVAL);
     };

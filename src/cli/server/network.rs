@@ -54,7 +54,7 @@ impl NetworkArguments {
             return Err(Error::invalid(format!(
                 "--listen {listen} opens the server to other machines, and needs --tls and --tokens"
             ))
-            .help("`highwater certs` and `highwater token` make their files; --insecure does without"));
+            .help("`highwater certs` and `highwater token` create their files; --insecure runs without them"));
         }
         if let Some(path) = store.and_then(local_path).filter(|_| !listen.is_loopback() && !self.shared) {
             return Err(Error::invalid(format!(

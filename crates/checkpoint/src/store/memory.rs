@@ -76,6 +76,6 @@ impl Backend for Memory {
 /// The error for an object of `bytes` bytes where at most `bytes_max` are allowed.
 pub fn too_large(bytes: u64, bytes_max: u64) -> BackendError {
     BackendError::Permanent(Error::corrupt(format!(
-        "it has {bytes} bytes; nothing of its kind has more than {bytes_max}"
+        "it has {bytes} bytes; the limit for such an object is {bytes_max}"
     )))
 }

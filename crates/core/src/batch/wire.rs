@@ -103,7 +103,7 @@ pub fn decode(bytes: Buffer, schema: SchemaRef) -> Result<Batch> {
     let length = u32::from_le_bytes(length.try_into().expect("four bytes were taken")) as usize;
     let message = bytes.get(8..8 + length).ok_or_else(|| corrupt("it is cut off"))?;
     let message = root_as_message(message).map_err(|error| corrupt(&error.to_string()))?;
-    let header = message.header_as_record_batch().ok_or_else(|| corrupt("it is no record batch"))?;
+    let header = message.header_as_record_batch().ok_or_else(|| corrupt("it is not a record batch"))?;
     let body = bytes.slice(8 + length);
     if usize::try_from(message.bodyLength()).is_ok_and(|length| length > body.len()) {
         return Err(corrupt("it is cut off"));
@@ -112,7 +112,7 @@ pub fn decode(bytes: Buffer, schema: SchemaRef) -> Result<Batch> {
     let read = || read_record_batch(&body, header, schema, &HashMap::new(), None, &MetadataVersion::V5);
     match catch_unwind(AssertUnwindSafe(read)) {
         Ok(read) => read.map_err(|error| corrupt(&error.to_string())),
-        Err(_) => Err(corrupt("its buffers are not where it says")),
+        Err(_) => Err(corrupt("its buffer offsets are out of bounds")),
     }
 }
 

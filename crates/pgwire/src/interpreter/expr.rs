@@ -63,10 +63,9 @@ impl Scope<'_> {
                 Ok(relation.reduced(data_type, |rows| match rows {
                     [] => Ok(Value::Null),
                     [row] => Ok(row[0].clone()),
-                    _ => Err(SqlError::new(
-                        code::CARDINALITY_VIOLATION,
-                        "a subquery in an expression has more than one row",
-                    )),
+                    _ => {
+                        Err(SqlError::new(code::CARDINALITY_VIOLATION, "a scalar subquery returned more than one row"))
+                    }
                 }))
             }
             _ => self.predicate(expr),

@@ -225,8 +225,12 @@ impl<'a> Scope<'a> {
     /// Adds a computed column to the rows of this query.
     pub fn compute(&self, data_type: Type, column: Computed) -> Result<Expr> {
         let mut computed = self.computed.borrow_mut();
-        let misplaced =
-            || SqlError::new(code::GROUPING_ERROR, "aggregates, window functions and sets are not allowed here");
+        let misplaced = || {
+            SqlError::new(
+                code::GROUPING_ERROR,
+                "aggregates, window functions and set-returning functions are not allowed here",
+            )
+        };
         let computed = computed.as_mut().ok_or_else(misplaced)?;
         computed.push(column);
         self.references.update(|count| count + 1);

@@ -82,7 +82,7 @@ impl Scope<'_> {
             };
             match self.wildcard(table.as_deref()) {
                 columns if columns.is_empty() => {
-                    return Err(SqlError::new(code::UNDEFINED_TABLE, "FROM has no table for a *"));
+                    return Err(SqlError::new(code::UNDEFINED_TABLE, "SELECT * needs a table in FROM"));
                 }
                 columns => outputs.extend(columns),
             }

@@ -139,9 +139,7 @@ pub fn agree(
     match serde_json::from_str(&text) {
         Ok(beginning) => Some(beginning),
         Err(error) => {
-            local
-                .control
-                .fail(Error::internal(format!("worker 0 says how to begin in a way that cannot be read: {error}")));
+            local.control.fail(Error::internal(format!("the start message of worker 0 cannot be read: {error}")));
             None
         }
     }
@@ -306,8 +304,8 @@ fn refuse_unrestorable(plan: &Plan) -> Result<()> {
         if let highwater_plan::Action::Custom(custom) = &step.action
             && !custom.restores()
         {
-            return Err(Error::invalid(format!("operator \"{}\" cannot be kept in checkpoints", custom.name()))
-                .help("implement `delta` and `restore`, and let `restores` say so, or run without 'checkpoint_store'")
+            return Err(Error::invalid(format!("operator \"{}\" does not support checkpoints", custom.name()))
+                .help("implement `delta` and `restore` and return true from `restores`, or run without 'checkpoint_store'")
                 .within(format!("step \"{}\"", step.name)));
         }
     }
@@ -420,7 +418,7 @@ fn publish_all(
                             && context.clock.monotonic().saturating_sub(start) < RECOVERY_WAIT =>
                     {
                         refusals.newer_generation().map_or(Ok(()), Err)?;
-                        warn!(table = sink.table, shard, %error, "cannot publish what was left; trying again");
+                        warn!(table = sink.table, shard, %error, "cannot publish the records that the previous run left; trying again");
                         context.clock.sleep(RETRY_PAUSE);
                     }
                     Err(error) => return Err(error.within(format!("table \"{}\"", sink.table))),

@@ -52,7 +52,7 @@ impl Comparison {
             manifest.sources.iter().filter(|stored| plan.sources().all(|(_, source)| source.table != stored.table));
         dropped.extend(removed.map(|source| format!("table \"{}\"", source.table)));
         dropped.extend(
-            unpublished(manifest, plan).into_iter().map(|step| format!("records to publish of step \"{step}\"")),
+            unpublished(manifest, plan).into_iter().map(|step| format!("step \"{step}\" (records not yet published)")),
         );
         let is_same_plan = manifest.fingerprint == blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();
         Comparison { matches, dropped, null_columns, lacks_columns, is_same_plan, epoch: manifest.epoch }
@@ -64,9 +64,8 @@ impl Comparison {
             return Ok(());
         }
         let (epoch, dropped) = (self.epoch, self.dropped.join(", "));
-        let error = format!(
-            "the pipeline is not the one that checkpoint {epoch} is of: what is kept of {dropped} would be dropped"
-        );
+        let error =
+            format!("the definition has changed since checkpoint {epoch}: the state of {dropped} would be dropped");
         Err(Error::invalid(error).help(match self.lacks_columns {
             true => "declare columns that no query has read before without NOT NULL, or say --allow-dropped-state",
             false => "change the definition back, or say --allow-dropped-state",
@@ -80,12 +79,12 @@ impl Comparison {
                 Verdict::Kept => "kept",
                 Verdict::New => "new: it begins without state",
                 Verdict::Dropped => "dropped: the pipeline has no such step any more",
-                Verdict::Changed => "dropped: the step is another one now",
+                Verdict::Changed => "dropped: the step has changed",
             };
             info!(step = matched.step, "state {effect}");
         }
         for (step, columns) in &self.null_columns {
-            warn!(step, columns, "no query has read these columns before: they are NULL in the rows that are kept");
+            warn!(step, columns, "no query has read these columns before: they are NULL in the rows already in state");
         }
         if !drop_state {
             self.expect_nothing_dropped()?;

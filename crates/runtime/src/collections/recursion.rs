@@ -78,7 +78,7 @@ fn bounded<'scope>(rows: Whole<'scope>, site: Site) -> Whole<'scope> {
     rows.inspect(move |(_, time, _)| {
         if time.inner > ROUNDS_MAX {
             site.attempt(|| {
-                Err::<(), _>(Error::data(format!("the recursion has come to no end in {ROUNDS_MAX} rounds")).help(
+                Err::<(), _>(Error::data(format!("the recursion has not converged in {ROUNDS_MAX} rounds")).help(
                     "write UNION instead of UNION ALL, so that a row that is known already is not followed again, or bound its depth",
                 ))
             });
@@ -124,7 +124,9 @@ fn build<'scope>(id: StepId, built: &mut BTreeMap<StepId, Whole<'scope>>, local:
         }
         _ => {
             let error = Error::invalid(format!("step \"{}\" cannot be part of a recursion", step.name));
-            return Err(error.help("filters, projections, joins without windows, UNION and aggregates can"));
+            return Err(
+                error.help("a recursion can contain filters, projections, joins without windows, UNION and aggregates")
+            );
         }
     };
     built.insert(id, rows);

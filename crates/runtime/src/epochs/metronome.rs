@@ -255,8 +255,8 @@ impl SplitAssigner {
             let open = splits.iter().filter(|split| split.watermark != Watermark::END);
             local.snapshots.watch(id, open.map(|split| (split.number, source.source.phase(split.start.id()))));
             if local.snapshots.pending() && matches!(local.plan.settings.tick, Tick::Rows(_)) {
-                let error = Error::invalid("a database cannot be read in epochs of a number of rows");
-                return Err(error.help("SET 'tick' to a time").within(format!("table \"{}\"", source.table)));
+                let error = Error::invalid("a database cannot be read when 'tick' is a number of rows");
+                return Err(error.help("SET 'tick' to a duration").within(format!("table \"{}\"", source.table)));
             }
             known.push((id, splits.iter().map(|split| split.start.name.clone()).collect()));
             orders.extend(assigner.assign(id, splits));

@@ -151,8 +151,8 @@ impl Credentials {
         if (remote.processes, remote.threads) != (local.processes, local.threads) {
             let [remote_text, local_text] =
                 [remote, local].map(|hello| format!("{} processes with {} threads", hello.processes, hello.threads));
-            let text = format!("it counts {remote_text}, this process {local_text}");
-            return fenced(text, "give all processes the same numbers");
+            let text = format!("it expects {remote_text}, this process expects {local_text}");
+            return fenced(text, "give all processes the same numbers of processes and threads");
         }
         None
     }
@@ -332,7 +332,7 @@ impl<'a> Handshake<'a> {
         self.read(&mut length)?;
         let size = usize::from(u16::from_be_bytes(length));
         if size > FRAME_MAX {
-            return Err(Rejection::NotAPeer(format!("announced a frame of {size} bytes, {FRAME_MAX} are the most")));
+            return Err(Rejection::NotAPeer(format!("announced a frame of {size} bytes; the limit is {FRAME_MAX}")));
         }
         let mut body = vec![0; size];
         self.read(&mut body)?;

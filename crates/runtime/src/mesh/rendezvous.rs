@@ -281,7 +281,7 @@ fn spawn_listener(listener: TcpListener, credentials: &Credentials, watch: &Arc<
             };
             if pending.fetch_add(1, Ordering::AcqRel) >= PENDING_MAX {
                 pending.fetch_sub(1, Ordering::AcqRel);
-                log_rejection(&rejections, from, "came while too many others are being heard");
+                log_rejection(&rejections, from, "came while too many other handshakes were in progress");
                 continue;
             }
             let (credentials, watch) = (credentials.clone(), Arc::clone(&watch));

@@ -25,7 +25,7 @@ impl Secret {
     pub fn parse(text: &str) -> Result<Self> {
         let text = text.trim();
         if text.len() < 32 {
-            return Err(Error::invalid(format!("the mesh secret has {} characters, 32 are the least", text.len()))
+            return Err(Error::invalid(format!("the mesh secret has {} characters; it needs at least 32", text.len()))
                 .help("make one with: openssl rand -hex 32"));
         }
         let key = blake3::derive_key("highwater mesh secret, version 1", text.as_bytes());
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn secret_is_long_and_redacted() {
-        assert!(Secret::parse("short").unwrap_err().to_string().contains("5 characters, 32 are the least"));
+        assert!(Secret::parse("short").unwrap_err().to_string().contains("5 characters; it needs at least 32"));
         let secret = Secret::generate().unwrap();
         assert_eq!(secret.reveal().len(), 64);
         assert!(!format!("{secret:?}").contains(&secret.reveal()[..8]));

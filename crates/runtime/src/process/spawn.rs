@@ -258,7 +258,7 @@ fn ended_with(process: usize, status: ExitStatus) -> Error {
         (Some(number), _) => {
             let name = Signal::try_from(number).map(|signal| format!(" ({signal})")).unwrap_or_default();
             Error::unavailable(format!("process {process} was killed by signal {number}{name}"))
-                .help("signal 9 without a sender is most often the kernel, out of memory")
+                .help("an unexplained signal 9 is most often the kernel's out-of-memory killer")
         }
         (None, code) => Error::unavailable(format!("process {process} ended with status {}", code.unwrap_or_default()))
             .help("its own messages say why"),

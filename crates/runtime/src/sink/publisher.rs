@@ -257,9 +257,9 @@ impl ShardPublisher {
             let before = self.reached.unwrap_or_default();
             let now = publisher.published().map_or("of none".to_owned(), |epoch| format!("of {epoch}"));
             return Err(Error::invalid(format!(
-                "the sink's history is lost: checkpoint {before} was published, and the outside knows {now}"
+                "the sink's history is lost: checkpoint {before} was published, but the target system knows {now}"
             ))
-            .help("was a topic or a file deleted? what was published cannot be told from what was not: begin in a store of its own, with what should be written again"));
+            .help("was a topic or a file deleted? it is no longer known what was published: start with a new checkpoint store, from the input that should be written again"));
         }
         if publisher.published() > self.committed {
             // the target may be ahead because a newer generation has published
@@ -271,8 +271,8 @@ impl ShardPublisher {
         let ahead = publisher.published().filter(|published| Some(*published) > self.committed);
         if let Some(ahead) = ahead {
             let last = self.committed.map_or("has none yet".to_owned(), |epoch| format!("ends with {epoch}"));
-            return Err(Error::invalid(format!("checkpoint {ahead} is outside already, but the store's log {last}"))
-                .help("was the store put back from a backup? what the pipeline says now would not be written: begin in a store of its own"));
+            return Err(Error::invalid(format!("checkpoint {ahead} is already published in the target system, but the store's log {last}"))
+                .help("was the store restored from a backup? the pipeline's new output would not be written: start with a new checkpoint store"));
         }
         if let Some(published) = publisher.published() {
             info!(table = name.table, shard = name.shard, published, "publishing goes on");
@@ -344,7 +344,7 @@ impl Refusals {
             return Err(error.help(help).within(format!("checkpoint {epoch}, {} {records}", numbers.len())));
         }
         let ShardName { table, shard, .. } = &self.name;
-        warn!(table, checkpoint = epoch, records = numbers.len(), %error, "left out: it is refused for good");
+        warn!(table, checkpoint = epoch, records = numbers.len(), %error, "record left out: the target rejects it permanently");
         let skipped = Record::SkipRow {
             table: table.clone(),
             split: format!("checkpoint {epoch}, shard {shard}"),

@@ -42,9 +42,9 @@ impl Followers {
                     // one warning is enough until it has worked again
                     Err(error) if std::mem::take(should_warn) => {
                         let advice = error.advice().unwrap_or_default();
-                        warn!(table, %error, advice, "how far it was read cannot be shown outside");
+                        warn!(table, %error, advice, "the read position cannot be reported to the source system");
                     }
-                    Err(error) => debug!(table, %error, "how far it was read cannot be shown outside"),
+                    Err(error) => debug!(table, %error, "the read position cannot be reported to the source system"),
                 }
             }
         })?;

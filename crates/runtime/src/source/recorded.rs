@@ -136,7 +136,7 @@ impl Reader {
         }
         match now.saturating_sub(*cursor.waiting_since.get_or_insert(now)) < WAIT {
             true => Ok(if read { Turn::Again } else { Turn::Pause }),
-            false => Err(changed(format!("epoch {} has more records than come now", self.epoch))),
+            false => Err(changed(format!("epoch {} recorded more records than the input has now", self.epoch))),
         }
     }
 
@@ -219,7 +219,7 @@ impl Reader {
             None => match open.split.poll(left.min(BATCH_ROWS as u64) as usize)? {
                 Polled::Pending => return Ok(Step::Wait),
                 Polled::Ended => {
-                    return Err(changed(format!("it had {} records, and ends {left} before", goal.rows)));
+                    return Err(changed(format!("it had {} records, and now ends {left} records earlier", goal.rows)));
                 }
                 Polled::Rows { rows, bytes } => (rows, bytes, open.split.take_refused()),
             },
@@ -260,7 +260,7 @@ impl Reader {
             follow.idle = goal.idle;
             return Ok(Step::Complete);
         }
-        let position_mismatch = || changed(format!("it stood at {}, and stands at {position} now", goal.position));
+        let position_mismatch = || changed(format!("its position was {}, and is {position} now", goal.position));
         if position > goal.position || follow.ahead.is_some() {
             return Err(position_mismatch());
         }
@@ -345,6 +345,6 @@ fn starts_with(splits: Vec<Box<dyn Split>>, rows: &Batch, position: u64) -> Resu
 }
 
 fn changed(what: String) -> Error {
-    Error::unavailable(format!("the input is not what it was: {what}"))
-        .help("recorded epochs can be seen again only while their input is there as it was")
+    Error::unavailable(format!("the input has changed since it was recorded: {what}"))
+        .help("recorded epochs can be replayed only while their input is still there, unchanged")
 }

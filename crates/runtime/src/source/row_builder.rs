@@ -227,7 +227,7 @@ impl BadRecordCounter {
         match step.bad.share_max {
             Some(most) if records >= SHARE_RECORDS_MIN && bad as f64 > most * records as f64 => {
                 let error = Error::data(format!(
-                    "{bad} of {records} records are bad, more than the share {most} that the table bears; the last one: {}",
+                    "{bad} of {records} records are bad, more than the allowed share of {most}; the last one: {}",
                     last.reason
                 ));
                 Err(error.within(last.origin.place.clone()).help("look at the records, or raise 'on_error.max-share'"))

@@ -67,7 +67,9 @@ impl Snapshots {
     pub fn delay_stop(&self) -> bool {
         let reading = self.by_source.borrow().values().any(|snapshot| !snapshot.open.is_empty());
         if reading && !self.warned.replace(true) {
-            warn!("the pipeline stops when its snapshot is read; if it is killed, the next run takes a new snapshot");
+            warn!(
+                "the pipeline stops once its snapshot has been read; if it is killed, the next run takes a new snapshot"
+            );
         }
         self.pending()
     }

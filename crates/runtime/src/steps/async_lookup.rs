@@ -387,7 +387,7 @@ impl Threads {
                 }
             };
             let thread = std::thread::Builder::new().name("lookup".into()).spawn(run);
-            thread.map_err(|error| Error::unavailable(format!("no thread is left to ask: {error}")))?;
+            thread.map_err(|error| Error::unavailable(format!("cannot start a thread for lookups: {error}")))?;
         }
         Ok(Threads { requests, responses })
     }

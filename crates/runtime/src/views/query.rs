@@ -94,7 +94,7 @@ pub(super) fn wait(views: &Views, mut take: impl FnMut(Duration) -> (Option<Snap
             (Some(snapshot), _) => return Ok(snapshot),
             (None, true) => {
                 return Err(Error::unavailable("the pipeline ended before an epoch was complete").help(
-                    "a pipeline whose input had ended in an earlier run has nothing left to do, and makes no views again",
+                    "a pipeline whose input ended in an earlier run has nothing left to do, and does not rebuild its views",
                 ));
             }
             (None, false) => {}

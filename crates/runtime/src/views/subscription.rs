@@ -104,9 +104,9 @@ impl Subscription {
             Ok(None) => return Ok(()),
             Err(Lagged(since)) => {
                 return Err(Error::unavailable(format!(
-                    "the subscription is too slow: it has heard all up to epoch {since}, but not all later changes are kept any more"
+                    "the subscription is too slow: it has received everything up to epoch {since}, but some later changes are no longer kept"
                 ))
-                .help("subscribe again, which begins with the rows that are there then"));
+                .help("subscribe again: a new subscription begins with the view's current rows"));
             }
         };
         for Recent { epoch, mark, changes } in recent {
@@ -189,7 +189,7 @@ impl Projection {
             return Err(Error::invalid(
                 "a subscription sees the rows of one view: SELECT columns FROM view WHERE condition",
             )
-            .help("make what it asks for a materialized view of the pipeline, and subscribe to that"));
+            .help("make the query a materialized view of the pipeline, and subscribe to that"));
         };
         Ok((*view, projection))
     }

@@ -95,7 +95,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonRequest<T> {
         };
         let text: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };
         let body = serde_json::from_slice(text).map_err(|error| {
-            let error = Error::invalid(format!("the request is not as it should be: {error}"));
+            let error = Error::invalid(format!("the request is invalid: {error}"));
             failure(&error.help("/api/v1/openapi.json has the fields"), StatusCode::UNPROCESSABLE_ENTITY)
         })?;
         let name = parts.extensions.get::<Principal>().map(|principal| principal.name.clone());
@@ -106,7 +106,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonRequest<T> {
 /// The request with idempotency `key`, identified by a hash of its content.
 fn keyed(key: &str, method: &Method, path: &str, body: &Bytes) -> Result<Request, Failure> {
     if !(1..=200).contains(&key.len()) {
-        return Err(Error::invalid("Idempotency-Key has 1 to 200 visible characters").into());
+        return Err(Error::invalid("Idempotency-Key must have 1 to 200 visible characters").into());
     }
     let mut content = format!("{method} {path}\n").into_bytes();
     content.extend_from_slice(body);

@@ -121,7 +121,8 @@ pub async fn forward(
                 return Err(Error::unavailable("the pipeline's process does not answer").help(help).into());
             }
             None if !waits || !pipeline.is_due() => {
-                let error = Error::unavailable("the pipeline does not run, and only its process has the answer");
+                let error =
+                    Error::unavailable("the pipeline is not running, and only its process can answer this request");
                 return Err(failure(
                     &error.help(format!("{help}, `highwater start {name}` starts it")),
                     StatusCode::CONFLICT,

@@ -223,7 +223,7 @@ fn sample_routes(path: &Path, processes: usize, metrics: Arc<Metrics>) -> Router
 /// Serves requests at `path` until the process ends.
 fn serve(path: &Path, router: Router) -> Result<()> {
     let failed = |error: std::io::Error| {
-        Error::unavailable(format!("{}: the server cannot look into this process: {error}", path.display()))
+        Error::unavailable(format!("{}: the server cannot inspect this process: {error}", path.display()))
     };
     // left by a process that was killed
     let _ = fs::remove_file(path);
@@ -234,7 +234,7 @@ fn serve(path: &Path, router: Router) -> Result<()> {
         let served =
             runtime.block_on(async { axum::serve(tokio::net::UnixListener::from_std(listener)?, router).await });
         if let Err(error) = served {
-            tracing::warn!("the server cannot look into this process any more: {error}");
+            tracing::warn!("the server can no longer inspect this process: {error}");
         }
     };
     std::thread::Builder::new().name("door".into()).spawn(serve).map_err(failed)?;
@@ -380,8 +380,8 @@ async fn send_events(events: &mpsc::Sender<Event>, ready: Vec<Event>, stall_max:
     for event in ready {
         if timeout(stall_max, events.send(event)).await.is_err() {
             let waited = humantime::format_duration(stall_max);
-            return Err(Error::unavailable(format!("the subscriber has taken nothing for {waited}"))
-                .help("subscribe again, which begins with the rows that are there then"));
+            return Err(Error::unavailable(format!("the subscriber has read nothing for {waited}"))
+                .help("subscribe again: a new subscription begins with the view's current rows"));
         }
     }
     Ok(())
@@ -507,7 +507,7 @@ mod tests {
             let text = to_bytes(result.into_body(), usize::MAX).await.unwrap();
             let text = String::from_utf8(text.to_vec()).unwrap();
             let (_, last) = text.trim_end().rsplit_once("\n\n").unwrap();
-            assert!(last.starts_with("event: problem") && last.contains("has taken nothing for 200ms"), "{last}");
+            assert!(last.starts_with("event: problem") && last.contains("has read nothing for 200ms"), "{last}");
         });
         let (epochs, views) = (running.snapshot().epochs, running.views());
         assert_eq!(views.query("SELECT * FROM rests").unwrap().rows(), 1000);

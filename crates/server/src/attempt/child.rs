@@ -122,7 +122,7 @@ fn parsed<T: serde::de::DeserializeOwned>(note: &Path) -> Option<T> {
 fn write<T: serde::Serialize>(name: &str, note: &T) {
     let (Some(path), Ok(text)) = (std::env::var_os(name), serde_json::to_string(note)) else { return };
     if let Err(error) = std::fs::write(path, text) {
-        tracing::warn!(%error, "the supervisor is not told why this process ends");
+        tracing::warn!(%error, "the reason for this exit cannot be reported to the supervisor");
     }
 }
 
@@ -180,7 +180,7 @@ pub fn attempt() -> Result<Option<Attempt>> {
     match parsed {
         Some((cluster, number)) => Ok(Some(Attempt { cluster, number, over: false })),
         None => Err(Error::invalid(format!("{ATTEMPT_ENV} is '{text}', which is no CLUSTER/NUMBER"))
-            .help("a server sets it for its processes; nobody else has to")),
+            .help("a server sets it for its own processes; do not set it by hand")),
     }
 }
 

@@ -151,10 +151,10 @@ pub fn leave_out(store: &Store, row: &Suspect) -> Result<()> {
     let mut log = Log::read(store)?;
     tracing::error!(
         table = row.table,
-        "the row at {} ends the process each time: it is left out from now on",
+        "the row at {} crashes the process each time: it is left out from now on",
         row.place
     );
-    let reason = format!("it ended the process {CRASHES_MAX} times");
+    let reason = format!("it crashed the process {CRASHES_MAX} times");
     let (table, split, position) = (row.table.clone(), row.split.clone(), row.from);
     log.append(log.generation(), Record::SkipRow { table, split, position, reason }).map(drop)
 }
@@ -163,11 +163,10 @@ pub fn leave_out(store: &Store, row: &Suspect) -> Result<()> {
 pub fn crash_loop_error(how: &str, checkpoint: Option<Epoch>, row: Option<&Suspect>) -> Error {
     let after =
         checkpoint.map_or("before its first checkpoint".to_owned(), |epoch| format!("after checkpoint {epoch}"));
-    let error =
-        Error::new(ErrorKind::Internal, format!("it died {CRASHES_MAX} times {after}, the last time so: {how}"));
+    let error = Error::new(ErrorKind::Internal, format!("it died {CRASHES_MAX} times {after}; the last time: {how}"));
     match row {
         Some(row) => error.within(row.place.clone()).within(format!("table \"{}\"", row.table)).help(
-            "this row ends the process each time: set on_error of the table to 'skip' or a dead letter, and it is left out when the pipeline goes on",
+            "this row crashes the process each time: set on_error of the table to 'skip' or a dead letter, and the row is left out when the pipeline resumes",
         ),
         None => error.help("its messages say why; what is committed is safe, and the pipeline goes on from there when it is run again"),
     }

@@ -256,7 +256,7 @@ impl Supervisor {
         if self.server.with_log(|log| log.append_leading(now, &me, |state| Ok(state.rollback(name))))?.is_some() {
             tracing::warn!(
                 pipeline = name.as_str(),
-                "its change has failed before the first checkpoint, and is rolled back"
+                "the update failed before its first checkpoint, and is rolled back"
             );
         }
         Ok(Done::Yes)
@@ -274,7 +274,7 @@ impl Supervisor {
         let mut holders = state.holders(open).into_iter().flatten();
         let error = match holders.find(|node| self.server.contacts().health(node, self.now()) >= Health::Lost) {
             Some(node) => format!("node '{}' does not answer", node.node.name),
-            None => "its server died, and it with it".to_owned(),
+            None => "it died together with its server".to_owned(),
         };
         tracing::warn!(pipeline = name.as_str(), attempt, "{error}");
         let (restarts, error) = (restarts_of(pipeline, Some(open.spec)), Some(Problem::of(&Error::unavailable(error))));
@@ -384,7 +384,7 @@ impl Supervisor {
             if self.stopping.is_none() {
                 recorded?;
             } else if let Err(error) = recorded {
-                tracing::warn!(pipeline = name.as_str(), "its end cannot be noted: {error}");
+                tracing::warn!(pipeline = name.as_str(), "the end of the attempt cannot be recorded: {error}");
             }
         }
         self.ended.remove(name);

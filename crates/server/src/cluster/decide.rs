@@ -192,7 +192,7 @@ impl Facts<'_> {
             self.state.leader.as_ref().filter(|(number, other)| newer(*number) && !other.can_reach(&me.node))
         {
             let other = place(&other.address, other.process, &other.host);
-            return Some(Step::Yield(format!("another server leads now, at {other}")));
+            return Some(Step::Yield(format!("another server is the leader now, at {other}")));
         }
         match self.state.nodes.get(&me.node.name) {
             Some(known) if newer(known.joined) => {

@@ -104,7 +104,7 @@ impl ClusterLog {
                 self.progress.appended += 1;
                 // the append has succeeded, so a failed sweep is no error: the next append sweeps again
                 if let Err(error) = self.sweep() {
-                    tracing::warn!("old records stay: {error}");
+                    tracing::warn!("old log records cannot be deleted: {error}");
                 }
                 return Ok(Some(number));
             }
@@ -187,7 +187,10 @@ impl ClusterLog {
                 return Secret::parse(&String::from_utf8_lossy(&text));
             }
         }
-        let error = format!("the store at {} creates an object that exists already", self.store.location());
+        let error = format!(
+            "the store at {} overwrites an object that it is asked to create only if absent",
+            self.store.location()
+        );
         Err(Error::invalid(error).help("use a store with conditional writes (If-None-Match)"))
     }
 
@@ -215,7 +218,8 @@ fn check_can_join(state: &State, node: &Node, is_alive: impl Fn(&str, u32, u64) 
     if let Some(other) = state.nodes.get(&node.name).map(|known| &known.node)
         && is_alive(&other.host, other.process, other.start_ticks)
     {
-        let help = "submit to that one, give this one a --store of its own, or a --name of its own to have both in one cluster";
+        let help =
+            "submit to that server, or give this one its own --store, or its own --name to have both in one cluster";
         return Err(Error::invalid(used(&other.address, other.process)).help(help));
     }
     let Some((_, leader)) = &state.leader else { return Ok(()) };
@@ -224,7 +228,10 @@ fn check_can_join(state: &State, node: &Node, is_alive: impl Fn(&str, u32, u64) 
         return Err(Error::invalid(used(&leader.address, leader.process)).help(help));
     }
     if !leader.can_reach(node) && !is_loopback(&leader.address) {
-        let error = format!("the servers of this store could not reach this one: they are at {}", leader.address);
+        let error = format!(
+            "the other servers of this store would be unable to reach this one: they are at {}",
+            leader.address
+        );
         return Err(Error::invalid(error).help("--listen gives it an address that they can reach"));
     }
     Ok(())
@@ -290,7 +297,7 @@ mod tests {
         join(&mut log, "c", "https://10.0.0.1:1");
         let remote = Node { host: "there".to_owned(), ..node("d", "http://127.0.0.1:1") };
         let error = log.join(0, &remote, |_, _, _| false).unwrap_err();
-        assert!(error.to_string().contains("could not reach this one"), "{error}");
+        assert!(error.to_string().contains("unable to reach this one"), "{error}");
         log.join(0, &Node { address: "https://10.0.0.2:1".to_owned(), ..remote }, |_, _, _| false).unwrap();
     }
 

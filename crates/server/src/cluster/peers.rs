@@ -100,7 +100,7 @@ async fn send_request(server: &Server, node: &Node, request: Request<Body>) -> R
     };
     tracing::debug!("{}: {failed}", node.address);
     let error = format!("node '{}', which has the pipeline's process, does not answer", node.name);
-    Err(Error::unavailable(error).help("`highwater ls` says where the pipeline runs in a moment"))
+    Err(Error::unavailable(error).help("try `highwater ls` in a moment to see where the pipeline runs"))
 }
 
 async fn json<T: DeserializeOwned>(response: Response) -> Option<T> {
@@ -259,7 +259,7 @@ impl Server {
         let bytes = to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await;
         match (first, bytes) {
             (Some(from), Ok(bytes)) => Ok(Chunk { from, bytes: bytes.to_vec() }),
-            _ => Err(Error::unavailable(format!("node '{}' does not say what the pipeline has printed", node.name))),
+            _ => Err(Error::unavailable(format!("node '{}' did not return the pipeline's output", node.name))),
         }
     }
 

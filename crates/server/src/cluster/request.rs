@@ -178,7 +178,7 @@ impl StartOptions {
         }
         let StartOptions { from_savepoint, reprocess, allow_dropped_state, accept_gap, take_over } = self.clone();
         if from_savepoint.is_some() && reprocess.is_some() {
-            return Err(Error::invalid("a pipeline begins at a savepoint or reads its input again, not both"));
+            return Err(Error::invalid("a pipeline can start from a savepoint or read its input again, but not both"));
         }
         let reprocess =
             reprocess.map(|text| text.parse()).transpose().map_err(|reason: String| Error::invalid(reason))?;
@@ -319,8 +319,11 @@ impl Server {
         };
         match known == request {
             true => Ok(Some(name.clone())),
-            false => Err(Error::invalid(format!("Idempotency-Key '{}' was that of another request", request.key))
-                .help("each request has a key of its own, and only its repetitions have the same")),
+            false => Err(Error::invalid(format!(
+                "Idempotency-Key '{}' was already used for a different request",
+                request.key
+            ))
+            .help("use a new key for each request, and the same key only for its retries")),
         }
     }
 
@@ -341,11 +344,11 @@ impl Server {
         if let Some((what, _)) =
             numbers.iter().find(|(_, number)| number.is_some_and(|n| !(1..=WORKERS_MAX).contains(&n)))
         {
-            return Err(Error::invalid(format!("'{what}' is from 1 to {WORKERS_MAX}")));
+            return Err(Error::invalid(format!("'{what}' must be from 1 to {WORKERS_MAX}")));
         }
         if Path::new(&file).file_name().is_none_or(|name| name != file.as_str()) || file.len() > 200 {
             return Err(Error::invalid(format!("'{file}' is not the name of a file"))
-                .help("'file' has no folder: that is what 'folder' is for"));
+                .help("'file' takes a name without a folder: give the folder in 'folder'"));
         }
         let is_remote = directory_optional && directory.as_ref().is_some_and(|path| !Path::new(path).is_dir());
         let (directory, folder) = if is_remote { (None, None) } else { (directory, folder) };
@@ -448,7 +451,7 @@ fn absolute(what: &str, folder: Option<String>, preset: &Path) -> Result<PathBuf
     let folder = folder.map_or_else(|| preset.to_owned(), PathBuf::from);
     match folder.is_absolute() && folder.is_dir() {
         true => Ok(folder),
-        false => Err(Error::invalid(format!("'{what}' is {}, which is no folder here", folder.display()))
+        false => Err(Error::invalid(format!("'{what}' is {}, which is not a folder on the server", folder.display()))
             .help("give its whole path on the server's machine")),
     }
 }

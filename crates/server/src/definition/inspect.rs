@@ -124,16 +124,14 @@ impl Server {
                     let _ = child.kill();
                     let _ = child.wait();
                     let waited = humantime::format_duration(timeout);
-                    return Err(Error::invalid(format!(
-                        "the definition has kept its process busy for more than {waited}"
-                    ))
-                    .help("do its brokers and services answer? `highwater run FILE` shows what it waits for"));
+                    return Err(Error::invalid(format!("planning the definition took more than {waited}"))
+                        .help("do its brokers and services answer? `highwater run FILE` shows what it waits for"));
                 }
                 None => self.clock.sleep(POLL_INTERVAL),
             }
         };
         if !status.success() {
-            let crashed = || Error::invalid(format!("the definition ends the process that plans it: {status}"));
+            let crashed = || Error::invalid(format!("the process that plans the definition crashed: {status}"));
             let problem = ExitReport::take(notes.path()).error;
             return Err(problem.map_or_else(crashed, |problem| {
                 problem.renamed(&path.display().to_string(), &draft.file).into_error()

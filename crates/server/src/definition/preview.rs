@@ -51,9 +51,9 @@ impl PreviewLimits {
     pub(crate) fn checked(self) -> Result<Self> {
         match (1..=SECONDS_MAX).contains(&self.seconds) && (1..=ROWS_MAX).contains(&self.rows) {
             true => Ok(self),
-            false => {
-                Err(Error::invalid(format!("'seconds' is from 1 to {SECONDS_MAX}, and 'rows' from 1 to {ROWS_MAX}")))
-            }
+            false => Err(Error::invalid(format!(
+                "'seconds' must be from 1 to {SECONDS_MAX}, and 'rows' from 1 to {ROWS_MAX}"
+            ))),
         }
     }
 }

@@ -40,8 +40,8 @@ impl Server {
     fn missing_leader(&self, state: &State) -> Option<Cause> {
         let overdue_for = self.contacts().leader_overdue_for(state, self.clock.monotonic())?;
         let text = match state.leading() {
-            Some(leader) => format!("node '{}', which leads, is silent, so no pipeline is placed", leader.node.name),
-            None => "no node leads, so no pipeline is placed".to_owned(),
+            Some(leader) => format!("the leader, node '{}', is silent, so no pipeline is scheduled", leader.node.name),
+            None => "the cluster has no leader, so no pipeline is scheduled".to_owned(),
         };
         let cause = Cause::new(Reason::NoLeader, text).since(self.clock.wall() - overdue_for.as_micros() as Micros);
         Some(cause.help(

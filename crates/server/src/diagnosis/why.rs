@@ -81,7 +81,7 @@ pub fn why(summary: &Summary, facts: Result<&Facts, NoFacts>, blockers: impl FnO
         (None, Ok(facts)) if facts.steps.iter().any(|step| !step.workers.is_empty()) => {
             return Analyzer(facts, summary.since_ms as f64 / 1e3).causes(name);
         }
-        (None, _) => Cause::new(Reason::NoAnswer, "its process begins, or its node does not answer".to_owned())
+        (None, _) => Cause::new(Reason::NoAnswer, "its process is starting, or its node does not answer".to_owned())
             .help(format!("`highwater logs {name}` shows what it does")),
     };
     blockers().into_iter().chain([status_cause]).map(with_start_time).collect()
@@ -210,7 +210,7 @@ impl Analyzer<'_> {
             if self.publishing_since(step, |state| state.busy_since, STALL_SECONDS).is_some() {
                 return None;
             }
-            let text = format!("readers of committed records do not see what {} writes behind an open transaction at {}", step.name, open.place);
+            let text = format!("read_committed consumers do not see what {} writes after an open transaction at {}", step.name, open.place);
             let help = "`kafka-transactions.sh describe-producers` names its producer; the broker aborts it after its transaction.timeout.ms";
             Some(Cause { since_first_seen: true, ..Cause::new(Reason::OpenTransaction, text).since(open.since).step(id).help(help) })
         });
@@ -269,13 +269,17 @@ impl Analyzer<'_> {
         let own = last.map_or(String::new(), |epoch| format!(" after epoch {epoch}"));
         let cause = match step.role {
             Role::Lookup => {
-                let text = format!("{} waits for answers: nothing is complete{own} for {waited}", step.name);
+                let text =
+                    format!("{} waits for lookup responses: no epoch has completed{own} for {waited}", step.name);
                 Cause::new(Reason::SlowLookup, text).help(
-                    "look at the service that it asks; 'lookup.parallelism' asks more at a time, a cache asks less often",
+                    "look at the service that it queries; raise 'lookup.parallelism' for more concurrent requests, or use a cache for fewer",
                 )
             }
             Role::Sink if share(found) < BUSY => {
-                let text = format!("{} has not written what came{own} for {waited}, so sources wait for it", step.name);
+                let text = format!(
+                    "{} has not written its rows{own} for {waited}, so the sources are backpressured",
+                    step.name
+                );
                 Cause::new(Reason::SlowSink, text).help("look at the broker, disk or service that it writes to")
             }
             _ => self.busy(step),
@@ -299,7 +303,7 @@ impl Analyzer<'_> {
             shares => {
                 let most = shares.first().map_or(0.0, |(most, _)| *most);
                 let text = format!(
-                    "{} takes longer than rows need to come: {:.0} % of a worker's time",
+                    "{} cannot keep up with its input: it takes {:.0} % of a worker's time",
                     step.name,
                     most.min(1.0) * 100.0
                 );
@@ -340,7 +344,8 @@ impl Analyzer<'_> {
         let ahead = first.is_some_and(|first| holder.watermark.is_none_or(|mark| mark < first));
         let idle_for = seconds(holder.silent);
         if is_stalled(holder.silent) && !holder.caught_up {
-            let text = format!("{place} has rows that cannot be read since {idle_for}, and holds the watermark {at}");
+            let text =
+                format!("{place} has rows that have been unreadable for {idle_for}, and holds the watermark {at}");
             let cause = Cause::new(Reason::UnreadableSplit, text).since(self.ago(holder.silent)).split(holder);
             return Some(cause.help("is its broker out of reach, or a producer's transaction open?"));
         }
@@ -349,9 +354,9 @@ impl Analyzer<'_> {
             let cause = Cause::new(Reason::SilentSplit, text).since(self.ago(holder.silent)).split(holder);
             return Some(cause.help(match self.0.steps[holder.source].release {
                 Release::Source { idle_timeout: Some(timeout), .. } => {
-                    format!("it is left out after {} without rows: 'scan.watermark.idle-timeout'", seconds(timeout))
+                    format!("the watermark ignores the split after {} without rows: 'scan.watermark.idle-timeout'", seconds(timeout))
                 }
-                _ => "'scan.watermark.idle-timeout' = '1 min' in the table leaves it out after a minute".to_owned(),
+                _ => "with 'scan.watermark.idle-timeout' = '1 min' in the table, the watermark ignores the split after a minute".to_owned(),
             }));
         }
         let distance = first.zip(holder.watermark).map_or(0, |(first, mark)| first.saturating_sub(mark));
@@ -392,7 +397,7 @@ impl Analyzer<'_> {
         let cause = |(id, step): (usize, &StepFacts)| {
             let rows = sum(step, |worker| worker.rows_in);
             let text = format!("none of {rows} rows has passed {}", step.name);
-            let help = "does a condition, a WHERE or a join, ever hold? `highwater explain FILE` shows the step";
+            let help = "is its WHERE or join condition ever true? `highwater explain FILE` shows the step";
             Cause::new(Reason::NothingPasses, text).since(self.ago(self.1)).step(id).help(help)
         };
         stuck.map(cause).collect()
@@ -404,7 +409,7 @@ impl Analyzer<'_> {
             let (late, rows) = (sum(step, |worker| worker.late_rows), sum(step, |worker| worker.rows_in));
             (late > 0 && late >= rows / 2).then(|| {
                 let text = format!("{late} rows came to {} after their windows had closed", step.name);
-                let help = "did one row with a time far ahead move the watermark? 'scan.watermark.max-future' refuses such rows, a later watermark waits for late ones";
+                let help = "did one row with a time far ahead move the watermark? 'scan.watermark.max-future' refuses such rows; a longer watermark delay waits for late ones";
                 Cause::new(Reason::LateRows, text).step(id).help(help)
             })
         });

@@ -43,7 +43,9 @@ pub fn inspect(brokers: &str, topic: &str, registry: Option<&str>) -> Result<Top
     };
     if let Some(id) = records.last().and_then(|record| split_schema_id(record).ok()).map(|(id, _)| id) {
         let Some(url) = registry else {
-            return Ok(Topic::Unknown(format!("messages name schema {id}: --schema-registry URL has its columns")));
+            return Ok(Topic::Unknown(format!(
+                "the records refer to schema {id}: give --schema-registry URL to read its columns"
+            )));
         };
         let schema = registered(url, id)?;
         if schema.language != Language::Avro {

@@ -59,7 +59,7 @@ pub fn supervise(plan: &Plan, broker: Option<&str>, clock: &Arc<dyn Clock>, sign
             }
             End::Restartable { how, .. } if supervised.stop_requested() => {
                 signals.close();
-                return Err(Error::unavailable(format!("while it was to stop {how}"))
+                return Err(Error::unavailable(format!("while it was stopping, {how}"))
                     .help("what is committed is safe: run it again, and it goes on from the last checkpoint"));
             }
             End::Restartable { how, crashed } => (how, crashed),
