@@ -2,6 +2,7 @@
 //!
 //! A module is a contract; `cargo test --test suite pipelines::` runs those of one.
 
+mod avro_schemas;
 mod bad_records;
 mod changes;
 mod checkpoint;

@@ -8,6 +8,7 @@
 //! be the end of the block, which the library's own file reader does not check.
 
 use crate::BadRecord;
+use crate::avro_values::write_long;
 use crate::column_mapping::{ColumnMapping, Missing, refuse_types, renamed};
 use crate::objects::{Failure, FileStream, ReadAt, ReadRows, WriteFile, guarded, too_few};
 use arrow::array::{Array, AsArray};
@@ -237,7 +238,7 @@ impl AvroReader {
         let bytes = decompress(self.codec, stored)?;
         let mut value = Vec::with_capacity(bytes.len() + 16);
         value.extend_from_slice(&VALUE_HEAD);
-        write_number(&mut value, rows as u64);
+        write_long(&mut value, rows as i64);
         value.extend_from_slice(&bytes);
         value.push(0);
         let made = guarded(|| match decoder.decode(&value)? {
@@ -416,15 +417,6 @@ fn number(bytes: &mut &[u8]) -> Option<i64> {
         }
     }
     None
-}
-
-fn write_number(bytes: &mut Vec<u8>, number: u64) {
-    let mut rest = number << 1;
-    while rest >= 0x80 {
-        bytes.push(rest as u8 | 0x80);
-        rest >>= 7;
-    }
-    bytes.push(rest as u8);
 }
 
 /// Writes rows into an object container file.

@@ -4,10 +4,11 @@
 //! columns. Fields become columns as in [files](crate::avro): by name, with values cast where nothing is lost. A field that the writer
 //! schema does not have is NULL. A message must end where its value does.
 //!
-//! Writing: by `avro.schema`, or the schema that follows from the columns.
+//! Writing: by `avro.schema`, to which values are [converted](crate::avro_values), or by the schema that follows from the columns.
 
 use crate::avro::{check_types, names_a_type, reason, strip_uuid_types};
 use crate::avro_names::with_references;
+use crate::avro_values::RowEncoder;
 use crate::column_mapping::{ColumnMapping, Missing, renamed};
 use crate::messages::decode_grouped;
 use crate::objects::{Failure, guarded};
@@ -232,52 +233,67 @@ pub struct AvroEncoder {
     registry: Option<Registry>,
     record: String,
     text: String,
-    /// None until the registry has given the schema's id.
-    encoder: Option<Encoder>,
+    /// The schema's id, once the registry has given it.
+    id: Option<u32>,
+    values: ValueEncoder,
+}
+
+/// Encodes the values of messages.
+enum ValueEncoder {
+    /// By the schema that follows from the columns. The library also writes the schema's id.
+    Derived(Box<Encoder>),
+    /// By `avro.schema`.
+    Given(RowEncoder),
 }
 
 impl AvroEncoder {
     /// Makes an encoder for rows with the columns of `schema`.
     pub fn new(schema: &SchemaRef, settings: &Settings) -> Result<Self> {
         let (record, text) = written(schema, settings)?;
-        let mut encoder = AvroEncoder {
+        let values = match &settings.schema {
+            Some(text) => ValueEncoder::Given(RowEncoder::new(schema, text)?),
+            None => ValueEncoder::Derived(derived_encoder(schema, &text, None)?),
+        };
+        Ok(AvroEncoder {
             schema: Arc::clone(schema),
             registry: settings.registry.clone(),
             record,
             text,
-            encoder: None,
-        };
-        let checked = encoder.make(0)?;
-        if encoder.registry.is_none() {
-            encoder.encoder = Some(checked);
-        }
-        Ok(encoder)
+            id: None,
+            values,
+        })
     }
+}
 
-    fn make(&self, id: u32) -> Result<Encoder> {
-        let metadata = [(SCHEMA_METADATA_KEY.to_owned(), self.text.clone())].into();
-        let builder = WriterBuilder::new(Schema::new_with_metadata(self.schema.fields().clone(), metadata));
-        let made = match &self.registry {
-            Some(_) => builder.with_fingerprint_strategy(FingerprintStrategy::Id(id)).build_encoder::<AvroSoeFormat>(),
-            None => builder.build_encoder::<AvroBinaryFormat>(),
-        };
-        made.map_err(|error| unsupported_schema("avro", reason(&error)))
-    }
+/// Makes the library's encoder for columns `schema` and the Avro schema `text` that follows from them.
+fn derived_encoder(schema: &Schema, text: &str, id: Option<u32>) -> Result<Box<Encoder>> {
+    let metadata = [(SCHEMA_METADATA_KEY.to_owned(), text.to_owned())].into();
+    let builder = WriterBuilder::new(Schema::new_with_metadata(schema.fields().clone(), metadata));
+    let made = match id {
+        Some(id) => builder.with_fingerprint_strategy(FingerprintStrategy::Id(id)).build_encoder::<AvroSoeFormat>(),
+        None => builder.build_encoder::<AvroBinaryFormat>(),
+    };
+    made.map(Box::new).map_err(|error| unsupported_schema("avro", reason(&error)))
 }
 
 impl Encode for AvroEncoder {
     fn encode(&mut self, rows: &Batch) -> Result<BinaryArray> {
-        if let (None, Some(registry)) = (&self.encoder, &self.registry) {
+        if let (None, Some(registry)) = (self.id, &self.registry) {
             let schema = RegisteredSchema { language: Language::Avro, text: self.text.clone(), references: Vec::new() };
             let id = registry.id_of(&self.record, &schema)?;
-            self.encoder = Some(self.make(id)?);
+            if let ValueEncoder::Derived(encoder) = &mut self.values {
+                *encoder = derived_encoder(&self.schema, &self.text, Some(id))?;
+            }
+            self.id = Some(id);
         }
-        let encoder = self.encoder.as_mut().ok_or_else(|| Error::internal("an encoder without a schema"))?;
-        encoder
-            .encode(&renamed(rows, &self.schema)?)
-            .map_err(|error| Error::data(format!("format 'avro': {}", reason(&error))))?;
-        let rows = encoder.flush();
-        let ends: Vec<usize> = rows.offsets()[1..].to_vec();
-        crate::records::array(rows.bytes().to_vec(), &ends)
+        let rows = renamed(rows, &self.schema)?;
+        match &mut self.values {
+            ValueEncoder::Given(encoder) => encoder.encode(&rows, self.id.map(frame).as_slice().as_flattened()),
+            ValueEncoder::Derived(encoder) => {
+                encoder.encode(&rows).map_err(|error| Error::data(format!("format 'avro': {}", reason(&error))))?;
+                let rows = encoder.flush();
+                crate::records::array(rows.bytes().to_vec(), &rows.offsets()[1..])
+            }
+        }
     }
 }

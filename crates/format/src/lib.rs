@@ -12,6 +12,8 @@
 pub mod avro;
 pub mod avro_messages;
 mod avro_names;
+mod avro_schema;
+mod avro_values;
 pub mod change;
 pub mod column_mapping;
 pub mod csv;
@@ -191,17 +193,22 @@ impl Format {
     /// Makes an encoder of rows with the columns of `schema`, or of changes of such rows. Columns of a batch are matched by position, not
     /// by name.
     pub fn encoder(&self, schema: &SchemaRef) -> Result<Box<dyn Encode>> {
+        let declared = schema;
         let schema = &declared::with_names(schema);
+        // to convert times to a given schema takes the declared precisions, which `with_names` leaves out
+        let avro_columns =
+            |settings: &avro_messages::Settings| if settings.schema.is_some() { declared } else { schema };
         Ok(match self {
             Format::Raw => Box::new(raw::RawEncoder::new(schema)?),
             Format::Json(settings) => Box::new(json::JsonEncoder::new(schema, settings)?),
             Format::Csv(settings) => Box::new(csv::CsvEncoder::new(schema, settings)?),
             Format::DebeziumJson(settings) => Box::new(debezium::DebeziumEncoder::new(schema, settings)?),
             Format::DebeziumAvro(settings) => {
-                let inner = avro_messages::AvroEncoder::new(&debezium_avro::envelope(schema), &settings.avro)?;
+                let envelope = debezium_avro::envelope(avro_columns(&settings.avro));
+                let inner = avro_messages::AvroEncoder::new(&envelope, &settings.avro)?;
                 Box::new(debezium::DebeziumEncoder::with(Box::new(inner)))
             }
-            Format::Avro(settings) => Box::new(avro_messages::AvroEncoder::new(schema, settings)?),
+            Format::Avro(settings) => Box::new(avro_messages::AvroEncoder::new(avro_columns(settings), settings)?),
             Format::Protobuf(settings) => Box::new(protobuf::ProtobufEncoder::new(schema, settings)?),
         })
     }
