@@ -7,7 +7,7 @@ use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
-use highwater::connector::{ConnectorSpec, Connectors, Sink, SinkInput, Source, Table};
+use highwater::connector::{Connectors, Sink, SinkInput, Source, Table};
 use highwater::error::Result;
 use highwater::format::schemas::{RegisteredSchema, Registry, SchemaRegistry, SubjectNameStrategy};
 use highwater::format::{Format, avro_messages, debezium_avro};
@@ -20,8 +20,8 @@ struct Recording {
 }
 
 impl Connectors for Recording {
-    fn specs(&self) -> &[ConnectorSpec] {
-        self.builtin.specs()
+    fn wrapped(&self) -> Option<&dyn Connectors> {
+        Some(&self.builtin)
     }
 
     fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {

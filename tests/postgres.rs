@@ -4,6 +4,8 @@
 mod changes;
 #[path = "support/contract.rs"]
 mod contract;
+#[path = "postgres/leftovers.rs"]
+mod leftovers;
 #[path = "postgres/lookup.rs"]
 mod lookup;
 #[path = "postgres/pipeline.rs"]
@@ -18,6 +20,8 @@ mod sink;
 mod source;
 #[path = "support/sources.rs"]
 mod sources;
+#[path = "postgres/writers.rs"]
+mod writers;
 
 use arrow::datatypes::{DataType, Field, Schema};
 use highwater::connector::{Context, OptionText, Options, Sink, Table, postgres};

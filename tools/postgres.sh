@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # A PostgreSQL on loopback, for tests and to try things. Needs the program `postgres`, which Debian has in package postgresql.
+# HIGHWATER_POSTGRES_BIN names the folder with the programs of another version.
 # As root it runs as user postgres, who must be able to reach DIR. With --watch-pid it ends with that process, and DIR is deleted.
 # What it writes survives its own death, but not the machine's. It has a certificate for localhost, DIR/data/server.crt, and wants passwords of members of role `with_password`.
 #
@@ -11,7 +12,7 @@ set -euo pipefail
 what=${1:?start, stop, kill, pause or resume} dir=${2:?a directory}
 shift 2
 
-bin=$(ls -d /usr/lib/postgresql/*/bin 2>/dev/null | sort -V | tail -n 1 || true)
+bin=${HIGHWATER_POSTGRES_BIN:-$(ls -d /usr/lib/postgresql/*/bin 2>/dev/null | sort -V | tail -n 1 || true)}
 [ -n "$bin" ] || bin=$(dirname "$(readlink -f "$(command -v postgres)")") ||
   { echo "postgres is missing. On Debian: apt-get install postgresql" >&2; exit 1; }
 server() { head -n 1 "$dir/data/postmaster.pid" 2>/dev/null; }

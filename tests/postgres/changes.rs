@@ -21,7 +21,8 @@ DELETE FROM orders WHERE id = n + 1; UPDATE orders SET id = -id WHERE id = n + 2
 
 const SLOTS: &str = "FROM pg_replication_slots WHERE database = current_database()";
 
-fn database(name: &str, tables: &str) -> Option<String> {
+/// A new database with these `tables`.
+pub fn database(name: &str, tables: &str) -> Option<String> {
     server()?.sql(&format!("CREATE DATABASE {name}"));
     let url = server()?.database(name);
     sql(&url, tables);

@@ -12,7 +12,7 @@ const INSERTS: &str = ", 'scan.changes' = 'inserts'";
 /// Not the server of the sinks' tests: a new slot would wait for the transactions of their frozen publishers.
 pub fn server() -> Option<&'static Server> {
     static SHARED: OnceLock<Option<Server>> = OnceLock::new();
-    SHARED.get_or_init(Server::start).as_ref()
+    SHARED.get_or_init(|| Server::start().inspect(|server| drop(server.sql("CREATE ROLE with_password")))).as_ref()
 }
 
 fn table(server: &Server, name: &str, columns: &str, more: &str) -> Result<Arc<dyn Source>> {
@@ -216,7 +216,7 @@ fn tables_that_cannot_be_followed_are_refused_and_left_as_they_are() {
 fn a_role_with_a_password_reads_in_flinks_names_and_over_tls() {
     let Some(server) = server() else { return };
     server.sql(
-        "CREATE ROLE with_password; CREATE ROLE ann LOGIN PASSWORD 'pä ss' IN ROLE with_password; CREATE SCHEMA sales; \
+        "CREATE ROLE ann LOGIN PASSWORD 'pä ss' IN ROLE with_password; CREATE SCHEMA sales; \
          CREATE TABLE sales.t (id int PRIMARY KEY, v text); GRANT USAGE ON SCHEMA sales TO ann; GRANT SELECT ON sales.t TO ann",
     );
     let port = sql(&server.url, "SHOW port");

@@ -6,6 +6,7 @@
 //! <store>/<pipeline>/g7/e1042/manifest-<hash>.json        manifest of a checkpoint
 //! <store>/<pipeline>/g7/e1042/…                           objects that workers wrote for it; later checkpoints share them
 //! <store>/<pipeline>/savepoints/<name>/…                  a savepoint: a checkpoint with all of its objects
+//! <store>/<pipeline>/reservations/<hash>.json             something that a source keeps outside, such as a replication slot
 //! <store>/<pipeline>/control/…                            requests to a running generation
 //! ```
 //! The store needs only four operations: create if absent, read, list, delete. So the log is the only thing that two
@@ -23,6 +24,7 @@ pub mod log;
 pub mod manifest;
 pub mod object;
 mod pack;
+pub mod reservations;
 pub mod savepoint;
 pub mod seal;
 pub mod spilled;

@@ -61,7 +61,7 @@ pub fn save(store: &Store, log: &mut Log, generation: u64, epoch: Epoch, name: &
 pub fn save_before_change(store: &Store, log: &mut Log, generation: u64, restored: Option<&str>) -> Result<()> {
     let Some(epoch) = log.latest_checkpoint().map(|committed| committed.epoch) else { return Ok(()) };
     let name_of = |epoch| format!("{AUTOMATIC_PREFIX}{epoch}");
-    let automatic = log.savepoints().filter(|(_, name, epoch, _)| *name == name_of(*epoch));
+    let automatic = log.savepoints().filter(|(_, name, epoch, _)| is_automatic(name, *epoch));
     let earlier: Vec<String> = automatic.map(|(_, name, ..)| name.to_owned()).collect();
     if earlier.contains(&name_of(epoch)) {
         return Ok(());
@@ -75,6 +75,11 @@ pub fn save_before_change(store: &Store, log: &mut Log, generation: u64, restore
         .skip(AUTOMATIC_MAX - 1)
         .filter(|name| !is_restored(name))
         .try_for_each(|name| remove(store, log, name))
+}
+
+/// True if the savepoint `name` of `epoch` was taken by [`save_before_change`].
+pub fn is_automatic(name: &str, epoch: Epoch) -> bool {
+    name == format!("{AUTOMATIC_PREFIX}{epoch}")
 }
 
 /// Removes the savepoint `name` of `store`. It is removed once the log records that; objects that a crash leaves behind

@@ -58,7 +58,8 @@ pub fn sweep(store: &Store, log: &mut Log, retain: usize, now: Micros, age_min: 
     let unneeded = |entry: &&Entry| match savepoint(entry) {
         Some(name) => !needed.savepoints.contains(&name) && !unfinished.contains(&name),
         None => {
-            !entry.path.starts_with("log/") && !entry.path.starts_with("gc/") && !needed.paths.contains(&entry.path)
+            let is_kept = ["log/", "gc/", "reservations/"].iter().any(|folder| entry.path.starts_with(folder));
+            !is_kept && !needed.paths.contains(&entry.path)
         }
     };
     let in_progress = in_progress(log, &objects);
@@ -79,7 +80,7 @@ pub fn sweep(store: &Store, log: &mut Log, retain: usize, now: Micros, age_min: 
 pub fn is_state(path: &str) -> bool {
     let folder = path.split_once('/').map_or("", |(folder, _)| folder);
     let is_generation = folder.strip_prefix('g').is_some_and(|number| number.parse::<u64>().is_ok());
-    is_generation || ["control", "gc", "log", "savepoints"].contains(&folder)
+    is_generation || ["control", "gc", "log", "reservations", "savepoints"].contains(&folder)
 }
 
 /// Paths of the objects that a checkpoint in progress may refer to, whatever their age.

@@ -25,11 +25,13 @@ pub mod lookup_options;
 pub mod metadata;
 pub mod options;
 pub mod registry;
+mod reservation;
 mod secret;
 
 pub use formats::{FORMATS, FormatSpec};
 pub use metadata::{MetadataColumn, MetadataSpec, find as find_metadata};
 pub use options::{NamedOption, OptionSpec, OptionText, Options, Preset, Side, Takes};
+pub use reservation::{Release, Releaser, Reservation};
 pub use secret::Secret;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
@@ -84,6 +86,15 @@ pub trait Source: Send + Sync {
     /// there is one. Returns a description of what was removed.
     fn release(&self, owner: &Owner, splits: &[SplitStart], context: &Context) -> Result<Vec<String>> {
         self.wrapped().map_or(Ok(Vec::new()), |source| source.release(owner, splits, context))
+    }
+    /// The reservations that `splits` use or, if there are none, that [`Source::reserve`] is about to make for `owner`. It
+    /// does no I/O. They are recorded in the checkpoint store, and released once no table of the pipeline uses them.
+    fn reservations(&self, owner: &Owner, splits: &[SplitStart]) -> Result<Vec<Reservation>> {
+        self.wrapped().map_or(Ok(Vec::new()), |source| source.reservations(owner, splits))
+    }
+    /// Releases reservations, also those of other tables, with this table's credentials.
+    fn releaser(&self) -> Option<Arc<dyn Releaser>> {
+        self.wrapped()?.releaser()
     }
     /// The phase in which the split called `split` is read.
     fn phase(&self, split: &str) -> Phase {
@@ -718,6 +729,10 @@ pub trait Connector: Send + Sync {
     /// Looks at the external system, to infer the columns of a table that declares none. Reads about `records` of each split.
     fn sample(&self, _options: &Options, _records: usize, _context: &Context) -> Result<Sample> {
         Ok(Sample::Nameless)
+    }
+    /// Releases reservations that no [`Source::releaser`] of the pipeline reaches. It has no credentials.
+    fn releaser(&self) -> Option<Arc<dyn Releaser>> {
+        None
     }
 }
 

@@ -21,7 +21,11 @@ mod parameters;
 #[cfg(feature = "postgres")]
 mod pgoutput;
 #[cfg(feature = "postgres")]
+mod publication;
+#[cfg(feature = "postgres")]
 mod publish;
+#[cfg(feature = "postgres")]
+mod release;
 #[cfg(feature = "postgres")]
 mod replication;
 #[cfg(feature = "postgres")]
@@ -42,6 +46,8 @@ mod values;
 mod wire;
 #[cfg(feature = "postgres")]
 mod write;
+#[cfg(feature = "postgres")]
+mod writers;
 
 use crate::scan::{CHANGES, HEARTBEAT, TRUNCATE};
 use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
@@ -123,7 +129,7 @@ pub const SLOT_NAME: OptionSpec = OptionSpec::reading(
 pub const PUBLICATION_NAME: OptionSpec = OptionSpec::reading(
     "publication.name",
     Takes::Text,
-    Preset::None("`highwater_TABLE_OID`"),
+    Preset::None("one for the slot"),
     "a publication that has the table; created if it is missing",
 );
 
@@ -177,6 +183,11 @@ impl Connector for PostgresConnector {
 
     fn is_lookup(&self, table: &Table, joined: bool) -> bool {
         joined && table.options.text(&STARTUP_MODE).is_none()
+    }
+
+    #[cfg(feature = "postgres")]
+    fn releaser(&self) -> Option<Arc<dyn highwater_connector::Releaser>> {
+        Some(Arc::new(release::SlotReleaser { server: None }))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::expr::{AggregateFunction, ScalarFunction};
 use crate::operator::CustomOperator;
-use highwater_connector::{CONNECTOR, Connector, ConnectorSpec, Lookup, Sink, SinkInput, Source, Table};
+use highwater_connector::{CONNECTOR, Connector, ConnectorSpec, Lookup, Releaser, Sink, SinkInput, Source, Table};
 use highwater_core::error::{Error, Result};
 use std::path::Path;
 use std::sync::Arc;
@@ -55,6 +55,13 @@ pub trait Connectors {
     /// The folder in which files of functions are looked for; none for the folder of the definition.
     fn folder(&self) -> Option<&Path> {
         self.wrapped()?.folder()
+    }
+}
+
+impl dyn Connectors + '_ {
+    /// The [`Connector::releaser`] of each connector that has one.
+    pub fn releasers(&self) -> Vec<Arc<dyn Releaser>> {
+        self.specs().iter().filter_map(|spec| self.find(spec.name)?.releaser()).collect()
     }
 }
 

@@ -29,7 +29,7 @@ pub use checkpointing::restore_point::Maintenance;
 pub use checkpointing::startup::{StartFrom, StartOptions};
 use highwater_plan::views::ViewPlanner;
 use process::worker;
-pub use source::reservations::release_sources;
+pub use source::reservations::{release_all, release_sources};
 pub use source::suspect::Suspect;
 
 use dataflow::local::Local;

@@ -64,6 +64,7 @@ impl Replay {
             names: SplitNames::default(),
             isolate: None,
             maintenance: Maintenance::default(),
+            leftovers: None,
         }
     }
 }

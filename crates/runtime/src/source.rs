@@ -7,6 +7,7 @@
 pub(crate) mod acknowledgements;
 pub(crate) mod discovery;
 pub(crate) mod follow;
+pub(crate) mod leftovers;
 mod poison_row;
 mod recorded;
 pub(crate) mod reservations;

@@ -167,7 +167,7 @@ pub fn run(arguments: Arguments, connectors: &dyn Connectors, extensions: &Exten
         (Some(location), 0) => Some(Store::open(location, &plan.settings.name)?),
         _ => None,
     };
-    let start_options = arguments.start_options(origin, attempt);
+    let start_options = arguments.start_options(origin, attempt, connectors);
     let context = Context { embedded_broker: address.clone(), clock: Arc::clone(&clock), workers: 1 };
     let monitor = (process.unwrap_or_default() == 0).then(|| TransactionMonitor::new(&plan, context));
     let environment = Environment { embedded_broker: address, start_options, ..Environment::new(Arc::clone(&clock)) };
@@ -265,7 +265,7 @@ impl Arguments {
 
     /// Start options from the command line: the checkpoint to restore, permitted exceptions, and the process that starts the run. The
     /// pipeline's definition is at `definition`.
-    fn start_options(&self, definition: Origin, attempt: Option<Attempt>) -> StartOptions {
+    fn start_options(&self, definition: Origin, attempt: Option<Attempt>, connectors: &dyn Connectors) -> StartOptions {
         let from = match (&self.from_savepoint, self.fall_back_to) {
             (Some(savepoint), _) => StartFrom::Savepoint(savepoint.clone()),
             (None, Some(epoch)) => StartFrom::Checkpoint(epoch),
@@ -283,7 +283,8 @@ impl Arguments {
         let Arguments { allow_dropped_state: drop_state, accept_gap, skip_refused, take_over, save_first, .. } = *self;
         let order = Order { attempt, take_over };
         let (isolate, starter) = (known_suspect(), Some(starter));
-        StartOptions { from, save_first, drop_state, accept_gap, skip_refused, isolate, starter, order }
+        let releasers = connectors.releasers();
+        StartOptions { from, save_first, drop_state, accept_gap, skip_refused, isolate, starter, order, releasers }
     }
 }
 

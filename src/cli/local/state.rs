@@ -15,7 +15,7 @@ use highwater_core::error::{Error, Result, nearest};
 use highwater_core::time::{Epoch, format_micros};
 use highwater_plan::Connectors;
 use highwater_runtime::process::spawn::start_ticks;
-use highwater_runtime::release_sources;
+use highwater_runtime::release_all;
 use highwater_server::attempt::child::host;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -80,7 +80,7 @@ struct RmArguments {
     /// The savepoint's name
     #[arg(long, value_name = "NAME", required_unless_present = "all")]
     savepoint: Option<String>,
-    /// Remove all checkpoints and savepoints of the pipeline in FILE, and drop its replication slots
+    /// Remove all checkpoints and savepoints of the pipeline in FILE, and drop its replication slots and publications
     #[arg(long, conflicts_with_all = ["savepoint", "pipeline"])]
     all: bool,
 }
@@ -289,7 +289,7 @@ fn rm_all(place: &Place, connectors: &dyn Connectors) -> Result<()> {
             .help("stop it with `highwater stop`; if it died on another host, remove its state from there"));
     }
     // sources first: only the state records what the pipeline has reserved
-    let mut removed = release_sources(&planned.plan, &store)?;
+    let mut removed = release_all(&planned.plan, &store, &connectors.releasers())?;
     store.list("")?.iter().filter(|entry| is_state(&entry.path)).try_for_each(|entry| store.delete(&entry.path))?;
     removed.push(format!("the state in {}", store.location()));
     match place.json {

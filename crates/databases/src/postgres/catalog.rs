@@ -1,16 +1,16 @@
 //! A table that is read, as the server's catalog has it, and the checks that its changes can be followed.
 
-use super::server::{Address, Client, Server, has_code};
-use super::target::{TableName, Target, quoted};
+use super::server::{Address, Client, Server};
+use super::target::{TableName, Target};
 use super::values::Conversion;
 use super::wire::Wire;
 use crate::cdc::{Layout, START_OVER};
 use highwater_core::error::{Error, ErrorKind, Result};
-use tokio_postgres::error::SqlState;
-use tracing::{info, warn};
+use tracing::warn;
 
 const RELATION: &str = "\
-SELECT oid, relkind::text, relname::text, current_setting('server_version_num')::int, session_user::text \
+SELECT oid, relkind::text, relname::text, current_setting('server_version_num')::int, session_user::text, \
+  EXISTS (SELECT FROM pg_attribute WHERE attrelid = pg_class.oid AND attgenerated = 'v' AND NOT attisdropped) \
 FROM pg_class WHERE oid = to_regclass($1)";
 
 /// The table `$1` and its partitions, as `c`.
@@ -43,10 +43,12 @@ pub(super) struct Relation {
     pub name: String,
     /// Name and conversion of each column that is read.
     pub columns: Vec<(String, Conversion)>,
+    /// The publication that is read: at first the one that the table names, or else the shared one.
     pub publication: String,
     /// `relkind`: `r` for a table, `p` for a partitioned one.
     pub kind: String,
     version: i32,
+    has_virtual_columns: bool,
     address: Address,
 }
 
@@ -76,8 +78,32 @@ impl Relation {
             publication,
             kind: row.get(1),
             version: row.get(3),
+            has_virtual_columns: row.get(5),
             address,
         })
+    }
+
+    /// True if the server can publish stored generated columns, and demands that for those of a replica identity.
+    pub(super) fn publishes_generated_columns(&self) -> bool {
+        self.version >= 180_000
+    }
+
+    /// Advice to log whole old rows of `table`, which is this one or a partition. With a virtual generated column the server
+    /// would refuse writes afterwards.
+    pub(super) fn advise_full_identity(&self, table: &str) -> String {
+        let first =
+            if self.has_virtual_columns { "replace the virtual generated columns by STORED ones, then " } else { "" };
+        format!("{first}ALTER TABLE {table} REPLICA IDENTITY FULL")
+    }
+
+    /// The error for `table`, this one or a partition, whose log has only the columns `logged` of old rows.
+    pub(super) fn no_identity(&self, table: &str, logged: &[String]) -> Error {
+        let other = match logged {
+            [] => "read only new rows with 'scan.changes' = 'inserts'".to_owned(),
+            _ => format!("declare PRIMARY KEY ({}) NOT ENFORCED here", logged.join(", ")),
+        };
+        Error::invalid("the log does not say enough about the rows that are updated or deleted")
+            .help(format!("{}, or {other}", self.advise_full_identity(table)))
     }
 
     /// Opens a connection for a snapshot.
@@ -132,7 +158,7 @@ impl Relation {
         if layout.retracts { self.check_identity(client, layout) } else { Ok(()) }
     }
 
-    /// Must pass before the table is published: the server refuses all updates of a published table without a replica identity.
+    /// Fails unless the log has the columns of old rows by which `layout` retracts them.
     fn check_identity(&self, client: &Client, layout: &Layout) -> Result<()> {
         let query = format!(
             "SELECT c.oid::regclass::text, {IDENTITY}, coalesce(pg_relation_size(c.reltoastrelid) > 0, false) \
@@ -141,38 +167,15 @@ impl Relation {
         for row in client.query(&query, &[&self.oid])? {
             let (table, logged): (&str, Vec<String>) = (row.get(0), row.get(1));
             if !layout.has_key || !layout.identity.iter().all(|column| logged.contains(&self.columns[*column].0)) {
-                return Err(no_identity(table, &logged));
+                return Err(self.no_identity(table, &logged));
             }
             if row.get(2) {
                 warn!(
                     table,
-                    "an update that keeps a large value of a column that is read will end the pipeline: set REPLICA IDENTITY FULL"
+                    "an update that keeps a large value of a column that is read will end the pipeline: {}",
+                    self.advise_full_identity(table)
                 );
             }
-        }
-        Ok(())
-    }
-
-    pub(super) fn has_publication(&self, client: &Client) -> Result<bool> {
-        Ok(!client.query("SELECT FROM pg_publication WHERE pubname::text = $1", &[&self.publication])?.is_empty())
-    }
-
-    pub(super) fn create_publication(&self, client: &Client, layout: &Layout) -> Result<()> {
-        let statement = format!(
-            "CREATE PUBLICATION {} FOR TABLE ONLY {} WITH (publish = '{}'{})",
-            quoted(&self.publication),
-            self.name,
-            if layout.retracts { "insert, update, delete, truncate" } else { "insert" },
-            if self.kind == "p" { ", publish_via_partition_root = true" } else { "" },
-        );
-        match client.run(&statement) {
-            Ok(()) => info!(publication = self.publication, "created"),
-            // another pipeline created it concurrently
-            Err(_) if self.has_publication(client)? => {}
-            Err(error) if has_code(&error, &SqlState::INSUFFICIENT_PRIVILEGE) => {
-                return Err(error.help(format!("let the table's owner run: {statement}")));
-            }
-            Err(error) => return Err(error),
         }
         Ok(())
     }
@@ -193,14 +196,4 @@ impl Relation {
             ))),
         }
     }
-}
-
-/// The error for a table whose log has only the columns `logged` of old rows.
-pub(super) fn no_identity(table: &str, logged: &[String]) -> Error {
-    let other = match logged {
-        [] => "read only new rows with 'scan.changes' = 'inserts'".to_owned(),
-        _ => format!("declare PRIMARY KEY ({}) NOT ENFORCED here", logged.join(", ")),
-    };
-    Error::invalid("the log does not say enough about the rows that are updated or deleted")
-        .help(format!("ALTER TABLE {table} REPLICA IDENTITY FULL, or {other}"))
 }

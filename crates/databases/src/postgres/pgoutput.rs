@@ -5,7 +5,7 @@
 //! ```
 //! A Relation comes before the first change of a table on a connection, and again after the table was altered.
 
-use super::catalog::{Relation, no_identity};
+use super::catalog::Relation;
 use super::wire::{Fields, malformed};
 use crate::cdc::{Feed, Layout, START_OVER};
 use highwater_core::error::{Error, Result};
@@ -92,7 +92,11 @@ impl<'a> Decoder<'a> {
         }
         let is_logged = |column: &usize| logged.contains(&self.relation.columns[*column].0);
         let has_identity = identity == b'f' || (self.layout.has_key && self.layout.identity.iter().all(is_logged));
-        if self.layout.retracts && !has_identity { Err(no_identity(&self.relation.name, &logged)) } else { Ok(()) }
+        if self.layout.retracts && !has_identity {
+            Err(self.relation.no_identity(&self.relation.name, &logged))
+        } else {
+            Ok(())
+        }
     }
 
     fn write_change(&self, mut fields: Fields, out: &mut Vec<u8>) -> Result<()> {
@@ -122,11 +126,11 @@ impl<'a> Decoder<'a> {
             Some(format!("{} = {}", self.relation.columns[*column].0, String::from_utf8_lossy(value)))
         });
         let key = key.collect::<Vec<_>>().join(", ");
-        let table = &self.relation.name;
+        let full_identity = self.relation.advise_full_identity(&self.relation.name);
         Error::invalid(format!(
             "an update of the row with {key} leaves out the large, unchanged value of column \"{name}\""
         ))
-        .help(format!("do not read the column, or ALTER TABLE {table} REPLICA IDENTITY FULL and {START_OVER}"))
+        .help(format!("do not read the column, or {full_identity} and {START_OVER}"))
     }
 }
 

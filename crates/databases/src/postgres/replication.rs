@@ -6,8 +6,10 @@ use super::server::Client;
 use super::slot::{Slot, log_end};
 use super::target::quoted;
 use super::wire::{Fields, Wire, timeout_error};
+use super::writers::WriterGuard;
 use crate::cdc::{CHANGES, Feed, START_OVER, field};
 use highwater_connector::SplitStart;
+use highwater_core::access;
 use highwater_core::error::{Error, ErrorKind, Result};
 use std::time::Duration;
 use tokio_postgres::types::PgLsn;
@@ -17,6 +19,9 @@ const STATUS_EVERY: Duration = Duration::from_secs(1);
 
 /// Interval at which the slot's lag and the publication are looked up.
 const MONITOR_EVERY: Duration = Duration::from_secs(5);
+
+/// Interval at which the table is checked for alterations that make the server refuse writes to it.
+const GUARD_EVERY: Duration = Duration::from_secs(1);
 
 /// Maximum time without a message, though each status update asks for one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -29,6 +34,8 @@ pub(super) struct Stream {
     pub slot: String,
     /// The `application_name` of the connections that read the slot for this pipeline.
     pub reader: String,
+    /// The publication that was chosen because the table names none. Without it, the shared one is read.
+    pub publication: Option<String>,
     pub oid: u32,
     pub from: u64,
     /// Transactions that commit here or later are not read.
@@ -43,6 +50,7 @@ impl Stream {
         Ok(Stream {
             reader: field(split, "reader").unwrap_or_else(|_| slot.clone()),
             slot,
+            publication: field(split, "publication").ok(),
             oid: field(split, "table")?,
             from: field(split, "from")?,
             until: field(split, "until").ok(),
@@ -51,11 +59,24 @@ impl Stream {
     }
 
     pub(super) fn name(&self) -> String {
-        let Stream { slot, reader, oid, from, until, owned } = self;
+        let Stream { slot, reader, publication, oid, from, until, owned } = self;
         let mut name = format!("{CHANGES} slot={slot} table={oid} owned={owned} from={from}");
         name.extend(until.map(|until| format!(" until={until}")));
         name.extend((reader != slot).then(|| format!(" reader={reader}")));
+        name.extend(publication.as_ref().map(|publication| format!(" publication={publication}")));
         name
+    }
+
+    /// The table on the server, with the publication of this stream.
+    pub(super) fn describe(&self, client: &Client, table: &SourceTable) -> Result<Relation> {
+        let mut relation = Relation::describe(client, table)?;
+        if relation.oid != self.oid {
+            return Err(Error::invalid("this is not the table that was read before").help(START_OVER));
+        }
+        if let (None, Some(publication)) = (&table.publication, &self.publication) {
+            relation.publication.clone_from(publication);
+        }
+        Ok(relation)
     }
 
     /// True if the slot lives only as long as the connection that has created it.
@@ -78,9 +99,10 @@ impl Stream {
     /// Reads over one connection. Only the first one `takes_over`, or a fenced generation would take the slot back from its successor.
     fn session(&self, table: &SourceTable, wire: Option<Wire>, takes_over: &mut bool, feed: &mut Feed) -> Result<()> {
         let client = table.server.connect(&table.name.display())?;
-        let mut relation = Relation::describe(&client, table)?;
-        if relation.oid != self.oid {
-            return Err(Error::invalid("this is not the table that was read before").help(START_OVER));
+        let mut relation = self.describe(&client, table)?;
+        let mut guard = (!access::is_read_only()).then(WriterGuard::new);
+        if let Some(guard) = &mut guard {
+            guard.check(&client, &relation, table)?.map_or(Ok(()), Err)?;
         }
         relation.check_published(&client, &table.layout)?;
         let (slot, offset) = (Slot { client: &client, name: &self.slot }, feed.cursor().offset);
@@ -104,9 +126,11 @@ impl Stream {
             relation: &relation,
             client: &client,
             wire,
+            guard,
             confirmed: 0,
             status_due: Duration::ZERO,
             monitor_due: Duration::ZERO,
+            guard_due: feed.clock.monotonic() + GUARD_EVERY,
         };
         let result = session.read(feed);
         if feed.is_closed() { session.send_status(feed) } else { result }
@@ -120,10 +144,13 @@ struct Session<'a> {
     relation: &'a Relation,
     client: &'a Client,
     wire: Wire,
+    /// None in a preview, which changes nothing.
+    guard: Option<WriterGuard>,
     /// The last acknowledgement that this connection has passed on.
     confirmed: u64,
     status_due: Duration,
     monitor_due: Duration,
+    guard_due: Duration,
 }
 
 impl Session<'_> {
@@ -185,6 +212,14 @@ impl Session<'_> {
         if now >= self.status_due || feed.acknowledged() > self.confirmed {
             self.send_status(feed)?;
             self.status_due = now + STATUS_EVERY;
+        }
+        if let Some(guard) = self.guard.as_mut().filter(|_| now >= self.guard_due) {
+            self.guard_due = now + GUARD_EVERY;
+            if let Some(dropped) = guard.check(self.client, self.relation, self.table)? {
+                // a caller that ignores this error finds the publication missing in its next call
+                self.monitor_due = Duration::ZERO;
+                return Err(dropped);
+            }
         }
         if now >= self.monitor_due {
             if let Some(confirmed) = (Slot { client: self.client, name: &self.stream.slot }).confirmed()? {

@@ -2,7 +2,7 @@
 
 use super::{PASSWORD, URL, USERNAME};
 use crate::database::tls::{Mode, Tls, read_pem, unusable_pem};
-use form_urlencoded::parse;
+use form_urlencoded::{Serializer, parse};
 use highwater_connector::{OptionSpec, Options, Secret};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::tasks::local_runtime;
@@ -29,7 +29,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// Connection settings of a database. References to secrets are resolved for each connection.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub(super) struct Server {
     url: Secret,
     username: Option<String>,
@@ -52,6 +52,13 @@ impl Server {
             }
         }
         Ok(Server { url, username: options.text(&USERNAME).map(str::to_owned), password: written(&PASSWORD) })
+    }
+
+    /// The server at `location`, as [`Address::location`] writes it, for a role without a password. Nothing else is taken
+    /// from the text, so that one from a checkpoint store cannot refer to a secret or a file.
+    pub(super) fn at_location(location: &str, username: Option<String>) -> Result<Self> {
+        let url = Secret::new(Address::parse(location)?.location());
+        Ok(Server { url, username, password: None })
     }
 
     /// Connects. `subject` names the table in messages.
@@ -159,6 +166,19 @@ impl Address {
             builder.identity(identity);
         }
         builder.build().map_err(|error| Error::invalid(format!("TLS: {error}")))
+    }
+
+    /// A URL with the hosts, the ports and the database, and nothing else.
+    pub(super) fn location(&self) -> String {
+        let hosts = self.config.get_hosts().iter().map(|host| match host {
+            Host::Tcp(name) => ("host", name.clone()),
+            Host::Unix(path) => ("host", path.display().to_string()),
+        });
+        let ports = self.config.get_ports().iter().map(|port| ("port", port.to_string()));
+        let database = self.config.get_dbname().map(|name| ("dbname", name.to_owned()));
+        let query = Serializer::new(String::new()).extend_pairs(hosts.chain(ports).chain(database)).finish();
+        // libpq does not take + for a space
+        format!("postgres://?{}", query.replace('+', "%20"))
     }
 
     /// Hosts and database, for messages.
@@ -336,5 +356,15 @@ mod tests {
         check("postgres://db/shop?sslmode=on", "error: there is no sslmode 'on'");
         check("postgres://db/shop?sslcert=a.pem", "error: sslcert and sslkey belong together: one of them is missing");
         check("postgres://db/shop?colour=red", "error: invalid connection string: unknown option `colour`");
+    }
+
+    #[test]
+    fn a_location_has_no_credentials_and_no_references() {
+        let url = "postgres://ann:secret@a:1,[::1]:2/my%20$%7Benv:X%7D?sslcert=a.pem&sslkey=b.pem&password=secret";
+        let location = Address::parse(url).unwrap().location();
+        assert_eq!(location, "postgres://?host=a&host=%3A%3A1&port=1&port=2&dbname=my%20%24%7Benv%3AX%7D");
+        let server = Server::at_location(&format!("{location}&password=${{env:X}}"), None).unwrap();
+        assert_eq!(server.address().unwrap().location(), location);
+        assert_eq!(server.address().unwrap().config.get_password(), None);
     }
 }

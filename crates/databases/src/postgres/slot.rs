@@ -58,6 +58,12 @@ impl Slot<'_> {
         Ok(self.state()?.filter(|state| !state.invalidated).map(|state| state.confirmed))
     }
 
+    /// True if the connection's database has a slot of this name.
+    pub(super) fn exists(&self) -> Result<bool> {
+        let query = "SELECT FROM pg_replication_slots WHERE slot_name::text = $1 AND database = current_database()";
+        Ok(!self.client.query(query, &[&self.name])?.is_empty())
+    }
+
     /// Fails unless the slot has all changes from `offset` on.
     pub(super) fn check(&self, offset: u64) -> Result<()> {
         let what = match self.state()? {
@@ -81,7 +87,10 @@ impl Slot<'_> {
         }
         self.remove()?;
         let (offset, _) = create(wire, self.name, "LOGICAL pgoutput NOEXPORT_SNAPSHOT")?;
-        info!(slot = self.name, "created; the server keeps its log for it until `highwater state rm FILE --all`");
+        info!(
+            slot = self.name,
+            "created; the server keeps its log for it until the table leaves the pipeline, or `highwater state rm FILE --all`"
+        );
         Ok(offset)
     }
 

@@ -9,16 +9,19 @@
 //! checkpoints the temporary slot is the only one.
 
 use super::catalog::{Relation, SourceTable};
+use super::publication::{self, TemporaryPublication};
+use super::release::{Details, SlotReleaser, reservation};
 use super::replication::Stream;
 use super::server::{Client, Server};
 use super::slot::{self, Slot, log_end};
 use super::snapshot::{self, Scan};
 use super::target::TableName;
 use super::wire::Wire;
+use super::writers::{WriterGuard, check_publishable};
 use super::{BOUNDED_MODE, PUBLICATION_NAME, SLOT_NAME, STARTUP_MODE, TABLE_NAME};
 use crate::cdc::{self, CHANGES, Cursor, END, FeedSplit, Layout, SNAPSHOT};
 use arrow::datatypes::SchemaRef;
-use highwater_connector::{Context, Gives, Owner, Phase, Source, Split, SplitStart, Table};
+use highwater_connector::{Context, Gives, Owner, Phase, Releaser, Reservation, Source, Split, SplitStart, Table};
 use highwater_core::access;
 use highwater_core::error::{Error, ErrorKind, Result};
 use std::sync::atomic::AtomicBool;
@@ -41,10 +44,18 @@ pub(super) struct PostgresSource {
     startup: Startup,
     bounded: bool,
     slot: Option<String>,
-    /// The connection that keeps the snapshot alive, on its way to the first split. Worker 0 both lists the splits and opens that one.
-    exporter: Mutex<Option<Wire>>,
+    /// On its way to the first split. Worker 0 both lists the splits and opens that one.
+    handover: Mutex<Handover>,
     /// True in a replay, whose snapshot is gone. It reads the table as it is now.
     replays: AtomicBool,
+}
+
+/// The objects on the server that live as long as the first split.
+#[derive(Default)]
+struct Handover {
+    /// The connection that keeps the snapshot alive.
+    exporter: Option<Wire>,
+    publication: Option<TemporaryPublication>,
 }
 
 impl PostgresSource {
@@ -73,7 +84,7 @@ impl PostgresSource {
             layout: Layout::new(table, columns, startup != Startup::Snapshot)?,
         });
         let bounded = bounded || startup == Startup::Snapshot;
-        Ok(PostgresSource { table, startup, bounded, slot, exporter: Mutex::default(), replays: false.into() })
+        Ok(PostgresSource { table, startup, bounded, slot, handover: Mutex::default(), replays: false.into() })
     }
 
     /// Runs `work` on a new connection, and adds table and server to its error.
@@ -82,22 +93,26 @@ impl PostgresSource {
         work(&client).map_err(|error| error.within(client.place()))
     }
 
-    fn exporter(&self) -> MutexGuard<'_, Option<Wire>> {
-        self.exporter.lock().unwrap_or_else(PoisonError::into_inner)
+    fn handover(&self) -> MutexGuard<'_, Handover> {
+        self.handover.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn list(&self, client: &Client, owner: Option<&Owner>, context: &Context) -> Result<Vec<String>> {
         let mut relation = Relation::describe(client, &self.table)?;
-        // a preview may not create the publication
-        let previews =
-            access::is_read_only() && self.startup == Startup::Initial && !relation.has_publication(client)?;
+        // a preview may not create a publication, and a new one would not cover the changes that wait in a slot
+        let borrows = access::is_read_only() || self.startup == Startup::Committed;
+        if borrows && self.startup != Startup::Snapshot {
+            self.borrow_publication(client, &mut relation)?;
+        }
+        let previews = access::is_read_only()
+            && self.startup == Startup::Initial
+            && !publication::exists(client, &relation.publication)?;
         let (first, snapshot) = if self.startup == Startup::Snapshot || previews {
             let mut wire = relation.connect()?;
             let [id] = wire.query(&format!("{}; SELECT pg_export_snapshot()", snapshot::BEGIN))?;
-            *self.exporter() = Some(wire);
+            self.handover().exporter = Some(wire);
             (END.to_owned(), Some(id))
         } else {
-            self.publish(client, &relation)?;
             let (stream, id) = self.begin_stream(client, &mut relation, owner, context)?;
             (stream.name(), id)
         };
@@ -108,17 +123,49 @@ impl PostgresSource {
         Ok(names)
     }
 
-    fn publish(&self, client: &Client, relation: &Relation) -> Result<()> {
-        let layout = &self.table.layout;
-        relation.check_logged(client, layout)?;
-        // a new publication would not cover the changes that wait in a slot
-        if self.startup != Startup::Committed && !access::is_read_only() && !relation.has_publication(client)? {
-            relation.create_publication(client, layout)?;
+    /// Lets `relation` use a publication that exists, unless the table names one.
+    fn borrow_publication(&self, client: &Client, relation: &mut Relation) -> Result<()> {
+        if self.table.publication.is_some() {
+            return Ok(());
         }
-        relation.check_published(client, layout)
+        let mut found = self.slot.as_ref().map_or(Ok(None), |slot| publication::find_for_slot(client, slot))?;
+        if found.is_none() && !publication::exists(client, &relation.publication)? {
+            found = publication::find_for_table(client, relation, self.table.layout.retracts)?;
+        }
+        if let Some(found) = found {
+            relation.publication = found;
+        }
+        Ok(())
     }
 
-    /// Creates the slots. Returns the split of changes, and the name of the snapshot if one comes before them.
+    /// Publishes the table for `slot`, which `reader` reads. True if `relation` then uses the slot's own publication.
+    fn publish(&self, client: &Client, relation: &mut Relation, slot: &str, reader: &str) -> Result<bool> {
+        let layout = &self.table.layout;
+        if !access::is_read_only() {
+            // before the table may be refused: an earlier run may have published it
+            WriterGuard::new().check(client, relation, &self.table)?;
+            publication::drop_abandoned(client)?;
+        }
+        relation.check_logged(client, layout)?;
+        if access::is_read_only() || self.startup == Startup::Committed {
+            return Ok(false);
+        }
+        if layout.retracts {
+            check_publishable(client, relation)?;
+        }
+        if self.table.publication.is_some() {
+            return publication::ensure_named(client, relation, layout.retracts).map(|()| false);
+        }
+        let name = publication::name_for_slot(slot, slot != reader);
+        publication::ensure_for_slot(client, relation, &self.table, slot, &name)
+    }
+
+    /// The publication to record in the name of the split: none if the table names one.
+    fn chosen_publication(&self, relation: &Relation) -> Option<String> {
+        self.table.publication.is_none().then(|| relation.publication.clone())
+    }
+
+    /// Creates the publication and the slots. Returns the split of changes, and the name of the snapshot if one comes before them.
     fn begin_stream(
         &self,
         client: &Client,
@@ -130,6 +177,17 @@ impl PostgresSource {
         let (reader, owned) = (owner.map_or_else(|| temporary.clone(), reader_of), owner.is_some());
         let name = self.slot.clone().filter(|_| owned || self.startup == Startup::Committed).unwrap_or(reader.clone());
         let slot = Slot { client, name: &name };
+        if !owned {
+            // shows other runs that the publication is not abandoned, until its slot exists
+            client.run(&format!("SET application_name TO {temporary}"))?;
+        } else if self.startup != Startup::Committed {
+            slot.await_free(Some(&reader), context.clock.as_ref())?;
+        }
+        if self.publish(client, relation, &name, &reader)? && !owned {
+            let server = self.table.server.clone();
+            self.handover().publication = Some(TemporaryPublication { server, name: relation.publication.clone() });
+        }
+        relation.check_published(client, &self.table.layout)?;
         let (from, snapshot) = if self.startup == Startup::Committed {
             let missing = Error::invalid(format!("replication slot \"{name}\" is missing or invalidated")).help(
                 "'committed-offset' reads a slot that exists; the other values of 'scan.startup.mode' create one",
@@ -138,19 +196,31 @@ impl PostgresSource {
         } else {
             let mut wire = relation.connect_replication(&reader)?;
             if owned {
-                slot.await_free(Some(&reader), context.clock.as_ref())?;
                 slot.ensure(&mut wire)?;
             }
             let (from, id) = slot::create(&mut wire, &temporary, "TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT")?;
-            *self.exporter() = Some(wire);
+            self.handover().exporter = Some(wire);
             (from, (self.startup == Startup::Initial).then_some(id))
         };
         let until = self.bounded.then(|| log_end(client)).transpose()?;
-        Ok((Stream { slot: name, reader, oid: relation.oid, from, until, owned }, snapshot))
+        let publication = self.chosen_publication(relation);
+        Ok((Stream { slot: name, reader, publication, oid: relation.oid, from, until, owned }, snapshot))
     }
 
-    fn resume_stream(&self, client: &Client, split: &mut SplitStart, accept_gap: bool) -> Result<()> {
+    fn resume_stream(
+        &self,
+        client: &Client,
+        split: &mut SplitStart,
+        accept_gap: bool,
+        context: &Context,
+    ) -> Result<()> {
         let stream = Stream::of(split)?;
+        if accept_gap && stream.owned && self.startup != Startup::Committed && self.table.publication.is_none() {
+            let relation = stream.describe(client, &self.table)?;
+            if !publication::exists(client, &relation.publication)? {
+                return self.publish_again(client, stream, split, context);
+            }
+        }
         let slot = Slot { client, name: &stream.slot };
         match slot.check(Cursor::of(split)?.offset) {
             Err(error) if accept_gap && stream.owned && error.kind() == ErrorKind::Invalid => {
@@ -161,6 +231,22 @@ impl PostgresSource {
             }
             checked => checked,
         }
+    }
+
+    /// Lets `split` go on from now, with a new publication in place of a dropped one.
+    fn publish_again(&self, client: &Client, stream: Stream, split: &mut SplitStart, context: &Context) -> Result<()> {
+        let slot = Slot { client, name: &stream.slot };
+        slot.await_free(Some(&stream.reader), context.clock.as_ref())?;
+        // The slot's changes from before cannot be decoded with a new publication. It goes first, so that a run that dies
+        // here finds the gap again.
+        slot.remove()?;
+        let mut relation = Relation::describe(client, &self.table)?;
+        self.publish(client, &mut relation, &stream.slot, &stream.reader)?;
+        let from = slot.ensure(&mut relation.connect_replication(&stream.reader)?)?;
+        warn!(table = relation.name, "goes on after a gap: the publication was dropped");
+        split.name = Stream { publication: self.chosen_publication(&relation), from, ..stream }.name();
+        split.set_cursor(&Cursor::at(from).to_string());
+        Ok(())
     }
 
     fn open_split(&self, split: &SplitStart, context: &Context) -> Result<Box<dyn Split>> {
@@ -174,10 +260,13 @@ impl PostgresSource {
             return FeedSplit::open(split, &place, layout, context, move |feed| scan.read(&table.layout, feed));
         }
         let stream = (split.name != END).then(|| Stream::of(split)).transpose()?;
-        let exporter = self.exporter().take();
-        FeedSplit::open(split, &place, layout, context, move |feed| match stream {
-            Some(stream) => stream.read(&table, exporter, feed),
-            None => feed.end(|_| ()),
+        let Handover { exporter, publication } = std::mem::take(&mut *self.handover());
+        FeedSplit::open(split, &place, layout, context, move |feed| {
+            let _dropped_at_the_end = publication;
+            match stream {
+                Some(stream) => stream.read(&table, exporter, feed),
+                None => feed.end(|_| ()),
+            }
         })
     }
 }
@@ -216,7 +305,8 @@ impl Source for PostgresSource {
     }
 
     fn splits(&self, context: &Context) -> Result<Vec<String>> {
-        self.connected(context, |client| self.list(client, None, context))
+        let listed = self.connected(context, |client| self.list(client, None, context));
+        listed.inspect_err(|_| *self.handover() = Handover::default())
     }
 
     fn reserve(&self, owner: &Owner, context: &Context) -> Result<Vec<String>> {
@@ -236,10 +326,29 @@ impl Source for PostgresSource {
         })
     }
 
+    fn reservations(&self, owner: &Owner, splits: &[SplitStart]) -> Result<Vec<Reservation>> {
+        let saved = splits.iter().find(|split| Stream::of(split).is_ok());
+        let (slot, reader) = match saved.map(Stream::of).transpose()? {
+            Some(stream) => (stream.slot, stream.reader),
+            None if self.startup == Startup::Snapshot || !splits.is_empty() => return Ok(Vec::new()),
+            None => (self.slot.clone().unwrap_or_else(|| reader_of(owner)), reader_of(owner)),
+        };
+        let details = Details {
+            address: Some(self.table.server.address()?),
+            is_slot_named: slot != reader || self.startup == Startup::Committed,
+            is_publication_named: self.table.publication.is_some(),
+        };
+        Ok(vec![reservation(&slot, &details, saved)])
+    }
+
+    fn releaser(&self) -> Option<Arc<dyn Releaser>> {
+        Some(Arc::new(SlotReleaser { server: Some(self.table.server.clone()) }))
+    }
+
     fn resume(&self, mut splits: Vec<SplitStart>, accept_gap: bool, context: &Context) -> Result<Vec<SplitStart>> {
         for split in &mut splits {
             if split.name.starts_with(CHANGES) {
-                self.connected(context, |client| self.resume_stream(client, split, accept_gap))?;
+                self.connected(context, |client| self.resume_stream(client, split, accept_gap, context))?;
             }
             // no checkpoint has an unfinished snapshot
             self.replays.fetch_or(split.name.starts_with(SNAPSHOT), Relaxed);

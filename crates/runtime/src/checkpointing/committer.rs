@@ -15,6 +15,7 @@ use crate::epochs::watermarks::Watermarks;
 use crate::process::io_thread::{IoThread, Offload};
 use crate::source::Reports;
 use crate::source::follow::{Followers, Positions};
+use crate::source::leftovers::Leftovers;
 use crate::source::snapshots::limit_bindings;
 use crate::steps::epoch_buffer::{EpochBuffer, EpochInput};
 use crate::steps::poller::Poller;
@@ -79,6 +80,7 @@ pub fn committer<'scope>(
             clock: Arc::clone(&local.context.clock),
             commits: 0,
             maintenance: checkpoints.maintenance,
+            leftovers: checkpoints.leftovers.clone(),
         };
         tail = Some((
             ManifestBuilder::new(&local.plan, peers, checkpoints),
@@ -219,6 +221,7 @@ struct LogWriter {
     clock: Arc<dyn Clock>,
     commits: u64,
     maintenance: Maintenance,
+    leftovers: Option<Leftovers>,
 }
 
 impl LogWriter {
@@ -265,6 +268,10 @@ impl LogWriter {
         let log = read(&mut self.log, &self.store)?;
         log.append(self.generation, record)?;
         fail::point("commit.recorded")?;
+        // until this commit the earlier definition could be resumed
+        if let Some(leftovers) = self.leftovers.take() {
+            leftovers.release(&self.store, log);
+        }
         self.commits += 1;
         let (every, first) = (self.maintenance.sweep_every, SWEEP_FIRST.min(self.maintenance.sweep_every));
         if self.commits % every == first % every {

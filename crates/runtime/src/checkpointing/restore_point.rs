@@ -1,6 +1,7 @@
 //! The checkpoint that a run begins from and its store, shared by all workers. `startup.rs` chooses it.
 
 use crate::process::io_thread::Offload;
+use crate::source::leftovers::Leftovers;
 use crate::source::suspect::{Skip, Suspect};
 use highwater_checkpoint::decide::{Match, Verdict};
 use highwater_checkpoint::log::{Log, Record};
@@ -145,6 +146,8 @@ pub struct Checkpoints {
     pub isolate: Option<Suspect>,
     /// Maintenance of committed checkpoints: folding and sweeping.
     pub maintenance: Maintenance,
+    /// The reservations to release after the first commit; only on worker 0.
+    pub leftovers: Option<Leftovers>,
 }
 
 /// Settings for compaction (folding) and garbage collection (sweeping) of checkpoints. Simulations do both more often than the defaults.

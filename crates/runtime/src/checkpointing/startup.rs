@@ -18,7 +18,7 @@ use highwater_checkpoint::manifest::{Manifest, SplitState};
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
 use highwater_checkpoint::savepoint;
 use highwater_checkpoint::store::Store;
-use highwater_connector::{Context, Delivery, ShardName, SplitStart};
+use highwater_connector::{Context, Delivery, Releaser, ShardName, SplitStart};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use highwater_core::time::{Epoch, Micros, Rewind, Watermark};
@@ -26,6 +26,7 @@ use highwater_plan::{Plan, SinkStep};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 use timely::container::CapacityContainerBuilder;
 use timely::dataflow::Stream;
@@ -84,6 +85,8 @@ pub struct StartOptions {
     pub starter: Option<Starter>,
     /// The initiator of the start: a server, with the number of its attempt, or a user.
     pub order: Order,
+    /// Release the reservations of removed tables where no source of the plan can.
+    pub releasers: Vec<Arc<dyn Releaser>>,
 }
 
 /// Decides on worker 0 how the run begins, and sends that to all workers. `None` if the run fails.

@@ -2,9 +2,10 @@
 
 use super::io_thread::Offload;
 use crate::checkpointing::restore_point::{Checkpoints, Maintenance, SplitNames};
-use crate::checkpointing::startup::{StartOptions, agree, record_end};
+use crate::checkpointing::startup::{StartFrom, StartOptions, agree, record_end};
 use crate::dataflow::build;
 use crate::dataflow::local::Local;
+use crate::source::reservations::record_reservations;
 use highwater_checkpoint::store::Store;
 use highwater_core::time::Epoch;
 use std::sync::Arc;
@@ -36,8 +37,20 @@ pub fn run(worker: &mut Worker, mut local: Local, kept: Option<CheckpointOptions
             return drop_all(worker);
         }
         local.control.set_generation(beginning.generation);
+        let mut leftovers = None;
+        if worker.index() == 0 && maintenance.follow {
+            let from_latest = start_options.from == StartFrom::Latest;
+            match record_reservations(&local, &store, &beginning, from_latest, &start_options.releasers) {
+                Ok(found) => leftovers = found,
+                Err(error) => {
+                    local.control.fail(error);
+                    return drop_all(worker);
+                }
+            }
+        }
         let (names, isolate) = (SplitNames::default(), start_options.isolate);
-        local.checkpoints = Some(Arc::new(Checkpoints { store, beginning, offload, names, isolate, maintenance }));
+        local.checkpoints =
+            Some(Arc::new(Checkpoints { store, beginning, offload, names, isolate, maintenance, leftovers }));
     }
     if let Some(replay) = &local.replay {
         local.checkpoints = Some(Arc::new(replay.checkpoints()));

@@ -1,11 +1,18 @@
 //! Reserves and releases what sources keep for a pipeline in external systems, such as replication slots.
+//!
+//! Each start records the reservations of the plan's sources before they are made. Recorded ones that the plan does not
+//! use are [leftovers](crate::source::leftovers): their table was removed or renamed, or reads its input again in another way.
 
+use crate::checkpointing::restore_point::Beginning;
 use crate::dataflow::local::Local;
+use crate::source::leftovers::Leftovers;
 use highwater_checkpoint::log::Log;
 use highwater_checkpoint::manifest::Manifest;
+use highwater_checkpoint::reservations::Reserved;
+use highwater_checkpoint::savepoint::is_automatic;
 use highwater_checkpoint::store::Store;
-use highwater_connector::{Context, Owner, SplitStart};
-use highwater_core::error::Result;
+use highwater_connector::{Context, Owner, Releaser, Reservation, SplitStart};
+use highwater_core::error::{Error, Result};
 use highwater_core::time::SystemClock;
 use highwater_plan::{Plan, SourceStep};
 use std::sync::Arc;
@@ -18,21 +25,138 @@ pub fn reserve_splits(step: &SourceStep, local: &Local) -> Result<Vec<String>> {
     }
 }
 
-/// Removes what the sources of `plan` have reserved for the stopped pipeline in `store`, which cannot resume from its
-/// checkpoints afterwards. Returns a description of what was removed. It may be repeated.
+/// Records the reservations of a run that begins, and returns those that it does not use. `from_latest` is true if
+/// the run begins from the newest checkpoint of `store`.
+pub fn record_reservations(
+    local: &Local,
+    store: &Store,
+    beginning: &Beginning,
+    from_latest: bool,
+    more_releasers: &[Arc<dyn Releaser>],
+) -> Result<Option<Leftovers>> {
+    let releasers = releasers(&local.plan, more_releasers);
+    let used = find_used(&local.plan, store, beginning.manifest.as_ref())?;
+    let recorded = Reserved::read_all(store)?;
+    let is_used = |reserved: &Reserved| used.iter().any(|used| used.reservation.is_named_like(&reserved.reservation));
+
+    // a savepoint may be another pipeline's, and so may the reservations of its tables
+    let latest = if from_latest { beginning.manifest.clone() } else { read_latest(store)? };
+    let mut departed = recognize(latest.as_ref(), &releasers);
+    departed.retain(|reserved| !is_used(reserved));
+    if let Some(latest) = latest.filter(|_| !departed.is_empty()) {
+        let log = Log::read(store)?;
+        let saved = log.savepoints().find(|(_, name, epoch, _)| *epoch == latest.epoch && !is_automatic(name, *epoch));
+        let savepoint = saved.map(|(_, name, ..)| name.to_owned());
+        departed.iter_mut().for_each(|reserved| reserved.savepoint.clone_from(&savepoint));
+    }
+
+    let mut current = merge(&used, &recorded, departed);
+    let all = current.iter().map(|reserved| reserved.reservation.clone()).collect();
+    // the positions of a table that is read are in the checkpoints
+    for reserved in current.iter_mut().filter(|reserved| is_used(reserved)) {
+        reserved.reservation.splits.clear();
+        reserved.savepoint = None;
+    }
+    current.iter().filter(|reserved| !recorded.contains(reserved)).try_for_each(|reserved| reserved.write(store))?;
+    recorded.iter().filter(|reserved| !current.contains(reserved)).try_for_each(|reserved| reserved.delete(store))?;
+    current.retain(|reserved| !is_used(reserved));
+    let context = local.context.clone();
+    Ok((!current.is_empty()).then_some(Leftovers { unused: current, all, releasers, context }))
+}
+
+/// As [`release_all`], with the releasers of the plan's sources alone.
 pub fn release_sources(plan: &Plan, store: &Store) -> Result<Vec<String>> {
+    release_all(plan, store, &[])
+}
+
+/// Removes the reservations of the stopped pipeline in `store`, which cannot resume from its checkpoints afterwards. Returns
+/// descriptions of what was removed. It may be repeated.
+///
+/// # Errors
+/// If a source of `plan` cannot release its own. Of a table that `plan` no longer has, that is a warning: its server may be gone.
+pub fn release_all(plan: &Plan, store: &Store, more_releasers: &[Arc<dyn Releaser>]) -> Result<Vec<String>> {
     let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
-    let log = Log::read(store)?;
-    // damaged state must be removable, too
-    let manifest = log.latest_checkpoint().and_then(|last| Manifest::read(store, &last.manifest_ref()).ok());
+    let manifest = read_latest(store)?;
     let mut removed = Vec::new();
     for (_, step) in plan.sources() {
-        let saved = manifest.iter().flat_map(|manifest| &manifest.sources).filter(|saved| saved.table == step.table);
-        let splits: Vec<SplitStart> = saved.flat_map(|saved| &saved.splits).map(|split| split.start.clone()).collect();
-        let released = step.source.release(&owner(plan, store, step), &splits, &context);
-        removed.extend(released.map_err(|error| error.within(format!("table \"{}\"", step.table)))?);
+        let released = step.source.release(&owner(plan, store, step), &splits_of(manifest.as_ref(), step), &context);
+        removed.extend(released.map_err(|error| within_table(error, step))?);
     }
+    let releasers = releasers(plan, more_releasers);
+    let used = find_used(plan, store, manifest.as_ref())?;
+    let unused = merge(&used, &Reserved::read_all(store)?, recognize(manifest.as_ref(), &releasers));
+    let all = unused.iter().map(|reserved| reserved.reservation.clone()).collect();
+    removed.extend(Leftovers { unused, all, releasers, context }.release_all());
     Ok(removed)
+}
+
+/// The manifest of the newest checkpoint. A damaged one counts as none, because damaged state must be removable, too.
+fn read_latest(store: &Store) -> Result<Option<Manifest>> {
+    Ok(Log::read(store)?.latest_checkpoint().and_then(|last| Manifest::read(store, &last.manifest_ref()).ok()))
+}
+
+fn splits_of(manifest: Option<&Manifest>, step: &SourceStep) -> Vec<SplitStart> {
+    let saved = manifest.iter().flat_map(|manifest| &manifest.sources).filter(|saved| saved.table == step.table);
+    saved.flat_map(|saved| &saved.splits).map(|split| split.start.clone()).collect()
+}
+
+fn within_table(error: Error, step: &SourceStep) -> Error {
+    error.within(format!("table \"{}\"", step.table))
+}
+
+/// The releasers of the plan's sources, which have credentials, and then `more`.
+fn releasers(plan: &Plan, more: &[Arc<dyn Releaser>]) -> Vec<Arc<dyn Releaser>> {
+    plan.sources().filter_map(|(_, step)| step.source.releaser()).chain(more.iter().cloned()).collect()
+}
+
+/// The reservations of the sources of `plan` when they go on from `manifest`.
+fn find_used(plan: &Plan, store: &Store, manifest: Option<&Manifest>) -> Result<Vec<Reserved>> {
+    let mut used = Vec::new();
+    for (_, step) in plan.sources() {
+        let reservations = step.source.reservations(&owner(plan, store, step), &splits_of(manifest, step));
+        let reserved = |reservation| Reserved { table: step.table.clone(), reservation, savepoint: None };
+        used.extend(reservations.map_err(|error| within_table(error, step))?.into_iter().map(reserved));
+    }
+    Ok(used)
+}
+
+/// The reservations that the splits of `manifest` name.
+fn recognize(manifest: Option<&Manifest>, releasers: &[Arc<dyn Releaser>]) -> Vec<Reserved> {
+    let mut found = Vec::new();
+    for saved in manifest.iter().flat_map(|manifest| &manifest.sources) {
+        let splits: Vec<SplitStart> = saved.splits.iter().map(|split| split.start.clone()).collect();
+        let reservation = releasers.iter().find_map(|releaser| releaser.recognize(&splits));
+        found.extend(reservation.map(|reservation| Reserved {
+            table: saved.table.clone(),
+            reservation,
+            savepoint: None,
+        }));
+    }
+    found
+}
+
+/// Joins three accounts of the same reservations. Those that are `used` or `recorded` have the details, those that were
+/// `recognized` in a checkpoint have the positions.
+fn merge(used: &[Reserved], recorded: &[Reserved], recognized: Vec<Reserved>) -> Vec<Reserved> {
+    let is_same = |one: &Reservation, other: &Reservation| one.is_named_like(other) && one.details == other.details;
+    let mut merged: Vec<Reserved> = Vec::new();
+    for reserved in used.iter().chain(recorded) {
+        if !merged.iter().any(|known| is_same(&known.reservation, &reserved.reservation)) {
+            merged.push(reserved.clone());
+        }
+    }
+    for found in recognized {
+        let mut is_known = false;
+        for known in merged.iter_mut().filter(|known| known.reservation.is_named_like(&found.reservation)) {
+            known.reservation.splits.clone_from(&found.reservation.splits);
+            known.savepoint.clone_from(&found.savepoint);
+            is_known = true;
+        }
+        if !is_known {
+            merged.push(found);
+        }
+    }
+    merged
 }
 
 /// The owner follows from the store's location, not from its contents: a pipeline whose checkpoints were deleted by hand finds its

@@ -1,0 +1,161 @@
+//! Drops the slot and the publication that a pipeline needs no longer, without the definition of their table.
+//!
+//! | stays | because |
+//! |---|---|
+//! | a slot that the user has named, with its publication | it may be meant for another pipeline |
+//! | a slot that is ahead of the pipeline's position | a pipeline that began from a savepoint has taken it over |
+//! | a publication that the user has named or made | it is not Highwater's |
+//! | the shared publication, while a slot may depend on it | the server does not know which slot reads which publication |
+
+use super::publication::{self, COMMENT, IS_SHARED, MADE_FOR, drop_statement};
+use super::replication::Stream;
+use super::server::{Address, Client, Server};
+use super::slot::Slot;
+use crate::cdc::Cursor;
+use highwater_connector::{Context, Release, Releaser, Reservation, SplitStart};
+use highwater_core::error::{Error, Result};
+use std::collections::BTreeMap;
+use tracing::warn;
+
+const CONNECTOR: &str = "postgres";
+
+/// Keys of [`Reservation::details`]. The last two are flags.
+const LOCATION: &str = "location";
+const USER: &str = "user";
+const NAMED_SLOT: &str = "named_slot";
+const NAMED_PUBLICATION: &str = "named_publication";
+
+/// The facts about a slot that outlive its table.
+#[derive(Default)]
+pub(super) struct Details {
+    pub address: Option<Address>,
+    pub is_slot_named: bool,
+    pub is_publication_named: bool,
+}
+
+/// The reservation of `slot` and its publication. `split` is the split of changes, if a checkpoint has it.
+pub(super) fn reservation(slot: &str, facts: &Details, split: Option<&SplitStart>) -> Reservation {
+    let mut description = format!("replication slot {slot}");
+    let mut details = BTreeMap::new();
+    if let Some(address) = &facts.address {
+        description = format!("{description} at {}", address.display());
+        details.insert(LOCATION.to_owned(), address.location());
+        details.extend(address.config.get_user().map(|user| (USER.to_owned(), user.to_owned())));
+    }
+    let flags = [(NAMED_SLOT, facts.is_slot_named), (NAMED_PUBLICATION, facts.is_publication_named)];
+    details.extend(flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| ((*flag).to_owned(), "true".to_owned())));
+    let mut command = format!("SELECT pg_drop_replication_slot('{slot}');");
+    if !facts.is_publication_named {
+        command = match split.and_then(shared_table) {
+            Some(oid) => format!("{command} -- and, if nothing else reads it, DROP PUBLICATION highwater_TABLE_{oid}"),
+            None => format!("{command} {};", drop_statement(&publication::name_for_slot(slot, facts.is_slot_named))),
+        };
+    }
+    let splits = split.cloned().into_iter().collect();
+    Reservation { connector: CONNECTOR.to_owned(), name: slot.to_owned(), description, command, details, splits }
+}
+
+/// The oid of the table, if `split` may read a shared publication that an earlier version has made.
+fn shared_table(split: &SplitStart) -> Option<u32> {
+    Stream::of(split).ok().filter(|stream| stream.publication.is_none()).map(|stream| stream.oid)
+}
+
+/// Releases the slots on one server.
+#[derive(Debug)]
+pub(super) struct SlotReleaser {
+    /// The server of one of the pipeline's tables. None: the one that the reservation names, without a password.
+    pub server: Option<Server>,
+}
+
+impl SlotReleaser {
+    /// A connection to the database of `reservation`; none if this releaser's is another.
+    fn connect(&self, reservation: &Reservation) -> Result<Option<Client>> {
+        let location = reservation.details.get(LOCATION);
+        let server = match (&self.server, location) {
+            (Some(server), _) => server.clone(),
+            (None, Some(location)) => Server::at_location(location, reservation.details.get(USER).cloned())?,
+            (None, None) => return Ok(None),
+        };
+        let client = server.connect("the database")?;
+        // the address may be unknown, or written in another way
+        let is_there = location == Some(&server.address()?.location())
+            || Slot { client: &client, name: &reservation.name }.exists()?;
+        Ok(is_there.then_some(client))
+    }
+}
+
+impl Releaser for SlotReleaser {
+    fn recognize(&self, splits: &[SplitStart]) -> Option<Reservation> {
+        splits.iter().find_map(|split| {
+            let stream = Stream::of(split).ok().filter(|stream| stream.owned)?;
+            let details = Details { is_slot_named: stream.slot != stream.reader, ..Details::default() };
+            Some(reservation(&stream.slot, &details, Some(split)))
+        })
+    }
+
+    fn release(&self, reservation: &Reservation, all: &[Reservation], context: &Context) -> Result<Release> {
+        if reservation.connector != CONNECTOR {
+            return Ok(Release::OutOfReach(None));
+        }
+        match self.connect(reservation) {
+            Ok(Some(client)) => drop_reserved(&client, reservation, all, context).map(Release::Done),
+            unreached => Ok(Release::OutOfReach(unreached.err())),
+        }
+    }
+}
+
+/// Drops the slot of `reservation` and its publications. Returns their descriptions.
+fn drop_reserved(
+    client: &Client,
+    reservation: &Reservation,
+    all: &[Reservation],
+    context: &Context,
+) -> Result<Vec<String>> {
+    let Reservation { name, description, command, details, splits, .. } = reservation;
+    let slot = Slot { client, name };
+    let mut removed = Vec::new();
+    if slot.exists()? {
+        let position = splits.first().map(Cursor::of).transpose()?;
+        if slot.confirmed()?.zip(position).is_some_and(|(confirmed, position)| confirmed > position.offset) {
+            warn!("{description} stays, because another reader has moved it; if none needs it, run: {command}");
+            return Ok(removed);
+        }
+        if details.contains_key(NAMED_SLOT) || !name.starts_with("highwater_") {
+            return Err(Error::invalid("it is named by 'slot.name', so it may be meant for another reader"));
+        }
+        slot.await_free(None, context.clock.as_ref())?;
+        removed.extend(slot.remove()?.then(|| format!("replication slot {name} of {}", client.place())));
+    }
+    let mut publications = Vec::from_iter(publication::find_for_slot(client, name)?);
+    if let Some(oid) = splits.first().and_then(shared_table).filter(|_| !details.contains_key(NAMED_PUBLICATION)) {
+        publications.extend(find_unused_shared(client, oid, all)?);
+    }
+    for publication in publications {
+        client.run(&drop_statement(&publication))?;
+        removed.push(format!("publication {publication} of {}", client.place()));
+    }
+    Ok(removed)
+}
+
+/// The shared publications of table `oid` that Highwater has made, if no slot may depend on them. Otherwise it warns of them.
+fn find_unused_shared(client: &Client, oid: u32, all: &[Reservation]) -> Result<Vec<String>> {
+    let shared = client.query(&format!("SELECT p.pubname::text FROM pg_publication p WHERE {IS_SHARED}"), &[&oid])?;
+    let shared: Vec<String> = shared.iter().map(|row| row.get(0)).collect();
+    let reads_other_table =
+        |other: &&Reservation| other.splits.iter().any(|split| Stream::of(split).is_ok_and(|stream| stream.oid != oid));
+    let independent: Vec<&str> = all.iter().filter(reads_other_table).map(|other| other.name.as_str()).collect();
+    let query = format!(
+        "SELECT s.slot_name::text FROM pg_replication_slots s WHERE s.database = current_database() AND s.plugin = 'pgoutput' \
+         AND s.slot_name::text <> ALL ($1) AND NOT EXISTS (SELECT FROM pg_publication p WHERE {COMMENT} = $2 || s.slot_name::text)"
+    );
+    let Some(row) = client.query(&query, &[&independent, &MADE_FOR])?.pop() else { return Ok(shared) };
+    let slot: &str = row.get(0);
+    for name in shared {
+        let statement = drop_statement(&name);
+        warn!(
+            "publication {name} of {} stays, because slot {slot} may need it; if not, run: {statement}",
+            client.place()
+        );
+    }
+    Ok(Vec::new())
+}

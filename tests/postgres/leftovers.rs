@@ -1,0 +1,156 @@
+//! The slots and publications of tables that a pipeline no longer reads.
+
+use super::changes::database;
+use super::server::sql;
+use super::sources::{Program, folder_with, source};
+use super::writers::begin_as_released;
+use highwater::connector::{Release, SplitStart};
+use std::fs;
+use std::path::Path;
+
+const TABLES: &str =
+    "CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE u (id int PRIMARY KEY); INSERT INTO t VALUES (1)";
+const SLOTS: &str =
+    "SELECT slot_name FROM pg_replication_slots WHERE database = current_database() AND NOT temporary ORDER BY 1";
+const PUBLICATIONS: &str = "SELECT pubname FROM pg_publication ORDER BY 1";
+
+/// A source that is not PostgreSQL's.
+const GENERATED: &str = "CREATE TABLE g (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '10'); \
+    CREATE TABLE g_out WITH ('connector' = 'blackhole') AS SELECT * FROM g;";
+
+/// Statements that read table `remote` as `name`.
+fn read(url: &str, name: &str, remote: &str, more: &str) -> String {
+    format!(
+        "CREATE TABLE {name} (id INT) WITH ('connector' = 'postgres', 'url' = '{url}', 'table-name' = '{remote}', 'scan.changes' = 'inserts'{more});
+         CREATE TABLE {name}_out WITH ('connector' = 'blackhole') AS SELECT * FROM {name};"
+    )
+}
+
+fn define(folder: &Path, parts: &[&str]) {
+    let settings = "SET 'pipeline.name' = 'p'; SET 'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '100 ms';";
+    fs::write(folder.join("pipeline.sql"), format!("{settings}{}", parts.concat())).unwrap();
+}
+
+/// Runs the pipeline of `parts` until it has committed a checkpoint. Returns its log.
+fn run(folder: &Path, parts: &[&str]) -> String {
+    define(folder, parts);
+    let mut run =
+        Program::start(folder, "run pipeline.sql --no-progress --no-restart --allow-dropped-state --log debug", None);
+    run.until(|run| run.log().contains("checkpoint committed"));
+    let log = run.log();
+    run.stop();
+    log
+}
+
+/// Runs a command that must succeed. Returns what it prints.
+fn command(folder: &Path, arguments: &str) -> String {
+    let mut program = Program::start(folder, arguments, None);
+    assert!(program.wait().success());
+    program.log()
+}
+
+/// The tables of the pipeline that have a slot, which must have its publication.
+fn reserved(url: &str) -> Vec<String> {
+    let slots = sql(url, SLOTS);
+    assert_eq!(sql(url, PUBLICATIONS), slots);
+    slots.lines().map(|slot| slot.split('_').nth(2).unwrap().to_owned()).collect()
+}
+
+#[test]
+fn a_table_that_leaves_loses_slot_and_publication_once_the_old_definition_cannot_go_on() {
+    let Some(url) = database("leaving", TABLES) else { return };
+    let folder = folder_with("");
+    let folder = folder.path();
+    let [t, u, renamed] = [("t", "t"), ("u", "u"), ("v", "t")].map(|(name, remote)| read(&url, name, remote, ""));
+    run(folder, &[&t, &u]);
+    // as a store of f470350, which names the slots in its checkpoints alone
+    fs::remove_dir_all(folder.join("store/p/reservations")).unwrap();
+    define(folder, &[&t]);
+    Program::run(folder, "--allow-dropped-state", Some("commit.manifest@1:kill")).dies();
+    assert_eq!(reserved(&url), ["t", "u"]);
+    run(folder, &[&renamed]);
+    assert_eq!(reserved(&url), ["v"]);
+
+    command(folder, "savepoint pipeline.sql kept");
+    assert!(run(folder, &[GENERATED]).contains("savepoint kept needs it"));
+    assert_eq!(reserved(&url), ["v"]);
+    command(folder, "state rm pipeline.sql --savepoint kept");
+    run(folder, &[GENERATED]);
+    assert!(reserved(&url).is_empty());
+
+    // no checkpoint ever has this table
+    define(folder, &[GENERATED, &u]);
+    Program::run(folder, "", Some("commit.manifest@1:kill")).dies();
+    assert_eq!(reserved(&url), ["u"]);
+    define(folder, &[GENERATED]);
+    assert!(command(folder, "state rm pipeline.sql --all").contains("replication slot highwater_p_u_"));
+    assert!(reserved(&url).is_empty());
+}
+
+#[test]
+fn what_the_user_has_named_or_a_password_protects_stays_and_is_named_with_its_statement() {
+    let roles = "CREATE ROLE bob SUPERUSER LOGIN PASSWORD 'sesame' IN ROLE with_password";
+    let Some(url) = database("staying", &format!("{TABLES}; {roles}")) else { return };
+    let folder = folder_with("");
+    let folder = folder.path();
+    let login = ", 'username' = 'bob', 'password' = 'sesame'";
+    let named = read(&url, "named", "u", ", 'slot.name' = 'highwater_mine', 'publication.name' = 'mine'");
+    let [t, u] = ["t", "u"].map(|name| read(&url, name, name, login));
+    run(folder, &[&t, &u, &named]);
+    for record in fs::read_dir(folder.join("store/p/reservations")).unwrap() {
+        assert!(!fs::read_to_string(record.unwrap().path()).unwrap().contains("sesame"));
+    }
+    // the password of `t` serves for the slot of `u`
+    assert!(run(folder, &[&t]).contains("run on its server: SELECT pg_drop_replication_slot('highwater_mine');"));
+    assert_eq!(sql(&url, SLOTS).lines().count(), 2);
+
+    define(folder, &[GENERATED]);
+    let said = command(folder, "state rm pipeline.sql --all");
+    let line = said.lines().find(|line| line.contains("of table \"t\", is not dropped")).unwrap();
+    sql(&url, line.split_once("run on its server: ").unwrap().1);
+    assert_eq!([sql(&url, SLOTS), sql(&url, PUBLICATIONS)], ["highwater_mine", "mine"]);
+}
+
+#[test]
+fn a_shared_publication_goes_with_the_last_slot_and_a_slot_that_was_taken_over_stays() {
+    let Some(url) = database("sharing", TABLES) else { return };
+    let [first, moved, last] =
+        ["first", "moved", "last"].map(|name| begin_as_released(&url, &format!("highwater_{name}")));
+    let table = source("id INT", &format!("'connector' = 'postgres', 'url' = '{url}', 'table-name' = 'u'")).unwrap();
+    let releaser = table.releaser().unwrap();
+    let release = |split: &SplitStart| {
+        let reservation = releaser.recognize(std::slice::from_ref(split)).unwrap();
+        let Release::Done(removed) = releaser.release(&reservation, &[], &super::context()).unwrap() else { panic!() };
+        removed.len()
+    };
+    sql(&url, "INSERT INTO t VALUES (2)");
+    sql(&url, "SELECT pg_replication_slot_advance('highwater_moved', pg_current_wal_lsn())");
+    assert_eq!([release(&first), release(&moved)], [1, 0]);
+    sql(&url, "SELECT pg_drop_replication_slot('highwater_moved')");
+    assert_eq!(release(&last), 2);
+    assert!(reserved(&url).is_empty());
+}
+
+#[test]
+fn a_run_without_checkpoints_drops_its_publication_and_those_of_killed_ones() {
+    let Some(url) = database("trials", TABLES) else { return };
+    let folder = folder_with(&read(&url, "t", "t", ""));
+    let count = |from: &str| sql(&url, &format!("SELECT count(*) FROM {from}"));
+    let slots = "pg_replication_slots WHERE database = current_database()";
+    let start = |runs: &str| {
+        let mut run = Program::run(folder.path(), "", None);
+        run.until(|_| count(&format!("{slots} AND confirmed_flush_lsn IS NOT NULL")) == runs);
+        run
+    };
+    let mut first = start("1");
+    drop(start("2"));
+    first.until(|_| {
+        count(slots) == "1" && count("pg_stat_activity WHERE datname = 'trials' AND backend_type = 'walsender'") == "1"
+    });
+    assert_eq!(count("pg_publication"), "2");
+    let last = start("2");
+    assert_eq!(count("pg_publication"), "2");
+    first.stop();
+    last.stop();
+    assert_eq!(count("pg_publication"), "0");
+}
