@@ -65,7 +65,7 @@ pub trait Source: Send + Sync {
     /// A hash of the rows, if they are in the definition itself. It is a part of the plan's identity: two tables with
     /// the same columns and other rows differ by it.
     fn digest(&self) -> Option<[u8; 32]> {
-        None
+        self.wrapped()?.digest()
     }
     /// Lists the splits that exist now. Each name holds all that is needed to open the split on another machine: for a
     /// topic, the partition with its start and end offsets. Called once, on worker 0; the order of the names is the order of

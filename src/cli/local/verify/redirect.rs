@@ -7,7 +7,10 @@ mod as_json;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use highwater_builtin::Builtin;
-use highwater_connector::{Context, OptionText, Options, Polled, Sink, SinkInput, Source, Split, SplitStart, Table};
+use highwater_connector::{
+    Acknowledgement, Context, Follower, OptionText, Options, Owner, Polled, Releaser, Reservation, Sink, SinkInput,
+    Source, Split, SplitStart, Table,
+};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
 use highwater_plan::Connectors;
@@ -162,6 +165,26 @@ impl Source for Paced {
         self.source.splits(context)
     }
 
+    fn reserve(&self, _: &Owner, context: &Context) -> Result<Vec<String>> {
+        self.source.splits(context)
+    }
+
+    fn release(&self, _: &Owner, _: &[SplitStart], _: &Context) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    fn reservations(&self, _: &Owner, _: &[SplitStart]) -> Result<Vec<Reservation>> {
+        Ok(Vec::new())
+    }
+
+    fn releaser(&self) -> Option<Arc<dyn Releaser>> {
+        None
+    }
+
+    fn follower(&self, _: &str) -> Option<Box<dyn Follower>> {
+        None
+    }
+
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
         // splits are assigned evenly, so this worker gets about its part of the rate
         let pace = self.rows_per_second as f64 / context.workers as f64 / splits.len().max(1) as f64;
@@ -211,6 +234,10 @@ impl Split for PacedSplit {
 
     fn place(&self, row: usize) -> String {
         self.split.place(row)
+    }
+
+    fn acknowledgement(&mut self) -> Option<Acknowledgement> {
+        None
     }
 
     fn caught_up(&self) -> bool {
