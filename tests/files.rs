@@ -549,7 +549,7 @@ fn an_unknown_connector_or_option_is_refused_with_the_nearest_one() {
     );
     assert_eq!(
         failure(&[("connector", "memory"), ("name", "x")]),
-        "option 'name': nothing in memory is called 'x' / connector 'memory' is for programs, which hand their rows to Builtin"
+        "option 'name': the program has registered no memory table 'x' / connector 'memory' is for programs, which hand their rows to Builtin"
     );
 }
 

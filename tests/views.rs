@@ -468,7 +468,7 @@ help: did you mean 'digits'?
     check("SUBSCRIBE (SELECT * FROM digits ORDER BY digit);", "a subscription has no ORDER BY and no LIMIT");
     check("SELECT digit FROM digits ORDER BY digits;", "unknown column 'digits'");
     check("SELECT digit FROM digits EMIT FINAL;", "EMIT is not allowed in a query of views");
-    check("DROP VIEW digits;", "a pipeline that runs can be asked, but not changed");
+    check("DROP VIEW digits;", "a running pipeline can be queried, but not changed");
     check("DESCRIBE digts;", "help: did you mean 'digits'?");
     check("\\wiat", "there is no command \\wiat");
     let without = "CREATE TABLE t (n INT) WITH ('connector' = 'blackhole'); INSERT INTO t SELECT 1;";

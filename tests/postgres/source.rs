@@ -200,7 +200,7 @@ fn tables_that_cannot_be_followed_are_refused_and_left_as_they_are() {
         ("bare", KEYED, "", "ALTER TABLE bare REPLICA IDENTITY FULL"),
         ("bare", "g INT", INSERTS, "is GENERATED"),
         ("bare", "v DATE", INSERTS, "is text in PostgreSQL, but is declared as DATE"),
-        ("bare", "id INT", ", 'slot.name' = 'A b'", "small letters"),
+        ("bare", "id INT", ", 'slot.name' = 'A b'", "lower-case letters"),
         ("seen", KEYED, "", "no changes of views"),
         ("keyed", "id INT", "", "declare PRIMARY KEY (id)"),
         ("keyed", KEYED, ", 'publication.name' = 'partial'", "leaves rows or kinds of changes out"),

@@ -30,7 +30,7 @@ fn definitions_use_only_the_files_and_variables_that_the_server_was_given() {
         let shown = preview(&reading(path));
         assert!(shown.contains("[[\"public\"]]"), "{path}: {shown}");
     }
-    let outside = "outside of the directories that the server was given";
+    let outside = "outside of the directories that the server allows";
     let protobuf = topic("embedded", "t").replace("'json'", "'protobuf', 'protobuf.descriptor' = 'data2/closed.txt'");
     let refused = [
         (reading("data2/closed.txt"), outside),

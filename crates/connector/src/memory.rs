@@ -59,7 +59,7 @@ impl Connector for MemoryConnector {
 fn find_registered<T: ?Sized>(table: &Table, registered: &BTreeMap<String, Arc<T>>) -> Result<Arc<T>> {
     let name = table.options.text(&NAME).unwrap_or(&table.name);
     registered.get(name).cloned().ok_or_else(|| {
-        let error = table.options.wrong(&NAME, format!("nothing in memory is called '{name}'"));
+        let error = table.options.wrong(&NAME, format!("the program has registered no memory table '{name}'"));
         match nearest(name, registered.keys().map(String::as_str)) {
             Some(near) => error.help(format!("did you mean '{near}'?")),
             None => error.help("connector 'memory' is for programs, which hand their rows to Builtin"),

@@ -132,7 +132,7 @@ fn refusal(path: &Path, zone: Option<Zone>, option: &str, allowed: &[PathBuf]) -
     let place = match zone {
         Some(Zone::Private) => "in the server's own directory",
         Some(Zone::Secrets) => "in a directory for secrets",
-        Some(Zone::Files) | None => "outside of the directories that the server was given",
+        Some(Zone::Files) | None => "outside of the directories that the server allows",
     };
     let allowed: Vec<String> = allowed.iter().map(|root| root.display().to_string()).collect();
     let instead = if allowed.is_empty() {

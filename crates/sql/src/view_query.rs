@@ -125,7 +125,7 @@ fn with_query<T>(
         Kind::Wrong(error, _) => return Err(error),
         Kind::Insert(insert) if insert.table.is_none() => insert,
         _ => {
-            let error = Error::invalid("a pipeline that runs can be asked, but not changed");
+            let error = Error::invalid("a running pipeline can be queried, but not changed");
             return Err(text.error_at(error.help("write SELECT … FROM view, or SUBSCRIBE view"), statement.start));
         }
     };

@@ -194,7 +194,7 @@ impl Session {
                     let error = Error::invalid(format!("unknown view '{name}'"));
                     match nearest(&name, names()) {
                         Some(near) => error.help(format!("did you mean '{near}'?")),
-                        None => error.help("SHOW VIEWS lists what there is"),
+                        None => error.help("SHOW VIEWS lists the views"),
                     }
                 });
                 print_line(describe(found?))
@@ -203,9 +203,9 @@ impl Session {
                 print_line(function_table(&matching(pattern.as_deref(), Vec::new(), &self.extensions)?))
             }
             Request::Declare(_) | Request::Insert | Request::Explain | Request::Drop(_) => Err(Error::invalid(
-                "a pipeline that runs can be asked, but not changed",
+                "a running pipeline can be queried, but not changed",
             )
-            .help("SELECT, SUBSCRIBE, SHOW VIEWS and DESCRIBE are about its views; change its file, and run it again")),
+            .help("SELECT, SUBSCRIBE, SHOW VIEWS and DESCRIBE read its views; change its file, and run it again")),
         }
     }
 

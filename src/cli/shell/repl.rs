@@ -175,7 +175,7 @@ impl<B: Backend> Repl<B> {
             }
             _ => {
                 let name = line.split_whitespace().next().unwrap_or_default();
-                return Err(Error::invalid(format!("there is no command {name}")).help("\\? lists what there is"));
+                return Err(Error::invalid(format!("there is no command {name}")).help("\\? lists the commands"));
             }
         }
         Ok(())

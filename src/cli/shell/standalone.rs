@@ -262,7 +262,7 @@ impl Standalone {
             let error = Error::invalid(format!("unknown table '{name}'"));
             match nearest(name, known()) {
                 Some(near) => error.help(format!("did you mean '{near}'?")),
-                None => error.help("SHOW TABLES lists what there is"),
+                None => error.help("SHOW TABLES lists the tables"),
             }
         })
     }

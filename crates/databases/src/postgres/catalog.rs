@@ -102,7 +102,7 @@ impl Relation {
             [] => "read only new rows with 'scan.changes' = 'inserts'".to_owned(),
             _ => format!("declare PRIMARY KEY ({}) NOT ENFORCED here", logged.join(", ")),
         };
-        Error::invalid("the log does not say enough about the rows that are updated or deleted")
+        Error::invalid("the table's REPLICA IDENTITY lacks columns that updates and deletes need")
             .help(format!("{}, or {other}", self.advise_full_identity(table)))
     }
 
@@ -140,7 +140,7 @@ impl Relation {
     /// Fails if the log would lack something that `layout` needs.
     pub(super) fn check_logged(&self, client: &Client, layout: &Layout) -> Result<()> {
         if client.query("SELECT WHERE current_setting('wal_level') = 'logical'", &[])?.is_empty() {
-            return Err(Error::invalid("the server's wal_level is not 'logical', so its log has no rows")
+            return Err(Error::invalid("the server's wal_level is not 'logical', so its WAL has no row changes")
                 .help("ALTER SYSTEM SET wal_level = logical, and restart it"));
         }
         let unlogged = client.query(&format!("SELECT FROM {TREE} AND c.relpersistence <> 'p'"), &[&self.oid])?;

@@ -40,7 +40,7 @@ impl Slot<'_> {
     fn state(&self) -> Result<Option<State>> {
         let Some(row) = self.client.query(STATE, &[&self.name])?.pop() else { return Ok(None) };
         if !row.get::<_, bool>(2) {
-            return Err(self.error("is not one of pgoutput in this database").help("choose another 'slot.name'"));
+            return Err(self.error("is not a pgoutput slot of this database").help("choose another 'slot.name'"));
         }
         Ok(Some(State {
             confirmed: row.get::<_, Option<PgLsn>>(0).map_or(0, u64::from),
@@ -72,7 +72,9 @@ impl Slot<'_> {
             Some(state) if state.confirmed > offset => {
                 format!("was moved to {} by a later checkpoint or another reader", PgLsn::from(state.confirmed))
             }
-            Some(_) if log_end(self.client)? < offset => "is on a server whose log ends too early".to_owned(),
+            Some(_) if log_end(self.client)? < offset => {
+                "is on a server whose WAL ends before the checkpoint's position".to_owned()
+            }
             Some(_) => return Ok(()),
         };
         Err(self

@@ -66,7 +66,7 @@ impl PostgresSource {
             Some("snapshot") => Startup::Snapshot,
             Some("committed-offset") => options.required(&SLOT_NAME).map(|_| Startup::Committed)?,
             Some("latest-offset") if bounded => {
-                return Err(options.wrong(&BOUNDED_MODE, "the input would end where it begins"));
+                return Err(options.wrong(&BOUNDED_MODE, "starting and ending at 'latest-offset' would read nothing"));
             }
             Some("latest-offset") => Startup::Latest,
             _ if bounded => Startup::Snapshot,
@@ -75,7 +75,7 @@ impl PostgresSource {
         let slot = options.text(&SLOT_NAME).map(str::to_owned);
         let is_plain = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_');
         if slot.as_ref().is_some_and(|name| !(1..64).contains(&name.len()) || !name.bytes().all(is_plain)) {
-            return Err(options.wrong(&SLOT_NAME, "the name of a slot has 1 to 63 small letters, digits and _"));
+            return Err(options.wrong(&SLOT_NAME, "the name of a slot has 1 to 63 lower-case letters, digits and _"));
         }
         let table = Arc::new(SourceTable {
             server: Server::read(options)?,
