@@ -167,7 +167,7 @@ impl Drop for ChildBroker {
 
 /// Not a test: what [`ChildBroker`] runs. It ends with its input, so that no child outlives its parent.
 #[test]
-#[ignore]
+#[ignore = "not a test"]
 fn child_broker() {
     let Some(dir) = std::env::var_os("BROKER_DIR") else { return };
     let listen = std::env::var("BROKER_LISTEN").expect("an address");

@@ -207,8 +207,9 @@ fn a_topic_of_newest_rows_is_read_and_written_with_its_deletions() {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn a_real_broker_has_the_newest_rows_and_their_deletions() {
-    let Some(kafka) = kafka::Kafka::start() else { return };
+    let kafka = kafka::Kafka::start();
     newest_rows_go_through_topics(kafka.bootstrap());
     changes_go_out_once(kafka.bootstrap());
 }

@@ -832,7 +832,7 @@ fn the_program_lists_and_shows_what_a_store_holds() {
 
 /// Against a server that speaks S3: tools/s3.sh starts one and calls this.
 #[test]
-#[ignore = "needs a server: tools/s3.sh"]
+#[ignore = "tools/s3.sh runs it"]
 fn a_bucket_does_what_memory_does() {
     let location = std::env::var("HIGHWATER_S3").expect("HIGHWATER_S3 names a bucket, such as s3://bucket/prefix");
     let store = Store::open(&location, "orders").unwrap();

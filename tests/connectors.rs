@@ -1,4 +1,4 @@
-//! Connectors against real servers. Those that need a heavy one are ignored unless `make test-connectors` runs them.
+//! Connectors against real servers. Those marked `slow` are left to `make test-connectors`.
 
 #[cfg(feature = "cassandra")]
 #[path = "connectors/cassandra.rs"]

@@ -370,7 +370,7 @@ fn the_modules_beside_the_examples_are_what_their_texts_say() {
     }
 }
 
-/// Not a test but a measurement: `cargo test --test functions -- --ignored --nocapture nanoseconds`.
+/// Not a test but a measurement: `cargo test --test suite -- --ignored --nocapture nanoseconds`.
 #[test]
 #[ignore = "it measures"]
 fn nanoseconds_for_a_row() {

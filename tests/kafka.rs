@@ -43,8 +43,9 @@ const LIMIT: Duration = Duration::from_secs(300);
 const PATIENCE: Duration = Duration::from_secs(120);
 
 #[test]
+#[ignore = "needs Kafka"]
 fn a_real_broker_passes_the_suite() {
-    let Some(kafka) = Kafka::start() else { return };
+    let kafka = Kafka::start();
     suite(kafka.bootstrap());
     run(
         kafka.bootstrap(),
@@ -59,13 +60,14 @@ fn a_real_broker_passes_the_suite() {
             ("refused rows", publish::what_a_topic_never_takes_is_refused_with_its_reason),
             ("refused records", publish::records_that_are_refused_for_good_can_be_left_out),
             ("gap", resume::deleted_records_are_a_gap),
+            ("keys", keys_go_where_the_java_client_sends_them),
         ],
     );
 }
 
 #[test]
 fn the_development_broker_passes_the_suite() {
-    let broker = Broker::start(Config { listen: "127.0.0.1:0".into(), ..Config::default() }).unwrap();
+    let broker = development_broker();
     suite(&broker.address());
     run(
         &broker.address(),
@@ -74,6 +76,28 @@ fn the_development_broker_passes_the_suite() {
             ("timeout", publish::a_transaction_that_outlives_its_timeout_is_published_again),
         ],
     );
+}
+
+#[test]
+#[ignore = "needs Kafka and kcat"]
+fn kcat_reads_what_is_written_to_a_real_broker() {
+    kcat_suite(Kafka::start().bootstrap());
+}
+
+#[test]
+#[ignore = "needs kcat"]
+fn kcat_reads_what_is_written_to_the_development_broker() {
+    kcat_suite(&development_broker().address());
+}
+
+#[test]
+#[ignore = "needs Kafka"]
+fn the_java_client_partitions_keys_alike_on_the_development_broker() {
+    run(&development_broker().address(), &[("keys", keys_go_where_the_java_client_sends_them)]);
+}
+
+fn development_broker() -> Broker {
+    Broker::start(Config { listen: "127.0.0.1:0".into(), ..Config::default() }).unwrap()
 }
 
 type Case = (&'static str, fn(&str));
@@ -91,13 +115,8 @@ fn suite(bootstrap: &str) {
             ("compressed", every_compression_is_read),
             ("bad record", a_bad_record_is_named_with_its_place),
             ("missing topic", a_missing_topic_is_refused_with_the_nearest_name),
-            ("sink", what_is_written_is_acknowledged_and_there),
-            ("keys", keys_go_where_the_java_client_sends_them),
-            ("formats", keys_and_values_have_formats_of_their_own),
             ("metadata", records::metadata_is_read),
-            ("written metadata", records::metadata_is_written),
             ("tombstones", records::keys_are_read_and_tombstones_keep_them),
-            ("apart", records::keys_and_values_are_written_apart),
             ("tombstones of any format", records::tombstones_are_read_in_every_format),
             ("times", a_time_is_found_to_the_record_in_every_compression),
             ("pattern", topics::a_pattern_fits_topics_and_new_ones_are_found),
@@ -117,6 +136,19 @@ fn suite(bootstrap: &str) {
             ("recreated input", resume::a_topic_that_was_recreated_is_not_read_on),
             ("positions", resume::a_position_is_gone_on_from_or_refused),
             ("volume", two_hundred_thousand_rows_go_in_and_out),
+        ],
+    );
+}
+
+/// The cases that read the sink's records back with kcat.
+fn kcat_suite(bootstrap: &str) {
+    run(
+        bootstrap,
+        &[
+            ("sink", what_is_written_is_acknowledged_and_there),
+            ("formats", keys_and_values_have_formats_of_their_own),
+            ("written metadata", records::metadata_is_written),
+            ("apart", records::keys_and_values_are_written_apart),
         ],
     );
 }
@@ -507,7 +539,7 @@ fn what_is_written_is_acknowledged_and_there(bootstrap: &str) {
         vec!["row 2", "row 5", "row 8"],
     ];
     assert_eq!(read_all(&source(bootstrap, &topic, &[TO_THE_END])), want);
-    let Some(seen) = read_back(bootstrap, &topic) else { return };
+    let seen = read_back(bootstrap, &topic);
     for (partition, want) in want.iter().enumerate() {
         let seen: Vec<&str> =
             seen.iter().filter(|seen| seen.partition == partition as i32).map(|seen| seen.value.as_str()).collect();
@@ -518,14 +550,12 @@ fn what_is_written_is_acknowledged_and_there(bootstrap: &str) {
 fn keys_go_where_the_java_client_sends_them(bootstrap: &str) {
     let (ours, javas) = (create_topic(bootstrap, "ours", 7), create_topic(bootstrap, "javas", 7));
     let keys: Vec<String> = (0..200).map(|key| format!("key-{}", "é".repeat(key % 5) + &key.to_string())).collect();
-    if !produce_by_java(bootstrap, &javas, &keys.iter().map(|key| format!("{key}\t{key}\n")).collect::<String>()) {
-        return;
-    }
+    produce_by_java(bootstrap, &javas, &keys.iter().map(|key| format!("{key}\t{key}\n")).collect::<String>());
     let sink = KafkaSink::new(&lines(bootstrap, &ours, &[("key.fields", "line")])).unwrap();
     let mut shard = sink.open(0, 1, &context()).unwrap();
     shard.write(batch(vec![("line", strings(keys))])).unwrap();
     flush(&mut shard);
-    let (ours, javas) = (read_back(bootstrap, &ours).unwrap(), read_back(bootstrap, &javas).unwrap());
+    let (ours, javas) = (read_back(bootstrap, &ours), read_back(bootstrap, &javas));
     assert_eq!(ours.len(), 200);
     assert_eq!(ours, javas);
 }
@@ -556,7 +586,7 @@ fn keys_and_values_have_formats_of_their_own(bootstrap: &str) {
     let read = KafkaSource::new(&table(&[], &[TO_THE_END]), &[2, 0]).unwrap();
     let text: Vec<String> = open(&read).iter_mut().flat_map(read_to_end).collect();
     assert_eq!(text, ["NULL", "x"].repeat(4));
-    let Some(seen) = read_back(bootstrap, &topic) else { return };
+    let seen = read_back(bootstrap, &topic);
     let seen: Vec<String> = seen.into_iter().map(|seen| format!("{} {}", seen.key, seen.value)).collect();
     assert_eq!(
         seen,
@@ -658,8 +688,9 @@ fn a_sink_may_create_its_topic(bootstrap: &str) {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn a_broker_that_is_killed_is_waited_for_and_nothing_is_lost_or_doubled() {
-    let Some(kafka) = Kafka::start_own(&["--auth", "all"]) else { return };
+    let kafka = Kafka::start_own(&["--auth", "all"]);
     within(LIMIT, "kill and restart", move || {
         let topic = create_topic(kafka.bootstrap(), "killed", 2);
         let sink = KafkaSink::new(&lines(kafka.bootstrap(), &topic, &[("sink.partitioner", "round-robin")])).unwrap();
@@ -715,7 +746,7 @@ fn a_broker_that_is_killed_is_waited_for_and_nothing_is_lost_or_doubled() {
         });
         assert!(seen.values().all(|count| *count == 1), "each row was read once");
         assert!(!caught_up_while_down, "a split that is held back is not idle");
-        let Some(back) = read_back(kafka.bootstrap(), &topic) else { return };
+        let back = read_back(kafka.bootstrap(), &topic);
         assert_eq!(back.len(), written);
     });
 }

@@ -562,8 +562,7 @@ struct TwoMachines([String; 2]);
 impl TwoMachines {
     const ADDRESSES: [&str; 2] = ["10.213.77.1", "10.213.77.2"];
 
-    /// None if this user may not have them.
-    fn new() -> Option<Self> {
+    fn new() -> Self {
         let id = std::process::id();
         let names = [0, 1].map(|index| format!("hw-{id}-{index}"));
         let ends = [0, 1].map(|index| format!("hw{id}{}", ["a", "b"][index]));
@@ -575,7 +574,10 @@ impl TwoMachines {
             lines.push(format!("-n {name} addr add {address}/24 dev {end}"));
             lines.push(format!("-n {name} link set {end} up"));
         }
-        lines.iter().all(|line| ip(line)).then_some(machines)
+        for line in &lines {
+            assert!(ip(line), "`ip {line}` failed: it needs iproute2 and root");
+        }
+        machines
     }
 
     fn cut(&self) {
@@ -602,11 +604,10 @@ fn ip(words: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs network namespaces"]
 fn processes_on_two_machines_count_together_and_notice_a_cut_cable() {
     within_a_minute(|| {
-        let Some(machines) = TwoMachines::new() else {
-            return println!("SKIPPED: this user cannot make network namespaces with ip");
-        };
+        let machines = TwoMachines::new();
         let counting = [0, 1].map(|index| machines.run(index, 200));
         let sums = counting.map(|mut process| {
             let mut lines = BufReader::new(process.stdout.take().unwrap());

@@ -588,12 +588,6 @@ fn a_registry_is_asked_until_it_gives_a_schema_with_all_its_references() {
     assert_eq!(web.take_asked().len(), 4);
 }
 
-/// True if `tool` is on the PATH.
-fn installed(tool: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|directory| directory.join(tool).is_file())
-}
-
 /// A name that no other test and no earlier run uses.
 fn unique(prefix: &str) -> String {
     format!("{prefix}-{:x}", rand::random::<u64>())
@@ -602,16 +596,12 @@ fn unique(prefix: &str) -> String {
 /// Apicurio, which speaks as Confluent's does.
 struct Real(PathBuf);
 
-/// What `registry.sh` says; None if the registry cannot be fetched.
-fn registry_sh(directory: &Path, command: &str) -> Option<String> {
+/// Runs `tools/kafka/registry.sh` and returns its output.
+fn registry_sh(directory: &Path, command: &str) -> String {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/kafka/registry.sh");
     let output = Command::new(script).args([command, "--dir"]).arg(directory).output().expect("bash runs registry.sh");
-    if output.status.code() == Some(3) {
-        eprintln!("SKIPPED: {}", String::from_utf8_lossy(&output.stderr));
-        return None;
-    }
     assert!(output.status.success(), "registry.sh {command}: {}", String::from_utf8_lossy(&output.stderr));
-    Some(String::from_utf8(output.stdout).unwrap().trim().to_owned())
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
 impl Drop for Real {
@@ -621,16 +611,10 @@ impl Drop for Real {
 }
 
 #[test]
+#[ignore = "needs Apicurio"]
 fn a_real_registry_passes_the_suite() {
-    let missing: Vec<&str> = ["java", "mvn"].into_iter().filter(|tool| !installed(tool)).collect();
-    if !missing.is_empty() {
-        let required = std::env::var("HIGHWATER_REQUIRE_KAFKA").is_ok_and(|value| value == "1");
-        assert!(!required, "HIGHWATER_REQUIRE_KAFKA=1, but a real registry needs {}", missing.join(" and "));
-        eprintln!("SKIPPED: no real registry without {}", missing.join(" and "));
-        return;
-    }
     let real = Real(Path::new(env!("CARGO_TARGET_TMPDIR")).join(unique("registry")));
-    let Some(url) = registry_sh(&real.0, "start") else { return };
+    let url = registry_sh(&real.0, "start");
     let broker = Broker::start(Config { listen: "127.0.0.1:0".into(), ..Config::default() }).unwrap();
     let place = Place { bootstrap: broker.address(), url, folder: tempfile::tempdir().unwrap(), login: "" };
     place.suite(|topic| broker.create_topic(topic, 2).unwrap());

@@ -33,6 +33,7 @@ mod restore;
 mod scenarios;
 mod services;
 mod shop;
+mod skipping;
 mod sql;
 mod sqllogictest;
 mod temporal;

@@ -18,13 +18,13 @@ struct Node(MutexGuard<'static, Server>);
 
 impl Node {
     /// Waits for the node, and runs `statements` in keyspace `ks`.
-    fn with(statements: &str) -> Option<Node> {
-        static SHARED: OnceLock<Option<Mutex<Server>>> = OnceLock::new();
-        let start = || Server::start("cassandra", "command -v java && command -v mvn", "start", &[]).map(Mutex::new);
-        let node = Node(SHARED.get_or_init(start).as_ref()?.lock().unwrap_or_else(PoisonError::into_inner));
+    fn with(statements: &str) -> Node {
+        static SHARED: OnceLock<Mutex<Server>> = OnceLock::new();
+        let shared = SHARED.get_or_init(|| Mutex::new(Server::start("cassandra", "start", &[])));
+        let node = Node(shared.lock().unwrap_or_else(PoisonError::into_inner));
         let replication = "{'class': 'SimpleStrategy', 'replication_factor': 1}";
         node.cql(&format!("CREATE KEYSPACE IF NOT EXISTS ks WITH replication = {replication}; USE ks; {statements}"));
-        Some(node)
+        node
     }
 
     /// Runs statements, and returns the rows of those that are a `SELECT JSON`, sorted.
@@ -56,21 +56,21 @@ impl Node {
 }
 
 #[test]
-#[ignore = "needs Cassandra"]
+#[ignore = "slow, needs Cassandra"]
 fn publishers_keep_the_contract() {
-    let Some(node) = Node::with("CREATE TABLE contract (id bigint PRIMARY KEY, txt text)") else { return };
+    let node = Node::with("CREATE TABLE contract (id bigint PRIMARY KEY, txt text)");
     keeps_the_contract(&node.options("contract"), &|| node.rows("contract"));
 }
 
 #[test]
-#[ignore = "needs Cassandra"]
+#[ignore = "slow, needs Cassandra"]
 fn a_pipeline_that_is_killed_leaves_the_right_sums() {
     let (text, (customers, revenue)) = (example("cassandra.sql"), customers_and_revenue("cassandra.sql"));
     let tables = text.split('"').skip(1).step_by(2).map(str::to_owned);
     let rows = customers
         .iter()
         .map(|(name, land)| format!("INSERT INTO shop.customers (name, country) VALUES ('{name}', '{land}')"));
-    let Some(node) = Node::with(&tables.chain(rows).collect::<Vec<_>>().join(";")) else { return };
+    let node = Node::with(&tables.chain(rows).collect::<Vec<_>>().join(";"));
     Run::example("cassandra.sql", "'localhost:9042'", &format!("'{}', {LOGIN}", node.0.address)).survives_kills();
     assert_eq!(node.cql("SELECT JSON * FROM shop.revenue"), revenue);
 }
@@ -108,7 +108,7 @@ ROW<zipCode INT, street STRING> | address | {"zipCode": 1, "street": "s"} | {str
 ARRAY<ROW<street STRING>> | list<frozen<address>> | [{"street": "s"}] | [{street: 's'}]"#;
 
 #[test]
-#[ignore = "needs Cassandra"]
+#[ignore = "slow, needs Cassandra"]
 fn all_types_are_written_and_looked_up() {
     let list = |part: usize, pattern: &str| -> String {
         let parts = TYPES.lines().map(|line| line.split(" | ").nth(part).unwrap());
@@ -124,7 +124,7 @@ fn all_types_are_written_and_looked_up() {
         INSERT INTO literals (id) VALUES (1); INSERT INTO literals (id{names}) VALUES (2{})"#,
         list(3, ", $")
     );
-    let Some(node) = Node::with(&statements) else { return };
+    let node = Node::with(&statements);
     let rows = [json!({"id": 1}), format!("{{\"id\": 2{}}}", list(2, ", \"#\": $")).parse().unwrap()];
     // written three times, which must not multiply the elements of lists
     let run = writing(&ours, &node.options("Written"), &rows);
@@ -138,11 +138,11 @@ fn all_types_are_written_and_looked_up() {
 }
 
 #[test]
-#[ignore = "needs Cassandra"]
+#[ignore = "slow, needs Cassandra"]
 fn appended_rows_leave_nulls_unset_and_a_partition_is_looked_up_over_pages() {
     let table = "CREATE TABLE wide (id text, n int, txt text, PRIMARY KEY (id, n));
         INSERT INTO wide (id, n, txt) VALUES ('a long partition key', 0, 'kept')";
-    let Some(node) = Node::with(table) else { return };
+    let node = Node::with(table);
     let (columns, options) = ("n INT, txt STRING, id STRING", node.options("wide"));
     let row = |n: i32| json!({"n": n % 6000, "txt": (n > 0).then(|| n.to_string()), "id": "a long partition key"});
     let tables =
@@ -157,11 +157,11 @@ fn appended_rows_leave_nulls_unset_and_a_partition_is_looked_up_over_pages() {
 }
 
 #[test]
-#[ignore = "needs Cassandra"]
+#[ignore = "slow, needs Cassandra"]
 fn frozen_values_are_the_same_keys_as_their_literals() {
     let table = "CREATE TYPE part (a int, b int); CREATE TABLE parts (id frozen<part> PRIMARY KEY, s frozen<set<int>>);
         INSERT INTO parts (id) VALUES ({a: 1})";
-    let Some(node) = Node::with(table) else { return };
+    let node = Node::with(table);
     writing("id ROW<a INT>, s ARRAY<INT>", &node.options("parts"), &[json!({"id": {"a": 1}, "s": [2, -1, 2]})])
         .succeeds(&[]);
     assert_eq!(node.cql("SELECT JSON s FROM ks.parts"), [json!({"s": [-1, 2]})]);
@@ -180,9 +180,9 @@ impl Clock for SlowClock {
 }
 
 #[test]
-#[ignore = "needs Cassandra"]
+#[ignore = "slow, needs Cassandra"]
 fn a_later_run_wins_on_a_machine_whose_clock_is_behind() {
-    let Some(node) = Node::with("CREATE TABLE clocks (id bigint PRIMARY KEY, txt text)") else { return };
+    let node = Node::with("CREATE TABLE clocks (id bigint PRIMARY KEY, txt text)");
     write_now(&node.options("clocks"), &[(1, "old".into(), 1)], &context()).unwrap();
     let behind = Context { clock: Arc::new(SlowClock(SystemClock::default())), ..context() };
     write_now(&node.options("clocks"), &[(1, "new".into(), 1)], &behind).unwrap();
@@ -190,20 +190,20 @@ fn a_later_run_wins_on_a_machine_whose_clock_is_behind() {
 }
 
 #[test]
-#[ignore = "needs Cassandra"]
+#[ignore = "slow, needs Cassandra"]
 fn a_node_that_is_away_is_waited_for() {
-    let Some(node) = Node::with("CREATE TABLE away (id bigint PRIMARY KEY, txt text)") else { return };
+    let node = Node::with("CREATE TABLE away (id bigint PRIMARY KEY, txt text)");
     node.0.restart_during(&writing(PAIR, &node.options("away"), &[json!({"id": 1, "txt": "a"})]));
     assert_eq!(node.rows("away")[&1], "a");
 }
 
 #[test]
-#[ignore = "needs Cassandra"]
+#[ignore = "slow, needs Cassandra"]
 fn tables_and_values_that_do_not_fit_are_named() {
     let tables = "CREATE TABLE strict (id bigint PRIMARY KEY, txt text, u uuid, n tinyint, l list<int>);
         CREATE TABLE counts (id bigint PRIMARY KEY, n counter); UPDATE counts SET n = n + 300 WHERE id = 1;
         CREATE TABLE clustered (txt text, id bigint, PRIMARY KEY (txt, id))";
-    let Some(node) = Node::with(tables) else { return };
+    let node = Node::with(tables);
     let rows = [json!({"id": 1}), json!({"id": 2, "u": "x", "n": 300, "l": [null]})];
     for (table, column, said) in [
         ("absent", "txt STRING", "does not exist"),
@@ -231,9 +231,9 @@ fn tables_and_values_that_do_not_fit_are_named() {
 }
 
 #[test]
-#[ignore = "needs Cassandra"]
+#[ignore = "slow, needs Cassandra"]
 fn certificates_passwords_and_datacenters_are_checked() {
-    let Some(node) = Node::with("CREATE TABLE secure (id bigint PRIMARY KEY, txt text)") else { return };
+    let node = Node::with("CREATE TABLE secure (id bigint PRIMARY KEY, txt text)");
     let write =
         |login: &str| writing(PAIR, &node.options("secure").replace(LOGIN, login), &[json!({"id": 1, "txt": "a"})]);
     write("'username' = 'cassandra', 'password' = '${env:SECRET}'").fails(&["look at 'username' and 'password'"]);

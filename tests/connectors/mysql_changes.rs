@@ -20,29 +20,25 @@ fn directory() -> PathBuf {
     std::env::temp_dir().join(format!("highwater-mysql-{}", std::process::id()))
 }
 
-fn script(command: &str) -> Option<String> {
+fn script(command: &str) -> String {
     let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tools/mysql.sh"));
     let output =
         script.arg(command).arg(directory()).args(["--watch-pid", &std::process::id().to_string()]).output().unwrap();
-    if output.status.code() == Some(3) && std::env::var_os("HIGHWATER_REQUIRE_MYSQL").is_none() {
-        eprintln!("SKIPPED: MySQL needs mysqld or micromamba");
-        return None;
-    }
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Some(String::from_utf8(output.stdout).unwrap().trim().to_owned())
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
 struct Server(String);
 
 impl Server {
-    fn turn() -> Option<MutexGuard<'static, Server>> {
-        static SHARED: OnceLock<Option<Mutex<Server>>> = OnceLock::new();
+    fn turn() -> MutexGuard<'static, Server> {
+        static SHARED: OnceLock<Mutex<Server>> = OnceLock::new();
         let shared = SHARED.get_or_init(|| {
-            let server = Server(script("start")?);
+            let server = Server(script("start"));
             server.sql("CREATE DATABASE shop CHARACTER SET utf8mb4");
-            Some(Mutex::new(Server(format!("{}/shop", server.0))))
+            Mutex::new(Server(format!("{}/shop", server.0)))
         });
-        Some(shared.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+        shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn connect(&self) -> Conn {
@@ -65,9 +61,9 @@ fn numbers(from: u32, to: u32) -> String {
 }
 
 #[test]
-#[ignore = "needs MySQL"]
+#[ignore = "slow, needs MySQL"]
 fn values_are_the_same_in_the_snapshot_and_in_changes() {
-    let Some(server) = Server::turn() else { return };
+    let server = Server::turn();
     let cases = [
         ("boolean", "BOOLEAN", "2", "true"),
         ("year", "INT", "0", "0"),
@@ -110,9 +106,9 @@ fn values_are_the_same_in_the_snapshot_and_in_changes() {
 }
 
 #[test]
-#[ignore = "needs MySQL"]
+#[ignore = "slow, needs MySQL"]
 fn transactions_are_read_once_through_checkpoints_new_files_and_a_crash_of_the_server() {
-    let Some(server) = Server::turn() else { return };
+    let server = Server::turn();
     server.sql("CREATE TABLE big (id int, v int)");
     let source = || server.table("big", "id INT", INSERTS);
     let mut changes = Changes::begin(source()).unwrap();
@@ -140,9 +136,9 @@ fn transactions_are_read_once_through_checkpoints_new_files_and_a_crash_of_the_s
 }
 
 #[test]
-#[ignore = "needs MySQL"]
+#[ignore = "slow, needs MySQL"]
 fn changes_without_rows_are_followed_or_refused() {
-    let Some(server) = Server::turn() else { return };
+    let server = Server::turn();
     server.sql("CREATE DATABASE other; CREATE TABLE other.t (id int)");
     for (statements, expected) in [
         ("/* all */ truncate `shop`.`t`", "was truncated"),
@@ -169,9 +165,9 @@ fn changes_without_rows_are_followed_or_refused() {
 }
 
 #[test]
-#[ignore = "needs MySQL"]
+#[ignore = "slow, needs MySQL"]
 fn a_user_with_a_password_reads_in_flinks_names_and_over_tls() {
-    let Some(server) = Server::turn() else { return };
+    let server = Server::turn();
     server.sql("CREATE TABLE safe (id int PRIMARY KEY, v text); CREATE USER ann IDENTIFIED BY 'pä ss' REQUIRE SSL; GRANT SELECT ON shop.* TO ann");
     let port: u16 = server.connect().query_first("SELECT @@port").unwrap().unwrap();
     let begin = |address: &str| {
@@ -193,9 +189,9 @@ fn a_user_with_a_password_reads_in_flinks_names_and_over_tls() {
 
 /// Without a key, as with `inserts`, nothing hides a row that is in both the snapshot and the log.
 #[test]
-#[ignore = "needs MySQL"]
+#[ignore = "slow, needs MySQL"]
 fn the_history_of_a_busy_table_sums_to_the_table_through_kills() {
-    let Some(server) = Server::turn() else { return };
+    let server = Server::turn();
     let server = &*server;
     let changes = "; UPDATE orders SET amount = amount + 1 ORDER BY id LIMIT 9; DELETE FROM orders ORDER BY id LIMIT 1";
     for (more, changes) in [("", changes), (INSERTS, "")] {

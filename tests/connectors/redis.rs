@@ -11,13 +11,13 @@ const RAW: &str = "'format' = 'raw'";
 const HASH: &str = "'redis.type' = 'hash'";
 const PAIR: &str = "id BIGINT, txt STRING";
 
-fn start(command: &str, settings: &[&str]) -> Option<Server> {
-    Server::start("redis", "command -v redis-cli && command -v redis-check-rdb", command, settings)
+fn start(command: &str, settings: &[&str]) -> Server {
+    Server::start("redis", command, settings)
 }
 
-fn cluster() -> Option<&'static Server> {
-    static SHARED: OnceLock<Option<Server>> = OnceLock::new();
-    SHARED.get_or_init(|| start("cluster", &[])).as_ref()
+fn cluster() -> &'static Server {
+    static SHARED: OnceLock<Server> = OnceLock::new();
+    SHARED.get_or_init(|| start("cluster", &[]))
 }
 
 /// Runs commands, one on each line, on the first of `nodes` or where that redirects to.
@@ -56,21 +56,24 @@ fn one_row() -> [Value; 1] {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn publishers_keep_the_contract_with_strings_on_a_server() {
-    let Some(server) = start("start", &[]) else { return };
+    let server = start("start", &[]);
     keeps_the_contract(&options(&server.address, "c", RAW), &|| rows(&server, "c", "GET $"));
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn publishers_keep_the_contract_with_hashes_in_a_cluster() {
-    let Some(server) = cluster() else { return };
+    let server = cluster();
     let options = options(&server.address, "c", &format!("{HASH}, 'sink.ttl' = '1 day'"));
     keeps_the_contract(&options, &|| rows(server, "c", "HGET $ txt"));
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_pipeline_that_is_killed_leaves_the_right_sums() {
-    let Some(server) = cluster() else { return };
+    let server = cluster();
     let (customers, revenue) = customers_and_revenue("redis.sql");
     let commands = customers.iter().map(|(name, country)| format!("HSET customer:{name} country {country}\n"));
     cli(&server.address, &commands.collect::<String>());
@@ -82,8 +85,9 @@ fn a_pipeline_that_is_killed_leaves_the_right_sums() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_run_that_wakes_before_it_has_connected_writes_nothing() {
-    let Some(server) = start("start", &[]) else { return };
+    let server = start("start", &[]);
     let run = writing(PAIR, &options(&server.address, "k", RAW), &one_row());
     assert!(!run.start(&[], Some("publish.begun@1:kill")).wait().success());
     let mut frozen = run.start(&[], Some("publish.open@1:pause"));
@@ -96,8 +100,9 @@ fn a_run_that_wakes_before_it_has_connected_writes_nothing() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn all_types_are_written_and_looked_up() {
-    let Some(server) = cluster() else { return };
+    let server = cluster();
     let columns =
         "id STRING, isOk BOOLEAN, `a \"b` TINYINT, n BIGINT, f DOUBLE, d DECIMAL(20, 2), s STRING, b BYTES, dt DATE,
         tm TIME, ts TIMESTAMP(6), tz TIMESTAMP_LTZ(3), l ARRAY<INT>, m MAP<STRING, INT>, myRow ROW<innerName STRING>";
@@ -121,8 +126,9 @@ fn all_types_are_written_and_looked_up() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn keys_are_followed_while_their_slot_moves() {
-    let Some(server) = start("cluster", &[]) else { return };
+    let server = start("cluster", &[]);
     let nodes: Vec<&str> = server.address.split(',').collect();
     // the slot of hash tag b is the first node's
     let (from, to, slot) = (nodes[0], nodes[1], 3300);
@@ -150,8 +156,9 @@ fn keys_are_followed_while_their_slot_moves() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn a_server_that_is_away_is_waited_for_by_sinks_but_not_for_ever_by_lookups() {
-    let Some(server) = start("start", &[]) else { return };
+    let server = start("start", &[]);
     let options = options(&format!("redis://{}/3", server.address), "k", RAW);
     server.restart_during(&writing(PAIR, &options, &one_row()));
     assert_eq!(cli(&server.address, "SELECT 3\nGET k:1"), "OK\na");
@@ -163,9 +170,10 @@ fn a_server_that_is_away_is_waited_for_by_sinks_but_not_for_ever_by_lookups() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn the_primary_is_found_and_its_replicas_are_waited_for() {
-    let Some(primary) = start("start", &["--repl-diskless-sync-delay", "0"]) else { return };
-    let replica = start("start", &["--replicaof", "127.0.0.1", primary.address.split_once(':').unwrap().1]).unwrap();
+    let primary = start("start", &["--repl-diskless-sync-delay", "0"]);
+    let replica = start("start", &["--replicaof", "127.0.0.1", primary.address.split_once(':').unwrap().1]);
     eventually("the replica follows", || cli(&replica.address, "ROLE").contains("connected"));
     let options = options(
         &format!("{},{}", replica.address, primary.address),
@@ -182,8 +190,9 @@ fn the_primary_is_found_and_its_replicas_are_waited_for() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn values_of_another_type_are_named() {
-    let Some(server) = cluster() else { return };
+    let server = cluster();
     cli(&server.address, "SET other:1 text");
     let options = options(&server.address, "other", &format!("{HASH}, 'sink.ttl' = '1 day'"));
     let written = [1, 2, 1].map(|id| json!({"id": id, "txt": "a"}));
@@ -196,9 +205,10 @@ fn values_of_another_type_are_named() {
 }
 
 #[test]
+#[ignore = "needs Redis"]
 fn certificates_and_passwords_are_checked() {
     let users = ["--requirepass", "other", "--user", "ann", "on", ">s3 cr:t", "~k:*", "+get", "+set"];
-    let Some(server) = start("tls", &users) else { return };
+    let server = start("tls", &users);
     let folder = server.folder.display();
     let authority = format!(", 'ssl.ca.location' = '{folder}/tls.crt'");
     let login = ", 'username' = 'ann', 'password' = '${env:SECRET}'";

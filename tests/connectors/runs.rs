@@ -196,18 +196,12 @@ pub struct Server {
 }
 
 impl Server {
-    /// Runs `tools/{name}.sh`; none if the shell command `installed` fails.
-    pub fn start(name: &'static str, installed: &str, command: &str, settings: &[&str]) -> Option<Server> {
-        if !Command::new("bash").args(["-c", installed]).output().unwrap().status.success() {
-            let required = format!("HIGHWATER_REQUIRE_{}", name.to_uppercase());
-            assert!(std::env::var_os(&required).is_none(), "{required} is set, but this fails: {installed}");
-            eprintln!("SKIPPED: {name} cannot be started; tools/{name}.sh says what it needs");
-            return None;
-        }
+    /// Runs `tools/{name}.sh`.
+    pub fn start(name: &'static str, command: &str, settings: &[&str]) -> Server {
         let mut server = Server { address: String::new(), folder: tempfile::tempdir().unwrap().keep(), name };
         server.address =
             server.script(command, &[&["--watch-pid", &std::process::id().to_string()], settings].concat());
-        Some(server)
+        server
     }
 
     pub fn script(&self, command: &str, more: &[&str]) -> String {

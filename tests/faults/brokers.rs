@@ -9,8 +9,9 @@ use std::thread::sleep;
 use std::time::Duration;
 
 #[test]
+#[ignore = "needs Kafka"]
 fn a_real_broker_that_dies_or_stands_still_loses_and_doubles_nothing() {
-    let Some(kafka) = Kafka::start_own(&[]) else { return };
+    let kafka = Kafka::start_own(&[]);
     let input = Input::new(kafka.bootstrap());
     let job = Job::endless(&input);
     let (feed, run) = (Feed::start(&input, 0), job.start(TWO_THAT_WAIT, &[]));
@@ -50,20 +51,27 @@ fn a_broker_that_is_killed_at_any_step_of_publishing_loses_and_doubles_nothing()
     });
 }
 
-/// The broker ends a transaction of a pipeline that stands still: it is published again, and the pipeline stays up.
 #[test]
-fn a_transaction_that_outlives_its_timeout_is_published_again() {
-    let (kafka, broker) = (Kafka::start(), DevBroker::start());
-    let addresses = kafka.iter().map(|kafka| kafka.bootstrap()).chain([broker.address.as_str()]);
-    let cases = addresses.flat_map(|bootstrap| ["publish.mid", "publish.flushed"].map(|place| (bootstrap, place)));
-    side_by_side(4, cases, |(bootstrap, place)| {
+#[ignore = "needs Kafka"]
+fn a_transaction_that_outlives_its_timeout_is_published_again_on_a_real_broker() {
+    // it looks for expired transactions every 10 seconds
+    outlive_transaction_timeout(Kafka::start().bootstrap(), Duration::from_secs(12));
+}
+
+#[test]
+fn a_transaction_that_outlives_its_timeout_is_published_again_on_the_development_broker() {
+    outlive_transaction_timeout(&DevBroker::start().address, Duration::from_secs(3));
+}
+
+/// The broker ends a transaction of a pipeline that stands still for `pause`: it is published again, and the pipeline stays up.
+fn outlive_transaction_timeout(bootstrap: &str, pause: Duration) {
+    side_by_side(2, ["publish.mid", "publish.flushed"], |place| {
         let input = Input::with(bootstrap, 3000);
         let sinks = ", 'properties.transaction.timeout.ms' = '1000'";
         let job = Job::special(&input, Special { sinks, ..Special::default() });
         let run = job.start(&["--no-restart"], &[("HIGHWATER_FAIL", &format!("{place}@3:pause"))]);
         wait_for(place, || stands_still(run.id()));
-        // a real broker looks every 10 seconds
-        sleep(Duration::from_secs(if bootstrap == broker.address { 3 } else { 12 }));
+        sleep(pause);
         kill(run.id(), Signal::SIGCONT).unwrap();
         let (code, err) = run.end();
         assert_eq!(code, 0, "{place}: {err}");

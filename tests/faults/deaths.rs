@@ -221,13 +221,11 @@ fn kills(bootstrap: &str, kills: usize, seed: u64) {
 
 /// So many as HIGHWATER_KILLS says; 8 otherwise.
 #[test]
+#[ignore = "needs Kafka"]
 fn kills_at_any_moment_lose_and_double_nothing() {
     let seed = std::env::var("HIGHWATER_SEED").map_or_else(|_| rand::rng().random(), |text| text.parse().unwrap());
     let count = count("HIGHWATER_KILLS", 8);
-    match Kafka::start() {
-        Some(kafka) => kills(kafka.bootstrap(), count, seed),
-        None => kills(&DevBroker::start().address, count, seed),
-    }
+    kills(Kafka::start().bootstrap(), count, seed);
 }
 
 /// What a supervisor leaves behind ends by itself, and the same command goes on, whichever of them comes first.

@@ -2,7 +2,7 @@
 
 use crate::deaths::{Deck, Feed, count, see_through};
 use crate::job::{DevBroker, Input, Job, Run, Special, lives, wait_for};
-use crate::kafka::{Kafka, create_topic_named, frame, side_by_side};
+use crate::kafka::{Kafka, create_topic_named, frame};
 use crate::points::{ONE, TWO_BY_ONE, TWO_THAT_WAIT};
 use nix::sys::signal::{Signal, kill};
 use rand::rngs::StdRng;
@@ -239,38 +239,42 @@ fn a_bad_network(bootstrap: &str, rounds: usize) {
 
 /// The number of bad networks is HIGHWATER_NETWORKS, else 8.
 #[test]
+#[ignore = "needs Kafka"]
 fn a_bad_network_to_the_broker_loses_and_doubles_nothing() {
     let rounds = count("HIGHWATER_NETWORKS", 8);
-    match Kafka::start() {
-        Some(kafka) => a_bad_network(kafka.bootstrap(), rounds),
-        None => a_bad_network(&DevBroker::start().address, rounds),
-    }
+    a_bad_network(Kafka::start().bootstrap(), rounds);
+}
+
+#[test]
+#[ignore = "needs Kafka"]
+fn an_end_of_a_transaction_that_comes_late_tears_nothing_on_a_real_broker() {
+    delay_ends_of_transactions(Kafka::start().bootstrap());
+}
+
+#[test]
+fn an_end_of_a_transaction_that_comes_late_tears_nothing_on_the_development_broker() {
+    delay_ends_of_transactions(&DevBroker::start().address);
 }
 
 /// The end of a transaction comes to the broker after its connection was lost, perhaps when the next one is open: nothing is torn.
-#[test]
-fn an_end_of_a_transaction_that_comes_late_tears_nothing() {
-    let (kafka, broker) = (Kafka::start(), DevBroker::start());
-    let addresses = kafka.iter().map(|kafka| kafka.bootstrap()).chain([broker.address.as_str()]);
-    side_by_side(2, addresses, |bootstrap| {
-        let (proxy, input) = (Proxy::start(bootstrap), Input::new(bootstrap));
-        let job = behind(&proxy, &input);
-        let (feed, run) = (Feed::start(&input, 0), job.start(ONE, &[]));
-        wait_for("checkpoint", || job.checkpoint().is_some());
-        for wait in [10, 50, 100, 150, 200, 300, 1000] {
-            proxy.set(Mode::LateEnds(Duration::from_millis(wait)));
-            sleep(Duration::from_millis(700));
-            proxy.set(Mode::Clear);
-            sleep(Duration::from_millis(300));
-        }
-        let rows = feed.end();
-        wait_for("late end of a transaction", || proxy.shared.late.load(Ordering::Relaxed) > 2);
-        assert!(!run.err().contains("a new generation"), "{}", run.err());
-        let doubts = run.err().matches("may have been sent twice").count();
-        println!("       {} late ends, {doubts} doubts", proxy.shared.late.load(Ordering::Relaxed));
-        assert!(doubts > 0, "{}", run.err());
-        see_through(&job, run, rows, "late ends");
-    });
+fn delay_ends_of_transactions(bootstrap: &str) {
+    let (proxy, input) = (Proxy::start(bootstrap), Input::new(bootstrap));
+    let job = behind(&proxy, &input);
+    let (feed, run) = (Feed::start(&input, 0), job.start(ONE, &[]));
+    wait_for("checkpoint", || job.checkpoint().is_some());
+    for wait in [10, 50, 100, 150, 200, 300, 1000] {
+        proxy.set(Mode::LateEnds(Duration::from_millis(wait)));
+        sleep(Duration::from_millis(700));
+        proxy.set(Mode::Clear);
+        sleep(Duration::from_millis(300));
+    }
+    let rows = feed.end();
+    wait_for("late end of a transaction", || proxy.shared.late.load(Ordering::Relaxed) > 2);
+    assert!(!run.err().contains("a new generation"), "{}", run.err());
+    let doubts = run.err().matches("may have been sent twice").count();
+    println!("       {} late ends, {doubts} doubts", proxy.shared.late.load(Ordering::Relaxed));
+    assert!(doubts > 0, "{}", run.err());
+    see_through(&job, run, rows, "late ends");
 }
 
 /// A broker that is out of reach, or that does not answer, makes the pipeline wait; it is no reason to begin again, and no reason to
@@ -345,8 +349,7 @@ const ADDRESSES: [&str; 2] = ["10.213.78.1", "10.213.78.2"];
 const RELAY: &str = "FAULTS_RELAY";
 
 impl TwoMachines {
-    /// None if this user may not have them.
-    fn new() -> Option<Self> {
+    fn new() -> Self {
         let id = std::process::id();
         let names = [0, 1].map(|index| format!("hwf-{id}-{index}"));
         let machines = TwoMachines { names, relays: Vec::new() };
@@ -358,7 +361,10 @@ impl TwoMachines {
             lines.push(format!("-n {name} link set hf{id}{end} up"));
             lines.push(format!("-n {name} link set lo up"));
         }
-        lines.iter().all(|line| ip(line)).then_some(machines)
+        for line in &lines {
+            assert!(ip(line), "`ip {line}` failed: it needs iproute2 and root");
+        }
+        machines
     }
 
     /// Both reach the broker at its own address, whatever happens to the cable.
@@ -426,7 +432,7 @@ fn pass<R: Read + Send + 'static, W: Write + Send + 'static>(
 
 /// Not a test: what passes connections out of a namespace.
 #[test]
-#[ignore]
+#[ignore = "not a test"]
 fn relay() {
     let Ok(what) = std::env::var(RELAY) else { return };
     let (address, socket) = what.split_once(' ').unwrap();
@@ -440,10 +446,9 @@ fn relay() {
 
 /// The cable is cut for longer than the processes wait for each other: both end, and once it is there again the same commands go on.
 #[test]
+#[ignore = "needs network namespaces"]
 fn two_machines_whose_cable_is_cut_go_on_in_a_new_generation() {
-    let Some(mut machines) = TwoMachines::new() else {
-        return println!("SKIPPED: this user cannot make network namespaces with ip");
-    };
+    let mut machines = TwoMachines::new();
     let broker = DevBroker::start();
     let input = Input::new(&broker.address);
     let job = Job::endless(&input);

@@ -62,8 +62,9 @@ fn killed_at_every_step<'a>(bootstrap: &str, kills: impl Iterator<Item = &'a Kil
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn a_process_that_is_killed_at_any_step_loses_and_doubles_nothing_on_a_real_broker() {
-    let Some(kafka) = Kafka::start() else { return };
+    let kafka = Kafka::start();
     killed_at_every_step(kafka.bootstrap(), KILLS.iter());
 }
 

@@ -14,21 +14,12 @@ use std::time::Duration;
 struct Disk(PathBuf);
 
 impl Disk {
-    /// Of 4 MiB. None if this user may not have one, which is said.
-    fn mount(path: PathBuf) -> Option<Self> {
+    /// Of 4 MiB.
+    fn mount(path: PathBuf) -> Self {
         fs::create_dir_all(&path).unwrap();
-        let disk = Disk(path);
-        if disk.mounted("size=4m") {
-            return Some(disk);
-        }
-        println!("SKIPPED: this user cannot mount a file system");
-        None
-    }
-
-    fn mounted(&self, options: &str) -> bool {
-        let mut command = Command::new("mount");
-        command.args(["-t", "tmpfs", "-o", options, "none"]).arg(&self.0).stderr(Stdio::null());
-        command.status().is_ok_and(|status| status.success())
+        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=4m", "none"]).arg(&path).status();
+        assert!(mounted.unwrap().success(), "this user cannot mount a file system");
+        Disk(path)
     }
 
     fn remount(&self, how: &str) {
@@ -45,11 +36,12 @@ impl Drop for Disk {
 }
 
 #[test]
+#[ignore = "needs tmpfs mounts"]
 fn a_full_disk_and_one_that_is_read_only_lose_nothing() {
     let broker = DevBroker::start();
     let input = Input::new(&broker.address);
     let job = Job::endless(&input);
-    let Some(disk) = Disk::mount(job.path("checkpoints")) else { return };
+    let disk = Disk::mount(job.path("checkpoints"));
     let (feed, run) = (Feed::start(&input, 0), job.start(ONE, &[]));
     let advanced = |what: &str| {
         let before = job.checkpoint();

@@ -75,8 +75,9 @@ fn offsets_are_shown(bootstrap: &str) {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn offsets_of_checkpoints_are_shown_by_a_real_broker() {
-    let Some(kafka) = Kafka::start() else { return };
+    let kafka = Kafka::start();
     offsets_are_shown(kafka.bootstrap());
 }
 
@@ -87,8 +88,9 @@ fn offsets_of_checkpoints_are_shown_by_the_development_broker() {
 
 /// The size of the gap is told, and who accepts it goes on behind it.
 #[test]
+#[ignore = "needs Kafka"]
 fn rows_that_retention_has_taken_stop_it_until_a_person_accepts_the_gap() {
-    let Some(kafka) = Kafka::start() else { return };
+    let kafka = Kafka::start();
     let input = Input::new(kafka.bootstrap());
     let job = stopped(&input);
     // of partition 0, which has every fourth row, those of 1000 to 1400 go
@@ -127,8 +129,9 @@ fn an_output_topic_that_is_deleted_stops_it() {
 /// Records are in a checkpoint, and then their topic takes none that are so large: the run ends with the reason, and a person may go on
 /// without them.
 #[test]
+#[ignore = "needs Kafka"]
 fn records_that_their_topic_refuses_for_good_stop_it_until_a_person_leaves_them_out() {
-    let Some(kafka) = Kafka::start() else { return };
+    let kafka = Kafka::start();
     let bootstrap = kafka.bootstrap();
     let (input, output) = (Input::new(bootstrap), create_topic(bootstrap, "fault-refused", PARTITIONS));
     let long = "x".repeat(3000);

@@ -167,7 +167,7 @@ impl Shard for Job {
 
 /// Not a test: what [`Job::spawn`] runs.
 #[test]
-#[ignore]
+#[ignore = "not a test"]
 fn child() {
     let Ok(bootstrap) = std::env::var("CHILD_BOOTSTRAP") else { return };
     let text = |name: &str| std::env::var(name).unwrap();
@@ -667,8 +667,9 @@ fn publish_on(job: &Job, stop: &std::sync::atomic::AtomicBool) -> (Epoch, usize)
 
 /// A real broker, killed once and standing still once.
 #[test]
+#[ignore = "needs Kafka"]
 fn a_real_broker_that_dies_or_stands_still_loses_and_doubles_nothing() {
-    let Some(kafka) = Kafka::start_own(&[]) else { return };
+    let kafka = Kafka::start_own(&[]);
     let job = Job::new(kafka.bootstrap(), seed());
     let (stop, publishing) = (Arc::new(std::sync::atomic::AtomicBool::new(false)), job.clone());
     let stopping = Arc::clone(&stop);
@@ -723,7 +724,7 @@ impl Drop for ChildBroker {
 
 /// Not a test: what [`ChildBroker`] runs. It ends with its input, so that no child outlives its parent.
 #[test]
-#[ignore]
+#[ignore = "not a test"]
 fn child_broker() {
     let Some(dir) = std::env::var_os("BROKER_DIR") else { return };
     let listen = std::env::var("BROKER_LISTEN").unwrap();

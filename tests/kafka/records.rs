@@ -141,7 +141,7 @@ pub fn metadata_is_written(bootstrap: &str) {
     let error = KafkaSink::new(&Table { primary_key: vec![0], ..written.clone() }).err().unwrap();
     assert!(error.to_string().contains("the key is written twice"), "{error}");
 
-    let Some(seen) = support::kcat(bootstrap, &topic, "%p %o %T %k %h %s\n") else { return };
+    let seen = support::kcat(bootstrap, &topic, "%p %o %T %k %h %s\n");
     let seen: Vec<&str> = seen.lines().collect();
     assert_eq!(seen[0], "0 0 1704067200123 key h=x,h=y,none=NULL a");
     let parts: Vec<&str> = seen[1].split(' ').collect();
@@ -238,7 +238,7 @@ pub fn keys_and_values_are_written_apart(bootstrap: &str) {
     let mut shard = KafkaSink::new(&raw).unwrap().open(0, 1, &context()).unwrap();
     shard.write(batch(vec![("line", Arc::new(StringArray::from(vec![None::<&str>])))])).unwrap();
     shard.finish().unwrap();
-    let Some(seen) = support::kcat(bootstrap, &topic, "%k %s %S\n") else { return };
+    let seen = support::kcat(bootstrap, &topic, "%k %s %S\n");
     assert_eq!(seen.lines().collect::<Vec<_>>(), [r#"{"id":1} {"v":"a"} 9"#, r#"{"id":null} {"v":"b"} 9"#, "  -1"]);
 }
 

@@ -95,10 +95,9 @@ fn refusal(bootstrap: &str, given: &Given) -> String {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn every_door_opens_to_who_has_the_key_and_to_nobody_else() {
-    let Some(kafka) = Kafka::start_own(&["--auth", "all", "--props", "auto.create.topics.enable=false"]) else {
-        return;
-    };
+    let kafka = Kafka::start_own(&["--auth", "all", "--props", "auto.create.topics.enable=false"]);
     within(3 * LIMIT, "security", move || {
         let door = Door { kafka: &kafka, secrets: tempfile::tempdir().unwrap() };
         let [sasl, tls, both, mutual] = ["sasl", "tls", "sasl_tls", "mutual"].map(|name| kafka.listener(name));
@@ -145,10 +144,10 @@ fn every_door_opens_to_who_has_the_key_and_to_nobody_else() {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn a_killed_test_run_leaves_no_broker() {
-    if Kafka::start().is_none() {
-        return; // there is no Java, which it has said
-    }
+    // fetches Kafka before the time limit begins
+    Kafka::start();
     within(LIMIT, "a killed run", || {
         let directory = tempfile::tempdir().unwrap();
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tools/kafka/kafka.sh");

@@ -22,11 +22,11 @@ DELETE FROM orders WHERE id = n + 1; UPDATE orders SET id = -id WHERE id = n + 2
 const SLOTS: &str = "FROM pg_replication_slots WHERE database = current_database()";
 
 /// A new database with these `tables`.
-pub fn database(name: &str, tables: &str) -> Option<String> {
-    server()?.sql(&format!("CREATE DATABASE {name}"));
-    let url = server()?.database(name);
+pub fn database(name: &str, tables: &str) -> String {
+    server().sql(&format!("CREATE DATABASE {name}"));
+    let url = server().database(name);
     sql(&url, tables);
-    Some(url)
+    url
 }
 
 fn totals_agree(url: &str) -> bool {
@@ -73,15 +73,17 @@ fn check_kills(url: &str, text: &str) {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_table_with_a_key_is_followed_through_kills() {
-    let Some(url) = database("keyed", ORDERS) else { return };
+    let url = database("keyed", ORDERS);
     check_kills(&url, TOTALS);
 }
 
 /// Without a key nothing hides a change that comes twice.
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_table_without_a_key_is_followed_through_kills() {
-    let Some(url) = database("unkeyed", &format!("{ORDERS}; ALTER TABLE orders REPLICA IDENTITY FULL")) else { return };
+    let url = database("unkeyed", &format!("{ORDERS}; ALTER TABLE orders REPLICA IDENTITY FULL"));
     check_kills(&url, &TOTALS.replace(", PRIMARY KEY (id) NOT ENFORCED", ""));
 }
 
@@ -102,8 +104,9 @@ fn windows(url: &str, more: &str) -> tempfile::TempDir {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn no_row_of_a_snapshot_is_late_and_a_run_without_checkpoints_leaves_no_slot() {
-    let Some(url) = database("windows", &format!("{EVENTS}; {FILL} ORDER BY n DESC")) else { return };
+    let url = database("windows", &format!("{EVENTS}; {FILL} ORDER BY n DESC"));
     let folder = windows(&url, "");
     let mut run = Program::run(folder.path(), "--workers 2 --set inflight_bytes=65536", None);
     let full = || sql(&url, "SELECT count(*) FROM minutes WHERE events = 60");
@@ -115,8 +118,9 @@ fn no_row_of_a_snapshot_is_late_and_a_run_without_checkpoints_leaves_no_slot() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn verify_finds_nothing_lost_in_a_slot_or_a_snapshot() {
-    let Some(url) = database("verified", EVENTS) else { return };
+    let url = database("verified", EVENTS);
     sql(&url, "SELECT pg_create_logical_replication_slot('verified', 'pgoutput')");
     sql(&url, FILL);
     for (mode, kills) in [("committed-offset", 3), ("snapshot", 1)] {
@@ -133,8 +137,9 @@ fn verify_finds_nothing_lost_in_a_slot_or_a_snapshot() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn the_benchmark_cleans_up() {
-    let Some(url) = database("measured", "SELECT") else { return };
+    let url = database("measured", "SELECT");
     let folder = folder_with("");
     let mut bench =
         Program::start(folder.path(), &format!("bench change-stream --postgres {url} --rows 2500 --runs 1"), None);

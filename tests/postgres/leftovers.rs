@@ -57,8 +57,9 @@ fn reserved(url: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_table_that_leaves_loses_slot_and_publication_once_the_old_definition_cannot_go_on() {
-    let Some(url) = database("leaving", TABLES) else { return };
+    let url = database("leaving", TABLES);
     let folder = folder_with("");
     let folder = folder.path();
     let [t, u, renamed] = [("t", "t"), ("u", "u"), ("v", "t")].map(|(name, remote)| read(&url, name, remote, ""));
@@ -88,9 +89,10 @@ fn a_table_that_leaves_loses_slot_and_publication_once_the_old_definition_cannot
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn what_the_user_has_named_or_a_password_protects_stays_and_is_named_with_its_statement() {
     let roles = "CREATE ROLE bob SUPERUSER LOGIN PASSWORD 'sesame' IN ROLE with_password";
-    let Some(url) = database("staying", &format!("{TABLES}; {roles}")) else { return };
+    let url = database("staying", &format!("{TABLES}; {roles}"));
     let folder = folder_with("");
     let folder = folder.path();
     let login = ", 'username' = 'bob', 'password' = 'sesame'";
@@ -112,8 +114,9 @@ fn what_the_user_has_named_or_a_password_protects_stays_and_is_named_with_its_st
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_shared_publication_goes_with_the_last_slot_and_a_slot_that_was_taken_over_stays() {
-    let Some(url) = database("sharing", TABLES) else { return };
+    let url = database("sharing", TABLES);
     let [first, moved, last] =
         ["first", "moved", "last"].map(|name| begin_as_released(&url, &format!("highwater_{name}")));
     let table = source("id INT", &format!("'connector' = 'postgres', 'url' = '{url}', 'table-name' = 'u'")).unwrap();
@@ -132,8 +135,9 @@ fn a_shared_publication_goes_with_the_last_slot_and_a_slot_that_was_taken_over_s
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_run_without_checkpoints_drops_its_publication_and_those_of_killed_ones() {
-    let Some(url) = database("trials", TABLES) else { return };
+    let url = database("trials", TABLES);
     let folder = folder_with(&read(&url, "t", "t", ""));
     let count = |from: &str| sql(&url, &format!("SELECT count(*) FROM {from}"));
     let slots = "pg_replication_slots WHERE database = current_database()";

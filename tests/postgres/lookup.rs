@@ -39,8 +39,9 @@ fn numbers(values: &[i64]) -> Vec<ArrayRef> {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn each_key_gets_its_rows_in_one_query() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let name = unique("orders");
     server.sql(&format!(
         "CREATE TABLE {name} (id integer PRIMARY KEY, customer text, \"totalAmount\" bigint); \
@@ -63,8 +64,9 @@ fn each_key_gets_its_rows_in_one_query() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn every_type_is_read_as_what_it_is() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let micros =
         |zone: Option<&str>| DataType::Timestamp(arrow::datatypes::TimeUnit::Microsecond, zone.map(Into::into));
     let city = DataType::Struct(vec![Field::new("city", DataType::Utf8, true)].into());
@@ -111,8 +113,9 @@ fn every_type_is_read_as_what_it_is() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_server_that_does_not_answer_is_asked_again_and_then_named() {
-    let Some(mut server) = Server::start() else { return };
+    let mut server = Server::start();
     server.sql("CREATE TABLE t (id bigint PRIMARY KEY); INSERT INTO t VALUES (1)");
     let columns = [("id", DataType::Int64)];
     let patient = lookup(&server.url, "t", &columns, &[0], &[("lookup.retries", "100")]);

@@ -31,8 +31,9 @@ fn run(server: &Server, database: &str, folder: &Path, fail: Option<&str>) -> Ou
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_pipeline_that_is_killed_writes_what_an_undisturbed_one_writes() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or_else(rand::random);
     println!("SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);

@@ -161,7 +161,7 @@ impl Shard for Job {
 
 /// Not a test: what [`Job::spawn`] runs.
 #[test]
-#[ignore]
+#[ignore = "not a test"]
 fn child() {
     let Ok(url) = std::env::var("CHILD_URL") else { return };
     let text = |name: &str| std::env::var(name).unwrap();
@@ -189,23 +189,26 @@ fn seed() -> u64 {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn what_is_published_is_known_when_it_is_opened_again() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     for keyed in [false, true] {
         contract::what_is_published_is_known_when_it_is_opened_again(&Job::new(&server.url, 7, keyed));
     }
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn an_open_transaction_of_another_hides_no_marker() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     contract::an_open_transaction_of_another_hides_no_marker(&Job::new(&server.url, 7, true));
 }
 
 /// Two shards of one table; in each, publishers are killed at places and moments by chance, one after the other.
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn deaths_lose_and_double_nothing() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let seed = seed();
     for keyed in [false, true] {
         let job = Job::new(&server.url, seed, keyed);
@@ -222,8 +225,9 @@ fn deaths_lose_and_double_nothing() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_publisher_that_wakes_beside_its_successor_adds_nothing() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let job = Job::new(&server.url, seed(), true);
     let mut last = 0;
     for place in PLACES {
@@ -248,8 +252,9 @@ fn a_publisher_that_wakes_beside_its_successor_adds_nothing() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_failure_spends_a_publisher_and_the_next_one_goes_on() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let job = Job::new(&server.url, 7, true);
     for place in PLACES {
         let status = job.spawn(10, &format!("{place}@2:error")).wait().unwrap();
@@ -260,8 +265,9 @@ fn a_failure_spends_a_publisher_and_the_next_one_goes_on() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_connection_that_was_closed_between_checkpoints_is_replaced() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let job = Job::new(&server.url, 7, true);
     let mut publisher = job.publisher().unwrap();
     for epoch in 1..=10 {
@@ -273,8 +279,9 @@ fn a_connection_that_was_closed_between_checkpoints_is_replaced() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn records_that_are_refused_for_good_can_be_left_out() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let job = Job::new(&server.url, 7, false);
     server.sql(&format!("ALTER TABLE {} ADD CHECK (text NOT LIKE '%/7')", job.table));
     let epoch = (1..).find(|epoch| job.rows(*epoch) > 10).unwrap();
@@ -295,8 +302,9 @@ fn records_that_are_refused_for_good_can_be_left_out() {
 
 /// The server is killed, or stands still, while one publishes without end.
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_server_that_dies_or_stands_still_loses_and_doubles_nothing() {
-    let Some(mut server) = Server::start() else { return };
+    let mut server = Server::start();
     let job = Job::new(&server.url, seed(), true);
     let mut random = StdRng::seed_from_u64(job.seed);
     let stop = Arc::new(AtomicBool::new(false));

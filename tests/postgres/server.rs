@@ -1,7 +1,6 @@
 //! A real server, started by `tools/postgres.sh` and gone when the test process is.
 //!
-//! Without PostgreSQL there is none: tests say so and pass, unless `HIGHWATER_REQUIRE_POSTGRES=1` makes that a failure. It is asked by
-//! psql, which shares no code with the connector.
+//! A test that uses one is `#[ignore = "needs PostgreSQL"]`. It is asked by psql, which shares no code with the connector.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -15,26 +14,18 @@ pub struct Server {
 
 impl Server {
     /// The server that all tests of this process share.
-    pub fn shared() -> Option<&'static Server> {
-        static SHARED: OnceLock<Option<Server>> = OnceLock::new();
-        SHARED.get_or_init(Server::start).as_ref()
+    pub fn shared() -> &'static Server {
+        static SHARED: OnceLock<Server> = OnceLock::new();
+        SHARED.get_or_init(Server::start)
     }
 
     /// A server of the caller's own, to be killed.
-    pub fn start() -> Option<Server> {
-        let there =
-            Command::new("bash").args(["-c", "ls /usr/lib/postgresql/*/bin/initdb || command -v initdb"]).output();
-        if !there.unwrap().status.success() {
-            let required = std::env::var("HIGHWATER_REQUIRE_POSTGRES").is_ok_and(|value| value == "1");
-            assert!(!required, "HIGHWATER_REQUIRE_POSTGRES=1, but PostgreSQL is not installed");
-            eprintln!("SKIPPED: PostgreSQL is not installed (apt-get install postgresql)");
-            return None;
-        }
+    pub fn start() -> Server {
         // the user that the server runs as has to reach it
         let directory = std::env::temp_dir().join(unique("highwater-postgres"));
         let mut server = Server { url: String::new(), directory };
         server.restart();
-        Some(server)
+        server
     }
 
     /// Starts it, for the first time or where it was killed.

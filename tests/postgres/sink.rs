@@ -42,8 +42,9 @@ fn texts<const N: usize>(values: [Option<&str>; N]) -> ArrayRef {
 const MOMENT: i64 = 1_797_761_472_123_456;
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn every_type_arrives_as_what_it_is() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let numbers = ListArray::from_iter_primitive::<Int64Type, _, _>([Some(vec![Some(1), None, Some(-3)]), None]);
     let numbers: ArrayRef = Arc::new(numbers);
     let fields = vec![Field::new("city", DataType::Utf8, true)].into();
@@ -110,8 +111,9 @@ fn every_type_arrives_as_what_it_is() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_newer_row_of_a_key_replaces_the_one_before_it() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let name = unique("Newest \"rows\"");
     let quoted = format!("\"{}\"", name.replace('"', "\"\""));
     // keys that differ here are the same there
@@ -138,8 +140,9 @@ fn a_newer_row_of_a_key_replaces_the_one_before_it() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_table_that_does_not_fit_is_refused_before_there_are_rows() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let name = unique("orders");
     server.sql(&format!(
         "CREATE TABLE {name} (id bigint PRIMARY KEY, price numeric(10, 2), at timestamp, needed text NOT NULL, \
@@ -197,8 +200,9 @@ fn a_table_that_does_not_fit_is_refused_before_there_are_rows() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn values_that_do_not_fit_are_refused_with_their_row() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let name = unique("values");
     server.sql(&format!(
         "CREATE TABLE {name} (id integer PRIMARY KEY, short varchar(3), must text NOT NULL, kind uuid, CHECK (id <> 13))"
@@ -237,8 +241,9 @@ fn values_that_do_not_fit_are_refused_with_their_row() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn rows_that_are_written_as_they_come_wait_for_a_server_that_is_away() {
-    let Some(mut server) = Server::start() else { return };
+    let mut server = Server::start();
     server.sql("CREATE TABLE counts (word text PRIMARY KEY, n bigint)");
     let sink = sink_of(&table(&server.url, "counts", &[("word", DataType::Utf8), ("n", DataType::Int64)], &[0], &[]));
     let mut shard = sink.open(0, 1, &context()).unwrap();
@@ -259,8 +264,9 @@ fn rows_that_are_written_as_they_come_wait_for_a_server_that_is_away() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_certificate_is_checked_as_sslmode_says() {
-    let Some(server) = Server::shared() else { return };
+    let server = Server::shared();
     let name = unique("encrypted");
     server.sql(&format!("CREATE TABLE {name} (id bigint)"));
     let folder = tempfile::tempdir().unwrap();

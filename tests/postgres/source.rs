@@ -10,9 +10,13 @@ const KEYED: &str = "id INT, v STRING, PRIMARY KEY (id) NOT ENFORCED";
 const INSERTS: &str = ", 'scan.changes' = 'inserts'";
 
 /// Not the server of the sinks' tests: a new slot would wait for the transactions of their frozen publishers.
-pub fn server() -> Option<&'static Server> {
-    static SHARED: OnceLock<Option<Server>> = OnceLock::new();
-    SHARED.get_or_init(|| Server::start().inspect(|server| drop(server.sql("CREATE ROLE with_password")))).as_ref()
+pub fn server() -> &'static Server {
+    static SHARED: OnceLock<Server> = OnceLock::new();
+    SHARED.get_or_init(|| {
+        let server = Server::start();
+        server.sql("CREATE ROLE with_password");
+        server
+    })
 }
 
 fn table(server: &Server, name: &str, columns: &str, more: &str) -> Result<Arc<dyn Source>> {
@@ -20,8 +24,9 @@ fn table(server: &Server, name: &str, columns: &str, more: &str) -> Result<Arc<d
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn values_are_the_same_in_the_snapshot_and_in_changes() {
-    let Some(server) = server() else { return };
+    let server = server();
     let cases = [
         ("boolean", "BOOLEAN", "t", "true"),
         ("boolean", "STRING", "f", "false"),
@@ -67,8 +72,9 @@ fn values_are_the_same_in_the_snapshot_and_in_changes() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_key_is_enough_until_a_large_value_is_left_out() {
-    let Some(server) = server() else { return };
+    let server = server();
     server.sql("CREATE TABLE large (id int PRIMARY KEY, v text); ALTER TABLE large ALTER v SET STORAGE EXTERNAL");
     let mut changes = Changes::begin(table(server, "large", KEYED, "")).unwrap();
     server
@@ -84,8 +90,9 @@ fn a_key_is_enough_until_a_large_value_is_left_out() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_large_transaction_is_read_once_through_checkpoints_and_a_crash_of_the_server() {
-    let Some(mut server) = Server::start() else { return };
+    let mut server = Server::start();
     server.sql("CREATE TABLE bulk (id int)");
     let mut changes = Changes::begin(table(&server, "bulk", "id INT", INSERTS)).unwrap();
     // the rows of a page that COPY fills share one place in the log
@@ -117,8 +124,9 @@ fn a_large_transaction_is_read_once_through_checkpoints_and_a_crash_of_the_serve
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn an_idle_slot_moves_when_it_is_acknowledged_and_not_before() {
-    let Some(server) = server() else { return };
+    let server = server();
     server.sql("CREATE TABLE quiet (id int PRIMARY KEY, v text)");
     let options = ", 'slot.name' = 'quiet', 'heartbeat.interval' = '50 ms'";
     let mut changes = Changes::begin(table(server, "quiet", KEYED, options)).unwrap();
@@ -140,8 +148,9 @@ fn an_idle_slot_moves_when_it_is_acknowledged_and_not_before() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_lost_slot_is_a_gap_that_a_person_has_to_accept() {
-    let Some(server) = server() else { return };
+    let server = server();
     server.sql("CREATE TABLE lost (id int PRIMARY KEY, v text)");
     let source = || table(server, "lost", KEYED, ", 'slot.name' = 'lost'");
     let start = Changes::begin(source()).unwrap().checkpoint();
@@ -154,8 +163,9 @@ fn a_lost_slot_is_a_gap_that_a_person_has_to_accept() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn changes_of_the_schema_are_followed_or_refused() {
-    let Some(server) = server() else { return };
+    let server = server();
     server.sql("CREATE TABLE altered (old int, id int PRIMARY KEY, v text)");
     let mut changes = Changes::begin(table(server, "altered", KEYED, "")).unwrap();
     server.sql(
@@ -175,8 +185,9 @@ fn changes_of_the_schema_are_followed_or_refused() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn partitions_are_one_table() {
-    let Some(server) = server() else { return };
+    let server = server();
     server.sql(
         "CREATE TABLE parted (id int PRIMARY KEY, v text) PARTITION BY RANGE (id); CREATE TABLE high PARTITION OF parted DEFAULT; \
          CREATE TABLE low (v text, id int NOT NULL); ALTER TABLE parted ATTACH PARTITION low FOR VALUES FROM (0) TO (5000); \
@@ -189,8 +200,9 @@ fn partitions_are_one_table() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn tables_that_cannot_be_followed_are_refused_and_left_as_they_are() {
-    let Some(server) = server() else { return };
+    let server = server();
     server.sql(
         "CREATE TABLE bare (id int, v text, g int GENERATED ALWAYS AS (id + 1) STORED); INSERT INTO bare VALUES (1, 'a'); \
          CREATE VIEW seen AS SELECT * FROM bare; CREATE TABLE keyed (id int PRIMARY KEY, v text); \
@@ -213,8 +225,9 @@ fn tables_that_cannot_be_followed_are_refused_and_left_as_they_are() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_role_with_a_password_reads_in_flinks_names_and_over_tls() {
-    let Some(server) = server() else { return };
+    let server = server();
     server.sql(
         "CREATE ROLE ann LOGIN PASSWORD 'pä ss' IN ROLE with_password; CREATE SCHEMA sales; \
          CREATE TABLE sales.t (id int PRIMARY KEY, v text); GRANT USAGE ON SCHEMA sales TO ann; GRANT SELECT ON sales.t TO ann",

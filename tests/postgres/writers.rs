@@ -30,10 +30,11 @@ pub fn begin_as_released(url: &str, slot: &str) -> SplitStart {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_partition_without_a_replica_identity_ends_the_pipeline_and_not_the_writes() {
     let tables = "CREATE TABLE t (id int, v text) PARTITION BY LIST (id); CREATE TABLE one PARTITION OF t FOR VALUES IN (1); \
         ALTER TABLE t REPLICA IDENTITY FULL; ALTER TABLE one REPLICA IDENTITY FULL";
-    let Some(url) = database("new_partition", tables) else { return };
+    let url = database("new_partition", tables);
     let table = || table(&url, "id INT, v STRING", "");
     // another pipeline, which is stopped
     Changes::begin(table()).unwrap().checkpoint();
@@ -54,8 +55,9 @@ fn a_partition_without_a_replica_identity_ends_the_pipeline_and_not_the_writes()
 }
 
 #[test]
+#[ignore = "needs PostgreSQL"]
 fn a_publication_of_an_earlier_version_that_restricts_writes_is_dropped_and_one_of_the_user_is_not() {
-    let Some(url) = database("lost_identity", "CREATE TABLE t (id int, v text)") else { return };
+    let url = database("lost_identity", "CREATE TABLE t (id int, v text)");
     begin_as_released(&url, "highwater_lost_identity");
     sql(&url, "CREATE PUBLICATION highwater_mine FOR TABLE t");
     refused(Changes::begin(table(&url, KEYED, ", 'publication.name' = 'highwater_mine'")), "REPLICA IDENTITY FULL");
@@ -63,11 +65,11 @@ fn a_publication_of_an_earlier_version_that_restricts_writes_is_dropped_and_one_
 }
 
 #[test]
-#[ignore = "needs PostgreSQL 18 or later: set HIGHWATER_POSTGRES_BIN"]
+#[ignore = "needs PostgreSQL"]
 fn generated_columns_of_a_replica_identity_are_published_or_refused() {
     let tables = "CREATE TABLE t (id int PRIMARY KEY, n int GENERATED ALWAYS AS (id + 1) STORED, v text); \
         ALTER TABLE t REPLICA IDENTITY FULL; INSERT INTO t (id, v) VALUES (1, 'a')";
-    let Some(url) = database("generated", tables) else { return };
+    let url = database("generated", tables);
     let unchanged = ["{id: 1, v: NULL} | {id: 1, v: a}"];
     let mut changes = Changes::begin(table(&url, KEYED, "")).unwrap();
     sql(&url, WRITE);

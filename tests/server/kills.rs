@@ -44,8 +44,9 @@ fn feed(bootstrap: &str, topic: &str, stop: &Receiver<()>) -> u64 {
 }
 
 #[test]
+#[ignore = "needs Kafka"]
 fn no_kill_loses_or_doubles_a_row() {
-    let Some(kafka) = Kafka::start_own(&[]) else { return };
+    let kafka = Kafka::start_own(&[]);
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect(name));
     let seed = number("HIGHWATER_SEED").unwrap_or_else(|| Pcg64Mcg::from_os_rng().random());
     let length = Duration::from_secs(number("HIGHWATER_KILL_SECONDS").unwrap_or(8));
@@ -79,7 +80,7 @@ fn no_kill_loses_or_doubles_a_row() {
     let wait_for_commit =
         |machine: &Machine| wait_for("checkpoint", || live(machine)["checkpoints"][0]["epoch"].as_u64());
     let written = |topic: &str| {
-        let records = read_back(at, topic).expect("Java is here").into_iter();
+        let records = read_back(at, topic).into_iter();
         let mut numbers: Vec<u64> =
             records.map(|seen| serde_json::from_str::<Value>(&seen.value).unwrap()["n"].as_u64().unwrap()).collect();
         numbers.sort_unstable();

@@ -118,10 +118,8 @@ fn role_operate_reaches_no_key_and_no_token() {
 }
 
 #[test]
+#[ignore = "needs psql"]
 fn sql_clients_need_tls_and_a_token_too() {
-    if !super::kafka::installed("psql") {
-        return;
-    }
     let (machine, tokens) = secured();
     let address =
         super::wait_for("port", || Some(machine.said().split_once("postgresql://")?.1.split_once('/')?.0.to_owned()));

@@ -1,8 +1,8 @@
 //! Brokers, topics and records for tests.
 //!
-//! [`Kafka`] is a real broker, started by `tools/kafka/kafka.sh` and gone when the test process is. Without Java and Maven
-//! there is none: tests say so and pass, unless `HIGHWATER_REQUIRE_KAFKA=1` makes that a failure. What the connector wrote
-//! is read back by a client that shares none of its code: kcat if it is installed, else Kafka's own console consumer.
+//! [`Kafka`] is a real broker, started by `tools/kafka/kafka.sh` and gone when the test process is. A test that uses one is
+//! `#[ignore = "needs Kafka"]`. What the connector wrote is read back by a client that shares none of its code: kcat if
+//! it is installed, else Kafka's own console consumer.
 
 use rdkafka::admin::{
     AdminClient, AdminOptions, AlterConfig, NewPartitions, NewTopic, ResourceSpecifier, TopicReplication,
@@ -29,25 +29,18 @@ pub struct Kafka {
 
 impl Kafka {
     /// The broker that all tests of this process share.
-    pub fn start() -> Option<&'static Kafka> {
-        static SHARED: OnceLock<Option<Kafka>> = OnceLock::new();
-        SHARED.get_or_init(|| Kafka::start_own(&[])).as_ref()
+    pub fn start() -> &'static Kafka {
+        static SHARED: OnceLock<Kafka> = OnceLock::new();
+        SHARED.get_or_init(|| Kafka::start_own(&[]))
     }
 
     /// A broker of the caller's own, to be killed, with further arguments for `kafka.sh start`.
-    pub fn start_own(arguments: &[&str]) -> Option<Kafka> {
-        let missing: Vec<&str> = ["java", "mvn"].into_iter().filter(|tool| !installed(tool)).collect();
-        if !missing.is_empty() {
-            let required = std::env::var("HIGHWATER_REQUIRE_KAFKA").is_ok_and(|value| value == "1");
-            assert!(!required, "HIGHWATER_REQUIRE_KAFKA=1, but a real broker needs {}", missing.join(" and "));
-            eprintln!("SKIPPED: no real Kafka without {}", missing.join(" and "));
-            return None;
-        }
+    pub fn start_own(arguments: &[&str]) -> Kafka {
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(unique("kafka"));
         let pid = std::process::id().to_string();
         let start = ["start", "--watch-pid", &pid, "--purge", "--timeout", "120"];
         let bootstrap = kafka_sh(&directory, &[start.as_slice(), arguments].concat());
-        Some(Kafka { bootstrap: bootstrap.trim().to_owned(), directory })
+        Kafka { bootstrap: bootstrap.trim().to_owned(), directory }
     }
 
     /// Where it listens.
@@ -104,7 +97,7 @@ fn kafka_sh(directory: &Path, arguments: &[&str]) -> String {
 }
 
 /// True if `tool` is on the PATH.
-pub fn installed(tool: &str) -> bool {
+fn installed(tool: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|directory| directory.join(tool).is_file())
 }
@@ -220,9 +213,8 @@ pub struct Seen {
     pub value: String,
 }
 
-/// Everything committed in `topic`, by partition in order, as an independent client reads it. None if there is no such
-/// client here, which is said.
-pub fn read_back(bootstrap: &str, topic: &str) -> Option<Vec<Seen>> {
+/// Everything committed in `topic`, by partition in order, as an independent client reads it. Needs kcat or Java.
+pub fn read_back(bootstrap: &str, topic: &str) -> Vec<Seen> {
     let (text, prefix) = if installed("kcat") {
         let format = ["-f", "%p\t%k\t%s\n"];
         let output = Command::new("kcat")
@@ -230,7 +222,7 @@ pub fn read_back(bootstrap: &str, topic: &str) -> Option<Vec<Seen>> {
             .args(format)
             .output();
         (String::from_utf8(output.unwrap().stdout).unwrap(), "")
-    } else if installed("java") && installed("mvn") {
+    } else {
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kafka-tools");
         let class = "org.apache.kafka.tools.consumer.ConsoleConsumer";
         let read = |patience: &str| {
@@ -246,9 +238,6 @@ pub fn read_back(bootstrap: &str, topic: &str) -> Option<Vec<Seen>> {
         // on a busy machine it may give up before its first record
         let found = text.lines().any(|line| line.starts_with("Partition:"));
         (if found { text } else { read("40000") }, "Partition:")
-    } else {
-        eprintln!("SKIPPED: neither kcat nor Java is here to read \"{topic}\" back");
-        return None;
     };
     let seen = |line: &str| {
         let mut fields = line.splitn(3, '\t');
@@ -258,27 +247,19 @@ pub fn read_back(bootstrap: &str, topic: &str) -> Option<Vec<Seen>> {
     // Java's client prints its log among the records
     let mut records: Vec<Seen> = text.lines().filter_map(seen).collect();
     records.sort_by_key(|record| record.partition);
-    Some(records)
+    records
 }
 
-/// The committed records of a topic as kcat prints them in this format; none without kcat, which is said.
-pub fn kcat(bootstrap: &str, topic: &str, format: &str) -> Option<String> {
-    if !installed("kcat") {
-        eprintln!("SKIPPED: no kcat is here to read \"{topic}\" back");
-        return None;
-    }
+/// The committed records of a topic as kcat prints them in this format.
+pub fn kcat(bootstrap: &str, topic: &str, format: &str) -> String {
     let arguments = ["-b", bootstrap, "-C", "-q", "-e", "-o", "beginning", "-t", topic, "-f", format];
-    let output = Command::new("kcat").args(arguments).output().unwrap();
+    let output = Command::new("kcat").args(arguments).output().expect("kcat is installed");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Some(String::from_utf8(output.stdout).unwrap())
+    String::from_utf8(output.stdout).unwrap()
 }
 
-/// Sends `key<TAB>value` lines by Kafka's own console producer. False if there is no Java here, which is said.
-pub fn produce_by_java(bootstrap: &str, topic: &str, lines: &str) -> bool {
-    if !(installed("java") && installed("mvn")) {
-        eprintln!("SKIPPED: no Java client without java and mvn");
-        return false;
-    }
+/// Sends `key<TAB>value` lines by Kafka's own console producer.
+pub fn produce_by_java(bootstrap: &str, topic: &str, lines: &str) {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/kafka/kafka.sh");
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kafka-tools");
     let mut child = Command::new(script)
@@ -289,7 +270,6 @@ pub fn produce_by_java(bootstrap: &str, topic: &str, lines: &str) -> bool {
         .unwrap();
     std::io::Write::write_all(&mut child.stdin.take().unwrap(), lines.as_bytes()).unwrap();
     assert!(child.wait().unwrap().success(), "the console producer failed");
-    true
 }
 
 /// Reads a request or an answer of Kafka's protocol, with its length. None at the end of the connection.

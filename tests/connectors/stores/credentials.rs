@@ -22,8 +22,9 @@ fn run(table: &Definition, mock: &Web, variables: &[(&str, &str)], allowed: Opti
 }
 
 #[test]
+#[ignore = "needs S3"]
 fn credentials_come_only_from_where_the_table_and_the_server_allow() {
-    let Some(keyed) = server::s3().map(|directory| directory.files("json")) else { return };
+    let keyed = server::s3().files("json");
     keyed.write(7..8).unwrap();
     let mock = Web::start(|path| match path.ends_with("/role") {
         true => (
@@ -62,23 +63,16 @@ fn credentials_come_only_from_where_the_table_and_the_server_allow() {
         let table = Definition::default().files("json").with("path", path).with(option, &mock.address);
         check(&table, &[], None, "there are no credentials");
     }
-    if let Some(hdfs) = server::hdfs() {
-        check(
-            &hdfs.files("json"),
-            &[("HADOOP_TOKEN_FILE_LOCATION", "token")],
-            Some(&[]),
-            "--env HADOOP_TOKEN_FILE_LOCATION",
-        );
-    }
     assert_eq!(mock.take_asked(), [""; 0]);
     check(&instance, &[], Some(&["HIGHWATER_INSTANCE_CREDENTIALS"]), "row 7");
     assert!(mock.take_asked().iter().any(|path| path.ends_with("/role")));
 }
 
 #[test]
+#[ignore = "needs S3"]
 fn an_endpoint_with_tls_is_trusted_by_its_certificate() {
-    let (Some(directory), Some(server)) = (server::s3(), server::shared("s3")) else { return };
-    let table = directory.files("json").with("s3.endpoint", server.locations[1].trim_start_matches("https://"));
+    let server = server::shared("s3");
+    let table = server::s3().files("json").with("s3.endpoint", server.locations[1].trim_start_matches("https://"));
     let trusting = table.with("storage.ca-certificate", &format!("${{file:{}}}", server.locations[2]));
     trusting.write(0..3).unwrap();
     assert_ids(trusting.read(), 0..3);
@@ -86,8 +80,9 @@ fn an_endpoint_with_tls_is_trusted_by_its_certificate() {
 }
 
 #[test]
+#[ignore = "needs S3"]
 fn wrong_settings_are_refused_with_advice() {
-    let Some(table) = server::s3().map(|directory| directory.files("json")) else { return };
+    let table = server::s3().files("json");
     for (option, value, expected) in [
         ("s3.secret-key", "wrong", "check the credentials"),
         ("s3.access-key", "two\nlines", "the access key id has an invalid character"),
@@ -101,6 +96,22 @@ fn wrong_settings_are_refused_with_advice() {
     ] {
         assert_refused(table.with(option, value).read(), expected);
     }
-    let Some(hdfs) = server::hdfs() else { return };
-    assert_refused(hdfs.files("json").with("hdfs.user", "guest").write(0..1), "Permission denied: user=guest");
+}
+
+#[cfg(feature = "hdfs")]
+#[test]
+#[ignore = "needs HDFS"]
+fn hdfs_refuses_a_user_without_permission() {
+    let table = server::hdfs().files("json").with("hdfs.user", "guest");
+    assert_refused(table.write(0..1), "Permission denied: user=guest");
+}
+
+#[cfg(feature = "hdfs")]
+#[test]
+#[ignore = "needs HDFS"]
+fn a_hadoop_token_file_is_read_only_if_the_server_allows_it() {
+    let mock = Web::start(|_| (200, String::new()));
+    let said = run(&server::hdfs().files("json"), &mock, &[("HADOOP_TOKEN_FILE_LOCATION", "token")], Some(&[]));
+    assert!(said.contains("--env HADOOP_TOKEN_FILE_LOCATION"), "{said}");
+    assert_eq!(mock.take_asked(), [""; 0]);
 }

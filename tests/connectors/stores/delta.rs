@@ -51,7 +51,7 @@ fn protocol(reader: &[&str], writer: &[&str]) -> Value {
     json!({"protocol": {"minReaderVersion": 3, "minWriterVersion": 7, "readerFeatures": reader, "writerFeatures": writer}})
 }
 
-in_each_store!(keeps_the_contract, hdfs: #[ignore = "slow: make test-connectors"]);
+in_each_store!(keeps_the_contract, hdfs: #[ignore = "slow, needs HDFS"]);
 fn keeps_the_contract(directory: Definition) {
     publish::keeps_the_contract(directory.delta());
 }
@@ -177,7 +177,7 @@ fn a_damaged_table_is_an_error_that_names_the_file() {
 }
 
 #[test]
-#[ignore = "needs deltalake from PyPI: make test-connectors"]
+#[ignore = "slow, needs Python"]
 fn delta_rs_agrees_in_both_directions() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let venv = root.join("target/stores/deltalake");

@@ -79,8 +79,9 @@ fn a_large_file_goes_in_several_requests(directory: Definition) {
 }
 
 #[test]
+#[ignore = "needs S3"]
 fn few_of_many_splits_are_read_at_once() {
-    let Some(table) = server::s3().map(|directory| directory.files("json").with("split.bytes", "500")) else { return };
+    let table = server::s3().files("json").with("split.bytes", "500");
     table.write(0..700).unwrap();
     let source = table.source().unwrap();
     let starts: Vec<SplitStart> = source.splits(&context()).unwrap().iter().map(SplitStart::whole).collect();
@@ -101,8 +102,9 @@ fn few_of_many_splits_are_read_at_once() {
 }
 
 #[test]
+#[ignore = "needs S3"]
 fn parts_of_another_pipeline_are_refused_or_replaced() {
-    let Some(table) = server::s3().map(|directory| directory.files("json")) else { return };
+    let table = server::s3().files("json");
     table.write(0..5).unwrap();
     assert_refused(table.write(5..9), "set 'sink.overwrite'");
     assert_refused(table.publisher(1, 0), "set 'sink.overwrite'");
@@ -118,8 +120,9 @@ fn parts_of_another_pipeline_are_refused_or_replaced() {
 }
 
 #[test]
+#[ignore = "needs S3"]
 fn a_single_file_appears_when_the_input_has_ended() {
-    let Some(table) = server::s3().map(|directory| directory.files("parquet").below("one")) else { return };
+    let table = server::s3().files("parquet").below("one");
     for ended in [false, true] {
         assert_refused(table.read(), "no file matches");
         let mut publisher = table.publisher(1, 0).unwrap();
@@ -131,8 +134,9 @@ fn a_single_file_appears_when_the_input_has_ended() {
 }
 
 #[test]
+#[ignore = "needs S3"]
 fn a_table_in_flinks_words_has_inferred_columns_and_metadata() {
-    let Some(table) = server::s3().map(|directory| directory.files("json")) else { return };
+    let table = server::s3().files("json");
     table.below("a").write(6..8).unwrap();
     let path = table.0["path"].replace("s3:", "s3a:");
     let table = table

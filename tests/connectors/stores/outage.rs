@@ -75,15 +75,17 @@ fn is_waited_for(table: Definition, fault: fn(&Proxy) -> &AtomicBool) {
 }
 
 #[test]
+#[ignore = "needs S3"]
 fn files_wait_for_their_store() {
-    let Some(directory) = server::s3() else { return };
+    let directory = server::s3();
     is_waited_for(directory.files("json"), |proxy| &proxy.down);
 }
 
 #[cfg(feature = "delta")]
 #[test]
+#[ignore = "needs S3"]
 fn a_delta_commit_whose_answer_is_lost_is_not_repeated() {
-    let Some(directory) = server::s3() else { return };
+    let directory = server::s3();
     is_waited_for(directory.delta(), |proxy| &proxy.down_at_commit);
     assert_refused(directory.delta().with("versionAsOf", "2").read(), "version");
 }

@@ -22,7 +22,7 @@ fn run(example: &str, path: &str, directory: &Definition, kills: usize) {
     }
 }
 
-server::in_each_store!(files_of_a_killed_pipeline_are_those_of_a_local_one, hdfs: #[ignore = "slow: make test-connectors"]);
+server::in_each_store!(files_of_a_killed_pipeline_are_those_of_a_local_one, hdfs: #[ignore = "slow, needs HDFS"]);
 fn files_of_a_killed_pipeline_are_those_of_a_local_one(directory: Definition) {
     let written = |directory: Definition, kills| {
         run(include_str!("../../../pipelines/bucket.sql"), "s3://highwater/orders/", &directory, kills);
@@ -39,6 +39,7 @@ const DELTA: &str = include_str!("../../../pipelines/delta.sql");
 
 #[cfg(feature = "delta")]
 #[test]
+#[ignore = "needs S3"]
 fn the_delta_table_of_a_killed_pipeline_is_that_of_an_undisturbed_one() {
     let written = |directory: Definition, kills| {
         run(DELTA, "lake/revenue", &directory, kills);
@@ -48,14 +49,14 @@ fn the_delta_table_of_a_killed_pipeline_is_that_of_an_undisturbed_one() {
     let expected = written(server::local(&folder), 0);
     let orders = |line: &String| serde_json::from_str::<serde_json::Value>(line).unwrap()["orders"].as_i64().unwrap();
     assert_eq!(expected.iter().map(orders).sum::<i64>(), 20_000);
-    assert!(written(server::s3().unwrap_or_else(|| server::local(&folder)), 6) == expected);
+    assert!(written(server::s3(), 6) == expected);
     let plan = succeed(&mut highwater("explain", DELTA, folder.path()));
     assert!(plan.contains("commits with a txn marker"), "{plan}");
 }
 
 #[cfg(feature = "delta")]
 #[test]
-#[ignore = "takes as long as its faults: make test-connectors"]
+#[ignore = "slow"]
 fn verify_passes_from_delta_to_delta() {
     let folder = tempfile::tempdir().unwrap();
     let (from, to) = (server::local(&folder).delta(), server::local(&folder).delta());

@@ -37,7 +37,7 @@ impl Shard for StoreShard {
 
     fn publish_or_die(&self, last: u64, random: &mut StdRng) -> bool {
         let mut child = Command::new(std::env::current_exe().unwrap());
-        child.args(["--exact", "stores::publish::one_of_several_publishers_at_once_wins"]);
+        child.args(["--exact", "stores::publish::child", "--ignored"]);
         child.env(JOB, serde_json::to_string(&(&self.0, last)).unwrap()).env("HIGHWATER_FAIL", random_kill(random));
         let output = child.output().unwrap();
         assert!(output.status.success() || output.status.signal() == Some(9), "{output:?}");
@@ -104,12 +104,23 @@ pub fn race(table: Definition) {
     shard.check(16);
 }
 
-/// Also the entry of the processes that [`Shard::publish_or_die`] starts.
 #[test]
-fn one_of_several_publishers_at_once_wins() {
-    if let Ok(job) = std::env::var(JOB) {
-        let (table, last) = serde_json::from_str(&job).unwrap();
-        return StoreShard(table, 0).publish_to(last).unwrap();
-    }
-    [server::s3(), server::hdfs()].into_iter().flatten().for_each(|directory| race(directory.files("json")));
+#[ignore = "needs S3"]
+fn one_of_several_publishers_at_once_wins_in_s3() {
+    race(server::s3().files("json"));
+}
+
+#[cfg(feature = "hdfs")]
+#[test]
+#[ignore = "needs HDFS"]
+fn one_of_several_publishers_at_once_wins_in_hdfs() {
+    race(server::hdfs().files("json"));
+}
+
+#[test]
+#[ignore = "not a test: the process that `publish_or_die` starts"]
+fn child() {
+    let Ok(job) = std::env::var(JOB) else { return };
+    let (table, last) = serde_json::from_str(&job).unwrap();
+    StoreShard(table, 0).publish_to(last).unwrap();
 }

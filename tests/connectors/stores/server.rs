@@ -1,6 +1,4 @@
 //! Real stores, started by `tools/stores/store.sh`, shared by all tests and gone when the test process is.
-//!
-//! A test whose store cannot be had says so and passes, unless `HIGHWATER_REQUIRE_<KIND>` is set.
 
 use super::Definition;
 use std::io::{BufRead, BufReader};
@@ -14,17 +12,12 @@ pub struct Server {
     _script: Child,
 }
 
-pub fn shared(kind: &str) -> Option<&'static Server> {
+pub fn shared(kind: &str) -> &'static Server {
     static SERVERS: [OnceLock<Option<Server>>; 4] = [const { OnceLock::new() }; 4];
     let index = ["s3", "hdfs", "azure", "gs"].iter().position(|known| *known == kind).unwrap();
     // A start fails if another process takes one of its ports.
     let server = SERVERS[index].get_or_init(|| (0..3).find_map(|_| start(kind))).as_ref();
-    if server.is_none() {
-        let variable = format!("HIGHWATER_REQUIRE_{}", kind.to_uppercase());
-        assert!(std::env::var_os(&variable).is_none(), "{variable} is set, but the server does not start");
-        eprintln!("SKIPPED: `tools/stores/store.sh {kind}` does not start");
-    }
-    server
+    server.unwrap_or_else(|| panic!("`tools/stores/store.sh {kind}` does not start"))
 }
 
 fn start(kind: &str) -> Option<Server> {
@@ -42,29 +35,26 @@ fn new_directory(origin: &str) -> Definition {
 }
 
 /// A new directory in S3. The functions below give one in the other stores.
-pub fn s3() -> Option<Definition> {
-    let table = new_directory("s3://highwater").with("s3.endpoint", &shared("s3")?.locations[0]);
-    Some(table.with("s3.access-key", "key").with("s3.secret-key", "secret"))
+pub fn s3() -> Definition {
+    let table = new_directory("s3://highwater").with("s3.endpoint", &shared("s3").locations[0]);
+    table.with("s3.access-key", "key").with("s3.secret-key", "secret")
 }
 
-pub fn hdfs() -> Option<Definition> {
-    Some(new_directory(&cfg!(feature = "hdfs").then(|| shared("hdfs"))??.locations[0]))
+#[cfg(feature = "hdfs")]
+pub fn hdfs() -> Definition {
+    new_directory(&shared("hdfs").locations[0])
 }
 
-pub fn azure() -> Option<Definition> {
+pub fn azure() -> Definition {
     // from Azurite's manual
     let key = "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
     let table = new_directory("abfss://highwater@devstoreaccount1.localhost");
-    Some(table.with("azure.endpoint", &shared("azure")?.locations[0]).with("azure.account-key", key))
+    table.with("azure.endpoint", &shared("azure").locations[0]).with("azure.account-key", key)
 }
 
-pub fn google() -> Option<Definition> {
+pub fn google() -> Definition {
     let key = r#"{"disable_oauth": true, "client_email": "", "private_key": "", "private_key_id": ""}"#;
-    Some(
-        new_directory("gs://highwater")
-            .with("gs.endpoint", &shared("gs")?.locations[0])
-            .with("gs.service-account-key", key),
-    )
+    new_directory("gs://highwater").with("gs.endpoint", &shared("gs").locations[0]).with("gs.service-account-key", key)
 }
 
 pub fn local(folder: &tempfile::TempDir) -> Definition {
@@ -73,31 +63,36 @@ pub fn local(folder: &tempfile::TempDir) -> Definition {
 
 /// Runs `$test`, a function of a new directory, in each kind of store.
 macro_rules! in_each_store {
-    ($test:ident $(, hdfs: #[$attribute:meta])?) => {
+    ($test:ident) => {
+        $crate::stores::server::in_each_store!($test, hdfs: #[ignore = "needs HDFS"]);
+    };
+    ($test:ident, hdfs: #[$attribute:meta]) => {
         mod $test {
             use crate::stores::server;
 
             #[test]
+            #[ignore = "needs S3"]
             fn s3() {
-                server::s3().into_iter().for_each(super::$test);
+                super::$test(server::s3());
             }
 
+            #[cfg(feature = "hdfs")]
             #[test]
-            $(#[$attribute])?
+            #[$attribute]
             fn hdfs() {
-                server::hdfs().into_iter().for_each(super::$test);
+                super::$test(server::hdfs());
             }
 
             #[test]
-            #[ignore = "needs Azurite: make test-connectors"]
+            #[ignore = "slow, needs Azurite"]
             fn azure() {
-                server::azure().into_iter().for_each(super::$test);
+                super::$test(server::azure());
             }
 
             #[test]
-            #[ignore = "needs the stand-in for Google: make test-connectors"]
+            #[ignore = "slow, needs Python"]
             fn google() {
-                server::google().into_iter().for_each(super::$test);
+                super::$test(server::google());
             }
         }
     };

@@ -25,13 +25,13 @@ fn psql(url: &str, file: &str) -> String {
 }
 
 /// The address of the real database.
-fn oracle() -> Option<&'static str> {
+fn oracle() -> &'static str {
     static URL: OnceLock<String> = OnceLock::new();
-    let server = server::Server::shared()?;
-    Some(URL.get_or_init(|| {
+    let server = server::Server::shared();
+    URL.get_or_init(|| {
         assert_eq!(psql(&server.url, "oracle.sql"), "");
         server.database("shop").replace("postgres@", "highwater@")
-    }))
+    })
 }
 
 /// A value of any type, as the protocol carries it.
@@ -138,7 +138,7 @@ fn difference(ours: Result<Vec<String>, Error>, theirs: Result<Vec<String>, Erro
 }
 
 async fn check(files: &[&str]) {
-    let Some(oracle) = oracle() else { return };
+    let oracle = oracle();
     let (_shop, client) = Shop::start().await;
     let (ours, theirs) = (Side::new(client).await, Side::new(connect(oracle).await.unwrap()).await);
     let mut differences = Vec::new();
@@ -157,18 +157,21 @@ async fn check(files: &[&str]) {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn recorded_conversations_get_the_answers_of_postgresql() {
     check(&["psycopg.jsonl", "asyncpg.jsonl", "sqlalchemy.jsonl", "jdbc.jsonl"]).await;
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn queries_and_mistakes_get_the_answers_of_postgresql() {
     check(&["catalog.sql", "views.sql", "parameters.jsonl"]).await;
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn psql_prints_the_same_as_for_postgresql() {
-    let Some(oracle) = oracle() else { return };
+    let oracle = oracle();
     let (shop, _) = Shop::start().await;
     let printed = psql(&shop.url("shop"), "session.psql");
     assert!(printed.contains("numeric(38,9)"), "{printed}");
@@ -176,8 +179,9 @@ async fn psql_prints_the_same_as_for_postgresql() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn binary_parameters_of_all_types_come_back_unchanged() {
-    let Some(oracle) = oracle() else { return };
+    let oracle = oracle();
     let (_shop, client) = Shop::start().await;
     let all = "SELECT o.*, seen - '2000-01-01' FROM orders o";
     for row in connect(oracle).await.unwrap().query(all, &[]).await.unwrap() {
