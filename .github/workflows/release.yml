@@ -1,4 +1,4 @@
-# A tag such as v0.1.0 becomes a draft release with the archives of `make dist`, where `cargo binstall` looks for them.
+# A tag such as v0.1.0 becomes a draft release with the archives of `make dist`.
 name: release
 
 on:
