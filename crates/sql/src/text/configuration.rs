@@ -76,7 +76,7 @@ const KEYS: &[(&str, Key)] = &[
     ("pipeline.jars", Unused("connectors and formats are built in")),
     ("pipeline.classpaths", Unused("connectors and formats are built in")),
     ("execution.*", Unused(PLANNING)),
-    ("state.*", Unused("state is in memory, and in the checkpoints of `checkpoint_store`")),
+    ("state.*", Unused("state is in memory, and beyond `state_memory` on the local disk")),
     ("restart-strategy*", Unused("a pipeline with a `checkpoint_store` starts again by itself")),
     ("taskmanager.*", Unused(CLUSTER)),
     ("jobmanager.*", Unused(CLUSTER)),
