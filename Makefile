@@ -40,9 +40,9 @@ profiling: ## An optimized program with symbols, which is soon built again after
 test: ## Everything that CI runs
 	@tools/test.sh
 
-test-connectors: ## The connectors against all their servers, the heavy ones included
+test-connectors: ## The connectors against all their servers, the slow tests included
 	@tools/need.sh test
-	$(cargo) test --locked --test connectors -- --include-ignored
+	tools/cargo-test.sh --slow --locked --test connectors
 
 page: build ## Use the server's page in a real browser: needs Node.js and Chromium (CHROMIUM=its path)
 	cd tools/page && npm ci --silent && HIGHWATER=$(abspath $(debug)) node --test
@@ -52,8 +52,8 @@ api-fuzz: build ## Send generated requests to a server of its own: needs Schemat
 
 kills: ## Kill a server and its pipeline on a real Kafka for MINUTES=20, with SEED=n, and find each row once
 	@tools/need.sh kafka
-	$(if $(SEED),HIGHWATER_SEED=$(SEED)) HIGHWATER_KILL_SECONDS=$$((60 * $(or $(MINUTES),20))) HIGHWATER_REQUIRE_KAFKA=1 \
-	  $(cargo) test --locked --test program server::kills -- --nocapture
+	$(if $(SEED),HIGHWATER_SEED=$(SEED)) HIGHWATER_KILL_SECONDS=$$((60 * $(or $(MINUTES),20))) \
+	  $(cargo) test --locked --test program server::kills -- --include-ignored --nocapture
 
 trial: ## A cluster on network namespaces, as root: TRIAL=chaos, failover or restarts; SEED=n
 	@tools/need.sh test && tools/need.sh kafka
@@ -72,7 +72,7 @@ sim: ## More simulated runs than `make test` has: SEEDS=n of them, or SEED=n to 
 # the tests of views have a deadline for all their seeds together
 soak: ## The random tests with SEEDS=200 seeds each, of which `make test` takes a few
 	@tools/need.sh test
-	HIGHWATER_RUNS=$(or $(SEEDS),200) $(cargo) test --locked --test suite --test sim -- --skip views::
+	HIGHWATER_RUNS=$(or $(SEEDS),200) tools/cargo-test.sh --locked --test suite --test sim -- --skip views::
 
 fuzz: ## Feed a decoder until it fails or you stop it: make fuzz TARGET=log
 	@command -v cargo-fuzz >/dev/null || { echo "cargo-fuzz is missing: cargo install --locked cargo-fuzz" >&2; exit 1; }
