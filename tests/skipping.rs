@@ -56,7 +56,7 @@ impl Machine {
             .unwrap();
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         println!("{printed}");
-        let is_verdict = |line: &&str| line.contains(" ... ") || line.starts_with("--") || line.starts_with("tools/");
+        let is_verdict = |line: &&str| line.contains(" ... ") || line.starts_with("--  ") || line.starts_with("tools/");
         let mut lines: Vec<String> = printed.lines().filter(is_verdict).map(str::to_owned).collect();
         lines.sort();
         (output.status.success(), lines)
