@@ -260,12 +260,11 @@ mod postgres {
     use super::*;
 
     /// Starts a server of the test's own: its first table gets the OID that the release saw.
-    fn start(archive: &Archive) -> Option<Server> {
-        let server =
-            Server::start("postgres", "ls /usr/lib/postgresql/*/bin/initdb || command -v initdb", "start", &[])?;
+    fn start(archive: &Archive) -> Server {
+        let server = Server::start("postgres", "start", &[]);
         output_of(psql(&server).arg("-f").arg(archive.path("database.sql")));
         archive.set_address(&server.address);
-        Some(server)
+        server
     }
 
     fn psql(server: &Server) -> Command {
@@ -279,9 +278,10 @@ mod postgres {
     }
 
     #[test]
+    #[ignore = "needs PostgreSQL"]
     fn tables_get_each_row_once() {
         for archive in Archive::all("postgres") {
-            let Some(server) = start(&archive) else { return };
+            let server = start(&archive);
             archive.run_to_end("p.sql");
             assert_rows_except(&[], query(&server, "SELECT * FROM copies").lines());
             assert_rows_except(&DELETED, query(&server, "SELECT * FROM kept").lines());
@@ -290,9 +290,10 @@ mod postgres {
 
     /// The slot has a transaction before the cursor, the one that was read in part, and a later one.
     #[test]
+    #[ignore = "needs PostgreSQL"]
     fn changes_go_on_inside_a_transaction() {
         for archive in Archive::all("postgres_changes") {
-            let Some(server) = start(&archive) else { return };
+            let server = start(&archive);
             query(&server, "INSERT INTO events SELECT generate_series(41, 50000)");
             let old = archive.read("last_commit.txt");
             let new = query(&server, &archive.read("last_commit.sql"));
@@ -306,14 +307,12 @@ mod postgres {
 /// The server gets the id and the binary log of the one that the release read, so the cursor holds as it is.
 #[test]
 #[cfg(feature = "mysql")]
-#[ignore = "needs MySQL"]
+#[ignore = "slow, needs MySQL"]
 fn changes_of_mysql_go_on_in_its_binary_log() {
     use mysql::prelude::Queryable;
 
     for archive in Archive::all("mysql_changes") {
-        let Some(server) = Server::start("mysql", "command -v mysqld || command -v micromamba", "start", &[]) else {
-            return;
-        };
+        let server = Server::start("mysql", "start", &[]);
         let mut connection = mysql::Conn::new(server.address.as_str()).unwrap();
         connection.query_drop("CREATE DATABASE released").unwrap();
         connection.query_drop("CREATE TABLE released.events (id bigint)").unwrap();
@@ -329,12 +328,10 @@ fn changes_of_mysql_go_on_in_its_binary_log() {
 
 #[test]
 #[cfg(feature = "redis")]
+#[ignore = "needs Redis"]
 fn redis_gets_the_staged_writes_and_deletions() {
     for archive in Archive::all("redis") {
-        let Some(server) = Server::start("redis", "command -v redis-cli && command -v redis-check-rdb", "start", &[])
-        else {
-            return;
-        };
+        let server = Server::start("redis", "start", &[]);
         let send = |commands: &str| {
             fs::write(archive.path("input"), commands).unwrap();
             let input = File::open(archive.path("input")).unwrap();
@@ -354,14 +351,12 @@ fn redis_gets_the_staged_writes_and_deletions() {
 
 #[test]
 #[cfg(feature = "cassandra")]
-#[ignore = "needs Cassandra"]
+#[ignore = "slow, needs Cassandra"]
 fn cassandra_gets_the_staged_writes_and_deletions() {
     use scylla::client::session_builder::SessionBuilder;
 
     for archive in Archive::all("cassandra") {
-        let Some(server) = Server::start("cassandra", "command -v java && command -v mvn", "start", &[]) else {
-            return;
-        };
+        let server = Server::start("cassandra", "start", &[]);
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let builder = SessionBuilder::new().known_node(&server.address).user("cassandra", "cassandra");
         let session = runtime.block_on(builder.fetch_schema_metadata(false).build()).unwrap();
