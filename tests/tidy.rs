@@ -16,7 +16,7 @@ const CRATES: [(&str, &[&str]); 18] = [
     ("plan", &["connector"]),
     ("builtin", &["kafka", "files", "databases", "plan"]),
     ("functions", &["plan"]),
-    ("sql", &["functions", "operator"]),
+    ("sql", &["functions"]),
     ("operator", &["plan"]),
     ("checkpoint", &["plan"]),
     ("runtime", &["operator", "checkpoint"]),

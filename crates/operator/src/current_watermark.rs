@@ -3,42 +3,27 @@
 //! It is the same on all workers and for all rows of an epoch. The runtime restores it, so the operator has no state of its own.
 
 use arrow::array::{ArrayRef, TimestampMicrosecondArray};
-use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
-use highwater_core::batch::event_time_type;
+use arrow::datatypes::SchemaRef;
 use highwater_core::batch::{Batch, batch_of};
 use highwater_core::error::Result;
 use highwater_core::time::{Epoch, Watermark};
-use highwater_plan::operator::{CustomOperator, Operator, Output};
+use highwater_plan::operator::{Operator, Output};
 use std::sync::Arc;
 
-/// The definition of the step. Its last column is NULL until there is a watermark.
-pub struct CurrentWatermark;
-
-impl CustomOperator for CurrentWatermark {
-    fn name(&self) -> &str {
-        "current_watermark"
-    }
-
-    fn schema(&self, input: &SchemaRef) -> Result<SchemaRef> {
-        let watermark = Arc::new(Field::new("current watermark", event_time_type(), true));
-        Ok(Arc::new(Schema::new(input.fields().iter().cloned().chain([watermark]).collect::<Fields>())))
-    }
-
-    fn restores(&self) -> bool {
-        true
-    }
-
-    fn operator(&self, input: &SchemaRef) -> Result<Box<dyn Operator>> {
-        Ok(Box::new(AddWatermark { schema: self.schema(input)?, mark: Watermark::NONE }))
-    }
-}
-
-struct AddWatermark {
+/// The operator. Its last column is NULL until there is a watermark.
+pub struct CurrentWatermark {
     schema: SchemaRef,
     mark: Watermark,
 }
 
-impl Operator for AddWatermark {
+impl CurrentWatermark {
+    /// Makes the operator; `schema` has the columns of its output.
+    pub fn new(schema: SchemaRef) -> Self {
+        CurrentWatermark { schema, mark: Watermark::NONE }
+    }
+}
+
+impl Operator for CurrentWatermark {
     fn on_batch(&mut self, batch: Batch, out: &mut Output) -> Result<()> {
         let rows = batch.num_rows();
         let marks: ArrayRef = Arc::new(match self.mark.moment() {

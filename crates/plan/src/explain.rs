@@ -2,8 +2,9 @@
 
 use crate::{
     Action, Aggregation, AsOf, ChangeMode, CollectionInputStep, Emit, Grouping, Input, JoinScope, JoinStep, Lateness,
-    LookupStep, NetChangesStep, Plan, PresentEpochs, Ranking, ReduceStep, Reduction, Route, SinkStep, SortColumn,
-    Stage, Step, StepId, Tick, Transform, Ttl, describe_sessions, describe_windows, unbounded_source,
+    LookupStep, NetChangesStep, OverTimeStep, Past, Plan, PresentEpochs, Ranking, ReduceStep, Reduction, Route,
+    SinkStep, SortColumn, Stage, Step, StepId, Tick, Transform, Ttl, describe_sessions, describe_windows,
+    unbounded_source,
 };
 use arrow::datatypes::Schema;
 use highwater_connector::{Asking, Delivery, Gives};
@@ -139,6 +140,12 @@ impl Plan {
             Action::Match(spec) => vec![spec.to_string()],
             Action::Rank(ranking) => ranking_text(ranking, &step.schema),
             Action::Top(top) => first_text(&top.keys, &top.order, top.skip, Some(top.limit), &step.schema),
+            Action::Earliest(earliest) => {
+                first_text(&earliest.keys, &earliest.order, 0, Some(earliest.limit), &step.schema)
+            }
+            Action::OverTime(over) => over_time_text(over, &step.schema),
+            Action::Sort(order) => vec![format!("order by {}", sorts_text(order, &step.schema))],
+            Action::CurrentWatermark => vec!["adds the watermark of the previous epoch as a column".into()],
             Action::CollectionInput(input_spec) => retention_text(input_spec, &step.schema),
             Action::EmitAtEnd | Action::Consolidate => Vec::new(),
             Action::EmitOnClose(_) => vec!["rows that are there when their window closes".into()],
@@ -244,6 +251,9 @@ impl Plan {
                 (false, 1) => "by keys, 1 row of each".into(),
                 (false, kept) => format!("by keys, {kept} rows of each"),
             },
+            Action::Earliest(earliest) if earliest.keys.is_empty() => "a count of rows".into(),
+            Action::Earliest(_) => "by keys, a count of rows for each".into(),
+            Action::OverTime(over) => self.frames_text(id, over),
             Action::Join(join) => match join.scope {
                 JoinScope::InWindows(_) => format!("by watermark of {}", self.watermark_tables(id).join(", ")),
                 JoinScope::AsOf(_) => {
@@ -281,6 +291,26 @@ impl Plan {
             }
             _ => "none".into(),
         }
+    }
+
+    /// Bound on the rows that window functions over event time keep: those that wait for the watermark, and those in frames.
+    fn frames_text(&self, id: StepId, over: &OverTimeStep) -> String {
+        let waiting = self.window_bound(id);
+        let span = |micros: Micros| humantime::format_duration(Duration::from_micros(micros.unsigned_abs()));
+        let past = match over.past {
+            Past::Rows(0) => return waiting,
+            Past::Rows(1) => "the last row".to_owned(),
+            Past::Rows(rows) => format!("the last {rows} rows"),
+            // the planner adds a microsecond to the frame's interval
+            Past::Time(micros) => format!("the rows of the last {}", span(micros - 1)),
+            Past::Ttl(micros) => format!("the rows within a time to live of {}", span(micros)),
+            Past::All if unbounded_source(&self.steps, id).is_some() => {
+                return "unbounded: all rows of its input".into();
+            }
+            Past::All => return "by rows of its input".into(),
+        };
+        let of_keys = if over.keys.is_empty() { "" } else { " of each key" };
+        format!("{waiting}, and{of_keys} {past}")
     }
 
     /// Bound on the rows that are retained for collections.
@@ -464,6 +494,10 @@ fn kind(action: &Action) -> &'static str {
         Action::Match(_) => "match",
         Action::Rank(_) => "rank",
         Action::Top(_) => "top",
+        Action::Earliest(_) => "earliest",
+        Action::OverTime(_) => "over",
+        Action::Sort(_) => "sort",
+        Action::CurrentWatermark => "current watermark",
         Action::CollectionInput(_) => "keep",
         Action::Reduce(_) => "reduce",
         Action::EmitAtEnd | Action::EmitOnClose(_) => "settle",
@@ -601,6 +635,13 @@ fn first_text(keys: &[usize], order: &[SortColumn], skip: usize, limit: Option<u
     };
     let sorts = (!order.is_empty()).then(|| format!("order by {}", sorts_text(order, schema)));
     keys_text(keys, schema).into_iter().chain(sorts).chain([many]).collect()
+}
+
+fn over_time_text(over: &OverTimeStep, schema: &Schema) -> Vec<String> {
+    let mut lines: Vec<String> = keys_text(&over.keys, schema).into_iter().collect();
+    lines.push(format!("order by {}", sorts_text(&over.order, schema)));
+    lines.extend(over.calls.iter().map(ToString::to_string));
+    lines
 }
 
 fn ranking_text(ranking: &Ranking, schema: &Schema) -> Vec<String> {

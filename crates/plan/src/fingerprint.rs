@@ -4,11 +4,12 @@
 //! change.
 
 use crate::{
-    Action, Aggregation, CollectionInputStep, NetChangesStep, Plan, Reduction, Settings, Stage, Step, TopStep,
-    Transform,
+    Action, Aggregation, CollectionInputStep, EarliestStep, NetChangesStep, OverTimeStep, Past, Plan, Reduction,
+    Settings, Stage, Step, TopStep, Transform,
 };
 use highwater_connector::Gives;
 use std::fmt::{self, Write};
+use std::time::Duration;
 
 impl Plan {
     /// Hash of all that decides what the pipeline does and what its state looks like, as 32 bytes.
@@ -97,7 +98,15 @@ pub(crate) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
                 }
             }
         }
-        Action::Custom(operator) => writeln!(out, "  operator {:?}", operator.name()),
+        Action::Custom(operator) => operator_named(operator.name(), out),
+        Action::Earliest(earliest) => {
+            let EarliestStep { keys, order, limit } = earliest.as_ref();
+            operator_named(&format!("the first {limit} rows by processing time, by {keys:?} {order:?}"), out)
+        }
+        Action::OverTime(over) => over_time(over, out),
+        // without the order, so that any order can resume from a checkpoint: nothing is kept from one epoch to the next
+        Action::Sort(_) => operator_named("sort", out),
+        Action::CurrentWatermark => operator_named("current_watermark", out),
         Action::Match(spec) => writeln!(out, "  {spec:#}"),
         Action::Rank(ranking) => writeln!(out, "  {ranking:?}"),
         Action::Top(top) => {
@@ -144,6 +153,25 @@ pub(crate) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
             )
         }
     }
+}
+
+fn operator_named(name: &str, out: &mut impl Write) -> fmt::Result {
+    writeln!(out, "  operator {name:?}")
+}
+
+fn over_time(OverTimeStep { keys, order, calls, past }: &OverTimeStep, out: &mut impl Write) -> fmt::Result {
+    let calls: Vec<String> = calls.iter().map(ToString::to_string).collect();
+    let kept = match past {
+        Past::Rows(rows) => format!("{rows} past rows"),
+        Past::Time(span) | Past::Ttl(span) => {
+            format!("the past {}", humantime::format_duration(Duration::from_micros(span.unsigned_abs())))
+        }
+        Past::All => "all past rows".to_owned(),
+    };
+    operator_named(
+        &format!("over event time, by {keys:?} {order:?}: {}; keeps {kept} of each key", calls.join(", ")),
+        out,
+    )
 }
 
 fn stage(stage: &Stage, out: &mut impl Write) -> fmt::Result {

@@ -156,10 +156,15 @@ fn has_state(action: &Action) -> bool {
         | Action::Rank(_)
         | Action::Match(_)
         | Action::Top(_)
+        | Action::Earliest(_)
+        | Action::OverTime(_)
+        | Action::CurrentWatermark
         | Action::CollectionInput(_)
         | Action::Upsert { .. }
         | Action::EmitAtEnd
         | Action::EmitOnClose(_) => true,
+        // it keeps no rows, but stored checkpoints list it, and would not be accepted without `--allow-dropped-state`
+        Action::Sort(_) => true,
         _ => false,
     }
 }

@@ -5,6 +5,7 @@
 
 mod collections;
 mod connectors;
+mod earliest;
 mod explain;
 pub mod expr;
 mod fingerprint;
@@ -13,6 +14,7 @@ mod join;
 mod keys;
 mod matching;
 pub mod operator;
+mod over_time;
 mod panes;
 mod ranking;
 pub mod views;
@@ -21,11 +23,13 @@ pub use collections::{
     CollectionInputStep, PresentEpochs, ReduceStep, Reduction, Ttl, is_fully_recomputed, is_in_recursion, is_recomputed,
 };
 pub use connectors::{Connectors, NoConnectors};
+pub use earliest::EarliestStep;
 pub use highwater_core::batch::{WEIGHT, event_time_type, type_name};
 pub use identity::Identity;
 pub use join::{AsOf, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, LookupStep, WindowBounds};
 pub use keys::{keeps_keys, net_changes_for, retraction_origin};
 pub use matching::{End, Matching, Navigation, Reading, Skip, VARIABLES_MAX, Variable};
+pub use over_time::{OverTimeStep, Past};
 pub use panes::Span;
 pub use ranking::{Ranking, SortColumn, TopStep, compared};
 
@@ -205,6 +209,14 @@ pub enum Action {
     Match(Arc<Matching>),
     /// Keeps the first rows of each key over the whole input, which is partitioned by key and never retracts.
     Top(Arc<TopStep>),
+    /// Passes on the rows of each key that arrive first. The input is partitioned by key and never retracts.
+    Earliest(Arc<EarliestStep>),
+    /// Window functions in the order of event time. The input is partitioned by key and never retracts.
+    OverTime(Arc<OverTimeStep>),
+    /// Sorts the rows of each epoch, on one worker. Rows that are equal in these columns are ordered by all their columns.
+    Sort(Vec<SortColumn>),
+    /// Adds the watermark at the end of the previous epoch as the last column: NULL until there is one.
+    CurrentWatermark,
     /// Joins two inputs, which are partitioned alike.
     Join(Arc<JoinStep>),
     /// Lookup join: each row of the input with the rows that an external table returns for its key.

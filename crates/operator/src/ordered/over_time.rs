@@ -13,7 +13,7 @@ use crate::rows::segments::Segments;
 use crate::rows::waiting::Waiting;
 use arrow::array::{Array, ArrayRef};
 use arrow::compute::{concat, concat_batches};
-use arrow::datatypes::{FieldRef, Schema, SchemaRef};
+use arrow::datatypes::SchemaRef;
 use highwater_core::batch::changes::{added, negated, present_rows};
 use highwater_core::batch::coder::Coder;
 use highwater_core::batch::with_weight;
@@ -22,78 +22,19 @@ use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::expr::OverCall;
-use highwater_plan::operator::{CustomOperator, Operator, Output};
-use highwater_plan::{SortColumn, compared};
+use highwater_plan::operator::{Operator, Output};
+use highwater_plan::{OverTimeStep, Past, compared};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-/// The past rows of a key that the frames of later rows may contain.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Past {
-    /// The last n rows.
-    Rows(usize),
-    /// The rows whose event time is at most this much earlier, in microseconds.
-    Time(Micros),
-    /// All past rows.
-    All,
-}
+/// The least number of past rows that a `Vec` allocates room for.
+const VEC_CAPACITY_MIN: usize = 4;
 
-/// The operator's definition in a plan. Its output has the columns of its input and one for each function.
-pub struct OverTime {
-    /// The operator's name. It must differ wherever the definition does, since the plan's fingerprint has only the name.
-    pub name: String,
-    /// The columns of PARTITION BY.
-    pub keys: Vec<usize>,
-    /// The columns of ORDER BY, the event time first.
-    pub order: Vec<SortColumn>,
-    /// The functions.
-    pub calls: Vec<OverCall>,
-    /// The columns of their results.
-    pub results: Vec<FieldRef>,
-    /// The past rows that are kept for each key.
-    pub past: Past,
-}
-
-impl CustomOperator for OverTime {
-    fn name(&self) -> &str {
-        &self.name
-    }
-
-    fn schema(&self, input: &SchemaRef) -> Result<SchemaRef> {
-        let fields = input.fields().iter().chain(&self.results).cloned();
-        Ok(Arc::new(Schema::new(fields.collect::<Vec<_>>())))
-    }
-
-    fn restores(&self) -> bool {
-        true
-    }
-
-    fn operator(&self, input: &SchemaRef) -> Result<Box<dyn Operator>> {
-        Ok(Box::new(Running {
-            time: self.order[0].column,
-            calls: self.calls.clone(),
-            past: self.past,
-            schema: self.schema(input)?,
-            keys: Coder::new(input, self.keys.clone())?,
-            order: Coder::ordered(input, compared(&self.order, input.fields().len(), &self.keys))?,
-            changelog: ChangelogState::new(with_weight(input), self.keys.clone()),
-            waiting: Waiting::default(),
-            rows: Segments::default(),
-            known: HashMap::new(),
-            free: Vec::new(),
-            next: 0,
-            sweep_at: Micros::MIN,
-            mark: Watermark::NONE,
-            late_rows: 0,
-            input: Arc::clone(input),
-        }))
-    }
-}
-
-/// A past row: its time, and its number in [`Running::rows`].
+/// A past row: its time, and its number in [`OverTime::rows`].
 type Known = (Micros, u32);
 
-struct Running {
+/// The operator. Its output has the columns of its input and one for each function.
+pub struct OverTime {
     input: SchemaRef,
     schema: SchemaRef,
     /// The event-time column.
@@ -121,7 +62,29 @@ struct Running {
 /// The encoded key of some rows, and where they end.
 type KeyEnd = (Box<[u8]>, usize);
 
-impl Running {
+impl OverTime {
+    /// Makes the operator for rows with the columns of `input`; `schema` has those of its output.
+    pub fn new(spec: &OverTimeStep, input: SchemaRef, schema: SchemaRef) -> Result<Self> {
+        Ok(OverTime {
+            time: spec.time(),
+            calls: spec.calls.clone(),
+            past: spec.past,
+            schema,
+            keys: Coder::new(&input, spec.keys.clone())?,
+            order: Coder::ordered(&input, compared(&spec.order, input.fields().len(), &spec.keys))?,
+            changelog: ChangelogState::new(with_weight(&input), spec.keys.clone()),
+            waiting: Waiting::default(),
+            rows: Segments::default(),
+            known: HashMap::new(),
+            free: Vec::new(),
+            next: 0,
+            sweep_at: Micros::MIN,
+            mark: Watermark::NONE,
+            late_rows: 0,
+            input,
+        })
+    }
+
     /// Sorts `rows` by key and order. Returns them, and the end of each key's rows.
     fn sorted(&self, rows: &Batch) -> Result<(Batch, Vec<KeyEnd>)> {
         let (keys, order) = (self.keys.encode(rows)?, self.order.encode(rows)?);
@@ -176,7 +139,7 @@ impl Running {
         for (key, end) in ends {
             let most = match self.past {
                 Past::Rows(most) => most,
-                Past::Time(_) | Past::All => usize::MAX,
+                Past::Time(_) | Past::Ttl(_) | Past::All => usize::MAX,
             };
             let first = start.max(end.saturating_sub(most));
             dropped.extend(start as u32..first as u32);
@@ -226,7 +189,7 @@ impl Running {
 
     /// Removes the past rows whose time is too far behind for any frame.
     fn sweep(&mut self) -> Result<()> {
-        let Past::Time(span) = self.past else { return Ok(()) };
+        let (Past::Time(span) | Past::Ttl(span)) = self.past else { return Ok(()) };
         let mark = self.mark.micros();
         if self.mark == Watermark::END || mark < self.sweep_at {
             return Ok(());
@@ -242,7 +205,7 @@ impl Running {
     }
 }
 
-impl Operator for Running {
+impl Operator for OverTime {
     fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
         let times = event_times(batch.column(self.time))?;
         let mark = self.mark.micros();
@@ -307,6 +270,12 @@ impl Operator for Running {
     }
 
     fn state_bytes(&self) -> usize {
-        self.waiting.bytes() + self.rows.bytes() + self.known.len() * size_of::<(Box<[u8]>, Vec<Known>)>()
+        // one key stands for all, so that measuring does not walk over them
+        let key_bytes = self.known.keys().next().map_or(0, |key| key.len());
+        let past_rows = self.next as usize - self.free.len();
+        let index = self.known.capacity() * size_of::<(Box<[u8]>, Vec<Known>)>()
+            + self.known.len() * key_bytes
+            + past_rows.max(self.known.len() * VEC_CAPACITY_MIN) * size_of::<Known>();
+        self.waiting.bytes() + self.rows.bytes() + self.changelog.bytes() + index
     }
 }

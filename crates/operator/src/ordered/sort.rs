@@ -4,73 +4,53 @@
 //! worker.
 
 use crate::aggregate::windowed::push_sliced;
-use arrow::array::ArrayRef;
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
-use arrow::row::{RowConverter, SortField};
+use highwater_core::batch::coder::Coder;
 use highwater_core::batch::{Batch, from_arrow, take_rows};
 use highwater_core::error::Result;
 use highwater_core::time::{Epoch, Watermark};
-use highwater_plan::operator::{CustomOperator, Operator, Output};
+use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{SortColumn, compared};
-use std::sync::Arc;
 
-/// The operator's definition in a plan. Its output has the columns of its input.
+/// The operator. Its output has the columns of its input.
 pub struct Sort {
-    /// The sort order. Ties are broken by comparing all columns.
-    pub order: Vec<SortColumn>,
-}
-
-impl CustomOperator for Sort {
-    // the name leaves out the order, so that any order can resume from a checkpoint: nothing is kept from one epoch to the next
-    fn name(&self) -> &str {
-        "sort"
-    }
-
-    fn schema(&self, input: &SchemaRef) -> Result<SchemaRef> {
-        Ok(Arc::clone(input))
-    }
-
-    fn restores(&self) -> bool {
-        true
-    }
-
-    fn operator(&self, input: &SchemaRef) -> Result<Box<dyn Operator>> {
-        let compared = compared(&self.order, input.fields().len(), &[]);
-        let field = |(column, options): &(usize, _)| {
-            SortField::new_with_options(input.field(*column).data_type().clone(), *options)
-        };
-        let converter = RowConverter::new(compared.iter().map(field).collect()).map_err(from_arrow)?;
-        let columns = compared.into_iter().map(|(column, _)| column).collect();
-        Ok(Box::new(Sorting { schema: Arc::clone(input), columns, converter, rows: Vec::new() }))
-    }
-}
-
-struct Sorting {
     schema: SchemaRef,
-    /// Columns in the order in which they are compared.
-    columns: Vec<usize>,
-    converter: RowConverter,
+    order: Coder,
     /// Rows of the open epoch.
     rows: Vec<Batch>,
 }
 
-impl Operator for Sorting {
+impl Sort {
+    /// Makes the operator for rows with the columns of `schema`. Ties in `order` are broken by comparing all columns.
+    pub fn new(order: &[SortColumn], schema: SchemaRef) -> Result<Self> {
+        let order = Coder::ordered(&schema, compared(order, schema.fields().len(), &[]))?;
+        Ok(Sort { schema, order, rows: Vec::new() })
+    }
+
+    /// Takes the rows of the open epoch, sorted; None if there are none.
+    pub(crate) fn take_sorted(&mut self) -> Result<Option<Batch>> {
+        if self.rows.is_empty() {
+            return Ok(None);
+        }
+        let rows = concat_batches(&self.schema, &std::mem::take(&mut self.rows)).map_err(from_arrow)?;
+        let encoded = self.order.encode(&rows)?;
+        let mut places: Vec<u32> = (0..rows.num_rows() as u32).collect();
+        places.sort_unstable_by_key(|place| encoded.row(*place as usize));
+        take_rows(&rows, places).map(Some)
+    }
+}
+
+impl Operator for Sort {
     fn on_batch(&mut self, batch: Batch, _: &mut Output) -> Result<()> {
         self.rows.push(batch);
         Ok(())
     }
 
     fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
-        if self.rows.is_empty() {
-            return Ok(());
+        if let Some(rows) = self.take_sorted()? {
+            push_sliced(rows, out);
         }
-        let rows = concat_batches(&self.schema, &std::mem::take(&mut self.rows)).map_err(from_arrow)?;
-        let columns: Vec<ArrayRef> = self.columns.iter().map(|column| Arc::clone(rows.column(*column))).collect();
-        let compared = self.converter.convert_columns(&columns).map_err(from_arrow)?;
-        let mut places: Vec<u32> = (0..rows.num_rows() as u32).collect();
-        places.sort_unstable_by(|one, other| compared.row(*one as usize).cmp(&compared.row(*other as usize)));
-        push_sliced(take_rows(&rows, places)?, out);
         Ok(())
     }
 }

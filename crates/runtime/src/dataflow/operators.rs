@@ -16,12 +16,16 @@ use highwater_operator::changes::expire::Expire;
 use highwater_operator::changes::net_changes::NetChanges;
 use highwater_operator::changes::passing::Passing;
 use highwater_operator::changes::upsert::Upsert;
+use highwater_operator::current_watermark::CurrentWatermark;
 use highwater_operator::join::append_join::AppendJoin;
 use highwater_operator::join::as_of::TemporalJoin;
 use highwater_operator::join::bounded_join::BoundedJoin;
 use highwater_operator::join::window_join::Join;
+use highwater_operator::ordered::earliest::Earliest;
 use highwater_operator::ordered::match_recognize::MatchRecognize;
+use highwater_operator::ordered::over_time::OverTime;
 use highwater_operator::ordered::rank::Rank;
+use highwater_operator::ordered::sort::Sort;
 use highwater_operator::ordered::top::Top;
 use highwater_plan::operator::{MultiInputOperator, OneInput, Operator};
 use highwater_plan::{
@@ -85,6 +89,10 @@ pub fn operator_of(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Re
             let schema = input(0);
             one(Box::new(Top::new(Arc::clone(spec), Arc::clone(&schema), &step.schema)?), schema)
         }
+        Action::Earliest(spec) => one(Box::new(Earliest::new(spec, input(0), Arc::clone(&step.schema))?), input(0)),
+        Action::OverTime(spec) => one(Box::new(OverTime::new(spec, input(0), Arc::clone(&step.schema))?), input(0)),
+        Action::Sort(order) => one(Box::new(Sort::new(order, input(0))?), input(0)),
+        Action::CurrentWatermark => one(Box::new(CurrentWatermark::new(Arc::clone(&step.schema))), input(0)),
         Action::Join(spec) => {
             let inputs = [input(0), input(1)];
             let (spec, output, of_inputs) = (Arc::clone(spec), Arc::clone(&step.schema), inputs.clone());

@@ -75,7 +75,7 @@ fn deadlines(plan: &Plan, source: StepId) -> Vec<(StepId, Deadline)> {
                 _ => None,
             },
             Action::Rank(_) | Action::EmitOnClose(_) => assigned,
-            Action::Match(_) | Action::Custom(_) => Some(Deadline::After(1)),
+            Action::Match(_) | Action::OverTime(_) | Action::Custom(_) => Some(Deadline::After(1)),
             Action::CollectionInput(retention) => retention.ttl.map(|ttl| Deadline::After(ttl.admit)),
             _ => None,
         };

@@ -103,7 +103,7 @@ impl SpilledOperator {
 
     /// Takes over the `snapshot` of an operator in memory.
     pub fn take_over(&mut self, snapshot: Delta) -> Result<()> {
-        self.by_slices(snapshot, |spilled, slice, _| spilled.write(&slice, &[]))
+        self.by_slices(snapshot, |spilled, slice, _| spilled.write(&slice, &[], spilled.mark))
     }
 
     /// Emits the restored rows in `range` again, as [`MultiInputOperator::replay_restored`] does all.
@@ -151,11 +151,12 @@ impl SpilledOperator {
         Ok(operator)
     }
 
-    /// Appends the `state` of a slice to the open runs, in the place of the records that were `loaded` for it.
-    fn write(&mut self, state: &[Table], loaded: &[Records]) -> Result<()> {
+    /// Appends the `state` of a slice to the open runs, in the place of the records that were `loaded` for it. `mark` is the
+    /// watermark that the slice has reached.
+    fn write(&mut self, state: &[Table], loaded: &[Records], mark: Watermark) -> Result<()> {
         for table in state.iter().filter(|table| table.rows.num_rows() > 0) {
             self.table(Header::of(table))?;
-            self.timers.set(self.scheme.timers(table)?)?;
+            self.timers.set(self.scheme.timers(table, mark)?)?;
             self.due = self.due.into_iter().chain(self.scheme.all_due(table)?).min();
         }
         for (n, DiskTable { codec, tree }) in self.tables.iter_mut().enumerate() {
@@ -254,9 +255,9 @@ impl SpilledOperator {
 
     fn end_slice(&mut self, pass: &Pass, Slice { mut operator, loaded }: Slice) -> Result<()> {
         match pass.fired {
-            _ if self.writes_deltas(pass) => self.write(&operator.delta()?, &[]),
-            Some(_) => self.write(&operator.snapshot()?, &loaded),
-            None => self.write(&operator.snapshot()?, &[]),
+            _ if self.writes_deltas(pass) => self.write(&operator.delta()?, &[], pass.mark),
+            Some(_) => self.write(&operator.snapshot()?, &loaded, pass.mark),
+            None => self.write(&operator.snapshot()?, &[], pass.mark),
         }
     }
 
@@ -327,7 +328,7 @@ impl MultiInputOperator for SpilledOperator {
             operator.restore(slice)?;
             // later deltas may refer to what the checkpoint's watermark has closed
             operator.restored(Watermark::NONE)?;
-            spilled.write(&operator.snapshot()?, &loaded)
+            spilled.write(&operator.snapshot()?, &loaded, Watermark::NONE)
         })
     }
 

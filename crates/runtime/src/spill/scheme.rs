@@ -16,15 +16,15 @@ use highwater_operator::aggregate::session;
 use highwater_operator::join::{as_of, bounded_join, window_join};
 use highwater_plan::operator::MultiInputOperator;
 use highwater_plan::{
-    Action, Aggregation, CollectionInputStep, Grouping, JoinScope, Plan, PresentEpochs, Route, StepId, Ttl,
+    Action, Aggregation, CollectionInputStep, Grouping, JoinScope, Past, Plan, PresentEpochs, Route, StepId, Ttl,
 };
 use std::sync::Arc;
 
 /// The way in which an operator uses its state.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// A row reads the state of its key, and replaces it. So does the watermark when it reaches a time in the table and column `timer`.
-    Keyed { timer: Option<(&'static str, usize)> },
+    /// A row reads the state of its key, and replaces it. So does the watermark when it reaches the key's `timer`.
+    Keyed { timer: Option<Timer> },
     /// Rows add to the state without reading it; all of it is read when a window closes. `ends` has the column with the window's end in
     /// the table of each input. Without it, the one window closes at the end of the input.
     Windows { ends: Option<[usize; 2]> },
@@ -34,6 +34,16 @@ pub enum Access {
     Join,
     /// A join with input `table`, which ends. Until then rows are only added; then all are read, and later rows read the table's.
     TableJoin { table: usize },
+}
+
+/// The times at which the watermark makes a key due.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Timer {
+    /// The times in this table and column.
+    Column(&'static str, usize),
+    /// The time of each row, in column `time`, until the watermark has passed it. From then on the time at which the row leaves all frames,
+    /// if they reach back by `span`.
+    Frames { time: usize, span: Option<Micros> },
 }
 
 /// The keys of an input's rows.
@@ -121,14 +131,21 @@ impl Scheme {
         }
     }
 
-    /// The event-time timers of the rows in `table`, as `(key's token, time)`.
-    pub fn timers(&self, table: &Table) -> Result<Vec<(Token, Micros)>> {
+    /// The event-time timers of the rows in `table`, as `(key's token, time)`. `mark` is the watermark that their operator has reached.
+    pub fn timers(&self, table: &Table, mark: Watermark) -> Result<Vec<(Token, Micros)>> {
         let timers = |column: usize, delay: Micros| -> Result<Vec<_>> {
             let (tokens, times) = (self.tokens(&table.rows, &table.keys)?, event_times(table.rows.column(column))?);
             Ok(tokens.into_iter().zip(times.iter().map(|time| time.saturating_add(delay))).collect())
         };
         match self.access {
-            Access::Keyed { timer: Some((name, column)) } if name == table.name => timers(column, 0),
+            Access::Keyed { timer: Some(Timer::Column(name, column)) } if name == table.name => timers(column, 0),
+            Access::Keyed { timer: Some(Timer::Frames { time, span }) } => {
+                let next = |(token, time): (Token, Micros)| {
+                    let delay = if time >= mark.micros() { 0 } else { span? };
+                    Some((token, time.saturating_add(delay)))
+                };
+                Ok(timers(time, 0)?.into_iter().filter_map(next).collect())
+            }
             Access::Changelog { ttl: Some(ttl) } => {
                 let all = timers(ttl.time, ttl.keep)?.into_iter().zip(weights(&table.rows));
                 Ok(all.filter(|(_, weight)| **weight > 0).map(|(timer, _)| timer).collect())
@@ -158,17 +175,26 @@ fn access(action: &Action) -> Option<Access> {
     Some(match action {
         Action::Aggregate(spec) => match spec.grouping {
             Grouping::Updating => Access::Keyed { timer: None },
-            Grouping::Session { .. } => Access::Keyed { timer: Some((session::TABLE, END_OF_PARTIALS)) },
+            Grouping::Session { .. } => Access::Keyed { timer: Some(Timer::Column(session::TABLE, END_OF_PARTIALS)) },
             Grouping::Windowed { .. } | Grouping::Attached { .. } => windows(END_OF_PARTIALS),
             Grouping::Final => Access::Windows { ends: None },
         },
         Action::Join(spec) => match spec.scope {
             JoinScope::InWindows(bounds) => Access::Windows { ends: Some(bounds.map(|bounds| bounds.end)) },
-            JoinScope::AsOf(times) => Access::Keyed { timer: Some((as_of::WAITING, times.times[0])) },
+            JoinScope::AsOf(times) => Access::Keyed { timer: Some(Timer::Column(as_of::WAITING, times.times[0])) },
             JoinScope::Always => Access::Join,
             JoinScope::WithTable { table } => Access::TableJoin { table },
         },
-        Action::Top(_) | Action::Upsert { .. } => Access::Keyed { timer: None },
+        Action::Top(_) | Action::Earliest(_) | Action::Upsert { .. } => Access::Keyed { timer: None },
+        Action::OverTime(spec) => {
+            let span = match spec.past {
+                Past::Rows(_) | Past::All => None,
+                Past::Time(span) => Some(span),
+                // expired rows count until the operator's next sweep, and operators for slices would sweep at other times
+                Past::Ttl(_) => return None,
+            };
+            Access::Keyed { timer: Some(Timer::Frames { time: spec.time(), span }) }
+        }
         Action::Rank(spec) => windows(spec.end),
         Action::EmitOnClose(bounds) => windows(bounds.end),
         Action::EmitAtEnd => Access::Windows { ends: None },

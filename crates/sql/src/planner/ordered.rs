@@ -13,11 +13,9 @@ use datafusion_expr::expr::Sort;
 use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::{Expr as Logical, ExprSchemable};
 use highwater_core::error::{Error, Result};
-use highwater_operator::ordered::over_time::Past;
-use highwater_operator::ordered::sort::Sort as Sorting;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::expr::tree::Tree;
-use highwater_plan::{Action, Emit, Input, Reduction, Route, SortColumn};
+use highwater_plan::{Action, Emit, Input, Past, Reduction, Route, SortColumn};
 use sqlparser::tokenizer::Location;
 use std::sync::Arc;
 
@@ -47,8 +45,7 @@ impl Planner<'_> {
         }
         let (columns, rows) = (std::mem::take(&mut stream.columns), Arc::clone(&stream.rows));
         let input = Input { from: stream.base, route: Route::Single };
-        let action = Action::Custom(Arc::new(Sorting { order }));
-        let base = self.step("in order".into(), action, vec![input], Arc::clone(&rows), Emit::Final);
+        let base = self.step("in order".into(), Action::Sort(order), vec![input], Arc::clone(&rows), Emit::Final);
         *stream = Stream::of_step(base, rows, Emit::Final);
         stream.columns = columns;
     }

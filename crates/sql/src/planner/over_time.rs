@@ -9,10 +9,10 @@ use datafusion_common::ScalarValue;
 use datafusion_expr::expr::WindowFunction;
 use datafusion_expr::{Expr as Logical, WindowFrameBound, WindowFrameUnits};
 use highwater_core::error::Result;
-use highwater_operator::ordered::earliest::Earliest;
-use highwater_operator::ordered::over_time::{OverTime, Past};
 use highwater_plan::expr::OverCall;
-use highwater_plan::{Action, Emit, Input, Route, SortColumn, StepId, unbounded_source};
+use highwater_plan::{
+    Action, EarliestStep, Emit, Input, OverTimeStep, Past, Route, SortColumn, StepId, unbounded_source,
+};
 use std::sync::Arc;
 
 /// Functions that read rows after the current one, whatever their frame.
@@ -31,7 +31,7 @@ impl Planner<'_> {
             return Some(past);
         }
         match stream.retention {
-            Some(Retention::For(keep)) => Some(Past::Time(keep)),
+            Some(Retention::For(keep)) => Some(Past::Ttl(keep)),
             _ => None,
         }
     }
@@ -46,24 +46,10 @@ impl Planner<'_> {
         fields: &[FieldRef],
     ) -> Result<Stream> {
         let width = stream.rows.fields().len();
-        let labels: Vec<String> = calls.iter().map(ToString::to_string).collect();
-        let kept = match past {
-            Past::Rows(rows) => format!("{rows} past rows of each key"),
-            Past::Time(span) => format!("the past {} of each key", humantime::format_duration(duration(span))),
-            Past::All => "all past rows of each key".to_owned(),
-        };
-        let definition = OverTime {
-            name: format!("over event time, by {keys:?} {order:?}: {}; keeps {kept}", labels.join(", ")),
-            results: fields[width..].to_vec(),
-            past,
-            order,
-            calls,
-            keys,
-        };
-        let route = if definition.keys.is_empty() { Route::Single } else { Route::Key(definition.keys.clone()) };
+        let route = if keys.is_empty() { Route::Single } else { Route::Key(keys.clone()) };
         let input = Input { from: stream.base, route };
         let rows = Arc::new(Schema::new(fields.to_vec()));
-        let action = Action::Custom(Arc::new(definition));
+        let action = Action::OverTime(Arc::new(OverTimeStep { keys, order, calls, past }));
         let base = self.step(name, action, vec![input], Arc::clone(&rows), Emit::Append);
         let mut made = Stream::of_step(base, Arc::clone(&rows), Emit::Append);
         made.keep_time(&stream);
@@ -113,15 +99,10 @@ impl Planner<'_> {
         fields: &[FieldRef],
     ) -> Stream {
         let route = if keys.is_empty() { Route::Single } else { Route::Key(keys.clone()) };
-        let definition = Earliest {
-            name: format!("the first {limit} rows by processing time, by {keys:?} {order:?}"),
-            keys,
-            order,
-            limit: limit as u64,
-        };
+        let action = Action::Earliest(Arc::new(EarliestStep { keys, order, limit }));
         let (width, rows) = (stream.rows.fields().len(), Arc::new(Schema::new(fields.to_vec())));
         let input = Input { from: stream.base, route };
-        let base = self.step(name, Action::Custom(Arc::new(definition)), vec![input], Arc::clone(&rows), Emit::Append);
+        let base = self.step(name, action, vec![input], Arc::clone(&rows), Emit::Append);
         let mut made = Stream::of_step(base, Arc::clone(&rows), Emit::Append);
         made.keep_time(&stream);
         made.retention = stream.retention;
@@ -137,10 +118,6 @@ impl Stream {
         let is_time = |column: usize| matches!(self.roles[column], Role::Time | Role::Window(_, Bound::Time));
         order.first().is_some_and(|sort| is_time(sort.column) && !sort.descending)
     }
-}
-
-fn duration(span: i64) -> std::time::Duration {
-    std::time::Duration::from_micros(span.unsigned_abs())
 }
 
 /// The past rows that a function needs. None if it reads rows after the current one.

@@ -7,16 +7,15 @@ use super::Planner;
 use super::stream::{Bound, Place, Role, Stream};
 use super::windows::assign_windows;
 use crate::names::errors::to_datafusion;
+use arrow::datatypes::{Field, Fields, Schema};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema};
 use datafusion_expr::{Expr as Logical, ExprSchemable};
 use highwater_core::error::{Error, Result};
 use highwater_functions::volatile::{over_changelog, random_function, watermark_argument};
-use highwater_operator::current_watermark::CurrentWatermark;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::expr::tree::Tree;
-use highwater_plan::operator::CustomOperator;
-use highwater_plan::{Action, Emit, Input, Route};
+use highwater_plan::{Action, Emit, Input, Route, event_time_type};
 use std::sync::Arc;
 
 impl Planner<'_> {
@@ -63,9 +62,11 @@ impl Planner<'_> {
     fn watermark_step(&mut self, stream: &mut Stream) -> Result<DFSchema> {
         self.materialize(stream)?;
         let width = stream.rows.fields().len();
-        stream.rows = CurrentWatermark.schema(&stream.rows)?;
+        let watermark = Arc::new(Field::new("current watermark", event_time_type(), true));
+        let fields: Fields = stream.rows.fields().iter().cloned().chain([watermark]).collect();
+        stream.rows = Arc::new(Schema::new(fields));
         let input = Input { from: stream.base, route: Route::Forward };
-        let action = Action::Custom(Arc::new(CurrentWatermark));
+        let action = Action::CurrentWatermark;
         stream.base = self.step("current watermark".into(), action, vec![input], Arc::clone(&stream.rows), stream.emit);
         stream.roles.push(Role::None);
         stream.columns.push(Place::Row(width));

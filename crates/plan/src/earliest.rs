@@ -1,0 +1,16 @@
+//! Deduplication by processing time: `row_number() OVER (PARTITION BY key ORDER BY PROCTIME()) <= n`.
+
+use crate::SortColumn;
+
+/// The rows of each key that arrive first. Later rows cannot displace them, so the output is append-only.
+///
+/// Columns are indexes into the input. All of them stay, and the row's number is added as the last one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EarliestStep {
+    /// The columns of PARTITION BY. If empty, all rows have the same key.
+    pub keys: Vec<usize>,
+    /// The sort order within an epoch. Rows that are equal in it are ordered by all their columns.
+    pub order: Vec<SortColumn>,
+    /// Row limit for each key.
+    pub limit: usize,
+}
