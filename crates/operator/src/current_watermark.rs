@@ -6,6 +6,7 @@ use arrow::array::{ArrayRef, TimestampMicrosecondArray};
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::{Batch, batch_of};
 use highwater_core::error::Result;
+use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::operator::{Operator, Output};
 use std::sync::Arc;
@@ -42,5 +43,9 @@ impl Operator for CurrentWatermark {
     fn restored(&mut self, mark: Watermark) -> Result<()> {
         self.mark = mark;
         Ok(())
+    }
+
+    fn snapshot(&mut self) -> Result<Delta> {
+        Ok(Delta::default())
     }
 }

@@ -4,12 +4,15 @@
 //! from a `Vec` and a crash can be replayed. What an operator emits for an epoch does not depend on the order of the rows in it.
 
 mod custom;
+mod defaults;
 
 pub use custom::CustomOperator;
+#[doc(hidden)]
+pub use defaults::if_implemented;
 
 use highwater_core::batch::Batch;
 use highwater_core::batch::selected::Selected;
-use highwater_core::error::Result;
+use highwater_core::error::{Error, Result};
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};
 
@@ -40,13 +43,19 @@ pub trait Operator: Send {
     /// Returns the changes of the state since the last call, or since the operator began. All deltas together are its state, except for the
     /// watermark. Called between two epochs. An operator that keeps nothing from one epoch to the next returns an empty delta.
     fn delta(&mut self) -> Result<Delta> {
+        defaults::note_call();
         Ok(Delta::default())
     }
 
     /// Restores a delta, or the rows of its tables whose keys this worker owns. Called before the first batch, with the deltas in their
-    /// order.
-    fn restore(&mut self, _saved: Delta) -> Result<()> {
-        Ok(())
+    /// order. The default refuses a delta that has tables.
+    fn restore(&mut self, saved: Delta) -> Result<()> {
+        defaults::note_call();
+        if saved.is_empty() {
+            return Ok(());
+        }
+        Err(Error::invalid("the checkpoint has state of the operator, but it does not implement `restore`")
+            .help("implement `Operator::restore`"))
     }
 
     /// Ends the restore, with the watermark at the end of the last restored epoch. Windows that it has closed are removed.
@@ -63,6 +72,8 @@ pub trait Operator: Send {
 
     /// Returns a snapshot: the whole state as one delta. Called once, after [`Operator::restored`]; the operator is not used afterwards. On
     /// built-in operators whose state can be spilled it is also called between two epochs.
+    ///
+    /// The default fails. Checkpoints then keep all deltas of the operator instead of a snapshot.
     fn snapshot(&mut self) -> Result<Delta> {
         #[expect(deprecated, reason = "operators that implement the former name keep working")]
         self.whole()
@@ -82,7 +93,8 @@ pub trait Operator: Send {
     /// Former name of [`Operator::snapshot`].
     #[deprecated(note = "renamed to `snapshot`")]
     fn whole(&mut self) -> Result<Delta> {
-        Ok(Delta::default())
+        defaults::note_call();
+        Err(Error::invalid("the operator does not implement `snapshot`"))
     }
 }
 

@@ -1,6 +1,8 @@
 //! Checkpoints in the dataflow: steps give their deltas, workers write them, worker 0 commits them, and a new generation restores them.
 
 pub(crate) mod committer;
+pub(crate) mod custom_state;
+mod joined_deltas;
 pub(crate) mod restore;
 pub(crate) mod restore_point;
 pub(crate) mod startup;

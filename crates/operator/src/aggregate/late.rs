@@ -62,6 +62,10 @@ impl Operator for LateRows {
         self.mark = mark;
         Ok(())
     }
+
+    fn snapshot(&mut self) -> Result<Delta> {
+        Ok(Delta::default())
+    }
 }
 
 /// The operator for sessions.

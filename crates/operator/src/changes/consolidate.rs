@@ -8,6 +8,7 @@ use highwater_core::batch::Batch;
 use highwater_core::batch::changes::{consolidated, with_unit_weights};
 use highwater_core::batch::with_weight;
 use highwater_core::error::Result;
+use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::operator::{Operator, Output};
 
@@ -37,5 +38,9 @@ impl Operator for Consolidate {
             push_sliced(with_unit_weights(consolidated(&changes, &self.schema)?)?, out);
         }
         Ok(())
+    }
+
+    fn snapshot(&mut self) -> Result<Delta> {
+        Ok(Delta::default())
     }
 }

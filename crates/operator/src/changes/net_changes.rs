@@ -11,6 +11,7 @@ use arrow::row::{RowConverter, SortField};
 use highwater_core::batch::with_weight;
 use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow};
 use highwater_core::error::Result;
+use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{ChangeMode, NetChangesStep};
@@ -123,5 +124,9 @@ impl Operator for NetChanges {
             from = end;
         }
         Ok(())
+    }
+
+    fn snapshot(&mut self) -> Result<Delta> {
+        Ok(Delta::default())
     }
 }

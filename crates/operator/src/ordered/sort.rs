@@ -9,6 +9,7 @@ use arrow::datatypes::SchemaRef;
 use highwater_core::batch::coder::Coder;
 use highwater_core::batch::{Batch, from_arrow, take_rows};
 use highwater_core::error::Result;
+use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{SortColumn, compared};
@@ -52,5 +53,9 @@ impl Operator for Sort {
             push_sliced(rows, out);
         }
         Ok(())
+    }
+
+    fn snapshot(&mut self) -> Result<Delta> {
+        Ok(Delta::default())
     }
 }

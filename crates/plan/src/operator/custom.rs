@@ -22,7 +22,8 @@ pub trait CustomOperator: Send + Sync {
     fn schema(&self, input: &SchemaRef) -> Result<SchemaRef>;
 
     /// True if its operators have no state, or return all of it from [`Operator::delta`] and rebuild it in [`Operator::restore`].
-    /// Otherwise a pipeline with checkpoints refuses the operator, because a restart would lose its state.
+    /// Otherwise a pipeline with checkpoints refuses the operator, because a restart would lose its state. [`Operator::snapshot`] is
+    /// optional.
     fn restores(&self) -> bool {
         false
     }

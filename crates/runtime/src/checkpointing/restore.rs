@@ -1,6 +1,8 @@
 //! Reads the deltas of a checkpoint into operators, one object at a time: to begin a run, and to fold deltas into bases.
 
 use super::restore_point::{Beginning, Checkpoints};
+use crate::checkpointing::custom_state::{check_divisible, is_partitioned_custom};
+use crate::checkpointing::joined_deltas::{is_joined, join_deltas, split_deltas};
 use crate::dataflow::local::Local;
 use crate::dataflow::operators::operator_of;
 use crate::spill::operator_state::OperatorState;
@@ -12,10 +14,12 @@ use highwater_core::error::{Error, Result};
 use highwater_core::state::{Delta, groups_of};
 use highwater_core::time::{Epoch, Watermark};
 use highwater_operator::changes::upsert;
+use highwater_plan::operator::if_implemented;
 use highwater_plan::{Action, Input, Plan, Route, StepId};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
+use tracing::warn;
 
 /// A fold takes about this many times the size of its objects in memory.
 const FOLD_MEMORY_FACTOR: u64 = 16;
@@ -73,9 +77,28 @@ impl Deltas<'_> {
     /// Calls `restore` with each step's deltas for the key groups `own`, in order.
     fn read(&self, own: &Range<usize>, restore: &mut dyn FnMut(StepId, Delta) -> Result<()>) -> Result<()> {
         for (object, parts) in parts_of(self.objects, own) {
-            self.of_object(object, &parts)?.into_iter().try_for_each(|(id, delta)| restore(id, delta))?;
+            for (id, stored) in self.of_object(object, &parts)? {
+                split_deltas(stored)?.into_iter().try_for_each(|delta| restore(id, delta))?;
+            }
         }
         Ok(())
+    }
+
+    /// The joined deltas of step `id`, whose operator has no snapshot, in the key `groups`. `mark` is its watermark.
+    fn read_joined(&self, id: StepId, groups: &Range<usize>, mark: Watermark) -> Result<Delta> {
+        let mut deltas = Vec::new();
+        self.read(groups, &mut |of, delta| {
+            deltas.extend((of == id).then_some(delta));
+            Ok(())
+        })?;
+        let joined = join_deltas(deltas, mark)?;
+        let step = &self.plan.steps[id].name;
+        let state = self.checkpoints.beginning.state_name(step);
+        let mut sections = self.objects.iter().flat_map(|object| &object.sections);
+        if !joined.is_empty() && !sections.any(|section| section.step == state && is_joined(&section.table)) {
+            warn!(step, "the operator does not implement `snapshot`, so checkpoints keep all of its deltas, and grow");
+        }
+        Ok(joined)
     }
 
     fn of_object(&self, object: &ObjectRef, parts: &[Range<usize>]) -> Result<BTreeMap<StepId, Delta>> {
@@ -96,9 +119,14 @@ impl Deltas<'_> {
             if self.plan.steps[id].inputs.iter().all(|input| input.route == Route::Single) {
                 table.keys.clear();
             }
+            let written = object.groups.0..object.groups.1;
+            let is_custom = is_partitioned_custom(&self.plan.steps[id]);
             for groups in visible(&state) {
-                // an object has only rows of its own key groups
-                let is_whole = !table.keys.is_empty() && groups == (object.groups.0..object.groups.1);
+                // an object has only rows of its own key groups, even if a program's operator does not name their key columns
+                let is_whole = groups == written && (is_custom || !table.keys.is_empty());
+                if is_custom && !is_whole {
+                    check_divisible(&self.plan.steps[id], &table, &written)?;
+                }
                 let share = if is_whole { table.clone() } else { table.share(&groups)? };
                 deltas.entry(id).or_default().extend(Some(share).filter(|share| share.rows.num_rows() > 0));
             }
@@ -148,7 +176,7 @@ impl FoldJob {
         own.clone().step_by(width).enumerate().map(base).collect()
     }
 
-    /// The snapshots of all steps in the key `groups`.
+    /// The snapshots of all steps in the key `groups`, or the joined deltas of a step that has none.
     fn sections(&self, deltas: &Deltas, groups: &Range<usize>, worker: usize, workers: usize) -> Result<Vec<Section>> {
         let (plan, beginning) = (deltas.plan, &deltas.checkpoints.beginning);
         let within = |id: StepId| move |error: Error| error.within(format!("step \"{}\"", plan.steps[id].name));
@@ -165,9 +193,11 @@ impl FoldJob {
             let (Some(mut operator), name) = (operator, &plan.steps[id].name) else { continue };
             let mark =
                 self.marks.iter().find(|(of, _)| *of == id).map_or_else(|| beginning.mark_of(name), |(_, mark)| *mark);
-            let snapshot =
-                operator.operator.restored(mark).and_then(|()| operator.operator.snapshot()).map_err(within(id))?;
-            let tables = snapshot.into_iter().filter(|table| table.rows.num_rows() > 0);
+            operator.operator.restored(mark).map_err(within(id))?;
+            let snapshot = if_implemented(|| operator.operator.snapshot());
+            drop(operator);
+            let base = snapshot.unwrap_or_else(|| deltas.read_joined(id, groups, mark)).map_err(within(id))?;
+            let tables = base.into_iter().filter(|table| table.rows.num_rows() > 0);
             sections.extend(tables.map(|table| Section::State { step: beginning.state_name(name).to_owned(), table }));
         }
         Ok(sections)

@@ -9,6 +9,7 @@
 use super::restore_point::{Beginning, Checkpoints, skips, state_names};
 use super::step_checkpoint::Staged;
 use super::upgrade::{Comparison, unpublished};
+use crate::checkpointing::custom_state;
 use crate::dataflow::local::Local;
 use crate::process::spawn::start_ticks;
 use crate::sink::publisher::{Refusals, publish_staged};
@@ -151,7 +152,7 @@ pub fn agree(
 /// Chooses the checkpoint to begin from, and appends the `Start` record that makes this generation the newest.
 fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOptions) -> Result<Beginning> {
     let (plan, context) = (local.plan.as_ref(), &local.context);
-    refuse_unrestorable(plan)?;
+    custom_state::check_plan(plan)?;
     let within = |error: Error| error.within(format!("checkpoint store {}", store.location()));
     let mut log = Log::read(store).map_err(within)?;
     log.ordered_by(start_options.order.clone());
@@ -300,20 +301,6 @@ pub fn record_end(checkpoints: &Checkpoints, ended: bool) -> Result<()> {
 
 /// The `how` of a [`Record::Stop`] after the end of the input.
 const FINISHED: &str = "finished";
-
-/// Refuses plans with a custom operator that cannot give its state to checkpoints: it would be lost at a restart.
-fn refuse_unrestorable(plan: &Plan) -> Result<()> {
-    for step in &plan.steps {
-        if let highwater_plan::Action::Custom(custom) = &step.action
-            && !custom.restores()
-        {
-            return Err(Error::invalid(format!("operator \"{}\" does not support checkpoints", custom.name()))
-                .help("implement `delta` and `restore` and return true from `restores`, or run without 'checkpoint_store'")
-                .within(format!("step \"{}\"", step.name)));
-        }
-    }
-    Ok(())
-}
 
 fn incarnation(log: &Log) -> Result<String> {
     let none = || Error::internal("the log has no record of a start");

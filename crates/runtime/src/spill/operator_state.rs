@@ -3,6 +3,7 @@
 use super::budget::{KEY_BYTES_MAX, Reservation};
 use super::operator::SpilledOperator;
 use super::scheme::{Access, Scheme};
+use crate::checkpointing::custom_state::check_first_delta;
 use crate::checkpointing::restore_point::Checkpoints;
 use crate::dataflow::local::Local;
 use crate::dataflow::operators::StepOperator;
@@ -38,12 +39,15 @@ pub struct OperatorState {
     /// `None` if the state has to stay in memory.
     spillable: Option<(Arc<Scheme>, Reservation)>,
     tracked: bool,
+    /// True once a delta with rows was taken or restored.
+    has_deltas: bool,
     /// For a [log](OperatorState::is_log): net size of the rows in its deltas, in bytes.
     logged: i64,
     gauge: StateGauge,
     /// Time of the next measurement, and the number of requests for one.
     measure_at: Duration,
     requests: u64,
+    id: StepId,
     name: String,
     local: Local,
 }
@@ -75,10 +79,12 @@ impl OperatorState {
             place: Place::Memory(operator),
             spillable: scheme.map(|scheme| (Arc::new(scheme), local.budget.state.reserve())),
             tracked,
+            has_deltas: false,
             logged: 0,
             gauge: StateGauge::new(local.counters(id)),
             measure_at: Duration::ZERO,
             requests: 0,
+            id,
             name: local.plan.steps[id].name.clone(),
             local: local.clone(),
         }
@@ -117,6 +123,7 @@ impl OperatorState {
         if delta.iter().any(|table| table.name == upsert::UNTRACKED) {
             self.spillable = None;
         }
+        self.has_deltas |= has_rows(&delta);
         self.count_logged(&delta);
         self.operator().restore(delta)?;
         self.measure();
@@ -189,6 +196,10 @@ impl OperatorState {
     ) -> Result<(Delta, Option<SpilledState<Arc<SsTable>>>)> {
         let Place::Disk(disk) = &mut self.place else {
             let delta = self.operator().delta()?;
+            if !self.has_deltas && has_rows(&delta) {
+                self.has_deltas = true;
+                check_first_delta(&self.local.plan, self.id, &delta)?;
+            }
             self.count_logged(&delta);
             return Ok((delta, None));
         };
@@ -272,4 +283,8 @@ impl OperatorState {
         self.measure();
         Ok(Some(snapshot))
     }
+}
+
+fn has_rows(delta: &Delta) -> bool {
+    delta.iter().any(|table| table.rows.num_rows() > 0)
 }
