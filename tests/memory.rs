@@ -101,3 +101,59 @@ fn a_directory_that_takes_no_state_is_named() {
     let (_, log) = highwater(burst().path(), "run p.sql", &[("TMPDIR", "missing")]);
     assert!(log.contains("state cannot be written to missing") && log.contains("set TMPDIR"), "{log}");
 }
+
+/// A folder with a pipeline in Flink's dialect over 60,000 rows, in epochs of 2,000 rows and two seconds.
+fn flink_job(query: &str) -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let text = format!(
+        "SET 'dialect' = 'flink'; SET 'tick' = '2000 rows';
+         CREATE TABLE t (id BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen', 'number-of-rows' = '60000',
+           'splits' = '1', 'fields.id.kind' = 'sequence', 'fields.ts.start' = '2026-01-01T00:00:00Z', 'fields.ts.step' = '1 ms');
+         SELECT CAST(count(*) AS STRING) || ' rows' FROM ({query}) EMIT FINAL;"
+    );
+    std::fs::write(folder.path().join("p.sql"), text).unwrap();
+    folder
+}
+
+const DEDUPLICATION: &str =
+    "SELECT * FROM (SELECT id, row_number() OVER (PARTITION BY lpad(CAST(id % 40000 AS STRING), 100, ' ')
+    ORDER BY PROCTIME()) AS n FROM t) WHERE n = 1";
+
+#[test]
+fn deduplication_by_processing_time_goes_to_disk() {
+    let (printed, log) = highwater(flink_job(DEDUPLICATION).path(), "run p.sql --set state_memory=100KiB", &[]);
+    assert!(printed.contains("40000 rows"), "{printed}{log}");
+    assert!(log.lines().any(|line| line.contains("moves to disk") && line.contains("first row")), "{log}");
+}
+
+#[test]
+fn deduplication_by_processing_time_is_folded_in_passes() {
+    let folder = flink_job(DEDUPLICATION);
+    let run = "run p.sql --set state_memory=16MiB --set checkpoint_store=store --set checkpoint_interval=1epochs";
+    let (printed, log) = highwater(folder.path(), run, &[]);
+    assert!(printed.contains("40000 rows"), "{printed}{log}");
+    let found =
+        Command::new("find").args(["store", "-name", "base-w0-1.hw"]).current_dir(folder.path()).output().unwrap();
+    assert!(!found.stdout.is_empty(), "no base of a second pass\n{log}");
+}
+
+/// No key comes twice, so only timers can remove rows. Without them the last checkpoint would be five times as large as the first.
+#[test]
+fn rows_on_disk_expire_when_no_frame_contains_them() {
+    let folder = flink_job(
+        "SELECT * FROM (SELECT count(*) OVER (PARTITION BY id ORDER BY ts RANGE BETWEEN INTERVAL '1' SECOND PRECEDING AND CURRENT ROW) AS n
+         FROM t WHERE id % 4 = 0) WHERE n = 1",
+    );
+    let run = "run p.sql --set state_memory=0 --set checkpoint_store=store --set checkpoint_interval=5epochs --set checkpoint_retain=100";
+    let (printed, log) = highwater(folder.path(), run, &[]);
+    assert!(printed.contains("15000 rows") && log.contains("moves to disk"), "{printed}{log}");
+    let (listed, _) = highwater(folder.path(), "state ls store", &[]);
+    let kibibytes = |checkpoint: &str| {
+        let size = listed.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+            [epoch, _, _, _, size, "KiB", ..] if epoch == checkpoint => size.parse::<f64>().ok(),
+            _ => None,
+        });
+        size.unwrap_or_else(|| panic!("no checkpoint {checkpoint} in\n{listed}"))
+    };
+    assert!(kibibytes("24") < 3.0 * kibibytes("4"), "{listed}");
+}

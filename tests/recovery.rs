@@ -40,7 +40,7 @@ fn run_in_lives(
 }
 
 /// As [`run_in_lives`], but the pipeline may change at each restart: `text_of` has its definition by number of the generation.
-fn run_in_changing_lives(
+pub fn run_in_changing_lives(
     rng: &mut StdRng,
     table: &Table,
     text_of: &dyn Fn(u32) -> String,
