@@ -29,7 +29,7 @@ use crate::sink::{sink, takes_insertions_only};
 use crate::source::{Reports, source};
 use crate::spill::operator_state::OperatorState;
 use crate::steps::async_lookup::async_lookup;
-use crate::steps::sequential::{StepInput, staged};
+use crate::steps::stateful::{StepInput, stateful};
 use crate::steps::{Pact, Rows, Site, of_an_epoch, routed, router, stateless, until_the_end};
 use crate::views::serve::{ViewInput, serve};
 use arrow::datatypes::SchemaRef;
@@ -222,11 +222,11 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
     /// Builds a step with an operator of its own.
     fn stateful(&mut self, id: StepId) -> Result<Rows<'scope>> {
         let step = &self.plan.steps[id];
-        let state = self.states.remove(&id).ok_or_else(|| Error::internal("a staged step has no operator"))?;
+        let state = self.states.remove(&id).ok_or_else(|| Error::internal("a stateful step has no operator"))?;
         let mark = self.local.checkpoints.as_ref().map_or(Watermark::NONE, |kept| kept.beginning.mark_of(&step.name));
         // collections have no state in checkpoints
         let checkpointer = self.checkpointer(id, None).filter(|_| !step.action.over_collections());
-        Ok(self.staged(id, state, mark, checkpointer))
+        Ok(self.add_operator(id, state, mark, checkpointer))
     }
 
     /// As [`Dataflow::input`], without rows that need not be exchanged.
@@ -244,7 +244,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
     }
 
     /// Builds a step that sees whole epochs, from the watermark `mark` on. Its inputs are routed as the plan says.
-    fn staged(
+    fn add_operator(
         &mut self,
         id: StepId,
         state: OperatorState,
@@ -262,7 +262,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let routes = (0..step.inputs.len()).map(|n| route_of(self.plan, id, n));
         let built = if self.scope.peers() == 1 || routes.clone().all(|route| *route == Route::Forward) {
             let inputs = inputs.into_iter().map(|(rows, schema)| StepInput { rows, route: Pipeline, schema });
-            staged(inputs.collect(), reports, watermarks, site, state, checkpointer, self.replay_rounds)
+            stateful(inputs.collect(), reports, watermarks, site, state, checkpointer, self.replay_rounds)
         } else {
             let exchanged = |((rows, schema), route): ((Rows<'scope>, SchemaRef), &Route)| {
                 let local_top = match &step.action {
@@ -273,7 +273,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
                 StepInput { rows, route: DistributorPact(|_| router), schema }
             };
             let inputs = inputs.into_iter().zip(routes).map(exchanged).collect();
-            staged(inputs, reports, watermarks, site, state, checkpointer, self.replay_rounds)
+            stateful(inputs, reports, watermarks, site, state, checkpointer, self.replay_rounds)
         };
         self.step_deltas.push(built.step_deltas);
         built.rows
@@ -310,7 +310,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
                 staging(id, definition, self.scope.index(), self.scope.peers(), self.local, checkpoints)?;
             let operator = StepOperator { operator, inputs: vec![Arc::clone(&site.input)] };
             let state = OperatorState::new(id, operator, false, self.local);
-            let staged = self.staged(id, state, Watermark::NONE, self.checkpointer(id, outbox.clone()));
+            let staged = self.add_operator(id, state, Watermark::NONE, self.checkpointer(id, outbox.clone()));
             self.staged.push(staged);
             self.publishing.push((definition, outbox, site));
         } else {

@@ -1,8 +1,8 @@
 //! The only crate that uses timely: workers, epoch progress, exchange, and the adapters that run operators on timely.
 //!
 //! ```text
-//! metronome ─orders─▶ sources ─batches─▶ stateless ─▶ exchange by key ─▶ staged operators ─▶ sinks ─▶ probe
-//!                        └─ reports of each epoch ─▶ every worker's staged operators
+//! metronome ─orders─▶ sources ─batches─▶ stateless ─▶ exchange by key ─▶ stateful operators ─▶ sinks ─▶ probe
+//!                        └─ reports of each epoch ─▶ every worker's stateful operators
 //! ```
 //! Every worker of every process builds the same dataflow. No queue has a bound of its own. The sources bound them all:
 //! they stop reading while too many bytes are in epochs that the probe has not passed. A run ends in one of three ways,

@@ -5,12 +5,12 @@
 //! - *Stateless*: every batch is processed and passed on at once.
 //! - *Of an epoch*: one operator for each open epoch, which gives its last results when the epoch is complete.
 //! - *Until the end*: one operator, which gives its last results when the input has ended.
-//! - *Staged*: one operator for the whole run, with state; see `sequential.rs`.
+//! - *Stateful*: one operator for the whole run; see `stateful.rs`.
 
 pub(crate) mod async_lookup;
 pub(crate) mod epoch_buffer;
 pub(crate) mod poller;
-pub(crate) mod sequential;
+pub(crate) mod stateful;
 
 use crate::dataflow::exchange::{Packet, Router};
 use crate::dataflow::local::Local;

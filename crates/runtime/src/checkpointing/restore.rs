@@ -27,7 +27,7 @@ const FOLD_MEMORY_FACTOR: u64 = 16;
 /// Limit for the number of passes of a fold, each of which reads all deltas.
 const FOLD_PASSES_MAX: u64 = 8;
 
-/// The states of this worker's staged steps, restored from the checkpoint that the run begins from.
+/// The states of this worker's stateful steps, restored from the checkpoint that the run begins from.
 pub fn operator_states(local: &Local) -> Result<BTreeMap<StepId, OperatorState>> {
     let (plan, mut states) = (local.plan.as_ref(), BTreeMap::new());
     for id in (0..plan.steps.len()).filter(|id| !plan.is_in_recursion(*id)) {

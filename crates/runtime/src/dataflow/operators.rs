@@ -1,4 +1,4 @@
-//! Creates a plan's staged operators, for the workers that run them and for folding their state.
+//! Creates a plan's stateful operators, for the workers that run them and for folding their state.
 
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::with_weight;

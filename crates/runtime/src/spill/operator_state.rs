@@ -1,4 +1,4 @@
-//! The state of a staged step on one worker: it is measured, moved to disk when the budget is exceeded, and back when it has shrunk.
+//! The state of a stateful step on one worker: it is measured, moved to disk when the budget is exceeded, and back when it has shrunk.
 
 use super::budget::{KEY_BYTES_MAX, Reservation};
 use super::operator::SpilledOperator;

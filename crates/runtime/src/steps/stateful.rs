@@ -1,4 +1,4 @@
-//! The adapter for staged steps, which have one operator for the whole run. It sees one epoch after the other, each with all its rows and
+//! The adapter for stateful steps, which have one operator for the whole run. It sees one epoch after the other, each with all its rows and
 //! then its watermark. Input of later epochs waits in a stash.
 
 use super::poller::Poller;
@@ -39,7 +39,7 @@ impl PendingEpoch {
     }
 }
 
-/// An input of a staged step.
+/// An input of a stateful step.
 pub struct StepInput<'scope, P> {
     /// The rows of the input.
     pub rows: Rows<'scope>,
@@ -49,8 +49,8 @@ pub struct StepInput<'scope, P> {
     pub schema: SchemaRef,
 }
 
-/// The outputs of a staged step.
-pub struct Staged<'scope> {
+/// The outputs of a stateful step.
+pub struct StepOutputs<'scope> {
     /// The rows that the operator sends.
     pub rows: Rows<'scope>,
     /// The state to keep, at the epochs of checkpoints; nothing if there are no checkpoints.
@@ -62,7 +62,7 @@ pub struct Staged<'scope> {
 ///
 /// The results of an epoch may not fit into memory, so the operator gives them in pieces: it is asked for the next one after
 /// the last was sent.
-pub fn staged<'scope>(
+pub fn stateful<'scope>(
     step_inputs: Vec<StepInput<'scope, impl ParallelizationContract<Epoch, Packet>>>,
     reports: Stream<'scope, Epoch, Reports>,
     mut watermarks: Watermarks,
@@ -70,7 +70,7 @@ pub fn staged<'scope>(
     mut state: OperatorState,
     checkpointer: Option<StepCheckpointer>,
     replay_rounds: u64,
-) -> Staged<'scope> {
+) -> StepOutputs<'scope> {
     let scope = reports.scope();
     let mut builder = OperatorBuilder::new(site.name(), scope);
     let mut inputs = Vec::new();
@@ -184,7 +184,7 @@ pub fn staged<'scope>(
             }
         }
     });
-    Staged { rows: stream, step_deltas: delta_stream }
+    StepOutputs { rows: stream, step_deltas: delta_stream }
 }
 
 /// Sends restored rows again, for the steps that rebuild their state from them. Round n has time n, which is before the first epoch, and
