@@ -153,13 +153,7 @@ impl Fragment {
             return Err(text.error_at(Error::invalid("this value is empty"), self.start().into()));
         }
         let mut parser = parser().with_tokens_with_locations(tokens.clone());
-        read(&mut parser).map_err(|error| match error {
-            // The parser takes the fragment's end for that of a statement.
-            ParserError::ParserError(message) if message.ends_with("found: EOF") => {
-                text.parser_error(ParserError::ParserError(message.replace("found: EOF", "found: the end")), self.end())
-            }
-            error => text.parser_error(error, self.end()),
-        })?;
+        read(&mut parser).map_err(|error| text.fragment_error(error, self.end()))?;
         let rest = parser.peek_token();
         match rest.token {
             Token::EOF => Ok(tokens),

@@ -6,8 +6,9 @@
 //! text::statements   cuts the text into statements and parses them           ─▶ Statement
 //! session            takes one statement after the other: tables, views and
 //!                    functions go to the catalog, each INSERT is a query
-//! queries            rewrites its syntax for DataFusion's planner, which
-//!                    finds what names mean in names::catalog; optimises      ─▶ LogicalPlan
+//! queries            syntax_passes rewrite it for DataFusion's planner, which
+//!                    looks names up in names::catalog; plan_passes rewrite
+//!                    and optimise the result                                 ─▶ LogicalPlan
 //! planner            lowers the logical plans of all queries                 ─▶ Plan
 //! ```
 //!

@@ -12,6 +12,7 @@ pub(crate) mod clock;
 pub(crate) mod compile;
 pub(crate) mod custom;
 pub(crate) mod doubles;
+pub(crate) mod error_texts;
 pub(crate) mod errors;
 pub(crate) mod flink;
 pub(crate) mod group_windows;
@@ -30,6 +31,7 @@ pub(crate) mod tables;
 pub(crate) mod temporal;
 pub(crate) mod time_zone;
 pub(crate) mod unnest;
+pub(crate) mod value_passes;
 pub(crate) mod windows;
 
 use catalog::Catalog;

@@ -1,35 +1,32 @@
-//! Queries to logical plans, the third stage: syntax is rewritten, DataFusion plans it with the catalog's names, and optimises.
+//! Queries to logical plans, the third stage. Every SELECT passes two lists of rewrites, with DataFusion's planner between them:
+//! [`syntax_passes`] and [`plan_passes`].
 //!
 //! A query with errors is planned again without the first one, so that all are reported.
 
 mod arrival;
+mod column_names;
 mod failing_expr;
 mod grouping_sets;
 mod limited_queries;
 pub(crate) mod multiset;
 mod optimizer;
+mod plan_passes;
 mod quantified;
 mod subqueries;
+mod syntax_passes;
 mod volatile_calls;
 
 use crate::names::catalog::Catalog;
-use crate::names::{
-    by_type, cast_labels, clock, doubles, group_windows, hints, named_windows, processing_time, refuse, rephrase,
-    row_casts, row_wildcards, simplifier, syntax, temporal, time_zone, unnest,
-};
+use crate::names::{error_texts, refuse, rephrase, value_passes};
 use crate::text::place::Text;
-use crate::text::settings::Dialect;
 use datafusion_common::{Column, DFSchema, DataFusionError, SchemaError};
 use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder};
 use datafusion_expr::planner::ContextProvider;
-use datafusion_expr::simplify::SimplifyContext;
-use datafusion_optimizer::simplify_expressions::ExprSimplifier;
 use datafusion_sql::planner::{ParserOptions, PlannerContext, SqlToRel};
 use highwater_core::error::{Error, Result, nearest};
 use sqlparser::ast;
 use sqlparser::tokenizer::{Location, Span};
-use std::sync::Arc;
 
 /// Plans the queries of a text with the names that `catalog` knows.
 #[derive(Clone, Copy)]
@@ -47,21 +44,13 @@ impl<'a> Queries<'a> {
     /// Plans an expression of CREATE TABLE over `schema`, with coerced types.
     pub fn value(&self, value: &ast::Expr, schema: &DFSchema, at: Location) -> Result<Expr> {
         let mut value = value.clone();
-        syntax::rewrite(&mut value, self.catalog);
+        syntax_passes::rewrite_value(&mut value, self.catalog);
         if let Some((error, span)) = refuse::refuse(&value, self.catalog, self.text) {
             return Err(self.text.error_over(error, span));
         }
-        let plan = || {
-            let value = self.sql().sql_to_expr(value, schema, &mut PlannerContext::new())?;
-            let value = by_type::rewrite_value(value, schema)?.data;
-            let value = doubles::value_with_double_casts(value, schema)?.data;
-            let context = SimplifyContext::builder().with_schema(Arc::new(schema.clone())).build();
-            let simplifier = ExprSimplifier::new(context);
-            let value = time_zone::localize_value(simplifier.coerce(value, schema)?, schema, self.catalog.options())?;
-            let value = simplifier::guarded_value(value, schema)?.data;
-            Ok(simplifier::unguarded_value(simplifier.simplify(value)?)?.data)
-        };
-        plan().map_err(|error| self.text.datafusion_error(error, Span::new(at, at)))
+        let value = self.sql().sql_to_expr(value, schema, &mut PlannerContext::new());
+        let value = value.and_then(|value| value_passes::rewrite_value(value, schema, self.catalog.options()));
+        value.map_err(|error| self.text.datafusion_error(error, Span::new(at, at)))
     }
 
     /// Plans a query, without optimising it.
@@ -69,8 +58,8 @@ impl<'a> Queries<'a> {
     /// # Errors
     /// Every error that does not follow from another one, as far as they can be told apart: at most [`ERRORS_MAX`].
     pub fn plan(&self, query: &ast::Query, start: Location) -> Result<LogicalPlan> {
-        let mut query = *self.with_rewritten_syntax(query);
-        hints::rewrite(&mut query, self.text)?;
+        let mut query = query.clone();
+        syntax_passes::rewrite_query_with_hints(&mut query, self.catalog, self.text)?;
         let mut failure = match self.planned(&query, start) {
             Ok(plan) => return Ok(plan),
             Err(failure) => failure,
@@ -100,16 +89,10 @@ impl<'a> Queries<'a> {
         Err(Error::join(found).expect("the first mistake is among them"))
     }
 
-    /// Rewrites the syntax that DataFusion does not know, or reads otherwise: the clock, named windows, those of GROUP BY, UNNEST, joins
-    /// with versions, and the forms that [`syntax`] replaces.
+    /// `query` after the [`syntax_passes`], for [`Queries::logical`] and [`Queries::located`]. Its hints have no effect.
     pub fn with_rewritten_syntax(&self, query: &ast::Query) -> Box<ast::Query> {
         let mut query = Box::new(query.clone());
-        clock::rewrite(query.as_mut());
-        named_windows::rewrite(&mut query);
-        group_windows::rewrite(&mut query);
-        unnest::rewrite(&mut query, self.catalog);
-        temporal::rewrite(&mut query, self.catalog);
-        syntax::rewrite(query.as_mut(), self.catalog);
+        syntax_passes::rewrite_query(&mut query, self.catalog);
         query
     }
 
@@ -130,43 +113,11 @@ impl<'a> Queries<'a> {
         })
     }
 
-    /// DataFusion's plan of `query`, in which [`temporal`] nodes replace the joins that DataFusion does not know.
+    /// The plan of `query`, whose syntax must be rewritten already. It is not optimised.
     pub fn logical(&self, query: &ast::Query) -> datafusion_common::Result<LogicalPlan> {
-        let plan = temporal::joined(self.read(query)?)?;
-        let plan = match self.catalog.dialect() {
-            Dialect::Flink => arrival::in_order_of_time(plan)?,
-            Dialect::Highwater => plan,
-        };
-        processing_time::with_tables_by_clock(clock::from_sources(plan)?)
-    }
-
-    /// DataFusion's plan of `query`. Columns whose names clash are renamed.
-    fn read(&self, query: &ast::Query) -> datafusion_common::Result<LogicalPlan> {
-        let plan = |query: ast::Query| {
-            let plan = self.sql().sql_statement_to_plan(ast::Statement::Query(Box::new(query)))?;
-            row_casts::by_position(doubles::with_double_casts(by_type::rewrite(plan)?)?)
-        };
-        let mut query = query.clone();
-        let mut planned = plan(query.clone());
-        while planned.as_ref().is_err_and(|error| row_wildcards::expand(&mut query, error, &plan)) {
-            planned = plan(query.clone());
-        }
-        if planned.as_ref().is_err_and(|error| error.to_string().contains("expr$")) {
-            let mut query = query.clone();
-            syntax::name_by_position(&mut query);
-            planned = plan(query);
-        }
-        for (all, casts) in [(false, false), (true, false), (true, true)] {
-            if planned.as_ref().is_err_and(|error| syntax::is_name_clash(&error.to_string())) {
-                let mut query = query.clone();
-                syntax::make_names_distinct(&mut query, all);
-                if casts {
-                    cast_labels::add(&mut query, self.catalog);
-                }
-                planned = plan(query);
-            }
-        }
-        planned
+        let plan = |query| self.sql().sql_statement_to_plan(ast::Statement::Query(Box::new(query)));
+        let plan = syntax_passes::plan_with_repairs(query, self.catalog, &plan)?;
+        plan_passes::complete_plan(plan, self.catalog.dialect())
     }
 
     /// Puts DataFusion's error about `query` at a place: the one that it names, else the expression that causes it, else `start`.
@@ -186,7 +137,7 @@ impl<'a> Queries<'a> {
 
     /// Coerces types in `plan` and optimises it.
     pub fn optimize(&self, plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
-        optimizer::optimized(plan, self.catalog.options())
+        plan_passes::optimize_plan(plan, self.catalog.options())
     }
 }
 
@@ -219,10 +170,7 @@ fn follows_from_null(error: &DataFusionError) -> bool {
             }
             _ => false,
         },
-        other => {
-            let text = other.to_string();
-            ["must appear in the GROUP BY", "NULL", "Null"].iter().any(|words| text.contains(words))
-        }
+        other => error_texts::may_be_about_null(other),
     }
 }
 

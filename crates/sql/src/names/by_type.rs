@@ -12,12 +12,12 @@ use highwater_functions::opaque::Opaque;
 use highwater_plan::expr::tree::Tree;
 
 /// Rewrites all such expressions in `plan`.
-pub(crate) fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan> {
-    map_expressions(plan, rewrite_value)
+pub(crate) fn rewrite_by_type(plan: LogicalPlan) -> Result<LogicalPlan> {
+    map_expressions(plan, rewrite_value_by_type)
 }
 
 /// Rewrites an expression over `schema`.
-pub(crate) fn rewrite_value(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+pub(crate) fn rewrite_value_by_type(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     expr.transform_up(|part| {
         let rewritten = match &part {
             Expr::Cast(Cast { expr, field }) if field.data_type().is_string() => {

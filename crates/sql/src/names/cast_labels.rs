@@ -13,7 +13,7 @@ use std::sync::Arc;
 const LABELED: &str = "labeled";
 
 /// Wraps each cast within an aggregate in `labeled(value, 'type')`, which returns the value.
-pub(crate) fn add(query: &mut Query, catalog: &Catalog) {
+pub(crate) fn label_casts(query: &mut Query, catalog: &Catalog) {
     let _ = walk_mut(query, &mut Labels { catalog, depth: 0 });
 }
 

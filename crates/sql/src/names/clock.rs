@@ -30,7 +30,7 @@ pub(crate) const CLOCK: &str = "wall clock";
 const FUNCTION: &str = "CLOCK";
 
 /// Replaces the functions in `tree` by calls of the hidden one.
-pub(crate) fn rewrite(tree: &mut impl VisitMut) {
+pub(crate) fn replace_clock_calls(tree: &mut impl VisitMut) {
     let _ = walk_mut(tree, &mut Calls);
 }
 
@@ -181,7 +181,7 @@ fn replaced(value: Expr, clock: &Column) -> Result<Expr> {
 }
 
 /// `plan` with the clock's column, which its sources give, in place of the function.
-pub(crate) fn from_sources(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn read_clock_from_sources(plan: LogicalPlan) -> Result<LogicalPlan> {
     let read = rewrite_plan(plan, |node| {
         let reads = |expr: &Expr| expr.exists(|part| Ok(is_clock(part))).unwrap_or_default();
         if !node.expressions().iter().any(reads) {

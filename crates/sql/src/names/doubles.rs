@@ -12,8 +12,8 @@ use highwater_plan::expr::tree::{Tree, rewrite_plan};
 use std::sync::Arc;
 
 /// Adds these casts to `plan`, which comes from DataFusion's planner.
-pub(crate) fn with_double_casts(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let plan = map_expressions(plan, value_with_double_casts)?;
+pub(crate) fn cast_decimals_to_double(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let plan = map_expressions(plan, cast_decimals_in_value)?;
     let coerced = rewrite_plan(plan, |node| match node {
         LogicalPlan::Union(union) => coerce_union(union),
         other => Ok(Transformed::no(other)),
@@ -22,7 +22,7 @@ pub(crate) fn with_double_casts(plan: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 /// Adds these casts to an expression over `schema`.
-pub(crate) fn value_with_double_casts(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+pub(crate) fn cast_decimals_in_value(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     expr.transform_up(|part| {
         Ok(match part {
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if op.supports_propagation() => {

@@ -25,7 +25,7 @@ const BOUNDS: [(&str, &str); 4] =
 const CLOCK: &str = "processing time";
 
 /// Rewrites every SELECT in `query` that is grouped by such a window.
-pub(crate) fn rewrite(query: &mut Query) {
+pub(crate) fn move_windows_to_from(query: &mut Query) {
     let _ = walk_mut(query, &mut Selects);
 }
 

@@ -99,7 +99,7 @@ impl From<Option<Duration>> for Retention {
 ///
 /// # Errors
 /// An unknown hint, or one that names a relation which its SELECT does not read. The error is placed at the SELECT.
-pub(crate) fn rewrite(query: &mut Query, text: Text) -> Result<()> {
+pub(crate) fn wrap_hinted_tables(query: &mut Query, text: Text) -> Result<()> {
     match walk_mut(query, &mut Hints { text }) {
         ControlFlow::Break(error) => Err(error),
         ControlFlow::Continue(()) => Ok(()),

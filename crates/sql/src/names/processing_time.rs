@@ -28,7 +28,7 @@ pub(crate) fn by_clock(table: &TableDef) -> TableDef {
 }
 
 /// Rewrites `plan` so that operators by processing time read their tables by processing time.
-pub(crate) fn with_tables_by_clock(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn scan_tables_by_clock(plan: LogicalPlan) -> Result<LogicalPlan> {
     let read = rewrite_plan(plan, |node| {
         let all_times = times_of(&node);
         if all_times.is_empty() {

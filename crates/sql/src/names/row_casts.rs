@@ -23,7 +23,7 @@ static RENAMED: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
 });
 
 /// Makes the casts in `plan` match fields by position where the names differ.
-pub(crate) fn by_position(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn cast_rows_by_position(plan: LogicalPlan) -> Result<LogicalPlan> {
     map_expressions(plan, |expr: Expr, schema: &DFSchema| {
         expr.transform_up(|part| {
             let Expr::Cast(cast) = &part else { return Ok(Transformed::no(part)) };

@@ -3,6 +3,7 @@
 //! DataFusion knows `.*` only for tables, and only its planner knows the type of a name at some place in a query. So the query is planned
 //! with a probe in that place, a function that ends the planning with the fields of its argument.
 
+use super::error_texts;
 use crate::text::calls::{call, hidden};
 use crate::text::dialect::normal;
 use crate::text::walk::walk_mut;
@@ -18,11 +19,12 @@ use std::sync::Arc;
 const PROBE: &str = "fields of";
 
 /// Expands one wildcard of `query`, if `error` is about it and it follows a ROW. False if nothing has changed.
-pub(crate) fn expand(query: &mut Query, error: &DataFusionError, plan: &dyn Fn(Query) -> Result<LogicalPlan>) -> bool {
-    let DataFusionError::Plan(message) = error.find_root() else { return false };
-    let Some(qualifier) = message.strip_prefix("Invalid qualifier ").and_then(|rest| rest.lines().next()) else {
-        return false;
-    };
+pub(crate) fn expand_row_wildcard(
+    query: &mut Query,
+    error: &DataFusionError,
+    plan: &dyn Fn(Query) -> Result<LogicalPlan>,
+) -> bool {
+    let Some(qualifier) = error_texts::unknown_qualifier(error) else { return false };
     // the same name may be a table's in another SELECT
     for skip in 0.. {
         let mut probed = query.clone();

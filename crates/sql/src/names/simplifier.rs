@@ -32,8 +32,8 @@ static KEPT: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
 });
 
 /// Protects the expressions in `plan`, whose types must be coerced.
-pub(crate) fn guarded(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let plan = map_expressions(plan, guarded_value)?;
+pub(crate) fn guard_expressions(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let plan = map_expressions(plan, guard_value)?;
     // GROUP BY and ORDER BY compare intervals, too
     let keyed = rewrite_plan(plan, |node| match &node {
         LogicalPlan::Aggregate(_) | LogicalPlan::Sort(_) => changed(node, |expr, schema| {
@@ -48,9 +48,9 @@ pub(crate) fn guarded(plan: LogicalPlan) -> Result<LogicalPlan> {
     keyed.map(|keyed| keyed.data)
 }
 
-/// Removes the protection that [`guarded`] has added.
-pub(crate) fn unguarded(plan: LogicalPlan) -> Result<LogicalPlan> {
-    map_expressions(plan, |expr, _| unguarded_value(expr))
+/// Removes the protection that [`guard_expressions`] has added.
+pub(crate) fn unguard_expressions(plan: LogicalPlan) -> Result<LogicalPlan> {
+    map_expressions(plan, |expr, _| unguard_value(expr))
 }
 
 /// Applies `change` to each expression in `plan`, together with the schema of the columns that it can read.
@@ -79,7 +79,7 @@ pub(super) fn changed(
 }
 
 /// Protects an expression over `schema`, whose types must be coerced.
-pub(crate) fn guarded_value(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+pub(crate) fn guard_value(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     expr.transform_up(|part| {
         Ok(match part {
             Expr::BinaryExpr(binary)
@@ -142,8 +142,8 @@ pub(crate) fn guarded_value(expr: Expr, schema: &DFSchema) -> Result<Transformed
     })
 }
 
-/// Removes the protection that [`guarded_value`] has added.
-pub(crate) fn unguarded_value(expr: Expr) -> Result<Transformed<Expr>> {
+/// Removes the protection that [`guard_value`] has added.
+pub(crate) fn unguard_value(expr: Expr) -> Result<Transformed<Expr>> {
     expr.transform_up(|part| match part {
         Expr::ScalarFunction(mut call) if call.func == *KEPT => Ok(Transformed::yes(call.args.remove(0))),
         other => Ok(Transformed::no(other)),

@@ -3,7 +3,7 @@
 
 use super::catalog::Catalog;
 use super::{aggregate_syntax, flink};
-use crate::text::calls::{HIDDEN, call, hidden, named, unnamed};
+use crate::text::calls::{call, hidden, named, unnamed};
 use crate::text::dialect::normal;
 use crate::text::nesting::joined;
 use crate::text::settings::Dialect;
@@ -12,15 +12,14 @@ use crate::text::walk::{walk, walk_mut};
 use highwater_functions::reader;
 use sqlparser::ast::{
     AccessExpr, BinaryOperator, CastKind, CeilFloorKind, DataType, DateTimeField, ExactNumberInfo, Expr, Function,
-    FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Interval, Query, Select, SelectItem, SetExpr, Spanned,
-    UnaryOperator, Value, ValueWithSpan, Values, Visit, VisitMut, VisitorMut,
+    FunctionArg, FunctionArgExpr, FunctionArguments, Ident, Interval, Query, SetExpr, Spanned, UnaryOperator, Value,
+    ValueWithSpan, Values, Visit, VisitMut, VisitorMut,
 };
 use sqlparser::tokenizer::Span;
-use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 /// Rewrites all such expressions in `tree`.
-pub(crate) fn rewrite(tree: &mut (impl Visit + VisitMut), catalog: &Catalog) {
+pub(crate) fn rewrite_expressions(tree: &mut (impl Visit + VisitMut), catalog: &Catalog) {
     let mut precisions = catalog.precisions.clone();
     if catalog.dialect() == Dialect::Flink {
         let _ = walk(tree, &mut precisions);
@@ -358,105 +357,8 @@ fn negated_if(negated: bool, expr: Expr) -> Expr {
     }
 }
 
-/// Renames columns of each SELECT whose names clash, as Flink does: the second `a` becomes `a0`; a computed second column becomes
-/// `EXPR$1`. With `all`, every computed column is named by its text, because DataFusion gives `a % b` and `mod(a, b)` the same name.
-pub(crate) fn make_names_distinct(query: &mut Query, all: bool) {
-    let _ = walk_mut(query, &mut DistinctNames { all });
-}
-
-/// Names computed columns without an alias as Flink does: `EXPR$0` is the first column of its SELECT.
-pub(crate) fn name_by_position(query: &mut Query) {
-    let _ = walk_mut(query, &mut NamesByPosition);
-}
-
-struct NamesByPosition;
-
-impl VisitorMut for NamesByPosition {
-    type Break = ();
-
-    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-        for (position, item) in select.projection.iter_mut().enumerate() {
-            match item {
-                SelectItem::UnnamedExpr(Expr::Identifier(_) | Expr::CompoundIdentifier(_)) => {}
-                SelectItem::UnnamedExpr(expr) => {
-                    let alias = Ident::with_span(expr.span(), format!("EXPR${position}"));
-                    *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
-                }
-                _ => {}
-            }
-        }
-        ControlFlow::Continue(())
-    }
-}
-
-struct DistinctNames {
-    all: bool,
-}
-
-impl VisitorMut for DistinctNames {
-    type Break = ();
-
-    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-        let is_wildcard =
-            |item: &SelectItem| matches!(item, SelectItem::Wildcard(_) | SelectItem::QualifiedWildcard(..));
-        let has_wildcard = select.projection.iter().any(is_wildcard);
-        let names: Vec<Option<Name>> = select.projection.iter().map(Name::of).collect();
-        // a new name must not be that of any other column, also a later one
-        let mut taken: BTreeSet<String> = names.iter().flatten().map(|name| name.text.clone()).collect();
-        let mut seen = BTreeSet::new();
-        for (position, (item, name)) in select.projection.iter_mut().zip(names).enumerate() {
-            let Some(Name { text, kind, of_column }) = name else { continue };
-            // `*` has every column already
-            let first = !(has_wildcard && of_column) && seen.insert(text.clone());
-            let free = |name: &String| taken.insert(name.clone());
-            let own = match kind {
-                NameKind::Computed if first && self.all && !of_column => Some(text.replace(HIDDEN, "")),
-                _ if first => continue,
-                NameKind::Computed => (position..).map(|n| format!("EXPR${n}")).find(free),
-                _ => (0..).map(|n| format!("{text}{n}")).find(free),
-            };
-            let (SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }) = item else { continue };
-            let alias = Ident { value: own.expect("numbers do not end"), quote_style: Some('"'), span: expr.span() };
-            *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
-        }
-        ControlFlow::Continue(())
-    }
-}
-
-/// The name of a column in a SELECT.
-struct Name {
-    text: String,
-    kind: NameKind,
-    /// True if it is the name of a column that is read, perhaps under a cast.
-    of_column: bool,
-}
-
-enum NameKind {
-    /// An alias, or the name of the column that is read.
-    Chosen,
-    /// The text of an expression, or of the expression that is cast.
-    Computed,
-}
-
-impl Name {
-    fn of(item: &SelectItem) -> Option<Self> {
-        let (expr, alias) = match item {
-            SelectItem::ExprWithAlias { expr, alias } => (expr, Some(alias)),
-            SelectItem::UnnamedExpr(expr) => (expr, None),
-            _ => return None,
-        };
-        let column = column_of(expr).filter(|_| alias.is_none());
-        let plain = matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_));
-        Some(Name {
-            text: alias.or(column).map_or_else(|| expr.to_string(), normal),
-            kind: if alias.is_some() || plain { NameKind::Chosen } else { NameKind::Computed },
-            of_column: column.is_some(),
-        })
-    }
-}
-
 /// The column that `expr` reads or casts. DataFusion names the result after it.
-fn column_of(expr: &Expr) -> Option<&Ident> {
+pub(crate) fn column_of(expr: &Expr) -> Option<&Ident> {
     match expr {
         Expr::Identifier(name) => Some(name),
         Expr::CompoundIdentifier(names) => names.last(),
@@ -475,11 +377,4 @@ fn column_of(expr: &Expr) -> Option<&Ident> {
         }
         _ => None,
     }
-}
-
-/// True for DataFusion's errors about two columns of a SELECT with the same name.
-pub(crate) fn is_name_clash(error: &str) -> bool {
-    error.contains("unique expression names")
-        || error.contains("duplicate unqualified field name")
-        || error.contains("duplicate qualified field name")
 }

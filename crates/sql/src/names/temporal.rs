@@ -147,7 +147,7 @@ impl UserDefinedLogicalNodeCore for TemporalJoin {
 }
 
 /// Replaces marked joins in `plan` by [`TemporalJoin`] nodes.
-pub(crate) fn joined(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn build_temporal_joins(plan: LogicalPlan) -> Result<LogicalPlan> {
     let joined = rewrite_plan(plan, |part| match part {
         LogicalPlan::Join(join) => match temporal(&join)? {
             Some(temporal) => Ok(Transformed::yes(LogicalPlan::Extension(Extension { node: Arc::new(temporal) }))),
@@ -193,13 +193,13 @@ pub(super) fn mark(name: &str) -> Option<Arc<ScalarUDF>> {
     Some(Arc::new(ScalarUDF::new_from_impl(Mark { name, signature: Signature::any(1, Volatility::Volatile) })))
 }
 
-/// True for the name of a marker function, which only [`rewrite`] can have written.
+/// True for the name of a marker function, which only [`mark_temporal_joins`] can have written.
 pub(super) fn is_mark(name: &ObjectName) -> bool {
     let [part] = name.0.as_slice() else { return false };
     part.as_ident().is_some_and(|ident| [SYSTEM_TIME, MATCH, NOW].contains(&ident.value.as_str()))
 }
 
-/// A marker function. It is never called, as [`joined`] removes it.
+/// A marker function. It is never called, as [`build_temporal_joins`] removes it.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Mark {
     name: &'static str,
@@ -225,7 +225,7 @@ impl ScalarUDFImpl for Mark {
 }
 
 /// Rewrites every such join in `query`. Forms that are not supported stay as they are, to be refused.
-pub(crate) fn rewrite(query: &mut Query, catalog: &Catalog) {
+pub(crate) fn mark_temporal_joins(query: &mut Query, catalog: &Catalog) {
     let mut clocks = Clocks::default();
     let _ = walk_mut(query, &mut clocks);
     let _ = walk_mut(query, &mut Joins { catalog, clocks });

@@ -58,7 +58,7 @@ pub(crate) fn of(options: &ConfigOptions) -> Option<Tz> {
 }
 
 /// Adds the conversions to `plan`, whose types must be coerced.
-pub(crate) fn localize(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
+pub(crate) fn localize_times(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
     let Some(zone) = of(options) else { return Ok(plan) };
     let outer_bounds = bounds::visible_to_subqueries(&plan)?;
     let localized = rewrite_plan(plan, |node| {

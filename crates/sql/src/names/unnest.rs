@@ -39,7 +39,7 @@ const FUNCTION: &str = "\0UNNEST";
 const LIST: &str = "__unnest_placeholder(list)";
 
 /// Rewrites every such relation in `query`. Forms that are not supported are left, to be refused.
-pub(crate) fn rewrite(query: &mut Query, catalog: &Catalog) {
+pub(crate) fn wrap_unnest_joins(query: &mut Query, catalog: &Catalog) {
     let _ = walk_mut(query, &mut Relations { catalog });
 }
 

@@ -22,7 +22,7 @@ const POSITIONAL: &[&str] = &["first_value", "last_value"];
 
 /// Adds an `ORDER BY` to the order-sensitive aggregates in `plan` that have none: by event time, or by processing time if the rows have no
 /// event time.
-pub(super) fn in_order_of_time(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(super) fn order_aggregates_by_time(plan: LogicalPlan) -> Result<LogicalPlan> {
     let ordered = rewrite_plan(plan, |node| match &node {
         LogicalPlan::Aggregate(aggregate) if aggregate.aggr_expr.iter().any(|call| has_no_order(call, ORDERED)) => {
             let column = |time| Expr::Column(Column::from(aggregate.input.schema().qualified_field(time)));

@@ -18,7 +18,7 @@ use std::sync::Arc;
 const NUMBER: &str = "number of the row";
 
 /// Replaces the LIMIT of all such queries in `plan`.
-pub(super) fn with_numbers(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(super) fn replace_correlated_limits(plan: LogicalPlan) -> Result<LogicalPlan> {
     let numbered = rewrite_plan(plan, |node| match &node {
         LogicalPlan::Limit(limit) => Ok(match numbered(limit)? {
             Some(plan) => Transformed::yes(plan),

@@ -68,7 +68,7 @@ impl Multiset {
 
 /// Replaces the joins that DataFusion plans for `… ALL` by [`Multiset`] nodes. They are those of the operations without ALL, except that
 /// the rows of the left side are not made distinct. `plan` must not be optimised yet; only types may be coerced.
-pub(super) fn with_multisets(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(super) fn build_multisets(plan: LogicalPlan) -> Result<LogicalPlan> {
     let changed = rewrite_plan(plan, |node| match node {
         LogicalPlan::Join(join) if is_all(&join) => counted(join).map(Transformed::yes),
         other => Ok(Transformed::no(other)),

@@ -1,43 +1,39 @@
 //! DataFusion's optimiser, with the rules that are valid for streams.
 
-use super::{grouping_sets, multiset, subqueries, volatile_calls};
-use crate::names::{simplifier, time_zone};
 use chrono::{DateTime, Utc};
 use datafusion_common::Result;
 use datafusion_common::alias::AliasGenerator;
 use datafusion_common::config::ConfigOptions;
-use datafusion_common::tree_node::Transformed;
 use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::registry::{FunctionRegistry, MemoryFunctionRegistry};
 use datafusion_optimizer::{Analyzer, Optimizer, OptimizerConfig, OptimizerContext, OptimizerRule};
 use std::sync::Arc;
 
-/// Coerces types in `plan` and optimises it. Expressions whose meaning DataFusion's rules would change are protected from them.
-pub(super) fn optimized(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
-    let plan = Analyzer::new().execute_and_check(plan, options, |_, _| {})?;
-    let Transformed { data: plan, transformed: is_volatile, .. } =
-        volatile_calls::as_columns(time_zone::localize(plan, options)?)?;
+/// Runs DataFusion's analyser, which adds the casts that operators and functions need.
+pub(super) fn coerce_types(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
+    Analyzer::new().execute_and_check(plan, options, |_, _| {})
+}
+
+/// Runs [`rules`] until the plan stops changing. `is_volatile` says that `plan` calls a volatile function.
+pub(super) fn apply_rules(plan: LogicalPlan, is_volatile: bool, settings: &OptimizerSettings) -> Result<LogicalPlan> {
     let mut rules = rules();
-    // these rules copy the expression of a ROW to each place that reads one of its fields
-    rules.retain(|rule| {
-        !is_volatile || !["extract_leaf_expressions", "push_down_leaf_projections"].contains(&rule.name())
-    });
-    let settings = OptimizerSettings::new(options);
-    let plan = subqueries::with_marks(multiset::with_multisets(simplifier::guarded(plan)?)?, &settings)?;
-    let plan = Optimizer::with_rules(rules).optimize(plan, &settings, |_, _| {})?;
-    grouping_sets::expand_grouping_sets(simplifier::unguarded(plan)?)
+    if is_volatile {
+        // these rules copy the expression of a ROW to each place that reads one of its fields
+        rules.retain(|rule| !["extract_leaf_expressions", "push_down_leaf_projections"].contains(&rule.name()));
+    }
+    Optimizer::with_rules(rules).optimize(plan, settings, |_, _| {})
 }
 
 /// Configuration of DataFusion's optimiser, with the functions that its rules look up.
 #[derive(Debug)]
-struct OptimizerSettings {
+pub(super) struct OptimizerSettings {
     inner: OptimizerContext,
     /// Functions that its rules look up: DISTINCT ON becomes an aggregate with `first_value`.
     functions: MemoryFunctionRegistry,
 }
 
 impl OptimizerSettings {
-    fn new(options: &ConfigOptions) -> Self {
+    pub(super) fn new(options: &ConfigOptions) -> Self {
         let mut functions = MemoryFunctionRegistry::new();
         functions
             .register_udaf(datafusion_functions_aggregate::first_last::first_value_udaf())

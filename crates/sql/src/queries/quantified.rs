@@ -18,7 +18,7 @@ const WITH_NULLS: i64 = 1;
 const WHOLE: i64 = 2;
 
 /// Replaces all such comparisons in `plan`.
-pub(super) fn without_quantifiers(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(super) fn rewrite_quantifiers(plan: LogicalPlan) -> Result<LogicalPlan> {
     let replaced = rewrite_plan(plan, |node| {
         if !node.expressions().iter().any(|expr| expr.exists(is_quantified).unwrap_or_default()) {
             return Ok(Transformed::no(node));

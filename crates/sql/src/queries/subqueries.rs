@@ -7,8 +7,6 @@
 //! The optimiser also makes joins of scalar subqueries, in WHERE and in the columns of a SELECT. Elsewhere, in an aggregate or in ON, they
 //! are computed first, as further columns of the input.
 
-use super::limited_queries::with_numbers;
-use super::quantified::without_quantifiers;
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, Result, ScalarValue, internal_err, plan_err};
 use datafusion_expr::expr::{Exists, InSubquery};
@@ -22,8 +20,7 @@ use highwater_plan::expr::tree::{Tree, rewrite_plan};
 use std::sync::Arc;
 
 /// Replaces subqueries in `plan` by marks where the optimiser would leave them, or give another result.
-pub(super) fn with_marks(plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<LogicalPlan> {
-    let plan = with_values(with_numbers(without_quantifiers(plan)?)?)?;
+pub(super) fn mark_subqueries(plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<LogicalPlan> {
     let rewritten = rewrite_plan(plan, |node| {
         if !node.expressions().iter().any(has_subquery) {
             return Ok(Transformed::no(node));
@@ -47,7 +44,7 @@ pub(super) fn with_marks(plan: LogicalPlan, config: &dyn OptimizerConfig) -> Res
 }
 
 /// Computes scalar subqueries before the nodes in which the optimiser would leave them.
-fn with_values(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(super) fn lift_scalar_subqueries(plan: LogicalPlan) -> Result<LogicalPlan> {
     let computed = rewrite_plan(plan, |node| {
         let is_value = |part: &Expr| Ok(matches!(part, Expr::ScalarSubquery(_)));
         let here = matches!(

@@ -15,7 +15,7 @@ use highwater_functions::volatile::is_volatile_call;
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
 
 /// Rewrites all filters and projections of `plan` that have such calls.
-pub(super) fn as_columns(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+pub(super) fn lift_volatile_calls(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     rewrite_plan(plan, |node| match &node {
         LogicalPlan::Filter(_) | LogicalPlan::Projection(_) => lifted(node),
         // the optimiser would push the condition into one side

@@ -70,6 +70,7 @@ impl Session<'_> {
         let text = all_rows(&name);
         let parsed = nesting::parser().try_with_sql(&text).and_then(|mut parser| parser.parse_query());
         let query = parsed.map_err(|error| Error::internal(error.to_string()))?;
+        // the view's own query has passed all rewrites up to the optimiser, and `SELECT *` needs none
         let plan = self
             .queries()
             .sql()

@@ -97,6 +97,16 @@ impl Text<'_> {
         self.error_at(Error::invalid(text), at.unwrap_or(end))
     }
 
+    /// As [`Text::parser_error`], for a piece of a statement that ends at `end`. The parser takes that for the end of a statement.
+    pub(crate) fn fragment_error(&self, mut error: ParserError, end: Location) -> Error {
+        if let ParserError::ParserError(message) = &mut error
+            && let Some(start) = message.strip_suffix("found: EOF")
+        {
+            *message = format!("{start}found: the end");
+        }
+        self.parser_error(error, end)
+    }
+
     /// Rephrases a tokenizer's error and puts it at its place.
     pub(crate) fn tokenizer_error(&self, error: &TokenizerError) -> Error {
         let rewritten = match error.message.as_str() {

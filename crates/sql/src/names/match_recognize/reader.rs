@@ -7,15 +7,13 @@
 use super::Place;
 use crate::names::compile::{compile, compile_call};
 use crate::names::errors::{at, to_datafusion};
-use crate::names::{by_type, doubles, simplifier, time_zone};
+use crate::names::value_passes;
 use crate::text::calls::unnamed;
 use crate::text::walk::walk_mut;
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion_common::{Column, DFSchema, DataFusionError, ExprSchema, Result};
 use datafusion_expr::planner::RelationPlannerContext;
-use datafusion_expr::simplify::SimplifyContext;
 use datafusion_expr::{Expr, ExprSchemable};
-use datafusion_optimizer::simplify_expressions::ExprSimplifier;
 use highwater_core::batch::event_time_type;
 use highwater_core::error::{Error, nearest};
 use highwater_plan::{End, Navigation, Reading, SortColumn, type_name};
@@ -164,18 +162,7 @@ impl Reader<'_> {
     /// Plans `value` over `schema`, with coerced types.
     fn plan(&mut self, value: ast::Expr, schema: &DFSchema) -> Result<Expr> {
         let value = self.context.sql_to_expr(value, schema)?;
-        let value = by_type::rewrite_value(value, schema)?.data;
-        let value = doubles::value_with_double_casts(value, schema)?.data;
-        let context = SimplifyContext::builder().with_schema(Arc::new(schema.clone())).build();
-        let simplifier = ExprSimplifier::new(context);
-        let value = time_zone::localize_value(
-            simplifier.coerce(value, schema)?,
-            schema,
-            self.context.context_provider().options(),
-        )?;
-        let value = simplifier::guarded_value(value, schema)?.data;
-        let aggregate = matches!(value, Expr::AggregateFunction(_));
-        Ok(simplifier::unguarded_value(if aggregate { value } else { simplifier.simplify(value)? })?.data)
+        value_passes::rewrite_value(value, schema, self.context.context_provider().options())
     }
 
     /// Takes the variable off the columns in `value`, all of which must name the same one. None if they name none.

@@ -1,0 +1,29 @@
+//! The only decisions that go by the text of DataFusion's errors: it reports these as `Plan(String)`, with no type or code.
+//!
+//! `tests/library_errors.rs` provokes each text, and those that [`rephrase`](super::rephrase) rewords.
+
+use datafusion_common::{DataFusionError, SchemaError};
+
+/// True for the errors about two columns of a SELECT with the same name.
+pub(crate) fn is_name_clash(error: &DataFusionError) -> bool {
+    match error.find_root() {
+        DataFusionError::SchemaError(error, _) => matches!(
+            error.as_ref(),
+            SchemaError::DuplicateQualifiedField { .. } | SchemaError::DuplicateUnqualifiedField { .. }
+        ),
+        DataFusionError::Plan(text) => text.contains("unique expression names"),
+        _ => false,
+    }
+}
+
+/// The name before `.*`, if the error says that no table has it.
+pub(crate) fn unknown_qualifier(error: &DataFusionError) -> Option<&str> {
+    let DataFusionError::Plan(text) = error.find_root() else { return None };
+    text.strip_prefix("Invalid qualifier ")?.lines().next()
+}
+
+/// True for errors that a NULL in place of an expression can cause: they name the value or its type, or miss a key of GROUP BY.
+pub(crate) fn may_be_about_null(error: &DataFusionError) -> bool {
+    let text = error.to_string();
+    ["must appear in the GROUP BY", "NULL", "Null"].iter().any(|words| text.contains(words))
+}

@@ -1,0 +1,59 @@
+//! The passes over a logical plan, in their order.
+//!
+//! The list has two halves. A view keeps its plan after the first, and the second runs over the whole query that reads it, with the
+//! casts to the sink's columns. An expression outside of a plan has the shorter list in [`value_passes`](crate::names::value_passes).
+
+use super::optimizer::{self, OptimizerSettings};
+use super::{arrival, grouping_sets, limited_queries, multiset, quantified, subqueries, volatile_calls};
+use crate::names::{by_type, clock, doubles, processing_time, row_casts, simplifier, temporal, time_zone};
+use crate::text::settings::Dialect;
+use datafusion_common::Result;
+use datafusion_common::config::ConfigOptions;
+use datafusion_expr::logical_plan::LogicalPlan;
+
+/// The first half: gives the plan from DataFusion's planner the meaning of the query. Types are as written, not yet coerced.
+pub(super) fn complete_plan(plan: LogicalPlan, dialect: Dialect) -> Result<LogicalPlan> {
+    // typeof(x) becomes a constant; a cast of a BITMAP or VARIANT to text becomes a call.
+    let plan = by_type::rewrite_by_type(plan)?;
+    // A DECIMAL beside a DOUBLE is cast to DOUBLE. Before `coerce_types`, which would make both DECIMAL.
+    let plan = doubles::cast_decimals_to_double(plan)?;
+    // A cast between ROWs with different field names matches them by position.
+    let plan = row_casts::cast_rows_by_position(plan)?;
+    // Joins that `mark_temporal_joins` has marked become nodes that the optimiser pushes no filter through.
+    let plan = temporal::build_temporal_joins(plan)?;
+    // Flink's FIRST_VALUE, LISTAGG and the like get an ORDER BY time. Before the clock's passes, as that may be PROCTIME().
+    let plan = if dialect == Dialect::Flink { arrival::order_aggregates_by_time(plan)? } else { plan };
+    // The hidden call from `replace_clock_calls` becomes a column that the sources add.
+    let plan = clock::read_clock_from_sources(plan)?;
+    // Windows, OVER and patterns by that column read their tables with a watermark that follows the clock.
+    processing_time::scan_tables_by_clock(plan)
+}
+
+/// The second half: brings the plan into the forms that the planner lowers to steps.
+pub(super) fn optimize_plan(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
+    let settings = OptimizerSettings::new(options);
+    // Implicit casts become explicit. First: the next passes read the types of operands.
+    let plan = optimizer::coerce_types(plan, options)?;
+    // Conversions between instants and local times use the session's time zone. Before constants are folded in UTC.
+    let plan = time_zone::localize_times(plan, options)?;
+    // Each call of random() and the like becomes a column. Before any pass that copies or moves expressions.
+    let lifted = volatile_calls::lift_volatile_calls(plan)?;
+    // Expressions that DataFusion would simplify wrongly are wrapped, and constant arithmetic is checked for overflow.
+    let plan = simplifier::guard_expressions(lifted.data)?;
+    // INTERSECT ALL and EXCEPT ALL become nodes. Before subqueries and rules add joins that look like theirs.
+    let plan = multiset::build_multisets(plan)?;
+    // `= ANY`, `> ALL` and the like become IN and other subqueries, which the next three passes take further.
+    let plan = quantified::rewrite_quantifiers(plan)?;
+    // The LIMIT of a correlated subquery becomes a filter on row numbers, so that the subquery can become a join.
+    let plan = limited_queries::replace_correlated_limits(plan)?;
+    // Scalar subqueries in aggregates, OVER, ORDER BY and ON become columns of the input, where the rules find them.
+    let plan = subqueries::lift_scalar_subqueries(plan)?;
+    // IN and EXISTS within expressions become columns of mark joins.
+    let plan = subqueries::mark_subqueries(plan, &settings)?;
+    // DataFusion's rules simplify, turn the remaining subqueries into joins, and push filters and projections down.
+    let plan = optimizer::apply_rules(plan, lifted.transformed, &settings)?;
+    // The wrappers from `guard_expressions` are removed.
+    let plan = simplifier::unguard_expressions(plan)?;
+    // GROUPING SETS, ROLLUP and CUBE become a plain GROUP BY over a copy of each row for each set.
+    grouping_sets::expand_grouping_sets(plan)
+}

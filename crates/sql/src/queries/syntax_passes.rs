@@ -1,0 +1,83 @@
+//! The passes over a query's syntax, in their order. They turn it into SQL that DataFusion's planner reads as it is meant.
+
+use super::column_names;
+use crate::names::catalog::Catalog;
+use crate::names::{
+    cast_labels, clock, error_texts, group_windows, hints, named_windows, row_wildcards, syntax, temporal, unnest,
+};
+use crate::text::place::Text;
+use datafusion_common::Result;
+use datafusion_expr::logical_plan::LogicalPlan;
+use sqlparser::ast::{Expr, Query};
+
+/// The passes for every query. A form that a pass does not support stays as it is, to be refused by name afterwards.
+pub(super) fn rewrite_query(query: &mut Query, catalog: &Catalog) {
+    // NOW(), PROCTIME() and the like become one hidden call. First: windows and temporal joins then take each for processing time.
+    clock::replace_clock_calls(query);
+    // OVER w gets the definition from WINDOW w AS (…). Before the group windows, whose TUMBLE_END(…) a definition may use.
+    named_windows::inline_named_windows(query);
+    // GROUP BY TUMBLE(…) becomes the window function in FROM.
+    group_windows::move_windows_to_from(query);
+    // A join with UNNEST or a table function becomes a hidden table function over the relations before it.
+    unnest::wrap_unnest_joins(query, catalog);
+    // FOR SYSTEM_TIME AS OF and ASOF JOIN become plain joins with a marker in ON, for `build_temporal_joins`.
+    temporal::mark_temporal_joins(query, catalog);
+    // Expressions that DataFusion refuses or misreads become others. Last, to reach those that the passes above have written.
+    syntax::rewrite_expressions(query, catalog);
+}
+
+/// As [`rewrite_query`], with the one pass that can fail.
+pub(super) fn rewrite_query_with_hints(
+    query: &mut Query,
+    catalog: &Catalog,
+    text: Text,
+) -> highwater_core::error::Result<()> {
+    rewrite_query(query, catalog);
+    // A table that STATE_TTL names becomes a hidden table function. After the passes that look for tables in FROM.
+    hints::wrap_hinted_tables(query, text)
+}
+
+/// The only pass that applies to an expression outside of a query.
+pub(super) fn rewrite_value(value: &mut Expr, catalog: &Catalog) {
+    syntax::rewrite_expressions(value, catalog);
+}
+
+/// Plans `query` by `plan`, with the passes that run only after a failure: they need types, or change the names of columns.
+pub(super) fn plan_with_repairs(
+    query: &Query,
+    catalog: &Catalog,
+    plan: &dyn Fn(Query) -> Result<LogicalPlan>,
+) -> Result<LogicalPlan> {
+    let mut query = query.clone();
+    let mut planned = plan(query.clone());
+    // `address.*` of a ROW becomes its fields. First, as their names may clash.
+    while planned.as_ref().is_err_and(|error| row_wildcards::expand_row_wildcard(&mut query, error, plan)) {
+        planned = plan(query.clone());
+    }
+    let plan_after = |pass: &dyn Fn(&mut Query)| {
+        let mut repaired = query.clone();
+        pass(&mut repaired);
+        plan(repaired)
+    };
+    let has_clash = |planned: &Result<LogicalPlan>| planned.as_ref().is_err_and(error_texts::is_name_clash);
+    // Computed columns become EXPR$0, EXPR$1, … if the query uses such a name.
+    if planned.is_err() && !has_clash(&planned) && column_names::has_positional_name(&query) {
+        planned = plan_after(&column_names::name_columns_by_position);
+    }
+    // The second column `a` becomes `a0`. Of the three repairs of a clash, each changes more names than the one before.
+    if has_clash(&planned) {
+        planned = plan_after(&column_names::rename_duplicates);
+    }
+    // Computed columns are named by their text: DataFusion has one name for `a % b` and `mod(a, b)`.
+    if has_clash(&planned) {
+        planned = plan_after(&column_names::name_columns_by_text);
+    }
+    // Casts in aggregates get a label: DataFusion has one name for `sum(n)` and `sum(CAST(n AS DOUBLE))`.
+    if has_clash(&planned) {
+        planned = plan_after(&|query| {
+            column_names::name_columns_by_text(query);
+            cast_labels::label_casts(query, catalog);
+        });
+    }
+    planned
+}
