@@ -457,6 +457,11 @@ fn bad_csv_is_explained() {
     check(b"1", "expected 3 fields, found 1");
     check(b"1,a,,x", "expected 3 fields, found 4");
     check(b"1,a,,,", "expected 3 fields, found 5");
+    check(b"1,2,3,4,5,6,7,8,9,10,11,12", "expected 3 fields, found 12");
+    check(b"1,\"a,\"\"b,\n\"", "expected 3 fields, found 2");
+    check(b"1,5\"\",x,y", "expected 3 fields, found 4");
+    check(b"1,a,\n2", "more than one line in the record");
+    check(b"1,\"a,b\",\xff", "column \"at\": not UTF-8: convert it, perhaps with iconv -f WINDOWS-1252 -t UTF-8");
     check(b",a,", "column \"n\": NULL, but it is NOT NULL");
     check(b"cheap,a,", "column \"n\": cannot read 'cheap' as BIGINT");
     check(b"9223372036854775808,a,", "column \"n\": cannot read '9223372036854775808' as BIGINT");

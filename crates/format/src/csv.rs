@@ -115,16 +115,28 @@ impl Settings {
     }
 
     fn count_fields(&self, record: &[u8]) -> usize {
-        let quote = self.quote.unwrap_or(NO_QUOTE);
-        let (mut fields, mut quoted) = (1, false);
-        for at in memchr2_iter(self.delimiter, quote, record) {
-            match record[at] == quote {
-                // the second of two consecutive quotes reopens the field
-                true => quoted = !quoted && (at == 0 || [self.delimiter, quote].contains(&record[at - 1])),
-                false => fields += usize::from(!quoted),
+        1 + self.find_unquoted(record, self.delimiter).count()
+    }
+
+    /// The places of `byte` in `record` outside of quotes.
+    fn find_unquoted<'a>(&self, record: &'a [u8], byte: u8) -> impl Iterator<Item = usize> + use<'a> {
+        let delimiter = self.delimiter;
+        let quote = self.quote;
+        let mut quoted = false;
+        let mut closed_at = None;
+        memchr2_iter(byte, quote.unwrap_or(byte), record).filter(move |&at| {
+            if Some(record[at]) != quote {
+                return !quoted;
             }
-        }
-        fields
+            if quoted {
+                quoted = false;
+                closed_at = Some(at);
+            } else {
+                // the second of two consecutive quotes reopens the field
+                quoted = at == 0 || record[at - 1] == delimiter || closed_at == Some(at - 1);
+            }
+            false
+        })
     }
 }
 
@@ -214,8 +226,10 @@ impl CsvDecoder {
         }
         let bad = first_bad(range.start..end, |part| {
             self.decoder = self.fresh(part.len());
-            let result = push_records(&mut self.decoder, &self.settings, fields, records, part);
-            result.map_err(|bad| bad.reason).and_then(|()| self.flush()).map(drop)
+            let result = push_records(&mut self.decoder, &self.settings, fields, records, part.clone());
+            result.map_err(|bad| bad.reason)?;
+            // only the reason for a single record is reported
+            self.flush().map(drop).map_err(|reason| self.encoding_error(records.value(part.start)).unwrap_or(reason))
         });
         // only now, because allocating buffers for a whole batch takes much longer than reading one record
         self.decoder = self.fresh(BATCH_ROWS);
@@ -231,8 +245,7 @@ impl CsvDecoder {
     }
 
     fn flush(&mut self) -> Result<Batch, String> {
-        let rows =
-            self.decoder.flush().map_err(|error| self.explain(&reason(&error)))?.expect("at least one record was fed");
+        let rows = self.decoder.flush().map_err(|error| reason(&error))?.expect("at least one record was fed");
         let mut columns = Vec::with_capacity(rows.num_columns());
         for (field, column) in self.schema.fields().iter().zip(rows.columns()) {
             let named = |what: String| format!("column \"{}\": {what}", DeclaredField::of(field).name);
@@ -254,22 +267,15 @@ impl CsvDecoder {
         Some(self.table.field((*self.fields.get(number)?)?))
     }
 
-    /// Rewrites a message of arrow-csv: with the column's name instead of its number, and without its line number.
-    fn explain(&self, text: &str) -> String {
-        let named = |number: &str| number.trim().parse::<usize>().ok().and_then(|column| self.column_at(column));
-        if let Some((what, rest)) = text.split_once(" for column ")
-            && let Some((number, _)) = rest.split_once(" at line ")
-            && let Some(field) = named(number)
-        {
-            return format!("column \"{}\": {}", field.name(), what.replacen("Error while parsing", "cannot read", 1));
-        }
-        if let Some((_, number)) =
-            text.split_once("invalid UTF-8 data for line ").and_then(|(_, rest)| rest.split_once(" and field "))
-            && let Some(field) = number.parse::<usize>().ok().and_then(|field| self.column_at(field.checked_sub(1)?))
-        {
-            return format!("column \"{}\": not UTF-8: {CONVERT}", field.name());
-        }
-        text.to_owned()
+    /// The message for the first field of `record` that is not UTF-8, if there is one.
+    fn encoding_error(&self, record: &[u8]) -> Option<String> {
+        let record = self.settings.plain(record);
+        let valid = std::str::from_utf8(&record).err()?.valid_up_to();
+        let number = self.settings.count_fields(&record[..valid]);
+        Some(match self.column_at(number - 1) {
+            Some(column) => format!("column \"{}\": not UTF-8: {CONVERT}", column.name()),
+            None => format!("field {number}: not UTF-8: {CONVERT}"),
+        })
     }
 
     /// Splits the header `record` into names.
@@ -491,40 +497,44 @@ fn push_records(
         let mut consumed = 0;
         // The decoder keeps a record open until it has seen its newline.
         for part in [record, b"\n"] {
-            consumed +=
-                decoder.decode(part).map_err(|error| bad(field_count_message(&reason(&error), record, settings)))?;
+            consumed += decoder
+                .decode(part)
+                .map_err(|error| bad(shape_error(record, fields, settings).unwrap_or_else(|| reason(&error))))?;
         }
         match before - decoder.capacity() {
             1 if consumed == record.len() + 1 => {}
             0 if record.is_empty() => return Err(bad("the record is empty".into())),
             0 => return Err(bad("a quote is not closed".into())),
-            _ if record.contains(&b'\r') && !record.contains(&b'\n') => {
-                return Err(bad("its lines end with a carriage return alone: write newlines".into()));
-            }
-            _ => return Err(bad("more than one line in the record".into())),
+            _ => return Err(bad(several_lines_error(record))),
         }
     }
     Ok(())
 }
 
-/// Rewrites arrow-csv's message `incorrect number of fields for line 1, expected 3 got 2`: without the line number, and with the delimiter
-/// that would fit.
-fn field_count_message(text: &str, record: &[u8], settings: &Settings) -> String {
-    let Some((expected, found)) = text.split_once(", expected ").and_then(|(_, rest)| rest.split_once(" got ")) else {
-        return text.to_owned();
-    };
-    let fits = |delimiter: &&u8| {
-        **delimiter != settings.delimiter
-            && expected.parse() == Ok(1 + record.iter().filter(|byte| *byte == *delimiter).count())
-    };
-    match b",;\t|".iter().find(fits).filter(|_| found == "1") {
-        Some(delimiter) => {
-            format!("expected {expected} fields, found {found}: is '{}' the delimiter?", delimiter.escape_ascii())
-        }
+/// The message for a record that is not one line of `expected` fields, with its likely cause. None if it is such a line.
+fn shape_error(record: &[u8], expected: usize, settings: &Settings) -> Option<String> {
+    let line_end = b"\r\n".iter().filter_map(|byte| settings.find_unquoted(record, *byte).next()).min();
+    let found = settings.count_fields(&record[..line_end.unwrap_or(record.len())]);
+    if found == expected {
+        return line_end.map(|_| several_lines_error(record));
+    }
+    let fits =
+        |delimiter: &&u8| **delimiter != settings.delimiter && memchr_iter(**delimiter, record).count() + 1 == expected;
+    let counts = format!("expected {expected} fields, found {found}");
+    Some(match b",;\t|".iter().find(fits).filter(|_| found == 1) {
+        Some(delimiter) => format!("{counts}: is '{}' the delimiter?", delimiter.escape_ascii()),
         None if record.starts_with(COMMENT) => {
-            format!("expected {expected} fields, found {found}: if it is a comment, set 'csv.allow-comments' = 'true'")
+            format!("{counts}: if it is a comment, set 'csv.allow-comments' = 'true'")
         }
-        None => format!("expected {expected} fields, found {found}"),
+        None => counts,
+    })
+}
+
+fn several_lines_error(record: &[u8]) -> String {
+    if record.contains(&b'\r') && !record.contains(&b'\n') {
+        "its lines end with a carriage return alone: write newlines".into()
+    } else {
+        "more than one line in the record".into()
     }
 }
 
