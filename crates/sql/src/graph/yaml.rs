@@ -245,7 +245,8 @@ impl<'a> Source<'a> {
         self.text.wrong_at(error, at)
     }
 
-    /// An error of the YAML scanner, with advice on its most frequent cause.
+    /// An error of the YAML scanner, with advice on its most frequent cause. The scanner has only texts for its errors;
+    /// `tests/library_errors.rs` provokes each that is matched here.
     fn scan_error(&self, error: &ScanError) -> Error {
         let at = self.at(error.marker().index());
         let line = self.text.sql.lines().nth(at.line as usize - 1).unwrap_or_default();
@@ -258,20 +259,16 @@ impl<'a> Source<'a> {
         if message.contains("recursion limit") {
             return self.wrong(too_deep(), at);
         }
-        let help = match message {
-            message if message.contains("mapping values are not allowed") => {
+        let help = match self.chars.get(error.marker().index()) {
+            _ if message.contains("mapping values are not allowed") => {
                 "a text with ': ' in it must be quoted; if this is a key, is it indented as its neighbours are?"
             }
-            message if message.contains("unknown anchor") || message.contains("alias") => {
-                "a text that starts with * must be quoted"
-            }
-            message if message.contains("anchor") => "a text that starts with & must be quoted",
-            message if message.contains("cannot start any token") => {
-                "a text that starts with @, %, ` or a tab must be quoted"
-            }
-            message if message.contains("quoted scalar") => {
+            _ if message.contains("quoted scalar") => {
                 "is a quote missing? A quote inside single quotes is written twice"
             }
+            Some('*') => "a text that starts with * must be quoted",
+            Some('&') => "a text that starts with & must be quoted",
+            Some('@' | '%' | '`') => "a text that starts with @, % or ` must be quoted",
             _ => {
                 "is it indented as its neighbours are? A text that starts with a quote or a bracket must be quoted as a whole"
             }
