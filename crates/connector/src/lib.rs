@@ -11,6 +11,7 @@
 //! may block the worker for longer than a few milliseconds, except `splits`, `open` and `finish`.
 
 pub mod bad;
+pub mod certificates;
 pub mod flink;
 pub mod memory;
 pub mod retry;

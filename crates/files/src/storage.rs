@@ -16,6 +16,7 @@ pub use location::{Location, is_url};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use highwater_connector::certificates::is_server_untrusted;
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
 use highwater_core::tasks::background_runtime;
@@ -237,7 +238,8 @@ async fn timed<T>(verb: &str, request: impl Future<Output = object_store::Result
     }
 }
 
-/// Patterns of permanent errors, with advice. The clients report most of them as text only.
+/// Patterns of permanent errors, with advice: the stores' error codes, and texts of the clients. object_store keeps the type with the
+/// status and the body of a response private. `tests/library_errors.rs` provokes its texts.
 const PERMANENT: &[(&[&str], &str)] = &[
     (&["NoSuchBucket", "ContainerNotFound"], "create the bucket, or correct 'path'"),
     (&["redirect without LOCATION", "AuthorizationHeaderMalformed"], "set 's3.region' to the region of the bucket"),
@@ -252,7 +254,6 @@ const PERMANENT: &[(&[&str], &str)] = &[
         ],
         "check the credentials: a source lists and reads, a sink also writes and deletes",
     ),
-    (&["certificate verify failed"], "give the certificate of the server's authority as 'storage.ca-certificate'"),
     (&["416 Range", "Wanted range"], "a file must not be replaced while it is read"),
     (&["501 Not Implemented"], "the server must support conditional writes, copies and multipart uploads"),
     (&["ParentNotDirectoryException", "Not a directory", "InvalidBucketName", "KeyTooLong"], "correct 'path'"),
@@ -265,6 +266,9 @@ fn classify(verb: &str, error: &object_store::Error) -> Error {
         if !text.contains(&cause) {
             text = format!("{text}: {cause}");
         }
+    }
+    if is_server_untrusted(error) {
+        return Error::invalid(text).help("give the certificate of the server's authority as 'storage.ca-certificate'");
     }
     match PERMANENT.iter().find(|(signs, _)| signs.iter().any(|sign| text.contains(sign))) {
         Some((_, hint)) => Error::invalid(text).help(*hint),

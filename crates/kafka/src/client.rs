@@ -1,6 +1,7 @@
 //! Shared by consumers and producers: the events that librdkafka reports, and the first requests to a cluster.
 
 use crate::brokers::{Brokers, add_bootstrap};
+use crate::error_texts;
 use crate::oauth::Tokens;
 use highwater_connector::Context;
 use highwater_core::error::{Error, Result, nearest};
@@ -86,9 +87,6 @@ const CA_HELP: &str = "check that 'properties.ssl.ca.pem' is the authority of th
 const TOKEN_HELP: &str = "check 'properties.sasl.oauthbearer.token'";
 const CLIENT_CERTIFICATE_HELP: &str = "check 'properties.ssl.certificate.pem' and 'properties.ssl.key.pem'";
 
-/// The start of librdkafka's message, before the reason.
-const TOKEN_ERROR_PREFIX: &str = "Failed to acquire SASL OAUTHBEARER token: ";
-
 impl ClientMonitor {
     /// Watches a client that authenticates with `tokens`, if there are any.
     pub(crate) fn new(bootstrap: &str, tokens: Option<Tokens>) -> Self {
@@ -166,18 +164,18 @@ impl ClientContext for ClientMonitor {
         let mut state = self.state();
         match error.rdkafka_error_code() {
             Some(Code::Authentication | Code::SaslAuthenticationFailed | Code::UnsupportedSASLMechanism) => {
-                state.permanent_error = Some(match reason.strip_prefix(TOKEN_ERROR_PREFIX) {
+                state.permanent_error = Some(match error_texts::missing_token(reason) {
                     Some(reason) => (format!("no OAuth token is available: {reason}"), TOKEN_HELP),
                     None => (format!("the broker refuses this client: {reason}"), CREDENTIALS_HELP),
                 });
             }
-            // librdkafka's own advice names properties that tables do not have
-            Some(Code::SSL) if reason.contains("certificate verify failed") => {
-                let reason = reason.split(", verify that ssl.ca.location").next().unwrap_or(reason);
+            Some(Code::SSL) if let Some(reason) = error_texts::untrusted_broker(reason) => {
                 state.permanent_error = Some((format!("the broker is not trusted: {reason}"), CA_HELP));
             }
-            Some(Code::SSL | Code::BrokerTransportFailure) if refuses_certificate(reason) => {
-                let reason = reason.split(" (see ssl.key.location").next().unwrap_or(reason);
+            // since TLS 1.3 the broker says so after the handshake, and librdkafka takes that for a lost connection
+            Some(Code::SSL | Code::BrokerTransportFailure)
+                if let Some(reason) = error_texts::refused_certificate(reason) =>
+            {
                 state.permanent_error =
                     Some((format!("the broker refuses this client: {reason}"), CLIENT_CERTIFICATE_HELP));
             }
@@ -197,8 +195,8 @@ impl ClientContext for ClientMonitor {
         // Errors of brokers are also reported to `error`, with the same words and a code; those of topics only here.
         match facility {
             "ERROR" => self.state().topic_error = true,
-            "SEND" if message.contains("Sent EndTxnRequest") => self.state().end_requests.sent += 1,
-            "RECV" if message.contains("Received EndTxnResponse") => self.state().end_requests.completed += 1,
+            _ if error_texts::is_end_request(facility, message) => self.state().end_requests.sent += 1,
+            _ if error_texts::is_end_response(facility, message) => self.state().end_requests.completed += 1,
             _ => {}
         }
         debug!(?level, facility, "librdkafka: {message}");
@@ -215,13 +213,6 @@ impl ClientContext for ClientMonitor {
             info!("kafka: the brokers answer again");
         }
     }
-}
-
-/// True if the broker does not accept this client's certificate. Since TLS 1.3 it reports that after the handshake, and
-/// librdkafka takes that for a lost connection.
-fn refuses_certificate(reason: &str) -> bool {
-    reason.contains(" alert ")
-        && ["certificate", "unknown ca", "handshake failure"].iter().any(|of| reason.contains(of))
 }
 
 impl ConsumerContext for ClientMonitor {}

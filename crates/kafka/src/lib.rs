@@ -19,6 +19,7 @@ mod config;
 #[doc(hidden)]
 pub mod consume;
 mod create;
+mod error_texts;
 mod ids;
 mod limits;
 mod metadata;

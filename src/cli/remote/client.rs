@@ -4,6 +4,7 @@ use super::context::file::{Context, Contexts, local_address};
 use crate::cli::local::explain::read;
 use crate::cli::{print_data, print_styled};
 use clap::{Args, ValueEnum};
+use highwater_connector::certificates::is_server_untrusted;
 use highwater_core::error::{Error, Result};
 use highwater_core::tasks::local_runtime;
 use highwater_core::terminal::{visible, visible_json, visible_lines};
@@ -247,10 +248,11 @@ impl Client {
     }
 
     fn failed(&self, error: &reqwest::Error) -> Error {
-        let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
-        // OpenSSL's reason is in brackets at the end
-        if let Some(cause) = causes.map(ToString::to_string).find(|cause| cause.contains("certificate verify failed")) {
-            let reason = cause.rsplit('(').next().unwrap_or_default().trim_end_matches(')');
+        if is_server_untrusted(error) {
+            let causes = std::iter::successors(std::error::Error::source(error), |&cause| cause.source());
+            // native-tls shows OpenSSL's reason only in its text, in brackets at the end
+            let text = causes.map(ToString::to_string).find(|cause| cause.ends_with(')')).unwrap_or_default();
+            let reason = text.rsplit('(').next().unwrap_or_default().trim_end_matches(')');
             return Error::invalid(format!("the certificate of {} is not trusted: {reason}", self.place())).help(
                 "name its certificate authority in HIGHWATER_CA or with `highwater context set --ca`, and use a host name that is in the certificate",
             );

@@ -9,6 +9,7 @@ use arrow::array::{Array, ArrayRef, AsArray, BinaryBuilder, StringBuilder, UInt6
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt64Type};
 use futures_util::future::join_all;
 use highwater_connector::Secret;
+use highwater_connector::certificates::is_server_untrusted;
 use highwater_connector::idempotent::Writer;
 use highwater_connector::retry::{Failure, RetryPolicy, describe};
 use highwater_core::batch::{Batch, batch_of};
@@ -242,8 +243,9 @@ fn url(parts: &[Part], request: &Request) -> String {
 
 /// The failure of a request without a response. Waiting does not make a certificate trusted.
 fn transport_failure(error: reqwest::Error) -> Failure {
+    let is_untrusted = is_server_untrusted(&error);
     match error.into() {
-        Failure::Transient(reason, _) if reason.contains("certificate verify failed") => Error::invalid(reason)
+        Failure::Transient(reason, _) if is_untrusted => Error::invalid(reason)
             .help("look at the host in 'url'; SSL_CERT_FILE can name a file of authorities")
             .into(),
         failure => failure,

@@ -4,13 +4,17 @@ use super::{CONSISTENCY, DATACENTER, HOSTS, KEYSPACE, TABLE_NAME};
 use crate::database::tls::{CERTIFICATE_HELP, Tls};
 use crate::database::{PASSWORD, USERNAME};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use highwater_connector::certificates::is_about_certificate;
 use highwater_connector::{Options, Secret};
 use highwater_core::error::{Error, Result};
 use highwater_core::tasks::background_runtime;
 use scylla::client::execution_profile::ExecutionProfile;
 use scylla::client::session::Session;
 use scylla::client::session_builder::SessionBuilder;
-use scylla::errors::{DbError, ExecutionError, PrepareError, RequestAttemptError};
+use scylla::errors::{
+    BrokenConnectionError, BrokenConnectionErrorKind, ConnectionError, ConnectionPoolError,
+    ConnectionSetupRequestErrorKind, DbError, ExecutionError, FrameHeaderParseError, PrepareError, RequestAttemptError,
+};
 use scylla::statement::Consistency;
 use scylla::statement::prepared::PreparedStatement;
 use std::collections::BTreeSet;
@@ -83,7 +87,7 @@ impl Cluster {
         }
         // the driver needs a thread between requests, too: it sends keepalives and follows the topology
         let runtime = background_runtime("cassandra", Some(1))?;
-        let session = set_up(&runtime, builder.build())?.map_err(|error| connection_error(error.to_string()))?;
+        let session = set_up(&runtime, builder.build())?.map_err(|error| connection_error(&error))?;
         self.check_datacenter(&session)?;
         Ok(Client { session: Arc::new(session), runtime })
     }
@@ -111,7 +115,7 @@ impl Client {
     pub(super) fn prepare(&self, statement: &str) -> Result<PreparedStatement> {
         set_up(&self.runtime, self.session.prepare(statement))?.map_err(|error| match error {
             PrepareError::AllAttemptsFailed { first_attempt } => error_of(first_attempt.into()),
-            other => connection_error(other.to_string()),
+            other => connection_error(&other),
         })
     }
 
@@ -162,7 +166,7 @@ pub(super) fn error_of(error: ExecutionError) -> Error {
             _ => Error::unavailable(text),
         },
         ExecutionError::BadQuery(error) => Error::invalid(error.to_string()),
-        other => connection_error(other.to_string()),
+        other => connection_error(&other),
     }
 }
 
@@ -171,14 +175,52 @@ pub(super) fn is_rejection(error: &ExecutionError) -> bool {
     matches!(error, ExecutionError::LastAttemptError(RequestAttemptError::DbError(DbError::Invalid, _)))
 }
 
-/// Classifies a failed connection by its message, because the driver wraps the cause in many different ways.
-fn connection_error(text: String) -> Error {
-    // a login also fails while the replicas that have the roles are down
-    if text.contains("Authentication") && !text.contains("Unable to perform") {
-        Error::invalid(text).help("look at 'username' and 'password'")
-    } else if text.contains("certificate") {
-        Error::invalid(text).help(CERTIFICATE_HELP)
-    } else {
-        Error::unavailable(text).help("look at 'hosts', and whether the cluster wants TLS: 'ssl.mode'")
+/// Converts an error that is not the server's response to a request.
+fn connection_error(error: &(dyn std::error::Error + 'static)) -> Error {
+    let text = error.to_string();
+    match last_connection_error(error) {
+        Some(cause) if is_login_refused(cause) => Error::invalid(text).help("look at 'username' and 'password'"),
+        Some(cause) if socket_error(cause).is_some_and(|error| is_about_certificate(error)) => {
+            Error::invalid(text).help(CERTIFICATE_HELP)
+        }
+        _ => Error::unavailable(text).help("look at 'hosts', and whether the cluster wants TLS: 'ssl.mode'"),
+    }
+}
+
+/// Why the driver could not connect, if that is the cause of `error`. The chain of `source` ends before it.
+fn last_connection_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a ConnectionError> {
+    std::iter::successors(Some(error), |&error| error.source()).find_map(|cause| match cause.downcast_ref()? {
+        ConnectionPoolError::Broken { last_connection_error } => Some(last_connection_error),
+        _ => None,
+    })
+}
+
+fn is_login_refused(error: &ConnectionError) -> bool {
+    let ConnectionError::ConnectionSetupRequestError(setup) = error else { return false };
+    match &setup.error {
+        ConnectionSetupRequestErrorKind::MissingAuthentication => true,
+        // the server sends the same code while the replicas that have the roles are down
+        ConnectionSetupRequestErrorKind::DbError(DbError::AuthenticationError, text) => {
+            !text.contains("Unable to perform")
+        }
+        _ => false,
+    }
+}
+
+/// The error of the socket or of TLS. Since TLS 1.3 a server refuses a client's certificate after the handshake, at the first request.
+fn socket_error(error: &ConnectionError) -> Option<&std::io::Error> {
+    let broken: &BrokenConnectionError = match error {
+        ConnectionError::IoError(error) => return Some(error),
+        ConnectionError::BrokenConnection(broken) => broken,
+        ConnectionError::ConnectionSetupRequestError(setup) => match &setup.error {
+            ConnectionSetupRequestErrorKind::BrokenConnection(broken) => broken,
+            _ => return None,
+        },
+        _ => return None,
+    };
+    match broken.downcast_ref()? {
+        BrokenConnectionErrorKind::FrameHeaderParseError(FrameHeaderParseError::HeaderIoError(error))
+        | BrokenConnectionErrorKind::WriteError(error) => Some(error),
+        _ => None,
     }
 }

@@ -3,6 +3,7 @@
 use super::{PASSWORD, URL, USERNAME};
 use crate::cdc::START_OVER;
 use crate::database::tls::{Mode, Tls, read_pem};
+use highwater_connector::certificates::is_about_certificate;
 use highwater_connector::{Options, Secret};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
@@ -140,7 +141,7 @@ pub(super) fn error_of(error: mysql::Error) -> Error {
         mysql::Error::DriverError(DriverError::TlsNotSupported) => {
             return Error::invalid("the server does not support TLS").help("look at ssl-mode in 'url'");
         }
-        mysql::Error::TlsError(error) if error.to_string().contains("certificate") => {
+        mysql::Error::TlsError(error) if is_about_certificate(&error) => {
             return Error::invalid(error.to_string()).help("look at ssl-mode and ssl-ca in 'url'");
         }
         mysql::Error::DriverError(error) => return Error::unavailable(error.to_string()),

@@ -3,6 +3,7 @@
 use super::{PASSWORD, URL, USERNAME};
 use crate::database::tls::{Mode, Tls, read_pem, unusable_pem};
 use form_urlencoded::{Serializer, parse};
+use highwater_connector::certificates::is_about_certificate;
 use highwater_connector::{OptionSpec, Options, Secret};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::tasks::local_runtime;
@@ -273,16 +274,27 @@ fn error_of(error: tokio_postgres::Error) -> Error {
         Some(refusal) => server_error(refusal.code(), refusal.message(), refusal.detail(), refusal.hint()),
         None => {
             let reason = reason(&error);
-            let credentials = reason.contains("password missing") || reason.contains("authentication error");
-            let encryption = reason.contains("certificate") || reason.contains("does not support TLS");
-            match (credentials, encryption) {
-                (true, _) => Error::invalid(reason).help("write 'username' and 'password'"),
-                (_, true) => Error::invalid(reason).help("look at sslmode and sslrootcert in 'url'"),
-                _ => Error::unavailable(reason),
+            match advice_by_text(&reason) {
+                Some(help) => Error::invalid(reason).help(help),
+                None if is_about_certificate(&error) => Error::invalid(reason).help(TLS_HELP),
+                None => Error::unavailable(reason),
             }
         }
     };
     converted.caused_by(error)
+}
+
+/// Advice for a connection whose encryption is not as `url` demands.
+pub(super) const TLS_HELP: &str = "look at sslmode and sslrootcert in 'url'";
+
+/// Advice for the permanent errors that only the library's text tells apart: it keeps their kind private. `tests/library_errors.rs`
+/// provokes each text.
+fn advice_by_text(reason: &str) -> Option<&'static str> {
+    if reason.contains("password missing") || reason.contains("authentication error") {
+        Some("write 'username' and 'password'")
+    } else {
+        reason.contains("does not support TLS").then_some(TLS_HELP)
+    }
 }
 
 /// The message of an error with its causes: the library's own says only that something failed.

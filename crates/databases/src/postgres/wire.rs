@@ -1,9 +1,11 @@
 //! A blocking connection that speaks PostgreSQL's protocol itself, for replication, which tokio-postgres does not have, and for
 //! snapshots, whose values must have the same text as those of changes.
 
-use super::server::{Address, CONNECT_TIMEOUT, KEEPALIVE, server_error};
+use super::server::{Address, CONNECT_TIMEOUT, KEEPALIVE, TLS_HELP, server_error};
 use bytes::{Buf, BytesMut};
+use highwater_connector::certificates::is_about_certificate;
 use highwater_core::error::{Error, Result};
+use native_tls::HandshakeError;
 use postgres_protocol::authentication::md5_hash;
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, SCRAM_SHA_256_PLUS, ScramSha256};
 use postgres_protocol::message::frontend;
@@ -271,7 +273,12 @@ fn encrypt(mut socket: Socket, address: &Address, host: &Host) -> Result<(Box<dy
     match (&response, mode) {
         (b"S", _) => {
             let stream = address.tls()?.connect(name, buffered(socket));
-            let stream = stream.map_err(|error| Error::unavailable(format!("TLS: {error}")))?;
+            let stream = stream.map_err(|error| match error {
+                HandshakeError::Failure(error) if is_about_certificate(&error) => {
+                    Error::invalid(format!("TLS: {error}")).help(TLS_HELP)
+                }
+                error => Error::unavailable(format!("TLS: {error}")),
+            })?;
             let end_point = stream.tls_server_end_point().ok().flatten();
             Ok((Box::new(stream), end_point))
         }

@@ -3,7 +3,7 @@
 //! Unlike the library's client this one never reconnects. Fencing rests on that: a publisher names its connections after its
 //! shard and closes all others of that name, so a predecessor that was frozen cannot overwrite newer values when it wakes.
 
-use super::connection::{Connection, Login, Node, Servers, server_error};
+use super::connection::{Connection, Login, Node, Servers, is_unknown_command, server_error};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use redis::cluster_routing::Slot;
@@ -64,7 +64,7 @@ impl Client {
         let mut seed = Connection::open(node, &self.login)?;
         let about: HashMap<String, Value> = match seed.call(cmd("HELLO").arg(2)) {
             // a proxy, or a server before version 6
-            Err(error) if error.message().starts_with("ERR unknown command") => HashMap::new(),
+            Err(error) if is_unknown_command(&error) => HashMap::new(),
             reply => parse(node, reply?)?,
         };
         let is = |name: &str, value: &str| about.get(name) == Some(&Value::BulkString(value.into()));

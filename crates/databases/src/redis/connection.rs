@@ -5,6 +5,7 @@
 use super::NODES;
 use crate::database::tls::{CERTIFICATE_HELP, Tls};
 use crate::database::{PASSWORD, USERNAME};
+use highwater_connector::certificates::is_about_certificate;
 use highwater_connector::{Options, Secret};
 use highwater_core::error::{Error, Result};
 use openssl::ssl::SslConnector;
@@ -125,11 +126,9 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) fn open(node: &Node, login: &Login) -> Result<Self> {
-        let socket = dial(node, login.timeout).map_err(|error| broken(node, format!("cannot connect: {error}")))?;
+        let socket = dial(node, login.timeout).map_err(|error| failed(node, "cannot connect", &error))?;
         let stream: Box<dyn Stream> = match &login.tls {
-            Some(tls) => {
-                Box::new(tls.connect(&node.host, socket).map_err(|error| broken(node, format!("TLS: {error}")))?)
-            }
+            Some(tls) => Box::new(tls.connect(&node.host, socket).map_err(|error| failed(node, "TLS", &error))?),
             None => Box::new(socket),
         };
         let mut connection = Connection { node: node.clone(), stream, parser: Parser::new() };
@@ -141,14 +140,14 @@ impl Connection {
 
     /// Sends packed commands.
     pub(super) fn send(&mut self, commands: &[u8]) -> Result<()> {
-        self.stream.write_all(commands).map_err(|error| broken(&self.node, format!("cannot send: {error}")))
+        self.stream.write_all(commands).map_err(|error| failed(&self.node, "cannot send", &error))
     }
 
     /// Waits for the next reply, which may be [`Value::ServerError`].
     pub(super) fn receive(&mut self) -> Result<Value> {
         self.parser.parse_value(&mut self.stream).map_err(|error| match error.is_timeout() {
             true => broken(&self.node, "no answer in time".to_owned()),
-            false => broken(&self.node, format!("no answer: {error}")),
+            false => failed(&self.node, "no answer", &error),
         })
     }
 
@@ -174,16 +173,27 @@ fn dial(node: &Node, timeout: Duration) -> io::Result<TcpStream> {
     Ok(socket)
 }
 
-/// The error for a connection that failed for `reason`.
+/// The error for a connection that failed in the step `what`.
+fn failed(node: &Node, what: &str, error: &(dyn std::error::Error + 'static)) -> Error {
+    let reason = format!("{what}: {error}");
+    if is_about_certificate(error) {
+        return Error::invalid(reason).help(CERTIFICATE_HELP).within(node.to_string());
+    }
+    broken(node, reason)
+}
+
+/// The error for a connection that may work again later.
 fn broken(node: &Node, reason: String) -> Error {
-    let error = match reason.contains("certificate") || reason.contains("unknown ca") {
-        true => Error::invalid(reason).help(CERTIFICATE_HELP),
-        false => Error::unavailable(reason).help("look at 'nodes', and whether the server wants TLS: rediss://…"),
-    };
+    let error = Error::unavailable(reason).help("look at 'nodes', and whether the server wants TLS: rediss://…");
     error.within(node.to_string())
 }
 
-/// Converts an error that the server has sent.
+/// True if [`server_error`] has made `error` of the reply to a command that the server does not have.
+pub(super) fn is_unknown_command(error: &Error) -> bool {
+    error.message().starts_with("ERR unknown command")
+}
+
+/// Converts an error that the server has sent. Many share the code `ERR`, so two of them go by the server's words.
 pub(super) fn server_error(error: &ServerError) -> Error {
     let text = format!("{} {}", error.code(), error.details().unwrap_or_default().trim_end_matches('.'));
     match error.code() {

@@ -1,0 +1,35 @@
+//! The only decisions that go by librdkafka's words. Its C interface gives a code and a line of text, and these cases have no code of
+//! their own. `tests/library_errors.rs` provokes each text.
+
+/// The reason why there is no OAUTHBEARER token, if that is why authentication failed.
+pub(crate) fn missing_token(reason: &str) -> Option<&str> {
+    reason.strip_prefix("Failed to acquire SASL OAUTHBEARER token: ")
+}
+
+/// If the broker's certificate is not trusted: `reason` without librdkafka's advice, which names properties that tables do not have.
+pub(crate) fn untrusted_broker(reason: &str) -> Option<&str> {
+    reason.contains("certificate verify failed").then(|| before(reason, ", verify that ssl.ca.location"))
+}
+
+/// If the broker does not accept this client's certificate: `reason` without librdkafka's advice.
+pub(crate) fn refused_certificate(reason: &str) -> Option<&str> {
+    let is_about_certificate = ["certificate", "unknown ca", "handshake failure"].iter().any(|of| reason.contains(of));
+    (reason.contains(" alert ") && is_about_certificate).then(|| before(reason, " (see ssl.key.location"))
+}
+
+/// True for the line of `debug=protocol` that says that a request to end a transaction was sent.
+///
+/// librdkafka's interceptors would tell by the API key, but can only be added while a client is created, which the rdkafka crate does not
+/// allow. If this line or the next changes, no commit counts as settled: a sink then fails, and writes nothing twice.
+pub(crate) fn is_end_request(facility: &str, line: &str) -> bool {
+    facility == "SEND" && line.contains("Sent EndTxnRequest")
+}
+
+/// True for the line that says that the response to such a request has arrived.
+pub(crate) fn is_end_response(facility: &str, line: &str) -> bool {
+    facility == "RECV" && line.contains("Received EndTxnResponse")
+}
+
+fn before<'a>(text: &'a str, end: &str) -> &'a str {
+    text.split_once(end).map_or(text, |(start, _)| start)
+}
