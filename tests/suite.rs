@@ -15,6 +15,7 @@ mod formats;
 mod found_columns;
 mod functions;
 mod graph;
+mod library_errors;
 mod lookups;
 mod messages;
 mod metrics;
