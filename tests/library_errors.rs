@@ -3,13 +3,13 @@
 //!
 //! | library | where its texts are read |
 //! |---|---|
-//! | DataFusion | `sql/names/error_texts.rs` decides, `sql/names/rephrase.rs` rewords |
-//! | sqlparser | `sql/text/place.rs` |
-//! | saphyr | `scan_error` in `graph/yaml.rs` |
-//! | Arrow | `from_arrow` in `batch.rs` |
-//! | librdkafka | `connector/kafka/error_texts.rs` |
-//! | object_store | `PERMANENT` in `connector/storage.rs` |
-//! | tokio-postgres | `advice_by_text` in `connector/postgres/server.rs` |
+//! | DataFusion | `crates/sql/src/names/error_texts.rs` decides, `crates/sql/src/names/rephrase.rs` rewords |
+//! | sqlparser | `crates/sql/src/text/place.rs` |
+//! | saphyr | `scan_error` in `crates/sql/src/graph/yaml.rs` |
+//! | Arrow | `from_arrow` in `crates/core/src/batch.rs` |
+//! | librdkafka | `crates/kafka/src/error_texts.rs` |
+//! | object_store | `PERMANENT` in `crates/files/src/storage.rs` |
+//! | tokio-postgres | `advice_by_text` in `crates/databases/src/postgres/server.rs` |
 //!
 //! tests/mistakes has the other errors of DataFusion and sqlparser that are reworded.
 
