@@ -3,30 +3,39 @@
 //!
 //! A query with errors is planned again without the first one, so that all are reported.
 
-mod arrival;
-mod column_names;
 mod failing_expr;
-mod grouping_sets;
-mod limited_queries;
-pub(crate) mod multiset;
-mod optimizer;
 mod plan_passes;
-mod quantified;
-mod subqueries;
 mod syntax_passes;
-mod volatile_calls;
+
+pub(crate) use plan_passes::{multiset, row_casts};
+pub(crate) use syntax_passes::refuse;
 
 use crate::names::catalog::Catalog;
-use crate::names::{error_texts, refuse, rephrase, value_passes};
+use crate::names::hints::HintFunction;
+use crate::names::match_recognize::MatchRecognize;
+use crate::names::windows::WindowFunctions;
+use crate::names::{error_texts, rephrase, temporal, value_passes};
 use crate::text::place::Text;
 use datafusion_common::{Column, DFSchema, DataFusionError, SchemaError};
 use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder};
-use datafusion_expr::planner::ContextProvider;
+use datafusion_expr::planner::{ContextProvider, RelationPlanner};
 use datafusion_sql::planner::{ParserOptions, PlannerContext, SqlToRel};
 use highwater_core::error::{Error, Result, nearest};
 use sqlparser::ast;
 use sqlparser::tokenizer::{Location, Span};
+use std::sync::Arc;
+use syntax_passes::unnest::UnnestFunction;
+use syntax_passes::{cast_labels, row_wildcards};
+
+/// A catalog with all functions, also the hidden ones that passes write, and without tables.
+pub(crate) fn new_catalog() -> Catalog {
+    let relations: Vec<Arc<dyn RelationPlanner>> =
+        vec![Arc::new(MatchRecognize), Arc::new(HintFunction), Arc::new(UnnestFunction), Arc::new(WindowFunctions)];
+    Catalog::new(relations, |name| {
+        temporal::mark(name).or_else(|| row_wildcards::function(name)).or_else(|| cast_labels::function(name))
+    })
+}
 
 /// Plans the queries of a text with the names that `catalog` knows.
 #[derive(Clone, Copy)]

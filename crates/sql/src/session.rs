@@ -9,8 +9,8 @@ pub(crate) mod tables;
 pub(crate) mod views;
 
 use crate::names::catalog::Catalog;
-use crate::names::{new_catalog, time_zone};
-use crate::queries::Queries;
+use crate::names::time_zone;
+use crate::queries::{Queries, new_catalog};
 use crate::text::configuration::{TIME_ZONE, is_utc};
 use crate::text::create_table::ColumnText;
 use crate::text::dialect::normal;

@@ -1,6 +1,6 @@
 //! Recognises programs for Flink whose functions mean something else here.
 
-use crate::names::new_catalog;
+use crate::queries::new_catalog;
 use crate::text::dialect::DIALECT;
 use crate::text::place::Text;
 use highwater_functions as functions;

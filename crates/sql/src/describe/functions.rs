@@ -3,7 +3,7 @@
 mod descriptions;
 
 use crate::names::catalog::Catalog;
-use crate::names::{new_catalog, refuse};
+use crate::queries::{new_catalog, refuse};
 use crate::session::Session;
 use crate::session::functions::FunctionDef;
 use crate::text::calls::function_call;

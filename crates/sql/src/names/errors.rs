@@ -10,7 +10,7 @@ pub(crate) fn to_datafusion(error: Error) -> DataFusionError {
 }
 
 /// Wraps our error for DataFusion, with the place of `syntax`.
-pub(super) fn at(syntax: &impl Spanned, error: Error) -> DataFusionError {
+pub(crate) fn at(syntax: &impl Spanned, error: Error) -> DataFusionError {
     let span = Span::try_from_sqlparser_span(syntax.span());
     to_datafusion(error).with_diagnostic(Diagnostic::new_error("", span))
 }

@@ -92,7 +92,7 @@ impl Visitor for Precisions {
 }
 
 /// Rewrites `expr`, whose parts are rewritten already, where Flink means something else by it. `span` is its place.
-pub(super) fn rewritten(expr: Expr, precisions: &Precisions, span: Span) -> Expr {
+pub(crate) fn rewritten(expr: Expr, precisions: &Precisions, span: Span) -> Expr {
     match expr {
         Expr::Cast { expr: value, data_type, .. } if is_text(&data_type) => {
             let digits = precisions.of(&value);

@@ -253,7 +253,7 @@ fn all_of(relation: TableFactor) -> Query {
 
 /// Plans the hidden function.
 #[derive(Debug)]
-pub(super) struct HintFunction;
+pub(crate) struct HintFunction;
 
 impl RelationPlanner for HintFunction {
     fn plan_relation(

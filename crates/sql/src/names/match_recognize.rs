@@ -93,7 +93,7 @@ impl UserDefinedLogicalNodeCore for MatchRows {
 
 /// Plans `MATCH_RECOGNIZE`.
 #[derive(Debug)]
-pub(super) struct MatchRecognize;
+pub(crate) struct MatchRecognize;
 
 impl RelationPlanner for MatchRecognize {
     fn plan_relation(

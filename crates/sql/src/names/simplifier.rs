@@ -54,7 +54,7 @@ pub(crate) fn unguard_expressions(plan: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 /// Applies `change` to each expression in `plan`, together with the schema of the columns that it can read.
-pub(super) fn map_expressions(
+pub(crate) fn map_expressions(
     plan: LogicalPlan,
     change: impl Fn(Expr, &DFSchema) -> Result<Transformed<Expr>>,
 ) -> Result<LogicalPlan> {

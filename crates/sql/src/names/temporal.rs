@@ -185,7 +185,7 @@ fn temporal(join: &Join) -> Result<Option<TemporalJoin>> {
 }
 
 /// The marker function `name`, if it is one, or that of the clock.
-pub(super) fn mark(name: &str) -> Option<Arc<ScalarUDF>> {
+pub(crate) fn mark(name: &str) -> Option<Arc<ScalarUDF>> {
     if let Some(clock) = clock::function(name) {
         return Some(clock);
     }
@@ -194,7 +194,7 @@ pub(super) fn mark(name: &str) -> Option<Arc<ScalarUDF>> {
 }
 
 /// True for the name of a marker function, which only [`mark_temporal_joins`] can have written.
-pub(super) fn is_mark(name: &ObjectName) -> bool {
+pub(crate) fn is_mark(name: &ObjectName) -> bool {
     let [part] = name.0.as_slice() else { return false };
     part.as_ident().is_some_and(|ident| [SYSTEM_TIME, MATCH, NOW].contains(&ident.value.as_str()))
 }
@@ -308,7 +308,7 @@ impl VisitorMut for Joins<'_> {
 }
 
 /// The time in FOR SYSTEM_TIME AS OF after `table`. The rewritten tokens have it as arguments of the table.
-pub(super) fn system_time(table: &TableFactor) -> Option<&ast::Expr> {
+pub(crate) fn system_time(table: &TableFactor) -> Option<&ast::Expr> {
     let TableFactor::Table { args: Some(args), .. } = table else { return None };
     match args.args.iter().map(unnamed).collect::<Option<Vec<_>>>()?.as_slice() {
         [ast::Expr::Identifier(mark), time] if mark.value == SYSTEM_TIME => Some(time),

@@ -195,7 +195,7 @@ impl UserDefinedLogicalNodeCore for WindowAssign {
 
 /// Plans the window functions in FROM.
 #[derive(Debug)]
-pub(super) struct WindowFunctions;
+pub(crate) struct WindowFunctions;
 
 impl RelationPlanner for WindowFunctions {
     fn plan_relation(
@@ -399,7 +399,7 @@ fn cut_partition(arguments: &mut Vec<FunctionArg>) -> Option<Vec<ast::Expr>> {
 }
 
 /// Turns the argument that gives the rows, a table's name or a query, into a relation.
-pub(super) fn relation(value: ast::Expr) -> Result<TableFactor, String> {
+pub(crate) fn relation(value: ast::Expr) -> Result<TableFactor, String> {
     let name = match value {
         ast::Expr::Identifier(name) => vec![name],
         ast::Expr::CompoundIdentifier(names) => names,

@@ -3,9 +3,17 @@
 //! The list has two halves. A view keeps its plan after the first, and the second runs over the whole query that reads it, with the
 //! casts to the sink's columns. An expression outside of a plan has the shorter list in [`value_passes`](crate::names::value_passes).
 
-use super::optimizer::{self, OptimizerSettings};
-use super::{arrival, grouping_sets, limited_queries, multiset, quantified, subqueries, volatile_calls};
-use crate::names::{by_type, clock, doubles, processing_time, row_casts, simplifier, temporal, time_zone};
+mod arrival;
+mod grouping_sets;
+mod limited_queries;
+pub(crate) mod multiset;
+mod optimizer;
+mod quantified;
+pub(crate) mod row_casts;
+mod subqueries;
+mod volatile_calls;
+
+use crate::names::{by_type, clock, doubles, processing_time, simplifier, temporal, time_zone};
 use crate::text::settings::Dialect;
 use datafusion_common::Result;
 use datafusion_common::config::ConfigOptions;
@@ -31,7 +39,7 @@ pub(super) fn complete_plan(plan: LogicalPlan, dialect: Dialect) -> Result<Logic
 
 /// The second half: brings the plan into the forms that the planner lowers to steps.
 pub(super) fn optimize_plan(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
-    let settings = OptimizerSettings::new(options);
+    let settings = optimizer::OptimizerSettings::new(options);
     // Implicit casts become explicit. First: the next passes read the types of operands.
     let plan = optimizer::coerce_types(plan, options)?;
     // Conversions between instants and local times use the session's time zone. Before constants are folded in UTC.

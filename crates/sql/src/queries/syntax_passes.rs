@@ -1,16 +1,23 @@
 //! The passes over a query's syntax, in their order. They turn it into SQL that DataFusion's planner reads as it is meant.
 
-use super::column_names;
+mod aggregate_syntax;
+pub(super) mod cast_labels;
+mod column_names;
+mod expressions;
+mod group_windows;
+mod named_windows;
+pub(crate) mod refuse;
+pub(super) mod row_wildcards;
+pub(super) mod unnest;
+
 use crate::names::catalog::Catalog;
-use crate::names::{
-    cast_labels, clock, error_texts, group_windows, hints, named_windows, row_wildcards, syntax, temporal, unnest,
-};
+use crate::names::{clock, error_texts, hints, temporal};
 use crate::text::place::Text;
 use datafusion_common::Result;
 use datafusion_expr::logical_plan::LogicalPlan;
 use sqlparser::ast::{Expr, Query};
 
-/// The passes for every query. A form that a pass does not support stays as it is, to be refused by name afterwards.
+/// The passes for every query. A form that a pass does not support stays as it is, and [`refuse`] names it afterwards.
 pub(super) fn rewrite_query(query: &mut Query, catalog: &Catalog) {
     // NOW(), PROCTIME() and the like become one hidden call. First: windows and temporal joins then take each for processing time.
     clock::replace_clock_calls(query);
@@ -23,7 +30,7 @@ pub(super) fn rewrite_query(query: &mut Query, catalog: &Catalog) {
     // FOR SYSTEM_TIME AS OF and ASOF JOIN become plain joins with a marker in ON, for `build_temporal_joins`.
     temporal::mark_temporal_joins(query, catalog);
     // Expressions that DataFusion refuses or misreads become others. Last, to reach those that the passes above have written.
-    syntax::rewrite_expressions(query, catalog);
+    expressions::rewrite_expressions(query, catalog);
 }
 
 /// As [`rewrite_query`], with the one pass that can fail.
@@ -39,7 +46,7 @@ pub(super) fn rewrite_query_with_hints(
 
 /// The only pass that applies to an expression outside of a query.
 pub(super) fn rewrite_value(value: &mut Expr, catalog: &Catalog) {
-    syntax::rewrite_expressions(value, catalog);
+    expressions::rewrite_expressions(value, catalog);
 }
 
 /// Plans `query` by `plan`, with the passes that run only after a failure: they need types, or change the names of columns.

@@ -3,7 +3,7 @@
 //! Every process reads and checks the file itself when it plans the definition. The plan's fingerprint contains the file's digest.
 
 use super::Session;
-use crate::names::refuse;
+use crate::queries::refuse;
 use crate::text::create_function::CreateFunction;
 use crate::text::dialect::normal;
 use crate::text::place::Text;

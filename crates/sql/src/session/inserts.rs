@@ -3,9 +3,9 @@
 use super::Session;
 use super::casing::NameCasing;
 use super::tables::unknown_column;
-use crate::names::row_casts::cast_row;
 use crate::names::{by_type, compile, late, time_zone};
 use crate::planner::Query;
+use crate::queries::row_casts::cast_row;
 use crate::queries::{columns_of, project};
 use crate::text::dialect::normal;
 use crate::text::types::assignable;

@@ -3,11 +3,11 @@
 //! Such a relation and all relations before it become a call of a hidden table function, whose name no text can contain. Its arguments are
 //! the query `SELECT *` over those before it, and the lists. The columns of the tables keep their qualified names; the elements follow.
 
-use super::catalog::Catalog;
-use super::errors::at;
 use super::group_windows::all_rows;
-use super::temporal;
-use super::windows::{Function as Windows, relation};
+use crate::names::catalog::Catalog;
+use crate::names::errors::at;
+use crate::names::temporal;
+use crate::names::windows::{Function as Windows, relation};
 use crate::text::calls::{function_call, is_hidden, unnamed};
 use crate::text::dialect::normal;
 use crate::text::settings::Dialect;
@@ -39,7 +39,7 @@ const FUNCTION: &str = "\0UNNEST";
 const LIST: &str = "__unnest_placeholder(list)";
 
 /// Rewrites every such relation in `query`. Forms that are not supported are left, to be refused.
-pub(crate) fn wrap_unnest_joins(query: &mut Query, catalog: &Catalog) {
+pub(super) fn wrap_unnest_joins(query: &mut Query, catalog: &Catalog) {
     let _ = walk_mut(query, &mut Relations { catalog });
 }
 
@@ -201,7 +201,7 @@ fn values_of(arguments: &[FunctionArg]) -> Option<Vec<Expr>> {
 
 /// Plans the hidden function.
 #[derive(Debug)]
-pub(super) struct UnnestFunction;
+pub(crate) struct UnnestFunction;
 
 impl RelationPlanner for UnnestFunction {
     fn plan_relation(&self, table: TableFactor, context: &mut dyn RelationPlannerContext) -> Result<RelationPlanning> {

@@ -1,6 +1,6 @@
 //! Names for the columns of a SELECT, as Flink gives them, where DataFusion's own names clash or are not the ones that the query uses.
 
-use crate::names::syntax::column_of;
+use super::expressions::column_of;
 use crate::text::calls::HIDDEN;
 use crate::text::dialect::normal;
 use crate::text::walk::walk_mut;

@@ -1,8 +1,9 @@
 //! Rewrites SQL expressions that DataFusion's planner refuses or misreads: into calls of hidden functions, which no text can name, or
 //! into simpler expressions that mean the same.
 
-use super::catalog::Catalog;
-use super::{aggregate_syntax, flink};
+use super::aggregate_syntax;
+use crate::names::catalog::Catalog;
+use crate::names::flink;
 use crate::text::calls::{call, hidden, named, unnamed};
 use crate::text::dialect::normal;
 use crate::text::nesting::joined;
@@ -19,7 +20,7 @@ use sqlparser::tokenizer::Span;
 use std::ops::ControlFlow;
 
 /// Rewrites all such expressions in `tree`.
-pub(crate) fn rewrite_expressions(tree: &mut (impl Visit + VisitMut), catalog: &Catalog) {
+pub(super) fn rewrite_expressions(tree: &mut (impl Visit + VisitMut), catalog: &Catalog) {
     let mut precisions = catalog.precisions.clone();
     if catalog.dialect() == Dialect::Flink {
         let _ = walk(tree, &mut precisions);
@@ -358,7 +359,7 @@ fn negated_if(negated: bool, expr: Expr) -> Expr {
 }
 
 /// The column that `expr` reads or casts. DataFusion names the result after it.
-pub(crate) fn column_of(expr: &Expr) -> Option<&Ident> {
+pub(super) fn column_of(expr: &Expr) -> Option<&Ident> {
     match expr {
         Expr::Identifier(name) => Some(name),
         Expr::CompoundIdentifier(names) => names.last(),

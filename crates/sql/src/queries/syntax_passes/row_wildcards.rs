@@ -3,7 +3,7 @@
 //! DataFusion knows `.*` only for tables, and only its planner knows the type of a name at some place in a query. So the query is planned
 //! with a probe in that place, a function that ends the planning with the fields of its argument.
 
-use super::error_texts;
+use crate::names::error_texts;
 use crate::text::calls::{call, hidden};
 use crate::text::dialect::normal;
 use crate::text::walk::walk_mut;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 const PROBE: &str = "fields of";
 
 /// Expands one wildcard of `query`, if `error` is about it and it follows a ROW. False if nothing has changed.
-pub(crate) fn expand_row_wildcard(
+pub(super) fn expand_row_wildcard(
     query: &mut Query,
     error: &DataFusionError,
     plan: &dyn Fn(Query) -> Result<LogicalPlan>,
@@ -83,7 +83,7 @@ fn path_of(item: &SelectItem, qualifier: &str) -> Option<Vec<Ident>> {
 }
 
 /// The probe, if `name` is its name.
-pub(super) fn function(name: &str) -> Option<Arc<ScalarUDF>> {
+pub(crate) fn function(name: &str) -> Option<Arc<ScalarUDF>> {
     (hidden(name) == Some(PROBE)).then(|| Arc::new(Probe(Signature::any(1, Volatility::Immutable)).into()))
 }
 

@@ -1,6 +1,6 @@
 //! Distinguishes `sum(n)` from `sum(CAST(n AS DOUBLE))`. DataFusion finds an aggregate by a name that leaves casts out, so the two clash.
 
-use super::catalog::Catalog;
+use crate::names::catalog::Catalog;
 use crate::text::calls::{call, hidden};
 use crate::text::walk::walk_mut;
 use arrow::datatypes::DataType;
@@ -13,12 +13,12 @@ use std::sync::Arc;
 const LABELED: &str = "labeled";
 
 /// Wraps each cast within an aggregate in `labeled(value, 'type')`, which returns the value.
-pub(crate) fn label_casts(query: &mut Query, catalog: &Catalog) {
+pub(super) fn label_casts(query: &mut Query, catalog: &Catalog) {
     let _ = walk_mut(query, &mut Labels { catalog, depth: 0 });
 }
 
 /// The hidden function, if `name` is its name.
-pub(super) fn function(name: &str) -> Option<Arc<ScalarUDF>> {
+pub(crate) fn function(name: &str) -> Option<Arc<ScalarUDF>> {
     let types = |given: &[DataType]| Ok((given.to_vec(), given[0].clone()));
     (hidden(name) == Some(LABELED))
         .then(|| Rowwise::new(LABELED, types, |columns, _| Ok(Arc::clone(&columns[0]))).planned())

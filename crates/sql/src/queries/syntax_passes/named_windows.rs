@@ -8,7 +8,7 @@ use sqlparser::ast::{
 use std::ops::ControlFlow;
 
 /// Rewrites every SELECT in `query` that names windows. Names that it does not define are left, to be refused.
-pub(crate) fn inline_named_windows(query: &mut Query) {
+pub(super) fn inline_named_windows(query: &mut Query) {
     let _ = walk_mut(query, &mut Selects);
 }
 

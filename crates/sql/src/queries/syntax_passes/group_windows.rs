@@ -4,8 +4,8 @@
 //! The rows of FROM and WHERE become the argument of the window function of that name. GROUP BY uses the columns that it adds, and
 //! `TUMBLE_START(ts, size)` is one of them.
 
-use super::clock;
-use super::windows::Function as Kind;
+use crate::names::clock;
+use crate::names::windows::Function as Kind;
 use crate::text::calls::{function_call, unnamed};
 use crate::text::dialect::DIALECT;
 use crate::text::walk::walk_mut;
@@ -25,7 +25,7 @@ const BOUNDS: [(&str, &str); 4] =
 const CLOCK: &str = "processing time";
 
 /// Rewrites every SELECT in `query` that is grouped by such a window.
-pub(crate) fn move_windows_to_from(query: &mut Query) {
+pub(super) fn move_windows_to_from(query: &mut Query) {
     let _ = walk_mut(query, &mut Selects);
 }
 

@@ -1,7 +1,8 @@
 //! Refuses syntax that is not supported, before planning: by name, with its place and a reason.
 
-use super::catalog::Catalog;
-use super::{group_windows, temporal};
+use super::group_windows;
+use crate::names::catalog::Catalog;
+use crate::names::temporal;
 use crate::text::calls;
 use crate::text::place::Text;
 use crate::text::walk::walk;

@@ -2,7 +2,7 @@
 //! `CAST(ROW(1, 'a') AS ROW<id INT, name STRING>)`. DataFusion finds fields by name, so the value's fields are renamed first. Rows whose
 //! fields have the same names are still cast by name.
 
-use super::simplifier::map_expressions;
+use crate::names::simplifier::map_expressions;
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, StructArray};
 use arrow::datatypes::{DataType, Field, FieldRef, Fields};
 use datafusion_common::tree_node::Transformed;
@@ -23,7 +23,7 @@ static RENAMED: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
 });
 
 /// Makes the casts in `plan` match fields by position where the names differ.
-pub(crate) fn cast_rows_by_position(plan: LogicalPlan) -> Result<LogicalPlan> {
+pub(super) fn cast_rows_by_position(plan: LogicalPlan) -> Result<LogicalPlan> {
     map_expressions(plan, |expr: Expr, schema: &DFSchema| {
         expr.transform_up(|part| {
             let Expr::Cast(cast) = &part else { return Ok(Transformed::no(part)) };
