@@ -229,7 +229,9 @@ fn mysql_does_not_wait_for_an_untrusted_server() {
         socket.read_exact(&mut [0; 36])
     });
     let url = format!("mysql://{address}/db?ssl-mode=VERIFY_CA");
-    let options = format!("'connector' = 'mysql', 'url' = '{url}', 'table-name' = 't', 'username' = 'ann'");
+    let options = format!(
+        "'connector' = 'mysql', 'url' = '{url}', 'table-name' = 't', 'username' = 'ann', 'scan.changes' = 'inserts'"
+    );
     assert_invalid(&read_error(&options), "look at ssl-mode");
 }
 
