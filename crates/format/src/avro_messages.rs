@@ -4,7 +4,7 @@
 //! columns. Fields become columns as in [files](crate::avro): by name, with values cast where nothing is lost. A field that the writer
 //! schema does not have is NULL. A message must end where its value does.
 //!
-//! Writing: by `avro.schema`, to which values are [converted](crate::avro_values), or by the schema that follows from the columns.
+//! Writing: by `avro.schema`, to which values are converted, or by the schema that follows from the columns.
 
 use crate::avro::{check_types, names_a_type, reason, strip_uuid_types};
 use crate::avro_names::with_references;
