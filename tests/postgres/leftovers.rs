@@ -136,6 +136,45 @@ fn a_shared_publication_goes_with_the_last_slot_and_a_slot_that_was_taken_over_s
 
 #[test]
 #[ignore = "needs PostgreSQL"]
+fn a_slot_that_reads_its_table_again_gives_up_the_shared_publication() {
+    let url = database("reading_again", TABLES);
+    begin_as_released(&url, "highwater_again");
+    run(folder_with("").path(), &[&read(&url, "t", "t", ", 'slot.name' = 'highwater_again'")]);
+    let publications = sql(&url, PUBLICATIONS);
+    assert!(publications.lines().count() == 1 && !publications.starts_with("highwater_t_"), "{publications}");
+    sql(&url, "SELECT pg_drop_replication_slot('highwater_again')");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn another_address_names_the_slot_at_the_old_one_once() {
+    let url = database("moving", TABLES);
+    let folder = folder_with("");
+    let folder = folder.path();
+    run(folder, &[&read(&url, "t", "t", "")]);
+    let moved = read(&url.replace("127.0.0.1", "localhost"), "t", "t", "");
+    let warning = "is on another server, run there: SELECT pg_drop_replication_slot('highwater_p_t_";
+    assert!(run(folder, &[&moved]).contains(warning));
+    assert!(!run(folder, &[&moved]).contains(warning));
+    command(folder, "state rm pipeline.sql --all");
+    assert!(reserved(&url).is_empty());
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_role_that_may_not_replicate_leaves_no_publication() {
+    let roles = "CREATE ROLE cleo LOGIN; ALTER TABLE t OWNER TO cleo; GRANT CREATE ON DATABASE unreplicated TO cleo";
+    let url = database("unreplicated", &format!("{TABLES}; {roles}"));
+    let folder = folder_with("");
+    define(folder.path(), &[&read(&url, "t", "t", ", 'username' = 'cleo'")]);
+    let mut run = Program::start(folder.path(), "run pipeline.sql --no-progress --no-restart", None);
+    assert_eq!(run.wait().code(), Some(2), "{}", run.log());
+    assert!(run.log().to_lowercase().contains("replication"), "{}", run.log());
+    assert!(reserved(&url).is_empty());
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
 fn a_run_without_checkpoints_drops_its_publication_and_those_of_killed_ones() {
     let url = database("trials", TABLES);
     let folder = folder_with(&read(&url, "t", "t", ""));

@@ -31,6 +31,17 @@ pub fn begin_as_released(url: &str, slot: &str) -> SplitStart {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
+fn a_table_that_takes_the_name_ends_the_pipeline() {
+    let url = database("swapped", "CREATE TABLE t (id int PRIMARY KEY, v text)");
+    let mut changes = Changes::begin(table(&url, KEYED, "")).unwrap();
+    sql(&url, "INSERT INTO t VALUES (1, 'a')");
+    changes.next(1).unwrap();
+    sql(&url, "ALTER TABLE t RENAME TO old; CREATE TABLE t (LIKE old INCLUDING ALL); INSERT INTO t VALUES (2, 'b')");
+    refused(changes.next(1), "this is not the table that was read before");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
 fn a_partition_without_a_replica_identity_ends_the_pipeline_and_not_the_writes() {
     let tables = "CREATE TABLE t (id int, v text) PARTITION BY LIST (id); CREATE TABLE one PARTITION OF t FOR VALUES IN (1); \
         ALTER TABLE t REPLICA IDENTITY FULL; ALTER TABLE one REPLICA IDENTITY FULL";

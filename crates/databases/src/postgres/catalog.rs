@@ -180,6 +180,12 @@ impl Relation {
         Ok(())
     }
 
+    /// Fails if another table has taken this one's name, as in a migration that swaps them. The stream would follow the old one.
+    pub(super) fn check_not_replaced(&self, client: &Client) -> Result<()> {
+        let others = client.query("SELECT WHERE to_regclass($1)::oid <> $2", &[&self.name, &self.oid])?;
+        if others.is_empty() { Ok(()) } else { Err(replaced()) }
+    }
+
     /// Fails if the publication leaves changes of the table out. The stream would omit them without an error.
     pub(super) fn check_published(&self, client: &Client, layout: &Layout) -> Result<()> {
         let name = &self.publication;
@@ -196,4 +202,9 @@ impl Relation {
             ))),
         }
     }
+}
+
+/// The error for a name that means another table than when the stream began.
+pub(super) fn replaced() -> Error {
+    Error::invalid("this is not the table that was read before").help(START_OVER)
 }

@@ -15,7 +15,7 @@ use crate::cdc::Cursor;
 use highwater_connector::{Context, Release, Releaser, Reservation, SplitStart};
 use highwater_core::error::{Error, Result};
 use std::collections::BTreeMap;
-use tracing::warn;
+use tracing::{info, warn};
 
 const CONNECTOR: &str = "postgres";
 
@@ -135,6 +135,15 @@ fn drop_reserved(
         removed.push(format!("publication {publication} of {}", client.place()));
     }
     Ok(removed)
+}
+
+/// Drops the shared publications of table `oid` that no slot may depend on, after a slot that read one has got its own.
+pub(super) fn drop_unused_shared(client: &Client, oid: u32) -> Result<()> {
+    for publication in find_unused_shared(client, oid, &[])? {
+        client.run(&drop_statement(&publication))?;
+        info!(publication, "dropped: no slot reads it any more");
+    }
+    Ok(())
 }
 
 /// The shared publications of table `oid` that Highwater has made, if no slot may depend on them. Otherwise it warns of them.

@@ -1,6 +1,6 @@
 //! Streams a table's changes from a slot, and confirms the slot as checkpoints are committed.
 
-use super::catalog::{Relation, SourceTable};
+use super::catalog::{Relation, SourceTable, replaced};
 use super::pgoutput::Decoder;
 use super::server::Client;
 use super::slot::{Slot, log_end};
@@ -71,7 +71,7 @@ impl Stream {
     pub(super) fn describe(&self, client: &Client, table: &SourceTable) -> Result<Relation> {
         let mut relation = Relation::describe(client, table)?;
         if relation.oid != self.oid {
-            return Err(Error::invalid("this is not the table that was read before").help(START_OVER));
+            return Err(replaced());
         }
         if let (None, Some(publication)) = (&table.publication, &self.publication) {
             relation.publication.clone_from(publication);
@@ -225,6 +225,7 @@ impl Session<'_> {
             if let Some(confirmed) = (Slot { client: self.client, name: &self.stream.slot }).confirmed()? {
                 feed.set_lag_bytes(log_end(self.client)?.saturating_sub(confirmed));
             }
+            self.relation.check_not_replaced(self.client)?;
             self.relation.check_published(self.client, &self.table.layout)?;
             self.monitor_due = now + MONITOR_EVERY;
         }

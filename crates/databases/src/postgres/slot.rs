@@ -40,7 +40,11 @@ impl Slot<'_> {
     fn state(&self) -> Result<Option<State>> {
         let Some(row) = self.client.query(STATE, &[&self.name])?.pop() else { return Ok(None) };
         if !row.get::<_, bool>(2) {
-            return Err(self.error("is not a pgoutput slot of this database").help("choose another 'slot.name'"));
+            let help = format!(
+                "if 'url' named another database before, run there: SELECT pg_drop_replication_slot('{}'); else choose another 'slot.name'",
+                self.name
+            );
+            return Err(self.error("is not a pgoutput slot of this database").help(help));
         }
         Ok(Some(State {
             confirmed: row.get::<_, Option<PgLsn>>(0).map_or(0, u64::from),

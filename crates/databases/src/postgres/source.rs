@@ -10,7 +10,7 @@
 
 use super::catalog::{Relation, SourceTable};
 use super::publication::{self, TemporaryPublication};
-use super::release::{Details, SlotReleaser, reservation};
+use super::release::{Details, SlotReleaser, drop_unused_shared, reservation};
 use super::replication::Stream;
 use super::server::{Client, Server};
 use super::slot::{self, Slot, log_end};
@@ -183,24 +183,30 @@ impl PostgresSource {
         } else if self.startup != Startup::Committed {
             slot.await_free(Some(&reader), context.clock.as_ref())?;
         }
-        if self.publish(client, relation, &name, &reader)? && !owned {
+        // before the table is published, so that a role without REPLICATION leaves nothing behind
+        let wire = (self.startup != Startup::Committed).then(|| relation.connect_replication(&reader)).transpose()?;
+        let read_shared = owned && slot.exists()? && publication::find_for_slot(client, &name)?.is_none();
+        let has_own_publication = self.publish(client, relation, &name, &reader)?;
+        if has_own_publication && read_shared {
+            drop_unused_shared(client, relation.oid)?;
+        }
+        if has_own_publication && !owned {
             let server = self.table.server.clone();
             self.handover().publication = Some(TemporaryPublication { server, name: relation.publication.clone() });
         }
         relation.check_published(client, &self.table.layout)?;
-        let (from, snapshot) = if self.startup == Startup::Committed {
-            let missing = Error::invalid(format!("replication slot \"{name}\" is missing or invalidated")).help(
-                "'committed-offset' reads a slot that exists; the other values of 'scan.startup.mode' create one",
-            );
-            (slot.confirmed()?.ok_or(missing)?, None)
-        } else {
-            let mut wire = relation.connect_replication(&reader)?;
+        let (from, snapshot) = if let Some(mut wire) = wire {
             if owned {
                 slot.ensure(&mut wire)?;
             }
             let (from, id) = slot::create(&mut wire, &temporary, "TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT")?;
             self.handover().exporter = Some(wire);
             (from, (self.startup == Startup::Initial).then_some(id))
+        } else {
+            let missing = Error::invalid(format!("replication slot \"{name}\" is missing or invalidated")).help(
+                "'committed-offset' reads a slot that exists; the other values of 'scan.startup.mode' create one",
+            );
+            (slot.confirmed()?.ok_or(missing)?, None)
         };
         let until = self.bounded.then(|| log_end(client)).transpose()?;
         let publication = self.chosen_publication(relation);

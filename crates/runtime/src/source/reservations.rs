@@ -16,6 +16,7 @@ use highwater_core::error::{Error, Result};
 use highwater_core::time::SystemClock;
 use highwater_plan::{Plan, SourceStep};
 use std::sync::Arc;
+use tracing::warn;
 
 /// Lists the splits of a source that no checkpoint has. It reserves nothing for a run that will not be resumed.
 pub fn reserve_splits(step: &SourceStep, local: &Local) -> Result<Vec<String>> {
@@ -50,6 +51,7 @@ pub fn record_reservations(
         departed.iter_mut().for_each(|reserved| reserved.savepoint.clone_from(&savepoint));
     }
 
+    warn_of_moved(&used, &recorded);
     let mut current = merge(&used, &recorded, departed);
     let all = current.iter().map(|reserved| reserved.reservation.clone()).collect();
     // the positions of a table that is read are in the checkpoints
@@ -62,6 +64,23 @@ pub fn record_reservations(
     current.retain(|reserved| !is_used(reserved));
     let context = local.context.clone();
     Ok((!current.is_empty()).then_some(Leftovers { unused: current, all, releasers, context }))
+}
+
+/// Warns once of each reservation that was made under other settings than its table has now. It is not released: another address may be
+/// that of the same server.
+fn warn_of_moved(used: &[Reserved], recorded: &[Reserved]) {
+    for now in used.iter().map(|used| &used.reservation) {
+        let earlier = || recorded.iter().map(|known| &known.reservation).filter(|known| known.is_named_like(now));
+        if earlier().any(|known| known.details == now.details) {
+            continue;
+        }
+        for Reservation { description, command, .. } in earlier().filter(|known| known.description != now.description) {
+            warn!(
+                "the pipeline now uses {}; if {description} is on another server, run there: {command}",
+                now.description
+            );
+        }
+    }
 }
 
 /// As [`release_all`], with the releasers of the plan's sources alone.
@@ -147,7 +166,12 @@ fn merge(used: &[Reserved], recorded: &[Reserved], recognized: Vec<Reserved>) ->
     }
     for found in recognized {
         let mut is_known = false;
-        for known in merged.iter_mut().filter(|known| known.reservation.is_named_like(&found.reservation)) {
+        // the positions are those on the server that the table names now
+        let current = used.iter().map(|used| &used.reservation).find(|used| used.is_named_like(&found.reservation));
+        let has_positions = |known: &Reservation| {
+            current.map_or_else(|| known.is_named_like(&found.reservation), |current| is_same(current, known))
+        };
+        for known in merged.iter_mut().filter(|known| has_positions(&known.reservation)) {
             known.reservation.splits.clone_from(&found.reservation.splits);
             known.savepoint.clone_from(&found.savepoint);
             is_known = true;
