@@ -30,6 +30,7 @@ mod statistics;
 pub use not_built::{columns, sink, source};
 #[cfg(feature = "delta")]
 pub use sink::sink;
+#[cfg(feature = "delta")]
 pub use source::{columns, source};
 
 use crate::file::sink::{OPEN_MAX, ROLLING_BYTES};
@@ -158,14 +159,17 @@ mod not_built {
     use highwater_core::error::Result;
     use std::sync::Arc;
 
+    /// Fails: this build has no Delta Lake.
     pub fn source(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Source>> {
         Err(highwater_connector::not_built(&table.options, "delta"))
     }
 
+    /// Fails: this build has no Delta Lake.
     pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
         Err(highwater_connector::not_built(&table.options, "delta"))
     }
 
+    /// Fails: this build has no Delta Lake.
     pub fn columns(options: &Options) -> Result<arrow::datatypes::SchemaRef> {
         Err(highwater_connector::not_built(options, "delta"))
     }
