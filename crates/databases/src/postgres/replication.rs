@@ -7,7 +7,7 @@ use super::slot::{Slot, log_end};
 use super::target::quoted;
 use super::wire::{Fields, Wire, timeout_error};
 use super::writers::WriterGuard;
-use crate::cdc::{CHANGES, Feed, START_OVER, field};
+use crate::cdc::{CHANGES, Feed, field};
 use highwater_connector::SplitStart;
 use highwater_core::access;
 use highwater_core::error::{Error, ErrorKind, Result};
