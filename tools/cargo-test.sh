@@ -35,6 +35,10 @@ remedy() {
     Kafka | Apicurio | Cassandra) has java mvn || echo "$install openjdk-17-jre-headless maven" ;;
     HDFS) has javac mvn || echo "$install openjdk-17-jdk-headless maven" ;;
     PostgreSQL) compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || has initdb || echo "$install postgresql" ;;
+    'PostgreSQL 18')
+      local bin=${HIGHWATER_POSTGRES_BIN:-$(compgen -G '/usr/lib/postgresql/*/bin' | sort -V | tail -n 1)}
+      [[ $("${bin:+$bin/}initdb" --version 2>/dev/null) =~ \ (1[89]|[2-9][0-9])[.a-z] ]] ||
+        echo "micromamba create -p DIR -c conda-forge postgresql=18, and set HIGHWATER_POSTGRES_BIN=DIR/bin" ;;
     psql) has psql || echo "$install postgresql-client" ;;
     kcat) has kcat || echo "$install kcat" ;;
     Redis) has redis-cli redis-check-rdb || echo "$install redis-tools" ;;

@@ -168,7 +168,7 @@ fn a_table_that_does_not_fit_is_refused_before_there_are_rows() {
         &[("price", DataType::Float64), needed.clone()],
         &[],
         &[],
-        "column \"price\" is numeric there, and DOUBLE here",
+        "column \"price\" is numeric in PostgreSQL, but is declared as DOUBLE",
     );
     let price = ("price", DataType::Decimal128(10, 3));
     check(

@@ -76,7 +76,7 @@ fn a_publication_of_an_earlier_version_that_restricts_writes_is_dropped_and_one_
 }
 
 #[test]
-#[ignore = "needs PostgreSQL"]
+#[ignore = "needs PostgreSQL 18"]
 fn generated_columns_of_a_replica_identity_are_published_or_refused() {
     let tables = "CREATE TABLE t (id int PRIMARY KEY, n int GENERATED ALWAYS AS (id + 1) STORED, v text); \
         ALTER TABLE t REPLICA IDENTITY FULL; INSERT INTO t (id, v) VALUES (1, 'a')";
