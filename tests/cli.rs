@@ -347,7 +347,8 @@ fn more_log_lines_are_those_of_this_program() {
     let log = |filter: &str| call(folder.path(), &["run", "p.sql", "--log-format", "json", "--log", filter]).2;
     let targets = |text: &str| -> BTreeSet<String> {
         let lines = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-        let crate_of = |line: Value| line["target"].as_str().unwrap().split("::").next().unwrap().to_owned();
+        // the crates of the workspace are called highwater_…
+        let crate_of = |line: Value| line["target"].as_str().unwrap().split([':', '_']).next().unwrap().to_owned();
         lines.filter(|line| line["level"] == "DEBUG").map(crate_of).collect()
     };
     let text = log("debug");
