@@ -205,6 +205,8 @@ fn the_options_and_metrics_of_f470350_keep_their_names_and_defaults() {
         };
         // other defaults are described in words
         let is_value = default.starts_with('`') && default.ends_with('`') && default.matches('`').count() == 2;
+        // a pattern, not a value: the publication of that name is still read by the slots that have no other
+        let is_value = is_value && default != "`highwater_TABLE_OID`";
         assert!(!is_value || *found == default, "the default of {option:?} was {default}, and is {found}");
     }
     let metrics = table_rows(&second().join("docs/metrics.md"));
