@@ -31,6 +31,7 @@ mod pasted;
 mod pipelines;
 mod positions;
 mod recovery;
+mod relations;
 mod replay;
 mod restore;
 mod scenarios;

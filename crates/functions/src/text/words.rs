@@ -295,7 +295,7 @@ mod tests {
     }
 
     fn named(name: &str) -> Arc<ScalarUDF> {
-        all().into_iter().find(|function| function.name() == name).unwrap()
+        crate::all().into_iter().find(|function| function.name() == name).unwrap()
     }
 
     /// Validates what [`views_into`] does not check.
