@@ -239,10 +239,10 @@ fn a_role_with_a_password_reads_in_flinks_names_and_over_tls() {
         Changes::begin(source(KEYED, &format!("{options}, {address}")))
     };
     let flink = format!("'hostname' = '127.0.0.1', 'port' = '{port}', 'database-name' = 'postgres'");
-    refused(begin(&flink), "let the table's owner run: CREATE PUBLICATION");
-    server.sql("CREATE PUBLICATION \"Ann's\" FOR TABLE sales.t");
     refused(begin(&flink), "REPLICATION");
     server.sql("ALTER ROLE ann REPLICATION");
+    refused(begin(&flink), "let the table's owner run: CREATE PUBLICATION");
+    server.sql("CREATE PUBLICATION \"Ann's\" FOR TABLE sales.t");
     let url = |query: &str| format!("'url' = 'postgres://localhost:{port}/postgres?{query}'");
     let verified =
         format!("sslmode=verify-full&channel_binding=require&sslrootcert={}", server.file("server.crt").display());
