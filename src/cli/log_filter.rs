@@ -78,7 +78,7 @@ fn moved_targets(wanted: &str) -> Vec<String> {
         .filter(|directive| directive.starts_with("::"))
         .map(|directive| directive.split_at(directive.find(['=', '[']).unwrap_or(directive.len())))
         .collect();
-    // of two directives for one target the later counts, and that must be the more specific one
+    // the last directive for a target wins, so the most specific ones go last
     former.sort_by_key(|(target, _)| target.len());
     let mut moved = Vec::new();
     for (target, level) in former {

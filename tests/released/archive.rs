@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::UNIX_EPOCH;
 use tempfile::TempDir;
 
-/// The folder with one folder for each release.
+/// `tests/released`, which has a subfolder for each release.
 pub fn releases() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")
 }

@@ -242,8 +242,8 @@ impl<C: ClientContext> ClusterClient<'_, C> {
     /// Requests the numbers of `topic`'s partitions, in order.
     ///
     /// # Errors
-    /// If there is no response, with the newest reason. If there is no such topic, with the nearest name; for
-    /// [`Presence::Known`] that is [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable).
+    /// If no broker responds, with the last connection error. If the topic does not exist, with the most similar name. With
+    /// [`Presence::Known`] a missing topic is [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable).
     pub(crate) fn partitions(
         &self,
         topic: &str,

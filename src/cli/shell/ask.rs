@@ -272,7 +272,7 @@ fn relation(view: &ViewInfo) -> Relation {
     }
 }
 
-/// Prints the lines of a [`Printer`], which has escaped all but JSON.
+/// Prints a [`Printer`]'s output. Tables and changelogs are already escaped; `print_data` escapes JSON for a terminal.
 fn print_rows(text: &str) -> Result<()> {
     text.strip_suffix('\n').map_or(Ok(()), print_data)
 }

@@ -37,7 +37,7 @@ const NAME: &str = "shell";
 /// Interval at which the end of a query is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A declaration that is in force.
+/// A declaration from earlier input that later queries are planned with.
 struct Declared {
     /// Name of the table or view; none for other declarations.
     name: Option<String>,

@@ -8,7 +8,7 @@ use highwater_plan::operator::{CustomOperator, Output, if_implemented};
 use highwater_plan::{Action, Plan, Route, Step, StepId};
 use std::ops::Range;
 
-/// Refuses, before a run with checkpoints begins, an operator that cannot give its state to them.
+/// Rejects custom operators that do not support checkpoints. Called before a checkpointed run starts.
 pub fn check_plan(plan: &Plan) -> Result<()> {
     for step in &plan.steps {
         if let Action::Custom(custom) = &step.action {
