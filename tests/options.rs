@@ -32,7 +32,13 @@ fn overview() -> String {
     let mark = |yes| if yes { "✓" } else { "" };
     let row = |spec: &ConnectorSpec| {
         let ConnectorSpec { name, about, reads, writes, answers, .. } = spec;
-        format!("| [`{name}`](#{name}) | {} | {} | {} | {about} |\n", mark(*reads), mark(*writes), mark(*answers))
+        let page = match *name {
+            "print" | "blackhole" | "memory" => format!("#{name}"),
+            "datagen" | "nexmark" => format!("generators.md#{name}"),
+            "file" => "files.md".to_owned(),
+            _ => format!("{name}.md"),
+        };
+        format!("| [`{name}`]({page}) | {} | {} | {} | {about} |\n", mark(*reads), mark(*writes), mark(*answers))
     };
     "| connector | reads | writes | answers | |\n|---|---|---|---|---|\n".to_owned()
         + &CONNECTORS.iter().map(row).collect::<String>()
