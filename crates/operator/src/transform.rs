@@ -108,7 +108,7 @@ fn run(stage: &Stage, rows: Batch) -> Result<Batch> {
             if values.len() < stage.schema.fields().len() {
                 values.extend(rows.columns().last().cloned()); // the weight
             }
-            // with 'expression_errors' = 'null', a failed expression can put a NULL into a non-nullable column
+            // with 'expression_errors' = 'null', an overflow can put a NULL into a non-nullable column
             let mut results = columns.iter().zip(&values).zip(stage.schema.fields());
             if let Some(((column, _), _)) =
                 results.find(|((_, value), field)| !field.is_nullable() && value.null_count() > 0)

@@ -12,6 +12,7 @@ mod frames;
 mod function;
 mod groups;
 mod guards;
+mod negation;
 mod over;
 mod running;
 #[doc(hidden)]
@@ -35,19 +36,20 @@ use datafusion_common::{DataFusionError, ScalarValue};
 use datafusion_expr::{EmitTo, GroupsAccumulator, Operator};
 use datafusion_physical_expr::GroupsAccumulatorAdapter;
 use datafusion_physical_expr::aggregate::AggregateFunctionExpr;
-use datafusion_physical_expr::expressions::{BinaryExpr, Literal};
+use datafusion_physical_expr::expressions::{BinaryExpr, Literal, NegativeExpr};
 use datafusion_physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use decimal::Division;
 use guards::Wanted;
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::format_micros;
+use negation::Negation;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tree::Tree;
 
-/// The name of the function that gives a key one zero and one NaN. No text can call it, or one of the next three.
+/// The name of the function that gives a key one zero and one NaN. No text can call it, or one of the next four.
 pub const NORMALIZED: &str = "normalized";
 /// The name of the function that does so for the operand of a comparison, with a NaN above all numbers.
 pub const NAN_HIGH: &str = "nan_high";
@@ -55,8 +57,10 @@ pub const NAN_HIGH: &str = "nan_high";
 pub const NAN_LOW: &str = "nan_low";
 /// The name of the function that writes out the exponent of a text that is cast to DECIMAL.
 pub const WITHOUT_EXPONENT: &str = "without_exponent";
+/// The name of the function that declares an operation nullable, because it is NULL where it fails.
+pub const NULLABLE: &str = "nullable";
 /// Functions that are part of the operation around them. A call prints as its argument, so it is no part of a step's identity.
-pub const UNSHOWN: [&str; 3] = [NAN_HIGH, NAN_LOW, WITHOUT_EXPONENT];
+pub const UNSHOWN: [&str; 4] = [NAN_HIGH, NAN_LOW, WITHOUT_EXPONENT, NULLABLE];
 
 /// A compiled expression: it computes one column from a batch, with a value for each row.
 #[derive(Debug, Clone)]
@@ -297,6 +301,9 @@ impl Expr {
 /// rounded.
 fn checked(expr: Arc<dyn PhysicalExpr>) -> Arc<dyn PhysicalExpr> {
     let checked = Arc::clone(&expr).transform_up(|part| {
+        if let Some(negative) = part.downcast_ref::<NegativeExpr>() {
+            return Ok(Transformed::yes(Arc::new(Negation::new(negative.arg())) as Arc<dyn PhysicalExpr>));
+        }
         Ok(match part.downcast_ref::<BinaryExpr>() {
             Some(binary) if matches!(binary.op(), Operator::Plus | Operator::Minus | Operator::Multiply) => {
                 Transformed::yes(Arc::new(binary.clone().with_fail_on_overflow(true)) as Arc<dyn PhysicalExpr>)

@@ -90,7 +90,7 @@ impl<'a> Relations<'a> {
         let mut dialect = self.session.catalog.dialect();
         settings::set(&mut self.session.settings, &mut dialect, setting, option)?;
         self.session.catalog.set_dialect(dialect);
-        self.session.catalog.revision = self.session.settings.revision();
+        self.session.catalog.follow(&self.session.settings);
         Ok(())
     }
 
@@ -228,7 +228,7 @@ impl<'a> Relations<'a> {
     pub fn plan(mut self, overrides: &[(String, String)]) -> Result<Plan> {
         let mut dialect = self.session.catalog.dialect();
         settings::set_all(&mut self.session.settings, &mut dialect, overrides)?;
-        self.session.catalog.revision = self.session.settings.revision();
+        self.session.catalog.follow(&self.session.settings);
         if dialect != self.session.catalog.dialect() {
             return Err(Error::invalid("the dialect of an operator graph cannot be overridden")
                 .help("write `dialect: …` below `pipeline:` in the file"));

@@ -135,7 +135,7 @@ impl<'a> Session<'a> {
             overrides.iter().cloned().partition(|(key, _)| key.eq_ignore_ascii_case(TIME_ZONE));
         wrong.extend(settings::set_all(&mut self.settings, &mut dialect, &overrides).err());
         self.catalog.set_dialect(dialect);
-        self.catalog.revision = self.settings.revision();
+        self.catalog.follow(&self.settings);
         let zone = zones.last().map(|(_, zone)| OptionText::from(zone.as_str()));
         let zone = zone.or_else(|| given.clone().rfind(|(key, _)| *key == TIME_ZONE).map(|(_, zone)| zone.clone()));
         wrong.extend(zone.and_then(|zone| self.set_time_zone(zone).err()));

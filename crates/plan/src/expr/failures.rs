@@ -4,6 +4,7 @@
 
 use super::decimal::Division;
 use super::guards::{COALESCE, TRUE_OR_FAILING};
+use super::negation::Negation;
 use super::tree::Tree;
 use super::{Expr, NORMALIZED, UNSHOWN, deep, from_datafusion, literal_text};
 use arrow::array::new_null_array;
@@ -12,7 +13,7 @@ use arrow::datatypes::{DataType, FieldRef, Schema};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DataFusionError, ScalarValue};
 use datafusion_expr::{ColumnarValue, Operator};
-use datafusion_physical_expr::expressions::{BinaryExpr, CastExpr, LikeExpr, Literal, NegativeExpr, TryCastExpr};
+use datafusion_physical_expr::expressions::{BinaryExpr, CastExpr, LikeExpr, Literal, TryCastExpr};
 use datafusion_physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use highwater_core::batch::Batch;
 use highwater_core::error::{ErrorKind, Result};
@@ -128,7 +129,7 @@ fn may_fail(part: &Physical) -> bool {
     part.downcast_ref::<BinaryExpr>().is_some_and(|binary| !binary.op().is_logic_operator())
         || part.is::<CastExpr>()
         || part.is::<Division>()
-        || part.is::<NegativeExpr>()
+        || part.is::<Negation>()
         || part.is::<LikeExpr>()
 }
 

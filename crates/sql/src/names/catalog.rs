@@ -21,9 +21,9 @@ use datafusion_expr::{AggregateUDF, Expr, GetFieldAccess, HigherOrderUDF, Scalar
 use datafusion_functions::core::planner::CoreFunctionPlanner;
 use highwater_core::error::{Error, nearest};
 use highwater_functions::{self as functions, FlinkCalls};
-use highwater_plan::Revision;
 use highwater_plan::expr::{AggregateFunction, ScalarFunction};
 use highwater_plan::operator::CustomOperator;
+use highwater_plan::{ExpressionErrors, Revision, Settings};
 use sqlparser::ast::{DataType as SqlType, Visit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,6 +44,8 @@ pub(crate) struct Catalog {
     dialect: Dialect,
     /// The revision of the planner.
     pub revision: Revision,
+    /// True if an operation that fails for a row is NULL.
+    pub failures_are_null: bool,
     /// Functions of the embedding program, which no dialect replaces.
     own: BTreeSet<String>,
     /// DataFusion's functions. The planner knows them by their names, so a text cannot replace them.
@@ -92,6 +94,12 @@ impl ExprPlanner for FieldOfRow {
 }
 
 impl Catalog {
+    /// Takes over those of `settings` by which queries are planned.
+    pub fn follow(&mut self, settings: &Settings) {
+        self.revision = settings.revision();
+        self.failures_are_null = settings.expression_errors == ExpressionErrors::Null;
+    }
+
     /// Sets whether a number with a point is a DECIMAL, as it is by default, or a DOUBLE.
     pub fn read_numbers_exactly(&mut self, exactly: bool) {
         self.options.sql_parser.parse_float_as_decimal = exactly;
@@ -134,6 +142,7 @@ impl Catalog {
             options,
             dialect: Dialect::default(),
             revision: Revision::default(),
+            failures_are_null: false,
             own: BTreeSet::new(),
             core: BTreeSet::new(),
             precisions: Precisions::default(),

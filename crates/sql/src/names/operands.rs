@@ -14,8 +14,8 @@ use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator, ScalarUDF, TryCast};
 use highwater_functions::cast::exponents::without_exponent;
 use highwater_functions::numeric::floats::{has_floats, nan_high, nan_low};
-use highwater_plan::expr::UNSHOWN;
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use highwater_plan::expr::{NULLABLE, UNSHOWN};
 use std::sync::Arc;
 
 /// Functions that compare their arguments, or the elements of these.
@@ -110,5 +110,5 @@ fn may_be_irregular(operand: &Expr, schema: &DFSchema) -> bool {
 /// The operand inside `expr`, if that is a wrapper.
 pub(crate) fn wrapped_operand(expr: &Expr) -> Option<&Expr> {
     let Expr::ScalarFunction(call) = expr else { return None };
-    call.args.first().filter(|_| UNSHOWN.contains(&call.func.name()))
+    call.args.first().filter(|_| UNSHOWN.contains(&call.func.name()) && call.func.name() != NULLABLE)
 }

@@ -11,6 +11,7 @@ mod grouping_sets;
 mod guards;
 mod limited_queries;
 pub(crate) mod multiset;
+mod nullable_failures;
 mod optimizer;
 mod quantified;
 pub(crate) mod row_casts;
@@ -39,6 +40,8 @@ pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
         if catalog.casts_as_flink() { simplifier::map_expressions(plan, flink_casts::rewrite_casts)? } else { plan };
     // A DECIMAL beside a DOUBLE is cast to DOUBLE. Before `coerce_types`, which would make both DECIMAL.
     let plan = doubles::cast_decimals_to_double(plan)?;
+    // Divisions and casts that are NULL where they fail become nullable. In this half, so that a view's columns say so.
+    let plan = if catalog.failures_are_null { nullable_failures::make_failures_nullable(plan)? } else { plan };
     // A cast between ROWs with different field names matches them by position.
     let plan = row_casts::cast_rows_by_position(plan, catalog)?;
     // Joins that `mark_temporal_joins` has marked become nodes that the optimiser pushes no filter through.
