@@ -146,6 +146,25 @@ fn checkpoints_go_on_for_hours_while_a_fold_hangs() {
 }
 
 #[test]
+fn checkpoints_go_on_while_the_sweep_hangs() {
+    let mut counter = Counter::new();
+    let gate = Gate::new(|operation, _| operation == Operation::Delete);
+    let run = counter.start(Store::faulty(counter.store.clone(), gate.clone()), 1);
+    let closed = gate.close();
+    (0..12).for_each(|_| counter.commit_one(&run, Duration::from_secs(3600)));
+    assert!(gate.has_held());
+    let records = |counter: &Counter| counter.store.list("log").unwrap().len();
+    assert!(records(&counter) > 12);
+    drop(closed);
+    while records(&counter) > 6 {
+        assert!(counter.lines < 100, "nothing is swept");
+        counter.commit_one(&run, Duration::ZERO);
+    }
+    run.stop();
+    counter.check_restart();
+}
+
+#[test]
 fn a_savepoint_that_reads_slowly_finds_what_the_pipeline_has_left_behind() {
     let mut counter = Counter::new();
     let gate = Gate::new(|operation, path| operation == Operation::Get && path.ends_with(".hw"));

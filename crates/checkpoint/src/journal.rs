@@ -14,7 +14,6 @@ use crate::seal::{checksum, seal, unseal};
 use crate::store::{Created, Store, nonce};
 use bytes::Bytes;
 use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_core::fail;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -263,22 +262,23 @@ impl<R: Clone + PartialEq + Serialize + DeserializeOwned> Journal<R> {
         self.boundary = boundary;
     }
 
-    /// Deletes the records that the boundary drops, and older boundaries. Returns the number of records.
+    /// The paths of the records that the boundary drops, and those of older boundaries.
+    pub fn dropped(&self) -> Result<[Vec<String>; 2]> {
+        let paths = |folder: &str, is_dropped: &dyn Fn(u64) -> bool| -> Result<Vec<String>> {
+            let paths = self.store.list(folder)?.into_iter().map(|entry| entry.path);
+            Ok(paths.filter(|path| number_of(path).is_some_and(is_dropped)).collect())
+        };
+        Ok([
+            paths("log", &|number| self.boundary.drops(number))?,
+            paths("gc", &|number| number < self.boundary.number)?,
+        ])
+    }
+
+    /// Deletes the [dropped](Self::dropped) records and boundaries. Returns the number of records.
     pub fn delete_dropped(&self) -> Result<u64> {
-        let mut deleted = 0;
-        for entry in self.store.list("log")? {
-            if number_of(&entry.path).is_some_and(|number| self.boundary.drops(number)) {
-                self.store.delete(&entry.path)?;
-                deleted += 1;
-            }
-        }
-        fail::point("sweep.log")?;
-        for entry in self.store.list("gc")? {
-            if number_of(&entry.path).is_some_and(|number| number < self.boundary.number) {
-                self.store.delete(&entry.path)?;
-            }
-        }
-        Ok(deleted)
+        let [records, boundaries] = self.dropped()?;
+        records.iter().chain(&boundaries).try_for_each(|path| self.store.delete(path))?;
+        Ok(records.len() as u64)
     }
 }
 

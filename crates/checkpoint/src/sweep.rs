@@ -15,7 +15,7 @@ use crate::journal::Boundary;
 use crate::log::{Committed, Log, Record};
 use crate::manifest::Manifest;
 use crate::store::{Entry, Store};
-use highwater_core::error::Result;
+use highwater_core::error::{Error, Result};
 use highwater_core::fail;
 use highwater_core::time::Micros;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,17 +45,66 @@ pub fn sweep(
     now: Micros,
     age_min: Duration,
 ) -> Result<Swept> {
+    find_garbage(store, log, retain, pinned, now, age_min)?.delete(store, 1)
+}
+
+/// Objects and records that nothing will need again. Their names are never used again, so they can be deleted at any later time.
+pub struct Garbage {
+    records: Vec<String>,
+    boundaries: Vec<String>,
+    manifests: Vec<String>,
+    objects: Vec<String>,
+    swept: Swept,
+}
+
+impl Garbage {
+    /// Deletes it, with up to `requests` at a time.
+    pub fn delete(self, store: &Store, requests: usize) -> Result<Swept> {
+        delete_all(store, &self.records, requests)?;
+        fail::point("sweep.log")?;
+        delete_all(store, &self.boundaries, requests)?;
+        fail::point("sweep.objects")?;
+        delete_all(store, &self.manifests, requests)?;
+        delete_all(store, &self.objects, requests)?;
+        store.remove_empty_folders(|folder| is_generation(folder) || folder == "savepoints");
+        Ok(self.swept)
+    }
+}
+
+fn delete_all(store: &Store, paths: &[String], requests: usize) -> Result<()> {
+    let delete = |paths: &[String]| paths.iter().try_for_each(|path| store.delete(path));
+    if requests == 1 || paths.len() <= 1 {
+        return delete(paths);
+    }
+    std::thread::scope(|scope| {
+        let start = |share| std::thread::Builder::new().name("sweep".into()).spawn_scoped(scope, move || delete(share));
+        let threads = paths.chunks(paths.len().div_ceil(requests)).map(start).collect::<Result<Vec<_>, _>>();
+        let threads = threads.map_err(|error| Error::unavailable("cannot start a thread").caused_by(error))?;
+        threads
+            .into_iter()
+            .try_for_each(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
+}
+
+/// As [`sweep`], but leaves most of the deleting to the caller.
+pub fn find_garbage(
+    store: &Store,
+    log: &mut Log,
+    retain: usize,
+    pinned: &[String],
+    now: Micros,
+    age_min: Duration,
+) -> Result<Garbage> {
     let mut objects = store.list("")?;
     objects.retain(|entry| is_state(&entry.path));
     log.refresh()?;
     let mut needed = mark(store, log, retain)?;
-    let mut swept = Swept::default();
     fail::point("sweep.begin")?;
     if let Some(boundary) = boundary(log, needed.oldest) {
         log.journal_mut().advance(boundary)?;
     }
     fail::point("sweep.boundary")?;
-    swept.records = log.journal().delete_dropped()?;
+    let [records, boundaries] = log.journal().dropped()?;
     let age_min = Micros::try_from(age_min.as_micros()).unwrap_or(Micros::MAX);
     // a savepoint without a record is still being written, or was never finished
     let young = objects.iter().filter(|entry| entry.modified >= now.saturating_sub(age_min));
@@ -73,16 +122,21 @@ pub fn sweep(
     };
     let in_progress = in_progress(log, &objects);
     let unneeded = |entry: &&Entry| unneeded(entry) && !in_progress.contains(&entry.path);
-    let mut garbage: Vec<&Entry> = objects.iter().filter(|entry| entry.modified < cutoff).filter(unneeded).collect();
-    garbage.sort_by_key(|entry| !is_manifest(entry));
-    fail::point("sweep.objects")?;
-    for entry in garbage {
-        store.delete(&entry.path)?;
-        swept.objects += 1;
-        swept.bytes += entry.bytes;
+    let swept = Swept { records: records.len() as u64, ..Swept::default() };
+    let mut garbage = Garbage { records, boundaries, manifests: Vec::new(), objects: Vec::new(), swept };
+    let mut old: Vec<&Entry> = objects.iter().filter(|entry| entry.modified < cutoff).filter(unneeded).collect();
+    old.sort_by_key(|entry| !is_manifest(entry));
+    for entry in old {
+        match parse_path(&entry.path) {
+            Some(_) if is_manifest(entry) => garbage.manifests.push(entry.path.clone()),
+            Some(_) => garbage.objects.push(entry.path.clone()),
+            // the name of a savepoint may be given again
+            None => store.delete(&entry.path)?,
+        }
+        garbage.swept.objects += 1;
+        garbage.swept.bytes += entry.bytes;
     }
-    store.remove_empty_folders(|folder| is_generation(folder) || folder == "savepoints");
-    Ok(swept)
+    Ok(garbage)
 }
 
 /// False for files that only share the pipeline's folder, such as those of a sink.

@@ -8,5 +8,6 @@ pub(crate) mod restore;
 pub(crate) mod restore_point;
 pub(crate) mod startup;
 pub(crate) mod step_checkpoint;
+mod sweeper;
 pub mod upgrade;
 pub(crate) mod writer;

@@ -9,6 +9,7 @@
 //! so it reads the log periodically: at-least-once output that it writes meanwhile is written by its successor, too.
 
 use super::restore_point::{Checkpoints, Maintenance, SplitNames};
+use super::sweeper::Sweeper;
 use super::writer::{Ack, Acks};
 use crate::dataflow::local::Local;
 use crate::epochs::watermarks::Watermarks;
@@ -27,7 +28,7 @@ use highwater_checkpoint::manifest::{
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::store::Store;
-use highwater_checkpoint::sweep::sweep;
+use highwater_checkpoint::sweep::find_garbage;
 use highwater_connector::SplitStart;
 use highwater_core::error::{ErrorKind, Result};
 use highwater_core::fail;
@@ -42,7 +43,7 @@ use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use timely::dataflow::operators::{Capability, Exchange};
 use timely::dataflow::{Scope, Stream};
-use tracing::{debug, warn};
+use tracing::debug;
 
 /// Time after a commit or a read of the log after which to check for a newer generation.
 const FENCE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -84,6 +85,7 @@ pub fn committer<'scope>(
             commits: 0,
             maintenance: checkpoints.maintenance,
             leftovers: checkpoints.leftovers.clone(),
+            sweeper: Sweeper::start(&checkpoints.store, &checkpoints.offload)?,
         };
         tail = Some((
             ManifestBuilder::new(&local.plan, peers, checkpoints),
@@ -232,6 +234,7 @@ struct LogWriter {
     commits: u64,
     maintenance: Maintenance,
     leftovers: Option<Leftovers>,
+    sweeper: Sweeper,
 }
 
 impl LogWriter {
@@ -285,15 +288,13 @@ impl LogWriter {
         self.commits += 1;
         let (every, first) = (self.maintenance.sweep_every, SWEEP_FIRST.min(self.maintenance.sweep_every));
         if self.commits % every == first % every {
-            // objects' ages are by the store's clock, and the newest of them was written just now
-            let written = self.store.list(&format!("g{}/e{epoch}", self.generation))?;
-            let now = written.iter().map(|entry| entry.modified).max();
-            let now = now.map_or(self.clock.wall(), |now| now.min(self.clock.wall()));
-            // a failed sweep leaves garbage, but no wrong results
-            match sweep(&self.store, log, self.retain, &job.pinned, now, self.maintenance.sweep_age) {
-                Ok(swept) => debug!(?swept, "swept"),
-                Err(error) => warn!(%error, "old checkpoints cannot be removed now"),
-            }
+            self.sweeper.sweep(|| {
+                // objects' ages are by the store's clock, and the newest of them was written just now
+                let written = self.store.list(&format!("g{}/e{epoch}", self.generation))?;
+                let now = written.iter().map(|entry| entry.modified).max();
+                let now = now.map_or(self.clock.wall(), |now| now.min(self.clock.wall()));
+                find_garbage(&self.store, log, self.retain, &job.pinned, now, self.maintenance.sweep_age)
+            });
         }
         Ok(())
     }

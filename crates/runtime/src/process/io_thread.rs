@@ -4,10 +4,11 @@
 //! workers. There a job is done inside [`IoThread::poll`], after as many calls without a result as the simulation
 //! chooses.
 
-use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, bounded};
 use highwater_core::error::{Error, Result};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Number of jobs that are handed to the thread in advance; the others wait in the backlog.
 const AHEAD: usize = 2;
@@ -113,6 +114,20 @@ impl<J: Send + 'static, A: Send + 'static> IoThread<J, A> {
         };
         self.in_flight -= 1;
         result.ok_or_else(panicked)
+    }
+
+    /// As [`IoThread::wait`], but for `time` at most. Inline work takes no time.
+    pub fn wait_within(&mut self, time: Duration) -> Result<Option<A>> {
+        self.dispatch();
+        let Place::Thread { results, .. } = &self.place else { return self.wait().map(Some) };
+        match results.recv_timeout(time) {
+            Ok(result) => {
+                self.in_flight -= 1;
+                Ok(Some(result))
+            }
+            Err(RecvTimeoutError::Timeout) => Ok(None),
+            Err(RecvTimeoutError::Disconnected) => Err(panicked()),
+        }
     }
 
     fn dispatch(&mut self) {
