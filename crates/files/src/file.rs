@@ -623,6 +623,10 @@ impl Source for FileSource {
         true
     }
 
+    fn describe(&self, split: &str) -> Option<String> {
+        Some(format!("file \"{}\"", FileSplit::parse(split).ok()?.path))
+    }
+
     fn row_order(&self) -> RowOrder {
         if self.gives() == Gives::Rows { RowOrder::WithinSplits } else { RowOrder::AcrossSplits }
     }

@@ -11,11 +11,12 @@ use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::UNIX_EPOCH;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Maximum number of open files for each worker and source. The usual limit of a process is 1024.
+/// Maximum number of open files for each worker. The usual limit of a process is 1024.
 const OPEN_MAX: usize = 128;
 
 /// The message for a followed file in whose place there is another one.
@@ -24,16 +25,40 @@ pub(crate) const REPLACED: &str = "another file was put in its place while it wa
 /// The error message for a file whose content was replaced in place.
 pub(crate) const REWRITTEN: &str = "it was overwritten: the content that was read is gone";
 
-/// Open files, the one that was used last at the end.
-#[derive(Debug, Default)]
-pub struct OpenFiles(Mutex<VecDeque<(PathBuf, Arc<File>)>>);
+/// Open files with the number of their [`OpenFiles`], the one that was used last at the end.
+type Pool = Mutex<VecDeque<(u64, PathBuf, Arc<File>)>>;
+
+thread_local! {
+    /// One for each worker, because splits that are found later come with an [`OpenFiles`] of their own.
+    static POOL: Arc<Pool> = Arc::default();
+}
+
+/// The open files of splits that were opened together. A later split of the same name does not get them: its file may be another.
+#[derive(Debug)]
+pub struct OpenFiles {
+    number: u64,
+    pool: Arc<Pool>,
+}
+
+impl Default for OpenFiles {
+    fn default() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        OpenFiles { number: NEXT.fetch_add(1, Relaxed), pool: POOL.with(Arc::clone) }
+    }
+}
+
+impl Drop for OpenFiles {
+    fn drop(&mut self) {
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner).retain(|(number, ..)| *number != self.number);
+    }
+}
 
 impl OpenFiles {
     fn get(&self, path: &Path, opened: &OnceLock<Identity>) -> io::Result<Arc<File>> {
-        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(place) = open.iter().rposition(|(name, _)| name == path) {
+        let mut open = self.pool.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(place) = open.iter().rposition(|(number, name, _)| *number == self.number && name == path) {
             let found = open.remove(place).expect("the place was just found");
-            let file = Arc::clone(&found.1);
+            let file = Arc::clone(&found.2);
             open.push_back(found);
             return Ok(file);
         }
@@ -45,7 +70,7 @@ impl OpenFiles {
         if open.len() == OPEN_MAX {
             open.pop_front();
         }
-        open.push_back((path.to_owned(), Arc::clone(&file)));
+        open.push_back((self.number, path.to_owned(), Arc::clone(&file)));
         Ok(file)
     }
 }
@@ -175,5 +200,31 @@ impl ReadAt for FileHandle {
             }
             _ => error,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_that_are_found_one_by_one_share_the_limit() {
+        let folder = tempfile::tempdir().unwrap();
+        let read = |number: usize| {
+            let path = folder.path().join(number.to_string());
+            fs::write(&path, "a").unwrap();
+            let handle = FileHandle::new(path.to_str().unwrap(), 1, &Arc::default());
+            handle.read_exact_at(&mut [0], 0).unwrap();
+            handle
+        };
+        let open = || {
+            let targets =
+                fs::read_dir("/proc/self/fd").unwrap().filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
+            targets.filter(|target| target.starts_with(folder.path())).count()
+        };
+        let handles: Vec<FileHandle> = (0..2 * OPEN_MAX).map(read).collect();
+        assert_eq!(open(), OPEN_MAX);
+        drop(handles);
+        assert_eq!(open(), 0);
     }
 }

@@ -118,6 +118,10 @@ impl Source for ObjectSource {
         true
     }
 
+    fn describe(&self, split: &str) -> Option<String> {
+        self.files.describe(split)
+    }
+
     fn row_order(&self) -> RowOrder {
         self.files.row_order()
     }

@@ -59,7 +59,8 @@ pub(crate) const ROLLING_BYTES: OptionSpec = OptionSpec::writing(
 pub(super) const ROLLING_INTERVAL: OptionSpec = OptionSpec::writing(
     "sink.rolling.interval",
     Takes::DurationOrOff,
-    Preset::Is("off"),
+    // until a part is complete, each checkpoint names the rows of all earlier ones in it
+    Preset::Is("5 min"),
     "how long a part of a directory grows at most before it is complete; in an object store or HDFS the default is `1 min`",
 );
 
