@@ -83,6 +83,34 @@ fn null_for_failures_equals_the_guarded_query_in_every_step() {
 }
 
 #[test]
+fn a_failing_operation_on_operands_that_are_not_null_is_null() {
+    let lines = ["1,,1", "2,7,0", "3,n/a,2"].map(String::from);
+    for (query, expected) in [
+        ("SELECT id, 10 * count(*) / count(s) FROM t GROUP BY id", &["1 NULL", "2 10", "3 10"][..]),
+        ("SELECT id, coalesce(10 % coalesce(y, 0), -1) FROM t", &["1 0", "2 -1", "3 0"]),
+        (
+            "SELECT n, count(*) FROM (SELECT CAST(coalesce(s, '7') AS BIGINT) AS n FROM t) GROUP BY n",
+            &["7 2", "NULL 1"],
+        ),
+    ] {
+        assert_eq!(answer(&lines, "null", "", query, Shape::Threads(2)).unwrap()[0], expected, "{query}");
+    }
+}
+
+#[test]
+fn a_row_that_a_sink_refuses_has_a_place_and_can_be_a_dead_letter() {
+    let lines = ["1,a,1", "2,b,", "3,c,3"].map(String::from);
+    let query = "SELECT id, id FROM t;
+                 CREATE TABLE strict (y INT NOT NULL) WITH ('connector' = 'blackhole'); INSERT INTO strict SELECT y FROM t";
+    let error = answer(&lines, "fail", "", query, Shape::Threads(1)).unwrap_err().to_string();
+    assert!(error.contains("line 2: ") && error.contains("NOT NULL"), "{error}");
+    let [rows, letters] =
+        answer(&lines, "bad_record", ", 'on_error' = 'dead_letter(letters)'", query, Shape::Threads(1)).unwrap();
+    assert_eq!(rows, ["1 1", "3 3"]);
+    assert!(matches!(&letters[..], [letter] if letter.starts_with("2,b,")), "{letters:?}");
+}
+
+#[test]
 fn bad_records_are_dead_letters_and_count_nowhere() {
     for_seeds(1, |rng| {
         let lines = random_lines(rng);

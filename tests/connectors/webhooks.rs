@@ -104,6 +104,24 @@ fn a_request_on_which_the_query_fails_is_refused() {
 }
 
 #[test]
+fn a_request_that_a_sink_cannot_take_is_refused() {
+    let folder = pipeline("http", "");
+    let mut definition = fs::File::options().append(true).open(folder.path().join("pipeline.sql")).unwrap();
+    let more = "CREATE TABLE ids (id BIGINT NOT NULL, text STRING) WITH ('connector' = 'kafka', 'topic' = 'ids', 'format' = 'json',
+                  'properties.bootstrap.servers' = 'embedded', 'topic.create' = 'true', 'delivery' = 'at-least-once');
+                INSERT INTO ids SELECT NULLIF(id, 0), repeat('x', id) FROM events;";
+    definition.write_all(more.as_bytes()).unwrap();
+    let mut run = Program::run(folder.path(), "", None);
+    for (id, reason) in [(0, "NOT NULL"), (3_000_000, "bytes")] {
+        let answer = ask(connect(&mut run), &post("", &event(id)));
+        assert!(answer.starts_with(r#"400 {"error":"record 1 of the request"#) && answer.contains(reason), "{answer}");
+    }
+    assert!(ask(connect(&mut run), &post("", &event(2))).starts_with("200"));
+    run.stop();
+    assert_eq!(archived(folder.path()), [2]);
+}
+
+#[test]
 fn a_request_is_answered_only_after_its_commit() {
     let folder = pipeline("http", "");
     let mut definition = fs::File::options().append(true).open(folder.path().join("pipeline.sql")).unwrap();

@@ -434,6 +434,7 @@ pub trait Staging: Send + Sync {
     /// The columns of the staged records. They hold everything that is written outside.
     fn records(&self) -> SchemaRef;
     /// Opens the stager of worker `shard` of `shards`. It must refuse rows that the external system would refuse.
+    /// Sources open further ones to try rows out, and drop their records.
     fn stager(&self, shard: usize, shards: usize, context: &Context) -> Result<Box<dyn Stager>>;
     /// Opens the publisher of one shard. It fences earlier publishers of that shard, which can publish no more, and undoes
     /// what they left unfinished. Called on a thread that may wait.

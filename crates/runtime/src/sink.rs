@@ -65,10 +65,7 @@ pub fn sink<'scope>(
             let _busy = site.busy();
             let fail = |error: Error| match closed_by_reader(&error) {
                 true => site.local.control.stop(),
-                false => {
-                    site.counters.failed();
-                    site.local.control.fail(error.within(format!("table \"{table}\"")));
-                }
+                false => site.fail(error.within(format!("table \"{table}\""))),
             };
             batches.for_each(|_, packet| {
                 if site.local.control.failed() {

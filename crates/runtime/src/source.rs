@@ -275,6 +275,7 @@ struct Open {
     empty_since: Option<Duration>,
     /// Wall clock at the end of the last epoch with rows, or when it was opened.
     last_row: Micros,
+    unread: bool,
 }
 
 impl Open {
@@ -323,7 +324,7 @@ impl Reader {
         }
         let is_rehearsed =
             step.source.can_reject() || local.plan.settings.expression_errors == ExpressionErrors::BadRecord;
-        let rehearsal = is_rehearsed.then(|| Rehearsal::new(&local.plan, id));
+        let rehearsal = is_rehearsed.then(|| Rehearsal::new(&local.plan, id, &local.context));
         Reader {
             id,
             row_builder: RowBuilder::new(&step, &local.plan.steps[id].schema, rehearsal),
@@ -455,6 +456,7 @@ impl Reader {
             description: self.step.source.describe(assigned.start.id()).map(Arc::from),
             phase: self.step.source.phase(assigned.start.id()),
             last_row,
+            unread: true,
             split,
             watermark: assigned.watermark,
             floor,
@@ -703,7 +705,7 @@ impl Reader {
 
     /// The place of the record for which a later step has failed with `error`, if it is one of the last turn.
     fn locate(&self, error: &Error) -> Option<String> {
-        let rehearsal = Rehearsal::new(&self.local.plan, self.id);
+        let rehearsal = Rehearsal::new(&self.local.plan, self.id, &self.local.context);
         self.emitted.iter().find_map(|batch| Some(batch.place(rehearsal.find(&batch.rows, error)?)))
     }
 
@@ -745,6 +747,7 @@ impl Reader {
             };
             if rows > 0 {
                 open.last_row = clock;
+                open.unread = false;
             }
             if report.idle && !open.ended && open.split.ends_silently() {
                 self.reached = self.reached.max(open.watermark);
@@ -760,6 +763,7 @@ impl Reader {
                 lag_bytes: open.split.lag_bytes(),
                 watermark: report.watermark,
                 last_row: open.last_row,
+                unread: open.unread,
                 caught_up: open.ended || caught_up,
                 idle: report.idle,
             });

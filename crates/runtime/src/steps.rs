@@ -60,14 +60,15 @@ impl Site {
         if self.local.control.failed() {
             return None;
         }
-        let fail = |error: Error| {
-            self.counters.failed();
-            let is_of_a_row = error.kind() == ErrorKind::Data;
-            let place = self.local.locators.borrow().iter().filter(|_| is_of_a_row).find_map(|locate| locate(&error));
-            let error = error.within(format!("step \"{}\"", self.name()));
-            self.local.control.fail(place.into_iter().fold(error, Error::within));
-        };
-        work().map_err(fail).ok()
+        work().map_err(|error| self.fail(error.within(format!("step \"{}\"", self.name())))).ok()
+    }
+
+    /// Ends the run with `error`, and with the place of the record that caused it, if a source of this worker finds one.
+    pub(crate) fn fail(&self, error: Error) {
+        self.counters.failed();
+        let is_of_a_row = error.kind() == ErrorKind::Data;
+        let place = self.local.locators.borrow().iter().filter(|_| is_of_a_row).find_map(|locate| locate(&error));
+        self.local.control.fail(place.into_iter().fold(error, Error::within));
     }
 
     /// Records that the step has finished all epochs before `next`.

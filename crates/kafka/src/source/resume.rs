@@ -143,7 +143,7 @@ pub(super) fn recreated() -> Error {
 
 fn topic_deleted() -> Error {
     Error::unavailable("it was read before, and is gone")
-        .help("restore it; or create a new one of this name, or take it out of 'topic', and start with --accept-gap")
+        .help("restore it. To go on without its unread records, start with --accept-gap after you have created it again or removed it from 'topic'")
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use super::{Metrics, Role, SplitProgress, StepCounters};
 use crate::process::usage;
 use highwater_core::error::{Error, Result};
+use highwater_core::time::{Micros, Watermark};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
@@ -179,6 +180,9 @@ const STEPS: [Series; 23] = [
     },
 ];
 
+/// How long a split that has ended keeps its series after its last row. A followed directory has ever more of them.
+const ENDED_SPLIT_MICROS: Micros = 300_000_000;
+
 /// A gauge of each split: its name, its description, and how it is read.
 type SplitSeries = (&'static str, &'static str, fn(&SplitProgress) -> Option<f64>);
 
@@ -252,12 +256,14 @@ impl Collector for Pipeline {
                 }
             }
         }
+        let expired = self.0.clock.wall().saturating_sub(ENDED_SPLIT_MICROS);
+        let is_shown = |split: &&SplitProgress| split.watermark != Watermark::END || split.last_row > expired;
         for (name, about, read) in &SPLITS {
             let mut family = encoder.encode_descriptor(name, about, None, MetricType::Gauge)?;
             for step in self.0.steps.iter().filter(|step| step.role == Role::Source) {
                 for (place, cells) in step.counters() {
                     let worker = (self.0.first + place).to_string();
-                    for split in cells.splits().iter() {
+                    for split in cells.splits().iter().filter(is_shown) {
                         let labels =
                             [("step", step.name.as_str()), ("worker", worker.as_str()), ("split", split.name.as_ref())];
                         let labels = labels.as_slice();

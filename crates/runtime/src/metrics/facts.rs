@@ -219,6 +219,9 @@ pub struct SplitFacts {
     pub watermark: Option<Micros>,
     /// Seconds without rows.
     pub silent: f64,
+    /// True if it has given no row in this run.
+    #[serde(default)]
+    pub unread: bool,
     /// True if there is nothing more to read at the moment.
     pub caught_up: bool,
     /// True if it counts as idle and does not hold the watermark back.
@@ -401,6 +404,7 @@ impl Metrics {
                     lag: split.lag_rows,
                     watermark: split.watermark.moment(),
                     silent: seconds(split.last_row),
+                    unread: split.unread,
                     caught_up: split.caught_up,
                     idle: split.idle,
                     ended: split.watermark == Watermark::END,

@@ -96,9 +96,12 @@ pub fn publisher<'scope>(
                 Ok(None) => {}
                 Ok(Some(JobResult::Done { published, bytes, has_open_file })) => {
                     site.counters.publishing().done(has_open_file, site.local.context.clock.wall());
-                    retry_pause = BACKOFF.first;
-                    site.counters.set_retry(None, 0);
                     let mut outbox = outbox.borrow_mut();
+                    // a new publisher holds the rows back again, which shows nothing about its target
+                    if !has_open_file || published > outbox.published {
+                        retry_pause = BACKOFF.first;
+                        site.counters.set_retry(None, 0);
+                    }
                     outbox.published = outbox.published.max(published);
                     outbox.release(bytes);
                     if finishing {

@@ -2,9 +2,10 @@
 //!
 //! A request to a service takes time. So each source that may get more splits has a dedicated thread that looks for
 //! them, on worker 0 only. The metronome takes the new splits and assigns them. If a service does not respond, the
-//! request is retried after the next interval: the outage is the concern of the splits that are being read.
+//! request is retried after the next interval, and shown as a retry of the source's step.
 
 use crate::dataflow::local::Local;
+use crate::metrics::StepCounters;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use highwater_checkpoint::manifest::SplitState;
 use highwater_connector::{Context, Source};
@@ -57,6 +58,7 @@ impl Discovery {
                 table: source.table.clone(),
                 source: Arc::clone(&source.source),
                 context: local.context.clone(),
+                counters: local.counters(id),
                 interval,
                 known,
                 numbers,
@@ -82,6 +84,7 @@ struct DiscoveryTask {
     table: String,
     source: Arc<dyn Source>,
     context: Context,
+    counters: Arc<StepCounters>,
     interval: Duration,
     /// The names of the splits that the source has to know of, and their ascending numbers.
     known: Vec<String>,
@@ -92,7 +95,9 @@ impl DiscoveryTask {
     fn run(mut self, sender: &Sender<Result<Found>>, stopped: &Receiver<()>) {
         let mut is_first = true;
         while stopped.recv_timeout(self.interval) == Err(RecvTimeoutError::Timeout) {
-            let found = match self.source.discover(&self.known, &self.context) {
+            let found = self.source.discover(&self.known, &self.context);
+            self.counters.set_retry(found.as_ref().err().map(Error::to_string), self.context.clock.wall());
+            let found = match found {
                 Ok(new) if new.is_empty() && !is_first => continue,
                 Ok(new) => Ok(self.update(new)),
                 Err(error) if error.kind() == ErrorKind::Unavailable => {

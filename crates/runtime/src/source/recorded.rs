@@ -191,6 +191,7 @@ impl Reader {
                 number,
                 name,
                 description: None,
+                unread: true,
                 phase,
                 split,
                 watermark,

@@ -1,9 +1,11 @@
 //! Evaluates the expressions of later steps at the source, where a row's record and place are still known.
 //!
-//! It reaches as far as rows go without state: through filters, projections and unions, and into the keys and arguments of aggregates.
-//! That doubles their cost, so it is done for each batch only if a record can then be refused. Otherwise it is done after a step has failed,
-//! for the batches of the last turn.
+//! It reaches as far as rows go without state: through filters, projections and unions, into the keys and arguments of aggregates,
+//! and into the records of sinks. That doubles their cost, so it is done for each batch only if a record can then be refused. Otherwise it is done
+//! after a step has failed, for the batches of the last turn.
 
+use crate::sink::refuse_null;
+use highwater_connector::{Context, Stager};
 use highwater_core::batch::changes::added;
 use highwater_core::batch::{Batch, with_weight};
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -11,21 +13,25 @@ use highwater_operator::transform::Transforms;
 use highwater_plan::expr::first_failure;
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{Action, Emit, Plan, StepId};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The steps that the rows of one source reach without state.
-#[derive(Clone)]
 pub struct Rehearsal {
     plan: Arc<Plan>,
     source: StepId,
+    context: Context,
+    /// For each sink that rows have reached, a stager whose records are thrown away; `None` if the sink has none.
+    stagers: RefCell<BTreeMap<StepId, Option<Box<dyn Stager>>>>,
 }
 
 impl Rehearsal {
-    pub fn new(plan: &Arc<Plan>, source: StepId) -> Self {
-        Rehearsal { plan: Arc::clone(plan), source }
+    pub fn new(plan: &Arc<Plan>, source: StepId, context: &Context) -> Self {
+        Rehearsal { plan: Arc::clone(plan), source, context: context.clone(), stagers: RefCell::default() }
     }
 
-    /// Fails if an expression will for one of `rows`, which the source is about to emit.
+    /// Fails if an expression or a sink will for one of `rows`, which the source is about to emit.
     pub fn check(&self, rows: &Batch) -> Result<()> {
         let mut open = vec![(self.source, rows.clone())];
         while let Some((from, rows)) = open.pop() {
@@ -73,6 +79,15 @@ impl Rehearsal {
             Action::PreAggregate(spec) => {
                 spec.evaluate_keys(rows)?;
                 spec.calls.iter().try_for_each(|call| call.try_arguments(rows))?;
+                Vec::new()
+            }
+            Action::Sink(sink) if !is_updating => {
+                refuse_null(rows, &step.schema)?;
+                // a stager that cannot be opened is reported by the sink's own step
+                let open = || sink.sink.staging()?.stager(0, 1, &self.context).ok();
+                if let Some(stager) = self.stagers.borrow_mut().entry(id).or_insert_with(open) {
+                    stager.stage(rows.clone())?;
+                }
                 Vec::new()
             }
             _ => Vec::new(),

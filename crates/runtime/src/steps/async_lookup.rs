@@ -42,6 +42,12 @@ type Key = Arc<[u8]>;
 /// The rows that the external table has for a key.
 type LookupResult = Arc<Batch>;
 
+/// How long a run that is stopping waits for the next answer. A service may ask for a pause of many minutes, and Kubernetes kills after 30 s.
+const STOP_PATIENCE: Duration = Duration::from_secs(20);
+
+/// How often the operator looks for a request to stop while rows wait.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Builds the operator of lookup step `step`, whose `input` is distributed by `pact`, and returns its output.
 pub fn async_lookup<'scope>(
     input: Rows<'scope>,
@@ -57,11 +63,13 @@ pub fn async_lookup<'scope>(
     let (rows, stream) = builder.new_output();
     let mut rows: OutputBuilder<Epoch, NoopBuilder<Packet>> = OutputBuilder::from(rows);
     let wake = scope.worker().sync_activator_for(builder.operator_info().address.to_vec());
+    let activator = scope.activator_for(builder.operator_info().address);
     let mut lookup = AsyncLookup::new(step, Arc::clone(schema), &site, wake)?;
     lookup.publish_room();
     builder.build(move |_| {
         let mut waiting: BTreeMap<u64, (Capability<Epoch>, Waiting)> = BTreeMap::new();
         let mut next = 0;
+        let mut check_at = Duration::ZERO;
         move |_| {
             let _busy = site.busy();
             let mut done: Vec<u64> = Vec::new();
@@ -89,7 +97,8 @@ pub fn async_lookup<'scope>(
                             done.push(id);
                         }
                     }
-                })
+                })?;
+                lookup.check_stop()
             });
             if completed.is_none() || site.local.control.failed() {
                 waiting.clear();
@@ -108,7 +117,12 @@ pub fn async_lookup<'scope>(
                 }
             }
             let oldest = waiting.first_key_value().map(|(_, (capability, _))| *capability.time());
-            site.counters.set_next_epoch(oldest, site.local.context.clock.monotonic());
+            let now = site.local.context.clock.monotonic();
+            site.counters.set_next_epoch(oldest, now);
+            if oldest.is_some() && now >= check_at {
+                check_at = now + STOP_CHECK_INTERVAL;
+                activator.activate_after(STOP_CHECK_INTERVAL);
+            }
         }
     });
     Ok(stream)
@@ -144,6 +158,8 @@ struct AsyncLookup {
     /// Requests that wait for an idle thread.
     backlog: VecDeque<Request>,
     threads: Option<Threads>,
+    /// Since when a run that is stopping has waited without an answer.
+    unanswered_since: Option<Duration>,
     site: Site,
 }
 
@@ -186,6 +202,7 @@ impl AsyncLookup {
             open: HashMap::new(),
             backlog: VecDeque::new(),
             threads: Some(Threads::start(&step.table, &step.lookup, limits, &site.local.context, &wake)?),
+            unanswered_since: None,
             site: site.clone(),
         })
     }
@@ -260,6 +277,7 @@ impl AsyncLookup {
             }
             self.site.counters.count_lookup_response(elapsed);
             self.pace.record_response(elapsed);
+            self.unanswered_since = None;
             let now = self.site.local.context.clock.monotonic();
             for (key, result) in keys.into_iter().zip(results) {
                 let result = Arc::new(result);
@@ -272,6 +290,20 @@ impl AsyncLookup {
         }
         self.site.counters.set_cached_keys(self.cache.entries.len());
         Ok(())
+    }
+
+    /// Fails if the run is to stop, and the table has not answered for [`STOP_PATIENCE`] since. A drain waits.
+    fn check_stop(&mut self) -> Result<()> {
+        let control = &self.site.local.control;
+        if self.open.is_empty() || !control.stopping() || control.draining() {
+            return Ok(());
+        }
+        let now = self.site.local.context.clock.monotonic();
+        if now.saturating_sub(*self.unanswered_since.get_or_insert(now)) < STOP_PATIENCE {
+            return Ok(());
+        }
+        let error = Error::unavailable(format!("the run has stopped without the answers for {} keys", self.open.len()));
+        Err(error.help("the next run goes on from the last checkpoint, and asks again"))
     }
 
     fn publish_room(&self) {

@@ -126,10 +126,12 @@ impl Analyzer<'_> {
         causes.extend(slow);
         causes.extend(self.saturated().filter(|_| !is_backpressured));
         let is_paused = !causes.is_empty();
-        let no_rows = self.no_rows().filter(|_| !is_backpressured);
+        let unlisted = self.unlisted();
+        let no_rows = self.no_rows().filter(|_| !is_backpressured && unlisted.is_none());
         let is_harmful = |cause: &Cause| cause.health == Health::Unhealthy;
         let holder = self.watermark(is_backpressured).filter(|cause| no_rows.is_none() || is_harmful(cause));
         causes.extend(holder.or(no_rows).or_else(|| self.unread().filter(|_| !is_paused)));
+        causes.extend(unlisted.filter(|_| !causes.iter().any(|cause| cause.cause == Reason::UnreadableSplit)));
         causes.extend(self.dropped());
         causes.extend(self.standing().filter(|_| !causes.iter().any(is_harmful)));
         causes.extend(self.overdue_checkpoint());
@@ -217,7 +219,7 @@ impl Analyzer<'_> {
 
     /// Sinks whose target refuses rows, or does not respond.
     fn unwritten(&self) -> Vec<Cause> {
-        let stuck = self.steps().filter_map(|(id, step)| {
+        let stuck = self.steps().filter(|(_, step)| step.role != Role::Source).filter_map(|(id, step)| {
             let kept =
                 "look at the broker, disk or service that it writes to; checkpoints keep the rows until it takes them";
             let cause = match step.workers.iter().find_map(|worker| worker.retry.as_ref()) {

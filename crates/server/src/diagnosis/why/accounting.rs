@@ -2,6 +2,7 @@
 
 use super::{Analyzer, Cause, LATELY_SECONDS, Reason, seconds, sum};
 use highwater_core::time::format_micros;
+use highwater_runtime::metrics::Role;
 use highwater_runtime::metrics::facts::SplitFacts;
 
 /// Seconds for which a split with rows gives none before that is reported.
@@ -18,12 +19,26 @@ impl Analyzer<'_> {
     /// A split that is not at its end and gives no rows, although it need not wait for the backlog of another one.
     pub(super) fn unread(&self) -> Option<Cause> {
         let behind = || self.0.splits.iter().filter(|split| !split.ended && !split.caught_up);
-        let has_backlog =
-            |split: &SplitFacts| split.silent < UNREAD_SECONDS && split.lag.is_none_or(|lag| lag >= BACKLOG_ROWS);
-        let split = behind().find(|split| split.silent >= UNREAD_SECONDS).filter(|_| !behind().any(has_backlog))?;
+        let is_read = |split: &SplitFacts| !split.unread && split.silent < UNREAD_SECONDS;
+        let has_backlog = |split: &SplitFacts| !split.caught_up && split.lag.is_none_or(|lag| lag >= BACKLOG_ROWS);
+        if self.0.splits.iter().any(|split| is_read(split) && (split.ended || has_backlog(split))) {
+            return None;
+        }
+        let split = behind().find(|split| split.silent >= UNREAD_SECONDS)?;
         let text = format!("{} has been unreadable for {}", self.place(split), seconds(split.silent));
         let cause = Cause::new(Reason::UnreadableSplit, text).since(self.ago(split.silent)).split(split);
         Some(cause.help("is its server out of reach, or a producer's transaction open?"))
+    }
+
+    /// The first source that cannot look for new splits.
+    pub(super) fn unlisted(&self) -> Option<Cause> {
+        self.steps().filter(|(_, step)| step.role == Role::Source).find_map(|(id, step)| {
+            let retry = step.workers.iter().find_map(|worker| worker.retry.as_ref())?;
+            let text =
+                format!("table \"{}\" cannot look for new files or partitions: {}", self.0.table(id), retry.error);
+            let cause = Cause::new(Reason::UnreadableSplit, text).since(retry.since).step(id);
+            Some(cause.help("is its bucket or broker out of reach?"))
+        })
     }
 
     /// The first step that holds rows for a watermark that stands, although more rows come.

@@ -169,6 +169,15 @@ fn rows_that_nothing_accounts_for_are_not_healthy() {
         (facts.splits[0].caught_up, facts.splits[0].lag) = (false, None);
     };
     check(waits_its_turn, &[]);
+    let more_files_come = |facts: &mut Facts| {
+        waits_its_turn(facts);
+        facts.splits[0].unread = true;
+    };
+    check(more_files_come, &[Reason::UnreadableSplit]);
+    let unlisted = |facts: &mut Facts| {
+        facts.steps[0].workers[0].retry = Some(Retry { error: "no answer".to_owned(), since: NOON });
+    };
+    assert!(check(unlisted, &[Reason::UnreadableSplit])[0].text.ends_with("new files or partitions: no answer"));
 
     let checkpoint_every = |seconds: f64| {
         move |facts: &mut Facts| {
