@@ -8,7 +8,7 @@
 //! | saphyr | `scan_error` in `crates/sql/src/graph/yaml.rs` |
 //! | Arrow | `from_arrow` in `crates/core/src/batch.rs` |
 //! | librdkafka | `crates/kafka/src/error_texts.rs` |
-//! | object_store | `PERMANENT` in `crates/files/src/storage.rs` |
+//! | object_store | `crates/connector/src/refusals.rs` |
 //! | tokio-postgres | `advice_by_text` in `crates/databases/src/postgres/server.rs` |
 //!
 //! tests/mistakes has the other errors of DataFusion and sqlparser that are reworded.

@@ -14,6 +14,7 @@ pub mod bad;
 pub mod certificates;
 pub mod flink;
 pub mod memory;
+pub mod refusals;
 pub mod retry;
 pub mod values;
 

@@ -9,6 +9,7 @@
 pub mod budget;
 mod clients;
 pub mod download;
+mod keys;
 mod location;
 pub mod options;
 
@@ -16,7 +17,7 @@ pub use location::{Location, is_url};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use highwater_connector::certificates::is_server_untrusted;
+use highwater_connector::refusals::{Refusal, is_write_conflict};
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
 use highwater_core::tasks::background_runtime;
@@ -38,6 +39,8 @@ const UPLOAD_PART_BYTES: u64 = 16 << 20;
 const UPLOAD_PARTS_MAX: u64 = 10_000;
 /// Maximum number of concurrent requests that read ahead, for each client.
 const DOWNLOADS_MAX: usize = 16;
+/// Number of times that a conditional write is repeated after a conflict.
+const CONFLICT_RETRIES: u32 = 6;
 
 /// The client of a bucket or file system. Clones share its connections.
 #[derive(Clone)]
@@ -63,7 +66,12 @@ impl Object {
     fn of(meta: &ObjectMeta) -> Object {
         // Azure quotes an ETag in headers, but not in listings.
         let tag = meta.e_tag.as_ref().map_or(0, |tag| xxh3_64(tag.trim_matches('"').as_bytes()));
-        Object { key: meta.location.to_string(), size: meta.size, modified: meta.last_modified.timestamp_micros(), tag }
+        Object {
+            key: keys::key_of(&meta.location),
+            size: meta.size,
+            modified: meta.last_modified.timestamp_micros(),
+            tag,
+        }
     }
 
     /// True if `other` has the same content, as far as size and ETag show.
@@ -126,9 +134,15 @@ impl Storage {
     pub fn create(&self, key: &str, content: Bytes) -> Result<bool> {
         let path = self.path(key)?;
         self.wait("write", key, async {
-            match self.store.put_opts(&path, content.into(), PutMode::Create.into()).await {
-                Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
-                other => other.map(|_| true),
+            let mut conflicts = 0;
+            loop {
+                match self.store.put_opts(&path, content.clone().into(), PutMode::Create.into()).await {
+                    Err(error) if is_write_conflict(&error) && conflicts == CONFLICT_RETRIES => return Err(error),
+                    Err(error) if is_write_conflict(&error) => tokio::time::sleep(retry_pause(conflicts)).await,
+                    Err(object_store::Error::AlreadyExists { .. }) => return Ok(false),
+                    other => return other.map(|_| true),
+                }
+                conflicts += 1;
             }
         })
     }
@@ -187,7 +201,11 @@ impl Storage {
             // a link may lead out of the table's directory
             access::check_file(self.url(key).as_ref())?;
         }
-        Path::parse(key).map_err(|error| Error::invalid(error.to_string()).within(self.place(key)))
+        keys::path_of(key).ok_or_else(|| {
+            Error::invalid("a key cannot begin with '/', or have a name that is '.' or '..' or has a control character")
+                .within(self.place(key))
+                .help("narrow 'path' so that it does not match this object")
+        })
     }
 
     fn wait<T>(&self, verb: &str, key: &str, request: impl Future<Output = object_store::Result<T>>) -> Result<T> {
@@ -238,43 +256,25 @@ async fn timed<T>(verb: &str, request: impl Future<Output = object_store::Result
     }
 }
 
-/// Patterns of permanent errors, with advice: the stores' error codes, and texts of the clients. object_store keeps the type with the
-/// status and the body of a response private. `tests/library_errors.rs` provokes its texts.
-const PERMANENT: &[(&[&str], &str)] = &[
-    (&["NoSuchBucket", "ContainerNotFound"], "create the bucket, or correct 'path'"),
-    (&["redirect without LOCATION", "AuthorizationHeaderMalformed"], "set 's3.region' to the region of the bucket"),
-    (
-        &[
-            "401 Unauthorized",
-            "403 Forbidden",
-            "ExpiredToken",
-            "InvalidToken",
-            "AccessControlException",
-            "Permission denied",
-        ],
-        "check the credentials: a source lists and reads, a sink also writes and deletes",
-    ),
-    (&["416 Range", "Wanted range"], "a file must not be replaced while it is read"),
-    (&["501 Not Implemented"], "the server must support conditional writes, copies and multipart uploads"),
-    (&["ParentNotDirectoryException", "Not a directory", "InvalidBucketName", "KeyTooLong"], "correct 'path'"),
-];
-
 fn classify(verb: &str, error: &object_store::Error) -> Error {
     let mut text = format!("cannot {verb} it");
-    for cause in std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source()) {
+    let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
+    for cause in causes.clone() {
         let cause = clients::describe(cause).replace('\n', " ");
         if !text.contains(&cause) {
             text = format!("{text}: {cause}");
         }
     }
-    if is_server_untrusted(error) {
-        return Error::invalid(text).help("give the certificate of the server's authority as 'storage.ca-certificate'");
-    }
-    match PERMANENT.iter().find(|(signs, _)| signs.iter().any(|sign| text.contains(sign))) {
-        Some((_, hint)) => Error::invalid(text).help(*hint),
-        None if matches!(error, object_store::Error::InvalidPath { .. }) => {
-            Error::invalid(text).help("rename that object")
+    let refusal = Refusal::of(error).or_else(|| causes.find_map(clients::hdfs_refusal));
+    let advice = match refusal {
+        Some(Refusal::Untrusted) => "give the certificate of the server's authority as 'storage.ca-certificate'",
+        Some(Refusal::WrongRegion) => "set 's3.region' to the region of the bucket",
+        Some(Refusal::Denied) if verb == "write" => {
+            "check the credentials: a sink lists, reads, writes and deletes; a policy of S3 may also demand 's3.sse.type'"
         }
-        None => Error::unavailable(text),
-    }
+        Some(other) => other.advice(),
+        None if matches!(error, object_store::Error::InvalidPath { .. }) => "narrow 'path', or rename that object",
+        None => return Error::unavailable(text),
+    };
+    Error::invalid(text).help(advice)
 }

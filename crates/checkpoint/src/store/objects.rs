@@ -7,6 +7,7 @@ use super::memory::too_large;
 use super::{Backend, BackendError, Entry};
 use bytes::Bytes;
 use futures_executor::block_on;
+use highwater_connector::refusals::Refusal;
 use highwater_core::error::{Error, Result};
 use highwater_core::tasks::local_runtime;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
@@ -147,23 +148,20 @@ fn read_whole(file: &File, size: u64) -> object_store::Result<Bytes> {
 fn backend_error(error: object_store::Error) -> BackendError {
     use object_store::Error as Cause;
     let text = error.to_string();
-    match error {
-        Cause::AlreadyExists { .. } => BackendError::Exists,
-        Cause::NotFound { .. } => BackendError::Permanent(
-            Error::unavailable("the bucket or directory is not there")
-                .caused_by(error)
-                .help("create it, then start again"),
-        ),
-        Cause::PermissionDenied { .. } | Cause::Unauthenticated { .. } => BackendError::Permanent(
-            Error::unavailable(text)
-                .caused_by(error)
-                .help("the credentials in the environment must allow to read, create, list and delete"),
-        ),
-        Cause::InvalidPath { .. } | Cause::NotSupported { .. } | Cause::NotImplemented { .. } => {
-            BackendError::Permanent(Error::invalid(text).caused_by(error))
+    let permanent = match (&error, Refusal::of(&error)) {
+        (Cause::AlreadyExists { .. }, None) => return BackendError::Exists,
+        (Cause::NotFound { .. }, _) | (_, Some(Refusal::NoBucket)) => {
+            Error::unavailable("the bucket or directory is not there").help("create it, then start again")
         }
-        _ => BackendError::Transient(Error::unavailable(text).caused_by(error)),
-    }
+        (_, Some(Refusal::Denied)) => Error::unavailable(text).help(
+            "the user or the credentials in the environment must be allowed to read, create, list and delete; a policy of S3 may also demand AWS_SERVER_SIDE_ENCRYPTION",
+        ),
+        // not `Invalid`: a pipeline is restarted, and goes on once the store is set right
+        (_, Some(refusal)) => Error::unavailable(text).help(refusal.advice()),
+        (Cause::InvalidPath { .. } | Cause::NotSupported { .. } | Cause::NotImplemented { .. }, None) => Error::invalid(text),
+        (_, None) => return BackendError::Transient(Error::unavailable(text).caused_by(error)),
+    };
+    BackendError::Permanent(permanent.caused_by(error))
 }
 
 impl Backend for Objects {

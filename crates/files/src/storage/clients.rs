@@ -4,7 +4,9 @@
 //! or is not made, unless the table enables that service. They never read the environment themselves: a variable that
 //! the access policy forbids counts as unset.
 
+use super::keys::ListingEncoder;
 use super::options::*;
+use highwater_connector::refusals::Refusal;
 use highwater_connector::{OptionSpec, Options, Secret};
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
@@ -51,6 +53,8 @@ const S3: Cloud = Cloud {
     general: &[
         Setting("endpoint", Some(&S3_ENDPOINT), &["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]),
         Setting("region", Some(&S3_REGION), &["AWS_REGION", "AWS_DEFAULT_REGION"]),
+        Setting("sse_kms_key_id", Some(&S3_SSE_KMS_KEY), &[]),
+        Setting("sse_customer_key_base64", Some(&S3_SSE_CUSTOMER_KEY), &[]),
     ],
     credentials: &[
         Setting("access_key_id", Some(&S3_ACCESS_KEY), &["AWS_ACCESS_KEY_ID"]),
@@ -125,6 +129,9 @@ impl ClientSettings {
             Service::Hdfs { .. } if cfg!(feature = "hdfs") => &["hdfs."],
             Service::Hdfs { .. } => return Err(hdfs_not_built()),
         };
+        if let Service::S3 { .. } = service {
+            check_encryption(options)?;
+        }
         let mut given = BTreeMap::new();
         for spec in OPTIONS.iter().filter(|spec| prefixes.iter().any(|prefix| spec.name.starts_with(prefix))) {
             given.extend(
@@ -153,11 +160,19 @@ impl ClientSettings {
                 *endpoint = checked("endpoint", endpoint.replacen("://", &format!("://{bucket}."), 1))?;
             }
         }
+        let encryption = match self.option(&S3_SSE_TYPE)?.as_deref() {
+            Some("sse-s3") => Some("AES256"),
+            Some("sse-kms") => Some("aws:kms"),
+            Some("dsse-kms") => Some("aws:kms:dsse"),
+            Some("sse-c") => Some("sse-c"),
+            _ => None,
+        };
+        config.extend(encryption.map(|name| ("server_side_encryption", name.to_owned())));
         let mut builder = AmazonS3Builder::new().with_bucket_name(bucket).with_client_options(self.http()?);
         for (key, value) in config {
             builder = builder.with_config(key.parse().map_err(invalid)?, value);
         }
-        Ok(Arc::new(builder.with_retry(retry()).build().map_err(invalid)?))
+        Ok(Arc::new(builder.with_http_connector(ListingEncoder).with_retry(retry()).build().map_err(invalid)?))
     }
 
     fn google(&self, bucket: &str) -> Result<Arc<dyn ObjectStore>> {
@@ -170,7 +185,7 @@ impl ClientSettings {
         for (key, value) in config {
             builder = builder.with_config(key.parse().map_err(invalid)?, value);
         }
-        Ok(Arc::new(builder.with_retry(retry()).build().map_err(invalid)?))
+        Ok(Arc::new(builder.with_http_connector(ListingEncoder).with_retry(retry()).build().map_err(invalid)?))
     }
 
     fn azure(&self, container: &str, host: Option<&str>) -> Result<Arc<dyn ObjectStore>> {
@@ -287,6 +302,19 @@ impl ClientSettings {
     }
 }
 
+/// Refuses a key that the kind of server-side encryption would ignore, and a missing one.
+fn check_encryption(options: &Options) -> Result<()> {
+    let kind = options.choice(&S3_SSE_TYPE)?;
+    if options.is_given(&S3_SSE_KMS_KEY) && !matches!(kind, "sse-kms" | "dsse-kms") {
+        return Err(options.wrong(&S3_SSE_KMS_KEY, "it needs 's3.sse.type' = 'sse-kms' or 'dsse-kms'"));
+    }
+    match (kind == "sse-c", options.is_given(&S3_SSE_CUSTOMER_KEY)) {
+        (true, false) => Err(options.wrong(&S3_SSE_TYPE, "'sse-c' needs a key").help("set 's3.sse.customer-key'")),
+        (false, true) => Err(Error::invalid("option 's3.sse.customer-key' needs 's3.sse.type' = 'sse-c'")),
+        _ => Ok(()),
+    }
+}
+
 fn is_allowed(variable: &str) -> bool {
     access::check_variable(variable).is_ok()
 }
@@ -340,4 +368,15 @@ pub(super) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
         Some(other) => return format!("{other:?}"),
     }
     error.to_string()
+}
+
+/// The refusal that `error` stands for, if it is an exception of HDFS.
+pub(super) fn hdfs_refusal(error: &(dyn std::error::Error + 'static)) -> Option<Refusal> {
+    let text = describe(error);
+    let (class, _) = text.strip_prefix("org.apache.hadoop.")?.split_once(':')?;
+    match class {
+        "security.AccessControlException" => Some(Refusal::Denied),
+        "fs.ParentNotDirectoryException" => Some(Refusal::BadName),
+        _ => None,
+    }
 }

@@ -54,6 +54,12 @@ impl Download {
         Ok(complete)
     }
 
+    /// Fetches the chunks of `ranges`, and waits for them. Unlike a read, it keeps the kind of an error.
+    pub fn load(&self, ranges: &[Range<u64>]) -> Result<()> {
+        ranges.iter().try_for_each(|range| self.prefetch(range.clone()).map(drop))?;
+        self.chunks().values_mut().try_for_each(|chunk| self.receive(chunk).map(drop))
+    }
+
     /// The offset of the last read.
     pub fn last_read(&self) -> u64 {
         self.last_read.load(Relaxed)

@@ -58,6 +58,27 @@ pub(super) const S3_SESSION_TOKEN: OptionSpec = OptionSpec::both(
     "the token of a temporary access key for S3",
 );
 
+pub(super) const S3_SSE_TYPE: OptionSpec = OptionSpec::both(
+    "s3.sse.type",
+    Takes::Choice(&["none", "sse-s3", "sse-kms", "dsse-kms", "sse-c"]),
+    Preset::Is("none"),
+    "the server-side encryption that requests to S3 ask for; with `none` the bucket's default holds",
+);
+
+pub(super) const S3_SSE_KMS_KEY: OptionSpec = OptionSpec::both(
+    "s3.sse.kms.key-id",
+    Takes::Text,
+    Preset::None("the key that AWS manages"),
+    "the id or ARN of the key for `sse-kms` and `dsse-kms`",
+);
+
+pub(super) const S3_SSE_CUSTOMER_KEY: OptionSpec = OptionSpec::both(
+    "s3.sse.customer-key",
+    Takes::Secret,
+    Preset::None(""),
+    "the 256-bit key for `sse-c` in Base64, which readers need, too",
+);
+
 pub(super) const GS_ENDPOINT: OptionSpec =
     OptionSpec::both("gs.endpoint", Takes::Text, Preset::None("Google's"), "the URL of Google Cloud Storage");
 
@@ -120,6 +141,9 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &S3_ACCESS_KEY,
     &S3_SECRET_KEY,
     &S3_SESSION_TOKEN,
+    &S3_SSE_TYPE,
+    &S3_SSE_KMS_KEY,
+    &S3_SSE_CUSTOMER_KEY,
     &GS_ENDPOINT,
     &GS_KEY,
     &AZURE_ENDPOINT,

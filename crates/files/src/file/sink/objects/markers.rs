@@ -14,6 +14,7 @@
 
 use super::Target;
 use crate::file::upload::{Destination, Part};
+use crate::storage::unique_token;
 use bytes::Bytes;
 use highwater_connector::Sink;
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -30,6 +31,9 @@ struct Marker {
     files: Vec<(String, String)>,
     /// Names of parts of earlier pipelines that are deleted.
     remove: Vec<String>,
+    /// A random token, by which a publisher recognises its own marker if the response to it was lost.
+    #[serde(default)]
+    token: String,
 }
 
 /// The files of one shard.
@@ -99,8 +103,10 @@ impl MarkedFiles {
     /// Stores `self.marker` under the next number, and deletes the markers before it.
     fn append(&mut self) -> Result<()> {
         self.number += 1;
+        self.marker.token = unique_token();
+        let key = format!("{}{:020}", self.markers, self.number);
         let content = serde_json::to_vec(&self.marker).map_err(|error| Error::internal(error.to_string()))?;
-        if !self.target.storage.create(&format!("{}{:020}", self.markers, self.number), content.into())? {
+        if !self.target.storage.create(&key, content.into())? && self.read(&key)?.token != self.marker.token {
             return Err(self.fenced());
         }
         let mut markers = self.numbered(&self.markers)?;
