@@ -699,7 +699,7 @@ fn rows_are_parted_by_the_names_of_directories_and_come_back() {
     let seed: u64 = rand::random();
     let mut random = StdRng::seed_from_u64(seed);
     let directory = tempfile::tempdir().unwrap();
-    let odd = [Some("a/b=c"), Some(""), None, Some("100%"), Some(".."), Some("é:\n{x}"), Some("plain")];
+    let odd = [Some("a/b=c"), Some(" "), None, Some("100%"), Some(".."), Some("é:\n{x}"), Some("plain")];
     for format in ["json", "csv", "parquet", "avro"] {
         let path = format!("{}/", directory.path().join(format).display());
         let batches: Vec<Batch> = (0..8)

@@ -15,6 +15,7 @@
 //!          └─ FileStager ──▶ rows in checkpoints ──▶ FilePublisher: files of whole checkpoints, once
 //! ```
 
+mod backlog;
 #[doc(hidden)]
 pub mod block;
 #[doc(hidden)]
@@ -551,6 +552,17 @@ impl FileSource {
         }
     }
 
+    /// Warns if the table has many files of Parquet, and their directory `has_delta_log`.
+    fn warn_of_delta_table(&self, has_delta_log: impl FnOnce() -> bool) {
+        let many = self.path.ends_with('/') || find::has_wildcard(&self.path);
+        if many && matches!(self.format, FileFormat::Parquet(_)) && has_delta_log() {
+            warn!(
+                path = self.path,
+                "this is a Delta table, whose deleted and rewritten rows connector 'file' reads, too; use connector 'delta'"
+            );
+        }
+    }
+
     /// Adds the partition and METADATA columns of the file at `path` to the rows of `split`.
     fn with_constants(&self, split: Box<dyn Split>, path: &str, modified: Option<Micros>) -> Result<Box<dyn Split>> {
         if self.partition.is_empty() {
@@ -654,6 +666,7 @@ impl Source for FileSource {
         if self.path == "-" {
             return Ok(vec![FileSplit::stream("-").name()]);
         }
+        self.warn_of_delta_table(|| Path::new(&find::delta_log(&self.path)).is_dir());
         let mut names = Vec::new();
         for path in self.files(|_| false)? {
             names.extend(self.file_splits(&path)?.iter().map(FileSplit::name));

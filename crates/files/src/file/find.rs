@@ -8,9 +8,11 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Component, Path, PathBuf};
 
 /// Prefixes of the files that Spark, Hive and similar systems write next to the data of a directory.
-const METADATA_PREFIXES: [&str; 8] = [
+const METADATA_PREFIXES: [&str; 10] = [
     "_SUCCESS",
     "_temporary",
+    "_tmp.",
+    "_task_tmp.",
     "_metadata",
     "_common_metadata",
     "_committed_",
@@ -63,13 +65,10 @@ fn matching(path: &str) -> Result<Vec<PathBuf>> {
             (fixed, parts(literal).skip(fixed).any(|part| part.starts_with('_')))
         }
     };
-    let is_metadata = |path: &Path| {
-        parts(path).skip(fixed).any(|part| METADATA_PREFIXES.iter().any(|prefix| part.starts_with(prefix)))
-    };
     let mut files = Vec::new();
     for entry in found {
         let path = entry.map_err(|error| unreadable(error.path(), error.error()))?;
-        if !path.is_dir() && (includes_metadata || !is_metadata(&path)) {
+        if !path.is_dir() && (includes_metadata || !parts(&path).skip(fixed).any(|part| is_metadata(&part))) {
             files.push(path);
         }
     }
@@ -142,10 +141,21 @@ fn matcher(pattern: &str) -> Result<impl Fn(&str) -> bool> {
         glob::MatchOptions { require_literal_leading_dot: true, require_literal_separator: true, case_sensitive: true };
     let includes_metadata = pattern.split('/').any(|part| part.starts_with('_'));
     Ok(move |name: &str| {
-        let is_metadata = name.split('/').any(|part| METADATA_PREFIXES.iter().any(|prefix| part.starts_with(prefix)));
+        let is_data = !name.split('/').any(is_metadata);
         // `._COPYING_` marks an unfinished upload of `hdfs dfs -put`
-        glob.matches_with(name, visible) && (includes_metadata || !is_metadata) && !name.ends_with("._COPYING_")
+        glob.matches_with(name, visible) && (includes_metadata || is_data) && !name.ends_with("._COPYING_")
     })
+}
+
+/// True if the file or directory `name` holds no data. One with `=` is a partition, whatever its column is called.
+fn is_metadata(name: &str) -> bool {
+    !name.contains('=') && METADATA_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// The log that the directory of `path` has if it is a Delta table.
+pub(super) fn delta_log(path: &str) -> String {
+    let fixed = path.split(['*', '?', '[']).next().unwrap_or_default();
+    format!("{}_delta_log/", &fixed[..fixed.rfind('/').map_or(0, |slash| slash + 1)])
 }
 
 /// True if `path` can name more than one file.

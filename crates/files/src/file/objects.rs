@@ -128,6 +128,9 @@ impl Source for ObjectSource {
 
     fn splits(&self, context: &Context) -> Result<Vec<String>> {
         let names = self.discover(&[], context)?;
+        let storage = self.location.connect()?;
+        let log = find::delta_log(&self.location.key);
+        self.files.warn_of_delta_table(|| storage.list(&log, None).is_ok_and(|entries| !entries.is_empty()));
         match names.is_empty() && self.bounded() {
             true => Err(Error::unavailable(format!("no file matches '{}'", self.files.path))),
             false => Ok(names),

@@ -2,7 +2,7 @@
 //! (`day=2026-01-01/country=DE/part-0-0.parquet`), and METADATA columns.
 //!
 //! The names follow Hive's convention, which other systems read: characters with a meaning in paths are written as `%` and
-//! two digits, and NULL as `__HIVE_DEFAULT_PARTITION__` by default. Partition columns are in the order of the directories. Each column
+//! two digits, and NULL and the empty text as `__HIVE_DEFAULT_PARTITION__` by default. Partition columns are in the order of the directories. Each column
 //! of both kinds has one value for all rows of a split.
 
 use super::place_of;
@@ -54,7 +54,7 @@ pub(crate) struct Partition {
     directories: Vec<usize>,
     /// METADATA columns, each with the name of its metadata.
     metadata: BTreeMap<usize, &'static str>,
-    /// The name that is written for NULL and for the empty text. Without one NULL is [`NULL`], and the empty text stays.
+    /// The name that is written for NULL and for the empty text. Without one it is [`NULL`].
     default_name: Option<String>,
 }
 
@@ -143,11 +143,9 @@ impl Partition {
                 let column = column.as_string::<i32>();
                 escape(name, &mut directory);
                 directory.push('=');
-                let text = match (column.is_valid(row).then(|| column.value(row)), &self.default_name) {
-                    (None | Some(""), Some(name)) => name.as_str(),
-                    (text, _) => text.unwrap_or(NULL),
-                };
-                escape(text, &mut directory);
+                // Spark cannot read a table that has a directory with an empty value.
+                let text = column.is_valid(row).then(|| column.value(row)).filter(|text| !text.is_empty());
+                escape(text.or(self.default_name.as_deref()).unwrap_or(NULL), &mut directory);
                 directory.push('/');
             }
             match parts.get_mut(&directory) {
@@ -201,7 +199,9 @@ impl Partition {
         })?;
         let text = unescape(text);
         let is_null = text == NULL || text == FLINK_NULL || self.default_name.as_ref() == Some(&text);
-        let text: ArrayRef = Arc::new(StringArray::from(vec![(!is_null).then_some(text)]));
+        // In a column of text that is NOT NULL, that name can only stand for the empty text.
+        let empty = (!field.is_nullable() && *field.data_type() == DataType::Utf8).then(String::new);
+        let text: ArrayRef = Arc::new(StringArray::from(vec![if is_null { empty } else { Some(text) }]));
         cast_with_options(&text, field.data_type(), &CastOptions { safe: false, ..CastOptions::default() }).map_err(
             |_| {
                 Error::data(format!(

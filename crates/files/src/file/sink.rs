@@ -3,7 +3,7 @@
 //! A `path` that ends with `/` is a directory, in which shard `s` writes `part-<s>-<n>.<ext>` for n from 0 on. With
 //! `partition.by` there is a directory for each value of the columns, and n counts in each from 0. A part is complete when
 //! it has `sink.rolling.bytes`, when it is `sink.rolling.interval` old, or when more than `sink.open-files.max` are open and
-//! it was written longest ago. Any other path is one file.
+//! it was written longest ago; further rows of its partition then wait in a backlog. Any other path is one file.
 //!
 //! Rows go to a hidden temporary file next to the final one, which is made durable and renamed when the part is complete or
 //! the pipeline ends. If the pipeline fails, the temporary file is removed. Files that exist already are refused, or with
@@ -13,6 +13,7 @@
 pub(super) mod objects;
 mod publish;
 
+use super::backlog::Backlog;
 use super::partition::Partition;
 use super::{PATH, check_access, check_changelog_columns, format_of, partition_of, place_of};
 use arrow::datatypes::SchemaRef;
@@ -67,7 +68,7 @@ pub(crate) const OPEN_MAX: OptionSpec = OptionSpec::writing(
     "sink.open-files.max",
     Takes::Whole(1, 10_000),
     Preset::Is("64"),
-    "how many partitions a worker writes at once; beyond it the file written longest ago is completed",
+    "how many partitions a worker writes at once; beyond it the file written longest ago is completed, and further rows of its partition wait in memory until the files roll",
 );
 
 pub(super) const OVERWRITE: OptionSpec = OptionSpec::writing(
@@ -81,7 +82,7 @@ pub(super) const COMPRESSION: OptionSpec = OptionSpec::writing(
     "sink.compression",
     Takes::Choice(&["none", "gzip", "zstd", "lz4"]),
     Preset::Is("none"),
-    "how files of records are compressed; Parquet and Avro do it themselves",
+    "how files of records are compressed, unless `path` ends with `.gz`, `.zst` or `.lz4` and so says it; Parquet and Avro do it themselves",
 );
 
 /// A table that writes one file, or a directory of parts.
@@ -154,12 +155,7 @@ impl FileSink {
             false => None,
         };
         let compression = match &format {
-            FileFormat::Records(_) => match options.choice(&COMPRESSION)? {
-                "gzip" => FileCompression::Gzip,
-                "zstd" => FileCompression::Zstd,
-                "lz4" => FileCompression::Lz4,
-                _ => FileCompression::None,
-            },
+            FileFormat::Records(_) => compression_of(options, path)?,
             FileFormat::Parquet(_) | FileFormat::Avro(_) => FileCompression::None,
         };
         let format = match format {
@@ -209,6 +205,23 @@ impl FileSink {
     }
 }
 
+/// The compression of files of records: that which the extension of `path` names, or else that of `sink.compression`.
+fn compression_of(options: &Options, path: &str) -> Result<FileCompression> {
+    let chosen = match options.choice(&COMPRESSION)? {
+        "gzip" => FileCompression::Gzip,
+        "zstd" => FileCompression::Zstd,
+        "lz4" => FileCompression::Lz4,
+        _ => FileCompression::None,
+    };
+    match FileCompression::of_name(path) {
+        FileCompression::None => Ok(chosen),
+        named if named == chosen || !options.is_given(&COMPRESSION) => Ok(named),
+        _ => Err(options
+            .wrong(&COMPRESSION, "the extension of 'path' names another compression, which readers would expect")
+            .help("leave the option out, or rename the file")),
+    }
+}
+
 impl Sink for FileSink {
     fn single(&self) -> bool {
         self.rolling.is_none()
@@ -222,6 +235,8 @@ impl Sink for FileSink {
             shards,
             part_counts: HashMap::new(),
             open: HashMap::new(),
+            backlog: Backlog::default(),
+            backlog_since: None,
             writes: 0,
             completing: VecDeque::new(),
             bytes: Arc::default(),
@@ -280,6 +295,9 @@ struct FileShard {
     part_counts: HashMap<String, usize>,
     /// The open part of each directory.
     open: HashMap<String, Part>,
+    backlog: Backlog,
+    /// Time of the first row in the backlog.
+    backlog_since: Option<Duration>,
     /// Counts writes, to know which part was written longest ago.
     writes: u64,
     /// Threads that make full parts durable, the oldest first.
@@ -316,8 +334,10 @@ impl FileShard {
             let most = self.sink.rolling.as_ref().map_or(1, |rolling| rolling.open_max);
             if self.open.len() >= most {
                 let oldest = self.open.iter().min_by_key(|(_, part)| part.written);
-                let oldest = oldest.map(|(directory, _)| directory.clone());
-                oldest.map_or(Ok(()), |directory| self.retire(&directory))?;
+                if let Some(oldest) = oldest.map(|(directory, _)| directory.clone()) {
+                    self.backlog.defer(&oldest);
+                    self.retire(&oldest)?;
+                }
             }
             self.begin(directory)?;
         }
@@ -329,6 +349,16 @@ impl FileShard {
             true => self.retire(directory),
             false => Ok(()),
         }
+    }
+
+    /// Writes the rows of the backlog, and completes their parts.
+    fn write_backlog(&mut self) -> Result<()> {
+        self.backlog_since = None;
+        for (directory, batches) in self.backlog.take() {
+            batches.iter().try_for_each(|rows| self.write_part(&directory, rows))?;
+            self.retire(&directory)?;
+        }
+        Ok(())
     }
 
     /// Completes the open part of `directory` on a dedicated thread, because that may take long.
@@ -351,7 +381,11 @@ impl FileShard {
         let now = self.clock.monotonic();
         let old = self.open.iter().filter(|(_, part)| now.saturating_sub(part.since) >= interval);
         let old: Vec<String> = old.map(|(directory, _)| directory.clone()).collect();
-        old.iter().try_for_each(|directory| self.retire(directory))
+        old.iter().try_for_each(|directory| self.retire(directory))?;
+        if self.backlog_since.is_some_and(|since| now.saturating_sub(since) >= interval) {
+            self.write_backlog()?;
+        }
+        Ok(())
     }
 
     /// Files of an earlier run that this run has not replaced: those of this shard, and those of shards that no longer
@@ -387,8 +421,14 @@ impl Shard for FileShard {
     }
 
     fn write(&mut self, rows: Batch) -> Result<()> {
-        let parts = self.sink.partition.distribute(&rows, &self.sink.table)?;
-        parts.iter().try_for_each(|(directory, rows)| self.write_part(directory, rows))
+        for (directory, rows) in self.sink.partition.distribute(&rows, &self.sink.table)? {
+            if self.backlog.keep(&directory, &rows)? {
+                self.backlog_since.get_or_insert_with(|| self.clock.monotonic());
+            } else {
+                self.write_part(&directory, &rows)?;
+            }
+        }
+        if self.backlog.is_full() { self.write_backlog() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> Result<bool> {
@@ -400,6 +440,7 @@ impl Shard for FileShard {
     fn finish(&mut self) -> Result<()> {
         let open: Vec<String> = self.open.keys().cloned().collect();
         open.iter().try_for_each(|directory| self.retire(directory))?;
+        self.write_backlog()?;
         self.join_completed(true)?;
         if !self.sink.single() && self.sink.overwrite {
             for old in self.old_parts()? {

@@ -12,13 +12,16 @@ mod shard;
 pub(crate) use publisher::UploadPublisher;
 pub(crate) use shard::{UploadShard, commits_each_epoch};
 
+use super::backlog::Backlog;
 use super::sink::Rolling;
 use crate::storage::Storage;
+use arrow::array::{ArrayRef, AsArray};
+use arrow::datatypes::{Float32Type, Float64Type};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, Epoch};
 use highwater_format::WriteFile;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Seek, Write};
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,6 +56,8 @@ pub struct Part {
     pub directory: String,
     pub content: SpooledTempFile,
     pub size: u64,
+    /// Indexes of the columns that have a NaN, which the statistics of Parquet leave out.
+    pub nan_columns: BTreeSet<usize>,
 }
 
 impl Part {
@@ -68,6 +73,11 @@ impl Part {
     }
 }
 
+fn has_nan(column: &ArrayRef) -> bool {
+    column.as_primitive_opt::<Float64Type>().is_some_and(|values| values.iter().flatten().any(f64::is_nan))
+        || column.as_primitive_opt::<Float32Type>().is_some_and(|values| values.iter().flatten().any(f32::is_nan))
+}
+
 pub(crate) fn temporary_error(error: io::Error) -> Error {
     Error::unavailable(format!("cannot use a temporary file in {}: {error}", std::env::temp_dir().display()))
         .help("make room there, or set TMPDIR")
@@ -81,6 +91,7 @@ pub(crate) struct Parts {
     clock: Arc<dyn Clock>,
     open: BTreeMap<String, OpenPart>,
     complete: Vec<Part>,
+    backlog: Backlog,
     writes: u64,
     /// Time of the first row since the last commit.
     since: Option<Duration>,
@@ -104,6 +115,7 @@ impl Parts {
             clock,
             open: BTreeMap::new(),
             complete: Vec::new(),
+            backlog: Backlog::default(),
             writes: 0,
             since: None,
             full: false,
@@ -116,17 +128,31 @@ impl Parts {
         }
         self.since.get_or_insert(self.clock.monotonic());
         for (directory, rows) in self.layout.distribute(rows)? {
-            let mut open = self.open.remove(&directory).map_or_else(|| self.begin(&directory), Ok)?;
-            self.writes += 1;
-            open.written = self.writes;
-            open.writer.write(&rows)?;
-            open.part.append(&open.writer.take()?)?;
-            if self.rolling.as_ref().is_some_and(|rolling| open.writer.size() >= rolling.bytes) {
-                self.full = true;
-                self.close(open)?;
-            } else {
-                self.open.insert(directory, open);
+            if !self.backlog.keep(&directory, &rows)? {
+                self.write_part(&directory, &rows)?;
             }
+        }
+        if self.backlog.is_full() { self.write_backlog() } else { Ok(()) }
+    }
+
+    fn write_part(&mut self, directory: &str, rows: &Batch) -> Result<()> {
+        let mut open = self.open.remove(directory).map_or_else(|| self.begin(directory), Ok)?;
+        self.writes += 1;
+        open.written = self.writes;
+        open.writer.write(rows)?;
+        open.part.append(&open.writer.take()?)?;
+        open.part.nan_columns.extend((0..rows.num_columns()).filter(|index| has_nan(rows.column(*index))));
+        if self.rolling.as_ref().is_some_and(|rolling| open.writer.size() >= rolling.bytes) {
+            self.full = true;
+            return self.close(open);
+        }
+        self.open.insert(directory.to_owned(), open);
+        Ok(())
+    }
+
+    fn write_backlog(&mut self) -> Result<()> {
+        for (directory, batches) in self.backlog.take() {
+            batches.iter().try_for_each(|rows| self.write_part(&directory, rows))?;
         }
         Ok(())
     }
@@ -135,10 +161,12 @@ impl Parts {
         if self.rolling.as_ref().is_some_and(|rolling| self.open.len() >= rolling.open_max) {
             let oldest = self.open.iter().min_by_key(|(_, open)| open.written).map(|(directory, _)| directory.clone());
             if let Some(oldest) = oldest.and_then(|directory| self.open.remove(&directory)) {
+                self.backlog.defer(&oldest.part.directory);
                 self.close(oldest)?;
             }
         }
-        let part = Part { directory: directory.to_owned(), content: SpooledTempFile::new(MEMORY_BYTES), size: 0 };
+        let content = SpooledTempFile::new(MEMORY_BYTES);
+        let part = Part { directory: directory.to_owned(), content, size: 0, nan_columns: BTreeSet::new() };
         Ok(OpenPart { part, writer: self.layout.writer()?, written: 0 })
     }
 
@@ -150,6 +178,8 @@ impl Parts {
 
     /// Completes all parts, for a commit.
     fn close_all(&mut self) -> Result<()> {
+        self.write_backlog()?;
+        self.backlog = Backlog::default();
         if self.is_single() && self.open.is_empty() {
             // There is a file even if there are no rows.
             let empty = self.begin("")?;

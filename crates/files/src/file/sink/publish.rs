@@ -19,6 +19,7 @@
 //! together then.
 
 use super::{FileSink, directory, find_parts, make_durable, place, unwritable};
+use crate::file::backlog::Backlog;
 use crate::file::handle::Identity;
 use crate::file::partition::Partition;
 use arrow::compute::{CastOptions, cast_with_options};
@@ -118,6 +119,7 @@ pub(super) struct FilePublisher {
     /// Open temporary files by their directory below the root; and complete ones, with name and directory.
     open_files: HashMap<String, TemporaryFile>,
     complete: Vec<(String, String)>,
+    backlog: Backlog,
     files_created: usize,
     writes: u64,
     /// Time of the first row that is not published yet.
@@ -181,6 +183,7 @@ impl FilePublisher {
             staging_dir,
             open_files: HashMap::new(),
             complete: Vec::new(),
+            backlog: Backlog::default(),
             files_created: 0,
             writes: 0,
             since: None,
@@ -296,8 +299,10 @@ impl FilePublisher {
             let most = self.sink.rolling.as_ref().map_or(1, |rolling| rolling.open_max);
             if self.open_files.len() >= most {
                 let oldest = self.open_files.iter().min_by_key(|(_, draft)| draft.written);
-                let oldest = oldest.map(|(directory, _)| directory.clone());
-                oldest.map_or(Ok(()), |directory| self.close(&directory))?;
+                if let Some(oldest) = oldest.map(|(directory, _)| directory.clone()) {
+                    self.backlog.defer(&oldest);
+                    self.close(&oldest)?;
+                }
             }
             self.begin(directory)?;
         }
@@ -310,6 +315,13 @@ impl FilePublisher {
         if draft.buffer.len() >= BUFFER_BYTES {
             draft.file.write_all(&draft.buffer).map_err(|error| unwritable(&self.sink.path, error))?;
             draft.buffer.clear();
+        }
+        Ok(())
+    }
+
+    fn write_backlog(&mut self) -> Result<()> {
+        for (directory, batches) in self.backlog.take() {
+            batches.iter().try_for_each(|rows| self.write(&directory, rows))?;
         }
         Ok(())
     }
@@ -342,6 +354,8 @@ impl FilePublisher {
 
     /// Publishes all rows up to `epoch`. The first time, files of earlier runs are removed with `sink.overwrite`.
     fn commit(&mut self, epoch: Epoch) -> Result<()> {
+        self.write_backlog()?;
+        self.backlog = Backlog::default();
         let mut open: Vec<String> = self.open_files.keys().cloned().collect();
         open.sort();
         open.iter().try_for_each(|directory| self.close(directory))?;
@@ -528,7 +542,12 @@ impl Publisher for FilePublisher {
                 }
                 publisher.since.get_or_insert(publisher.clock.monotonic());
                 for (directory, rows) in publisher.sink.partition.distribute(&rows, &publisher.sink.table)? {
-                    publisher.write(&directory, &rows)?;
+                    if !publisher.backlog.keep(&directory, &rows)? {
+                        publisher.write(&directory, &rows)?;
+                    }
+                }
+                if publisher.backlog.is_full() {
+                    publisher.write_backlog()?;
                 }
             }
             publisher.taken = Some(epoch);
