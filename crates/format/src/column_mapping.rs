@@ -146,9 +146,9 @@ fn fits(from: &DataType, to: &DataType) -> bool {
         (T::List(from) | T::LargeList(from) | T::FixedSizeList(from, _), T::List(to)) => {
             fits(from.data_type(), to.data_type())
         }
-        (T::Struct(from), T::Struct(to)) => to.iter().all(|field| {
-            find(from, field.name()).is_some_and(|index| fits(from[index].data_type(), field.data_type()))
-        }),
+        (T::Struct(from), T::Struct(to)) => to
+            .iter()
+            .all(|field| find(from, field.name()).is_none_or(|index| fits(from[index].data_type(), field.data_type()))),
         (T::Map(from, _), T::Map(to, _)) => match (from.data_type(), to.data_type()) {
             (T::Struct(from), T::Struct(to)) if from.len() == 2 && to.len() == 2 => {
                 fits(from[0].data_type(), to[0].data_type()) && fits(from[1].data_type(), to[1].data_type())
@@ -208,7 +208,7 @@ fn cast(column: &ArrayRef, to: &DataType) -> Result<ArrayRef, String> {
 
 fn parts_of(parts: &StructArray, from: &Fields, to: &Fields) -> Result<Vec<ArrayRef>, String> {
     let part = |field: &FieldRef| {
-        let index = find(from, field.name()).ok_or_else(|| format!("it has no field \"{}\"", field.name()))?;
+        let Some(index) = find(from, field.name()) else { return Ok(new_null_array(field.data_type(), parts.len())) };
         cast(parts.column(index), field.data_type()).map_err(|reason| format!("field \"{}\": {reason}", field.name()))
     };
     to.iter().map(part).collect()
