@@ -4,9 +4,11 @@
 //! source: snapshot, then commits ─▶ a split for each data file ─▶ Parquet without the rows of its deletion vector
 //! sink:   rows ─▶ Parquet files ─▶ the log's next version, created if absent: `add` for each file, `txn` as the marker
 //! ```
-//! Delta's kernel library replays the log, reads data files and writes the log's checkpoints. Commits are written here: they
+//! Delta's kernel library replays the log, reads deletion vectors and writes the log's checkpoints. Commits are written here: they
 //! only append, and a commit that loses a race needs to look at the commits in between, not at a new snapshot.
 
+#[cfg(feature = "delta")]
+mod cleanup;
 #[cfg(feature = "delta")]
 mod commit;
 #[cfg(feature = "delta")]

@@ -4,8 +4,9 @@
 //! `<shard>/owner` counts the shard's publishers: a new one raises it first. A writer reads every commit before the one that it
 //! creates, so an earlier publisher finds that it is fenced, and a commit of its that is still in flight finds its version taken.
 
+use super::cleanup;
 use super::layout::{Declaration, DeltaLayout};
-use super::log::{Action, Log};
+use super::log::{Action, Listing, Log};
 use super::statistics::statistics;
 use crate::file::upload::{Destination, Part};
 use crate::storage::unique_token;
@@ -14,7 +15,7 @@ use delta_kernel::{Snapshot, Version};
 use highwater_connector::ShardName;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
-use highwater_core::time::{Clock, Epoch};
+use highwater_core::time::{Clock, Epoch, Micros};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tracing::warn;
@@ -35,6 +36,8 @@ pub(super) struct Committer {
     checkpoint_interval: u64,
     /// The last version that was read or written.
     version: Version,
+    listing: Listing,
+    next_cleanup: Micros,
     /// None without checkpoints.
     markers: Option<Markers>,
     /// The id of the next commit, by which it is recognised if the response to it is lost.
@@ -76,6 +79,8 @@ impl Committer {
             table_id: snapshot.table_configuration().metadata().id().to_owned(),
             checkpoint_interval: CHECKPOINT_INTERVAL,
             version: snapshot.version(),
+            listing: Listing::default(),
+            next_cleanup: 0,
             markers,
             commit_id: unique_token(),
             added: Vec::new(),
@@ -100,12 +105,21 @@ impl Committer {
         self.log.storage.check_conditional_writes(&self.log.commit_key(self.version), content)
     }
 
+    fn check_id(&self, snapshot: &Snapshot) -> Result<()> {
+        if snapshot.table_configuration().metadata().id() == self.table_id {
+            return Ok(());
+        }
+        let error = Error::invalid("the table was replaced by another");
+        Err(self.log.locate(error.help("put it back, or start the pipeline again to write to the new one")))
+    }
+
     /// Resumes from `snapshot`, if the table can still take this writer's files.
     fn reset_to(&mut self, snapshot: &Snapshot) -> Result<()> {
+        self.check_id(snapshot)?;
         let layout = self.declaration.layout(Some(snapshot)).map_err(|error| self.log.locate(error))?;
-        if snapshot.table_configuration().metadata().id() != self.table_id || !layout.is_same(&self.layout) {
-            let error = Error::invalid("the table was replaced, or columns that are written have changed");
-            return Err(self.log.locate(error.help("start the pipeline again")));
+        if !layout.is_same(&self.layout) {
+            let error = Error::invalid("columns that are written have changed").help("start the pipeline again");
+            return Err(self.log.locate(error));
         }
         if let Some(Markers { epoch, owner }) = &mut self.markers {
             check_marker_retention(snapshot).map_err(|error| self.log.locate(error))?;
@@ -122,7 +136,12 @@ impl Committer {
     /// Reads the commits after the known version. True if the pending commit is among them; it is then the known version.
     fn catch_up(&mut self) -> Result<bool> {
         let owner = self.owner();
-        let versions = self.log.versions_from(self.version)?;
+        let listing = self.log.list(self.version, &self.listing)?;
+        if !listing.is_continued {
+            self.check_id(&*self.log.snapshot(None)?)?;
+        }
+        let versions = listing.versions.clone();
+        self.listing = listing;
         if versions.first() != Some(&self.version) {
             // The log was cleaned up or deleted, so a free version need not be the next one.
             self.reset_to(&*self.log.snapshot(None)?)?;
@@ -170,23 +189,28 @@ impl Committer {
             self.commit_id = unique_token();
             self.added.clear();
             fail::point("publish.committed")?;
-            self.write_checkpoint();
+            // A failure only leaves readers a longer log.
+            if let Err(error) = self.maintain_log() {
+                warn!(version = self.version, %error, "cannot write a checkpoint of the Delta log, or clean it up");
+            }
             return Ok(content);
         }
         Err(self.log.locate(Error::unavailable(format!("other writers took the next version {ATTEMPTS_MAX} times"))))
     }
 
-    /// Writes a checkpoint of the log if one is due. A failure only leaves readers more commits to replay.
-    fn write_checkpoint(&self) {
+    /// Writes a checkpoint of the log if one is due, and then deletes expired entries.
+    fn maintain_log(&mut self) -> Result<()> {
         if !self.version.is_multiple_of(self.checkpoint_interval) {
-            return;
+            return Ok(());
         }
-        let snapshot = self.log.snapshot(Some(self.version));
-        if let Err(error) =
-            snapshot.and_then(|snapshot| self.log.kernel.call(|engine| snapshot.checkpoint(engine, None)))
-        {
-            warn!(version = self.version, %error, "cannot write a checkpoint of the Delta log");
+        let snapshot = self.log.snapshot(Some(self.version))?;
+        let retention = cleanup::retention(&snapshot);
+        self.log.kernel.call(|engine| snapshot.checkpoint(engine, None))?;
+        let now = self.clock.wall();
+        if let Some(retention) = retention.filter(|_| now >= self.next_cleanup) {
+            self.next_cleanup = cleanup::delete_expired(&self.log, retention, now)?;
         }
+        Ok(())
     }
 
     fn txn(&self, id: &str, version: i64) -> Value {
@@ -227,12 +251,25 @@ pub(super) fn check_marker_retention(snapshot: &Snapshot) -> Result<()> {
         true => Err(Error::invalid(format!(
             "{EXPIRY_PROPERTY} expires the txn markers that keep rows from being written twice"
         ))
-        .help("unset that property of the table, or set 'delivery' = 'at-least-once'")),
+        .help("unset that property of the table; 'delivery' = 'at-least-once' needs no markers, but commits in every epoch")),
     }
 }
 
-/// Creates version 0, unless another writer does.
+/// Creates version 0, unless another writer does. Refuses a directory that has other files.
 fn create_table(log: &Log, declaration: &Declaration, now_ms: i64) -> Result<()> {
+    let objects = log.storage.list(&log.directory, None)?;
+    // VACUUM spares hidden names, but not those of partitions.
+    let is_hidden = |name: &str| name.starts_with(['.', '_']) && !name.contains('=');
+    let mut names =
+        objects.iter().filter(|object| object.size > 0).filter_map(|object| object.key.strip_prefix(&log.directory));
+    // The file may be of another worker, which has created the table meanwhile.
+    if let Some(name) = names.find(|name| !name.split('/').any(is_hidden))
+        && log.latest()?.is_none()
+    {
+        let error = Error::invalid(format!("there is no Delta table, but other files, such as \"{name}\""))
+            .help("a new table would not have their rows, and VACUUM would delete them: choose an empty directory, or convert them with CONVERT TO DELTA");
+        return Err(log.locate(error));
+    }
     let content = commit_content("CREATE TABLE", &unique_token(), now_ms, &declaration.creation(now_ms));
     match log.storage.create(&log.commit_key(0), content.clone())? {
         true => log.storage.check_conditional_writes(&log.commit_key(0), content),

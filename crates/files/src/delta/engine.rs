@@ -105,7 +105,9 @@ impl Adapter {
         let listed = async move {
             let after = after.map(|after| adapter.key(&after)).transpose()?;
             let objects = adapter.request(&prefix, move |storage, key| storage.list(key, after.as_deref())).await?;
-            store::Result::<_>::Ok(stream::iter(objects).map(move |object| adapter.meta(&object)))
+            // A key that is no path is no entry of the log.
+            let entries = objects.into_iter().filter_map(move |object| adapter.meta(&object).ok());
+            store::Result::<_>::Ok(stream::iter(entries).map(Ok))
         };
         stream::once(listed).try_flatten().boxed()
     }
@@ -156,7 +158,7 @@ impl store::ObjectStore for Adapter {
         let Some((object, bytes)) = self.request(path, get).await? else {
             return Err(store::Error::NotFound {
                 path: self.storage.url(&self.key(path)?),
-                source: "has VACUUM deleted it?".into(),
+                source: "it does not exist".into(),
             });
         };
         Ok(store::GetResult {

@@ -83,7 +83,7 @@ impl Declaration {
             "format": {"provider": "parquet", "options": {}},
             "schemaString": schema,
             "partitionColumns": self.partition_columns,
-            "configuration": {},
+            "configuration": {"delta.logRetentionDuration": "interval 30 days"},
             "createdTime": now_ms,
         });
         [json!({"protocol": protocol}), json!({"metaData": metadata})]
@@ -277,10 +277,10 @@ impl DeltaLayout {
         let value = |(name, text): (&str, &str)| {
             let field = self.table.field_with_name(&unescape(name)).map_err(from_arrow)?;
             let value = match (text, field.data_type()) {
-                ("" | NULL, _) if field.is_nullable() => None,
-                ("" | NULL, _) => {
+                (NULL, _) if field.is_nullable() => None,
+                (NULL, _) => {
                     return Err(Error::data(format!(
-                        "column \"{name}\" is NOT NULL, and in Delta the partition value '{text}' is NULL"
+                        "column \"{name}\" is NOT NULL, and in Delta an empty partition value is NULL"
                     )));
                 }
                 (_, DataType::Timestamp(_, None)) => Some(unescape(text).replace('T', " ")),

@@ -1,7 +1,7 @@
 //! Reads a table's log: snapshots through Delta Kernel, single commits as JSON.
 
 use super::engine::{Kernel, ROOT};
-use crate::storage::{Location, Storage};
+use crate::storage::{Location, Object, Storage};
 use arrow::json::writer::{LineDelimited, WriterBuilder};
 use delta_kernel::engine::arrow_data::EngineDataArrowExt;
 use delta_kernel::{KernelError, Snapshot, SnapshotRef, Version};
@@ -85,6 +85,16 @@ struct ConstantValues {
     partition_values: Option<BTreeMap<String, Option<String>>>,
 }
 
+/// The result of [`Log::list`].
+#[derive(Default)]
+pub(super) struct Listing {
+    /// The versions whose commits the log has, in order.
+    pub versions: Vec<Version>,
+    /// True if the newest commit of the listing before is unchanged. Otherwise another table may have taken this one's place.
+    pub is_continued: bool,
+    newest: Option<(Version, Object)>,
+}
+
 impl Log {
     pub fn open(location: &Location) -> Result<Log> {
         let (storage, directory) = (location.connect()?, location.directory());
@@ -134,18 +144,28 @@ impl Log {
         Ok(rows.into_iter().map(file).collect())
     }
 
-    /// The versions from `first` on whose commits the log has, in order.
-    pub fn versions_from(&self, first: Version) -> Result<Vec<Version>> {
-        let log = format!("{}_delta_log/", self.directory);
-        let objects = self.storage.list(&log, Some(&format!("{log}{first:020}")))?;
-        Ok(objects
-            .iter()
-            .filter_map(|object| object.key.strip_prefix(&log)?.strip_suffix(".json")?.parse().ok())
-            .collect())
+    /// Lists the commits from `first` on, and compares them with the listing `before`.
+    pub fn list(&self, first: Version, before: &Listing) -> Result<Listing> {
+        let directory = self.log_directory();
+        let start = before.newest.as_ref().map_or(first, |(version, _)| first.min(*version));
+        let objects = self.storage.list(&directory, Some(&format!("{directory}{start:020}")))?;
+        let commit =
+            |object: Object| Some((object.key.strip_prefix(&directory)?.strip_suffix(".json")?.parse().ok()?, object));
+        let mut commits: Vec<(Version, Object)> = objects.into_iter().filter_map(commit).collect();
+        // HDFS has no ETags, so the time counts, too.
+        let is_continued = before.newest.as_ref().is_some_and(|(_, known)| {
+            commits.iter().any(|(_, now)| now.key == known.key && now.is_same(known) && now.modified == known.modified)
+        });
+        let versions = commits.iter().map(|(version, _)| *version).filter(|version| *version >= first).collect();
+        Ok(Listing { versions, is_continued, newest: commits.pop() })
+    }
+
+    pub fn log_directory(&self) -> String {
+        format!("{}_delta_log/", self.directory)
     }
 
     pub fn commit_key(&self, version: Version) -> String {
-        format!("{}_delta_log/{version:020}.json", self.directory)
+        format!("{}{version:020}.json", self.log_directory())
     }
 
     /// The actions of a commit; none if the log does not have it.

@@ -12,7 +12,8 @@ use highwater_connector::{Changes, Context, Publisher, Shard, ShardName, Sink, S
 use highwater_core::batch::Batch;
 use highwater_core::error::Result;
 use highwater_format::column_mapping::renamed;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
+use tracing::warn;
 
 /// The sink that `table` describes.
 pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
@@ -22,6 +23,8 @@ pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
         declaration: Arc::new(Declaration::of(table)?),
         rolling: Rolling::of_uploads(&table.options, true)?,
         each_epoch: commits_each_epoch(&table.options),
+        has_primary_key: !table.primary_key.is_empty(),
+        warned: Once::new(),
     }))
 }
 
@@ -31,11 +34,19 @@ struct DeltaSink {
     declaration: Arc<Declaration>,
     rolling: Rolling,
     each_epoch: bool,
+    has_primary_key: bool,
+    warned: Once,
 }
 
 impl DeltaSink {
     fn writer(&self, shard: Option<&ShardName>, context: &Context) -> Result<(Parts, Box<Committer>)> {
         let committer = Committer::open(Log::open(&self.location)?, &self.declaration, shard, &context.clock)?;
+        if self.has_primary_key {
+            self.warned.call_once(|| {
+                let path = format!("{}{}", self.location.origin, self.location.key);
+                warn!(path, "a Delta sink only appends: rows with the same PRIMARY KEY are all written");
+            });
+        }
         let parts = Parts::new(Arc::clone(&committer.layout) as _, Some(self.rolling.clone()), &context.clock);
         Ok((parts, Box::new(committer)))
     }

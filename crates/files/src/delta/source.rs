@@ -3,13 +3,12 @@
 //! The names of the splits are all that a checkpoint keeps, so each name has the table's id and the next commit to read. A split
 //! without a file records that for an empty snapshot, and for commits without rows.
 
-use super::log::{Action, DataFile, Log};
-use super::read::Projection;
+use super::log::{Action, DataFile, Listing, Log};
+use super::read::{Projection, is_vacuumed};
 use super::split::{DeltaSplit, Scan};
 use super::{FOLLOW, FOLLOW_INTERVAL, IGNORE_CHANGES, IGNORE_DELETES, PATH, SKIP_CHANGES, STARTING_VERSION, VERSION};
 use crate::file::PARTITION;
 use crate::file::file_split::END;
-use crate::file::partition::unescape;
 use crate::storage::Location;
 use crate::storage::budget::Budgets;
 use arrow::datatypes::{Schema, SchemaRef};
@@ -20,8 +19,9 @@ use highwater_core::batch::from_arrow;
 use highwater_core::error::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
+use tracing::warn;
 
 /// Maximum number of commits that one search for new splits reads. The first search after a restart reads all.
 const COMMITS_MAX: u64 = 1000;
@@ -42,6 +42,7 @@ pub fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
         scan: Arc::new(scan),
         follow,
         budgets: Budgets::default(),
+        listing: Mutex::default(),
         resumed: false.into(),
         accept_gap: false.into(),
     }))
@@ -57,6 +58,8 @@ struct DeltaSource {
     scan: Arc<Scan>,
     follow: Option<Follow>,
     budgets: Budgets,
+    /// The log as the last search for commits has found it.
+    listing: Mutex<Listing>,
     /// Set from a restart until the first search for commits: [`Source::resume`] does not see the splits that have ended.
     resumed: AtomicBool,
     accept_gap: AtomicBool,
@@ -170,6 +173,15 @@ impl DeltaSource {
         }
     }
 
+    /// True if gaps are accepted and `file` was vacuumed. Otherwise reading such a file fails the run.
+    fn skips(&self, log: &Log, file: &DataFile) -> Result<bool> {
+        let skips = self.accept_gap.load(Relaxed) && is_vacuumed(log, file)?;
+        if skips {
+            warn!(file = file.path, "a data file was vacuumed before it was read; its rows are left out");
+        }
+        Ok(skips)
+    }
+
     /// The new files of commit `version`.
     fn files_of(&self, log: &Log, follow: &Follow, id: &str, version: Version) -> Result<Vec<DataFile>> {
         let actions = log.commit(version)?.ok_or_else(|| {
@@ -228,17 +240,24 @@ impl Source for DeltaSource {
         let (Some(follow), Some(newest)) = (&self.follow, known.last()) else { return Ok(Vec::new()) };
         let SplitName { next, table, .. } = SplitName::parse(newest)?;
         let log = Log::open(&self.scan.location)?;
+        let mut before = self.listing.lock().unwrap_or_else(PoisonError::into_inner);
         // The listing has the last commit that was read, unless the log was cleaned up or deleted.
-        let versions = log.versions_from(next.saturating_sub(1))?;
-        if versions.is_empty() || self.resumed.load(Relaxed) {
+        let listing = log.list(next.saturating_sub(1), &before)?;
+        if !listing.is_continued {
             self.check_table(&log, &table)?;
         }
+        *before = listing;
+        let versions = &before.versions;
         let first = versions.first().filter(|_| self.accept_gap.load(Relaxed)).map_or(next, |oldest| next.max(*oldest));
         let limit = if self.resumed.load(Relaxed) { Version::MAX } else { first + COMMITS_MAX };
         let end = versions.last().map_or(first, |latest| latest + 1).min(limit);
         let mut files = Vec::new();
         for version in first..end {
-            files.extend(self.files_of(&log, follow, &table, version)?);
+            for file in self.files_of(&log, follow, &table, version)? {
+                if !self.skips(&log, &file)? {
+                    files.push(file);
+                }
+            }
         }
         self.resumed.store(false, Relaxed);
         self.accept_gap.store(false, Relaxed);
@@ -260,10 +279,9 @@ impl Source for DeltaSource {
         let Some(first) = splits.first() else { return Ok(splits) };
         let log = Log::open(&self.scan.location)?;
         self.check_table(&log, &SplitName::parse(&first.name)?.table)?;
-        // `accept_gap` skips data files that were deleted. Without it, reading one fails the run.
-        for split in splits.iter_mut().filter(|_| accept_gap) {
+        for split in splits.iter_mut().filter(|split| split.position != Some(END)) {
             if let Some(file) = SplitName::parse(&split.name)?.file
-                && log.storage.head(&format!("{}{}", log.directory, unescape(&file.path)))?.is_none()
+                && self.skips(&log, &file)?
             {
                 split.position = Some(END);
             }

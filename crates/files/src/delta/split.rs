@@ -1,9 +1,9 @@
-//! The split of one data file. Delta Kernel's reader blocks, so it runs on a dedicated thread, a few batches ahead.
+//! The split of one data file. Its reader blocks, so it runs on a dedicated thread, a few batches ahead.
 //!
 //! A position is the number of rows that were returned; deleted rows do not count.
 
 use super::log::{DataFile, Log};
-use super::read::{FileReader, Projection};
+use super::read::{FileReader, Projection, is_vacuumed};
 use crate::file::file_split::END;
 use crate::storage::budget::Permit;
 use crate::storage::{Location, retry_pause};
@@ -150,7 +150,18 @@ impl Task {
 
     fn read(&mut self, sender: &Sender<Message>) -> Result<()> {
         let log = Log::open(&self.scan.location)?;
-        let mut reader = FileReader::open(&log, self.scan.projection(&log)?, &self.file)?;
+        match self.send_rows(&log, sender) {
+            Err(error) if error.kind() != ErrorKind::Unavailable && is_vacuumed(&log, &self.file)? => {
+                Err(Error::invalid("it or its deletion vector does not exist: has VACUUM deleted it?").help(
+                    "start with --accept-gap to go on without its rows, and raise the table's delta.deletedFileRetentionDuration",
+                ))
+            }
+            outcome => outcome,
+        }
+    }
+
+    fn send_rows(&mut self, log: &Log, sender: &Sender<Message>) -> Result<()> {
+        let mut reader = FileReader::open(log, self.scan.projection(log)?, &self.file)?;
         let mut read = 0;
         while let Some(rows) = reader.next()? {
             read += rows.num_rows() as u64;

@@ -10,6 +10,7 @@ use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use parquet::errors::ParquetError;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::io::{self, Read, Seek, SeekFrom};
 
 /// Number of columns with statistics, as in other writers.
@@ -18,7 +19,8 @@ const COLUMNS_MAX: usize = 32;
 /// The `stats` of the `add` action for `part`, which has the columns `schema`.
 pub(super) fn statistics(part: &mut Part, schema: &Schema) -> Result<String> {
     let footer = footer(&mut part.content).map_err(temporary_error)?;
-    let text = ParquetMetaDataReader::decode_metadata(&footer).and_then(|footer| to_json(&footer, schema));
+    let text =
+        ParquetMetaDataReader::decode_metadata(&footer).and_then(|footer| to_json(&footer, schema, &part.nan_columns));
     text.map_err(|error| Error::internal(format!("the statistics of a file cannot be read: {error}")))
 }
 
@@ -34,14 +36,18 @@ fn footer(file: &mut (impl Read + Seek)) -> io::Result<Vec<u8>> {
 }
 
 /// The JSON is put together as text, because decimals must keep all their digits.
-fn to_json(footer: &ParquetMetaData, schema: &Schema) -> Result<String, ParquetError> {
+fn to_json(footer: &ParquetMetaData, schema: &Schema, nan_columns: &BTreeSet<usize>) -> Result<String, ParquetError> {
     let (mut minima, mut maxima, mut nulls) = (Vec::new(), Vec::new(), Vec::new());
     let (file, groups) = (footer.file_metadata(), footer.row_groups());
-    for field in schema.fields().iter().take(COLUMNS_MAX).filter(|field| !field.data_type().is_nested()) {
+    let fields = schema.fields().iter().enumerate().take(COLUMNS_MAX);
+    for (index, field) in fields.filter(|(_, field)| !field.data_type().is_nested()) {
         let column = StatisticsConverter::try_new(field.name(), schema, file.schema_descr())?;
         let entry = |value: String| format!("{}:{value}", json!(field.name()));
-        minima.extend(bound(&column.row_group_mins(groups)?, false).map(entry));
-        maxima.extend(bound(&column.row_group_maxes(groups)?, true).map(entry));
+        // Readers order NaN beyond all numbers, so with these bounds they would skip its row.
+        if !nan_columns.contains(&index) {
+            minima.extend(bound(&column.row_group_mins(groups)?, false).map(entry));
+            maxima.extend(bound(&column.row_group_maxes(groups)?, true).map(entry));
+        }
         nulls.push(entry(column.row_group_null_counts(groups)?.iter().flatten().sum::<u64>().to_string()));
     }
     let [minima, maxima, nulls] = [minima, maxima, nulls].map(|entries| entries.join(","));
