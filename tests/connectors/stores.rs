@@ -7,12 +7,19 @@ mod credentials;
 mod delta;
 #[path = "stores/files.rs"]
 mod files;
+#[cfg(feature = "delta")]
+#[path = "stores/foreign_delta.rs"]
+mod foreign_delta;
+#[path = "stores/names.rs"]
+mod names;
 #[path = "stores/outage.rs"]
 mod outage;
 #[path = "stores/pipeline.rs"]
 mod pipeline;
 #[path = "stores/publish.rs"]
 mod publish;
+#[path = "stores/responses.rs"]
+mod responses;
 #[path = "stores/server.rs"]
 mod server;
 

@@ -65,7 +65,8 @@ impl Web {
     }
 }
 
-fn decoded(text: &str) -> String {
+/// Decodes each `%` with its two digits.
+pub fn decoded(text: &str) -> String {
     let mut bytes = Vec::new();
     let mut rest = text.as_bytes();
     while let Some((first, more)) = rest.split_first() {

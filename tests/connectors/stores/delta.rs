@@ -139,10 +139,10 @@ fn unsupported_tables_are_refused_also_by_a_running_writer() {
     for (old, new, expected) in [
         (
             r#""configuration":{"#,
-            r#""configuration":{"delta.setTransactionRetentionDuration":"interval 1 day""#,
+            r#""configuration":{"delta.setTransactionRetentionDuration":"interval 1 day","#,
             "expires the txn markers",
         ),
-        (r#""configuration":{"#, r#""configuration":{"delta.constraints.a":"id > 0""#, "CHECK constraints"),
+        (r#""configuration":{"#, r#""configuration":{"delta.constraints.a":"id > 0","#, "CHECK constraints"),
         (r#"metadata\":{"#, r#"metadata\":{\"delta.generationExpression\":\"1\""#, "generated columns"),
         ("long", "date", "column \"id\" is declared as BIGINT, but is DATE"),
         ("kind", "sort", "the table has no column \"kind\""),
@@ -173,6 +173,75 @@ fn a_damaged_table_is_an_error_that_names_the_file() {
         add["path"] = json!(path);
         lake.commit(2, &[json!({"add": add})]);
         assert_refused(lake.table.read(), expected);
+    }
+}
+
+#[test]
+fn a_table_that_is_replaced_by_a_longer_one_is_noticed_while_running() {
+    let lake = Lake::new();
+    let source = lake.table.with("scan.follow", "true").source().unwrap();
+    let mut publisher = lake.table.publisher(1, 0).unwrap();
+    let mut known = source.splits(&context()).unwrap();
+    publish(publisher.as_mut(), 1, 10..20).unwrap();
+    assert_ids(read_new(&*source, &mut known), 10..20);
+    fs::remove_dir_all(&lake.table.0["path"]).unwrap();
+    lake.table.write(0..3000).unwrap();
+    assert_refused(source.discover(&known, &context()), "the table was replaced");
+    assert_refused(publish(publisher.as_mut(), 2, 3000..3010), "the table was replaced");
+    assert_ids(lake.table.read(), 0..3000);
+}
+
+#[test]
+fn an_accepted_gap_skips_vacuumed_files_of_commits_during_the_stop() {
+    let lake = Lake::new();
+    let source = lake.table.with("scan.follow", "true").source().unwrap();
+    let mut known = source.splits(&context()).unwrap();
+    (10..13).for_each(|id| lake.table.write(id..id + 1).unwrap());
+    let vacuum =
+        |version| fs::remove_file(&lake.table.below(lake.action(version, "add")["path"].as_str().unwrap()).0["path"]);
+    vacuum(2).unwrap();
+    let mut add = lake.action(3, "add");
+    add["deletionVector"] = json!({"storageType": "u", "pathOrInlineDv": "vBn[lx{q8@P<9BNH/isA", "offset": 1, "sizeInBytes": 36, "cardinality": 1});
+    lake.commit(3, &[protocol(&["deletionVectors"], &["deletionVectors"]), json!({"add": add})]);
+    for split in &source.discover(&known, &context()).unwrap()[..2] {
+        assert_refused(read(&*source, std::slice::from_ref(split)), "--accept-gap");
+    }
+    source.resume(Vec::new(), true, &context()).unwrap();
+    assert_ids(read_new(&*source, &mut known), [12]);
+    lake.table.write(13..14).unwrap();
+    vacuum(5).unwrap();
+    assert_refused(read_new(&*source, &mut known), "--accept-gap");
+}
+
+#[test]
+fn no_table_is_created_among_other_files() {
+    let folder = tempfile::tempdir().unwrap();
+    let directory = server::local(&folder);
+    directory.below("_kind=a/").files("parquet").write(0..1).unwrap();
+    assert_refused(directory.delta().write(0..1), "other files, such as \"_kind=a/part-0-0.parquet\"");
+    let path = Path::new(&directory.0["path"]);
+    fs::rename(path.join("_kind=a"), path.join("_hidden")).unwrap();
+    directory.delta().write(1..2).unwrap();
+    assert_ids(directory.delta().read(), 1..2);
+}
+
+#[test]
+fn the_log_is_cleaned_up_to_the_last_expired_checkpoint() {
+    for (retention, oldest) in [(json!({}), 0), (json!({"delta.logRetentionDuration": "interval 2 days"}), 4)] {
+        let lake = Lake::new();
+        let mut metadata = lake.action(0, "metaData");
+        metadata["configuration"] = retention;
+        metadata["configuration"]["delta.checkpointInterval"] = json!("4");
+        lake.commit(2, &[json!({"metaData": metadata})]);
+        (10..15).for_each(|id| lake.table.write(id..id + 1).unwrap());
+        for version in 0..=6 {
+            let long_ago = std::time::SystemTime::now() - Duration::from_secs(40 * 86_400);
+            fs::File::open(lake.path(version)).unwrap().set_modified(long_ago).unwrap();
+        }
+        lake.table.write(15..16).unwrap();
+        assert_eq!(Vec::from_iter((0..=8).filter(|version| lake.path(*version).exists())), Vec::from_iter(oldest..=8));
+        assert_ids(lake.table.with("versionAsOf", "5").read(), 0..13);
+        assert_ids(lake.table.read(), 0..16);
     }
 }
 
