@@ -12,6 +12,7 @@ pub mod download;
 mod keys;
 mod location;
 pub mod options;
+mod time_limits;
 
 pub use location::{Location, is_url};
 

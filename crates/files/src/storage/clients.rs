@@ -6,6 +6,7 @@
 
 use super::keys::ListingEncoder;
 use super::options::*;
+use super::time_limits::TimeLimits;
 use highwater_connector::refusals::Refusal;
 use highwater_connector::{OptionSpec, Options, Secret};
 use highwater_core::access;
@@ -203,7 +204,7 @@ impl ClientSettings {
         for (key, value) in config {
             builder = builder.with_config(key.parse().map_err(invalid)?, value);
         }
-        Ok(Arc::new(builder.with_retry(retry()).build().map_err(invalid)?))
+        Ok(Arc::new(builder.with_http_connector(TimeLimits).with_retry(retry()).build().map_err(invalid)?))
     }
 
     #[cfg(feature = "hdfs")]

@@ -3,11 +3,10 @@
 //! One such key would fail the whole listing. So listings pass through [`ListingEncoder`], which encodes these keys as valid paths, and
 //! [`key_of`] decodes them. Those with `//` can then be read; the others are an error only for a table that matches them.
 
+use super::time_limits::TimeLimits;
 use async_trait::async_trait;
 use object_store::ClientOptions;
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
-};
+use object_store::client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService};
 use object_store::path::{Path, PathPart};
 use url::form_urlencoded;
 
@@ -38,7 +37,7 @@ pub(super) struct ListingEncoder;
 
 impl HttpConnector for ListingEncoder {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(EncodingClient(ReqwestConnector::default().connect(options)?)))
+        Ok(HttpClient::new(EncodingClient(TimeLimits.connect(options)?)))
     }
 }
 
