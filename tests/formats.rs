@@ -292,7 +292,7 @@ fn bad_json_is_explained() {
         b"{\"n\":1,\"t\":\"\xff\"}",
         "not UTF-8 at byte 12 of the record: convert it, perhaps with iconv -f WINDOWS-1252 -t UTF-8",
     );
-    check(b"{\"n\":1,\"t\":\"\\ud800\"}", "column \"t\": \\ud800 is not a valid Unicode escape");
+    check(b"{\"n\":1,\"t\":\"\\ud8\"}", "column \"t\": \\ud8 is not a valid Unicode escape");
     let deep = [b"{\"n\":1,\"x\":".to_vec(), b"[".repeat(10_000), b"]".repeat(10_000), b"}".to_vec()].concat();
     check(&deep, "arrays and objects are nested more than 512 deep");
     let open = [b"{\"n\":".to_vec(), b"[".repeat(1_000_000)].concat();
@@ -395,7 +395,8 @@ fn json_is_read_as_other_programs_write_it() {
     check(at.clone(), &times, "\"2026-12-18 05:06:07.500\"");
     check(at, &[r#""2026-12-18T07:06:07.500+0200""#, "1797570367500000"], "\"2026-12-18 05:06:07.500\"");
     // Python writes numbers that JSON does not have
-    check(DataType::Float64, &["NaN", "-Infinity", "null"], "null");
+    check(DataType::Float64, &["NaN", "\"NaN\""], "\"NaN\"");
+    check(DataType::Float32, &["-Infinity", "\"-Infinity\""], "\"-Infinity\"");
     check(DataType::Boolean, &["true", "1", "\"TRUE\"", "\"t\""], "true");
     let schema = Arc::new(Schema::new(vec![Field::new("x", DataType::Float64, true)]));
     let said = bad(decoder(&format("json", &[]), &schema).as_mut(), &[b"{\"x\":1e999}"]);
@@ -437,10 +438,10 @@ fn json_is_written_as_the_options_say() {
         let records = format("json", options).encoder(&batch.schema()).unwrap().encode(&batch).unwrap();
         assert_eq!(texts(&records), expected);
     };
-    let first = r#"{"t":"a\n\"b\"","f":null,"at":"1970-01-01 00:00:00","zoned":"1970-01-01 00:00:00+00:00"}"#;
+    let first = r#"{"t":"a\n\"b\"","f":"NaN","at":"1970-01-01 00:00:00","zoned":"1970-01-01 00:00:00+00:00"}"#;
     check(&[], [first, r#"{"t":null,"f":1.0,"at":"1970-01-01 00:00:01.500","zoned":"1970-01-01 00:00:01.500+00:00"}"#]);
     let iso = [("json.encode.nulls", "false"), ("json.timestamp-format.standard", "ISO-8601")];
-    let first = r#"{"t":"a\n\"b\"","f":null,"at":"1970-01-01T00:00:00","zoned":"1970-01-01T00:00:00Z"}"#;
+    let first = r#"{"t":"a\n\"b\"","f":"NaN","at":"1970-01-01T00:00:00","zoned":"1970-01-01T00:00:00Z"}"#;
     check(&iso, [first, r#"{"f":1.0,"at":"1970-01-01T00:00:01.500","zoned":"1970-01-01T00:00:01.500Z"}"#]);
 }
 

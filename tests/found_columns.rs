@@ -141,4 +141,11 @@ fn topics_say_what_their_columns_are() {
     assert_eq!(declared(&table).unwrap(), "id BIGINT, who STRING");
     let line = "CREATE VIEW v AS SELECT CAST(id AS STRING) || who AS line FROM t";
     assert_eq!(given(&format!("{table}{line}")), ["3a"]);
+
+    let row = r#"{"type": "record", "name": "row", "fields": [{"name": "id", "type": "long"}]}"#;
+    let fields = format!(r#"[{{"name": "after", "type": ["null", {row}]}}, {{"name": "op", "type": "string"}}]"#);
+    let schema = format!(r#"'avro.schema' = '{{"type": "record", "name": "change", "fields": {fields}}}'"#);
+    let table = |format: &str| format!("CREATE TABLE t {};", options(&topic, &format!("'{format}', {schema}")));
+    assert_eq!(declared(&table("debezium-avro")).unwrap(), "id BIGINT");
+    assert!(declared(&table("avro")).unwrap_err().contains("changes as Debezium writes them"));
 }

@@ -11,3 +11,4 @@ mod readme;
 mod released;
 mod server;
 mod shell;
+mod text_files;

@@ -9,6 +9,7 @@ mod avro_schemas;
 mod bad_records;
 mod changes;
 mod checkpoint;
+mod csv_records;
 mod custom_state;
 mod discovery;
 mod expression_errors;

@@ -192,6 +192,11 @@ impl RecordDecoder {
         self.decoder.header(record)
     }
 
+    /// True if a stray quote has joined the lines of `record`, see [`Decode::joins_records`].
+    pub fn joins_records(&self, record: &[u8]) -> bool {
+        self.decoder.joins_records(record)
+    }
+
     /// Frees the last records.
     pub fn forget(&mut self) {
         (self.records, self.record_map) = (None, RecordMap::default());

@@ -45,6 +45,7 @@ pub const FORMATS: &[FormatSpec] = &[
             &CSV_NO_QUOTE,
             &CSV_ESCAPE,
             &CSV_NULL,
+            &CSV_QUOTED_NULLS,
             &CSV_COMMENTS,
             &CSV_DIALECT,
             &CSV_ELEMENT_DELIMITER,
@@ -127,7 +128,7 @@ const CSV_DELIMITER: OptionSpec = OptionSpec::both(
     "csv.delimiter",
     Takes::Form("a character"),
     Preset::Is(","),
-    "what stands between fields; `\\t` is a tab",
+    "what stands between fields; `\\t` is a tab, `\\u0001` the character with this code",
 );
 
 const CSV_QUOTE: OptionSpec = OptionSpec::both(
@@ -152,6 +153,13 @@ const CSV_ESCAPE: OptionSpec = OptionSpec::both(
 );
 
 const CSV_NULL: OptionSpec = OptionSpec::both("csv.null", Takes::Text, Preset::Is(""), "the text that stands for NULL");
+
+const CSV_QUOTED_NULLS: OptionSpec = OptionSpec::both(
+    "csv.allow-quoted-nulls",
+    Takes::Flag,
+    Preset::Is("true"),
+    "`false` if quotes tell a text from NULL, as in PostgreSQL: `\"\"` is the empty text, and an empty field is NULL",
+);
 
 const CSV_COMMENTS: OptionSpec = OptionSpec::both(
     "csv.allow-comments",
@@ -313,11 +321,15 @@ impl Options {
     /// `option` as one ASCII character.
     fn character<'s>(&self, option: impl Into<NamedOption<'s>>) -> Result<u8> {
         let option = option.into();
-        match self.required(option.clone())?.as_bytes() {
-            br"\t" => Ok(b'\t'),
-            [byte] if byte.is_ascii() && !matches!(byte, b'\n' | b'\r') => Ok(*byte),
-            _ => Err(self.wrong(option, "not one ASCII character other than a newline")),
-        }
+        let text = self.required(option.clone())?;
+        let byte = match text.as_bytes() {
+            br"\t" => Some(b'\t'),
+            [b'\\', b'u', b'0', b'0', _, _] => u8::from_str_radix(&text[4..], 16).ok(),
+            [byte] => Some(*byte),
+            _ => None,
+        };
+        let byte = byte.filter(|byte| byte.is_ascii() && !matches!(byte, b'\n' | b'\r'));
+        byte.ok_or_else(|| self.wrong(option, "not one ASCII character other than a newline"))
     }
 
     /// The format of files that option `{prefix}format` names, with its settings.
@@ -376,10 +388,17 @@ impl Options {
                     ));
                 }
                 csv.null = self.required(CSV_NULL.under(prefix))?.to_owned();
+                csv.quoted_nulls = self.flag(CSV_QUOTED_NULLS.under(prefix))?;
+                let needs_quotes =
+                    |byte| [Some(csv.delimiter), csv.quote, Some(b'\n'), Some(b'\r')].contains(&Some(byte));
+                if !csv.quoted_nulls && (csv.quote.is_none() || csv.null.bytes().any(needs_quotes)) {
+                    let wrong = "quotes cannot tell a text from NULL: they are switched off, or 'csv.null' needs them";
+                    return Err(self.wrong(CSV_QUOTED_NULLS.under(prefix), wrong));
+                }
                 csv.comments = self.flag(CSV_COMMENTS.under(prefix))?;
                 csv.flink = self.choice(CSV_DIALECT.under(prefix))? == "flink";
                 if csv.flink {
-                    csv.keeps_empty = !self.is_given(CSV_NULL.under(prefix));
+                    csv.keeps_empty = csv.quoted_nulls && !self.is_given(CSV_NULL.under(prefix));
                     csv.element_delimiter = self.required(CSV_ELEMENT_DELIMITER.under(prefix))?.to_owned();
                     if csv.element_delimiter.is_empty() {
                         return Err(self.wrong(CSV_ELEMENT_DELIMITER.under(prefix), "a delimiter cannot be empty"));

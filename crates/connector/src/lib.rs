@@ -791,6 +791,8 @@ pub enum Sample {
     Avro(String),
     /// Some records in JSON.
     Records(Vec<Vec<u8>>),
+    /// The beginnings of files in this format: JSON, or CSV with a header.
+    Files(Vec<highwater_format::inference::SampledFile>, Box<highwater_format::Format>),
     /// The records have no field names.
     Nameless,
 }

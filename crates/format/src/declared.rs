@@ -12,6 +12,9 @@ use std::sync::Arc;
 /// The metadata key of a field's declaration.
 const KEY: &str = "highwater.declared";
 
+/// The metadata key that marks a column whose table has another with its name in another case.
+const NAMESAKE_KEY: &str = "highwater.namesake";
+
 /// A column, or a nested part of its type, as it is declared.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeclaredField {
@@ -98,7 +101,7 @@ impl DeclaredField {
 }
 
 /// The fields nested in a type.
-pub(crate) fn parts(data_type: &DataType) -> Vec<&FieldRef> {
+pub fn parts(data_type: &DataType) -> Vec<&FieldRef> {
     match data_type {
         DataType::Struct(fields) => fields.iter().collect(),
         DataType::List(item) => vec![item],
@@ -116,14 +119,26 @@ pub fn with_names(schema: &Schema) -> SchemaRef {
     Arc::new(Schema::new(schema.fields().iter().map(rename).collect::<Fields>()))
 }
 
-/// Makes declared names unique: of the columns `A` and `"A"` the first is called `a`, as in plans.
+/// Makes declared names unique: of the columns `A` and `"A"` the first is called `a`, as in plans. Marks those that [`has_namesake`] is true of.
 pub fn with_distinct_names(fields: Vec<Field>) -> Vec<Field> {
     let names: Vec<String> = fields.iter().map(|field| DeclaredField::of(field).name).collect();
     let distinct = |(field, name): (Field, &String)| match names.iter().filter(|other| *other == name).count() {
         1 => field,
         _ => DeclaredField { name: field.name().clone(), ..DeclaredField::of(&field) }.on(field),
     };
-    fields.into_iter().zip(&names).map(distinct).collect()
+    let mark = |(mut field, name): (Field, &String)| {
+        if only(names.iter().map(String::as_str), name).is_none() {
+            field.metadata_mut().insert(NAMESAKE_KEY.to_owned(), String::new());
+        }
+        field
+    };
+    fields.into_iter().zip(&names).map(distinct).zip(&names).map(mark).collect()
+}
+
+/// True if the table of column `field` has another whose name differs only in case. Each then takes only the field with its exact name,
+/// whichever of them are read.
+pub fn has_namesake(field: &Field) -> bool {
+    field.metadata().contains_key(NAMESAKE_KEY)
 }
 
 /// Finds the column that an option calls `name`: by its name in the plan, else by its declared name, else in another case if only one

@@ -7,6 +7,7 @@
 //! exactly one object, nested at most [`DEPTH_MAX`] deep.
 //!
 //! Writing: one object a row, without a newline in it. NULL is written (`"a":null`) as Flink does, unless `json.encode.nulls` is false.
+//! Numbers that JSON does not have are strings: `"NaN"`, `"Infinity"`, `"-Infinity"`.
 //! Timestamps are written as Flink does, `2024-05-01 12:00:00.5`, or with `json.timestamp-format.standard` = `ISO-8601` as
 //! `2024-05-01T12:00:00.5`; with a time zone they end in its offset. With `json.dialect` = `flink` other values are as Flink writes them,
 //! too.
@@ -15,29 +16,28 @@ pub(crate) mod by_name;
 pub(crate) mod columns;
 pub mod field_order;
 pub(crate) mod flink;
+mod non_finite;
 pub mod scan;
 
 use crate::column_mapping::with_field_names;
 use crate::declared::{DeclaredField, same_name, with_names};
 use crate::scalars::out_of_range;
+use crate::unmatched::warn_if_no_column_matches;
 use crate::{BYTE_ORDER_MARK, BadRecord, CONVERT, Decode, Encode, RECORD_BYTES_MAX, in_batches, reason, warn_once};
 use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatchOptions, StructArray};
 use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
 use arrow::json::EncoderOptions;
 use arrow::json::writer::make_encoder;
-use by_name::ValuesByName;
-use columns::{ColumnReader, Mismatch, earlier};
+use columns::{ColumnReader, Mismatch, earlier, values_for};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use scan::{Scanner, unquoted};
+use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
 /// Limit of nesting for arrays and objects. Deeper ones are refused, because the code that reads and prints them is recursive.
 pub const DEPTH_MAX: usize = 512;
-
-/// Number of a record's fields that a warning names at most.
-const WARNING_NAMES_MAX: usize = 20;
 
 /// Settings of the format.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,8 +61,8 @@ pub struct JsonDecoder {
     /// The columns that are read.
     schema: SchemaRef,
     parts: Vec<ColumnReader>,
-    /// The names of the table's other columns.
-    others: Vec<String>,
+    /// The names of all columns of the table.
+    table: Vec<String>,
     /// True once the first records have been checked for fields of the table.
     known: bool,
 }
@@ -73,18 +73,17 @@ impl JsonDecoder {
         let read = Arc::new(schema.project(columns).map_err(|error| Error::internal(reason(&error)))?);
         let reader = |field| ColumnReader::new(field).map(|reader| reader.with_flink(settings.flink));
         let parts = read.fields().iter().map(reader).collect::<Result<_, _>>();
-        let others = schema.fields().iter().enumerate().filter(|(column, _)| !columns.contains(column));
         Ok(JsonDecoder {
             schema: read,
             parts: parts.map_err(|mismatch| Error::invalid(format!("format 'json': {mismatch}")))?,
-            others: others.map(|(_, field)| DeclaredField::of(field).name).collect(),
+            table: schema.fields().iter().map(|field| DeclaredField::of(field).name).collect(),
             known: false,
         })
     }
 
     /// Reads the records of `range`. A value that does not fit is NULL if `lenient`.
     fn read(&mut self, records: &BinaryArray, range: Range<usize>, lenient: bool) -> Result<Batch, BadRecord> {
-        let mut found = ValuesByName::new(self.parts.iter().map(|part| part.name.as_str()), range.len());
+        let mut found = values_for(&self.parts, range.len());
         let (mut end, mut bad, texts) = (range.len(), None, Texts::new(records, &range));
         for (row, index) in range.clone().enumerate() {
             let read = match records.is_valid(index) {
@@ -113,45 +112,55 @@ impl JsonDecoder {
         if let Some(bad) = bad {
             return Err(bad);
         }
-        let known = self.known || found.found_any || self.parts.is_empty();
-        if !known && let Some(index) = range.clone().find(|index| records.is_valid(*index)) {
-            self.warn_if_no_known_field(records.value(index));
+        if !self.known
+            && let Some(index) = range.clone().find(|index| records.is_valid(*index))
+        {
+            self.known = true;
+            let absent = self.parts.iter().zip(&found.values).filter(|(_, values)| values.iter().all(Option::is_none));
+            let absent: Vec<&str> = absent.map(|(part, _)| part.name.as_str()).collect();
+            self.warn_of_absent_columns(records.value(index), &absent, found.found_any);
         }
-        self.known = true;
         let options = RecordBatchOptions::new().with_row_count(Some(range.len()));
         let rows = Batch::try_new_with_options(Arc::clone(&self.schema), columns, &options);
         rows.map_err(|error| BadRecord { index: range.start, reason: reason(&error) })
     }
 
-    /// Warns if `record` has no column of the table at all: most likely it is in another format.
-    fn warn_if_no_known_field(&self, record: &[u8]) {
-        let (mut names, mut all_unknown) = (Vec::new(), true);
-        let read = object(record, |name, _| {
-            let name = unquoted(name)?;
-            all_unknown &= !self.others.iter().any(|other| same_name(other, &name));
-            names.push(name.into_owned());
-            Ok(())
-        });
-        if read.is_err() || !all_unknown || names.is_empty() {
+    /// Warns if `record` shows why the columns `absent` have no value in the first records: they are in an envelope, or the records have no
+    /// column of the table at all. `found_any` is true if one of them has a column that is read.
+    fn warn_of_absent_columns(&self, record: &[u8], absent: &[&str], found_any: bool) {
+        if absent.is_empty() {
             return;
         }
-        let columns: Vec<&str> = self.parts.iter().map(|part| part.name.as_str()).collect();
-        if names.len() > WARNING_NAMES_MAX {
-            names.truncate(WARNING_NAMES_MAX);
-            names.push("…".into());
-        }
-        let advice = match ["payload", "schema"].iter().all(|part| names.iter().any(|name| name == part)) {
-            true => {
-                "; in a Kafka Connect envelope the columns are in \"payload\": declare that as a ROW, or read changes as 'debezium-json'"
+        let fields = text_of(record).map(fields_of).unwrap_or_default();
+        let has = |fields: &[(Cow<str>, &str)], column: &str| fields.iter().any(|(name, _)| same_name(name, column));
+        let is_envelope = |name: &str| !self.table.iter().any(|column| same_name(column, name));
+        for (name, value) in fields.iter().filter(|(name, value)| value.starts_with('{') && is_envelope(name)) {
+            let inner = fields_of(value);
+            let mut nested = absent.to_vec();
+            nested.retain(|column| has(&inner, column) && !has(&fields, column));
+            if !nested.is_empty() {
+                let is_change = has(&fields, "op") || has(&inner, "op");
+                let or_changes = if is_change { ", or read changes as 'debezium-json'" } else { "" };
+                return warn_once(format!(
+                    "the records have {} only inside \"{name}\", so the table has NULL there: declare \"{name}\" as a ROW{or_changes}",
+                    nested.join(", ")
+                ));
             }
-            false => "",
-        };
-        warn_once(format!(
-            "the records have none of the table's columns, so {} is NULL: their fields are {}{advice}",
-            columns.join(", "),
-            names.join(", ")
-        ));
+        }
+        if !found_any {
+            warn_if_no_column_matches(&self.table, &fields.iter().map(|(name, _)| name).collect::<Vec<_>>());
+        }
     }
+}
+
+/// The names and values of the fields of `object`, as far as it is one.
+pub(crate) fn fields_of(object: &str) -> Vec<(Cow<'_, str>, &str)> {
+    let mut fields = Vec::new();
+    let _ = Scanner::new(object).object(|name, value| {
+        fields.extend(unquoted(name).ok().map(|name| (name, value)));
+        Ok(())
+    });
+    fields
 }
 
 impl Decode for JsonDecoder {
@@ -197,7 +206,7 @@ impl<'a> Texts<'a> {
     }
 }
 
-fn text_of(record: &[u8]) -> Result<&str, String> {
+pub(crate) fn text_of(record: &[u8]) -> Result<&str, String> {
     if record.len() > RECORD_BYTES_MAX {
         return Err(format!("the record has {} bytes, more than {RECORD_BYTES_MAX}", record.len()));
     }
@@ -283,6 +292,8 @@ impl JsonEncoder {
         if settings.flink {
             let encoders = flink::FlinkEncoders { iso_timestamps: settings.iso_timestamps };
             options = options.with_encoder_factory(Arc::new(encoders));
+        } else {
+            options = options.with_encoder_factory(Arc::new(non_finite::NonFiniteEncoders));
         }
         let encoder = JsonEncoder { fields, options };
         encoder.objects(

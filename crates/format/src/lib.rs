@@ -21,6 +21,7 @@ pub mod debezium;
 pub mod debezium_avro;
 pub mod declared;
 mod file_format;
+pub mod inference;
 pub mod json;
 mod lines;
 mod messages;
@@ -37,6 +38,7 @@ mod scalars;
 pub mod schemas;
 pub mod swar;
 pub mod text;
+mod unmatched;
 
 pub use column_mapping::Missing;
 pub use column_mapping::with_field_names;
@@ -44,7 +46,7 @@ pub use file_format::FileFormat;
 pub use lines::FileCompression;
 pub use objects::{FileStream, ReadAt, ReadRows, WriteFile};
 pub use precision::Precisions;
-pub use records::{Framing, RECORD_BYTES_MAX, Records, SkippedLines};
+pub use records::{Frame, Framing, RECORD_BYTES_MAX, Records, SkippedLines};
 pub use scalars::out_of_range;
 
 use arrow::array::BinaryArray;
@@ -56,6 +58,7 @@ use highwater_core::error::{Error, Result, nearest};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
+use unmatched::UnmatchedCheck;
 
 /// Decodes records into rows of a fixed schema.
 pub trait Decode: Send {
@@ -74,6 +77,10 @@ pub trait Decode: Send {
     /// [`ErrorKind::Data`](highwater_core::error::ErrorKind::Data) if it should be a header of the table and is not, with the most likely cause.
     fn header(&mut self, _record: &[u8]) -> Result<bool> {
         Ok(false)
+    }
+    /// True if `record`, which has several lines of a file, is several records that a stray quote has joined.
+    fn joins_records(&self, _record: &[u8]) -> bool {
+        false
     }
     /// Decodes each record into one row, in order.
     ///
@@ -187,12 +194,18 @@ impl Format {
             Format::RawNumber(order) => Box::new(raw_number::NumberDecoder::new(schema, columns, *order)?),
             Format::Json(settings) => Box::new(json::JsonDecoder::new(schema, columns, settings)?),
             Format::Csv(settings) => Box::new(csv::CsvDecoder::new(schema, columns, settings)?),
-            Format::DebeziumJson(settings) => Box::new(debezium::DebeziumDecoder::new(schema, columns, settings)?),
-            Format::DebeziumAvro(settings) => {
-                Box::new(debezium_avro::DebeziumAvroDecoder::new(schema, columns, settings)?)
+            Format::DebeziumJson(settings) => {
+                UnmatchedCheck::wrap(debezium::DebeziumDecoder::new(schema, columns, settings)?, self, schema)
             }
-            Format::Avro(settings) => Box::new(avro_messages::AvroDecoder::new(schema, columns, settings)?),
-            Format::Protobuf(settings) => Box::new(protobuf::ProtobufDecoder::new(schema, columns, settings)?),
+            Format::DebeziumAvro(settings) => {
+                UnmatchedCheck::wrap(debezium_avro::DebeziumAvroDecoder::new(schema, columns, settings)?, self, schema)
+            }
+            Format::Avro(settings) => {
+                UnmatchedCheck::wrap(avro_messages::AvroDecoder::new(schema, columns, settings)?, self, schema)
+            }
+            Format::Protobuf(settings) => {
+                UnmatchedCheck::wrap(protobuf::ProtobufDecoder::new(schema, columns, settings)?, self, schema)
+            }
         })
     }
 

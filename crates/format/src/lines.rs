@@ -90,7 +90,7 @@ impl LinesWriter {
         if let Format::Csv(settings) = format
             && settings.header
         {
-            writer.compressor.write_all(&csv::header(schema, settings)).map_err(compression_error)?;
+            writer.compressor.write_all(&csv::header_line(schema, settings)?).map_err(compression_error)?;
         }
         Ok(writer)
     }

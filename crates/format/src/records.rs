@@ -1,6 +1,7 @@
 //! Collects records, and splits a byte stream into them.
 //!
-//! A record ends at a newline. Neither that nor a carriage return before it is part of the record. In CSV a newline between quotes is text.
+//! A record ends at a newline. Neither that nor a carriage return before it is part of the record. In CSV a newline between quotes is text,
+//! unless the quote is never closed as a field's quote is: then its line is a record, a bad one, and the lines after it are read.
 //! The last record of a stream may lack its newline.
 
 use arrow::array::BinaryArray;
@@ -109,6 +110,8 @@ pub enum SkippedLines {
     Empty,
     /// Lines with nothing but white space.
     Blank,
+    /// Lines that begin with `#`.
+    Comments,
     /// Empty lines and those that begin with `#`.
     EmptyAndComments,
 }
@@ -133,11 +136,13 @@ impl Framing {
         let newline = match self {
             Framing::Lines { .. } => memchr(b'\n', bytes),
             // quotes in a comment have no meaning
-            Framing::Quoted { skips: SkippedLines::EmptyAndComments, .. } if bytes.starts_with(COMMENT) => {
+            Framing::Quoted { skips: SkippedLines::Comments | SkippedLines::EmptyAndComments, .. }
+                if bytes.starts_with(COMMENT) =>
+            {
                 memchr(b'\n', bytes)
             }
             Framing::Quoted { delimiter, quote, escape, .. } => {
-                newline_outside_quotes(bytes, *delimiter, *quote, *escape)
+                newline_outside_quotes(bytes, *delimiter, *quote, *escape, at_end)
             }
         };
         let (line, length) = match newline {
@@ -156,6 +161,7 @@ impl Framing {
             SkippedLines::Nothing => false,
             SkippedLines::Empty => record.is_empty(),
             SkippedLines::Blank => record.trim_ascii().is_empty(),
+            SkippedLines::Comments => record.starts_with(COMMENT),
             SkippedLines::EmptyAndComments => record.is_empty() || record.starts_with(COMMENT),
         }
     }
@@ -168,22 +174,39 @@ impl Framing {
 
 /// Offset of the newline that ends the first record of `bytes`. As in the CSV reader, a quote opens a quoted field only at the field's
 /// start.
-fn newline_outside_quotes(bytes: &[u8], delimiter: u8, quote: u8, escape: Option<u8>) -> Option<usize> {
+///
+/// A field of several lines ends with its first line if text follows its closing quote, which most likely opens a field of a later record,
+/// or if it has none within [`RECORD_BYTES_MAX`]. The answer does not depend on how many bytes follow those that decide it.
+fn newline_outside_quotes(bytes: &[u8], delimiter: u8, quote: u8, escape: Option<u8>, at_end: bool) -> Option<usize> {
     let mut quoted = false;
     let mut escaped = None;
+    // the first newline in the open field
+    let mut newline = None;
     for at in memchr3_iter(quote, b'\n', escape.unwrap_or(quote), bytes) {
         match (bytes[at], quoted) {
-            _ if escaped == Some(at) => {}
+            _ if at >= RECORD_BYTES_MAX && newline.is_some() => return newline,
             (b'\n', false) => return Some(at),
-            (b'\n', true) => {}
+            (b'\n', true) => newline = newline.or(Some(at)),
+            _ if escaped == Some(at) => {}
             (byte, true) if escape == Some(byte) => escaped = Some(at + 1),
             (byte, false) if byte == quote => quoted = at == 0 || bytes[at - 1] == delimiter,
             (byte, true) if byte == quote && bytes.get(at + 1) == Some(&quote) => escaped = Some(at + 1),
-            (byte, true) if byte == quote => quoted = false,
+            (byte, true) if byte == quote => {
+                if newline.is_some() && !is_field_end(&bytes[at + 1..], delimiter) {
+                    return newline;
+                }
+                quoted = false;
+                newline = None;
+            }
             _ => {}
         }
     }
-    None
+    newline.filter(|_| at_end || bytes.len() > RECORD_BYTES_MAX)
+}
+
+/// True if `rest` has only white space before its first delimiter or newline.
+fn is_field_end(rest: &[u8], delimiter: u8) -> bool {
+    rest.iter().take_while(|byte| ![delimiter, b'\n'].contains(byte)).all(u8::is_ascii_whitespace)
 }
 
 #[cfg(test)]

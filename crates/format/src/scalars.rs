@@ -162,7 +162,8 @@ pub(crate) fn time(text: &str) -> Option<i64> {
     let text = text.trim_ascii();
     let text = text.strip_suffix('Z').unwrap_or(text);
     // the library reads a number without a colon as microseconds
-    let micros = text.contains(':').then(|| Time64MicrosecondType::parse(text)).flatten();
+    let parse = || Time64MicrosecondType::parse(text).or_else(|| Time64MicrosecondType::parse(&with_point(text)?));
+    let micros = text.contains(':').then(parse).flatten();
     micros.filter(|micros| (0..DAY_MICROS).contains(micros))
 }
 
@@ -189,6 +190,7 @@ pub(crate) fn timestamp(text: &str, zone: &Zone) -> Option<i64> {
     let (text, zone) = (text.trim_ascii(), &zone.rules);
     let parsed = string_to_datetime(zone, text).ok();
     let parsed = parsed.or_else(|| string_to_datetime(zone, &with_seconds(text)?).ok());
+    let parsed = parsed.or_else(|| string_to_datetime(zone, &with_point(text)?).ok());
     parsed.map(|timestamp| timestamp.timestamp_micros())
 }
 
@@ -216,6 +218,19 @@ fn with_seconds(text: &str) -> Option<String> {
     const MINUTE_END: usize = "2026-12-18 05:06".len();
     let (minute, rest) = text.split_at_checked(MINUTE_END)?;
     (minute.as_bytes()[MINUTE_END - 3] == b':' && !rest.starts_with(':')).then(|| format!("{minute}:00{rest}"))
+}
+
+/// Replaces the comma in `05:06:07,123`, as ISO 8601 allows and logs have it, by a point; None if there is no comma.
+fn with_point(text: &str) -> Option<String> {
+    text.contains(',').then(|| text.replacen(',', ".", 1))
+}
+
+/// True if `text` is a count of units since 1970: digits that are no date without separators, such as `20261218` or `20261218050607`.
+pub(crate) fn is_epoch_number(text: &str) -> bool {
+    let digits = text.strip_prefix('-').unwrap_or(text);
+    let is_date =
+        || matches!(text.len(), 8 | 12 | 14) && matches!(&text[..2], "19" | "20") && date(&text[..8]).is_some();
+    !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()) && !is_date()
 }
 
 /// Reads a number as a DATE, in days since 1970.

@@ -5,7 +5,7 @@
 pub enum Revision {
     /// The plans of the releases 7cd9b95 and f470350.
     First,
-    /// Rows have their order of arrival, and every time to live has its effect.
+    /// Rows have their order of arrival, every time to live has its effect, and columns are inferred by their format's reader.
     Second,
     /// An interval join is one step, which searches by time; floating-point keys are normalised; divisions wait for joins.
     #[default]

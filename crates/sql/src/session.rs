@@ -171,6 +171,10 @@ impl<'a> Session<'a> {
         let mut names = Reads(BTreeMap::new());
         let query = match statement {
             Kind::CreateView(view) => &view.query,
+            Kind::CreateTable(table) => match &table.query {
+                Some(query) => query,
+                None => return false,
+            },
             Kind::Insert(insert) | Kind::Explain(insert) => {
                 let mut written = insert.table.iter().chain(&insert.ending.late);
                 if written.any(|table| self.broken.contains(&normal(table))) {

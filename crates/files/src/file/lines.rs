@@ -20,7 +20,7 @@ use highwater_connector::bad::{Origin, RecordDecoder, Refused};
 use highwater_connector::{Polled, Split};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
-use highwater_format::{BYTE_ORDER_MARK, Format, Framing, RECORD_BYTES_MAX, ReadAt, Records, json};
+use highwater_format::{BYTE_ORDER_MARK, Format, Frame, Framing, RECORD_BYTES_MAX, ReadAt, Records, json};
 use memchr::{memchr, memchr_iter};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -147,6 +147,18 @@ impl LinesSplit {
         format!("{}, {unit} {}", place_of(&self.path), self.marks.get(record).copied().unwrap_or(next))
     }
 
+    /// The first record of `bytes`, and the number of its lines.
+    #[inline]
+    fn frame<'a>(&self, bytes: &'a [u8], at_end: bool) -> Option<(Frame<'a>, u64)> {
+        let frame = self.framing.first(bytes, at_end)?;
+        let Framing::Quoted { skips, .. } = self.framing else { return Some((frame, 1)) };
+        let lines = 1 + memchr_iter(b'\n', frame.record).count() as u64;
+        if lines > 1 && self.decoder.joins_records(frame.record) {
+            return Some((Framing::Lines { skips }.first(bytes, at_end)?, 1));
+        }
+        Some((frame, lines))
+    }
+
     /// Cuts at most `rows_max` records off `bytes`, which begin at `offset`, and moves `offset` after them.
     fn cut(&mut self, bytes: &[u8], at_end: bool, rows_max: usize) -> Result<(Records, usize)> {
         self.marks.clear();
@@ -168,7 +180,7 @@ impl LinesSplit {
         let owned = self.input.record_start_max(self.offset);
         let mut consumed = 0;
         while records.len() < rows_max && at as u64 <= owned {
-            let Some(file_split) = self.framing.first(&bytes[at..], at_end) else {
+            let Some((file_split, newlines)) = self.frame(&bytes[at..], at_end) else {
                 consumed = if at_end { bytes.len() } else { consumed };
                 break;
             };
@@ -191,10 +203,7 @@ impl LinesSplit {
                 }
             }
             if let Some(lines) = &mut self.lines {
-                *lines += match self.framing {
-                    Framing::Lines { .. } => 1,
-                    Framing::Quoted { .. } => memchr_iter(b'\n', &bytes[at..at + file_split.length]).count() as u64,
-                };
+                *lines += newlines;
             }
             at += file_split.length;
             consumed = at;
@@ -206,7 +215,7 @@ impl LinesSplit {
 }
 
 /// The error for a file whose first `bytes` show that it is not text in UTF-8.
-fn encoding_error(bytes: &[u8]) -> Option<Error> {
+pub(super) fn encoding_error(bytes: &[u8]) -> Option<Error> {
     let (what, help) = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
             ("it is written in UTF-32", "convert it: iconv -f UTF-32 -t UTF-8")

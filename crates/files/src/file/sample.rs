@@ -1,16 +1,18 @@
 //! Reads the beginning of files, to find the columns of a table that declares none.
 
+use super::file_split::FileSplit;
 use super::handle::FileHandle;
-use super::{COMPRESSION, FORMAT, PATH, find, format_of, place_of, unreadable};
+use super::lines::encoding_error;
+use super::{COMPRESSION, FORMAT, PATH, SPLIT_BYTES, find, format_of, place_of, unreadable};
 use crate::storage::download::Download;
 use crate::storage::options::OPTIONS as STORE_OPTIONS;
 use crate::storage::{Location, is_url};
 use arrow::array::AsArray;
-use arrow::datatypes::SchemaRef;
 use highwater_connector::{Context, OptionText, Options, Polled, Sample, SplitStart, Table};
 use highwater_core::error::{Error, Result};
+use highwater_format::inference::SampledFile;
 use highwater_format::parquet::Footer;
-use highwater_format::{BYTE_ORDER_MARK, FileFormat, Format, ReadAt, avro, csv};
+use highwater_format::{FileFormat, Format, ReadAt, avro, csv};
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,16 +34,9 @@ pub fn columns(options: &Options, records: usize, context: &Context) -> Result<S
             let (file, name) = first(options)?;
             Sample::Avro(avro::schema_of(file).map_err(|error| error.within(place_of(&name)))?)
         }
-        FileFormat::Records(Format::Json(_) | Format::DebeziumJson(_)) => {
-            let records = first_records(options, records, context)?;
-            if records.is_empty() {
-                return Err(Error::data("there are no records yet"));
-            }
-            Sample::Records(records)
-        }
-        FileFormat::Records(Format::Csv(settings)) if settings.header => {
-            Sample::Columns(csv_columns(&first_records(options, records, context)?, &settings)?)
-        }
+        FileFormat::Records(
+            format @ (Format::Json(_) | Format::DebeziumJson(_) | Format::Csv(csv::Settings { header: true, .. })),
+        ) => Sample::Files(first_lines(options, records, context)?, Box::new(format)),
         FileFormat::Records(_) => Sample::Nameless,
     })
 }
@@ -63,51 +58,41 @@ fn first(options: &Options) -> Result<(Arc<dyn ReadAt>, String)> {
     Ok((Arc::new(FileHandle::new(&name, size, &Arc::default())), name))
 }
 
-/// The first lines of the files of a table.
-fn first_records(options: &Options, records: usize, context: &Context) -> Result<Vec<Vec<u8>>> {
+/// The first `lines` of the files of a table, all together.
+fn first_lines(options: &Options, mut lines: usize, context: &Context) -> Result<Vec<SampledFile>> {
     let of_store = |name: &str| STORE_OPTIONS.iter().any(|spec| name.starts_with(spec.name.trim_end_matches('*')));
     let kept = options.all().filter(|(name, _)| [PATH.name, COMPRESSION.name].contains(name) || of_store(name));
     let kept = kept.map(|(name, option)| (name.to_owned(), option.clone()));
-    let options = Options::new(kept.chain([(FORMAT.name.to_owned(), OptionText::from("raw"))]));
+    // each file is one split
+    let own = [(FORMAT.name, "raw"), (SPLIT_BYTES.name, "1000000 GiB")];
+    let options = Options::new(kept.chain(own.map(|(name, text)| (name.to_owned(), OptionText::from(text)))));
     let source = super::source(&Table::of_records("records", options), &[0])?;
-    let mut found: Vec<Vec<u8>> = Vec::new();
+    let mut files = Vec::new();
     for name in source.splits(context)? {
+        let mut file =
+            SampledFile { place: place_of(&FileSplit::parse(&name)?.path), text: Vec::new(), is_whole: false };
         for mut split in source.open(&[SplitStart { name, position: None }], context)? {
-            while found.len() < records {
-                match split.poll(records - found.len())? {
+            while lines > 0 && !file.is_whole {
+                match split.poll(lines)? {
                     Polled::Rows { rows, .. } => {
-                        found.extend(rows.column(0).as_binary::<i32>().iter().flatten().map(<[u8]>::to_vec));
+                        lines = lines.saturating_sub(rows.num_rows());
+                        for line in rows.column(0).as_binary::<i32>().iter().flatten() {
+                            file.text.extend_from_slice(line);
+                            file.text.push(b'\n');
+                        }
                     }
                     Polled::Pending => std::thread::sleep(Duration::from_millis(1)),
-                    Polled::Ended => break,
+                    Polled::Ended => file.is_whole = true,
                 }
             }
         }
-        if found.len() >= records {
+        if let Some(error) = encoding_error(&file.text) {
+            return Err(error.within(file.place));
+        }
+        files.push(file);
+        if lines == 0 {
             break;
         }
     }
-    Ok(found)
-}
-
-/// The columns of records of CSV, the first of which is the header.
-fn csv_columns(records: &[Vec<u8>], settings: &csv::Settings) -> Result<SchemaRef> {
-    let mut format = arrow::csv::reader::Format::default()
-        .with_header(true)
-        .with_delimiter(settings.delimiter)
-        .with_truncated_rows(true);
-    if let Some(quote) = settings.quote {
-        format = format.with_quote(quote);
-    }
-    if let Some(escape) = settings.escape {
-        format = format.with_escape(escape);
-    }
-    if settings.comments {
-        format = format.with_comment(b'#');
-    }
-    let text = records.join(&b'\n');
-    let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&text);
-    let found = format.infer_schema(text, None);
-    let (schema, _) = found.map_err(|error| Error::data(format!("its first lines are no CSV: {error}")))?;
-    Ok(Arc::new(schema))
+    Ok(files)
 }

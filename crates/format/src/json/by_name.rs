@@ -23,6 +23,8 @@ pub(crate) struct ValuesByName<'a, 'n> {
     pub values: Vec<Values<'a>>,
     /// For each column, 1 + the last row in which a field matched its name exactly; 0 if there is none.
     exact: Vec<usize>,
+    /// The columns that take only a field with their exact name.
+    pub case_sensitive: Vec<usize>,
     order: Option<FieldOrder<Target>>,
     /// True once any field has matched a column.
     pub found_any: bool,
@@ -76,21 +78,28 @@ impl<'a, 'n> ValuesByName<'a, 'n> {
     pub fn new(names: impl Iterator<Item = &'n str>, rows: usize) -> Self {
         let names: Vec<&str> = names.collect();
         let (values, exact) = (vec![vec![None; rows]; names.len()], vec![0; names.len()]);
-        ValuesByName { names: Names::new(names), values, exact, order: None, found_any: false }
+        ValuesByName {
+            names: Names::new(names),
+            values,
+            exact,
+            case_sensitive: Vec::new(),
+            order: None,
+            found_any: false,
+        }
     }
 
     /// Stores field `name` (in quotes) of row `row`. Returns false if it belongs to no column.
     pub fn take(&mut self, row: usize, name: &str, value: &'a str) -> bool {
-        let target = Target::of(name, &self.names);
+        let target = Target::of(name, &self.names, &self.case_sensitive);
         target.store(&mut self.values, &mut self.exact, row, value);
         !matches!(target, Target::None)
     }
 
     /// Consumes an object and stores its fields as row `row`.
     pub fn take_object(&mut self, row: usize, object: &mut Scanner<'a>) -> Result<(), String> {
-        let ValuesByName { names, values, exact, order, found_any } = self;
+        let ValuesByName { names, values, exact, case_sensitive, order, found_any } = self;
         let target_of = |name: &str| {
-            let target = Target::of(name, names);
+            let target = Target::of(name, names, case_sensitive);
             *found_any |= !matches!(target, Target::None);
             target
         };
@@ -101,9 +110,10 @@ impl<'a, 'n> ValuesByName<'a, 'n> {
 }
 
 impl Target {
-    fn of(quoted: &str, columns: &Names) -> Target {
+    fn of(quoted: &str, columns: &Names, case_sensitive: &[usize]) -> Target {
         let Ok(name) = unquoted(quoted) else { return Target::None };
-        let ignoring_case = || columns.find_ignoring_case(&name).map(Target::CaseInsensitive);
+        let takes_any_case = |column: &u32| !case_sensitive.contains(&(*column as usize));
+        let ignoring_case = || columns.find_ignoring_case(&name).filter(takes_any_case).map(Target::CaseInsensitive);
         columns.find(&name).map(Target::Exact).or_else(ignoring_case).unwrap_or_default()
     }
 

@@ -7,12 +7,12 @@ mod wrapped;
 
 use super::by_name::{Values, ValuesByName, non_null};
 use super::scan::{Scanner, compact, unquoted};
-use crate::declared::DeclaredField;
+use crate::declared::{DeclaredField, has_namesake};
 use crate::scalars::{self, Zone};
 use crate::warn_once;
 use arrow::array::{
-    Array, ArrayRef, ArrowPrimitiveType, AsArray, BinaryArray, BooleanArray, ListArray, MapArray, NullArray,
-    PrimitiveBuilder, StringArray, StructArray, TimestampMicrosecondArray,
+    Array, ArrayRef, ArrowPrimitiveType, BinaryArray, BooleanArray, ListArray, MapArray, NullArray, PrimitiveBuilder,
+    StringArray, StructArray,
 };
 use arrow::buffer::{BooleanBuffer, NullBuffer, OffsetBuffer};
 use arrow::datatypes::*;
@@ -20,7 +20,10 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use highwater_core::batch::type_name;
 use std::borrow::Cow;
+use std::cell::Cell;
 use std::sync::Arc;
+
+const YEAR_MICROS: i64 = 365 * 86_400_000_000;
 
 /// Advice for decimals that Kafka Connect wrote as bytes.
 const DECIMAL_BYTES: &str = "if the value is a decimal encoded as bytes, keep the schemas in the records, or set decimal.handling.mode = string in Debezium";
@@ -161,8 +164,24 @@ impl ColumnReader {
             T::Timestamp(_, zone) => {
                 let zone = Zone::named(zone.as_deref()).map_err(|error| Mismatch::at(0, error.to_string()))?;
                 let read = |text: &str| scalars::timestamp(text, &zone);
-                let column = self.times::<TimestampMicrosecondType>(given, read, scalars::timestamp_of_number)?;
-                self.warn_about_unit(values, column.as_primitive());
+                let is_in_1970 = Cell::new(false);
+                let of_number = |text: &str, unit| {
+                    let micros = scalars::timestamp_of_number(text, unit)?;
+                    // small numbers are those of tests
+                    if (1_000_000..YEAR_MICROS).contains(&micros)
+                        && text.bytes().take_while(u8::is_ascii_digit).count() >= 9
+                    {
+                        is_in_1970.set(true);
+                    }
+                    Ok(micros)
+                };
+                let column = self.times::<TimestampMicrosecondType>(given, read, of_number)?;
+                if is_in_1970.get() {
+                    warn_once(format!(
+                        "the numbers in column \"{}\" are times in 1970: declare the precision that they have, TIMESTAMP(0) for seconds, TIMESTAMP(3) for milliseconds",
+                        self.name
+                    ));
+                }
                 Ok(column)
             }
             T::Boolean => {
@@ -232,7 +251,13 @@ impl ColumnReader {
             Encoding::Unscaled(_) => TimeUnit::Microsecond,
         };
         let read = |value: &str, unit| match value.as_bytes()[0] {
-            b'"' => of_text(&unquoted(value)?).ok_or_else(|| unreadable(value, kind)),
+            b'"' => match unquoted(value)? {
+                // JavaScript and Protocol Buffers write long integers in quotes
+                text if matches!(kind, DataType::Timestamp(..)) && scalars::is_epoch_number(&text) => {
+                    of_number(&text, unit)
+                }
+                text => of_text(&text).ok_or_else(|| unreadable(value, kind)),
+            },
             b'0'..=b'9' | b'-' => of_number(value, unit),
             _ => Err(unreadable(value, kind)),
         };
@@ -242,19 +267,6 @@ impl ColumnReader {
             Some(date) => read(&date, TimeUnit::Millisecond),
             None => read(value, unit),
         })
-    }
-
-    /// Warns if a number is a time in 1970, but not at its very start: most likely it has another unit.
-    fn warn_about_unit(&self, values: &[Option<&str>], timestamps: &TimestampMicrosecondArray) {
-        const HOUR: i64 = 3_600_000_000;
-        let Some(first) = values.iter().position(Option::is_some) else { return };
-        let number = values[first].is_some_and(|value| value.starts_with(|c: char| c.is_ascii_digit()));
-        if number && timestamps.is_valid(first) && (HOUR / 4..365 * 24 * HOUR).contains(&timestamps.value(first)) {
-            warn_once(format!(
-                "the numbers in column \"{}\" are times in 1970: declare the precision that they have, TIMESTAMP(3) for milliseconds",
-                self.name
-            ));
-        }
     }
 
     /// Flattens lists: all their elements, the length of each list, and which lists are not NULL.
@@ -311,7 +323,7 @@ impl ColumnReader {
 
     fn rows(&self, fields: &Fields, values: &[Option<&str>], lenient: bool) -> Result<ArrayRef, Mismatch> {
         let objects = objects(values, lenient)?;
-        let mut found = ValuesByName::new(self.parts.iter().map(|part| part.name.as_str()), values.len());
+        let mut found = values_for(&self.parts, values.len());
         for (row, object) in objects.iter().enumerate() {
             let read = object.map_or(Ok(()), |object| found.take_object(row, &mut Scanner::new(object)));
             read.expect("its form was checked when the record was split into values");
@@ -362,6 +374,13 @@ impl Mismatch {
         self.row = lengths.iter().position(holds).unwrap_or_default();
         self
     }
+}
+
+/// Makes room for the values that `readers` find in `rows` objects.
+pub(crate) fn values_for<'a>(readers: &[ColumnReader], rows: usize) -> ValuesByName<'a, '_> {
+    let mut values = ValuesByName::new(readers.iter().map(|reader| reader.name.as_str()), rows);
+    values.case_sensitive.extend((0..readers.len()).filter(|column| has_namesake(&readers[*column].field)));
+    values
 }
 
 /// The mismatch with the smaller row; `first` if both rows are equal.

@@ -1,5 +1,6 @@
 //! Values that Flink encodes differently: BYTES in base64, and times without zeros at the end, those of a TIMESTAMP_LTZ with `Z`.
 
+use super::non_finite::NonFiniteEncoders;
 use arrow::array::{Array, AsArray, BinaryArray, PrimitiveArray};
 use arrow::datatypes::{DataType, FieldRef, TimeUnit, TimestampMicrosecondType};
 use arrow::error::ArrowError;
@@ -20,9 +21,9 @@ pub(super) struct FlinkEncoders {
 impl EncoderFactory for FlinkEncoders {
     fn make_default_encoder<'a>(
         &self,
-        _field: &'a FieldRef,
+        field: &'a FieldRef,
         array: &'a dyn Array,
-        _options: &'a EncoderOptions,
+        options: &'a EncoderOptions,
     ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
         let encoder: Box<dyn Encoder + 'a> = match array.data_type() {
             DataType::Binary => Box::new(Base64(array.as_binary())),
@@ -31,7 +32,7 @@ impl EncoderFactory for FlinkEncoders {
                 between: if self.iso_timestamps { 'T' } else { ' ' },
                 end: if zone.is_some() { "Z" } else { "" },
             }),
-            _ => return Ok(None),
+            _ => return NonFiniteEncoders.make_default_encoder(field, array, options),
         };
         Ok(Some(NullableEncoder::new(encoder, array.nulls().cloned())))
     }

@@ -304,10 +304,7 @@ fn unescaped(mut rest: &str) -> Result<String, String> {
             b't' => '\t',
             b'u' => {
                 let (letter, length) = letter(rest).ok_or_else(|| {
-                    format!(
-                        "\\{} is not a valid Unicode escape",
-                        rest.chars().take("ud842\\udfb7".len()).collect::<String>()
-                    )
+                    format!("\\{} is not a valid Unicode escape", rest.chars().take("u0041".len()).collect::<String>())
                 })?;
                 rest = &rest[length..];
                 text.push(letter);
@@ -322,6 +319,7 @@ fn unescaped(mut rest: &str) -> Result<String, String> {
 }
 
 /// Decodes the escape at the start of `text`, `u0041` or a surrogate pair `ud842\udfb7`; returns the character and the escape's length.
+/// Half a pair, which is left where JavaScript has cut a text, is the replacement character.
 fn letter(text: &str) -> Option<(char, usize)> {
     let code = |from: usize| {
         let digits = text.get(from..from + 4).filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()))?;
@@ -331,8 +329,9 @@ fn letter(text: &str) -> Option<(char, usize)> {
     if let Some(letter) = char::from_u32(first.into()) {
         return Some((letter, 5));
     }
-    let second = text.get(5..7).filter(|between| *between == "\\u").and_then(|_| code(7))?;
-    char::decode_utf16([first, second]).next()?.ok().map(|letter| (letter, 11))
+    let second = text.get(5..7).filter(|between| *between == "\\u").and_then(|_| code(7));
+    let pair = second.and_then(|second| char::decode_utf16([first, second]).next()?.ok());
+    Some(pair.map_or((char::REPLACEMENT_CHARACTER, 5), |letter| (letter, 11)))
 }
 
 /// Removes the white space outside strings.
@@ -452,16 +451,10 @@ mod tests {
     }
 
     #[test]
-    fn lone_surrogate_is_rejected() {
-        for text in [
-            "\"\\ud842\"",
-            "\"\\ud842x\"",
-            "\"\\ud842\\u0041\"",
-            "\"\\udfb7\\ud842\"",
-            "\"\\u12\"",
-            "\"\\u+123\"",
-            "\"\\x\"",
-        ] {
+    fn lone_surrogates_are_replaced_and_invalid_escapes_rejected() {
+        let halves = r#""\ud842x\ud842\u0041\udfb7\ud842\ud842\udfb7\ud842""#;
+        assert_eq!(unquoted(halves).unwrap(), "\u{fffd}x\u{fffd}A\u{fffd}\u{fffd}𠮷\u{fffd}");
+        for text in ["\"\\u12\"", "\"\\u+123\"", "\"\\x\""] {
             assert!(unquoted(text).is_err(), "{text}");
         }
     }

@@ -5,8 +5,8 @@ use crate::text::create_table::{ColumnKind, ColumnText, CreateTable};
 use crate::text::dialect::normal;
 use crate::text::types::is_event_time;
 use crate::text::written::{loose_name, written_name};
-use arrow::datatypes::{DataType, Field};
-use highwater_format::declared::DeclaredField;
+use arrow::datatypes::DataType;
+use highwater_format::declared::{DeclaredField, parts, same_name};
 use highwater_functions::opaque::Opaque;
 
 /// The CREATE TABLE of `table`. If the columns were inferred, it proposes a watermark for the first timestamp.
@@ -60,13 +60,25 @@ fn column_name(column: &ColumnText) -> String {
 }
 
 fn written_type(data_type: &DataType, declared: &DeclaredField) -> String {
+    let part = |place: usize| written_type(parts(data_type)[place].data_type(), &declared.parts[place]);
     match (data_type, declared.precision) {
         (DataType::Timestamp(_, None), Some(digits)) => format!("TIMESTAMP({digits})"),
         (DataType::Timestamp(_, Some(_)), Some(digits)) => format!("TIMESTAMP_LTZ({digits})"),
-        _ if declared.describes(data_type) => {
-            column_type(declared.rename(&Field::new("", data_type.clone(), true)).data_type())
+        (DataType::Time64(_), Some(digits)) => format!("TIME({digits})"),
+        _ if !declared.describes(data_type) => {
+            Opaque::of(data_type).map_or_else(|| column_type(data_type), |opaque| opaque.name().to_owned())
         }
-        _ if let Some(opaque) = Opaque::of(data_type) => opaque.name().to_owned(),
+        (DataType::List(_), _) => format!("ARRAY<{}>", part(0)),
+        (DataType::Map(..), _) => format!("MAP<{}, {}>", part(0), part(1)),
+        (DataType::Struct(_), _) => {
+            let field = |(place, field): (usize, &DeclaredField)| {
+                let has_namesake =
+                    declared.parts.iter().filter(|other| same_name(&other.name, &field.name)).count() > 1;
+                let name = if has_namesake { written_name(&field.name) } else { loose_name(&field.name) };
+                format!("{name} {}", part(place))
+            };
+            format!("ROW<{}>", declared.parts.iter().enumerate().map(field).collect::<Vec<_>>().join(", "))
+        }
         _ => column_type(data_type),
     }
 }

@@ -4,6 +4,7 @@
 //! sampled from the first records of a file, or the newest of a topic. The definition is then planned as if it had these columns, so the
 //! plan still follows from its text and the connectors' answers.
 
+mod first_revision;
 mod records;
 mod schemas;
 
@@ -24,11 +25,13 @@ use highwater_connector::flink::translated;
 use highwater_connector::{CONNECTOR, Context, Options, Sample};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::SystemClock;
+use highwater_format::inference::{Inferred, is_avro_change};
 use highwater_format::{FileFormat, Format};
 use highwater_plan::Connectors;
 use schemas::{arrow_columns, record_columns};
 use sqlparser::ast::Query;
-use sqlparser::tokenizer::{Location, Token, Tokenizer};
+use sqlparser::tokenizer::{Location, Token, TokenWithSpan, Tokenizer};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Number of records that are read: of the first files, or of each partition of a topic.
@@ -69,7 +72,9 @@ impl Session<'_> {
         }
         let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
         let found = match options.text(&CONNECTOR).and_then(|name| connectors.find(name)) {
-            Some(connector) => connector.sample(&options, RECORDS, &context).and_then(columns_of_sample),
+            Some(connector) => connector
+                .sample(&options, RECORDS, &context)
+                .and_then(|sample| self.columns_of_sample(sample, &options, &normal(&table.name))),
             None => Ok(None),
         };
         let (name, at) = (normal(&table.name), table.name.span.start);
@@ -104,6 +109,26 @@ impl Session<'_> {
             "table \"{name}\": its columns are inferred from its current records; `highwater tables … --format sql` prints them"
         ));
         Ok(())
+    }
+
+    /// The columns that `sample` shows of table `name` with `options`. None if its records have no field names.
+    fn columns_of_sample(&self, sample: Sample, options: &Options, name: &str) -> Result<Option<Columns>> {
+        let is_first = self.settings.revision().is_first();
+        // a connector of a program's own may have no such option
+        let format =
+            || options.format(if options.has_format("value.") { "value." } else { "" }).or(Format::named("json"));
+        let inferred = match if is_first { first_revision::flatten(sample)? } else { sample } {
+            Sample::Records(records) if is_first => first_revision::infer(&records)?,
+            Sample::Records(records) => Inferred::from_records(&records, &format()?)?,
+            Sample::Avro(schema) if !is_first && is_avro_change(&schema) && !format()?.changes() => {
+                let error = Error::invalid("its records are changes as Debezium writes them");
+                return Err(error.help("read a topic as 'debezium-avro', or declare the columns op, before and after"));
+            }
+            Sample::Files(files, format) => Inferred::from_files(&files, &format)?,
+            other => return columns_of_schema(other),
+        };
+        inferred.log_warnings(&format!("table \"{name}\""));
+        Ok(Some(records::columns(&inferred, loose_name)))
     }
 
     /// The columns that `query`, which fills a table at `start`, gives.
@@ -141,6 +166,9 @@ impl Session<'_> {
             let mut tokens =
                 Tokenizer::new(&DIALECT, &element).tokenize_with_location().map_err(|_| invalid_column())?;
             tokens.retain(|token| !matches!(token.token, Token::Whitespace(_) | Token::EOF));
+            if !self.settings.revision().is_first() {
+                quote_namesakes(&mut tokens);
+            }
             let mut parser = parser().with_tokens_with_locations(rewrite(tokens));
             parse_element(self.text, &mut parser, table).map_err(|_| invalid_column())?;
         }
@@ -150,12 +178,33 @@ impl Session<'_> {
     }
 }
 
-/// The columns that `sample` shows. None if its records have no field names.
-fn columns_of_sample(sample: Sample) -> Result<Option<Columns>> {
+/// Quotes the fields of a ROW in `tokens` whose names differ only in case. Without quotes they would be one name.
+fn quote_namesakes(tokens: &mut [TokenWithSpan]) {
+    let mut open = Vec::new();
+    let mut places: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+    for (place, three) in tokens.windows(3).enumerate() {
+        match three[0].token {
+            Token::Lt => open.push(place),
+            Token::Gt => open.truncate(open.len().saturating_sub(1)),
+            Token::ShiftRight => open.truncate(open.len().saturating_sub(2)),
+            _ => {}
+        }
+        if let [Token::Lt | Token::Comma, Token::Word(name), Token::Word(_)] = [0, 1, 2].map(|at| &three[at].token) {
+            places.entry((open.last().copied(), name.value.to_lowercase())).or_default().push(place + 1);
+        }
+    }
+    for place in places.into_values().filter(|places| places.len() > 1).flatten() {
+        if let Token::Word(name) = &tokens[place].token {
+            tokens[place].token = Token::make_word(&name.value, Some('"'));
+        }
+    }
+}
+
+/// The columns of the schema in `sample`. None if it has none.
+fn columns_of_schema(sample: Sample) -> Result<Option<Columns>> {
     Ok(match sample {
         Sample::Columns(schema) => Some(arrow_columns(&schema, loose_name)),
         Sample::Avro(schema) => Some(record_columns(&schema, loose_name)?),
-        Sample::Records(records) => records::columns(&records, loose_name).map(|(columns, _)| columns),
-        Sample::Nameless => None,
+        Sample::Records(_) | Sample::Files(..) | Sample::Nameless => None,
     })
 }

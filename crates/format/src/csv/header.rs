@@ -1,0 +1,72 @@
+//! The header of a file: its names, the columns that they stand for, and why a first line is no header.
+
+use super::{Settings, fields};
+use crate::CONVERT;
+use crate::declared::only;
+use crate::records::COMMENT;
+use arrow::datatypes::{FieldRef, Schema};
+use highwater_core::error::{Error, Result, nearest};
+use memchr::memchr_iter;
+
+/// The delimiters that errors suggest.
+pub(super) const DELIMITERS: [u8; 4] = *b",;\t|";
+
+/// Splits the header `record` into names, without spaces around them.
+pub(crate) fn names(record: &[u8], settings: &Settings) -> Result<Vec<String>> {
+    if memchr_iter(b'\r', record).any(|at| record.get(at + 1) != Some(&b'\n')) {
+        return Err(Error::data("its lines end with a carriage return alone, so all of it is one line")
+            .help("write newlines instead: tr '\\r' '\\n'"));
+    }
+    let unreadable = |reason: String| Error::data(format!("its header cannot be read: {reason}"));
+    let mut names = Vec::new();
+    fields::split(record, settings, &mut names).map_err(unreadable)?;
+    let names = names.iter().map(|name| str::from_utf8(&name.bytes).map(|name| name.trim().to_owned()));
+    names.collect::<Result<_, _>>().map_err(|_| unreadable("not UTF-8".into()).help(CONVERT))
+}
+
+/// For each column of `table` its index in `names`.
+pub(super) fn places(table: &Schema, names: &[String]) -> Vec<Option<usize>> {
+    let place = |column: &FieldRef| {
+        let exact = names.iter().position(|name| name == column.name());
+        exact.or_else(|| only(names.iter().map(String::as_str), column.name()))
+    };
+    table.fields().iter().map(place).collect()
+}
+
+/// The error for a header `record` whose names `fit` if it is split at another delimiter; None if there is no such delimiter.
+pub(crate) fn delimiter_error(record: &[u8], settings: &Settings, fit: impl Fn(&[String]) -> bool) -> Option<Error> {
+    let splits = |delimiter: &u8| {
+        let settings = Settings { delimiter: *delimiter, ..settings.clone() };
+        record.contains(delimiter) && names(record, &settings).is_ok_and(|names| fit(&names))
+    };
+    let delimiter = DELIMITERS.into_iter().find(splits)?.escape_ascii();
+    let error = Error::data(format!("its header has '{delimiter}' between the names"));
+    Some(error.help(format!("set 'csv.delimiter' = '{delimiter}'")))
+}
+
+/// Advice for a first line `record` that is neither a header nor a row.
+pub(crate) fn title_advice(record: &[u8]) -> &'static str {
+    if record.starts_with(COMMENT) {
+        "if that is a comment, set 'csv.allow-comments' = 'true'"
+    } else {
+        "if that is a title, take the lines above the header out"
+    }
+}
+
+/// The error for a header with `names` that lacks some or all of the columns of `table`.
+pub(super) fn missing_column_error(record: &[u8], names: &[String], table: &Schema) -> Error {
+    let listed = names.join(", ");
+    let places = places(table, names);
+    if places.iter().all(Option::is_none) {
+        let error = Error::data(format!("its first line is no header of the table: it has \"{listed}\""));
+        return error.help(title_advice(record));
+    }
+    let missing = table.fields().iter().zip(places).find(|(_, place)| place.is_none());
+    let missing = missing.map_or("", |(column, _)| column.name());
+    Error::data(format!("its header has no column \"{missing}\"")).help(
+        match nearest(missing, names.iter().map(String::as_str)) {
+            Some(near) => format!("did you mean \"{near}\"?"),
+            None => format!("its columns are {listed}"),
+        },
+    )
+}

@@ -1,0 +1,217 @@
+//! Files of JSON and CSV as people have them: the columns that are inferred, the rows that are read, and what is said about them.
+
+use std::fs;
+use std::process::Command;
+use tempfile::TempDir;
+
+const JSON: &str = "'format' = 'json'";
+const CSV: &str = "'format' = 'csv', 'csv.header' = 'true'";
+
+/// A folder with the files of table `t`.
+struct Files(TempDir);
+
+impl Files {
+    fn new(texts: &[impl AsRef<[u8]>]) -> Files {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("in")).unwrap();
+        for (number, text) in texts.iter().enumerate() {
+            fs::write(folder.path().join(format!("in/{number}")), text).unwrap();
+        }
+        Files(folder)
+    }
+
+    /// Standard output and standard error of `highwater COMMAND` for table `t`, followed by `statements`.
+    fn call(&self, command: &[&str], columns: &str, options: &str, statements: &str) -> (String, String) {
+        let table = format!("CREATE TABLE t {columns} WITH ('connector' = 'file', 'path' = 'in/', {options});");
+        fs::write(self.0.path().join("p.sql"), table + statements).unwrap();
+        let mut program = Command::new(env!("CARGO_BIN_EXE_highwater"));
+        let output = program.args(command).arg("p.sql").current_dir(self.0.path()).output().unwrap();
+        (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap())
+    }
+
+    /// The rows of `query` as JSON, and the warnings and errors.
+    fn query(&self, columns: &str, options: &str, query: &str) -> (String, String) {
+        let sink = format!("CREATE TABLE o WITH ('connector' = 'print', 'print.format' = 'json') AS {query};");
+        let (rows, said) = self.call(&["run", "--log", "warn", "--workers", "1"], columns, options, &sink);
+        (rows.lines().collect::<Vec<_>>().join(" "), said)
+    }
+
+    /// The inferred columns, and the warnings and errors.
+    fn infer(&self, options: &str, settings: &str) -> (String, String) {
+        let (table, said) = self.call(&["tables", "--format", "sql"], "", options, settings);
+        let lines = table.lines().skip(1).take_while(|line| !line.starts_with(')') && !line.contains("WATERMARK"));
+        (lines.map(|line| line.trim().trim_end_matches(',')).collect::<Vec<_>>().join(", "), said)
+    }
+}
+
+/// Asserts that `said` has all of `parts`, or is empty if there are none.
+#[track_caller]
+fn assert_says(said: &str, parts: &[&str]) {
+    assert!(parts.iter().all(|part| said.contains(part)) && parts.is_empty() == said.is_empty(), "{parts:?}: {said}");
+}
+
+#[track_caller]
+fn check_inferred(texts: &[&str], options: &str, expected: &str, warnings: &[&str]) {
+    let (columns, said) = Files::new(texts).infer(options, "");
+    assert_eq!(columns, expected, "{said}");
+    assert_says(&said, warnings);
+}
+
+#[test]
+fn csv_is_inferred_as_it_is_read() {
+    let folder = ["\u{feff}id, price \r\n1,9.5\r\n", "", "PRICE,note,id\n100,x,2\nsum\n"];
+    check_inferred(&folder, CSV, "id BIGINT, price DOUBLE", &["\"note\": left out"]);
+    let codes = "zip,lot,phone,n,born\n02134,007.10,+4930, 0,0000-00-00\n10115,1.5,+4940,-0.5,2026-01-01\n";
+    check_inferred(&[codes], CSV, "zip STRING, lot STRING, phone STRING, n DOUBLE, born STRING", &["\"born\": STRING"]);
+    check_inferred(&["zip,title\n02134,Emma\n10115,1984\n94103,Ulysses\n"], CSV, "zip STRING, title STRING", &[]);
+    let times = "a,b,c,d\n2026-01-01,2026-01-01,\"2026-01-01 10:00:00,123456\",TRUE\n,2026-01-01T10:00:00Z,,false\n";
+    check_inferred(&[times], CSV, "a DATE, b TIMESTAMP(3), c TIMESTAMP(6), d BOOLEAN", &[]);
+    check_inferred(&["n\n9\nNA\n"], &format!("{CSV}, 'csv.null' = 'NA'"), "n BIGINT", &[]);
+    check_inferred(&["n\n9\nNA\n"], CSV, "n STRING", &["set 'csv.null' = 'NA'"]);
+    let unquoted = format!("{CSV}, 'csv.disable-quote-character' = 'true', 'csv.delimiter' = '\\u0001'");
+    check_inferred(&["a\x01n\n\"x\x011\n"], &unquoted, "a STRING, n BIGINT", &[]);
+    let warnings = ["\"a\": only the first field", "\"b\": STRING, as the sample has no value"];
+    check_inferred(&["a,b,a\n1,,x\n"], CSV, "a BIGINT, b STRING", &warnings);
+    // the sample ends within a field
+    check_inferred(&[&format!("n,a\n1,x\n2,\"{}\"\n", "y,z\n".repeat(1000))], CSV, "n BIGINT, a STRING", &[]);
+}
+
+#[test]
+fn json_is_inferred_as_it_is_read() {
+    check_inferred(&["\u{feff}{\"a\":1}\n\n\n\n{\"b\":NaN}\n"], JSON, "a BIGINT, b DOUBLE", &[]);
+    let ids = Files::new(&["{\"id\":18446744073709551615}\n{\"id\":-1}"]);
+    assert_eq!(ids.query("", JSON, "SELECT * FROM t").0, r#"{"id":18446744073709551615} {"id":-1}"#);
+    let guessed =
+        format!(r#"{{"a":[1,"x"],"b":[9007199254740993,0.5],"c":{{"d":null}},"e":1{},"":1}}"#, "0".repeat(38));
+    let warnings = [r#""a[]": STRING"#, r#""b[]": DOUBLE"#, r#""c.d": STRING"#, r#""e": STRING"#, r#""": left out"#];
+    check_inferred(&[&guessed], JSON, "a ARRAY<STRING>, b ARRAY<DOUBLE>, c ROW<d STRING>, e STRING", &warnings);
+    check_inferred(&[r#"[{"a":1},{"b":2}]"#], &format!("{JSON}, 'json.dialect' = 'flink'"), "a BIGINT, b BIGINT", &[]);
+    let change = r#"{"op":"c","after":{"id":1}}"#;
+    check_inferred(&[change], JSON, "op STRING, after ROW<id BIGINT>", &[]);
+    check_inferred(&[change, change, r#"{"op":"t"}"#], "'format' = 'debezium-json'", "id BIGINT", &[]);
+    let deep = format!("{}1{}", "{\"a\":".repeat(400), "}".repeat(400));
+    assert_eq!(Files::new(&[deep]).query("", JSON, "SELECT 1 AS n FROM t"), (r#"{"n":1}"#.into(), String::new()));
+}
+
+#[test]
+fn names_that_differ_in_case_are_different_columns() {
+    let nested = Files::new(&[r#"{"k":{"items":[{"Id":3}],"t":1,"T":2,"ID":4}}"#]);
+    assert_eq!(nested.query("", JSON, r#"SELECT k.t AS a, k."T" AS b, k.id AS c FROM t"#).0, r#"{"a":1,"b":2,"c":4}"#);
+    let columns = r#"k ROW<items ARRAY<ROW<Id BIGINT>>, t BIGINT, "T" BIGINT, ID BIGINT>"#;
+    assert_eq!(nested.infer(JSON, "").0, columns);
+    let flat = Files::new(&["{\"t\":1,\"T\":2}\n{\"T\":3}"]);
+    assert_eq!(flat.query(r#"("t" INT, "T" INT)"#, JSON, "SELECT t FROM t").0, r#"{"t":1} {"t":null}"#);
+    let changes = Files::new(&[r#"{"op":"c","after":{"T":3}}"#]);
+    let (rows, _) = changes.query(r#"("t" INT, "T" INT)"#, "'format' = 'debezium-json'", "SELECT t FROM t");
+    assert!(rows.contains(r#""t":null"#), "{rows}");
+}
+
+#[test]
+fn debezium_is_inferred_from_the_schema_in_its_envelope() {
+    let change = |scale: u8| {
+        let fields = format!(
+            r#"{{"field":"price","type":"bytes","name":"org.apache.kafka.connect.data.Decimal",
+                "parameters":{{"scale":"{scale}","connect.decimal.precision":"10"}}}},
+            {{"field":"born","type":"int32","name":"io.debezium.time.Date"}},
+            {{"field":"seen","type":"array","items":{{"type":"int64","name":"io.debezium.time.Timestamp"}}}},
+            {{"field":"opens","type":"int64","name":"io.debezium.time.MicroTime"}},
+            {{"field":"n","type":"int32"}}"#
+        );
+        let row = r#"{"price":"BNI=","born":1,"seen":[1767261600123],"opens":3600000000,"n":null}"#;
+        let schema = format!(r#"{{"fields":[{{"field":"after","type":"struct","fields":[{fields}]}}]}}"#);
+        format!(r#"{{"schema":{schema},"payload":{{"op":"c","after":{row}}}}}"#).replace('\n', "")
+    };
+    let format = "'format' = 'debezium-json'";
+    let columns = "price DECIMAL(11, 3), born DATE, seen ARRAY<TIMESTAMP(3)>, opens TIME(6), n BIGINT";
+    check_inferred(&[&change(2), &change(3)], format, columns, &[]);
+    let (rows, said) = Files::new(&[change(2)]).query("", format, "SELECT * FROM t");
+    let row = r#""price":12.34,"born":"1970-01-02","seen":["2026-01-01 10:00:00.123"],"opens":"01:00:00","n":null"#;
+    assert!(rows.contains(row), "{rows} {said}");
+}
+
+#[test]
+fn a_failed_inference_has_the_advice_of_the_reader() {
+    let check = |text: &[u8], options: &str, advice: &str| {
+        let (_, said) = Files::new(&[text]).query("", options, "SELECT * FROM t");
+        assert_says(&said, &["file \"in/0\"", advice]);
+        assert_eq!(said.matches("error:").count(), 1, "{said}");
+    };
+    check(b"[{\"a\":1}]", JSON, "jq -c '.[]'");
+    check(b"{\n  \"a\": 1\n}", JSON, "jq -c . FILE");
+    check(b"{\"a\":\"\xe9\"}", JSON, "iconv -f WINDOWS-1252");
+    check(b"{\"a\":1}", "'format' = 'debezium-json'", "not a change");
+    check(b"\xff\xfea\0,\0b\0", CSV, "iconv -f UTF-16");
+    check(b"a,b\n\xe9,1", CSV, "iconv -f WINDOWS-1252");
+    check(b"a;b\n1;2", CSV, "set 'csv.delimiter' = ';'");
+    check(b"a\tb\n1\t2", CSV, "set 'csv.delimiter' = '\\t'");
+    check(b"Sales,,\na,b,c\n1,2,3", CSV, "if that is a title");
+    check(b"Sales\na,b\n1,2", CSV, "if that is a title");
+}
+
+#[test]
+fn revision_1_infers_the_types_that_its_state_has() {
+    let first = "SET 'plan_revision' = '1';";
+    assert_eq!(Files::new(&["zip,n\n02134,1\n"]).infer(CSV, first).0, "zip BIGINT, n BIGINT");
+    assert_eq!(Files::new(&["n\n1\n", "n\n2\n"]).infer(CSV, first).0, "n STRING");
+    assert_eq!(Files::new(&["{\"id\":[18446744073709551615]}\n{\"a\":NaN}"]).infer(JSON, first).0, "id ARRAY<DOUBLE>");
+}
+
+#[test]
+fn a_stray_quote_makes_one_bad_record() {
+    let options = "'format' = 'csv', 'on_error' = 'skip'";
+    let check = |last: &str, count: usize, warnings: &[&str]| {
+        let files = Files::new(&[format!("1,\"Bob,x\n{}{last}\n", "2,y,z\n".repeat(100_000))]);
+        let (rows, said) =
+            files.query("(a INT, b STRING, c STRING)", options, "SELECT count(*) AS n FROM t EMIT FINAL");
+        assert!(rows.contains(&format!("\"n\":{count}}}")), "{last}: {rows} {said}");
+        assert!(warnings.iter().all(|warning| said.contains(warning)), "{last}: {said}");
+    };
+    check("3,y,z", 100_001, &[]);
+    check("3,\"y\",z", 100_001, &[]);
+    check("3,y,5\"", 100_001, &[]);
+    // this is valid CSV
+    check("3,5\",z", 1, &["each of which looks like a record"]);
+}
+
+#[test]
+fn a_row_of_one_null_is_an_empty_line_if_quotes_tell_it_from_a_text() {
+    let options = "'format' = 'csv', 'csv.allow-quoted-nulls' = 'false'";
+    let files = Files::new(&["a\n\n\"\"\n"]);
+    assert_eq!(files.query("(s STRING)", options, "SELECT * FROM t").0, r#"{"s":"a"} {"s":null} {"s":""}"#);
+    let copy = format!("CREATE TABLE o WITH ('connector' = 'file', 'path' = 'o.csv', {options}) AS SELECT * FROM t;");
+    files.call(&["run", "--workers", "1"], "(s STRING)", options, &copy);
+    assert_eq!(fs::read_to_string(files.0.path().join("o.csv")).unwrap(), "a\n\n\"\"\n");
+    let unquoted = format!("{options}, 'csv.disable-quote-character' = 'true'");
+    assert_says(&files.query("(s STRING)", &unquoted, "SELECT * FROM t").1, &["quotes cannot tell a text from NULL"]);
+}
+
+#[test]
+fn times_are_read_as_logs_and_browsers_write_them() {
+    let read = |columns: &str, text: &str| Files::new(&[text]).query(columns, JSON, "SELECT * FROM t");
+    let (rows, said) = read(
+        "(a TIMESTAMP(3), b TIME)",
+        r#"{"a":"1767261600123"}
+        {"a":"2026-01-01 10:00:00,123","b":"03:04:05,123"}"#,
+    );
+    let at = r#""a":"2026-01-01 10:00:00.123""#;
+    assert_eq!(rows, format!(r#"{{{at},"b":null}} {{{at},"b":"03:04:05.123"}}"#));
+    assert_says(&said, &[]);
+    assert_says(&read("(a TIMESTAMP(3))", r#"{"a":"20260101100000"}"#).1, &["cannot read"]);
+    assert_says(&read("(a TIMESTAMP(3))", "{\"a\":0}\n{\"a\":1767261600}").1, &["are times in 1970"]);
+    assert_says(&read("(a TIMESTAMP(9))", "{\"a\":1767261600}").1, &["are times in 1970"]);
+}
+
+#[test]
+fn columns_that_no_record_has_are_warned_of() {
+    let check = |text: &str, options: &str, warnings: &[&str]| {
+        assert_says(&Files::new(&[text]).query("(id INT, price INT)", options, "SELECT price FROM t").1, warnings);
+    };
+    check(r#"{"a":1}"#, JSON, &["none of the table's columns", "their fields are a"]);
+    check(r#"{"id":1,"data":{"price":2}}"#, JSON, &["price only inside \"data\""]);
+    check(r#"{"op":"c","after":{"price":2}}"#, JSON, &["read changes as 'debezium-json'"]);
+    check(r#"{"id":1}"#, JSON, &[]);
+    let changes = "'format' = 'debezium-json'";
+    check(r#"{"op":"c","after":{"a":1}}"#, changes, &["none of the table's columns, so id, price is NULL"]);
+    check(r#"{"op":"c","after":{"id":1}}"#, changes, &[]);
+    check(r#"{"price":null,"old":{"price":2}}"#, JSON, &[]);
+}
