@@ -17,6 +17,7 @@ mod extensions;
 mod flink;
 mod flink_jobs;
 mod flink_options;
+mod foreign_text;
 mod formats;
 mod found_columns;
 mod frames;
