@@ -158,9 +158,13 @@ fn table_rows(page: &Path) -> BTreeMap<String, Vec<String>> {
 #[test]
 fn options_settings_and_metrics_keep_their_names_and_defaults() {
     let now = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
-    for page in ["connectors.md", "sql.md", "metrics.md"] {
-        let (old, new) = (table_rows(&first().join("docs").join(page)), table_rows(&now.join(page)));
-        let text = fs::read_to_string(now.join(page)).unwrap();
+    let connectors =
+        "connectors formats json csv avro protobuf parquet debezium schema-registry kafka files http generators";
+    for (page, successors) in [("connectors.md", connectors), ("sql.md", "sql"), ("metrics.md", "metrics")] {
+        let successors: Vec<_> = successors.split(' ').map(|name| now.join(format!("{name}.md"))).collect();
+        let old = table_rows(&first().join("docs").join(page));
+        let new: BTreeMap<_, _> = successors.iter().flat_map(|page| table_rows(page)).collect();
+        let text: String = successors.iter().map(|page| archive::read(page)).collect();
         assert!(old.len() > 15, "{page}: only {} rows were found", old.len());
         for (name, cells) in old {
             let Some(found) = new.get(&name) else {

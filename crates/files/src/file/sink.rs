@@ -47,6 +47,9 @@ const COMPLETING_LIMIT: usize = 16;
 
 /// Default of `sink.rolling.interval` in a store.
 const UPLOAD_INTERVAL: Duration = Duration::from_secs(60);
+/// Number of checkpoints with rows that complete a part, unless `sink.rolling.interval` is set. Until then every manifest names an object
+/// for each of them.
+const CHECKPOINTS_MAX: usize = 300;
 /// Maximum of `sink.rolling.bytes` in a store: S3 copies no object of more than 5 GiB.
 const UPLOAD_BYTES_MAX: u64 = 4 << 30;
 
@@ -60,8 +63,7 @@ pub(crate) const ROLLING_BYTES: OptionSpec = OptionSpec::writing(
 pub(super) const ROLLING_INTERVAL: OptionSpec = OptionSpec::writing(
     "sink.rolling.interval",
     Takes::DurationOrOff,
-    // until a part is complete, each checkpoint names the rows of all earlier ones in it
-    Preset::Is("5 min"),
+    Preset::Is("off"),
     "how long a part of a directory grows at most before it is complete; in an object store or HDFS the default is `1 min`",
 );
 
@@ -108,6 +110,8 @@ pub struct FileSink {
 pub(crate) struct Rolling {
     pub bytes: u64,
     pub interval: Option<Duration>,
+    /// With exactly once: of how many checkpoints a part has rows at most.
+    pub checkpoints_max: Option<usize>,
     pub open_max: usize,
 }
 
@@ -116,6 +120,7 @@ impl Rolling {
         Ok(Rolling {
             bytes: options.bytes(&ROLLING_BYTES)?,
             interval: options.duration_or_off(&ROLLING_INTERVAL)?,
+            checkpoints_max: (!options.is_given(&ROLLING_INTERVAL)).then_some(CHECKPOINTS_MAX),
             open_max: if partitioned { options.whole(&OPEN_MAX)? } else { 1 },
         })
     }

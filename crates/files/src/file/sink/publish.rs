@@ -124,6 +124,8 @@ pub(super) struct FilePublisher {
     writes: u64,
     /// Time of the first row that is not published yet.
     since: Option<Duration>,
+    /// Number of checkpoints with rows that are not published yet.
+    checkpoints: usize,
     published: Option<Epoch>,
     /// The last epoch whose records were taken.
     taken: Option<Epoch>,
@@ -187,6 +189,7 @@ impl FilePublisher {
             files_created: 0,
             writes: 0,
             since: None,
+            checkpoints: 0,
             published: None,
             taken: None,
             full: false,
@@ -393,6 +396,7 @@ impl FilePublisher {
         self.apply_marker(&marker, &temporaries)?;
         self.has_pending_marker = false;
         (self.published, self.since, self.full) = (Some(epoch), None, false);
+        self.checkpoints = 0;
         self.delete_markers_before(epoch)
     }
 
@@ -512,7 +516,9 @@ impl FilePublisher {
     fn is_full(&self) -> bool {
         let Some(rolling) = &self.sink.rolling else { return false };
         let old = rolling.interval.zip(self.since);
-        self.full || old.is_some_and(|(interval, since)| self.clock.monotonic().saturating_sub(since) >= interval)
+        self.full
+            || rolling.checkpoints_max.is_some_and(|most| self.checkpoints >= most)
+            || old.is_some_and(|(interval, since)| self.clock.monotonic().saturating_sub(since) >= interval)
     }
 
     fn is_empty(&self) -> bool {
@@ -530,11 +536,13 @@ impl Publisher for FilePublisher {
             return Err(Error::internal(format!("the records of checkpoint {epoch} come a second time")));
         }
         self.run_unless_broken(|publisher| {
+            let mut has_rows = false;
             for rows in records {
                 let rows = rows?;
                 if rows.num_rows() == 0 {
                     continue;
                 }
+                has_rows = true;
                 if publisher.sink.rolling.is_none() && publisher.published.is_some() {
                     return Err(
                         Error::internal("rows come after the file was complete").within(place(&publisher.sink.path))
@@ -550,6 +558,7 @@ impl Publisher for FilePublisher {
                     publisher.write_backlog()?;
                 }
             }
+            publisher.checkpoints += usize::from(has_rows);
             publisher.taken = Some(epoch);
             match !publisher.is_empty() && publisher.is_full() {
                 true => publisher.commit(epoch),

@@ -326,6 +326,23 @@ fn some(random: &mut StdRng, next: &mut i64) -> Batch {
 }
 
 #[test]
+fn a_part_of_a_slow_stream_is_complete_after_300_checkpoints_unless_told_otherwise() {
+    for (interval, published) in [(None, Some(300)), (Some(("sink.rolling.interval", "off")), None)] {
+        let folder = tempfile::tempdir().unwrap();
+        let options: Vec<_> = [("format", "json")].into_iter().chain(interval).collect();
+        let sink = FileSink::new(&table(&folder.path().join("out/"), &options)).unwrap();
+        let context = context(&(Arc::new(ManualClock::default()) as _));
+        let mut publisher = sink.staging().unwrap().publisher(&name(INCARNATION, 3), &context).unwrap();
+        let mut random = StdRng::seed_from_u64(1);
+        let rows = std::iter::repeat_with(|| some(&mut random, &mut 0)).find(|rows| rows.num_rows() > 0).unwrap();
+        for epoch in 1..=400 {
+            publisher.publish(epoch, &mut std::iter::once(Ok(rows.clone()))).unwrap();
+        }
+        assert_eq!(publisher.published(), published);
+    }
+}
+
+#[test]
 fn parts_roll_by_size_or_age_and_are_named_by_checkpoint() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("out/");
