@@ -350,9 +350,9 @@ fn a_column_that_does_not_fit_is_named_with_both_types_and_a_value_with_its_row(
             failure("ratio", DataType::Int32, true, &[]),
             format!("{file}: column \"ratio\" is DOUBLE in the file and INT in the table / {cast}")
         );
-        let place = if name == "f.parquet" { "row group 0, row 3" } else { "block at byte BYTE: row 3" };
+        let place = if name == "f.parquet" { "row group 0, row 3" } else { "block at byte BYTE, row 3" };
         let found = failure("n", DataType::Int8, true, &[]);
-        let byte = found.split_once("byte ").map(|(_, rest)| rest.split(':').next().unwrap().to_owned());
+        let byte = found.split_once("byte ").map(|(_, rest)| rest.split(',').next().unwrap().to_owned());
         let found = byte.map_or(found.clone(), |byte| found.replace(&byte, "BYTE"));
         assert_eq!(found, format!("{file}: {place}: column \"n\": 300 does not fit TINYINT / "));
         assert!(failure("n", DataType::Int64, false, &[]).contains("row 2: column \"n\": NULL, but it is NOT NULL"));

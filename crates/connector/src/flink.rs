@@ -209,6 +209,7 @@ const DIALECT_DEFAULTS: &[(&str, &str)] = &[
     ("json.dialect", "flink"),
     ("debezium-json.dialect", "flink"),
     ("csv.dialect", "flink"),
+    ("avro.dialect", "flink"),
     ("partition.default-name", "__DEFAULT_PARTITION__"),
 ];
 

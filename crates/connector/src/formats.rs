@@ -58,7 +58,7 @@ pub const FORMATS: &[FormatSpec] = &[
     FormatSpec {
         name: "avro",
         about: "Values of Avro, columns by name: in topics one a record, bare or with a schema registry; in files object containers",
-        options: &[&AVRO_CODEC, &AVRO_SCHEMA, &AVRO_RECORD],
+        options: &[&AVRO_CODEC, &AVRO_SCHEMA, &AVRO_RECORD, &AVRO_DIALECT],
     },
     FormatSpec {
         name: "debezium-avro",
@@ -197,7 +197,7 @@ const AVRO_SCHEMA: OptionSpec = OptionSpec::both(
     "avro.schema",
     Takes::Text,
     Preset::None("the one that follows from the columns"),
-    "in topics: the schema by which records are written, and read where they name none",
+    "in topics: the schema by which records are written, and read where they name none; else the reader schema",
 );
 
 const AVRO_RECORD: OptionSpec = OptionSpec::both(
@@ -206,6 +206,13 @@ const AVRO_RECORD: OptionSpec = OptionSpec::both(
     Preset::Is("record"),
     "in topics: what the record of a schema that follows from the columns is called, such as `com.example.Order`",
 );
+
+/// The default is that of the pipeline's `dialect`.
+const AVRO_DIALECT: OptionSpec = OptionSpec {
+    name: "avro.dialect",
+    about: "in topics: `flink` derives the schema from the columns as Flink does; the default in a pipeline with `SET 'dialect' = 'flink'`",
+    ..JSON_DIALECT
+};
 
 const PROTOBUF_DESCRIPTOR: OptionSpec = OptionSpec::both(
     "protobuf.descriptor",
@@ -264,8 +271,9 @@ impl Options {
                 Some(_) => "record".to_owned(),
                 None => self.required(AVRO_RECORD.under(prefix))?.to_owned(),
             };
+            let flink = schema.is_none() && self.choice(AVRO_DIALECT.under(prefix))? == "flink";
             let registry = registry::named(self, prefix)?;
-            let avro = avro_messages::Settings { schema, record, registry };
+            let avro = avro_messages::Settings { schema, record, registry, flink };
             return Ok(match name {
                 "avro" => Format::Avro(avro),
                 _ => Format::DebeziumAvro(debezium_avro::Settings { avro, key: Vec::new() }),

@@ -517,6 +517,7 @@ impl FileSource {
                     range: share,
                     schema: Arc::clone(&self.inner_schema),
                     missing: self.missing,
+                    on_bad: self.on_bad,
                     footers: Rc::clone(footers),
                     state: rows::State::at(position.unwrap_or(0)),
                 })

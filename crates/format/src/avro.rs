@@ -3,28 +3,23 @@
 //! Blocks are separated by the file's sync marker, 16 random bytes, so a file can be split anywhere. A split `start..end` of its bytes owns
 //! the blocks whose preceding marker starts in it. Blocks have a checksum only with snappy. A block that cannot be decoded to its last byte
 //! is refused.
-//!
-//! The library decodes a block as one value, the list of its rows, and builds only the columns that are needed. So the end of the rows must
-//! be the end of the block, which the library's own file reader does not check.
 
-use crate::BadRecord;
-use crate::avro_values::write_long;
-use crate::column_mapping::{ColumnMapping, Missing, refuse_types, renamed};
+use crate::avro_columns::{RowDecoder, Schemas};
+use crate::avro_input::Input;
+use crate::avro_schema::Types;
+use crate::column_mapping::{ColumnMapping, Missing, from_file, refuse_types, renamed};
 use crate::objects::{Failure, FileStream, ReadAt, ReadRows, WriteFile, guarded, too_few};
-use arrow::array::{Array, AsArray};
 use arrow::compute::concat_batches;
-use arrow::datatypes::{DataType, Fields, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use arrow_avro::compression::CompressionCodec;
 use arrow_avro::errors::AvroError;
-use arrow_avro::reader::{Decoder, ReaderBuilder, read_header_info};
-use arrow_avro::schema::{AvroSchema, Fingerprint, FingerprintAlgorithm, SchemaStore};
+use arrow_avro::reader::read_header_info;
 use arrow_avro::writer::format::AvroOcfFormat;
 use arrow_avro::writer::{Writer, WriterBuilder};
-use highwater_core::batch::{BATCH_ROWS, Batch};
+use highwater_core::batch::{BATCH_ROWS, Batch, batch_of};
 use highwater_core::error::{Error, Result};
 use memchr::memmem;
-use serde_json::{Value, json};
 use std::io::{self, BufReader, Read, Write};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -39,8 +34,6 @@ const BLOCK_HEAD_BYTES: u64 = 20;
 const SEARCH_BYTES: u64 = 1 << 20;
 /// Rows are gathered up to this size in memory before they are written as a block.
 const GATHERED_BYTES: usize = 1 << 20;
-/// The prefix that the library expects before a value: the id of its schema, which is 0.
-const VALUE_HEAD: [u8; 5] = [0; 5];
 
 /// Settings for writing Avro files.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,11 +70,7 @@ pub struct AvroReader {
     at: u64,
     /// End of the split: it owns the blocks whose preceding sync marker starts before this offset.
     end: u64,
-    /// None if no column is needed: then the row counts of the blocks are enough.
-    decoder: Option<Decoder>,
-    /// True if the decoder builds all columns, from which `fit` picks its own.
-    all: bool,
-    fit: ColumnMapping,
+    decoder: RowDecoder,
     /// Offset of the last block read.
     block: u64,
     /// Rows that were skipped in the last block, and rows that will be in the next one.
@@ -106,27 +95,10 @@ impl AvroReader {
             return Err(Error::data("its blocks are compressed with bzip2 or xz, which is not supported")
                 .help("the codecs are null, deflate, snappy and zstandard"));
         }
-        let written = guarded(|| header.writer_schema())?;
-        let mut written: Value = serde_json::from_str(&written.json_string)
-            .map_err(|error| Error::data(format!("it is corrupt: its schema is not JSON: {error}")))?;
-        if written["type"] != "record" {
-            return Err(Error::data("the file's schema is not an Avro record"));
-        }
-        strip_uuid_types(&mut written);
-        let whole = decoder(&written, None)?;
-        let fit = ColumnMapping::new(&fields_of(&whole)?, table, missing)?;
-        // A column may use a type by name that a column left out declares, so all columns are decoded then.
-        let all = names_a_type(&written["fields"]);
-        let decoder = match fit.reads() {
-            [] => None,
-            _ if all => Some(whole),
-            reads => {
-                let columns: Vec<Value> = reads.iter().map(|&index| written["fields"][index].clone()).collect();
-                let mut reader_schema = written.clone();
-                reader_schema["fields"] = columns.into();
-                Some(decoder(&written, Some(&reader_schema))?)
-            }
-        };
+        let writer = Types::parse(&guarded(|| header.writer_schema())?.json_string)
+            .map_err(|reason| Error::data(format!("it is corrupt: its schema is invalid: {reason}")))?;
+        let schemas = Schemas { writer: Arc::new(writer), reader: None, takes_micros: false };
+        let decoder = RowDecoder::new(&schemas, table, from_file(missing))?;
         let mut reader = AvroReader {
             file,
             codec,
@@ -134,8 +106,6 @@ impl AvroReader {
             at: header.header_len(),
             end: share.end,
             decoder,
-            all,
-            fit,
             block: 0,
             skipped: 0,
             skip_next: 0,
@@ -180,14 +150,13 @@ impl AvroReader {
         }
         self.block = self.at;
         let head = self.bytes(self.at, BLOCK_HEAD_BYTES.min(size - self.at))?;
-        let mut rest = head.as_slice();
-        let (rows, length) = (number(&mut rest), number(&mut rest));
-        let start = self.at + (head.len() - rest.len()) as u64;
+        let mut input = Input::new(&head);
+        let rows = input.length().map_err(|_| wrong("no row count"))?;
+        let length = input.length().map_err(|_| wrong("no length"))? as u64;
+        let start = self.at + (head.len() - input.rest().len()) as u64;
         let fitting = |length: &u64| {
             start.checked_add(*length).and_then(|end| end.checked_add(SYNC_MARKER_BYTES)).is_some_and(|end| end <= size)
         };
-        let rows = rows.and_then(|rows| usize::try_from(rows).ok()).ok_or_else(|| wrong("no row count"))?;
-        let length = length.and_then(|length| u64::try_from(length).ok()).ok_or_else(|| wrong("no length"))?;
         if !fitting(&length) {
             return Err(wrong(&format!("it should have {length} bytes, but the file ends before")));
         }
@@ -230,41 +199,21 @@ impl AvroReader {
         Ok((rows, true))
     }
 
-    fn rows_of(&mut self, rows: usize, stored: Vec<u8>) -> Result<Batch> {
-        let Some(decoder) = &mut self.decoder else {
-            return self.fit.apply(&[], rows).map_err(record_error);
-        };
-        // A row takes at least a byte, unless none of its columns takes any.
-        let bytes = decompress(self.codec, stored)?;
-        let mut value = Vec::with_capacity(bytes.len() + 16);
-        value.extend_from_slice(&VALUE_HEAD);
-        write_long(&mut value, rows as i64);
-        value.extend_from_slice(&bytes);
-        value.push(0);
-        let made = guarded(|| match decoder.decode(&value)? {
-            decoded if decoded == value.len() => decoder.flush(),
-            _ => Err(AvroError::ParseError("the block's row count does not match its length".into())),
-        })?;
-        let made = made.ok_or_else(|| Error::internal("a block of rows was decoded into nothing"))?;
-        let list = made.column(0).as_list::<i32>();
-        let made = list.values().as_struct();
-        if made.len() != rows {
-            return Err(Error::data(format!("it is corrupt: it has {} rows and says {rows}", made.len())));
+    fn rows_of(&self, rows: usize, stored: Vec<u8>) -> Result<Batch> {
+        let mut columns = Vec::new();
+        // without columns the block's row count is enough
+        if !self.mapping().reads().is_empty() {
+            let bytes = decompress(self.codec, stored)?;
+            let decoded = self.decoder.decode([(bytes.as_slice(), rows)].into_iter());
+            columns = decoded.map_err(|reason| Error::data(format!("it is corrupt: {reason}")))?;
         }
-        let columns: Vec<_> = match self.all {
-            true => self.fit.reads().iter().map(|&index| Arc::clone(made.column(index))).collect(),
-            false => made.columns().to_vec(),
-        };
-        self.fit.apply(&columns, rows).map_err(record_error)
+        let fields: Fields = columns.iter().map(|column| Field::new("", column.data_type().clone(), true)).collect();
+        batch_of(Arc::new(Schema::new(fields)), columns, rows)
     }
 }
 
 fn wrong(what: &str) -> Error {
     Error::data(format!("it is corrupt or cut off: {what}"))
-}
-
-fn record_error(bad: BadRecord) -> Error {
-    Error::data(bad.reason).within(format!("row {}", bad.index + 1))
 }
 
 impl ReadRows for AvroReader {
@@ -279,7 +228,11 @@ impl ReadRows for AvroReader {
         }
     }
 
-    fn next(&mut self) -> Result<Option<Batch>> {
+    fn mapping(&self) -> &ColumnMapping {
+        &self.decoder.mapping
+    }
+
+    fn next_stored(&mut self) -> Result<Option<Batch>> {
         loop {
             let next = self.next_block().and_then(|block| match block {
                 None => Ok(None),
@@ -301,70 +254,6 @@ impl ReadRows for AvroReader {
     fn place(&self, row: usize) -> String {
         format!("block at byte {}, row {}", self.block, self.skipped + row + 1)
     }
-}
-
-/// Makes a decoder of blocks whose records have the schema `written`. It returns them with the schema `reader_schema`, if given.
-fn decoder(written: &Value, reader_schema: Option<&Value>) -> Result<Decoder> {
-    let list = |record: &Value| {
-        let rows = json!({ "name": "rows", "type": { "type": "array", "items": record } });
-        AvroSchema::new(json!({ "type": "record", "name": "__block", "fields": [rows] }).to_string())
-    };
-    guarded(|| {
-        let mut store = SchemaStore::new_with_type(FingerprintAlgorithm::Id);
-        store.set(Fingerprint::Id(0), list(written))?;
-        let mut builder = ReaderBuilder::new().with_batch_size(1).with_writer_schema_store(store);
-        if let Some(reader_schema) = reader_schema {
-            builder = builder.with_reader_schema(list(reader_schema));
-        }
-        builder.build_decoder()
-    })
-}
-
-/// The columns that a decoder of blocks builds.
-fn fields_of(decoder: &Decoder) -> Result<Fields> {
-    match decoder.schema().field(0).data_type() {
-        DataType::List(item) => match item.data_type() {
-            DataType::Struct(fields) => Ok(fields.clone()),
-            other => Err(Error::internal(format!("records of Avro became {other}"))),
-        },
-        other => Err(Error::internal(format!("a list of Avro became {other}"))),
-    }
-}
-
-/// Removes the logical type `uuid` from strings, so that they are read as text.
-pub(crate) fn strip_uuid_types(schema: &mut Value) {
-    match schema {
-        Value::Object(parts) => {
-            if parts.get("type").is_some_and(|kind| kind == "string")
-                && parts.get("logicalType").is_some_and(|kind| kind == "uuid")
-            {
-                parts.remove("logicalType");
-            }
-            parts.values_mut().for_each(strip_uuid_types);
-        }
-        Value::Array(parts) => parts.iter_mut().for_each(strip_uuid_types),
-        _ => {}
-    }
-}
-
-/// True if a type in `fields` is a reference, by name, to one that is declared elsewhere.
-pub(crate) fn names_a_type(fields: &Value) -> bool {
-    const OWN: [&str; 13] = [
-        "null", "boolean", "int", "long", "float", "double", "bytes", "string", "record", "enum", "array", "map",
-        "fixed",
-    ];
-    fn named(kind: &Value) -> bool {
-        match kind {
-            Value::String(name) => !OWN.contains(&name.as_str()),
-            Value::Array(branches) => branches.iter().any(named),
-            Value::Object(parts) => {
-                ["type", "items", "values"].iter().filter_map(|part| parts.get(*part)).any(named)
-                    || parts.get("fields").is_some_and(names_a_type)
-            }
-            _ => false,
-        }
-    }
-    fields.as_array().is_some_and(|fields| fields.iter().any(|field| named(&field["type"])))
 }
 
 fn decompress(codec: Option<CompressionCodec>, stored: Vec<u8>) -> Result<Vec<u8>> {
@@ -403,20 +292,6 @@ fn decompress_snappy(stored: &[u8]) -> io::Result<Vec<u8>> {
         true => Ok(bytes),
         false => Err(io::Error::other("its checksum is wrong")),
     }
-}
-
-/// Takes a number off the front, in Avro's encoding: zigzag, seven bits in each byte.
-fn number(bytes: &mut &[u8]) -> Option<i64> {
-    let mut found = 0_u64;
-    for shift in (0..64).step_by(7) {
-        let (byte, rest) = bytes.split_first()?;
-        *bytes = rest;
-        found |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some((found >> 1) as i64 ^ -((found & 1) as i64));
-        }
-    }
-    None
 }
 
 /// Writes rows into an object container file.
@@ -577,7 +452,7 @@ impl From<ArrowError> for Failure {
 }
 
 /// The library's message, without the name of the error's kind.
-pub(crate) fn reason(error: &AvroError) -> String {
+fn reason(error: &AvroError) -> String {
     match error {
         AvroError::General(text) | AvroError::NYI(text) | AvroError::EOF(text) => text.clone(),
         AvroError::InvalidArgument(text) | AvroError::ParseError(text) | AvroError::SchemaError(text) => text.clone(),

@@ -1,31 +1,25 @@
 //! `avro` in records: one Avro value in each record, either bare or in Confluent's wire format.
 //!
 //! Reading: the writer schema is the one that the message names, or else that of the table: `avro.schema`, or the one that follows from its
-//! columns. Fields become columns as in [files](crate::avro): by name, with values cast where nothing is lost. A field that the writer
-//! schema does not have is NULL. A message must end where its value does.
+//! columns. Beside a registry, `avro.schema` is the reader schema, which gives aliases and defaults. Fields become columns as in
+//! [files](crate::avro), but one that the writer schema does not have is NULL. A message must end where its value does.
 //!
-//! Writing: by `avro.schema`, to which values are converted, or by the schema that follows from the columns.
+//! Writing: by `avro.schema`, or by the schema that follows from the columns.
 
-use crate::avro::{check_types, names_a_type, reason, strip_uuid_types};
+use crate::avro_columns::{RowDecoder, Schemas};
+use crate::avro_derived::{derive, derive_without_defaults};
 use crate::avro_names::with_references;
+use crate::avro_schema::Types;
 use crate::avro_values::RowEncoder;
-use crate::column_mapping::{ColumnMapping, Missing, renamed};
+use crate::column_mapping::{FROM_RECORDS, renamed, with_advice};
 use crate::messages::decode_grouped;
-use crate::objects::{Failure, guarded};
 use crate::schemas::{FRAME_BYTES, Language, RegisteredSchema, Registry, SchemaCache, frame, unsupported_schema};
-use crate::{BadRecord, Decode, Encode, in_batches};
-use arrow::array::{Array, ArrayRef, BinaryArray};
-use arrow::datatypes::{Schema, SchemaRef};
-use arrow_avro::reader::{Decoder, ReaderBuilder};
-use arrow_avro::schema::{
-    AVRO_NAME_METADATA_KEY, AVRO_NAMESPACE_METADATA_KEY, AvroSchema, Fingerprint, FingerprintAlgorithm,
-    FingerprintStrategy, SCHEMA_METADATA_KEY, SchemaStore,
-};
-use arrow_avro::writer::format::{AvroBinaryFormat, AvroSoeFormat};
-use arrow_avro::writer::{Encoder, WriterBuilder};
-use highwater_core::batch::{BATCH_ROWS, Batch};
-use highwater_core::error::{Error, Result};
-use serde_json::Value;
+use crate::{BadRecord, Decode, Encode, first_bad, in_batches};
+use arrow::array::{Array, BinaryArray};
+use arrow::datatypes::SchemaRef;
+use highwater_core::batch::Batch;
+use highwater_core::error::{ErrorKind, Result};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Settings of the format.
@@ -37,129 +31,46 @@ pub struct Settings {
     pub record: String,
     /// The schema registry, if messages name their schemas.
     pub registry: Option<Registry>,
+    /// True if a schema that follows from the columns is the one that Flink derives.
+    pub flink: bool,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Settings { schema: None, record: "record".into(), registry: None }
+        Settings { schema: None, record: "record".into(), registry: None, flink: false }
     }
 }
 
-/// Decodes messages of one schema.
-struct Reader {
-    id: u32,
-    written: Value,
-    projected: Option<Value>,
-    decoder: Decoder,
-    fit: ColumnMapping,
-    /// True if it decodes all fields, from which `fit` picks its own.
-    all: bool,
+/// The text of a registered Avro `schema`, with the types that it refers to declared in it.
+///
+/// # Errors
+/// If one of the texts is not JSON.
+pub fn self_contained(schema: &RegisteredSchema) -> Result<String> {
+    let whole = with_references(&schema.text, &schema.references);
+    whole.map(|whole| whole.to_string()).map_err(|reason| unsupported_schema("avro", reason))
 }
 
-impl Reader {
-    /// Makes a reader of messages with the writer schema `schema`, as rows of `table`. The schema may use types that `references` declare.
-    fn new(id: u32, schema: &str, references: &[(String, String)], table: &SchemaRef) -> Result<Self, String> {
-        let mut written = with_references(schema, references)?;
-        if written["type"] != "record" {
-            return Err("the schema is not an Avro record".into());
-        }
-        strip_uuid_types(&mut written);
-        let with_advice = |error: Error| match error.advice() {
-            Some(advice) => format!("{error} ({advice})"),
-            None => error.to_string(),
-        };
-        let whole = decoder(id, &written, None).map_err(with_advice)?;
-        let fit = ColumnMapping::new(whole.schema().fields(), table, Missing::Null).map_err(with_advice)?;
-        // a record without fields would have no bytes to decode, and a field may use a type by name that a field left out declares
-        let all = fit.reads().is_empty() || names_a_type(&written["fields"]);
-        let projected = (!all).then(|| {
-            let fields: Vec<Value> = fit.reads().iter().map(|&index| written["fields"][index].clone()).collect();
-            let mut projected = written.clone();
-            projected["fields"] = fields.into();
-            projected
-        });
-        let decoder = match &projected {
-            Some(projected) => decoder(id, &written, Some(projected)).map_err(with_advice)?,
-            None => whole,
-        };
-        Ok(Reader { id, written, projected, decoder, fit, all })
-    }
-
-    /// Decodes the columns of the `records` with the indexes `members`. `framed` is true if they are in Confluent's wire format.
-    fn read(&mut self, records: &BinaryArray, members: &[usize], framed: bool) -> Result<Vec<ArrayRef>, BadRecord> {
-        let mut bare = frame(self.id).to_vec();
-        let mut at = 0;
-        let made = guarded(|| -> Result<Batch, Failure> {
-            let failure = |text: String| Failure(Error::data(text));
-            for (row, &index) in members.iter().enumerate() {
-                at = row;
-                let message = match framed {
-                    true => records.value(index),
-                    false => {
-                        bare.truncate(FRAME_BYTES);
-                        bare.extend_from_slice(records.value(index));
-                        &bare
-                    }
-                };
-                let before = self.decoder.capacity();
-                let consumed = self.decoder.decode(message).map_err(|error| failure(reason(&error)))?;
-                match before - self.decoder.capacity() {
-                    0 => return Err(failure("it is cut off".into())),
-                    1 if consumed == message.len() => {}
-                    _ => return Err(failure("there are trailing bytes after the value".into())),
-                }
-            }
-            let rows = self.decoder.flush().map_err(|error| failure(reason(&error)))?;
-            rows.ok_or_else(|| Failure(Error::internal("messages were decoded into nothing")))
-        });
-        match made {
-            Ok(rows) if self.all => Ok(self.fit.reads().iter().map(|&index| Arc::clone(rows.column(index))).collect()),
-            Ok(rows) => Ok(rows.columns().to_vec()),
-            Err(error) => {
-                // after an error the decoder's buffered rows cannot be trusted
-                let fresh = decoder(self.id, &self.written, self.projected.as_ref());
-                self.decoder = fresh.expect("it was made of the same schemas before");
-                Err(BadRecord { index: at, reason: error.to_string() })
-            }
-        }
-    }
-
-    /// Decodes the `records` with the indexes `members` into rows. See [`Reader::read`].
-    fn rows(&mut self, records: &BinaryArray, members: &[usize], framed: bool) -> Result<Batch, BadRecord> {
-        // a value that cannot be converted may come before the record that could not be decoded
-        let (mut end, mut found) = (members.len(), None);
-        while end > 0 {
-            let read = self.read(records, &members[..end], framed);
-            let bad = match read.and_then(|columns| self.fit.apply(&columns, end)) {
-                Ok(rows) => return found.map_or(Ok(rows), Err),
-                Err(bad) => bad,
-            };
-            end = bad.index.min(end - 1);
-            found = Some(BadRecord { index: end, ..bad });
-        }
-        Err(found.unwrap_or_else(|| BadRecord { index: 0, reason: "there is nothing to read".into() }))
-    }
-}
-
-/// Makes a decoder of messages with the writer schema `written` and the schema id `id`. It returns the fields of `projected`, or all.
-fn decoder(id: u32, written: &Value, projected: Option<&Value>) -> Result<Decoder> {
-    guarded(|| {
-        let mut store = SchemaStore::new_with_type(FingerprintAlgorithm::Id);
-        store.set(Fingerprint::Id(id), AvroSchema::new(written.to_string()))?;
-        let builder = ReaderBuilder::new().with_batch_size(BATCH_ROWS).with_writer_schema_store(store);
-        let mut builder = builder.with_active_fingerprint(Fingerprint::Id(id));
-        if let Some(projected) = projected {
-            builder = builder.with_reader_schema(AvroSchema::new(projected.to_string()));
-        }
-        builder.build_decoder()
-    })
+/// Decodes the `records` with the indexes `members`, each after its first `prefix` bytes.
+fn decode_members(
+    decoder: &RowDecoder,
+    records: &BinaryArray,
+    members: &[usize],
+    prefix: usize,
+) -> Result<Batch, BadRecord> {
+    let decode = |range: Range<usize>| {
+        let values = members[range.clone()].iter().map(|index| (&records.value(*index)[prefix..], 1));
+        decoder.mapping.apply(&decoder.decode(values)?, range.len()).map_err(|bad| bad.reason)
+    };
+    decode(0..members.len()).map_err(|_| first_bad(0..members.len(), |range| decode(range).map(drop)))
 }
 
 /// Decodes Avro messages into rows.
 pub struct AvroDecoder {
     registry: Option<Registry>,
     schema: SchemaRef,
-    readers: SchemaCache<Reader>,
+    /// The reader schema, if messages name their writer schemas and the table has one.
+    reader: Option<Arc<Types>>,
+    readers: SchemaCache<RowDecoder>,
 }
 
 impl AvroDecoder {
@@ -167,133 +78,131 @@ impl AvroDecoder {
     pub fn new(schema: &SchemaRef, columns: &[usize], settings: &Settings) -> Result<Self> {
         let projected = Arc::new(schema.project(columns).map_err(highwater_core::batch::from_arrow)?);
         let mut readers = SchemaCache::default();
+        let mut reader = None;
         if settings.registry.is_none() {
-            let (_, written) = written(schema, settings)?;
-            let reader =
-                Reader::new(0, &written, &[], &projected).map_err(|reason| unsupported_schema("avro", reason))?;
-            readers.set(0, reader);
+            let writer = Arc::new(parse(&own_schema(schema, settings)?)?);
+            // in Flink's dialect, too, the releases up to f470350 wrote microseconds
+            let schemas = Schemas { writer, reader: None, takes_micros: settings.flink && settings.schema.is_none() };
+            let decoder = RowDecoder::new(&schemas, &projected, FROM_RECORDS);
+            readers.set(0, decoder.map_err(|error| unsupported_schema("avro", with_advice(error)))?);
+        } else if let Some(text) = &settings.schema {
+            let parsed = parse(text).inspect_err(|error| {
+                crate::warn_once(format!("{error}: its aliases and defaults are not used for reading"));
+            });
+            // it may use types of the registry, and the records can be read without it
+            reader = parsed.ok().map(Arc::new);
         }
-        Ok(AvroDecoder { registry: settings.registry.clone(), schema: projected, readers })
+        Ok(AvroDecoder { registry: settings.registry.clone(), schema: projected, reader, readers })
     }
 }
 
 impl Decode for AvroDecoder {
     fn prepare(&mut self, records: &BinaryArray) -> Result<()> {
         let Some(registry) = &self.registry else { return Ok(()) };
-        let schema = &self.schema;
-        let reader = |id, found: &RegisteredSchema| Reader::new(id, &found.text, &found.references, schema);
-        self.readers.fetch(records, registry, Language::Avro, reader)
+        self.readers.fetch(records, registry, Language::Avro, |_, found| {
+            let writer = Arc::new(Types::of(&with_references(&found.text, &found.references)?)?);
+            let schemas = Schemas { writer, reader: self.reader.clone(), takes_micros: false };
+            RowDecoder::new(&schemas, &self.schema, FROM_RECORDS).map_err(with_advice)
+        })
     }
 
     fn decode(&mut self, records: &BinaryArray) -> Result<Batch, BadRecord> {
         let (schema, framed) = (Arc::clone(&self.schema), self.registry.is_some());
         in_batches(&schema, records.len(), |range| {
             decode_grouped(records, range, &schema, framed, |id, members| match self.readers.get(id) {
-                Ok(reader) => reader.rows(records, members, framed),
+                Ok(decoder) => decode_members(decoder, records, members, if framed { FRAME_BYTES } else { 0 }),
                 Err(reason) => Err(BadRecord { index: 0, reason }),
             })
         })
     }
 }
 
-/// The full name of the record, and the schema, with which rows with the columns of `schema` are written.
-fn written(schema: &SchemaRef, settings: &Settings) -> Result<(String, String)> {
-    let text = match &settings.schema {
-        Some(text) => text.clone(),
-        None => {
-            check_types(schema)?;
-            let (namespace, name) = settings.record.rsplit_once('.').unwrap_or(("", &settings.record));
-            let mut metadata = std::collections::HashMap::new();
-            metadata.insert(AVRO_NAME_METADATA_KEY.to_owned(), name.to_owned());
-            if !namespace.is_empty() {
-                metadata.insert(AVRO_NAMESPACE_METADATA_KEY.to_owned(), namespace.to_owned());
-            }
-            let named = Schema::new_with_metadata(schema.fields().clone(), metadata);
-            let schema =
-                AvroSchema::try_from(&named).map_err(|error| unsupported_schema("avro", crate::reason(&error)))?;
-            schema.json_string
-        }
-    };
-    let parsed: Value = serde_json::from_str(&text)
-        .map_err(|error| unsupported_schema("avro", format!("the schema is no JSON: {error}")))?;
-    let name = parsed["name"].as_str().unwrap_or_default();
-    if parsed["type"] != "record" || name.is_empty() {
-        return Err(unsupported_schema("avro", "the schema is not a named Avro record"));
-    }
-    let full = match parsed["namespace"].as_str().filter(|space| !space.is_empty() && !name.contains('.')) {
-        Some(namespace) => format!("{namespace}.{name}"),
-        None => name.to_owned(),
-    };
-    Ok((full, text))
+/// The schema by which a table with `columns` writes, and reads messages that name none.
+fn own_schema(columns: &SchemaRef, settings: &Settings) -> Result<String> {
+    settings.schema.clone().map_or_else(|| derive(columns, &settings.record, settings.flink), Ok)
+}
+
+fn parse(schema: &str) -> Result<Types> {
+    Types::parse(schema).map_err(|reason| unsupported_schema("avro", format!("the schema is invalid: {reason}")))
 }
 
 /// Encodes rows as Avro messages.
 pub struct AvroEncoder {
     schema: SchemaRef,
+    /// The registry, until it has given the schema's id.
     registry: Option<Registry>,
     record: String,
-    text: String,
-    /// The schema's id, once the registry has given it.
-    id: Option<u32>,
-    values: ValueEncoder,
+    current: Version,
+    /// The derived schema of earlier releases. It is used if the registry has it, and does not take the current one.
+    former: Option<Version>,
+    /// The bytes before each value.
+    prefix: Vec<u8>,
 }
 
-/// Encodes the values of messages.
-enum ValueEncoder {
-    /// By the schema that follows from the columns. The library also writes the schema's id.
-    Derived(Box<Encoder>),
-    /// By `avro.schema`.
-    Given(RowEncoder),
+/// A schema with its encoder.
+struct Version {
+    schema: RegisteredSchema,
+    values: RowEncoder,
 }
 
 impl AvroEncoder {
-    /// Makes an encoder for rows with the columns of `schema`.
-    pub fn new(schema: &SchemaRef, settings: &Settings) -> Result<Self> {
-        let (record, text) = written(schema, settings)?;
-        let values = match &settings.schema {
-            Some(text) => ValueEncoder::Given(RowEncoder::new(schema, text)?),
-            None => ValueEncoder::Derived(derived_encoder(schema, &text, None)?),
+    /// Makes an encoder for rows with the columns of `schema`, which carry their declarations. `named` has them under their declared names.
+    pub fn new(schema: &SchemaRef, named: &SchemaRef, settings: &Settings) -> Result<Self> {
+        let is_derived = settings.schema.is_none();
+        let version = |text: String, types: &Types| -> Result<Version> {
+            // a derived schema has a coarser unit only for a time with fewer digits, and Flink's TIME has none by default
+            let values = RowEncoder::new(schema, types, is_derived.then_some(0))?;
+            Ok(Version { schema: RegisteredSchema { language: Language::Avro, text, references: Vec::new() }, values })
         };
+        let text = own_schema(schema, settings)?;
+        let types = parse(&text)?;
+        if let Some(name) = types.declared_twice.as_ref().filter(|_| !is_derived) {
+            return Err(unsupported_schema(
+                "avro",
+                format!("the schema is invalid: type \"{name}\" is declared twice"),
+            ));
+        }
+        let record =
+            types.record_name().ok_or_else(|| unsupported_schema("avro", "the schema is not a named Avro record"))?;
+        let mut former = None;
+        if is_derived && settings.registry.is_some() {
+            let former_text = derive_without_defaults(named, &settings.record)?;
+            let types = parse(&former_text)?;
+            former = (former_text != text).then(|| version(former_text, &types)).transpose()?;
+        }
         Ok(AvroEncoder {
             schema: Arc::clone(schema),
             registry: settings.registry.clone(),
-            record,
-            text,
-            id: None,
-            values,
+            record: record.to_owned(),
+            current: version(text, &types)?,
+            former,
+            prefix: Vec::new(),
         })
     }
-}
 
-/// Makes the library's encoder for columns `schema` and the Avro schema `text` that follows from them.
-fn derived_encoder(schema: &Schema, text: &str, id: Option<u32>) -> Result<Box<Encoder>> {
-    let metadata = [(SCHEMA_METADATA_KEY.to_owned(), text.to_owned())].into();
-    let builder = WriterBuilder::new(Schema::new_with_metadata(schema.fields().clone(), metadata));
-    let made = match id {
-        Some(id) => builder.with_fingerprint_strategy(FingerprintStrategy::Id(id)).build_encoder::<AvroSoeFormat>(),
-        None => builder.build_encoder::<AvroBinaryFormat>(),
-    };
-    made.map(Box::new).map_err(|error| unsupported_schema("avro", reason(&error)))
+    /// Asks `registry` for the id of the schema, and chooses the former schema if only that has one.
+    fn fetch_id(&mut self, registry: &Registry) -> Result<u32> {
+        let refusal = match registry.id_of(&self.record, &self.current.schema) {
+            Err(error) if error.kind() == ErrorKind::Invalid => error,
+            other => return other,
+        };
+        let Some(former) = self.former.take() else { return Err(refusal) };
+        let found = registry.id_of(&self.record, &former.schema);
+        if found.is_ok() {
+            self.current = former;
+        } else {
+            self.former = Some(former);
+        }
+        found.map_err(|error| if error.kind() == ErrorKind::Invalid { refusal } else { error })
+    }
 }
 
 impl Encode for AvroEncoder {
     fn encode(&mut self, rows: &Batch) -> Result<BinaryArray> {
-        if let (None, Some(registry)) = (self.id, &self.registry) {
-            let schema = RegisteredSchema { language: Language::Avro, text: self.text.clone(), references: Vec::new() };
-            let id = registry.id_of(&self.record, &schema)?;
-            if let ValueEncoder::Derived(encoder) = &mut self.values {
-                *encoder = derived_encoder(&self.schema, &self.text, Some(id))?;
-            }
-            self.id = Some(id);
+        if let Some(registry) = self.registry.clone() {
+            self.prefix = frame(self.fetch_id(&registry)?).to_vec();
+            self.registry = None;
         }
-        let rows = renamed(rows, &self.schema)?;
-        match &mut self.values {
-            ValueEncoder::Given(encoder) => encoder.encode(&rows, self.id.map(frame).as_slice().as_flattened()),
-            ValueEncoder::Derived(encoder) => {
-                encoder.encode(&rows).map_err(|error| Error::data(format!("format 'avro': {}", reason(&error))))?;
-                let rows = encoder.flush();
-                crate::records::array(rows.bytes().to_vec(), &rows.offsets()[1..])
-            }
-        }
+        self.current.values.encode(&renamed(rows, &self.schema)?, &self.prefix)
     }
 }

@@ -1,5 +1,4 @@
-//! Merges an Avro schema and the schemas that it refers to into one, because the decoding library only knows types that a schema declares
-//! itself.
+//! Merges an Avro schema and the schemas that it refers to into one that declares all its types itself.
 //!
 //! A type is declared in full where it is first used, under its full name. A type without a namespace is given one, because it could not be
 //! referred to from within another namespace. Names do not affect how data is decoded.

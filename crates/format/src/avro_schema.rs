@@ -1,11 +1,13 @@
-//! Parses an Avro schema into the types by which values are [written](crate::avro_values).
+//! Parses an Avro schema into the types by which values are [read](crate::avro_columns) and [written](crate::avro_values).
 //!
 //! Types refer to each other by index, so a record may contain itself. A logical type that does not suit its underlying type
 //! is ignored, as the specification demands.
 
-use arrow::datatypes::TimeUnit;
+use crate::declared::same_name;
+use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
 use serde_json::Value;
 use std::collections::HashMap;
+use std::mem::discriminant;
 
 /// The index of a type in its [`Types`].
 pub(crate) type TypeId = usize;
@@ -18,6 +20,8 @@ pub(crate) enum Type {
     Integer {
         is_long: bool,
         meaning: Option<Meaning>,
+        /// True if the meaning is a logical type, and not a name of Kafka Connect.
+        is_logical: bool,
     },
     Float,
     Double,
@@ -46,6 +50,34 @@ pub(crate) enum Type {
     Union(Vec<TypeId>),
 }
 
+impl Type {
+    /// The Arrow type that is nearest to a type without nested ones.
+    pub(crate) fn arrow_type(&self) -> DataType {
+        use DataType as T;
+        match *self {
+            Type::Boolean => T::Boolean,
+            Type::Integer { is_long, meaning, .. } => match (meaning, is_long) {
+                (None, false) => T::Int32,
+                (None, true) => T::Int64,
+                (Some(Meaning::Date), _) => T::Date32,
+                (Some(Meaning::Time(unit)), false) => T::Time32(unit),
+                (Some(Meaning::Time(unit)), true) => T::Time64(unit),
+                (Some(Meaning::Timestamp(unit)), _) => T::Timestamp(unit, None),
+            },
+            Type::Float => T::Float32,
+            Type::Double => T::Float64,
+            Type::String { .. } | Type::Enum { .. } => T::Utf8,
+            Type::Decimal { precision: precision @ ..=38, scale, .. } => T::Decimal128(precision as u8, scale as i8),
+            Type::Decimal { precision, scale: scale @ ..=76, .. } => {
+                T::Decimal256(precision.min(76) as u8, scale as i8)
+            }
+            Type::Bytes { .. } | Type::Decimal { .. } | Type::FixedUuid => T::Binary,
+            Type::Duration => T::Interval(IntervalUnit::MonthDayNano),
+            Type::Null | Type::Array(_) | Type::Map(_) | Type::Record(_) | Type::Union(_) => T::Null,
+        }
+    }
+}
+
 /// The time that an integer stands for.
 #[derive(Clone, Copy)]
 pub(crate) enum Meaning {
@@ -57,6 +89,7 @@ pub(crate) enum Meaning {
 /// A field of a record.
 pub(crate) struct RecordField {
     pub name: String,
+    pub aliases: Vec<String>,
     pub kind: TypeId,
     pub default: Option<Value>,
 }
@@ -68,15 +101,78 @@ pub(crate) struct Types {
     types: Vec<(Type, String)>,
     /// Declared types by their full names.
     named: HashMap<String, TypeId>,
+    /// The full name of each declared type.
+    names: HashMap<TypeId, String>,
+    /// A name that is declared twice. Avro forbids that, but values can be read all the same: the later type hides the earlier.
+    pub declared_twice: Option<String>,
+    root: TypeId,
 }
 
 impl Types {
-    /// Parses `schema`. Returns its types and the outermost one.
-    pub(crate) fn parse(schema: &str) -> Result<(Types, TypeId), String> {
-        let schema: Value = serde_json::from_str(schema).map_err(|error| error.to_string())?;
+    /// Parses the text of a schema.
+    pub(crate) fn parse(schema: &str) -> Result<Types, String> {
+        Types::of(&serde_json::from_str(schema).map_err(|error| format!("not JSON: {error}"))?)
+    }
+
+    pub(crate) fn of(schema: &Value) -> Result<Types, String> {
         let mut types = Types::default();
-        let root = types.add(&schema, "")?;
-        Ok((types, root))
+        types.root = types.add(schema, "")?;
+        Ok(types)
+    }
+
+    /// The outermost type.
+    pub(crate) fn root(&self) -> TypeId {
+        self.root
+    }
+
+    /// The full name of the outermost type, if it is a record.
+    pub(crate) fn record_name(&self) -> Option<&str> {
+        self.names.get(&self.root).map(String::as_str).filter(|_| matches!(self.get(self.root), Type::Record(_)))
+    }
+
+    /// True if the outermost type is a record, or a union with one.
+    pub(crate) fn has_records(&self) -> bool {
+        self.branches(&self.root).iter().any(|id| matches!(self.get(*id), Type::Record(_)))
+    }
+
+    pub(crate) fn is_null(&self, id: TypeId) -> bool {
+        matches!(self.get(id), Type::Null)
+    }
+
+    /// The branches of a union. Any other type is its only branch.
+    fn branches<'a>(&'a self, id: &'a TypeId) -> &'a [TypeId] {
+        if let Type::Union(branches) = self.get(*id) { branches } else { std::slice::from_ref(id) }
+    }
+
+    /// The name of a type without its namespace: `long`, `array`, `Order`.
+    fn short_name(&self, id: TypeId) -> &str {
+        let name = match self.names.get(&id) {
+            Some(name) => name.rsplit('.').next(),
+            None => self.display(id).split([' ', '<']).next(),
+        };
+        name.unwrap_or_default()
+    }
+
+    /// The name of branch `id` among the `branches` of its union: its short name, or its full name if another has that, too.
+    pub(crate) fn branch_name(&self, branches: &[TypeId], id: TypeId) -> &str {
+        let short = self.short_name(id);
+        let is_shared = branches.iter().any(|other| *other != id && same_name(self.short_name(*other), short));
+        self.names.get(&id).filter(|_| is_shared).map_or(short, String::as_str)
+    }
+
+    /// True if `name` is that of one of the `branches`, and not that of a field of one.
+    pub(crate) fn names_branch(&self, branches: &[TypeId], name: &str) -> bool {
+        let has_field = |id: &TypeId| matches!(self.get(*id), Type::Record(fields) if fields.iter().any(|field| same_name(&field.name, name)));
+        branches.iter().any(|id| same_name(self.branch_name(branches, *id), name)) && !branches.iter().any(has_field)
+    }
+
+    /// The branch of the reader's type `id` that corresponds to the `writer`'s type `written`: the only one of its kind, or the one
+    /// with its name.
+    pub(crate) fn counterpart(&self, id: TypeId, writer: &Types, written: TypeId) -> Option<&Type> {
+        let is_alike = |id: &&TypeId| discriminant(self.get(**id)) == discriminant(writer.get(written));
+        let alike: Vec<&TypeId> = self.branches(&id).iter().filter(is_alike).collect();
+        let found = alike.iter().find(|id| alike.len() == 1 || self.short_name(***id) == writer.short_name(written))?;
+        Some(self.get(**found))
     }
 
     pub(crate) fn get(&self, id: TypeId) -> &Type {
@@ -149,8 +245,9 @@ impl Types {
         // a record's fields may refer to it
         let id = self.push(Type::Record(Vec::new()), display.clone());
         if self.named.insert(name.clone(), id).is_some() {
-            return Err(format!("type \"{name}\" is declared twice"));
+            self.declared_twice = Some(name.clone());
         }
+        self.names.insert(id, name.clone());
         let list =
             |key| member(schema, key)?.as_array().ok_or_else(|| format!("the \"{key}\" of {display} are no list"));
         match kind {
@@ -171,7 +268,9 @@ impl Types {
                 for field in list("fields")? {
                     let name = text_member(field, "name")?.to_owned();
                     let kind = self.add(member(field, "type")?, namespace)?;
-                    fields.push(RecordField { name, kind, default: field.get("default").cloned() });
+                    let aliases = field["aliases"].as_array().into_iter().flatten();
+                    let aliases = aliases.filter_map(|alias| alias.as_str().map(str::to_owned)).collect();
+                    fields.push(RecordField { name, aliases, kind, default: field.get("default").cloned() });
                 }
                 self.types[id].0 = Type::Record(fields);
             }
@@ -213,7 +312,8 @@ fn parse_integer(name: &str, schema: &Value) -> (Type, String) {
         Some((meaning, format!("{name} ({label})")))
     };
     let (meaning, display) = meaning_of("logicalType").or_else(|| meaning_of("connect.name")).unzip();
-    (Type::Integer { is_long: name == "long", meaning }, display.unwrap_or_else(|| name.to_owned()))
+    let is_logical = meaning_of("logicalType").is_some();
+    (Type::Integer { is_long: name == "long", meaning, is_logical }, display.unwrap_or_else(|| name.to_owned()))
 }
 
 /// Parses `bytes`, or a `fixed` of `size`.

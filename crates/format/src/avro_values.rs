@@ -1,31 +1,28 @@
-//! Writes rows by an Avro schema that is given, in Avro's binary encoding.
+//! Writes rows by an Avro schema, in Avro's binary encoding.
 //!
-//! The library encodes a column by its Arrow type, whatever the schema says. Here each column, at each depth, is matched with
-//! its field once. A pair of types that cannot be converted is refused then, and a value that would change is an error of its
-//! row. Only digits of a time beyond its column's declared precision are cut.
+//! Each column, at each depth, is matched with its field once. A pair of types of different kinds is refused then. Scalars are
+//! [converted](crate::conversion::scalar) a column at a time, and one that would change is an error of its row, unless another branch of
+//! a union takes it.
 
 use crate::avro_schema::{Meaning, RecordField, Type, TypeId, Types};
-use crate::declared::{DeclaredField, only, parts};
+use crate::conversion::scalar::{ScalarConversion, parse_uuid, ticks};
+use crate::conversion::{display_value, match_names, path_of};
+use crate::declared::{DeclaredField, parts};
 use crate::records;
 use crate::schemas::unsupported_schema;
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray};
+use arrow::compute::cast;
 use arrow::datatypes::{
-    DataType, Date32Type, Decimal128Type, Fields, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type,
-    IntervalMonthDayNanoType, IntervalUnit, Schema, Time32MillisecondType, Time32SecondType, Time64MicrosecondType,
-    Time64NanosecondType, TimeUnit, TimestampMicrosecondType, TimestampMillisecondType, TimestampNanosecondType,
-    TimestampSecondType, UInt8Type, UInt16Type, UInt32Type, UInt64Type,
+    DataType, Decimal128Type, Fields, Float32Type, Float64Type, IntervalMonthDayNano, IntervalMonthDayNanoType,
+    IntervalUnit, Schema,
 };
-use arrow::util::display::array_value_to_string;
-use highwater_core::batch::{Batch, type_name};
+use highwater_core::batch::{Batch, from_arrow, type_name};
 use highwater_core::error::{Error, Result};
 use serde_json::Value;
 use std::collections::HashMap;
 
 /// Limit of nesting in a field's default, which never ends if a record is its own default.
 const DEFAULT_DEPTH_MAX: usize = 64;
-
-/// Maximum number of characters of a value in a message.
-const DISPLAY_MAX: usize = 100;
 
 /// Encodes rows as values of one record type.
 pub(crate) struct RowEncoder {
@@ -42,7 +39,7 @@ enum FieldSource {
 
 /// Encodes the values of a column, or of a nested part of it.
 struct ColumnEncoder {
-    conversion: Conversion,
+    encoding: Encoding,
     /// The bytes of NULL; none if the Avro type has no `null`.
     null: Option<Vec<u8>>,
     distance: Distance,
@@ -59,36 +56,10 @@ const OTHER_KIND: Distance = 2;
 const LEAVES_COLUMN_OUT: Distance = 100;
 
 /// The way in which a value that is not NULL is written.
-enum Conversion {
+enum Encoding {
     /// The column has no values but NULL.
     Nothing,
-    Boolean,
-    /// An integer or a time, cut to a multiple of `step`, times `factor`, divided by `divisor` without a rest.
-    Integer {
-        is_long: bool,
-        step: i128,
-        factor: i128,
-        divisor: i128,
-    },
-    Float,
-    Double,
-    /// A number whose digits are multiplied by `factor`, and must then be less than `bound`.
-    Decimal {
-        factor: i128,
-        bound: u128,
-        size: Option<usize>,
-    },
-    Bytes {
-        size: Option<usize>,
-    },
-    /// BYTES that must be UTF-8.
-    Text,
-    /// A STRING that must be a UUID.
-    Uuid {
-        as_bytes: bool,
-    },
-    Duration,
-    Enum(HashMap<Vec<u8>, i64>),
+    Scalar(ScalarConversion, Scalar),
     Array(Box<ColumnEncoder>),
     Map(Box<ColumnEncoder>),
     Record(Vec<FieldSource>),
@@ -96,23 +67,45 @@ enum Conversion {
     Union(Vec<(i64, ColumnEncoder)>),
 }
 
+/// The way in which a converted scalar is written.
+enum Scalar {
+    Boolean,
+    Integer,
+    Float,
+    Double,
+    /// In `bytes`, or with a size in a `fixed`.
+    Decimal(Option<usize>),
+    Bytes(Option<usize>),
+    Uuid {
+        as_bytes: bool,
+    },
+    Duration,
+    Enum(HashMap<Vec<u8>, i64>),
+}
+
+/// Writes the value with an index, of one batch's column.
+type WriteValue<'a> = Box<dyn Fn(usize, &mut Vec<u8>) -> Result<()> + 'a>;
+
 /// A column, or a nested part of one.
 struct Column<'a> {
     /// `address.lines[]`; empty for the whole row.
     path: String,
     data_type: &'a DataType,
     declared: &'a DeclaredField,
+    /// The digits of a second that a time has if it declares none.
+    default_precision: Option<u8>,
 }
 
 impl<'a> Column<'a> {
-    /// The nested part with this index, whose path ends in `suffix`.
-    fn part(&self, index: usize, suffix: &str) -> Column<'a> {
+    /// The nested part with this index, which has the `path`.
+    fn part(&self, index: usize, path: String) -> Column<'a> {
         let data_type = parts(self.data_type)[index].data_type();
-        Column { path: format!("{}{suffix}", self.path), data_type, declared: &self.declared.parts[index] }
+        Column { path, data_type, declared: &self.declared.parts[index], default_precision: self.default_precision }
     }
 
-    fn field_suffix(&self, name: &str) -> String {
-        if self.path.is_empty() { name.to_owned() } else { format!(".{name}") }
+    /// The element of an ARRAY, or the key or value of a MAP.
+    fn element(&self, index: usize) -> Column<'a> {
+        self.part(index, format!("{}[]", self.path))
     }
 
     fn describe(&self) -> String {
@@ -122,28 +115,28 @@ impl<'a> Column<'a> {
 }
 
 impl RowEncoder {
-    /// Matches the `columns`, which carry their declarations, with the fields of the record `schema`.
-    pub(crate) fn new(columns: &Schema, schema: &str) -> Result<Self> {
-        let (types, root) = Types::parse(schema)
-            .map_err(|reason| unsupported_schema("avro", format!("the schema is invalid: {reason}")))?;
-        let Type::Record(fields) = types.get(root) else {
+    /// Matches the `columns`, which carry their declarations, with the fields of the record in `types`. Times without a declared
+    /// precision have `default_precision`, or else all digits.
+    pub(crate) fn new(columns: &Schema, types: &Types, default_precision: Option<u8>) -> Result<Self> {
+        let Type::Record(fields) = types.get(types.root()) else {
             return Err(unsupported_schema("avro", "the schema describes no record"));
         };
         let parts = columns.fields().iter().map(|field| DeclaredField::of(field)).collect();
         let declared = DeclaredField { name: String::new(), precision: None, parts };
         let data_type = DataType::Struct(Fields::clone(columns.fields()));
-        let row = Column { path: String::new(), data_type: &data_type, declared: &declared };
-        let (fields, _) = match_record(&types, fields, &row).map_err(|error| error.within("format 'avro'"))?;
+        let row = Column { path: String::new(), data_type: &data_type, declared: &declared, default_precision };
+        let (fields, _) = match_record(types, fields, &row).map_err(|error| error.within("format 'avro'"))?;
         Ok(RowEncoder { fields })
     }
 
     /// Encodes `rows`, each behind `prefix`. They have the types of the columns that the encoder was made for.
     pub(crate) fn encode(&self, rows: &Batch, prefix: &[u8]) -> Result<BinaryArray> {
+        let write_row = bind_record(&self.fields, rows.columns())?;
         let mut out = Vec::new();
         let mut ends = Vec::with_capacity(rows.num_rows());
         for row in 0..rows.num_rows() {
             out.extend_from_slice(prefix);
-            write_record(&self.fields, rows.columns(), row, &mut out).map_err(|error| error.within("format 'avro'"))?;
+            write_row(row, &mut out).map_err(|error| error.within("format 'avro'"))?;
             ends.push(out.len());
         }
         records::array(out, &ends)
@@ -152,19 +145,20 @@ impl RowEncoder {
 
 /// Finds the part of `row` for each of the record's `fields`, by its name in the exact case or else in any case.
 fn match_record(types: &Types, fields: &[RecordField], row: &Column) -> Result<(Vec<FieldSource>, Distance)> {
-    let names = || row.declared.parts.iter().map(|part| part.name.as_str());
-    let path = |name: &str| format!("{}{}", row.path, row.field_suffix(name));
-    let find = |field: &RecordField| {
-        let is_free = |index: &usize| fields.iter().all(|other| other.name != row.declared.parts[*index].name);
-        names().position(|name| name == field.name).or_else(|| only(names(), &field.name).filter(is_free))
-    };
-    let found: Vec<Option<usize>> = fields.iter().map(find).collect();
-    let unused = names().enumerate().find(|(index, _)| !found.contains(&Some(*index))).map(|(_, name)| name);
+    let names: Vec<&str> = row.declared.parts.iter().map(|part| part.name.as_str()).collect();
+    let path = |name: &str| path_of(&row.path, name);
+    let mut found = match_names(&fields.iter().map(|field| field.name.as_str()).collect::<Vec<_>>(), &names);
+    for (index, field) in fields.iter().enumerate() {
+        let aliases: Vec<&str> = field.aliases.iter().map(String::as_str).collect();
+        let by_alias = match_names(&aliases, &names).into_iter().flatten().find(|own| !found.contains(&Some(*own)));
+        found[index] = found[index].or(by_alias);
+    }
+    let unused = names.iter().enumerate().find(|(index, _)| !found.contains(&Some(*index))).map(|(_, name)| *name);
     let mut sources = Vec::new();
     let mut distance = if unused.is_some() { LEAVES_COLUMN_OUT } else { SAME };
     for (field, index) in fields.iter().zip(found) {
         if let Some(index) = index {
-            let part = row.part(index, &row.field_suffix(&row.declared.parts[index].name));
+            let part = row.part(index, path(names[index]));
             let encoder = match_column(types, field.kind, &part)?;
             distance = distance.saturating_add(encoder.distance);
             sources.push(FieldSource::Column(index, encoder));
@@ -184,8 +178,7 @@ fn match_record(types: &Types, fields: &[RecordField], row: &Column) -> Result<(
                 Error::invalid(format!("{subject} has neither a column nor a default")).help("declare a column for it")
             );
         };
-        let mut bytes = Vec::new();
-        write_default(types, field.kind, default, 0, &mut bytes).ok_or_else(|| {
+        let bytes = encode_default(types, field).ok_or_else(|| {
             Error::invalid(format!("{subject} has no column, and its default {default} is not of that type"))
         })?;
         distance = distance.saturating_add(WIDER);
@@ -202,13 +195,13 @@ fn match_column(types: &Types, id: TypeId, column: &Column) -> Result<ColumnEnco
         Error::invalid(format!("{subject} cannot be written as {target}"))
             .help("declare the column with a type that suits the field in 'avro.schema', and CAST in the query")
     };
-    let is_null = |id: &TypeId| matches!(types.get(*id), Type::Null);
+    let is_null = |id: &TypeId| types.is_null(*id);
     let mut null = is_null(&id).then(Vec::new);
     if let Type::Union(branches) = types.get(id) {
         null = branches.iter().position(is_null).map(|index| encode_long(index as i64));
     }
-    let (conversion, distance) = match (column.data_type, types.get(id)) {
-        (DataType::Null, _) if null.is_some() => (Conversion::Nothing, SAME),
+    let (encoding, distance) = match (column.data_type, types.get(id)) {
+        (DataType::Null, _) if null.is_some() => (Encoding::Nothing, SAME),
         (_, Type::Union(branches)) => {
             let mut suitable = Vec::new();
             let mut errors = Vec::new();
@@ -223,161 +216,227 @@ fn match_column(types: &Types, id: TypeId, column: &Column) -> Result<ColumnEnco
                 // the error of the only branch may name a nested field
                 return Err(errors.pop().filter(|_| errors.is_empty()).unwrap_or_else(mismatch));
             };
-            (Conversion::Union(suitable), distance)
+            (Encoding::Union(suitable), distance)
         }
         (DataType::Struct(_), Type::Record(fields)) => {
             let (sources, distance) = match_record(types, fields, column)?;
-            (Conversion::Record(sources), distance)
+            (Encoding::Record(sources), distance)
         }
         (DataType::List(_), Type::Array(items)) => {
-            let items = match_column(types, *items, &column.part(0, "[]"))?;
+            let items = match_column(types, *items, &column.element(0))?;
             let distance = items.distance;
-            (Conversion::Array(Box::new(items)), distance)
+            (Encoding::Array(Box::new(items)), distance)
         }
-        (DataType::Map(..), Type::Map(values)) if column.part(0, "").data_type.is_string() => {
-            let values = match_column(types, *values, &column.part(1, "[]"))?;
+        (DataType::Map(..), Type::Map(values)) if column.element(0).data_type.is_string() => {
+            let values = match_column(types, *values, &column.element(1))?;
             let distance = values.distance;
-            (Conversion::Map(Box::new(values)), distance)
+            (Encoding::Map(Box::new(values)), distance)
         }
         (_, kind) => match_scalar(column, kind).ok_or_else(mismatch)?,
     };
-    Ok(ColumnEncoder { conversion, null, distance, subject, target })
+    Ok(ColumnEncoder { encoding, null, distance, subject, target })
 }
 
 /// Chooses how `column` is written as `kind`, which has no nested types. None if it cannot be.
-fn match_scalar(column: &Column, kind: &Type) -> Option<(Conversion, Distance)> {
+fn match_scalar(column: &Column, kind: &Type) -> Option<(Encoding, Distance)> {
     use DataType as T;
     let from = column.data_type;
     let is_text = from.is_string();
     let is_binary = matches!(from, T::Binary | T::LargeBinary | T::BinaryView | T::FixedSizeBinary(_));
-    Some(match (from, kind) {
-        (T::Boolean, Type::Boolean) => (Conversion::Boolean, SAME),
-        (_, Type::Integer { is_long, meaning }) => match_integer(column, *is_long, *meaning)?,
-        (T::Float32, Type::Float) => (Conversion::Float, SAME),
-        (T::Float32, Type::Double) => (Conversion::Double, WIDER),
-        (T::Float64, Type::Double) => (Conversion::Double, SAME),
-        (_, Type::Double) if from.is_integer() => (Conversion::Double, OTHER_KIND),
-        (_, Type::Float) if from.is_integer() => (Conversion::Float, OTHER_KIND + WIDER),
-        (_, Type::Decimal { precision, scale, size }) => {
-            let (from_scale, distance) = match from {
-                T::Decimal128(_, from_scale) => (i64::from(*from_scale), SAME),
-                _ if from.is_integer() => (0, OTHER_KIND),
-                _ => return None,
-            };
-            let factor = 10_i128.checked_pow(u32::try_from(i64::from(*scale) - from_scale).ok()?)?;
-            let bound = 10_u128.checked_pow(*precision).unwrap_or(u128::MAX);
-            (Conversion::Decimal { factor, bound, size: *size }, distance)
+    let (scalar, distance) = match (from, kind) {
+        (T::Boolean, Type::Boolean) => (Scalar::Boolean, SAME),
+        (_, Type::Integer { is_long, meaning, .. }) => (Scalar::Integer, integer_distance(from, *is_long, *meaning)?),
+        (T::Float32, Type::Float) => (Scalar::Float, SAME),
+        (T::Float32, Type::Double) => (Scalar::Double, WIDER),
+        (T::Float64, Type::Double) => (Scalar::Double, SAME),
+        (_, Type::Double) if from.is_integer() => (Scalar::Double, OTHER_KIND),
+        (_, Type::Float) if from.is_integer() => (Scalar::Float, OTHER_KIND + WIDER),
+        (T::Decimal128(_, own), Type::Decimal { scale, size, .. }) if i64::from(*own) <= i64::from(*scale) => {
+            (Scalar::Decimal(*size), SAME)
         }
-        (_, Type::String { is_uuid: false }) if is_text => (Conversion::Bytes { size: None }, SAME),
-        (_, Type::String { is_uuid: false }) if is_binary => (Conversion::Text, OTHER_KIND),
-        (_, Type::String { is_uuid: true }) if is_text => (Conversion::Uuid { as_bytes: false }, SAME),
-        (_, Type::FixedUuid) if is_text => (Conversion::Uuid { as_bytes: true }, WIDER),
-        (_, Type::FixedUuid) if is_binary => (Conversion::Bytes { size: Some(16) }, WIDER),
-        (_, Type::Bytes { size }) if is_binary => (Conversion::Bytes { size: *size }, size.map_or(SAME, |_| WIDER)),
-        (_, Type::Bytes { size }) if is_text => (Conversion::Bytes { size: *size }, OTHER_KIND),
+        (_, Type::Decimal { size, .. }) if from.is_integer() => (Scalar::Decimal(*size), OTHER_KIND),
+        (_, Type::String { is_uuid: false }) if is_text => (Scalar::Bytes(None), SAME),
+        (_, Type::String { is_uuid: false }) if is_binary => (Scalar::Bytes(None), OTHER_KIND),
+        (_, Type::String { is_uuid: true }) if is_text => (Scalar::Uuid { as_bytes: false }, SAME),
+        (_, Type::FixedUuid) if is_text => (Scalar::Uuid { as_bytes: true }, WIDER),
+        (_, Type::FixedUuid) if is_binary => (Scalar::Bytes(Some(16)), WIDER),
+        (_, Type::Bytes { size }) if is_binary => (Scalar::Bytes(*size), size.map_or(SAME, |_| WIDER)),
+        (_, Type::Bytes { size }) if is_text => (Scalar::Bytes(*size), OTHER_KIND),
         (_, Type::Enum { symbols }) if is_text => {
-            (Conversion::Enum(symbols.iter().map(|symbol| symbol.as_bytes().to_vec()).zip(0..).collect()), WIDER)
+            (Scalar::Enum(symbols.iter().map(|symbol| symbol.as_bytes().to_vec()).zip(0..).collect()), WIDER)
         }
-        (T::Interval(IntervalUnit::MonthDayNano), Type::Duration) => (Conversion::Duration, SAME),
+        (T::Interval(IntervalUnit::MonthDayNano), Type::Duration) => (Scalar::Duration, SAME),
         _ => return None,
-    })
+    };
+    let to = match *kind {
+        // no column has more digits
+        Type::Decimal { precision, scale: scale @ ..=38, .. } => T::Decimal128(precision.min(38) as u8, scale as i8),
+        Type::Decimal { .. } => return None,
+        _ => kind.arrow_type(),
+    };
+    let conversion = ScalarConversion::for_writing(from, &to, column.declared.precision.or(column.default_precision))?;
+    Some((Encoding::Scalar(conversion, scalar), distance))
 }
 
-/// Chooses how `column` is written as `int` or `long`. Without a `meaning` a time keeps its unit; an integer is taken to have
-/// the field's.
-fn match_integer(column: &Column, is_long: bool, meaning: Option<Meaning>) -> Option<(Conversion, Distance)> {
+/// How far an `int` or a `long` is from a column of type `from`. Without a `meaning` a time keeps its unit.
+fn integer_distance(from: &DataType, is_long: bool, meaning: Option<Meaning>) -> Option<Distance> {
     use DataType as T;
-    let unchanged = Conversion::Integer { is_long, step: 1, factor: 1, divisor: 1 };
-    let from = column.data_type;
     Some(match (from, meaning) {
         (_, None) if from.is_integer() => {
-            let needs_long = matches!(from, T::Int64 | T::UInt32 | T::UInt64);
-            (unchanged, if needs_long == is_long { SAME } else { WIDER })
+            if matches!(from, T::Int64 | T::UInt32 | T::UInt64) == is_long {
+                SAME
+            } else {
+                WIDER
+            }
         }
-        (_, Some(_)) if from.is_integer() => (unchanged, OTHER_KIND + OTHER_KIND),
-        (T::Date32, Some(Meaning::Date)) => (unchanged, SAME),
-        (T::Date32, None) => (unchanged, OTHER_KIND),
-        (T::Timestamp(..) | T::Time64(_), None) if is_long => (unchanged, OTHER_KIND),
-        (T::Timestamp(from, _), Some(Meaning::Timestamp(to)))
-        | (T::Time32(from) | T::Time64(from), Some(Meaning::Time(to))) => {
-            let from = decimal_places(*from);
-            let to = decimal_places(to);
-            let declared = column.declared.precision.map_or(from, u32::from);
-            let power = |larger: u32, smaller: u32| 10_i128.pow(larger.saturating_sub(smaller));
-            let step = power(from, declared.max(to));
-            (Conversion::Integer { is_long, step, factor: power(to, from), divisor: power(from, to) }, SAME)
-        }
+        (_, Some(_)) if from.is_integer() => OTHER_KIND + OTHER_KIND,
+        (T::Date32, None) => OTHER_KIND,
+        (T::Timestamp(..) | T::Time64(_) | T::Duration(_), None) if is_long => OTHER_KIND,
+        (T::Date32, Some(Meaning::Date))
+        | (T::Timestamp(..), Some(Meaning::Timestamp(_)))
+        | (T::Time32(_) | T::Time64(_), Some(Meaning::Time(_))) => SAME,
         _ => return None,
     })
 }
 
-fn decimal_places(unit: TimeUnit) -> u32 {
-    match unit {
-        TimeUnit::Second => 0,
-        TimeUnit::Millisecond => 3,
-        TimeUnit::Microsecond => 6,
-        TimeUnit::Nanosecond => 9,
-    }
-}
-
-fn write_record(fields: &[FieldSource], columns: &[ArrayRef], row: usize, out: &mut Vec<u8>) -> Result<()> {
-    for field in fields {
+/// Prepares to write the rows of `columns` as records with `fields`.
+fn bind_record<'a>(fields: &'a [FieldSource], columns: &'a [ArrayRef]) -> Result<WriteValue<'a>> {
+    let bind = |field: &'a FieldSource| -> Result<WriteValue<'a>> {
         match field {
-            FieldSource::Column(index, encoder) => encoder.write(columns[*index].as_ref(), row, out)?,
-            FieldSource::Default(bytes) => out.extend_from_slice(bytes),
+            FieldSource::Column(index, encoder) => encoder.bind(&columns[*index]),
+            FieldSource::Default(bytes) => Ok(Box::new(move |_, out| {
+                out.extend_from_slice(bytes);
+                Ok(())
+            })),
         }
-    }
-    Ok(())
+    };
+    let fields: Vec<WriteValue> = fields.iter().map(bind).collect::<Result<_>>()?;
+    Ok(Box::new(move |row, out| fields.iter().try_for_each(|write| write(row, out))))
 }
 
 impl ColumnEncoder {
-    fn write(&self, column: &dyn Array, row: usize, out: &mut Vec<u8>) -> Result<()> {
-        if column.is_null(row) || matches!(self.conversion, Conversion::Nothing) {
-            out.extend_from_slice(self.null.as_ref().ok_or_else(|| self.refuse(column, row))?);
-            return Ok(());
-        }
-        match &self.conversion {
-            Conversion::Record(fields) => write_record(fields, column.as_struct().columns(), row, out),
-            Conversion::Array(items) => {
+    /// Converts `column`, and prepares to write its values.
+    fn bind<'a>(&'a self, column: &'a ArrayRef) -> Result<WriteValue<'a>> {
+        Ok(match &self.encoding {
+            Encoding::Nothing => self.with_nulls(column, move |row, _| Err(self.refuse(column, row))),
+            Encoding::Scalar(conversion, scalar) => {
+                self.bind_scalar(column, &conversion.apply(column).map_err(from_arrow)?, scalar)?
+            }
+            Encoding::Record(fields) => self.with_nulls(column, bind_record(fields, column.as_struct().columns())?),
+            Encoding::Array(items) => {
                 let list = column.as_list::<i32>();
-                write_block(list.value_offsets(), row, out, |index, out| {
-                    items.write(list.values().as_ref(), index, out)
-                })
+                let write_item = items.bind(list.values())?;
+                self.with_nulls(column, move |row, out| write_block(list.value_offsets(), row, out, &write_item))
             }
-            Conversion::Map(values) => {
+            Encoding::Map(values) => {
                 let map = column.as_map();
-                write_block(map.value_offsets(), row, out, |index, out| {
-                    write_bytes(out, bytes_at(map.keys().as_ref(), index).ok_or_else(|| self.refuse(column, row))?);
-                    values.write(map.values().as_ref(), index, out)
+                let keys = as_bytes(map.keys())?;
+                let write_value = values.bind(map.values())?;
+                self.with_nulls(column, move |row, out| {
+                    write_block(map.value_offsets(), row, out, |index, out| {
+                        write_bytes(out, keys.value(index));
+                        write_value(index, out)
+                    })
                 })
             }
-            Conversion::Union(branches) => {
-                let start = out.len();
-                let mut nearest_error = None;
-                for (index, branch) in branches {
-                    write_long(out, *index);
-                    let Err(error) = branch.write(column, row, out) else { return Ok(()) };
-                    nearest_error = nearest_error.or(Some(error));
-                    out.truncate(start);
-                }
-                Err(nearest_error.unwrap_or_else(|| self.refuse(column, row)))
+            Encoding::Union(branches) => {
+                let bind = |(index, branch): &'a (i64, ColumnEncoder)| Ok((*index, branch.bind(column)?));
+                let branches: Vec<(i64, WriteValue)> = branches.iter().map(bind).collect::<Result<_>>()?;
+                self.with_nulls(column, move |row, out| {
+                    let start = out.len();
+                    let mut nearest_error = None;
+                    for (index, write) in &branches {
+                        write_long(out, *index);
+                        let Err(error) = write(row, out) else { return Ok(()) };
+                        nearest_error = nearest_error.or(Some(error));
+                        out.truncate(start);
+                    }
+                    Err(nearest_error.unwrap_or_else(|| self.refuse(column, row)))
+                })
             }
-            scalar => write_scalar(scalar, column, row, out).ok_or_else(|| self.refuse(column, row)),
+        })
+    }
+
+    /// Prepares to write `values`, into which `column` was converted.
+    fn bind_scalar<'a>(
+        &'a self,
+        column: &'a ArrayRef,
+        values: &ArrayRef,
+        scalar: &'a Scalar,
+    ) -> Result<WriteValue<'a>> {
+        // `$write` evaluates to false for a value that the Avro type does not have
+        macro_rules! each {
+            ($values:expr, |$value:ident, $out:ident| $write:expr) => {{
+                let values = $values;
+                self.with_nulls(column, move |row, $out| {
+                    let $value = values.value(row);
+                    if values.is_valid(row) && $write { Ok(()) } else { Err(self.refuse(column, row)) }
+                })
+            }};
         }
+        let append = |out: &mut Vec<u8>, bytes: &[u8]| write_sized(out, bytes, Some(bytes.len())).is_some();
+        let append_long = |out: &mut Vec<u8>, value: i64| {
+            write_long(out, value);
+            true
+        };
+        Ok(match scalar {
+            Scalar::Boolean => each!(values.as_boolean().clone(), |value, out| append(out, &[value.into()])),
+            Scalar::Integer => each!(ticks(values).map_err(from_arrow)?, |value, out| append_long(out, value)),
+            Scalar::Float => {
+                each!(values.as_primitive::<Float32Type>().clone(), |value, out| append(out, &value.to_le_bytes()))
+            }
+            Scalar::Double => {
+                each!(values.as_primitive::<Float64Type>().clone(), |value, out| append(out, &value.to_le_bytes()))
+            }
+            Scalar::Decimal(size) => {
+                let digits = values.as_primitive::<Decimal128Type>().clone();
+                each!(digits, |value, out| write_decimal(out, value, *size).is_some())
+            }
+            Scalar::Bytes(size) => each!(as_bytes(values)?, |value, out| write_sized(out, value, *size).is_some()),
+            Scalar::Uuid { as_bytes: false } => {
+                each!(as_bytes(values)?, |text, out| parse_uuid(text)
+                    .and_then(|_| write_sized(out, text, None))
+                    .is_some())
+            }
+            Scalar::Uuid { as_bytes: true } => {
+                each!(as_bytes(values)?, |text, out| parse_uuid(text).is_some_and(|id| append(out, &id.to_be_bytes())))
+            }
+            Scalar::Duration => {
+                let intervals = values.as_primitive::<IntervalMonthDayNanoType>().clone();
+                each!(intervals, |value, out| write_duration(out, value).is_some())
+            }
+            Scalar::Enum(symbols) => {
+                each!(as_bytes(values)?, |text, out| symbols.get(text).is_some_and(|index| append_long(out, *index)))
+            }
+        })
+    }
+
+    /// Extends `write`, which takes the other values, to the NULLs of `column`.
+    fn with_nulls<'a>(
+        &'a self,
+        column: &'a ArrayRef,
+        write: impl Fn(usize, &mut Vec<u8>) -> Result<()> + 'a,
+    ) -> WriteValue<'a> {
+        let Some(nulls) = column.logical_nulls() else { return Box::new(write) };
+        Box::new(move |row, out| {
+            if nulls.is_valid(row) {
+                return write(row, out);
+            }
+            out.extend_from_slice(self.null.as_ref().ok_or_else(|| self.refuse(column, row))?);
+            Ok(())
+        })
     }
 
     /// The error for a value that the Avro type does not have.
-    fn refuse(&self, column: &dyn Array, row: usize) -> Error {
+    fn refuse(&self, column: &ArrayRef, row: usize) -> Error {
         let ColumnEncoder { subject, target, .. } = self;
         if column.is_null(row) {
             return Error::data(format!("{subject}: NULL cannot be written as {target}"))
                 .help("make the field a union with \"null\" in 'avro.schema', or use coalesce in the query");
         }
-        let value = array_value_to_string(column, row).unwrap_or_else(|_| "a value".into());
-        let value: String = value.escape_debug().take(DISPLAY_MAX).collect();
-        let error = Error::data(format!("{subject}: '{value}' cannot be written as {target}"));
-        match self.conversion {
-            Conversion::Integer { divisor: 2.., .. } => error.help(
+        let error = Error::data(format!("{subject}: '{}' cannot be written as {target}", display_value(column, row)));
+        match &self.encoding {
+            Encoding::Scalar(conversion, _) if conversion.is_coarser() => error.help(
                 "to cut the digits that the field lacks, declare the column with its precision, as in TIMESTAMP(3)",
             ),
             _ => error.help("change the value in the query, or the field in 'avro.schema'"),
@@ -385,12 +444,17 @@ impl ColumnEncoder {
     }
 }
 
+/// The bytes of a STRING or of BYTES.
+fn as_bytes(column: &ArrayRef) -> Result<BinaryArray> {
+    Ok(cast(column, &DataType::Binary).map_err(from_arrow)?.as_binary().clone())
+}
+
 /// Writes the elements of list or map `row` as one block, and the empty block that ends them.
 fn write_block(
     offsets: &[i32],
     row: usize,
     out: &mut Vec<u8>,
-    mut write_element: impl FnMut(usize, &mut Vec<u8>) -> Result<()>,
+    write_element: impl Fn(usize, &mut Vec<u8>) -> Result<()>,
 ) -> Result<()> {
     let mut elements = offsets[row] as usize..offsets[row + 1] as usize;
     if !elements.is_empty() {
@@ -401,116 +465,19 @@ fn write_block(
     Ok(())
 }
 
-/// Writes a value without nested ones. None if that would change it.
-fn write_scalar(conversion: &Conversion, column: &dyn Array, row: usize, out: &mut Vec<u8>) -> Option<()> {
-    match conversion {
-        Conversion::Boolean => out.push(column.as_boolean_opt()?.value(row).into()),
-        Conversion::Integer { is_long, step, factor, divisor } => {
-            let mut value = integer_at(column, row)? * factor;
-            if *divisor > 1 {
-                value -= value.rem_euclid(*step);
-                value = (value % divisor == 0).then(|| value / divisor)?;
-            }
-            write_long(out, if *is_long { i64::try_from(value).ok()? } else { i32::try_from(value).ok()?.into() });
-        }
-        Conversion::Float => {
-            let value = match column.as_primitive_opt::<Float32Type>() {
-                Some(floats) => floats.value(row),
-                None => integer_at(column, row).filter(|value| *value as f32 as i128 == *value)? as f32,
-            };
-            out.extend(value.to_le_bytes());
-        }
-        Conversion::Double => {
-            let value = match column.data_type() {
-                DataType::Float64 => column.as_primitive::<Float64Type>().value(row),
-                DataType::Float32 => column.as_primitive::<Float32Type>().value(row).into(),
-                _ => integer_at(column, row).filter(|value| *value as f64 as i128 == *value)? as f64,
-            };
-            out.extend(value.to_le_bytes());
-        }
-        Conversion::Decimal { factor, bound, size } => {
-            let digits =
-                integer_at(column, row)?.checked_mul(*factor).filter(|digits| digits.unsigned_abs() < *bound)?;
-            write_decimal(out, digits, *size)?;
-        }
-        Conversion::Bytes { size } => write_sized(out, bytes_at(column, row)?, *size)?,
-        Conversion::Text => write_bytes(out, std::str::from_utf8(bytes_at(column, row)?).ok()?.as_bytes()),
-        Conversion::Uuid { as_bytes } => {
-            let text = bytes_at(column, row)?;
-            let uuid = parse_uuid(text)?;
-            if *as_bytes {
-                out.extend(uuid.to_be_bytes());
-            } else {
-                write_bytes(out, text);
-            }
-        }
-        Conversion::Duration => {
-            let interval = column.as_primitive_opt::<IntervalMonthDayNanoType>()?.value(row);
-            let millis = (interval.nanoseconds % 1_000_000 == 0).then_some(interval.nanoseconds / 1_000_000)?;
-            for part in [interval.months.into(), interval.days.into(), millis] {
-                out.extend(u32::try_from(part).ok()?.to_le_bytes());
-            }
-        }
-        Conversion::Enum(symbols) => write_long(out, *symbols.get(bytes_at(column, row)?)?),
-        Conversion::Nothing
-        | Conversion::Array(_)
-        | Conversion::Map(_)
-        | Conversion::Record(_)
-        | Conversion::Union(_) => {
-            return None;
-        }
+/// Writes a `duration`. None if `interval` is negative, or finer than milliseconds.
+fn write_duration(out: &mut Vec<u8>, interval: IntervalMonthDayNano) -> Option<()> {
+    let millis = (interval.nanoseconds % 1_000_000 == 0).then_some(interval.nanoseconds / 1_000_000)?;
+    for part in [interval.months.into(), interval.days.into(), millis] {
+        out.extend(u32::try_from(part).ok()?.to_le_bytes());
     }
     Some(())
 }
 
-/// The number that Arrow keeps for an integer, a decimal or a time.
-fn integer_at(column: &dyn Array, row: usize) -> Option<i128> {
-    use DataType as T;
-    use TimeUnit::{Microsecond, Millisecond, Nanosecond, Second};
-    Some(match column.data_type() {
-        T::Int8 => column.as_primitive::<Int8Type>().value(row).into(),
-        T::Int16 => column.as_primitive::<Int16Type>().value(row).into(),
-        T::Int32 => column.as_primitive::<Int32Type>().value(row).into(),
-        T::Int64 => column.as_primitive::<Int64Type>().value(row).into(),
-        T::UInt8 => column.as_primitive::<UInt8Type>().value(row).into(),
-        T::UInt16 => column.as_primitive::<UInt16Type>().value(row).into(),
-        T::UInt32 => column.as_primitive::<UInt32Type>().value(row).into(),
-        T::UInt64 => column.as_primitive::<UInt64Type>().value(row).into(),
-        T::Decimal128(..) => column.as_primitive::<Decimal128Type>().value(row),
-        T::Date32 => column.as_primitive::<Date32Type>().value(row).into(),
-        T::Time32(Second) => column.as_primitive::<Time32SecondType>().value(row).into(),
-        T::Time32(Millisecond) => column.as_primitive::<Time32MillisecondType>().value(row).into(),
-        T::Time64(Microsecond) => column.as_primitive::<Time64MicrosecondType>().value(row).into(),
-        T::Time64(Nanosecond) => column.as_primitive::<Time64NanosecondType>().value(row).into(),
-        T::Timestamp(Second, _) => column.as_primitive::<TimestampSecondType>().value(row).into(),
-        T::Timestamp(Millisecond, _) => column.as_primitive::<TimestampMillisecondType>().value(row).into(),
-        T::Timestamp(Microsecond, _) => column.as_primitive::<TimestampMicrosecondType>().value(row).into(),
-        T::Timestamp(Nanosecond, _) => column.as_primitive::<TimestampNanosecondType>().value(row).into(),
-        _ => return None,
-    })
-}
-
-/// The bytes of a STRING or of BYTES.
-fn bytes_at(column: &dyn Array, row: usize) -> Option<&[u8]> {
-    Some(match column.data_type() {
-        DataType::Utf8 => column.as_string::<i32>().value(row).as_bytes(),
-        DataType::LargeUtf8 => column.as_string::<i64>().value(row).as_bytes(),
-        DataType::Utf8View => column.as_string_view().value(row).as_bytes(),
-        DataType::Binary => column.as_binary::<i32>().value(row),
-        DataType::LargeBinary => column.as_binary::<i64>().value(row),
-        DataType::BinaryView => column.as_binary_view().value(row),
-        DataType::FixedSizeBinary(_) => column.as_fixed_size_binary().value(row),
-        _ => return None,
-    })
-}
-
-/// Parses the form of RFC 4122: 32 hex digits in groups of 8, 4, 4, 4 and 12.
-fn parse_uuid(text: &[u8]) -> Option<u128> {
-    let add_digit = |uuid: u128, (index, byte): (usize, &u8)| match index {
-        8 | 13 | 18 | 23 => (*byte == b'-').then_some(uuid),
-        _ => Some(uuid << 4 | u128::from(char::from(*byte).to_digit(16)?)),
-    };
-    text.iter().enumerate().try_fold(0, add_digit).filter(|_| text.len() == 36)
+/// The default of `field` in the binary encoding. None if it has none of its type.
+pub(crate) fn encode_default(types: &Types, field: &RecordField) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    write_default(types, field.kind, field.default.as_ref()?, 0, &mut bytes).map(|()| bytes)
 }
 
 /// Writes a field's `default`, which is JSON, as type `id`. None if it is not of that type.
@@ -567,7 +534,7 @@ fn write_default(types: &Types, id: TypeId, default: &Value, depth: usize, out: 
 }
 
 /// Writes an `int` or a `long`: zigzag, seven bits in each byte.
-pub(crate) fn write_long(out: &mut Vec<u8>, value: i64) {
+fn write_long(out: &mut Vec<u8>, value: i64) {
     let mut rest = ((value << 1) ^ (value >> 63)) as u64;
     while rest >= 0x80 {
         out.push(rest as u8 | 0x80);

@@ -10,12 +10,17 @@
 //! A [`Format`] is a set of checked settings. The decoders and encoders that it makes are bound to a schema and belong to one worker.
 
 pub mod avro;
+mod avro_columns;
+mod avro_derived;
+pub mod avro_inference;
+mod avro_input;
 pub mod avro_messages;
 mod avro_names;
 mod avro_schema;
 mod avro_values;
 pub mod change;
 pub mod column_mapping;
+mod conversion;
 pub mod csv;
 pub mod debezium;
 pub mod debezium_avro;
@@ -201,9 +206,6 @@ impl Format {
     pub fn encoder(&self, schema: &SchemaRef) -> Result<Box<dyn Encode>> {
         let declared = schema;
         let schema = &declared::with_names(schema);
-        // to convert times to a given schema takes the declared precisions, which `with_names` leaves out
-        let avro_columns =
-            |settings: &avro_messages::Settings| if settings.schema.is_some() { declared } else { schema };
         let encoder: Box<dyn Encode> = match self {
             Format::Raw => Box::new(raw::RawEncoder::new(schema)?),
             Format::RawNumber(order) => Box::new(raw_number::NumberEncoder(*order)),
@@ -211,11 +213,12 @@ impl Format {
             Format::Csv(settings) => Box::new(csv::CsvEncoder::new(schema, settings)?),
             Format::DebeziumJson(settings) => Box::new(debezium::DebeziumEncoder::new(schema, settings)?),
             Format::DebeziumAvro(settings) => {
-                let envelope = debezium_avro::envelope(avro_columns(&settings.avro));
-                let inner = avro_messages::AvroEncoder::new(&envelope, &settings.avro)?;
+                let named = debezium_avro::envelope(schema);
+                let inner =
+                    avro_messages::AvroEncoder::new(&debezium_avro::envelope(declared), &named, &settings.avro)?;
                 Box::new(debezium::DebeziumEncoder::with(Box::new(inner)))
             }
-            Format::Avro(settings) => Box::new(avro_messages::AvroEncoder::new(avro_columns(settings), settings)?),
+            Format::Avro(settings) => Box::new(avro_messages::AvroEncoder::new(declared, schema, settings)?),
             Format::Protobuf(settings) => Box::new(protobuf::ProtobufEncoder::new(schema, settings)?),
         };
         let precisions = match self {

@@ -5,6 +5,7 @@
 //! ```
 //! Parquet and Avro's object container files have their own schema and are not a stream of records, so a topic cannot carry them.
 
+use crate::column_mapping::ColumnMapping;
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use std::io::{self, Read};
@@ -26,11 +27,22 @@ pub trait ReadRows {
     /// # Errors
     /// If there are fewer rows.
     fn skip(&mut self, rows: u64) -> Result<()>;
-    /// Returns the next rows, at least one; None at the end.
+    /// Returns the next rows as the file stores them, with the columns that the mapping reads: at least one row, or None at the end.
+    ///
+    /// # Errors
+    /// The problem with the file, and its place in the file, without the file's name.
+    fn next_stored(&mut self) -> Result<Option<Batch>>;
+    /// The mapping from stored rows to those of the table.
+    fn mapping(&self) -> &ColumnMapping;
+    /// Returns the next rows of the table, at least one; None at the end.
     ///
     /// # Errors
     /// The problem with the file or one of its rows, and its place in the file, without the file's name.
-    fn next(&mut self) -> Result<Option<Batch>>;
+    fn next(&mut self) -> Result<Option<Batch>> {
+        let Some(stored) = self.next_stored()? else { return Ok(None) };
+        let rows = self.mapping().apply(stored.columns(), stored.num_rows());
+        rows.map(Some).map_err(|bad| Error::data(bad.reason).within(self.place(bad.index)))
+    }
     /// The place in the file of row `row` of the last batch: `row group 3, row 17`.
     fn place(&self, row: usize) -> String;
 }

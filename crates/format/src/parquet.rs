@@ -7,18 +7,20 @@
 //! about a third smaller than with snappy, and every current reader knows it.
 
 use crate::column_mapping::{ColumnMapping, Missing, refuse_types, renamed};
+use crate::conversion::{UUID, with_metadata};
 use crate::objects::{Failure, FileStream, ReadAt, ReadRows, WriteFile, guarded, too_few};
 use ::parquet::arrow::arrow_reader::{
     ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder,
 };
 use ::parquet::arrow::arrow_writer::ArrowWriterOptions;
 use ::parquet::arrow::{ArrowWriter, ProjectionMask};
-use ::parquet::basic::{Compression as Codec, GzipLevel, Type as PhysicalType, ZstdLevel};
+use ::parquet::basic::{Compression as Codec, GzipLevel, LogicalType, Type as PhysicalType, ZstdLevel};
 use ::parquet::errors::ParquetError;
+use ::parquet::file::metadata::{FileMetaData, ParquetMetaData};
 use ::parquet::file::properties::WriterProperties;
 use ::parquet::file::reader::{ChunkReader, Length};
 use ::parquet::schema::types::ColumnDescPtr;
-use arrow::datatypes::{DataType, FieldRef, Fields, IntervalUnit, Schema, SchemaRef, TimeUnit};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, IntervalUnit, Schema, SchemaRef, TimeUnit};
 use bytes::Bytes;
 use highwater_core::batch::{BATCH_ROWS, Batch};
 use highwater_core::error::{Error, Result};
@@ -55,31 +57,41 @@ pub enum Compression {
 
 /// The footer of a Parquet file, with its schema and the places of its row groups.
 #[derive(Debug, Clone)]
-pub struct Footer(ArrowReaderMetadata);
+pub struct Footer {
+    metadata: ArrowReaderMetadata,
+    /// The columns, with UUIDs marked.
+    columns: Fields,
+}
 
 impl Footer {
     /// Reads the footer of `file`.
     pub fn read(file: &Arc<dyn ReadAt>) -> Result<Footer> {
         let options = || ArrowReaderOptions::new().with_skip_arrow_metadata(true);
-        let footer = guarded(|| ArrowReaderMetadata::load(&Chunks(Arc::clone(file)), options()))?;
-        match with_old_times(&footer) {
-            None => Ok(Footer(footer)),
-            Some(schema) => {
-                let metadata = Arc::clone(footer.metadata());
-                guarded(|| ArrowReaderMetadata::try_new(metadata, options().with_schema(schema))).map(Footer)
-            }
+        let mut metadata = guarded(|| ArrowReaderMetadata::load(&Chunks(Arc::clone(file)), options()))?;
+        if let Some(repaired) = with_row_count(metadata.metadata()) {
+            metadata = guarded(|| ArrowReaderMetadata::try_new(Arc::new(repaired), options()))?;
         }
+        // Spark and Hive wrote times as INT96 for long. Arrow would read them in nanoseconds, which cannot hold years after 2262.
+        let is_int96 = |leaf: &ColumnDescPtr| leaf.physical_type() == PhysicalType::INT96;
+        if metadata.parquet_schema().columns().iter().any(is_int96) {
+            let in_micros = |field: Field| field.with_data_type(DataType::Timestamp(TimeUnit::Microsecond, None));
+            let options = options().with_schema(Arc::new(Schema::new(change_leaves(&metadata, is_int96, in_micros))));
+            metadata = guarded(|| ArrowReaderMetadata::try_new(Arc::clone(metadata.metadata()), options))?;
+        }
+        let is_uuid = |leaf: &ColumnDescPtr| leaf.logical_type_ref() == Some(&LogicalType::Uuid);
+        let columns = change_leaves(&metadata, is_uuid, |field| with_metadata(field, UUID, ""));
+        Ok(Footer { metadata, columns })
     }
 
     /// The columns of the file.
     pub fn schema(&self) -> SchemaRef {
-        Arc::clone(self.0.schema())
+        Arc::clone(self.metadata.schema())
     }
 
     /// The stored size of each row group, in bytes.
     pub fn group_bytes(&self) -> Vec<u64> {
         let bytes = |group: &::parquet::file::metadata::RowGroupMetaData| group.compressed_size().max(0) as u64;
-        self.0.metadata().row_groups().iter().map(bytes).collect()
+        self.metadata.metadata().row_groups().iter().map(bytes).collect()
     }
 
     /// The row groups that begin in `bytes` of a file of `size` bytes. Ranges that cover the file get each row group once.
@@ -93,9 +105,10 @@ impl Footer {
 
     /// The bytes that a [`ParquetReader`] of these row groups and columns reads.
     pub fn column_chunks(&self, groups: Range<usize>, table: &SchemaRef, missing: Missing) -> Result<Vec<Range<u64>>> {
-        let fit = ColumnMapping::new(self.0.schema().fields(), table, missing)?;
-        let is_read = |leaf| fit.reads().contains(&self.0.parquet_schema().get_column_root_idx(leaf));
-        let chunks = self.0.metadata().row_groups()[groups].iter().flat_map(|group| group.columns().iter().enumerate());
+        let fit = ColumnMapping::new(&self.columns, table, missing)?;
+        let is_read = |leaf| fit.reads().contains(&self.metadata.parquet_schema().get_column_root_idx(leaf));
+        let chunks =
+            self.metadata.metadata().row_groups()[groups].iter().flat_map(|group| group.columns().iter().enumerate());
         let ranges = chunks.filter(|(leaf, _)| is_read(*leaf)).map(|(_, chunk)| {
             let start = chunk.dictionary_page_offset().unwrap_or(chunk.data_page_offset()).max(0) as u64;
             start..start.saturating_add(chunk.compressed_size().max(0) as u64 + READ_AHEAD_BYTES as u64)
@@ -104,31 +117,36 @@ impl Footer {
     }
 }
 
-/// The schema of a file with INT96 times, which Spark and Hive wrote for a long time, with these times in microseconds. Arrow would read
-/// them in nanoseconds, which cannot hold years after 2262. None if the file has no such times.
-fn with_old_times(footer: &ArrowReaderMetadata) -> Option<SchemaRef> {
-    fn retyped(field: &FieldRef, leaves: &mut impl Iterator<Item = bool>) -> FieldRef {
-        let inner = |fields: &Fields, leaves: &mut _| fields.iter().map(|field| retyped(field, leaves)).collect();
+/// The columns of a file, with `change` applied to each innermost field whose Parquet column `is_changed`.
+fn change_leaves(
+    metadata: &ArrowReaderMetadata,
+    is_changed: impl Fn(&ColumnDescPtr) -> bool,
+    change: impl Fn(Field) -> Field,
+) -> Fields {
+    fn walk(field: &FieldRef, leaf: &mut dyn FnMut(Field) -> Field) -> FieldRef {
         let data_type = match field.data_type() {
-            DataType::Struct(fields) => DataType::Struct(inner(fields, leaves)),
-            DataType::List(item) => DataType::List(retyped(item, leaves)),
-            DataType::Map(entries, ordered) => DataType::Map(retyped(entries, leaves), *ordered),
-            other => match leaves.next() {
-                Some(true) => DataType::Timestamp(TimeUnit::Microsecond, None),
-                _ => other.clone(),
-            },
+            DataType::Struct(fields) => DataType::Struct(fields.iter().map(|field| walk(field, leaf)).collect()),
+            DataType::List(item) => DataType::List(walk(item, leaf)),
+            DataType::Map(entries, ordered) => DataType::Map(walk(entries, leaf), *ordered),
+            _ => return Arc::new(leaf(Field::clone(field))),
         };
-        Arc::new(field.as_ref().clone().with_data_type(data_type))
-    }
-    let old = |column: &ColumnDescPtr| column.physical_type() == PhysicalType::INT96;
-    let columns = footer.parquet_schema().columns();
-    if !columns.iter().any(old) {
-        return None;
+        Arc::new(Field::clone(field).with_data_type(data_type))
     }
     // both schemas have their leaves in the same order
-    let mut leaves = columns.iter().map(old);
-    let fields = footer.schema().fields().iter().map(|field| retyped(field, &mut leaves)).collect::<Fields>();
-    Some(Arc::new(Schema::new(fields)))
+    let mut leaves = metadata.parquet_schema().columns().iter();
+    let mut leaf = |field| if leaves.next().is_some_and(&is_changed) { change(field) } else { field };
+    metadata.schema().fields().iter().map(|field| walk(field, &mut leaf)).collect()
+}
+
+/// The footer with the row count of its row groups, if it has a lower one: some writers leave it at 0, and the library then reads nothing.
+fn with_row_count(metadata: &ParquetMetaData) -> Option<ParquetMetaData> {
+    let file = metadata.file_metadata();
+    let rows = metadata.row_groups().iter().fold(0_i64, |sum, group| sum.saturating_add(group.num_rows()));
+    (file.num_rows() < rows).then(|| {
+        let created_by = file.created_by().map(str::to_owned);
+        let file = FileMetaData::new(file.version(), rows, created_by, None, file.schema_descr_ptr(), None);
+        ParquetMetaData::new(file, metadata.row_groups().to_vec())
+    })
 }
 
 /// Reads some row groups of a file.
@@ -155,27 +173,28 @@ impl ParquetReader {
         table: &SchemaRef,
         missing: Missing,
     ) -> Result<ParquetReader> {
-        let available = footer.0.metadata().num_row_groups();
+        let available = footer.metadata.metadata().num_row_groups();
         if groups.end > available {
             return Err(Error::unavailable(format!("it has {available} row groups, fewer than when it was listed")));
         }
-        let fit = ColumnMapping::new(footer.0.schema().fields(), table, missing)?;
-        let columns = ProjectionMask::roots(footer.0.parquet_schema(), fit.reads().iter().copied());
+        let fit = ColumnMapping::new(&footer.columns, table, missing)?;
+        let columns = ProjectionMask::roots(footer.metadata.parquet_schema(), fit.reads().iter().copied());
         Ok(ParquetReader { file: Chunks(file), footer, fit, columns, groups, open: None, group: 0, before: 0, read: 0 })
     }
 
     fn rows_of(&self, group: usize) -> u64 {
-        self.footer.0.metadata().row_group(group).num_rows().max(0) as u64
+        self.footer.metadata.metadata().row_group(group).num_rows().max(0) as u64
     }
 
     /// Opens the next row group and skips its first `skip` rows; false if there is none.
     fn open_next(&mut self, skip: u64) -> Result<bool> {
         let Some(group) = self.groups.next() else { return Ok(false) };
         (self.group, self.before, self.read) = (group, skip, skip);
-        let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(self.file.clone(), self.footer.0.clone())
-            .with_projection(self.columns.clone())
-            .with_row_groups(vec![group])
-            .with_batch_size(BATCH_ROWS);
+        let builder =
+            ParquetRecordBatchReaderBuilder::new_with_metadata(self.file.clone(), self.footer.metadata.clone())
+                .with_projection(self.columns.clone())
+                .with_row_groups(vec![group])
+                .with_batch_size(BATCH_ROWS);
         let builder = match skip {
             0 => builder,
             rows => builder.with_offset(rows as usize),
@@ -203,7 +222,11 @@ impl ReadRows for ParquetReader {
         Ok(())
     }
 
-    fn next(&mut self) -> Result<Option<Batch>> {
+    fn mapping(&self) -> &ColumnMapping {
+        &self.fit
+    }
+
+    fn next_stored(&mut self) -> Result<Option<Batch>> {
         loop {
             let Some(open) = &mut self.open else {
                 match self.open_next(0)? {
@@ -225,8 +248,7 @@ impl ReadRows for ParquetReader {
             self.before = self.read;
             self.read += rows.num_rows() as u64;
             if rows.num_rows() > 0 {
-                let mapped = self.fit.apply(rows.columns(), rows.num_rows());
-                return mapped.map(Some).map_err(|bad| Error::data(bad.reason).within(self.place(bad.index)));
+                return Ok(Some(rows));
             }
         }
     }
@@ -350,7 +372,7 @@ mod tests {
     use ::parquet::file::writer::SerializedFileWriter;
     use ::parquet::schema::parser::parse_message_type;
     use arrow::array::{ArrayRef, AsArray, Decimal128Array, Int64Array};
-    use arrow::datatypes::{Decimal128Type, Field, Int64Type, TimestampMicrosecondType};
+    use arrow::datatypes::{Decimal128Type, Int64Type, TimestampMicrosecondType};
 
     struct InMemory(Vec<u8>);
 

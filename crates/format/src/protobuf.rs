@@ -5,14 +5,17 @@
 //! nothing is lost. A field without a value is NULL if Protobuf can tell that it has none (`optional`, messages, `oneof`). Otherwise it has
 //! its default: 0, `''`, false. `google.protobuf.Timestamp` is a TIMESTAMP, a wrapper such as `google.protobuf.Int64Value` is the value
 //! that it wraps, an enumeration value is its name. If the column has that type, `confluent.type.Decimal` is a DECIMAL, `google.type.Date`
-//! a DATE and `google.type.TimeOfDay` a TIME.
+//! a DATE, `google.type.TimeOfDay` a TIME, and `google.protobuf.Struct` a STRING of JSON.
 //!
 //! Messages are decoded one by one: the library works from descriptors and returns values, which are gathered into columns here.
 
+mod editions;
 mod imports;
+mod json;
 mod values;
 
-use crate::column_mapping::{ColumnMapping, Missing};
+use crate::column_mapping::{ColumnMapping, FROM_RECORDS, renamed, with_advice};
+use crate::conversion::{Conversion, Direction};
 use crate::messages::decode_grouped;
 use crate::schemas::{Language, RegisteredSchema, Registry, SchemaCache, frame, split_schema_id, unsupported_schema};
 use crate::{BadRecord, Decode, Encode, in_batches};
@@ -21,7 +24,6 @@ use arrow::array::{
     MapArray, StringArray, StructArray, TimestampMicrosecondArray, UInt32Array, UInt64Array,
 };
 use arrow::buffer::{NullBuffer, OffsetBuffer};
-use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{
     DataType, Field, FieldRef, Fields, Float32Type, Float64Type, Int32Type, Int64Type, Schema, SchemaRef, TimeUnit,
     TimestampMicrosecondType, UInt32Type, UInt64Type,
@@ -32,7 +34,7 @@ use highwater_core::error::{Error, Result, nearest};
 use imports::{DirectoryResolver, MemoryResolver, compiled, is_built_in};
 use prost_reflect::prost::Message;
 use prost_reflect::{
-    Cardinality, DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, Value,
+    Cardinality, DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, Syntax, Value,
 };
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -161,6 +163,7 @@ fn one_type(kind: &Kind, wanted: Option<&DataType>, depth: usize) -> Result<Data
         Kind::String | Kind::Enum(_) => DataType::Utf8,
         Kind::Bytes => DataType::Binary,
         Kind::Message(message) if message.full_name() == TIMESTAMP => DataType::Timestamp(TimeUnit::Microsecond, None),
+        Kind::Message(message) if wanted == Some(&DataType::Utf8) && json::is_json(message) => DataType::Utf8,
         Kind::Message(message) => match (values::value_type(message, wanted), wrapped(message)) {
             (Some(value), _) => value,
             (None, Some(inner)) => one_type(&inner.kind(), wanted, depth)?,
@@ -182,7 +185,7 @@ fn wrapped(message: &MessageDescriptor) -> Option<FieldDescriptor> {
 fn row_type(message: &MessageDescriptor, wanted: Option<&DataType>, depth: usize) -> Result<Fields, String> {
     let named = |field: &FieldDescriptor| match wanted {
         Some(DataType::Struct(fields)) => {
-            fields.iter().find(|wanted| wanted.name().eq_ignore_ascii_case(field.name())).cloned().map(Some)
+            crate::conversion::find(fields, field.name()).map(|at| Some(fields[at].clone()))
         }
         _ => Some(None),
     };
@@ -267,6 +270,7 @@ fn array_of(values: &[Option<&Value>], kind: &Kind, to: &DataType) -> Result<Arr
         }
         DataType::Decimal128(..) | DataType::Date32 | DataType::Time64(_) => values::array_of(values, to)?,
         to => match kind {
+            Kind::Message(message) if *to == DataType::Utf8 && json::is_json(message) => json::array_of(values)?,
             Kind::Message(message) if wrapped(message).is_some() => {
                 let inner: Vec<Option<Value>> = values
                     .iter()
@@ -328,10 +332,6 @@ struct Reader {
 
 impl Reader {
     fn new(message: MessageDescriptor, table: &SchemaRef) -> Result<Self, String> {
-        let with_advice = |error: Error| match error.advice() {
-            Some(advice) => format!("{error} ({advice})"),
-            None => error.to_string(),
-        };
         // of a field that the table does not declare, only the name is needed
         let exact = |field: &FieldDescriptor| table.fields().iter().find(|column| column.name() == field.name());
         let folded = |field: &FieldDescriptor| {
@@ -348,7 +348,8 @@ impl Reader {
             })
             .collect::<Result<_, String>>()?;
         let given: Fields = all.iter().map(|(field, kind)| Field::new(field.name(), kind.clone(), true)).collect();
-        let fit = ColumnMapping::new(&given, table, Missing::Null).map_err(with_advice)?;
+        let fit =
+            ColumnMapping::of_row(&Field::new_struct("", given, true), table, FROM_RECORDS).map_err(with_advice)?;
         let fields = fit.reads().iter().map(|&index| all[index].clone()).collect();
         Ok(Reader { message, fields, fit })
     }
@@ -598,8 +599,9 @@ pub struct ProtobufEncoder {
     message: MessageDescriptor,
     source: Option<String>,
     registry: Option<Registry>,
-    /// For each column its field, and the column type of that field.
-    fields: Vec<(FieldDescriptor, DataType)>,
+    schema: SchemaRef,
+    /// For each column its field, and the conversion to the column type of that field.
+    fields: Vec<(FieldDescriptor, Conversion)>,
     /// The bytes before each message; None until the schema is registered.
     head: Option<Vec<u8>>,
 }
@@ -624,16 +626,11 @@ impl ProtobufEncoder {
             })?;
             let kind = column_type(&field, Some(column.data_type()), 0)
                 .map_err(|reason| unsupported_schema("protobuf", reason))?;
-            if !arrow::compute::can_cast_types(column.data_type(), &kind) {
-                return Err(unsupported_schema(
-                    "protobuf",
-                    format!("column \"{}\" is {}, but its Protobuf field is {kind}", column.name(), column.data_type()),
-                )
-                .help("CAST it in the query"));
-            }
-            Ok((field, kind))
+            let to = Arc::new(Field::new(field.name(), kind, true));
+            let conversion = Conversion::new(column, &to, column.name(), Direction::Write);
+            Ok((field, conversion.map_err(|error| error.within("format 'protobuf'"))?))
         };
-        let fields: Vec<(FieldDescriptor, DataType)> = schema.fields().iter().map(field).collect::<Result<_>>()?;
+        let fields: Vec<(FieldDescriptor, Conversion)> = schema.fields().iter().map(field).collect::<Result<_>>()?;
         if let Some(missing) = descriptor
             .fields()
             .find(|field| field.cardinality() == Cardinality::Required && !fields.iter().any(|(own, _)| own == field))
@@ -661,7 +658,8 @@ impl ProtobufEncoder {
             }
         }
         let head = if settings.registry.is_some() { None } else { Some(Vec::new()) };
-        Ok(ProtobufEncoder { message: descriptor, source, registry: settings.registry.clone(), fields, head })
+        let schema = Arc::clone(schema);
+        Ok(ProtobufEncoder { message: descriptor, source, registry: settings.registry.clone(), schema, fields, head })
     }
 
     /// Makes the bytes before each message: the id of the schema, and the message's place in it. Empty without a registry.
@@ -695,10 +693,9 @@ impl Encode for ProtobufEncoder {
                 self.head.insert(head)
             }
         };
-        let options = CastOptions { safe: false, ..CastOptions::default() };
-        let columns = self.fields.iter().zip(rows.columns()).map(|((field, kind), column)| {
-            let within = |error| Error::data(crate::reason(&error)).within(format!("column \"{}\"", field.name()));
-            cast_with_options(column, kind, &options).map_err(within)
+        let rows = renamed(rows, &self.schema)?;
+        let columns = self.fields.iter().zip(rows.columns()).map(|((_, conversion), column)| {
+            conversion.apply(column, &|_| true).map_err(|bad| Error::data(bad.reason).within("format 'protobuf'"))
         });
         let columns = columns.collect::<Result<Vec<ArrayRef>>>()?;
         let (mut bytes, mut ends) = (Vec::new(), Vec::with_capacity(rows.num_rows()));
@@ -721,9 +718,23 @@ fn message_of<'a>(
 ) -> Result<DynamicMessage> {
     let mut made = DynamicMessage::new(message.clone());
     for (field, column) in fields.zip(columns) {
-        if let Some(value) = value_at(column, row, field)? {
-            made.set_field(field, value);
+        let Some(value) = value_at(column, row, field)? else { continue };
+        // the library would clear the other field
+        if let Some(oneof) = field.containing_oneof()
+            && let Some(other) = oneof.fields().find(|other| made.has_field(other))
+        {
+            let [first, second, oneof] = [other.name(), field.name(), oneof.full_name()];
+            let reason = format!("format 'protobuf': \"{first}\" and \"{second}\" both have a value in oneof {oneof}");
+            return Err(Error::data(reason).help("make all of them but one NULL"));
         }
+        made.set_field(field, value);
+    }
+    if message.parent_file().syntax() == Syntax::Proto2
+        && let Some(field) =
+            message.fields().find(|own| own.cardinality() == Cardinality::Required && !made.has_field(own))
+    {
+        return Err(Error::data(format!("format 'protobuf': field {} is required, and is NULL", field.full_name()))
+            .help("use coalesce in the query"));
     }
     Ok(made)
 }
@@ -785,6 +796,9 @@ fn one_at(column: &ArrayRef, row: usize, kind: &Kind) -> Result<Option<Value>> {
             made.set_field_by_number(1, Value::I64(micros.div_euclid(1_000_000)));
             made.set_field_by_number(2, Value::I32((micros.rem_euclid(1_000_000) * 1000) as i32));
             Value::Message(made)
+        }
+        Kind::Message(message) if *column.data_type() == DataType::Utf8 && json::is_json(message) => {
+            Value::Message(json::message_of(message, column.as_string::<i32>().value(row))?)
         }
         Kind::Message(message) if values::value_type(message, Some(column.data_type())).is_some() => {
             Value::Message(values::message_of(message, column, row)?)

@@ -68,7 +68,7 @@ pub(crate) fn of_table(options: &Options, records: usize, context: &Context) -> 
     let schema = registry.schemas.schema(id)?;
     let schema = schema.ok_or_else(|| Error::invalid(format!("the schema registry has no schema {id}")))?;
     match schema.language {
-        Language::Avro => Ok(Sample::Avro(schema.text.clone())),
+        Language::Avro => highwater_format::avro_messages::self_contained(&schema).map(Sample::Avro),
         _ => Err(Error::invalid(format!("schema {id} is not in Avro"))),
     }
 }

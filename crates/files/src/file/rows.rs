@@ -4,10 +4,13 @@ use super::file_split::END;
 use super::handle::FileHandle;
 use super::place_of;
 use arrow::datatypes::SchemaRef;
+use highwater_connector::bad::{Origin, RecordMap, Refused};
 use highwater_connector::{Polled, Split};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_format::avro::AvroReader;
+use highwater_format::bad_records::{OnBad, decode_with_policy};
+use highwater_format::column_mapping::StoredRows;
 use highwater_format::parquet::{Footer, ParquetReader};
 use highwater_format::{Missing, ReadAt, ReadRows};
 use std::cell::RefCell;
@@ -35,6 +38,7 @@ pub(super) struct RowsSplit {
     pub range: RowRange,
     pub schema: SchemaRef,
     pub missing: Missing,
+    pub on_bad: OnBad,
     pub footers: Footers,
     pub state: State,
 }
@@ -43,14 +47,16 @@ pub(super) struct RowsSplit {
 #[derive(Default)]
 pub(super) struct State {
     reader: Option<Box<dyn ReadRows>>,
-    /// Remaining rows of the reader's last batch, and the number of rows of that batch that were returned.
+    /// Remaining stored rows of the reader's last batch, and the number of rows of that batch that were returned.
     rest: Option<Batch>,
     given: usize,
     /// Number of rows of that batch that were returned before the last poll.
     base: usize,
     /// Average size of a row of that batch in memory, in bytes.
     row_bytes: usize,
-    /// Number of rows of the split that were returned, including those before a restart.
+    /// The stored rows of the last poll that became rows, and the bad ones.
+    record_map: RecordMap,
+    /// Number of rows of the split that were returned or left out, including those before a restart.
     position: u64,
     ended: bool,
 }
@@ -79,6 +85,14 @@ impl RowsSplit {
         })
     }
 
+    /// The place of stored row `row` of the last poll.
+    fn place_of_stored(&self, row: usize) -> String {
+        match &self.state.reader {
+            Some(reader) => format!("{}, {}", place_of(&self.path), reader.place(self.state.base + row)),
+            None => place_of(&self.path),
+        }
+    }
+
     fn next(&mut self, rows_max: usize) -> Result<Polled> {
         let rows = match self.state.rest.take() {
             Some(rest) => rest,
@@ -91,7 +105,7 @@ impl RowsSplit {
                         reader
                     }
                 };
-                let next = reader.next();
+                let next = reader.next_stored();
                 self.state.reader = Some(reader);
                 self.state.given = 0;
                 match next? {
@@ -113,6 +127,11 @@ impl RowsSplit {
         let rows = rows.slice(0, length);
         self.state.base = self.state.given;
         self.state.given += length;
+        let reader = self.state.reader.as_ref().expect("it has read the rows");
+        let decoded = decode_with_policy(StoredRows { mapping: reader.mapping(), rows: &rows }, self.on_bad)
+            .map_err(|bad| Error::data(bad.reason).within(reader.place(self.state.base + bad.index)))?;
+        let (rows, record_map) = RecordMap::of(decoded);
+        self.state.record_map = record_map;
         self.state.position += length as u64;
         Ok(Polled::Rows { rows, bytes: length * self.state.row_bytes.max(1) })
     }
@@ -132,9 +151,11 @@ impl Split for RowsSplit {
     }
 
     fn place(&self, row: usize) -> String {
-        match &self.state.reader {
-            Some(reader) => format!("{}, {}", place_of(&self.path), reader.place(self.state.base + row)),
-            None => place_of(&self.path),
-        }
+        self.place_of_stored(self.state.record_map.record_of(row))
+    }
+
+    fn take_refused(&mut self) -> Vec<Refused> {
+        let bad = self.state.record_map.take_bad();
+        Refused::all(bad, |row| (None, Origin { place: self.place_of_stored(row), ..Origin::default() }))
     }
 }

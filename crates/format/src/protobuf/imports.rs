@@ -124,7 +124,7 @@ pub(super) fn compiled(text: &str, others: impl FileResolver + 'static) -> Resul
 /// Parses `text` as file `name`, without its byte order mark. If it uses the options of [`CONFLUENT_META`] without importing it, as schemas
 /// of Kafka Connect and ksqlDB do, the import is added.
 fn file(name: &str, text: &str) -> Result<File, protox::Error> {
-    let file = File::from_source(name, text.strip_prefix('\u{feff}').unwrap_or(text))?;
+    let file = super::editions::parse(name, text.strip_prefix('\u{feff}').unwrap_or(text))?;
     let mut declared = file.file_descriptor_proto().clone();
     let imports_meta = || declared.dependency.iter().any(|import| import == CONFLUENT_META);
     if name == CONFLUENT_META || !text.contains("(confluent.") || imports_meta() {

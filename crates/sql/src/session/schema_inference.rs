@@ -69,7 +69,13 @@ impl Session<'_> {
         }
         let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
         let found = match options.text(&CONNECTOR).and_then(|name| connectors.find(name)) {
-            Some(connector) => connector.sample(&options, RECORDS, &context).and_then(columns_of_sample),
+            Some(connector) => connector.sample(&options, RECORDS, &context).and_then(|sample| {
+                let is_first = self.settings.revision().is_first();
+                let left_out = if is_first { schemas::left_out_by_first_revision(&sample) } else { Vec::new() };
+                let mut columns = columns_of_sample(sample)?;
+                columns.iter_mut().for_each(|columns| columns.retain(|(name, _)| !left_out.contains(name)));
+                Ok(columns)
+            }),
             None => Ok(None),
         };
         let (name, at) = (normal(&table.name), table.name.span.start);

@@ -3,6 +3,7 @@
 use highwater_connector::Context;
 use highwater_core::error::{ErrorKind, Result, nearest};
 use highwater_core::time::SystemClock;
+use highwater_format::avro_messages::self_contained;
 use highwater_format::schemas::{Language, split_schema_id};
 use highwater_kafka::sample::{Found, is_reachable, newest, registered};
 use highwater_sql::{avro_columns, json_columns};
@@ -52,7 +53,7 @@ pub fn inspect(brokers: &str, topic: &str, registry: Option<&str>) -> Result<Top
             return Ok(Topic::Unknown(format!("schema {id} is not in Avro")));
         }
         let options = vec![("format", "avro".to_owned()), ("schema.registry.url", url.to_owned())];
-        return Ok(Topic::Columns { columns: avro_columns(&schema.text)?, options });
+        return Ok(Topic::Columns { columns: avro_columns(&self_contained(&schema)?)?, options });
     }
     Ok(match json_columns(&records) {
         Some((columns, format)) => Topic::Columns { columns, options: vec![("format", format.to_owned())] },

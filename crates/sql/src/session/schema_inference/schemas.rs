@@ -1,10 +1,13 @@
 //! The columns of schemas in Avro and Arrow.
 
 use crate::text::written::{loose_name, written_name};
-use arrow::datatypes::{DataType, Schema, TimeUnit};
-use highwater_core::error::{Error, Result};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, IntervalUnit, Schema, TimeUnit};
+use highwater_connector::Sample;
+use highwater_core::error::Result;
+use highwater_format::avro_inference::columns_of;
+use highwater_format::column_mapping::warn_not_inferred;
 use highwater_plan::type_name;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 /// The columns of `schema`, a record schema in Avro's JSON.
 pub fn avro_columns(schema: &str) -> Result<Vec<(String, String)>> {
@@ -13,91 +16,67 @@ pub fn avro_columns(schema: &str) -> Result<Vec<(String, String)>> {
 
 /// As [`avro_columns`]. `write` writes the names of nested fields.
 pub(super) fn record_columns(schema: &str, write: fn(&str) -> String) -> Result<Vec<(String, String)>> {
-    let wrong = || Error::data("the schema of the messages is not an Avro record");
-    let schema: Value = serde_json::from_str(schema).map_err(|_| wrong())?;
-    let mut named = Map::new();
-    let fields = changed(&schema).unwrap_or(&schema)["fields"].as_array().ok_or_else(wrong)?;
-    let column = |field: &Value| {
-        let name = field["name"].as_str()?;
-        // a union of several types has no column type
-        Some((name.to_owned(), avro_type(&field["type"], &mut named, write)?))
-    };
-    Ok(fields.iter().filter_map(column).collect())
+    let fields = columns_of(schema)?;
+    Ok(arrow_columns(&Schema::new(changed(&fields).unwrap_or(&fields).clone()), write))
 }
 
-/// The schema of the rows in a Debezium change event, if `schema` is that of one.
-fn changed(schema: &Value) -> Option<&Value> {
-    let fields = schema["fields"].as_array()?;
-    let field = |name: &str| fields.iter().find(|field| field["name"] == name).map(|field| &field["type"]);
-    field("op")?;
-    let rows = ["before", "after"].into_iter().filter_map(field);
-    rows.flat_map(|row| row.as_array().into_iter().flatten().chain([row])).find(|row| row["type"] == "record")
-}
-
-/// The column type for values of `schema`; none if there is none. Avro defines a named type once and then refers to it: `named` has those
-/// seen so far.
-fn avro_type(schema: &Value, named: &mut Map<String, Value>, write: fn(&str) -> String) -> Option<String> {
-    let simple = |name: &str| {
-        Some(match name {
-            "boolean" => "BOOLEAN",
-            "int" => "INT",
-            "long" => "BIGINT",
-            "float" => "FLOAT",
-            "double" => "DOUBLE",
-            "bytes" | "fixed" => "BYTES",
-            "string" | "enum" => "STRING",
-            _ => return None,
-        })
-    };
-    match schema {
-        Value::String(name) => match simple(name) {
-            Some(known) => Some(known.to_owned()),
-            None => named.get(name)?.as_str().map(str::to_owned),
-        },
-        Value::Array(union) => {
-            let mut types = union.iter().filter(|kind| kind.as_str() != Some("null"));
-            let only = types.next()?;
-            types.next().is_none().then(|| avro_type(only, named, write))?
-        }
-        Value::Object(schema) => {
-            let written = match (schema.get("logicalType").and_then(Value::as_str), schema["type"].as_str()) {
-                (Some("date"), _) => "DATE".to_owned(),
-                (Some("time-millis" | "time-micros"), _) => "TIME".to_owned(),
-                (Some("timestamp-millis" | "local-timestamp-millis"), _) => "TIMESTAMP(3)".to_owned(),
-                (Some("timestamp-micros" | "local-timestamp-micros"), _) => "TIMESTAMP(6)".to_owned(),
-                (Some("decimal"), _) => {
-                    let scale = schema.get("scale").and_then(Value::as_u64).unwrap_or_default();
-                    format!("DECIMAL({}, {scale})", schema.get("precision")?)
-                }
-                (_, Some("array")) => format!("ARRAY<{}>", avro_type(&schema["items"], named, write)?),
-                (_, Some("map")) => format!("MAP<STRING, {}>", avro_type(&schema["values"], named, write)?),
-                (_, Some("record")) => {
-                    let field = |field: &Value| {
-                        let data_type = avro_type(&field["type"], named, write)?;
-                        Some(format!("{} {data_type}", write(field["name"].as_str()?)))
-                    };
-                    let fields: Option<Vec<String>> = schema["fields"].as_array()?.iter().map(field).collect();
-                    format!("ROW<{}>", fields?.join(", "))
-                }
-                (_, Some(name)) => simple(name)?.to_owned(),
-                (_, None) => avro_type(&schema["type"], named, write)?,
-            };
-            if let Some(name) = schema.get("name").and_then(Value::as_str) {
-                named.insert(name.to_owned(), written.clone().into());
-            }
-            Some(written)
-        }
+/// The columns of the rows in a Debezium change event, if `fields` are those of one.
+fn changed(fields: &Fields) -> Option<&Fields> {
+    fields.find("op")?;
+    ["before", "after"].into_iter().find_map(|side| match fields.find(side)?.1.data_type() {
+        DataType::Struct(row) => Some(row),
         _ => None,
-    }
+    })
 }
 
-/// The columns of `schema`, except for those whose type no column can have.
+/// The columns of `schema`. Those whose type no column can have are left out, with a warning.
 pub(super) fn arrow_columns(schema: &Schema, write: fn(&str) -> String) -> Vec<(String, String)> {
-    let column = |field: &arrow::datatypes::FieldRef| {
+    let column = |field: &FieldRef| {
+        let Some(data_type) = arrow_type(field.data_type(), write) else {
+            warn_not_inferred(field.name(), &type_name(field.data_type()));
+            return None;
+        };
         let kept = if field.is_nullable() { "" } else { " NOT NULL" };
-        Some((field.name().clone(), format!("{}{kept}", arrow_type(field.data_type(), write)?)))
+        Some((field.name().clone(), format!("{data_type}{kept}")))
     };
     schema.fields().iter().filter_map(column).collect()
+}
+
+/// The names of the columns in `sample` that plan revision 1 does not infer. The state of its pipelines lacks them.
+pub(super) fn left_out_by_first_revision(sample: &Sample) -> Vec<String> {
+    fn has_wide_decimal(field: &Field) -> bool {
+        match field.data_type() {
+            DataType::List(inner) | DataType::Map(inner, _) => has_wide_decimal(inner),
+            DataType::Struct(fields) => fields.iter().any(|field| has_wide_decimal(field)),
+            other => matches!(other, DataType::Decimal256(..)),
+        }
+    }
+    fn has_union_or_full_name(kind: &Value) -> bool {
+        let fields = kind["fields"].as_array().into_iter().flatten();
+        match kind {
+            Value::String(name) => name == "null" || name.contains('.'),
+            Value::Array(branches) => {
+                let others: Vec<&Value> = branches.iter().filter(|branch| *branch != "null").collect();
+                others.len() != 1 || has_union_or_full_name(others[0])
+            }
+            Value::Object(_) => {
+                fields.chain(["type", "items", "values"].map(|key| &kind[key])).any(has_union_or_full_name)
+            }
+            _ => false,
+        }
+    }
+    match sample {
+        Sample::Columns(schema) => {
+            schema.fields().iter().filter(|field| has_wide_decimal(field)).map(|field| field.name().clone()).collect()
+        }
+        Sample::Avro(text) => {
+            let schema: Value = serde_json::from_str(text).unwrap_or_default();
+            let fields =
+                schema["fields"].as_array().into_iter().flatten().filter(|field| has_union_or_full_name(field));
+            fields.filter_map(|field| field["name"].as_str().map(str::to_owned)).collect()
+        }
+        _ => Vec::new(),
+    }
 }
 
 /// The type of a column, as SQL must write it.
@@ -108,7 +87,8 @@ pub(crate) fn column_type(data_type: &DataType) -> String {
 /// The column type for values of `data_type`; none if there is none.
 fn arrow_type(data_type: &DataType, write: fn(&str) -> String) -> Option<String> {
     Some(match data_type {
-        DataType::Null => "STRING".to_owned(),
+        // no DECIMAL has more than 38 digits
+        DataType::Null | DataType::Decimal256(..) => "STRING".to_owned(),
         DataType::Float16 => "FLOAT".to_owned(),
         DataType::FixedSizeBinary(_) => "BYTES".to_owned(),
         DataType::Dictionary(_, values) => arrow_type(values, write)?,
@@ -132,12 +112,12 @@ fn arrow_type(data_type: &DataType, write: fn(&str) -> String) -> Option<String>
             _ => return None,
         },
         DataType::Struct(fields) => {
-            let field = |field: &arrow::datatypes::FieldRef| {
-                Some(format!("{} {}", write(field.name()), arrow_type(field.data_type(), write)?))
-            };
+            let field =
+                |field: &FieldRef| Some(format!("{} {}", write(field.name()), arrow_type(field.data_type(), write)?));
             format!("ROW<{}>", fields.iter().map(field).collect::<Option<Vec<_>>>()?.join(", "))
         }
-        DataType::Decimal256(..) | DataType::Union(..) | DataType::Interval(_) | DataType::Duration(_) => return None,
+        DataType::Interval(IntervalUnit::MonthDayNano) => type_name(data_type),
+        DataType::Union(..) | DataType::Interval(_) | DataType::Duration(_) => return None,
         other => type_name(other),
     })
 }
@@ -159,9 +139,10 @@ mod tests {
         ]}"#;
         let columns = avro_columns(schema).unwrap();
         let columns: Vec<String> = columns.into_iter().map(|(name, kind)| format!("{name} {kind}")).collect();
-        let expected =
-            "id BIGINT, note STRING, at TIMESTAMP(3), total DECIMAL(10, 2), from ROW<city STRING>, to ROW<city STRING>";
+        let expected = "id BIGINT, note STRING, at TIMESTAMP(3), total DECIMAL(10, 2), from ROW<city STRING>, \
+            to ROW<city STRING>, either STRING";
         assert_eq!(columns.join(", "), expected);
+        assert_eq!(left_out_by_first_revision(&Sample::Avro(schema.into())), ["either"]);
         assert!(avro_columns("\"string\"").is_err());
     }
 }
