@@ -125,7 +125,11 @@ impl Session<'_> {
                 return Err(error.help("read a topic as 'debezium-avro', or declare the columns op, before and after"));
             }
             Sample::Files(files, format) => Inferred::from_files(&files, &format)?,
-            other => return columns_of_schema(other),
+            other => {
+                let left_out = if is_first { schemas::left_out_by_first_revision(&other) } else { Vec::new() };
+                let is_kept = |(name, _): &(String, String)| !left_out.contains(name);
+                return Ok(columns_of_schema(other)?.map(|columns| columns.into_iter().filter(is_kept).collect()));
+            }
         };
         inferred.log_warnings(&format!("table \"{name}\""));
         Ok(Some(records::columns(&inferred, loose_name)))

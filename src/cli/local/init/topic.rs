@@ -3,6 +3,7 @@
 use highwater_connector::Context;
 use highwater_core::error::{ErrorKind, Result, nearest};
 use highwater_core::time::SystemClock;
+use highwater_format::avro_messages::self_contained;
 use highwater_format::inference::is_avro_change;
 use highwater_format::schemas::{Language, split_schema_id};
 use highwater_kafka::sample::{Found, is_reachable, newest, registered};
@@ -54,7 +55,7 @@ pub fn inspect(brokers: &str, topic: &str, registry: Option<&str>) -> Result<Top
         }
         let format = if is_avro_change(&schema.text) { "debezium-avro" } else { "avro" };
         let options = vec![("format", format.to_owned()), ("schema.registry.url", url.to_owned())];
-        return Ok(Topic::Columns { columns: avro_columns(&schema.text)?, options });
+        return Ok(Topic::Columns { columns: avro_columns(&self_contained(&schema)?)?, options });
     }
     Ok(match json_columns(&records) {
         Some((columns, format)) => Topic::Columns { columns, options: vec![("format", format.to_owned())] },
