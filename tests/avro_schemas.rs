@@ -103,7 +103,7 @@ fn a_change_is_converted_inside_its_envelope_and_follows_the_id_of_its_schema() 
         Arc::new(StructArray::new(row.schema().fields().clone(), row.columns().to_vec(), Some(nulls)))
     };
     let change = RecordBatch::try_from_iter([("before", side(false)), ("after", side(true))]).unwrap();
-    let format = Format::DebeziumAvro(debezium_avro::Settings { avro, key: Vec::new() });
+    let format = Format::DebeziumAvro(debezium_avro::Settings { avro, ..Default::default() });
     // the id; no `before`; `after` with 3 ms; "c"; no `ts_ms`
     assert_eq!(encode(&format, &columns, &change), ["0000000102", "00", "0206", "0263", "00"].concat());
 }

@@ -419,7 +419,8 @@ impl Stub {
         reader.read_exact(&mut body).unwrap();
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         let words: Vec<&str> = head.split(' ').collect();
-        let path: Vec<&str> = words[1].strip_prefix("/api/").unwrap_or("").split('/').collect();
+        let path: Vec<&str> =
+            words[1].strip_prefix("/api/").unwrap_or("").split('?').next().unwrap().split('/').collect();
         asked.lock().unwrap().push(format!("{} {}", words[0], path.join("/")));
         let of = |subject: &str, schemas: &[(String, Value)]| {
             schemas.iter().position(|(own, schema)| own == subject && schema["schema"] == body["schema"])

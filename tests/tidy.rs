@@ -88,7 +88,14 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("wasmtime::", &["functions/wasm/sandbox.rs"]),
     (
         "reqwest::",
-        &["bench/connectors/", "builtin/http", "connector/registry.rs", "connector/retry.rs", "highwater/cli/remote/"],
+        &[
+            "bench/connectors/",
+            "builtin/http",
+            "connector/certificates.rs",
+            "connector/registry.rs",
+            "connector/retry.rs",
+            "highwater/cli/remote/",
+        ],
     ),
     ("rustyline::", &["highwater/cli/shell/"]),
     ("prometheus_client::", &["runtime/metrics"]),

@@ -102,7 +102,7 @@ fn only_the_codes_of_openssl_make_an_error_one_of_certificates() {
 fn http_does_not_wait_for_an_untrusted_server() {
     let Tls { address, .. } = Tls::start(no_prelude);
     let options = format!("'connector' = 'http', 'url' = 'https://{address}/rows', 'format' = 'json'");
-    assert_invalid(&write_error(&options), "SSL_CERT_FILE");
+    assert_invalid(&write_error(&options), "'http.ca-certificate'");
 }
 
 fn bucket(endpoint: &str) -> String {

@@ -19,6 +19,7 @@ pub use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM
 
 use arrow::array::{ArrayRef, BinaryArray};
 use arrow::datatypes::{DataType, SchemaRef};
+use highwater_connector::certificates::Authorities;
 use highwater_connector::key_text::{described, texts};
 use highwater_connector::lookup_options::lookup_limits;
 use highwater_connector::retry::{Failure, RetryPolicy, describe};
@@ -52,10 +53,19 @@ pub const AUTHORIZATION: OptionSpec = OptionSpec::both(
     "what the header `Authorization` says, best by reference: `Bearer ${env:TOKEN}`",
 );
 
+/// `http.ca-certificate`: the trusted authorities.
+pub const CA_CERTIFICATE: OptionSpec = OptionSpec::both(
+    "http.ca-certificate",
+    Takes::Secret,
+    Preset::None(""),
+    "for lookups and written rows: certificates in PEM that the service is trusted by, beside those of the system: `${file:ca.pem}`",
+);
+
 /// The options of the connector.
 pub const OPTIONS: &[&OptionSpec] = &[
     &URL,
     &AUTHORIZATION,
+    &CA_CERTIFICATE,
     &CACHE_ROWS,
     &CACHE_TTL,
     &PARALLELISM,
@@ -131,6 +141,7 @@ struct Service {
     url: String,
     parts: Vec<Part>,
     authorization: Option<Secret>,
+    authorities: Authorities,
     timeout: Duration,
     retry: RetryPolicy,
 }
@@ -245,6 +256,7 @@ impl HttpLookup {
             parts,
             url,
             authorization: options.unresolved(&AUTHORIZATION).map(Secret::new),
+            authorities: Authorities::read(options, (&CA_CERTIFICATE).into()),
             timeout: options.duration(&TIMEOUT)?,
             retry: RetryPolicy { retries: options.whole(&RETRIES)?, retry_after_max: RETRY_AFTER_MAX },
         };
@@ -273,7 +285,7 @@ impl Lookup for HttpLookup {
         let parts = resolved(&service.parts)?;
         let authorization = service.authorization.as_ref().map(Secret::reveal).transpose()?;
         let runtime = local_runtime()?;
-        let client = reqwest::Client::builder().timeout(service.timeout).build();
+        let client = service.authorities.client()?.timeout(service.timeout).build();
         Ok(Box::new(HttpClient {
             parts,
             authorization,
@@ -372,7 +384,7 @@ impl HttpClient {
             if let Some(authorization) = &self.authorization {
                 request = request.header("authorization", authorization);
             }
-            let mut response = request.send().await?;
+            let mut response = request.send().await.map_err(|error| self.service.authorities.failure(error))?;
             let status = response.status();
             let passes = matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
             match status {

@@ -19,7 +19,7 @@ use std::sync::{Arc, LazyLock};
 
 /// The built-in connectors, in the order in which messages list them. `memory` follows them: each [`Builtin`] has its own.
 const STATELESS: [&dyn Connector; 12] = [
-    &highwater_kafka::KafkaConnector,
+    &highwater_kafka::KafkaConnector { aws_credentials: highwater_files::aws_credentials },
     &file::FileConnector,
     &delta::DeltaConnector,
     &postgres::PostgresConnector,

@@ -1,8 +1,12 @@
-//! Recognises a TLS connection that failed for a certificate, which no retry mends.
+//! The authorities that clients of HTTP trust, and TLS connections that failed for a certificate, which no retry mends.
 //!
 //! The clients of HTTP, buckets and databases all use OpenSSL, and keep its error among the causes of theirs. Its codes tell.
 
+use crate::retry::Failure;
+use crate::{NamedOption, Options, Secret};
+use highwater_core::error::{self, Result};
 use openssl::error::ErrorStack;
+use reqwest::{Certificate, ClientBuilder};
 use std::error::Error;
 
 /// OpenSSL's `ERR_LIB_SSL`: the library within which the reasons below have their meaning.
@@ -16,6 +20,49 @@ const ALERT_OFFSET: i32 = 1000;
 
 /// The alerts of RFC 8446 for a certificate that is bad, unsupported, revoked, expired, unknown, of an unknown authority, or missing.
 const CERTIFICATE_ALERTS: [i32; 7] = [42, 43, 44, 45, 46, 48, 116];
+
+/// The authorities that a table trusts beside those of the system.
+pub struct Authorities {
+    /// The name of the option that has their certificates.
+    option: String,
+    pem: Option<Secret>,
+}
+
+impl Authorities {
+    /// Reads `option`, whose references stay unresolved.
+    pub fn read(options: &Options, option: NamedOption) -> Self {
+        let pem = options.secret(option.clone());
+        Authorities { option: option.name.into_owned(), pem }
+    }
+
+    /// Starts a client that trusts them.
+    ///
+    /// # Errors
+    /// If a reference cannot be resolved, or there is no certificate.
+    pub fn client(&self) -> Result<ClientBuilder> {
+        let Some(pem) = &self.pem else { return Ok(ClientBuilder::new()) };
+        let pem = pem.reveal().map_err(|error| error.about(format!("option '{}'", self.option)))?;
+        match Certificate::from_pem_bundle(pem.as_bytes()) {
+            Ok(all) if !all.is_empty() => Ok(ClientBuilder::new().tls_certs_merge(all)),
+            _ => Err(error::Error::invalid(format!("option '{}' has no certificate in PEM", self.option))
+                .help("refer to a file: '${file:ca.pem}'")),
+        }
+    }
+
+    /// The failure of a request without a response. Waiting does not make a certificate trusted.
+    pub fn failure(&self, error: reqwest::Error) -> Failure {
+        let is_untrusted = is_server_untrusted(&error);
+        match error.into() {
+            Failure::Transient(reason, _) if is_untrusted => error::Error::invalid(reason)
+                .help(format!(
+                    "check the host in the URL, or trust its authority: '{}' = '${{file:ca.pem}}'",
+                    self.option
+                ))
+                .into(),
+            failure => failure,
+        }
+    }
+}
 
 /// True if this client does not trust the server's certificate: for its authority, its dates or its host name.
 pub fn is_server_untrusted(error: &(dyn Error + 'static)) -> bool {

@@ -181,6 +181,10 @@ const FORMAT_OPTIONS: &[(&str, Rule)] = &[
     ("avro-confluent.schema", Renamed("avro.schema")),
     ("avro-confluent.basic-auth.credentials-source", Only("USER_INFO", LOGIN)),
     ("avro-confluent.basic-auth.user-info", Refused(LOGIN)),
+    (
+        "avro-confluent.ssl.truststore.*",
+        Refused("Java's key stores are not supported: give PEM text as 'schema.registry.ca-certificate'"),
+    ),
     ("avro.encoding", Only("binary", "Avro is read and written in its binary encoding; for JSON use format 'json'")),
     ("parquet.utc-timezone", Ignored("times in files are in UTC")),
     (

@@ -5,7 +5,7 @@ use crate::registry;
 use arrow::datatypes::Schema;
 use highwater_core::error::{Error, Result};
 use highwater_format::raw_number::{self, Endianness};
-use highwater_format::{FileFormat, Format, avro, avro_messages, debezium_avro, json, parquet, protobuf};
+use highwater_format::{FileFormat, Format, avro, avro_messages, debezium, debezium_avro, json, parquet, protobuf};
 use std::path::Path;
 
 /// Description of a format.
@@ -34,7 +34,7 @@ pub const FORMATS: &[FormatSpec] = &[
     FormatSpec {
         name: "debezium-json",
         about: "A change of a row a record, as Debezium writes them: `before`, `after` and `op`; a table of this format is an updating stream",
-        options: &[&DEBEZIUM_TIMESTAMPS, &DEBEZIUM_DIALECT],
+        options: &[&DEBEZIUM_TIMESTAMPS, &DEBEZIUM_DIALECT, &DEBEZIUM_WHOLE_ROWS],
     },
     FormatSpec {
         name: "csv",
@@ -121,6 +121,13 @@ const DEBEZIUM_TIMESTAMPS: OptionSpec = OptionSpec::writing(
     Takes::Choice(&["SQL", "ISO-8601"]),
     Preset::Is("SQL"),
     "how timestamps are written: with a space or a `T` in the middle",
+);
+
+const DEBEZIUM_WHOLE_ROWS: OptionSpec = OptionSpec::reading(
+    "debezium.whole-rows",
+    Takes::Flag,
+    Preset::Is("false"),
+    "also for `debezium-avro`: whether `before` is known to be a whole row, so that it is never taken for only a key",
 );
 
 const CSV_DELIMITER: OptionSpec = OptionSpec::both(
@@ -268,7 +275,10 @@ impl Options {
             let avro = avro_messages::Settings { schema, record, registry };
             return Ok(match name {
                 "avro" => Format::Avro(avro),
-                _ => Format::DebeziumAvro(debezium_avro::Settings { avro, key: Vec::new() }),
+                _ => {
+                    let whole_rows = self.flag(DEBEZIUM_WHOLE_ROWS.under(prefix))?;
+                    Format::DebeziumAvro(debezium_avro::Settings { avro, key: Vec::new(), whole_rows })
+                }
             });
         }
         if self.text(FORMAT.under(prefix)) == Some("protobuf") {
@@ -294,6 +304,15 @@ impl Options {
                 ))
             }
         }
+    }
+
+    /// As [`Options::format`], for a part of a topic's records: there JSON may have a schema in a registry, too.
+    pub fn topic_format(&self, prefix: &str) -> Result<Format> {
+        let mut format = self.format(prefix)?;
+        if let Format::Json(json) | Format::DebeziumJson(debezium::Settings { json, .. }) = &mut format {
+            json.registry = registry::named(self, prefix)?;
+        }
+        Ok(format)
     }
 
     /// `format`, which has the options with `prefix`, for a part of a topic's records with `columns`: there `raw` also takes a number.
@@ -354,7 +373,8 @@ impl Options {
             Format::DebeziumJson(debezium) => {
                 let iso_timestamps = self.choice(DEBEZIUM_TIMESTAMPS.under(prefix))? == "ISO-8601";
                 let flink = self.choice(DEBEZIUM_DIALECT.under(prefix))? == "flink";
-                debezium.json = json::Settings { nulls: true, iso_timestamps, flink };
+                debezium.json = json::Settings { nulls: true, iso_timestamps, flink, registry: None };
+                debezium.whole_rows = self.flag(DEBEZIUM_WHOLE_ROWS.under(prefix))?;
             }
             Format::Csv(csv) => {
                 csv.delimiter = self.character(CSV_DELIMITER.under(prefix))?;

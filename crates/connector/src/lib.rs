@@ -10,6 +10,7 @@
 //! A [`Lookup`] is a third kind of table: it is queried by key while the pipeline runs, on dedicated threads. No call
 //! may block the worker for longer than a few milliseconds, except `splits`, `open` and `finish`.
 
+pub mod aws;
 pub mod bad;
 pub mod certificates;
 pub mod flink;

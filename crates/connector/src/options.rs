@@ -9,10 +9,10 @@
 //! definition ─▶ Options ── check(declared): names and values ──▶ errors, all of them
 //!                      └── whole(&SPLITS): the value or the preset ──▶ connector ── unused(…): unread options
 //! ```
-//! A value may refer to the environment or a file (see [`Secret`](crate::Secret)); connectors read the resolved value. A
+//! A value may refer to the environment or a file (see [`Secret`]); connectors read the resolved value. A
 //! definition may be both read and written, so an option may be given for the other side only.
 
-use crate::secret::{has_references, resolve};
+use crate::secret::{Secret, has_references, resolve};
 use arrow::compute::kernels::cast_utils::string_to_timestamp_nanos;
 use highwater_core::error::{Error, Excerpt, Result, nearest};
 use highwater_core::time::Micros;
@@ -69,7 +69,7 @@ impl OptionSpec {
 pub enum Takes {
     /// Any text.
     Text,
-    /// Text that must not be shown. References in it are resolved only where it is used, see [`Secret`](crate::Secret).
+    /// Text that must not be shown. References in it are resolved only where it is used, see [`Secret`].
     Secret,
     /// Text of a form that the connector checks when it reads the option. The string names the form: `a tick`.
     Form(&'static str),
@@ -361,6 +361,13 @@ impl Options {
     pub fn unresolved(&self, option: &OptionSpec) -> Option<&str> {
         self.accessed.borrow_mut().insert(option.name.to_owned());
         self.given.get(option.name).map(|option| option.text.as_str())
+    }
+
+    /// As [`Options::unresolved`], as a secret.
+    pub fn secret<'s>(&self, option: impl Into<NamedOption<'s>>) -> Option<Secret> {
+        let name = option.into().name;
+        self.accessed.borrow_mut().insert(name.to_string());
+        self.given.get(&*name).map(|option| Secret::new(&option.text))
     }
 
     /// All given options, with their values as written.

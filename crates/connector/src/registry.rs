@@ -1,20 +1,22 @@
 //! A client for schema registries: it fetches the schemas of messages over HTTP, from Confluent's registry and those with
 //! the same interface.
 //!
-//! An id always stands for the same schema, so each is requested once in the life of a table. The caller blocks on the
+//! In its context an id always stands for the same schema, so each is requested once for a subject. The caller blocks on the
 //! request, which happens when a table meets a schema for the first time. An unknown id is not conclusive: the writer
 //! of the message may have registered its schema a moment ago, at another node. So it is requested again, at first for
 //! some seconds and later periodically.
 
+use crate::certificates::Authorities;
 use crate::retry::{Failure, RetryPolicy};
 use crate::{OptionSpec, Options, Preset, Secret, Takes};
 use highwater_core::error::{Error, ErrorKind, Result, nearest};
 use highwater_core::tasks::local_runtime;
 use highwater_core::time::{Clock, SystemClock};
-use highwater_format::schemas::{Language, RegisteredSchema, Registry, SchemaRegistry, SubjectNameStrategy};
+use highwater_format::schemas::{Guid, Language, RegisteredSchema, Registry, SchemaRegistry, SubjectNameStrategy};
 use reqwest::{Method, StatusCode, Url};
 use serde_json::{Value, json};
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -23,7 +25,7 @@ pub const URL: OptionSpec = OptionSpec::both(
     "schema.registry.url",
     Takes::Text,
     Preset::None("messages have no number of a schema"),
-    "for `avro` and `protobuf` in topics: the schema registry that has the schemas of messages, which then open with the number of theirs",
+    "for Avro, Protobuf and, in topics, JSON: the schema registry that has the schemas of messages, which then name theirs; the addresses of several nodes with `,` between them",
 );
 
 /// `schema.registry.username`: the name for basic authentication.
@@ -38,6 +40,14 @@ pub const PASSWORD: OptionSpec = OptionSpec::both(
     "the password to it, best by reference: `${env:NAME}`",
 );
 
+/// `schema.registry.ca-certificate`: the trusted authorities.
+pub const CA_CERTIFICATE: OptionSpec = OptionSpec::both(
+    "schema.registry.ca-certificate",
+    Takes::Secret,
+    Preset::None(""),
+    "certificates in PEM that the registry is trusted by, beside those of the system: `${file:ca.pem}`",
+);
+
 /// `schema.registry.name-strategy`: how the subject of a schema is named.
 pub const STRATEGY: OptionSpec = OptionSpec::writing(
     "schema.registry.name-strategy",
@@ -47,11 +57,11 @@ pub const STRATEGY: OptionSpec = OptionSpec::writing(
 );
 
 /// `schema.registry.subject`: the subject itself.
-pub const SUBJECT: OptionSpec = OptionSpec::writing(
+pub const SUBJECT: OptionSpec = OptionSpec::both(
     "schema.registry.subject",
     Takes::Text,
     Preset::None("by `schema.registry.name-strategy`"),
-    "the subject itself",
+    "the subject itself; `:.eu:orders-value` is one in the context `.eu`",
 );
 
 /// `schema.registry.auto-register`: whether a missing schema is registered.
@@ -63,7 +73,7 @@ pub const REGISTER: OptionSpec = OptionSpec::writing(
 );
 
 /// The options of a format that can have its schemas in a registry.
-pub const OPTIONS: &[&OptionSpec] = &[&URL, &USERNAME, &PASSWORD, &STRATEGY, &SUBJECT, &REGISTER];
+pub const OPTIONS: &[&OptionSpec] = &[&URL, &USERNAME, &PASSWORD, &CA_CERTIFICATE, &STRATEGY, &SUBJECT, &REGISTER];
 
 /// Timeout and retries of a request. The worker blocks meanwhile.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -87,23 +97,24 @@ const REFERENCES_MAX: usize = 200;
 pub fn named(options: &Options, prefix: &str) -> Result<Option<Registry>> {
     let Some(text) = options.text(URL.under(prefix)) else { return Ok(None) };
     let wrong = |reason: String| options.wrong(URL.under(prefix), reason);
-    let url = Url::parse(text).map_err(|error| wrong(format!("it is not a URL: {error}")))?;
-    if !matches!(url.scheme(), "http" | "https") {
-        return Err(wrong("it is not one of http or https".into()));
-    }
-    if !url.username().is_empty() || url.password().is_some() {
-        let error = options.wrong(URL.under(prefix), "a password in a URL is visible to everyone");
-        return Err(error.help("use 'schema.registry.username' and 'schema.registry.password'"));
-    }
+    let parse = |text: &str| {
+        let url = Url::parse(text.trim()).map_err(|error| wrong(format!("it is not a URL: {error}")))?;
+        if !matches!(url.scheme(), "http" | "https") {
+            return Err(wrong("it is not one of http or https".into()));
+        }
+        if !url.username().is_empty() || url.password().is_some() {
+            let error = wrong("a password in a URL is visible to everyone".into());
+            return Err(error.help("use 'schema.registry.username' and 'schema.registry.password'"));
+        }
+        Ok(url)
+    };
+    let nodes = text.split(',').map(parse).collect::<Result<Vec<_>>>()?;
     let naming = match options.choice(STRATEGY.under(prefix))? {
         "RecordName" => SubjectNameStrategy::RecordName,
         "TopicRecordName" => SubjectNameStrategy::TopicRecordName,
         _ => SubjectNameStrategy::TopicName,
     };
-    // the text as written: references in it are resolved when the password is needed
-    let own = PASSWORD.under(prefix);
-    let written = options.all().find(|(name, _)| *name == own.name).map(|(_, option)| option.text.clone());
-    let password = options.text(own.clone()).and(written).map(Secret::new);
+    let password = options.secret(PASSWORD.under(prefix));
     let username = match (options.text(USERNAME.under(prefix)), &password) {
         (None, Some(_)) => {
             let error = options.wrong(PASSWORD.under(prefix), "a password is given without a username");
@@ -112,12 +123,15 @@ pub fn named(options: &Options, prefix: &str) -> Result<Option<Registry>> {
         (username, _) => username.map(str::to_owned),
     };
     let client = Client {
-        base: text.trim_end_matches('/').to_owned(),
+        nodes,
+        preferred: AtomicUsize::new(0),
+        authorities: Authorities::read(options, CA_CERTIFICATE.under(prefix)),
         username,
         password,
         registers: options.flag(REGISTER.under(prefix))?,
         schemas: Mutex::default(),
         missing: Mutex::default(),
+        guids: Mutex::default(),
         ids: Mutex::default(),
         clock: SystemClock::default(),
     };
@@ -127,15 +141,28 @@ pub fn named(options: &Options, prefix: &str) -> Result<Option<Registry>> {
 
 /// A registry client with a cache.
 struct Client {
-    base: String,
+    /// The addresses of its nodes, and the index of the one that answered last.
+    nodes: Vec<Url>,
+    preferred: AtomicUsize,
+    authorities: Authorities,
     username: Option<String>,
     password: Option<Secret>,
     /// True if missing schemas are registered.
     registers: bool,
-    schemas: Mutex<HashMap<u32, Arc<RegisteredSchema>>>,
-    missing: Mutex<HashMap<u32, Missing>>,
+    schemas: Mutex<HashMap<Name, Arc<RegisteredSchema>>>,
+    missing: Mutex<HashMap<Name, Missing>>,
+    /// The GUIDs that were found. They get ids from the largest downwards, which no registry uses: its ids are signed.
+    guids: Mutex<Vec<Guid>>,
     ids: Mutex<HashMap<(String, String), u32>>,
     clock: SystemClock,
+}
+
+/// The name by which a schema is requested.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Name {
+    /// An id, and the subject that says in which context it counts.
+    Id(u32, Option<String>),
+    Guid(Guid),
 }
 
 /// A schema that is unknown or cannot be used.
@@ -157,7 +184,7 @@ impl Missing {
 #[derive(Clone, Copy, Default)]
 struct Request<'a> {
     path: &'a [&'a str],
-    query: Option<&'a str>,
+    query: Option<(&'a str, &'a str)>,
     body: Option<&'a Value>,
 }
 
@@ -168,6 +195,11 @@ enum Response {
     Refused(StatusCode, i64, String),
 }
 
+/// The context that `subject` is qualified with, such as `:.eu:`; empty if there is none.
+fn context_of(subject: &str) -> &str {
+    subject.strip_prefix(":.").and_then(|rest| rest.find(':')).map_or("", |end| &subject[..end + ":.:".len()])
+}
+
 fn locked<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -175,15 +207,18 @@ fn locked<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Client {
     /// Sends a request, and repeats it if there is no response.
     fn request(&self, call: Request<'_>) -> Result<Response> {
-        let response = RETRY.run(&self.clock, || self.send(call));
-        response.map_err(|error| error.within(format!("schema registry {}", self.base)))
+        let response = RETRY.run(&self.clock, || self.send_to_any(call));
+        response.map_err(|error| {
+            let nodes: Vec<&str> = self.nodes.iter().map(|node| node.as_str().trim_end_matches('/')).collect();
+            error.within(format!("schema registry {}", nodes.join(", ")))
+        })
     }
 
     /// Retries "not found" until `timeout`, because another node of the registry may have the item already.
-    fn request_until_found(&self, call: Request<'_>, timeout: Duration) -> Result<Response> {
+    fn until_found(&self, timeout: Duration, request: impl Fn() -> Result<Response>) -> Result<Response> {
         let start = self.clock.monotonic();
         loop {
-            match self.request(call)? {
+            match request()? {
                 Response::Refused(StatusCode::NOT_FOUND, ..) if self.clock.monotonic() - start < timeout => {
                     self.clock.sleep(NEW_PAUSE);
                 }
@@ -192,16 +227,33 @@ impl Client {
         }
     }
 
-    fn send(&self, call: Request<'_>) -> std::result::Result<Response, Failure> {
+    /// Sends a request to each node in turn, until one answers.
+    fn send_to_any(&self, call: Request<'_>) -> std::result::Result<Response, Failure> {
+        let mut node = self.preferred.load(Ordering::Relaxed);
+        let mut response = self.send(&self.nodes[node], call);
+        for _ in 1..self.nodes.len() {
+            if matches!(response, Err(Failure::Transient(..))) {
+                node = (node + 1) % self.nodes.len();
+                response = self.send(&self.nodes[node], call);
+            }
+        }
+        self.preferred.store(node, Ordering::Relaxed);
+        response
+    }
+
+    fn send(&self, node: &Url, call: Request<'_>) -> std::result::Result<Response, Failure> {
         let Request { path, query, body } = call;
-        let mut url = Url::parse(&self.base).map_err(|error| Error::internal(error.to_string()))?;
+        let mut url = node.clone();
         url.path_segments_mut().map_err(|()| Error::internal("a registry without a path"))?.pop_if_empty().extend(path);
-        url.set_query(query);
+        url.set_query(None);
+        if let Some((name, value)) = query {
+            url.query_pairs_mut().append_pair(name, value);
+        }
         let password = self.password.as_ref().map(Secret::reveal).transpose()?;
         // the runtime lives as long as the call: calls are rare, and threads come and go
         let runtime = local_runtime()?;
         runtime.block_on(async {
-            let client = reqwest::Client::builder().timeout(REQUEST_TIMEOUT).build()?;
+            let client = self.authorities.client()?.timeout(REQUEST_TIMEOUT).build()?;
             let method = if body.is_some() { Method::POST } else { Method::GET };
             let mut request = client
                 .request(method, url)
@@ -213,7 +265,7 @@ impl Client {
                 request =
                     request.header("content-type", "application/vnd.schemaregistry.v1+json").body(body.to_string());
             }
-            let mut response = request.send().await?;
+            let mut response = request.send().await.map_err(|error| self.authorities.failure(error))?;
             let (status, mut bytes) = (response.status(), Vec::new());
             while let Some(more) = response.chunk().await? {
                 bytes.extend_from_slice(&more);
@@ -227,6 +279,12 @@ impl Client {
                     let error = Error::invalid("the server is not a schema registry: its response is not JSON");
                     error.help("look at 'schema.registry.url'").into()
                 }),
+                // a subject that is only a guess may be forbidden where the id is not
+                StatusCode::FORBIDDEN
+                    if query.is_some_and(|(name, subject)| name == "subject" && context_of(subject).is_empty()) =>
+                {
+                    Ok(Response::Refused(status, 0, String::new()))
+                }
                 StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
                     let error = Error::invalid(format!("the service denies access: {status}"));
                     Err(error.help("look at 'schema.registry.username' and 'schema.registry.password'").into())
@@ -243,10 +301,24 @@ impl Client {
         })
     }
 
-    /// Fetches schema `id` with all schemas to which it refers; none if it is unknown.
-    fn fetch(&self, id: u32, timeout: Duration) -> Result<Option<RegisteredSchema>> {
-        let path: &[&str] = &["schemas", "ids", &id.to_string()];
-        let response = match self.request_until_found(Request { path, ..Request::default() }, timeout)? {
+    /// Requests the schema called `name`.
+    fn request_schema(&self, name: &Name) -> Result<Response> {
+        let get = |path: &[&str], query| self.request(Request { path, query, body: None });
+        let (id, subject) = match name {
+            Name::Guid(guid) => return get(&["schemas", "guids", &guid.to_string()], None),
+            Name::Id(id, subject) => (id.to_string(), subject.as_deref()),
+        };
+        let path = ["schemas", "ids", &id];
+        match get(&path, subject.map(|subject| ("subject", subject)))? {
+            // the producer may name subjects in another way, and some registries then refuse the id
+            Response::Refused(..) if subject.is_some_and(|subject| context_of(subject).is_empty()) => get(&path, None),
+            response => Ok(response),
+        }
+    }
+
+    /// Fetches a schema with all schemas to which it refers; none if it is unknown.
+    fn fetch(&self, name: &Name, timeout: Duration) -> Result<Option<RegisteredSchema>> {
+        let response = match self.until_found(timeout, || self.request_schema(name))? {
             Response::Found(response) => response,
             Response::Refused(StatusCode::NOT_FOUND, ..) => return Ok(None),
             Response::Refused(status, code, words) => {
@@ -258,18 +330,29 @@ impl Client {
         let language = match response["schemaType"].as_str() {
             None | Some("AVRO") => Language::Avro,
             Some("PROTOBUF") => Language::Protobuf,
+            Some("JSON") => Language::Json,
             Some(_) => Language::Other,
         };
         let text =
             response["schema"].as_str().ok_or_else(|| Error::data("the registry's response has no schema text"))?;
-        Ok(Some(RegisteredSchema { language, text: text.to_owned(), references: self.references(&response, timeout)? }))
+        let context = match name {
+            Name::Id(_, Some(subject)) if !context_of(subject).is_empty() => context_of(subject),
+            _ => context_of(response["subject"].as_str().unwrap_or_default()),
+        };
+        let references = self.references(&response, context, timeout)?;
+        Ok(Some(RegisteredSchema { language, text: text.to_owned(), references }))
     }
 
-    /// Fetches the schemas to which `schema` refers, as pairs of name and text. `schema` is a response of the registry.
-    fn references(&self, schema: &Value, timeout: Duration) -> Result<Vec<(String, String)>> {
+    /// Fetches the schemas to which `schema` refers, as pairs of name and text. `schema` is a response of the registry. A
+    /// subject that names no context is in that of the schema that refers to it, which for `schema` is `context`.
+    fn references(&self, schema: &Value, context: &str, timeout: Duration) -> Result<Vec<(String, String)>> {
         let mut found: Vec<(String, String)> = Vec::new();
-        let mut open: Vec<Value> = schema["references"].as_array().cloned().unwrap_or_default();
-        while let Some(reference) = open.pop() {
+        let listed = |schema: &Value, context: &str| -> Vec<(Value, String)> {
+            let references = schema["references"].as_array().into_iter().flatten();
+            references.map(|reference| (reference.clone(), context.to_owned())).collect()
+        };
+        let mut open = listed(schema, context);
+        while let Some((reference, context)) = open.pop() {
             let name = reference["name"].as_str().unwrap_or_default().to_owned();
             if found.iter().any(|(known, _)| *known == name) {
                 continue;
@@ -277,14 +360,15 @@ impl Client {
             if found.len() == REFERENCES_MAX {
                 return Err(Error::data(format!("the schema refers to more than {REFERENCES_MAX} other schemas")));
             }
-            let (subject, version) =
-                (reference["subject"].as_str().unwrap_or_default(), reference["version"].to_string());
+            let subject = reference["subject"].as_str().unwrap_or_default();
+            let subject = if context_of(subject).is_empty() { context + subject } else { subject.to_owned() };
+            let version = reference["version"].to_string();
             // a deleted schema is kept for those that refer to it
-            let path = &["subjects", subject, "versions", &version];
-            let call = Request { path, query: Some("deleted=true"), body: None };
-            let text = match self.request_until_found(call, timeout)? {
+            let path = &["subjects", &subject, "versions", &version];
+            let call = Request { path, query: Some(("deleted", "true")), body: None };
+            let text = match self.until_found(timeout, || self.request(call))? {
                 Response::Found(response) => {
-                    open.extend(response["references"].as_array().cloned().unwrap_or_default());
+                    open.extend(listed(&response, context_of(&subject)));
                     response["schema"].as_str().map(str::to_owned)
                 }
                 Response::Refused(..) => None,
@@ -296,18 +380,23 @@ impl Client {
         }
         Ok(found)
     }
-}
 
-impl SchemaRegistry for Client {
-    fn schema(&self, id: u32) -> Result<Option<Arc<RegisteredSchema>>> {
-        if let Some(found) = locked(&self.schemas).get(&id) {
+    /// The name of the schema with `id`, which may be that of a GUID.
+    fn name_of(&self, id: u32, subject: Option<&str>) -> Name {
+        let guid = locked(&self.guids).get((u32::MAX - id) as usize).copied();
+        guid.map_or_else(|| Name::Id(id, subject.map(str::to_owned)), Name::Guid)
+    }
+
+    /// Returns a schema from the cache, or fetches it.
+    fn find(&self, name: Name) -> Result<Option<Arc<RegisteredSchema>>> {
+        if let Some(found) = locked(&self.schemas).get(&name) {
             return Ok(Some(Arc::clone(found)));
         }
         let now = self.clock.monotonic();
         let is_recent = |missing: &Missing| now.saturating_sub(missing.since) < MISSING_WAIT;
         let timeout = {
             let missing = locked(&self.missing);
-            match missing.get(&id) {
+            match missing.get(&name) {
                 Some(missing) if is_recent(missing) => return missing.result(),
                 // the full timeout has passed for this id before
                 Some(_) => Duration::ZERO,
@@ -316,11 +405,11 @@ impl SchemaRegistry for Client {
                 None => NEW_SCHEMA_TIMEOUT,
             }
         };
-        let fault = match self.fetch(id, timeout) {
+        let fault = match self.fetch(&name, timeout) {
             Ok(Some(found)) => {
                 let found = Arc::new(found);
-                locked(&self.missing).remove(&id);
-                locked(&self.schemas).insert(id, Arc::clone(&found));
+                locked(&self.missing).remove(&name);
+                locked(&self.schemas).insert(name, Arc::clone(&found));
                 return Ok(Some(found));
             }
             Ok(None) => None,
@@ -333,8 +422,30 @@ impl SchemaRegistry for Client {
         }
         let last = Missing { since: self.clock.monotonic(), fault };
         let result = last.result();
-        missing.insert(id, last);
+        missing.insert(name, last);
         result
+    }
+}
+
+impl SchemaRegistry for Client {
+    fn schema(&self, id: u32) -> Result<Option<Arc<RegisteredSchema>>> {
+        self.find(self.name_of(id, None))
+    }
+
+    fn schema_of_subject(&self, id: u32, subject: &str) -> Result<Option<Arc<RegisteredSchema>>> {
+        self.find(self.name_of(id, Some(subject)))
+    }
+
+    fn id_of_guid(&self, guid: Guid) -> Result<Option<u32>> {
+        if self.find(Name::Guid(guid))?.is_none() {
+            return Ok(None);
+        }
+        let mut guids = locked(&self.guids);
+        let index = guids.iter().position(|known| *known == guid).unwrap_or_else(|| {
+            guids.push(guid);
+            guids.len() - 1
+        });
+        Ok(Some(u32::MAX - index as u32))
     }
 
     fn id_of(&self, subject: &str, schema: &RegisteredSchema) -> Result<u32> {
@@ -343,12 +454,14 @@ impl SchemaRegistry for Client {
             return Ok(*id);
         }
         let mut body = json!({ "schema": schema.text });
-        if schema.language == Language::Protobuf {
-            body["schemaType"] = "PROTOBUF".into();
+        match schema.language {
+            Language::Protobuf => body["schemaType"] = "PROTOBUF".into(),
+            Language::Json => body["schemaType"] = "JSON".into(),
+            Language::Avro | Language::Other => {}
         }
         let path: &[&str] = if self.registers { &["subjects", subject, "versions"] } else { &["subjects", subject] };
         let call = Request { path, query: None, body: Some(&body) };
-        let id = match self.request_until_found(call, NEW_SCHEMA_TIMEOUT)? {
+        let id = match self.until_found(NEW_SCHEMA_TIMEOUT, || self.request(call))? {
             Response::Found(response) => response["id"].as_u64().and_then(|id| u32::try_from(id).ok()),
             Response::Refused(StatusCode::NOT_FOUND, code, _) if !self.registers => {
                 let what = if code == 40401 {

@@ -3,3 +3,5 @@
 pub mod delta;
 pub mod file;
 mod storage;
+
+pub use storage::aws::aws_credentials;

@@ -5,29 +5,37 @@
 //! ```
 //! Reading: `op` is `c` (inserted), `r` (read in a snapshot), `u` (replaced) or `d` (deleted). A truncated table, `t`, is a bad record,
 //! because it does not say which rows were in the table. Other fields that Debezium adds are ignored, and so is the envelope
-//! `{"schema": …, "payload": …}` of Kafka Connect, which a record may have or not; only the encodings of numbers are taken from its schema:
-//! the unit of a time, the scale of a DECIMAL. Rows are read as in [`json`]. A record without a value is no change.
+//! `{"schema": …, "payload": …}` of Kafka Connect, which a record may have or not; only the encodings of values are taken from its schema,
+//! or from the one in a registry: the unit of a time, the scale of a DECIMAL. Rows are read as in [`json`]. A record without a value is no
+//! change.
 //!
 //! A retraction must equal the row that was added, so `before` must be a whole row. If the table has a PRIMARY KEY the key's columns are
 //! enough, and `before` may be missing when a row is replaced: the newest row of a key counts.
 //!
+//! This file decodes and encodes JSON. What an event means is in the folder, which [`debezium_avro`](crate::debezium_avro) shares.
+//!
 //! Writing: `op` is `c` or `d`, or `u` for a row that replaces the one with its PRIMARY KEY.
 
+pub(crate) mod connect;
+pub(crate) mod events;
 pub mod metadata;
+mod placeholders;
+mod whole_rows;
 
-use crate::declared::{same_name, with_names};
+use crate::declared::with_names;
 use crate::json::by_name::{Values, ValuesByName};
-use crate::json::columns::{ColumnReader, Encoding, Mismatch, earlier};
+use crate::json::columns::ColumnReader;
 use crate::json::scan::{Scanner, unquoted};
 use crate::json::{self, JsonEncoder, Texts, explain, one_object};
-use crate::{BadRecord, Decode, Encode, warn_once};
-use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, StringArray, StructArray};
+use crate::schemas::{Language, Registry, SchemaCache, split_schema_id};
+use crate::{BadRecord, Decode, Encode};
+use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, StringArray, StructArray, new_empty_array};
 use arrow::compute::concat;
-use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef, TimeUnit};
-use highwater_core::batch::Batch;
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use connect::Node;
+use events::{ChangeBuilder, Events, SIDES, envelope, nullable_fields, used_sides};
+use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, Result};
-use serde_json::Value;
-use std::ops::Range;
 use std::sync::Arc;
 
 /// Settings of the format.
@@ -37,198 +45,173 @@ pub struct Settings {
     pub json: json::Settings,
     /// The columns of the PRIMARY KEY; empty if the table has none.
     pub key: Vec<usize>,
+    /// True if `before` is known to be a whole row, so that it is not checked.
+    pub whole_rows: bool,
 }
-
-/// Advice for retractions that do not have the whole row.
-const WHOLE_ROWS: &str = "let the database write whole rows (REPLICA IDENTITY FULL), or declare a PRIMARY KEY";
 
 /// The fields of a record, or of its envelope, that are read.
 const PARTS: [&str; 6] = ["before", "after", "op", "source", "payload", "schema"];
 
 /// Decodes records into [changes](crate::change).
 pub struct DebeziumDecoder {
-    /// Readers of `before` and `after`.
-    sides: [ColumnReader; 2],
-    /// True if the table has a PRIMARY KEY; then `before` needs only the key's columns.
-    keyed: bool,
-    /// True if the table has only one column: then one value is a whole row.
-    single: bool,
-    schema: SchemaRef,
+    events: EventReader,
+    changes: ChangeBuilder,
 }
 
-/// One record: the JSON of `before` and `after`, each only if its `op` uses it, and the schema in its envelope.
-#[derive(Clone, Copy, Default)]
-struct Change<'a> {
+/// Decodes records into [`Events`].
+struct EventReader {
+    /// Reads rows with the columns that are read.
+    row: ColumnReader,
+    /// Reads rows with all columns of the table; None if `row` does.
+    whole_row: Option<ColumnReader>,
+    keyed: bool,
+    /// True if a `before` with one value is refused. In a table of one column that is a whole row.
+    refuses_single_values: bool,
+    registry: Option<Registry>,
+    /// The texts of the registry's schemas.
+    schemas: SchemaCache<Arc<str>>,
+}
+
+/// One record: the JSON of `before` and `after`, each only if its `op` uses it, and its schema.
+#[derive(Default)]
+struct Event<'a> {
     sides: [Option<&'a str>; 2],
-    schema: Option<&'a str>,
+    embedded_schema: Option<&'a str>,
+    registered_schema: Option<Arc<str>>,
 }
 
 impl DebeziumDecoder {
     /// Makes a decoder for the columns `columns` of `schema`.
     pub fn new(schema: &SchemaRef, columns: &[usize], settings: &Settings) -> Result<Self> {
-        let (keyed, row_columns) = (!settings.key.is_empty(), schema.fields().len());
-        let reader = |side: FieldRef| {
-            ColumnReader::new(&side)
-                .map(|reader| reader.with_flink(settings.json.flink))
-                .map_err(|mismatch| Error::invalid(format!("format 'debezium-json': {mismatch}")))
+        let reader = |row: &Schema| {
+            let reader = ColumnReader::new(&Arc::new(Field::new("row", DataType::Struct(nullable_fields(row)), true)));
+            let reader = reader.map_err(|mismatch| Error::invalid(format!("format 'debezium-json': {mismatch}")));
+            reader.map(|reader| reader.with_flink(settings.json.flink))
         };
-        let [before, after] = sides(schema, columns, &settings.key)?;
-        let sides = [reader(before)?, reader(after)?];
-        let schema = Schema::new(sides.iter().map(|side| Arc::clone(&side.field)).collect::<Fields>());
-        Ok(DebeziumDecoder { schema: Arc::new(schema), sides, keyed, single: row_columns == 1 })
+        let keyed = !settings.key.is_empty();
+        let events = EventReader {
+            row: reader(&schema.project(columns).map_err(from_arrow)?)?,
+            whole_row: reader(schema).ok().filter(|_| columns.len() < schema.fields().len()),
+            keyed,
+            refuses_single_values: !keyed && !settings.whole_rows && schema.fields().len() > 1,
+            registry: settings.json.registry.clone(),
+            schemas: SchemaCache::default(),
+        };
+        Ok(DebeziumDecoder {
+            events,
+            changes: ChangeBuilder::new(schema, columns, &settings.key, settings.whole_rows)?,
+        })
+    }
+}
+
+impl Decode for DebeziumDecoder {
+    fn prepare(&mut self, records: &BinaryArray) -> Result<()> {
+        let Some(registry) = &self.events.registry else { return Ok(()) };
+        self.events.schemas.fetch(records, registry, Language::Json, |_, found| Ok(found.text.as_str().into()))
     }
 
-    /// Splits `record` into the parts of a change. `row` of `outer` gets its [`PARTS`], and `row` of `inner` those of its payload.
-    fn change<'a>(
+    fn decode(&mut self, records: &BinaryArray) -> Result<Batch, BadRecord> {
+        self.changes.decode(records, |records, is_whole| self.events.read(records, is_whole))
+    }
+}
+
+impl EventReader {
+    fn read(&mut self, records: &BinaryArray, is_whole: bool) -> Result<Events, BadRecord> {
+        let mut events = Vec::with_capacity(records.len());
+        let mut parts = [&PARTS[..], &PARTS[..4]].map(|parts| ValuesByName::new(parts.iter().copied(), records.len()));
+        let texts = Texts::new(records, &(0..records.len()));
+        for index in 0..records.len() {
+            let event = if records.is_null(index) {
+                // a tombstone, which follows a deletion so that the topic can drop the key
+                Ok(Event::default())
+            } else if self.registry.is_some() {
+                self.parse_framed(records.value(index), index, &mut parts)
+            } else {
+                texts.get(index).and_then(|record| self.parse(record, index, &mut parts))
+            };
+            events.push(event.map_err(|reason| BadRecord { index, reason })?);
+        }
+        let read = read_rows(&self.row, &events, false)?;
+        let whole = match &self.whole_row {
+            _ if !is_whole => None,
+            // a column that is not read makes no record bad
+            Some(reader) => read_rows(reader, &events, true).ok(),
+            None => Some(read.clone()),
+        };
+        Ok(Events { read, whole })
+    }
+
+    /// As [`EventReader::parse`], for a record that begins with a schema id.
+    fn parse_framed<'a>(
+        &mut self,
+        record: &'a [u8],
+        row: usize,
+        parts: &mut [ValuesByName<'a, '_>; 2],
+    ) -> Result<Event<'a>, String> {
+        let (id, text) = split_schema_id(record)?;
+        let registered_schema = Some(Arc::clone(self.schemas.get(id)?));
+        let text = str::from_utf8(text).map_err(|_| "it is not UTF-8 behind its schema id")?;
+        Ok(Event { registered_schema, ..self.parse(text, row, parts)? })
+    }
+
+    /// Splits `record` into the parts of an event. `row` of `outer` gets its [`PARTS`], and `row` of `inner` those of its payload.
+    fn parse<'a>(
         &self,
         record: &'a str,
         row: usize,
         [outer, inner]: &mut [ValuesByName<'a, '_>; 2],
-    ) -> Result<Change<'a>, String> {
+    ) -> Result<Event<'a>, String> {
         one_object(record, |object| outer.take_object(row, object))?;
-        let schema = outer.values[5][row];
+        let embedded_schema = outer.values[5][row];
         let found = match outer.values[4][row].filter(|payload| payload.starts_with('{')) {
             Some(payload) => inner.take_object(row, &mut Scanner::new(payload)).map(|()| inner)?,
             None => outer,
         };
         let [before, after, op, source] = [0, 1, 2, 3].map(|part| found.values[part][row]);
         let op = op.filter(|op| op.starts_with('"')).map(unquoted).transpose()?;
-        let keeps = row_changes(op.as_deref(), (before.is_some(), after.is_some()), self.keyed)?;
-        if let Some(before) = before.filter(|_| keeps.0 && !self.keyed && !self.single) {
-            check_whole(before, source.unwrap_or_default())?;
+        let [retracts, adds] = used_sides(op.as_deref(), [before.is_some(), after.is_some()], self.keyed)?;
+        if let Some(before) = before.filter(|_| retracts && self.refuses_single_values) {
+            refuse_single_value(before, source.unwrap_or_default())?;
         }
-        Ok(Change { sides: [before.filter(|_| keeps.0), after.filter(|_| keeps.1)], schema })
-    }
-
-    /// Reads one side of `changes`, whose envelopes must have the same schema.
-    fn rows(&self, side: usize, changes: &[Change]) -> Result<ArrayRef, Mismatch> {
-        let values: Values = changes.iter().map(|change| change.sides[side]).collect();
-        let mut part = self.sides[side].clone();
-        if let Some(schema) = changes.first().and_then(|change| change.schema) {
-            follow(&mut part, schema);
-        }
-        part.column(&values, false).map_err(|mut mismatch| {
-            mismatch.path.insert(0, part.name);
-            mismatch
-        })
-    }
-
-    fn read(&self, records: &BinaryArray, range: Range<usize>) -> Result<Batch, BadRecord> {
-        let (mut changes, mut bad) = (Vec::with_capacity(range.len()), None);
-        let mut parts = [&PARTS[..], &PARTS[..4]].map(|parts| ValuesByName::new(parts.iter().copied(), range.len()));
-        let texts = Texts::new(records, &range);
-        for (row, index) in range.clone().enumerate() {
-            let change = match records.is_valid(index) {
-                true => texts.get(index).and_then(|record| self.change(record, row, &mut parts)),
-                // a tombstone, which follows a deletion so that the topic can drop the key
-                false => Ok(Change::default()),
-            };
-            match change {
-                Ok(change) => changes.push(change),
-                Err(reason) => {
-                    bad = Some(BadRecord { index, reason });
-                    break;
-                }
-            }
-        }
-        let mut columns = Vec::with_capacity(2);
-        let mut first = None;
-        for side in 0..2 {
-            let (mut made, mut start) = (Vec::new(), 0);
-            for run in changes.chunk_by(|a, b| a.schema == b.schema) {
-                match self.rows(side, run) {
-                    Ok(rows) => made.push(rows),
-                    Err(mismatch) => first = earlier(first, Mismatch { row: start + mismatch.row, ..mismatch }),
-                }
-                start += run.len();
-            }
-            let made: Vec<&dyn Array> = made.iter().map(AsRef::as_ref).collect();
-            columns.extend(concat(&made));
-        }
-        match (first, bad) {
-            (Some(mismatch), _) => Err(BadRecord { index: range.start + mismatch.row, reason: explain(&mismatch) }),
-            (None, Some(bad)) => Err(bad),
-            (None, None) => {
-                Ok(Batch::try_new(Arc::clone(&self.schema), columns).expect("the columns were made for this schema"))
-            }
-        }
+        let sides = [before.filter(|_| retracts), after.filter(|_| adds)];
+        Ok(Event { sides, embedded_schema, registered_schema: None })
     }
 }
 
-impl Decode for DebeziumDecoder {
-    fn decode(&mut self, records: &BinaryArray) -> Result<Batch, BadRecord> {
-        crate::in_batches(&Arc::clone(&self.schema), records.len(), |range| self.read(records, range))
+/// Reads the rows `before` and `after` of `events` with `reader`. A value that does not fit is NULL if `lenient`.
+fn read_rows(reader: &ColumnReader, events: &[Event], lenient: bool) -> Result<[StructArray; 2], BadRecord> {
+    let mut sides = [Vec::new(), Vec::new()];
+    let mut start = 0;
+    for run in
+        events.chunk_by(|a, b| (a.embedded_schema, &a.registered_schema) == (b.embedded_schema, &b.registered_schema))
+    {
+        let mut reader = reader.clone();
+        let schema = run[0].embedded_schema.or(run[0].registered_schema.as_deref());
+        let schema = schema.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+        if let Some(row) = Node::new(&schema).row() {
+            row.configure(&mut reader);
+        }
+        for (side, rows) in sides.iter_mut().enumerate() {
+            let values: Values = run.iter().map(|event| event.sides[side]).collect();
+            rows.push(reader.column(&values, lenient).map_err(|mut mismatch| {
+                mismatch.path.insert(0, SIDES[side].into());
+                BadRecord { index: start + mismatch.row, reason: explain(&mismatch) }
+            })?);
+        }
+        start += run.len();
     }
-}
-
-/// Sets the encodings in `row` to those that the envelope's schema names: a time has the precision of its column in the database.
-fn follow(row: &mut ColumnReader, schema: &str) {
-    let Ok(schema) = serde_json::from_str::<Value>(schema) else { return };
-    let named = |fields: &Value, name: &str| -> Option<Value> {
-        let fields = fields["fields"].as_array()?;
-        let called = |field: &&Value| field["field"].as_str().is_some_and(|own| same_name(own, name));
-        fields.iter().find(called).cloned()
+    let join = |runs: &[ArrayRef]| match runs {
+        [] => Ok(new_empty_array(reader.field.data_type())),
+        runs => concat(&runs.iter().map(AsRef::as_ref).collect::<Vec<_>>())
+            .map_err(|error| BadRecord { index: 0, reason: crate::reason(&error) }),
     };
-    let Some(fields) = named(&schema, &row.name) else { return };
-    for column in row.fields_mut() {
-        let Some(field) = named(&fields, &column.name) else { continue };
-        let scale = || field["parameters"]["scale"].as_str().and_then(|scale| scale.parse().ok());
-        column.encoding = match field["name"].as_str().unwrap_or_default() {
-            "io.debezium.time.Timestamp" | "io.debezium.time.Time" => Encoding::Unit(TimeUnit::Millisecond),
-            "org.apache.kafka.connect.data.Timestamp" | "org.apache.kafka.connect.data.Time" => {
-                Encoding::Unit(TimeUnit::Millisecond)
-            }
-            "io.debezium.time.MicroTimestamp" | "io.debezium.time.MicroTime" => Encoding::Unit(TimeUnit::Microsecond),
-            "io.debezium.time.NanoTimestamp" | "io.debezium.time.NanoTime" => Encoding::Unit(TimeUnit::Nanosecond),
-            "org.apache.kafka.connect.data.Decimal" => scale().map_or(column.encoding, Encoding::Unscaled),
-            _ => column.encoding,
-        };
-    }
+    Ok([join(&sides[0])?.as_struct().clone(), join(&sides[1])?.as_struct().clone()])
 }
 
-/// The columns `before` and `after` of changes: rows with the columns `columns` of `schema`, whose PRIMARY KEY is `key`.
-pub(crate) fn sides(schema: &SchemaRef, columns: &[usize], key: &[usize]) -> Result<[FieldRef; 2]> {
-    let row = schema.project(columns).map_err(|error| Error::internal(crate::reason(&error)))?;
-    let side = |name, retracted: bool| {
-        let fields = columns.iter().zip(row.fields()).map(|(column, field)| {
-            let nullable = match key.contains(column) {
-                true => false,
-                // for a retraction the key is enough
-                false => field.is_nullable() || (!key.is_empty() && retracted),
-            };
-            field.as_ref().clone().with_nullable(nullable)
-        });
-        Arc::new(Field::new(name, DataType::Struct(fields.collect()), true))
-    };
-    Ok([side("before", true), side("after", false)])
-}
-
-/// The fields of a written record, for rows with the fields `row`.
-pub(crate) fn parts(row: &Fields) -> Fields {
-    let side = |name| Field::new(name, DataType::Struct(row.clone()), true);
-    Fields::from(vec![side("before"), side("after"), Field::new("op", DataType::Utf8, true)])
-}
-
-/// Returns whether a change with this `op` retracts its row `before`, and whether it adds its row `after`. `given` indicates which of the
-/// two the record has. If the table is `keyed`, `u` needs no `before`: the new row replaces the one with its key.
-pub(crate) fn row_changes(op: Option<&str>, given: (bool, bool), keyed: bool) -> Result<(bool, bool), String> {
-    let lacks = |side: &str| Err(format!("a change with op \"{}\" has no \"{side}\"", op.unwrap_or_default()));
-    match (op, given) {
-        (Some("c" | "r"), (_, true)) => Ok((false, true)),
-        (Some("u"), (true, true)) => Ok((true, true)),
-        (Some("u"), (false, true)) if keyed => Ok((false, true)),
-        (Some("d"), (true, _)) => Ok((true, false)),
-        (Some("c" | "r" | "u"), (_, false)) => lacks("after"),
-        (Some("u" | "d"), (false, _)) => lacks("before").map_err(|text| format!("{text}: {WHOLE_ROWS}")),
-        (Some("t"), _) => Err("the table was truncated (op \"t\"), which does not say which rows were in it".into()),
-        (Some(other), _) => Err(format!("unknown op \"{}\"", other.chars().take(20).collect::<String>())),
-        (None, _) => Err("it has no \"op\": not a change as Debezium writes it".into()),
-    }
-}
-
-/// Refuses `before` if it has only the key of a retracted row, as PostgreSQL writes it by default.
-fn check_whole(before: &str, source: &str) -> Result<(), String> {
-    let (mut fields, mut values) = (0, 0);
+/// Refuses `before` if it has only a key of one column, as PostgreSQL writes it by default. Unlike other keys, this shows in one record.
+fn refuse_single_value(before: &str, source: &str) -> Result<(), String> {
+    let mut fields = 0;
+    let mut values = 0;
     if before.starts_with('{') {
         Scanner::new(before).object(|_, value| {
             fields += 1;
@@ -236,15 +219,10 @@ fn check_whole(before: &str, source: &str) -> Result<(), String> {
             Ok(())
         })?;
     }
-    if values != 1 {
-        return Ok(());
+    if values == 1 && (fields == 1 || source.contains("\"postgresql\"")) {
+        let advice = whole_rows::ADVICE;
+        return Err(format!("\"before\" has only one value, which is most likely the key of its row: {advice}"));
     }
-    let wrong = format!("\"before\" has only one value, which is most likely the key of its row: {WHOLE_ROWS}");
-    if fields == 1 || source.contains("\"postgresql\"") {
-        return Err(wrong);
-    }
-    // it may be a row whose other columns are NULL
-    warn_once(wrong);
     Ok(())
 }
 
@@ -266,9 +244,7 @@ pub struct DebeziumEncoder {
 impl DebeziumEncoder {
     /// Makes an encoder for changes of rows with the columns of `row`.
     pub fn new(row: &SchemaRef, settings: &Settings) -> Result<Self> {
-        let row = with_names(row);
-        let nullable = row.fields().iter().map(|field| field.as_ref().clone().with_nullable(true));
-        let inner = JsonEncoder::new(&Arc::new(Schema::new(parts(&nullable.collect()))), &settings.json)?;
+        let inner = JsonEncoder::new(&envelope(&with_names(row)), &settings.json)?;
         Ok(DebeziumEncoder { inner: Box::new(inner) })
     }
 
@@ -302,6 +278,7 @@ mod tests {
     use super::*;
     use crate::{Format, change};
     use arrow::array::RecordBatch;
+    use arrow::datatypes::TimeUnit;
 
     fn schema() -> SchemaRef {
         Arc::new(Schema::new(vec![
@@ -422,7 +399,7 @@ mod tests {
     fn round_trip() {
         let records = [
             Some(r#"{"before":null,"after":{"id":1,"name":"a","at":"2026-01-02 03:04:05.500"},"op":"c"}"#),
-            Some(r#"{"before":{"id":1,"name":null,"at":null},"after":{"id":1,"name":"b","at":null},"op":"u"}"#),
+            Some(r#"{"before":{"id":3,"name":null,"at":null},"after":{"id":3,"name":"b","at":null},"op":"u"}"#),
             Some(r#"{"before":{"id":2,"name":null,"at":null},"after":null,"op":"d"}"#),
         ];
         let given: BinaryArray = records.iter().map(|record| record.map(str::as_bytes)).collect();

@@ -1,15 +1,26 @@
 //! `debezium-avro`: one change in each record, as Debezium writes it with an Avro converter. Its fields mean what they mean in
 //! [`debezium`](crate::debezium); values and schemas are those of [`avro_messages`].
+//!
+//! A value that only its `connect.name` makes a time or a number is decoded as it is stored, and then read as it would be in JSON. So both
+//! formats give the same rows.
 
 use crate::avro_messages::{self, AvroDecoder};
-use crate::debezium::{parts, row_changes, sides};
-use crate::{BadRecord, Decode};
+use crate::debezium::connect::Node;
+use crate::debezium::events::{self, ChangeBuilder, Events, SIDES, nullable_fields, rows_of, used_sides};
+use crate::json::columns::ColumnReader;
+use crate::json::{self, JsonEncoder, explain};
+use crate::messages::{decode_grouped, select};
+use crate::schemas::{Language, SchemaCache, frame, unsupported_schema};
+use crate::{BadRecord, Decode, Encode};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, StructArray};
 use arrow::buffer::NullBuffer;
-use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef};
-use highwater_core::batch::{Batch, batch_of};
+use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
+use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::{Error, Result};
+use serde_json::Value;
 use std::sync::Arc;
+
+pub(crate) use events::envelope;
 
 /// Settings of the format.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -18,82 +29,176 @@ pub struct Settings {
     pub avro: avro_messages::Settings,
     /// The columns of the PRIMARY KEY; empty if the table has none.
     pub key: Vec<usize>,
+    /// True if `before` is known to be a whole row, so that it is not checked.
+    pub whole_rows: bool,
 }
 
 /// Decodes records into [changes](crate::change).
 pub struct DebeziumAvroDecoder {
-    inner: AvroDecoder,
-    /// The columns that are read, by index into the table's.
+    events: EventReader,
+    changes: ChangeBuilder,
+}
+
+/// Decodes records into [`Events`].
+struct EventReader {
+    settings: Settings,
+    table: SchemaRef,
+    /// The columns that are read, by index into the table's, and their nullable fields.
     columns: Vec<usize>,
-    sides: [FieldRef; 2],
-    /// True if the table has a PRIMARY KEY; then `before` needs only the key's columns.
-    keyed: bool,
-    schema: SchemaRef,
+    fields: Fields,
+    versions: SchemaCache<Version>,
 }
 
 impl DebeziumAvroDecoder {
     /// Makes a decoder for the columns `columns` of `schema`.
     pub fn new(schema: &SchemaRef, columns: &[usize], settings: &Settings) -> Result<Self> {
-        let row: Fields = schema.fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
-        let inner = AvroDecoder::new(&Arc::new(Schema::new(parts(&row))), &[0, 1, 2], &settings.avro)?;
-        let sides = sides(schema, columns, &settings.key)?;
-        let schema = Arc::new(Schema::new(Fields::from(sides.to_vec())));
-        Ok(DebeziumAvroDecoder { inner, columns: columns.to_vec(), sides, keyed: !settings.key.is_empty(), schema })
-    }
-
-    /// The rows of one side of the changes, where `kept` is true.
-    fn rows(&self, side: usize, found: &StructArray, kept: &[bool]) -> Result<ArrayRef, BadRecord> {
-        let DataType::Struct(fields) = self.sides[side].data_type() else { unreachable!("a side has rows") };
-        let columns: Vec<ArrayRef> = self.columns.iter().map(|column| Arc::clone(found.column(*column))).collect();
-        for (field, column) in fields.iter().zip(&columns).filter(|(field, _)| !field.is_nullable()) {
-            if let Some(index) = (0..kept.len()).find(|row| kept[*row] && column.is_null(*row)) {
-                let name = field.name();
-                let reason = format!("column \"{}.{name}\": NULL, but it is NOT NULL", self.sides[side].name());
-                return Err(BadRecord { index, reason });
-            }
+        let mut versions = SchemaCache::default();
+        if settings.avro.registry.is_none() {
+            let text = settings.avro.schema.as_deref().unwrap_or_default();
+            versions.set(0, Version::new(text, &[], schema, &settings.avro)?);
         }
-        let nulls = NullBuffer::from(kept.to_vec());
-        let rows = StructArray::try_new_with_length(fields.clone(), columns, Some(nulls), kept.len());
-        rows.map(|rows| Arc::new(rows) as ArrayRef)
-            .map_err(|error| BadRecord { index: 0, reason: crate::reason(&error) })
+        let events = EventReader {
+            settings: settings.clone(),
+            table: Arc::clone(schema),
+            columns: columns.to_vec(),
+            fields: nullable_fields(&schema.project(columns).map_err(from_arrow)?),
+            versions,
+        };
+        let changes = ChangeBuilder::new(schema, columns, &settings.key, settings.whole_rows)?;
+        Ok(DebeziumAvroDecoder { events, changes })
     }
 }
 
 impl Decode for DebeziumAvroDecoder {
     fn prepare(&mut self, records: &BinaryArray) -> Result<()> {
-        self.inner.prepare(records)
+        let EventReader { settings, table, versions, .. } = &mut self.events;
+        let Some(registry) = &settings.avro.registry else { return Ok(()) };
+        versions.fetch(records, registry, Language::Avro, |id, found| {
+            let version = Version::new(&found.text, &found.references, table, &settings.avro);
+            let mut version = version.map_err(|error| error.to_string())?;
+            // the schema was just fetched, so this does not wait
+            version.decoder.prepare(&BinaryArray::from_iter_values([frame(id)])).map_err(|error| error.to_string())?;
+            Ok(version)
+        })
     }
 
     fn decode(&mut self, records: &BinaryArray) -> Result<Batch, BadRecord> {
-        let found = self.inner.decode(records)?;
-        let wrong = |error: Error| BadRecord { index: 0, reason: error.to_string() };
-        let [before, after, op] = found.columns() else {
-            return Err(wrong(Error::internal("a change has three parts")));
-        };
-        let (mut kept, op) = ([Vec::new(), Vec::new()], op.as_string::<i32>());
-        for index in 0..found.num_rows() {
-            let changes = match records.is_valid(index) {
-                true => {
-                    let op = op.is_valid(index).then(|| op.value(index));
-                    row_changes(op, (before.is_valid(index), after.is_valid(index)), self.keyed)
-                }
-                // a tombstone, which follows a deletion so that the topic can drop the key
-                false => Ok((false, false)),
-            };
-            let (retracted, added) = changes.map_err(|reason| BadRecord { index, reason })?;
-            kept[0].push(retracted);
-            kept[1].push(added);
-        }
-        let before = self.rows(0, before.as_struct(), &kept[0])?;
-        let after = self.rows(1, after.as_struct(), &kept[1])?;
-        batch_of(Arc::clone(&self.schema), vec![before, after], found.num_rows()).map_err(wrong)
+        self.changes.decode(records, |records, is_whole| self.events.read(records, is_whole))
     }
 }
 
-/// The columns of written records: `before`, `after` and `op`, for rows with the columns of `row`.
-pub(crate) fn envelope(row: &SchemaRef) -> SchemaRef {
-    let nullable = row.fields().iter().map(|field| Field::clone(field).with_nullable(true)).collect();
-    Arc::new(Schema::new(parts(&nullable)))
+impl EventReader {
+    fn read(&mut self, records: &BinaryArray, is_whole: bool) -> Result<Events, BadRecord> {
+        let count = records.len();
+        let framed = self.settings.avro.registry.is_some();
+        let found = decode_grouped(records, 0..count, &envelope(&self.table), framed, |id, members| {
+            let version = self.versions.get(id).map_err(|reason| BadRecord { index: 0, reason })?;
+            version.decode(&select(records, members, 0))
+        })?;
+        let mut used = Vec::with_capacity(count);
+        for (index, op) in found.column(2).as_string::<i32>().iter().enumerate() {
+            let given = [0, 1].map(|side| found.column(side).is_valid(index));
+            // a tombstone follows a deletion so that the topic can drop the key
+            let sides = records.is_valid(index).then(|| used_sides(op, given, !self.settings.key.is_empty()));
+            used.push(sides.transpose().map_err(|reason| BadRecord { index, reason })?.unwrap_or_default());
+        }
+        let whole = [0, 1].map(|side| {
+            let rows = found.column(side).as_struct();
+            let nulls: NullBuffer = used.iter().map(|used| used[side]).collect();
+            rows_of(rows.fields(), rows.columns().to_vec(), Some(nulls), count)
+        });
+        let read = whole.each_ref().map(|rows| {
+            let columns = self.columns.iter().map(|column| Arc::clone(rows.column(*column))).collect();
+            rows_of(&self.fields, columns, rows.nulls().cloned(), count)
+        });
+        Ok(Events { read, whole: is_whole.then_some(whole) })
+    }
+}
+
+/// Decodes the records of one schema into the columns `before`, `after` and `op`.
+struct Version {
+    /// Decodes the `logical` columns as they are stored.
+    decoder: AvroDecoder,
+    fields: Fields,
+    /// The columns whose values need their `connect.name`, by index into the table's.
+    logical: Vec<usize>,
+    /// Write these columns as JSON, and read them from it.
+    encoder: JsonEncoder,
+    reader: ColumnReader,
+}
+
+impl Version {
+    /// Makes the decoder for the schema `text`, which may use the types of `references`.
+    fn new(
+        text: &str,
+        references: &[(String, String)],
+        table: &Schema,
+        avro: &avro_messages::Settings,
+    ) -> Result<Self> {
+        let parse = |text: &str| serde_json::from_str::<Value>(text).unwrap_or_default();
+        let schema = parse(text);
+        let row = Node::new(&schema).row().unwrap_or(Node::new(&Value::Null));
+        let referenced = references.iter().find(|(name, _)| name == row.name()).map(|(_, text)| parse(text));
+        let row = referenced.as_ref().map_or(row, Node::new);
+        let fields = nullable_fields(table);
+        let mut stored: Vec<Field> = fields.iter().map(|field| Field::clone(field)).collect();
+        let mut logical = Vec::new();
+        for (column, field) in stored.iter_mut().enumerate() {
+            if let Some(stored_type) = row.stored_type(field) {
+                field.set_data_type(stored_type);
+                logical.push(column);
+            }
+        }
+        let stored = Schema::new(stored);
+        let targets = DataType::Struct(logical.iter().map(|column| Arc::clone(&fields[*column])).collect());
+        let reader = ColumnReader::new(&Arc::new(Field::new("row", targets, true)));
+        let mut reader = reader.map_err(|reason| unsupported_schema("debezium-avro", reason))?;
+        row.configure(&mut reader);
+        // Flink's dialect has bytes in base64, as Connect does
+        let settings = json::Settings { flink: true, ..json::Settings::default() };
+        let encoder = JsonEncoder::new(&Arc::new(stored.project(&logical).map_err(from_arrow)?), &settings)?;
+        Ok(Version {
+            decoder: AvroDecoder::new(&envelope(&stored), &[0, 1, 2], avro)?,
+            fields,
+            logical,
+            encoder,
+            reader,
+        })
+    }
+
+    fn decode(&mut self, records: &BinaryArray) -> Result<Batch, BadRecord> {
+        let found = self.decoder.decode(records)?;
+        if self.logical.is_empty() {
+            return Ok(found);
+        }
+        let mut columns = found.columns().to_vec();
+        for (side, rows) in SIDES.into_iter().zip(&mut columns) {
+            *rows = self.convert(side, rows.as_struct())?;
+        }
+        batch_of(envelope(&Schema::new(self.fields.clone())), columns, records.len()).map_err(unexpected)
+    }
+
+    /// Gives the logical columns of `rows` the types of the table.
+    fn convert(&mut self, side: &str, rows: &StructArray) -> Result<ArrayRef, BadRecord> {
+        let fields: Fields = self.logical.iter().map(|column| Arc::clone(&rows.fields()[*column])).collect();
+        let stored = self.logical.iter().map(|column| Arc::clone(rows.column(*column))).collect();
+        let objects = self.encoder.encode(&rows_of(&fields, stored, None, rows.len()).into()).map_err(unexpected)?;
+        let text = |row: usize| str::from_utf8(objects.value(row)).ok().filter(|_| rows.is_valid(row));
+        let converted = self.reader.column(&(0..rows.len()).map(text).collect::<Vec<_>>(), false);
+        let converted = converted.map_err(|mut mismatch| {
+            mismatch.path.insert(0, side.into());
+            BadRecord { index: mismatch.row, reason: explain(&mismatch) }
+        })?;
+        let mut columns = rows.columns().to_vec();
+        for (column, values) in self.logical.iter().zip(converted.as_struct().columns()) {
+            columns[*column] = Arc::clone(values);
+        }
+        Ok(Arc::new(rows_of(&self.fields, columns, rows.nulls().cloned(), rows.len())))
+    }
+}
+
+fn unexpected(error: Error) -> BadRecord {
+    BadRecord { index: 0, reason: error.to_string() }
 }
 
 #[cfg(test)]
@@ -125,7 +230,7 @@ mod tests {
     fn changes_are_read_as_debezium_writes_them() {
         let avro = avro_messages::Settings { schema: Some(ENVELOPE.into()), ..Default::default() };
         let read = |key: &[usize], records: &[&[u8]]| {
-            let format = Format::DebeziumAvro(Settings { avro: avro.clone(), key: key.to_vec() });
+            let format = Format::DebeziumAvro(Settings { avro: avro.clone(), key: key.to_vec(), whole_rows: false });
             let records = BinaryArray::from_iter_values(records);
             format.decoder(&schema(), &[0, 1]).unwrap().decode(&records).map(|changes| texts(&changes))
         };

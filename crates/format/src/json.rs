@@ -48,11 +48,13 @@ pub struct Settings {
     pub iso_timestamps: bool,
     /// True for values as Flink reads and writes them: BYTES in base64, a TIMESTAMP_LTZ with `Z`, 2.9 as the INT 2.
     pub flink: bool,
+    /// The schema registry, if records begin with the id of a JSON Schema.
+    pub registry: Option<crate::schemas::Registry>,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Settings { nulls: true, iso_timestamps: false, flink: false }
+        Settings { nulls: true, iso_timestamps: false, flink: false, registry: None }
     }
 }
 

@@ -16,6 +16,7 @@ mod avro_schema;
 mod avro_values;
 pub mod change;
 pub mod column_mapping;
+mod confluent;
 pub mod csv;
 pub mod debezium;
 pub mod debezium_avro;
@@ -51,8 +52,12 @@ use arrow::array::BinaryArray;
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
+use confluent::avro_scalars::with_scalars;
+use confluent::guids::GuidDecoder;
+use confluent::json_schema::{FramedDecoder, FramedEncoder};
 use highwater_core::batch::{BATCH_ROWS, Batch};
 use highwater_core::error::{Error, Result, nearest};
+use schemas::Registry;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -167,21 +172,47 @@ impl Format {
 
     /// Sets the topic, and the `part` of its records (`key` or `value`), for formats that derive the subject of a schema from them.
     pub fn with_topic(mut self, topic: &str, part: &'static str) -> Format {
-        if let Format::Avro(avro_messages::Settings { registry: Some(registry), .. })
-        | Format::DebeziumAvro(debezium_avro::Settings {
-            avro: avro_messages::Settings { registry: Some(registry), .. },
-            ..
-        })
-        | Format::Protobuf(protobuf::Settings { registry: Some(registry), .. }) = &mut self
-        {
+        if let Some(registry) = self.registry_mut() {
             registry.topic = (topic.to_owned(), part);
         }
         self
     }
 
+    /// The schema registry, if records name their schemas.
+    pub fn registry(&self) -> Option<Registry> {
+        self.clone().registry_mut().cloned()
+    }
+
+    fn registry_mut(&mut self) -> Option<&mut Registry> {
+        match self {
+            Format::Json(json) | Format::DebeziumJson(debezium::Settings { json, .. }) => json.registry.as_mut(),
+            Format::Avro(avro) | Format::DebeziumAvro(debezium_avro::Settings { avro, .. }) => avro.registry.as_mut(),
+            Format::Protobuf(protobuf) => protobuf.registry.as_mut(),
+            Format::Raw | Format::RawNumber(_) | Format::Csv(_) => None,
+        }
+    }
+
     /// Makes a decoder of records that have the columns of `schema`. It returns the columns `columns`, given by index, in order and
     /// possibly none; or, if records are changes, the columns of [`change::schema`].
     pub fn decoder(&self, schema: &SchemaRef, columns: &[usize]) -> Result<Box<dyn Decode>> {
+        let mut decoder = self.with_avro_scalars(schema)?.own_decoder(schema, columns)?;
+        let Some(registry) = self.registry() else { return Ok(decoder) };
+        if matches!(self, Format::Json(_)) {
+            decoder = Box::new(FramedDecoder::new(decoder, registry.clone())?);
+        }
+        Ok(Box::new(GuidDecoder::new(decoder, registry)))
+    }
+
+    /// This format, for which an Avro value that is not a record is the only column of `schema`.
+    fn with_avro_scalars(&self, schema: &SchemaRef) -> Result<Format> {
+        match self {
+            Format::Avro(settings) => with_scalars(settings, schema).map(Format::Avro),
+            other => Ok(other.clone()),
+        }
+    }
+
+    /// The decoder of the format itself, without the forms that Confluent's serializers add.
+    fn own_decoder(&self, schema: &SchemaRef, columns: &[usize]) -> Result<Box<dyn Decode>> {
         Ok(match self {
             Format::Raw => Box::new(raw::RawDecoder::new(schema, columns)?),
             Format::RawNumber(order) => Box::new(raw_number::NumberDecoder::new(schema, columns, *order)?),
@@ -199,6 +230,18 @@ impl Format {
     /// Makes an encoder of rows with the columns of `schema`, or of changes of such rows. Columns of a batch are matched by position, not
     /// by name.
     pub fn encoder(&self, schema: &SchemaRef) -> Result<Box<dyn Encode>> {
+        let encoder = self.with_avro_scalars(schema)?.own_encoder(schema)?;
+        Ok(match (self, self.registry()) {
+            (Format::Json(_), Some(registry)) => Box::new(FramedEncoder::new(encoder, schema, registry)),
+            (Format::DebeziumJson(_), Some(registry)) => {
+                Box::new(FramedEncoder::new(encoder, &debezium::events::envelope(schema), registry))
+            }
+            _ => encoder,
+        })
+    }
+
+    /// As [`Format::own_decoder`], the encoder.
+    fn own_encoder(&self, schema: &SchemaRef) -> Result<Box<dyn Encode>> {
         let declared = schema;
         let schema = &declared::with_names(schema);
         // to convert times to a given schema takes the declared precisions, which `with_names` leaves out

@@ -13,7 +13,7 @@ mod imports;
 mod values;
 
 use crate::column_mapping::{ColumnMapping, Missing};
-use crate::messages::decode_grouped;
+use crate::messages::{decode_by_key, decode_grouped};
 use crate::schemas::{Language, RegisteredSchema, Registry, SchemaCache, frame, split_schema_id, unsupported_schema};
 use crate::{BadRecord, Decode, Encode, in_batches};
 use arrow::array::{
@@ -474,15 +474,11 @@ impl Decode for ProtobufDecoder {
                 }
                 let whole = |reason| BadRecord { index: 0, reason };
                 let file = files.get(id).map_err(whole)?;
-                let first = records.value(members[0]);
-                let (path, _) = split_schema_id(first).and_then(|(_, rest)| place_of(rest)).map_err(whole)?;
-                let reader = file.reader(&path, &schema).map_err(whole)?;
-                reader.rows(records, members, |record| {
-                    let (own, body) = split_schema_id(record).and_then(|(_, rest)| place_of(rest))?;
-                    match own == path {
-                        true => Ok(body),
-                        false => Err(format!("the record is message {own:?} of its schema, but the records before it are message {path:?}")),
-                    }
+                let split = |record| split_schema_id(record).and_then(|(_, rest)| place_of(rest));
+                let place = |record| split(record).map(|(place, _)| place);
+                decode_by_key(records, members.iter().copied(), &schema, place, |place, members| {
+                    let reader = file.reader(&place, &schema).map_err(whole)?;
+                    reader.rows(records, members, |record| split(record).map(|(_, body)| body))
                 })
             })
         })

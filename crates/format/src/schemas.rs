@@ -1,16 +1,18 @@
 //! Schemas of messages, and the prefix with which a message names its schema.
 //!
 //! In Confluent's wire format a message is a zero byte, the id of its schema as a big-endian `u32`, and the encoded value. A registry has
-//! the schemas by id. It is queried before records are decoded, so that decoding itself never waits.
+//! the schemas by id. It is queried before records are decoded, so that decoding itself never waits. A byte 1 and a [`Guid`] may stand in
+//! place of the zero byte and the id.
 
-use arrow::array::{Array, BinaryArray};
+use arrow::array::BinaryArray;
 use highwater_core::error::{Error, ErrorKind, Result};
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// The first byte of the prefix.
+/// The first byte of a prefix with an id, and of one with a GUID.
 const MAGIC: u8 = 0;
+const GUID_MAGIC: u8 = 1;
 
 /// Length of the prefix, in bytes.
 pub const FRAME_BYTES: usize = 5;
@@ -22,6 +24,8 @@ pub enum Language {
     Avro,
     /// A `.proto` file.
     Protobuf,
+    /// JSON Schema.
+    Json,
     /// Anything else.
     Other,
 }
@@ -37,6 +41,17 @@ pub struct RegisteredSchema {
     pub references: Vec<(String, String)>,
 }
 
+/// The name of a schema in all contexts and registries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Guid(pub u128);
+
+impl fmt::Display for Guid {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let digits = format!("{:032x}", self.0);
+        f.write_str(&[0..8, 8..12, 12..16, 16..20, 20..32].map(|group| &digits[group]).join("-"))
+    }
+}
+
 /// A schema registry: schemas by id.
 pub trait SchemaRegistry: Send + Sync {
     /// Returns the schema with this id; None if the registry has none. May block until the registry answers.
@@ -44,6 +59,15 @@ pub trait SchemaRegistry: Send + Sync {
     /// # Errors
     /// [`ErrorKind::Unavailable`] if the registry does not answer.
     fn schema(&self, id: u32) -> Result<Option<Arc<RegisteredSchema>>>;
+    /// As [`SchemaRegistry::schema`], in the context that has `subject`: each context of a registry counts its own ids.
+    fn schema_of_subject(&self, id: u32, _subject: &str) -> Result<Option<Arc<RegisteredSchema>>> {
+        self.schema(id)
+    }
+    /// Returns an id by which this object finds the schema with `guid`; None if the registry has none. Errors as in
+    /// [`SchemaRegistry::schema`].
+    fn id_of_guid(&self, _guid: Guid) -> Result<Option<u32>> {
+        Ok(None)
+    }
     /// Returns the id of `schema` under `subject`. May register it, and block until the registry answers.
     ///
     /// # Errors
@@ -87,6 +111,15 @@ impl Registry {
         }
     }
 
+    /// Returns the schema with this id in the context of the table's subject. See [`SchemaRegistry::schema`].
+    pub fn schema(&self, id: u32) -> Result<Option<Arc<RegisteredSchema>>> {
+        // other strategies need the name of the record, which is in the schema
+        if self.subject.is_some() || (self.naming == SubjectNameStrategy::TopicName && !self.topic.0.is_empty()) {
+            return self.schemas.schema_of_subject(id, &self.subject_of(""));
+        }
+        self.schemas.schema(id)
+    }
+
     /// Returns the id of `schema`, with which messages of type `record` are written.
     pub fn id_of(&self, record: &str, schema: &RegisteredSchema) -> Result<u32> {
         let subject = self.subject_of(record);
@@ -115,6 +148,20 @@ pub fn split_schema_id(message: &[u8]) -> Result<(u32, &[u8]), String> {
         Some(([MAGIC, id @ ..], rest)) => Ok((u32::from_be_bytes(*id), rest)),
         Some(_) => Err("the record does not begin with a schema id (a zero byte and 4 bytes)".into()),
         None => Err(format!("{} bytes are too few for a schema id", message.len())),
+    }
+}
+
+/// Splits a message into the GUID of its schema and the rest; None if it does not begin with one.
+pub fn split_guid(message: &[u8]) -> Option<(Guid, &[u8])> {
+    let (guid, rest) = message.strip_prefix(&[GUID_MAGIC])?.split_first_chunk()?;
+    Some((Guid(u128::from_be_bytes(*guid)), rest))
+}
+
+/// The JSON in `message`, which may begin with the id or the GUID of its schema.
+pub fn without_schema_id(message: &[u8]) -> &[u8] {
+    match message {
+        [MAGIC, _, _, _, _, rest @ ..] => rest,
+        _ => split_guid(message).map_or(message, |(_, rest)| rest),
     }
 }
 
@@ -155,7 +202,7 @@ impl<T> SchemaCache<T> {
                 last = Some(id);
                 continue;
             }
-            let found = match registry.schemas.schema(id) {
+            let found = match registry.schema(id) {
                 Ok(Some(found)) => found,
                 Ok(None) => {
                     self.missing.insert(id, format!("the registry has no schema {id}"));
@@ -188,44 +235,6 @@ impl<T> SchemaCache<T> {
     /// Sets the object for schema `id` without asking a registry. Messages without an id use 0.
     pub(crate) fn set(&mut self, id: u32, made: T) {
         self.made.insert(id, Ok(made));
-    }
-}
-
-/// Records grouped by schema id, up to the first one whose id cannot be read. The id is 0 for messages without one.
-pub(crate) struct Grouped {
-    /// Schema ids, each with the indexes of its records.
-    pub groups: Vec<(u32, Vec<usize>)>,
-    /// Indexes of the records without a value.
-    pub empty: Vec<usize>,
-    /// The first record whose schema id cannot be read.
-    pub bad: Option<crate::BadRecord>,
-}
-
-impl Grouped {
-    /// Groups the `records` in `range`. `framed` is true if they begin with a schema id.
-    pub(crate) fn of(records: &BinaryArray, range: std::ops::Range<usize>, framed: bool) -> Grouped {
-        let mut found = Grouped { groups: Vec::new(), empty: Vec::new(), bad: None };
-        for index in range {
-            if records.is_null(index) {
-                found.empty.push(index);
-                continue;
-            }
-            let id = match framed {
-                false => 0,
-                true => match split_schema_id(records.value(index)) {
-                    Ok((id, _)) => id,
-                    Err(reason) => {
-                        found.bad = Some(crate::BadRecord { index, reason });
-                        break;
-                    }
-                },
-            };
-            match found.groups.iter_mut().find(|(own, _)| *own == id) {
-                Some((_, records)) => records.push(index),
-                None => found.groups.push((id, vec![index])),
-            }
-        }
-        found
     }
 }
 

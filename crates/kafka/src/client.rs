@@ -4,7 +4,7 @@ use crate::brokers::{Brokers, add_bootstrap};
 use crate::error_texts;
 use crate::oauth::Tokens;
 use highwater_connector::Context;
-use highwater_core::error::{Error, Result, nearest};
+use highwater_core::error::{Error, ErrorKind, Result, nearest};
 use rdkafka::client::{Client, ClientContext, OAuthToken};
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::ConsumerContext;
@@ -61,6 +61,8 @@ struct State {
     needs_bootstrap: bool,
     /// A permanent error, and its hint.
     permanent_error: Option<(String, &'static str)>,
+    /// True if the last token was not made because a service did not answer. librdkafka asks again.
+    is_token_delayed: bool,
     /// True if librdkafka has reported an error of a topic.
     topic_error: bool,
     end_requests: EndRequests,
@@ -154,19 +156,20 @@ impl ClientContext for ClientMonitor {
     const ENABLE_REFRESH_OAUTH_TOKEN: bool = true;
 
     fn generate_oauth_token(&self, _: Option<&str>) -> std::result::Result<OAuthToken, Box<dyn std::error::Error>> {
-        match &self.tokens {
-            Some(tokens) => Ok(tokens.next()?),
-            None => Err("there is no 'properties.sasl.oauthbearer.token'".into()),
-        }
+        let token = self.tokens.as_ref().ok_or("there is no 'properties.sasl.oauthbearer.token'")?.next();
+        self.state().is_token_delayed = token.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unavailable);
+        Ok(token?)
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
         let mut state = self.state();
         match error.rdkafka_error_code() {
+            Some(Code::Authentication) if state.is_token_delayed => state.reason = Some(reason.to_owned()),
             Some(Code::Authentication | Code::SaslAuthenticationFailed | Code::UnsupportedSASLMechanism) => {
+                let help = self.tokens.as_ref().and_then(Tokens::help);
                 state.permanent_error = Some(match error_texts::missing_token(reason) {
-                    Some(reason) => (format!("no OAuth token is available: {reason}"), TOKEN_HELP),
-                    None => (format!("the broker refuses this client: {reason}"), CREDENTIALS_HELP),
+                    Some(reason) => (format!("no OAuth token is available: {reason}"), help.unwrap_or(TOKEN_HELP)),
+                    None => (format!("the broker refuses this client: {reason}"), help.unwrap_or(CREDENTIALS_HELP)),
                 });
             }
             Some(Code::SSL) if let Some(reason) = error_texts::untrusted_broker(reason) => {

@@ -5,8 +5,10 @@
 //! prints one.
 
 use crate::client::ClientMonitor;
-use crate::jaas;
-use crate::oauth::Tokens;
+use crate::jaas::{self, PROPERTY as JAAS};
+use crate::msk::{self, IamLogin};
+use crate::oauth::{TokenSource, Tokens};
+use highwater_connector::aws::CredentialChain;
 use highwater_connector::{Context, OptionSpec, Options, Preset, Secret, Takes};
 use highwater_core::error::{Error, Result, nearest};
 use rdkafka::ClientConfig;
@@ -59,16 +61,15 @@ pub(crate) struct Connection {
     /// The properties that the user has set, by librdkafka's names.
     properties: BTreeMap<String, Secret>,
     /// Tokens for SASL OAUTHBEARER.
-    token: Option<Secret>,
+    token: Option<TokenSource>,
+    /// Finds the credentials of the process for Amazon MSK.
+    pub(crate) aws_credentials: Option<CredentialChain>,
     /// `sasl.jaas.config`, if it can be read only once its references are resolved.
     jaas: Option<Secret>,
 }
 
 /// Not one of librdkafka's own properties: it requests tokens by a callback.
 const TOKEN: &str = "sasl.oauthbearer.token";
-
-/// Not one of librdkafka's own properties: Java clients have the user and the password in it.
-const JAAS: &str = "sasl.jaas.config";
 
 /// Properties for both sides.
 const COMMON: &[&str] = &[
@@ -86,6 +87,8 @@ const COMMON: &[&str] = &[
     "retry.backoff.max.ms",
     "retry.backoff.ms",
     JAAS,
+    msk::CLIENT_HANDLER,
+    msk::LOGIN_HANDLER,
     "sasl.mechanism",
     "sasl.mechanisms",
     TOKEN,
@@ -184,8 +187,14 @@ impl Connection {
             }
         }
         properties.remove("bootstrap.servers");
-        let token = properties.remove(TOKEN);
-        let jaas = expand_jaas(options, &mut properties).map_err(about_jaas)?;
+        let token = match (properties.remove(TOKEN), IamLogin::read(options, &bootstrap, &mut properties)?) {
+            (Some(_), Some(_)) => {
+                let error = Error::invalid(format!("option 'properties.{TOKEN}' cannot be used with the IAM login"));
+                return Err(error.help("leave it out: tokens are signed here"));
+            }
+            (token, login) => token.map(TokenSource::Given).or(login.map(TokenSource::Iam)),
+        };
+        let jaas = expand_jaas(options, &mut properties).map_err(jaas::about)?;
         for (name, value) in properties.iter().filter(|(_, value)| !value.is_reference()) {
             check_value(name, &value.reveal()?, is_secret(name)).map_err(|error| match is_secret(name) {
                 // an error with its place would show the line, which has the secret in it
@@ -201,7 +210,7 @@ impl Connection {
             let error = options.wrong(PROPERTIES.of(name), "there is no token");
             return Err(error.help(format!("add 'properties.{TOKEN}' = '${{file:/path}}'")));
         }
-        Ok(Connection { bootstrap, properties, token, jaas })
+        Ok(Connection { bootstrap, properties, token, aws_credentials: None, jaas })
     }
 
     /// True if the broker is the development broker that the process starts.
@@ -211,7 +220,11 @@ impl Connection {
 
     /// The tokens with which this client authenticates, if it uses any.
     pub(crate) fn tokens(&self, context: &Context) -> Option<Tokens> {
-        self.token.clone().map(|source| Tokens { source, clock: Arc::clone(&context.clock) })
+        self.token.clone().map(|source| Tokens {
+            source,
+            aws_credentials: self.aws_credentials,
+            clock: Arc::clone(&context.clock),
+        })
     }
 
     /// The consumer group that the user has named; none if a reference in the name cannot be resolved now.
@@ -256,7 +269,7 @@ impl Connection {
             config.set(name, revealed);
         }
         if let Some(text) = &self.jaas {
-            for (name, value) in text.reveal().and_then(|text| jaas::login(&text)).map_err(about_jaas)? {
+            for (name, value) in text.reveal().and_then(|text| jaas::login(&text)).map_err(jaas::about)? {
                 config.set(name, value);
             }
         }
@@ -303,11 +316,6 @@ fn expand_jaas(options: &Options, properties: &mut BTreeMap<String, Secret>) -> 
         Err(error) => return Err(error),
     }
     Ok(None)
-}
-
-/// Adds the name of `sasl.jaas.config` to `error`, but not its place, whose line has the password.
-fn about_jaas(error: Error) -> Error {
-    error.about(format!("option 'properties.{JAAS}'"))
 }
 
 /// True if the value of property `name` must never be shown, even if the definition has it in plain text.

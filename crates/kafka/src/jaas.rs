@@ -9,6 +9,9 @@ use highwater_core::error::{Error, Result};
 use regex::Regex;
 use std::sync::LazyLock;
 
+/// Not one of librdkafka's own properties: Java clients have the user and the password in it.
+pub(crate) const PROPERTY: &str = "sasl.jaas.config";
+
 /// The class of the login module, with any package, for Flink shades it; then the flag.
 static MODULE: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"^\s*(?:[\w$]+\.)*(\w+)\s+(?i:required|requisite|sufficient|optional)\b").expect("it is a pattern")
@@ -51,6 +54,27 @@ pub(crate) fn login(config: &str) -> Result<[(&'static str, String); 2]> {
         (Some(username), Some(password), "" | ";") => Ok([("sasl.username", username), ("sasl.password", password)]),
         _ => Err(malformed()),
     }
+}
+
+/// Refuses a `config` for Amazon MSK that asks for another identity than that of the table's options.
+pub(crate) fn check_iam(config: &str) -> Result<()> {
+    let module =
+        MODULE.captures(config).filter(|module| matches!(&module[1], "IAMLoginModule" | "OAuthBearerLoginModule"));
+    if module.is_none() {
+        return Err(
+            Error::invalid("Amazon MSK needs IAMLoginModule or OAuthBearerLoginModule").help("leave the option out")
+        );
+    }
+    match ["awsRoleArn", "awsProfileName"].into_iter().find(|option| config.contains(option)) {
+        Some(option) => Err(Error::invalid(format!("{option} is not supported"))
+            .help("give the keys of that identity as 'aws.access-key', 'aws.secret-key' and 'aws.session-token'")),
+        None => Ok(()),
+    }
+}
+
+/// Adds the name of the property to `error`, but not its place, whose line has the password.
+pub(crate) fn about(error: Error) -> Error {
+    error.about(format!("option 'properties.{PROPERTY}'"))
 }
 
 /// Removes the backslashes that escape the character behind them.

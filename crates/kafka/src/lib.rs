@@ -24,6 +24,7 @@ mod ids;
 mod jaas;
 mod limits;
 mod metadata;
+mod msk;
 mod oauth;
 mod partitioner;
 pub mod progress;
@@ -41,6 +42,7 @@ pub use metadata::METADATA;
 pub use sink::KafkaSink;
 pub use source::KafkaSource;
 
+use highwater_connector::aws::CredentialChain;
 use highwater_connector::{
     Connector, ConnectorSpec, Context, OptionSpec, Options, Sample, Sink, SinkInput, Source, Table,
 };
@@ -73,11 +75,19 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &create::PARTITIONS,
     &create::REPLICATION,
     &create::CONFIG,
+    &msk::REGION,
+    &msk::CREDENTIALS,
+    &msk::ACCESS_KEY,
+    &msk::SECRET_KEY,
+    &msk::SESSION_TOKEN,
     &config::PROPERTIES,
 ];
 
 /// The connector `kafka`.
-pub struct KafkaConnector;
+pub struct KafkaConnector {
+    /// Finds the credentials for Amazon MSK, if a table has none of its own.
+    pub aws_credentials: CredentialChain,
+}
 
 impl Connector for KafkaConnector {
     fn spec(&self) -> ConnectorSpec {
@@ -92,14 +102,18 @@ impl Connector for KafkaConnector {
     }
 
     fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
-        Ok(Arc::new(KafkaSource::new(table, columns)?))
+        let mut source = KafkaSource::new(table, columns)?;
+        source.connection.aws_credentials = Some(self.aws_credentials);
+        Ok(Arc::new(source))
     }
 
     fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
-        Ok(Arc::new(KafkaSink::new(table)?))
+        let mut sink = KafkaSink::new(table)?;
+        sink.connection.aws_credentials = Some(self.aws_credentials);
+        Ok(Arc::new(sink))
     }
 
     fn sample(&self, options: &Options, records: usize, context: &Context) -> Result<Sample> {
-        sample::of_table(options, records, context)
+        sample::of_table(options, records, self.aws_credentials, context)
     }
 }

@@ -1,13 +1,15 @@
-//! Tokens for SASL OAUTHBEARER: read from the definition, or from where it refers to, each time that librdkafka requests
-//! one.
+//! Tokens for SASL OAUTHBEARER: read from the definition or from where it refers to, or signed for Amazon MSK, each time that
+//! librdkafka requests one.
 //!
 //! librdkafka requests a new token after four fifths of the old one's life, so a file that another program renews is enough.
 //! Its own way of fetching tokens (OIDC) is not built in.
 #![allow(unsafe_code)]
 
+use crate::msk::{self, IamLogin};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use highwater_connector::Secret;
+use highwater_connector::aws::CredentialChain;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
 use rdkafka::client::{Client, ClientContext, OAuthToken};
@@ -17,20 +19,31 @@ use std::ffi::{CStr, CString};
 use std::ptr;
 use std::sync::Arc;
 
-/// Lifetime of a token that has no expiry time of its own.
+/// Lifetime of a token that has no expiry time of its own. Those for Amazon MSK have it, too: their temporary key may expire before they do.
 const LIFETIME_MILLIS: i64 = 5 * 60 * 1000;
 
 /// Source of tokens.
 #[derive(Clone)]
 pub(crate) struct Tokens {
-    pub(crate) source: Secret,
+    pub(crate) source: TokenSource,
+    pub(crate) aws_credentials: Option<CredentialChain>,
     pub(crate) clock: Arc<dyn Clock>,
+}
+
+/// The origin of a table's tokens.
+#[derive(Clone)]
+pub(crate) enum TokenSource {
+    Given(Secret),
+    Iam(IamLogin),
 }
 
 impl Tokens {
     /// Reads the current token.
     pub(crate) fn next(&self) -> Result<OAuthToken> {
-        let token = self.source.reveal()?.trim().to_owned();
+        let token = match &self.source {
+            TokenSource::Given(token) => token.reveal()?.trim().to_owned(),
+            TokenSource::Iam(login) => login.token(self.aws_credentials, self.clock.wall())?,
+        };
         let now = self.clock.wall() / 1000;
         let claims = claims(&token);
         let expiry = claims.as_ref().and_then(|claims| claims["exp"].as_f64());
@@ -40,6 +53,11 @@ impl Tokens {
             principal_name: principal.filter(|name| !name.is_empty()).unwrap_or("highwater").to_owned(),
             token,
         })
+    }
+
+    /// Advice for a login that fails, if that for passwords and given tokens does not fit.
+    pub(crate) fn help(&self) -> Option<&'static str> {
+        matches!(self.source, TokenSource::Iam(_)).then_some(msk::HELP)
     }
 
     /// Sets the token of `client` before it requests one, for clients whose events are not polled.
@@ -84,7 +102,13 @@ mod tests {
     use highwater_core::time::SystemClock;
 
     fn next(token: &str) -> OAuthToken {
-        Tokens { source: Secret::new(token), clock: Arc::new(SystemClock::default()) }.next().unwrap()
+        Tokens {
+            source: TokenSource::Given(Secret::new(token)),
+            aws_credentials: None,
+            clock: Arc::new(SystemClock::default()),
+        }
+        .next()
+        .unwrap()
     }
 
     #[test]

@@ -11,6 +11,7 @@
 
 mod changes;
 mod keys;
+mod schema_ids;
 
 use crate::consume::Record;
 use crate::metadata;
@@ -35,6 +36,7 @@ use highwater_format::declared::{column_called, same_name};
 use highwater_format::{BadRecord, Decode, Encode, Format, json};
 use keys::{JsonKeys, KeyCheck};
 use rdkafka::message::{Header, OwnedHeaders};
+use schema_ids::{KEY_HEADER, VALUE_HEADER, remove_headers, with_prefix};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -67,6 +69,7 @@ pub(crate) const CHANGELOG: OptionSpec = OptionSpec::reading(
 );
 
 /// Layout of a table's columns in a record.
+#[derive(Clone)]
 pub(crate) struct Layout {
     table: SchemaRef,
     key: Option<Part>,
@@ -80,9 +83,18 @@ pub(crate) struct Layout {
     upserts: bool,
     /// True if the table names no format for a key whose columns are in the value, too.
     assumes_key_format: bool,
+    id_headers: IdHeaders,
+}
+
+/// The headers that may have the schema ids of the key and of the value; none for a part without a registry.
+#[derive(Clone, Copy)]
+struct IdHeaders {
+    key: Option<&'static str>,
+    value: Option<&'static str>,
 }
 
 /// The key or the value of a record.
+#[derive(Clone)]
 struct Part {
     format: Format,
     /// Indexes of its columns in the table.
@@ -103,12 +115,12 @@ impl Layout {
         let (options, schema) = (&table.options, &table.schema);
         let is_metadata = |column: &usize| table.metadata.contains_key(column);
         let prefix = if options.has_format("value.") { "value." } else { "" };
-        let format = options.format(prefix)?;
+        let format = options.topic_format(prefix)?;
         let key_columns: Vec<usize> = match options.text(&KEY_FIELDS) {
             None => table.primary_key.clone(),
             Some(text) => text.split(';').map(|name| column(table, name.trim())).collect::<Result<_>>()?,
         };
-        let named = options.has_format("key.").then(|| options.format("key.")).transpose()?;
+        let named = options.has_format("key.").then(|| options.topic_format("key.")).transpose()?;
         if let Some(unique) = table.primary_key.iter().find(|unique| !key_columns.contains(unique)) {
             let name = schema.field(*unique).name();
             return Err(options.wrong(&KEY_FIELDS, format!("column \"{name}\" of the PRIMARY KEY is missing")));
@@ -155,8 +167,12 @@ impl Layout {
         let format = options.with_raw_numbers(value.format, prefix, &value.schema)?.with_key(&key_in_value);
         let value = Part { format, ..value };
         let primary = table.primary_key.clone();
-        let layout =
-            Layout { table: Arc::clone(schema), key, value, metadata, primary, upserts: false, assumes_key_format };
+        let id_headers = IdHeaders {
+            key: key.as_ref().and_then(|key| key.format.registry()).map(|_| KEY_HEADER),
+            value: value.format.registry().map(|_| VALUE_HEADER),
+        };
+        let table = Arc::clone(schema);
+        let layout = Layout { table, key, value, metadata, primary, upserts: false, assumes_key_format, id_headers };
         match layout.value.format.changes() {
             true if except_key => {
                 let error = options.wrong(&VALUE_INCLUDE, "a changelog format needs all columns in the value");
@@ -196,6 +212,11 @@ impl Layout {
     pub(crate) fn for_topic(self, topic: &str) -> Self {
         let of = |part: Part, name| Part { format: part.format.with_topic(topic, name), ..part };
         Layout { key: self.key.map(|key| of(key, "key")), value: of(self.value, "value"), ..self }
+    }
+
+    /// Lets values begin with the schema id in their header, though their format has no registry.
+    pub(crate) fn read_id_headers(&mut self) {
+        self.id_headers.value = Some(VALUE_HEADER);
     }
 
     /// Whether the records are read as final rows, a changelog or upserts.
@@ -275,6 +296,7 @@ impl Layout {
             key_check: self.key_check()?,
             value,
             splits_arrays: self.value.format.splits_arrays(),
+            id_headers: self.id_headers,
             of_changes,
             gives,
             primary,
@@ -325,6 +347,7 @@ impl Layout {
             raw_key,
             timestamp,
             headers,
+            id_headers: self.id_headers.key.into_iter().chain(self.id_headers.value).collect(),
             table: Arc::clone(&self.table),
             primary: self.primary.clone(),
             changes,
@@ -390,6 +413,7 @@ pub(crate) struct RowReader {
     key_check: Option<KeyCheck>,
     value: Box<dyn Decode>,
     splits_arrays: bool,
+    id_headers: IdHeaders,
     of_changes: ChangeMetadata,
     gives: Gives,
     /// Indexes of the PRIMARY KEY's columns in `schema`.
@@ -402,6 +426,7 @@ pub(crate) struct RecordBuffer {
     keys: Option<BinaryBuilder>,
     decodes_all_keys: bool,
     splits_arrays: bool,
+    id_headers: IdHeaders,
     metadata: Vec<metadata::Column>,
     samples: Vec<(usize, Vec<u8>)>,
     samples_max: usize,
@@ -428,12 +453,13 @@ impl RecordBuffer {
     }
 
     fn push_with_value(&mut self, record: &Record, value: Option<&[u8]>) {
+        let key = || record.key().map(|key| with_prefix(key, record, self.id_headers.key));
         if self.samples.len() < self.samples_max && value.is_some() {
-            self.samples.extend(record.key().map(|key| (self.values.len(), key.to_vec())));
+            self.samples.extend(key().map(|key| (self.values.len(), key.into_owned())));
         }
-        self.values.append_option(value);
+        self.values.append_option(value.map(|value| with_prefix(value, record, self.id_headers.value)));
         if let Some(keys) = &mut self.keys {
-            keys.append_option(record.key().filter(|_| self.decodes_all_keys || value.is_none()));
+            keys.append_option((self.decodes_all_keys || value.is_none()).then(key).flatten());
         }
         self.metadata.iter_mut().for_each(|column| column.push(record));
     }
@@ -493,6 +519,7 @@ impl RowReader {
             keys: self.key.is_some().then(|| BinaryBuilder::with_capacity(rows, 0)),
             decodes_all_keys: self.decodes_all_keys,
             splits_arrays: self.splits_arrays,
+            id_headers: self.id_headers,
             metadata: self.kinds.iter().map(|kind| metadata::Column::new(kind, topic, partition)).collect(),
             samples: Vec::new(),
             samples_max: if self.key_check.is_some() { keys::SAMPLES } else { 0 },
@@ -632,6 +659,8 @@ pub(crate) struct RowWriter {
     raw_key: Option<usize>,
     timestamp: Option<usize>,
     headers: Option<usize>,
+    /// The names of the headers that are not written.
+    id_headers: Vec<&'static str>,
     table: SchemaRef,
     primary: Vec<usize>,
     /// True if the format of the value is a changelog.
@@ -695,7 +724,7 @@ impl RowWriter {
         };
         let headers = match self.headers {
             None => None,
-            Some(column) => Some(as_metadata(column, "headers")?.as_map().clone()),
+            Some(column) => Some(remove_headers(as_metadata(column, "headers")?.as_map().clone(), &self.id_headers)?),
         };
         Ok(Records { values, keys, timestamps, headers })
     }

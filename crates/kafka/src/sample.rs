@@ -4,12 +4,13 @@ use crate::config::BOOTSTRAP;
 use crate::source::{KafkaSource, PartitionRange};
 use crate::topics::TOPIC;
 use arrow::array::AsArray;
+use highwater_connector::aws::CredentialChain;
 use highwater_connector::registry::{self, URL};
 use highwater_connector::{Context, OptionText, Options, Polled, Sample, Source, SplitStart, Table};
 use highwater_core::batch::BATCH_ROWS;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_format::Format;
-use highwater_format::schemas::{Language, RegisteredSchema, split_schema_id};
+use highwater_format::schemas::{Language, RegisteredSchema, split_guid, split_schema_id, without_schema_id};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,9 +30,12 @@ pub enum Found {
 }
 
 /// Samples a table with `options`: its schema from the options or the registry, or else the newest `records` of its first topic.
-pub(crate) fn of_table(options: &Options, records: usize, context: &Context) -> Result<Sample> {
+pub(crate) fn of_table(options: &Options, records: usize, aws: CredentialChain, context: &Context) -> Result<Sample> {
     let part = if options.has_format("value.") { "value." } else { "" };
-    let (registry, schema) = match options.format(part)? {
+    let topic = place_of(options).map_or("", |(_, topic)| topic);
+    let format = options.topic_format(part)?.with_topic(topic, "value");
+    let is_framed = format.registry().is_some();
+    let (registry, schema) = match format {
         Format::Raw | Format::RawNumber(_) | Format::Csv(_) => return Ok(Sample::Nameless),
         Format::Json(_) | Format::DebeziumJson(_) => (None, None),
         Format::Avro(settings) => (settings.registry, settings.schema),
@@ -48,7 +52,12 @@ pub(crate) fn of_table(options: &Options, records: usize, context: &Context) -> 
     if !is_reachable(brokers) {
         return Err(Error::unavailable(format!("{brokers} does not answer")));
     }
-    let records = match newest_of(options, records as u64, context)? {
+    let mut source = raw_source(topic, connection_options(options))?;
+    source.connection.aws_credentials = Some(aws);
+    if is_framed {
+        source.layout.read_id_headers();
+    }
+    let records = match read(&source, topic, records as u64, context)? {
         Found::Records(records) => records,
         Found::Missing(there) => {
             let error = Error::invalid(format!("there is no topic \"{topic}\" yet"));
@@ -62,10 +71,17 @@ pub(crate) fn of_table(options: &Options, records: usize, context: &Context) -> 
         return Err(Error::data(format!("topic \"{topic}\" has no records yet")));
     };
     let Some(registry) = registry else {
-        return Ok(Sample::Records(records));
+        let text = |record: Vec<u8>| if is_framed { without_schema_id(&record).to_vec() } else { record };
+        return Ok(Sample::Records(records.into_iter().map(text).collect()));
     };
-    let (id, _) = split_schema_id(newest).map_err(Error::data)?;
-    let schema = registry.schemas.schema(id)?;
+    let id = match split_guid(newest) {
+        Some((guid, _)) => {
+            let id = registry.schemas.id_of_guid(guid)?;
+            id.ok_or_else(|| Error::invalid(format!("the schema registry has no schema {guid}")))?
+        }
+        None => split_schema_id(newest).map_err(Error::data)?.0,
+    };
+    let schema = registry.schema(id)?;
     let schema = schema.ok_or_else(|| Error::invalid(format!("the schema registry has no schema {id}")))?;
     match schema.language {
         Language::Avro => Ok(Sample::Avro(schema.text.clone())),
@@ -88,11 +104,10 @@ pub fn place_of(options: &Options) -> Result<(&str, &str)> {
     Ok((options.required(&BOOTSTRAP)?, topics.split(';').next().unwrap_or(topics).trim()))
 }
 
-/// The values of the newest records of the first topic of a table with `options`. As [`newest`].
-pub fn newest_of(options: &Options, records: u64, context: &Context) -> Result<Found> {
-    let connection = options.all().filter(|(name, _)| name.starts_with("properties."));
-    let connection = connection.map(|(name, option)| (name.to_owned(), option.clone()));
-    read(place_of(options)?.1, connection, records, context)
+/// The options of a table by which it reaches its brokers.
+fn connection_options(options: &Options) -> impl Iterator<Item = (String, OptionText)> {
+    let connection = options.all().filter(|(name, _)| name.starts_with("properties.") || name.starts_with("aws."));
+    connection.map(|(name, option)| (name.to_owned(), option.clone()))
 }
 
 /// The values of the newest records of `topic` at `brokers`, at most `records` of each partition.
@@ -101,19 +116,18 @@ pub fn newest_of(options: &Options, records: u64, context: &Context) -> Result<F
 /// [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) if no broker answers; and all errors with which a broker
 /// refuses.
 pub fn newest(brokers: &str, topic: &str, records: u64, context: &Context) -> Result<Found> {
-    read(topic, [(BOOTSTRAP.name.to_owned(), brokers.into())], records, context)
+    read(&raw_source(topic, [(BOOTSTRAP.name.to_owned(), brokers.into())])?, topic, records, context)
 }
 
-fn read(
-    topic: &str,
-    connection: impl IntoIterator<Item = (String, OptionText)>,
-    records: u64,
-    context: &Context,
-) -> Result<Found> {
+/// A source of the values that `topic` has now.
+fn raw_source(topic: &str, connection: impl IntoIterator<Item = (String, OptionText)>) -> Result<KafkaSource> {
     let own = [("topic", topic), ("scan.bounded.mode", "latest-offset"), ("format", "raw")];
     let own = own.map(|(name, value)| (name.to_owned(), value.into()));
     let table = Table::of_records(topic, Options::new(connection.into_iter().chain(own)));
-    let source = KafkaSource::new(&table, &[0])?;
+    KafkaSource::new(&table, &[0])
+}
+
+fn read(source: &KafkaSource, topic: &str, records: u64, context: &Context) -> Result<Found> {
     let topics: Vec<String> = source.with_consumer(context, |requests| {
         // a request for one topic might create it, if the broker is configured so
         let metadata = requests

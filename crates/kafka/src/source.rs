@@ -107,14 +107,14 @@ const OFFSETS: Takes = Takes::Form("offsets");
 /// A table that reads topics.
 pub struct KafkaSource {
     topics: Topics,
-    connection: Connection,
+    pub(crate) connection: Connection,
     start: Start,
     bound: Bound,
     discovery_interval: Option<Duration>,
     /// Settings for the creation of missing topics; none if they are not to be created.
     creation: Option<Creation>,
     /// Layout of the table's columns in a record, and the indexes of those that are read.
-    layout: Layout,
+    pub(crate) layout: Layout,
     columns: Vec<usize>,
     schema: SchemaRef,
     on_bad: OnBad,
@@ -507,7 +507,7 @@ impl Source for KafkaSource {
                 consumer: Arc::clone(&consumer),
                 id_watch: Arc::clone(&id_watch),
                 queue,
-                reader: self.layout.reader(&self.columns)?,
+                reader: self.layout.clone().for_topic(&share.topic).reader(&self.columns)?,
                 on_bad: self.on_bad,
                 parts: None,
                 record_map: RecordMap::default(),

@@ -9,7 +9,7 @@ use arrow::array::{Array, ArrayRef, AsArray, BinaryBuilder, StringBuilder, UInt6
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt64Type};
 use futures_util::future::join_all;
 use highwater_connector::Secret;
-use highwater_connector::certificates::is_server_untrusted;
+use highwater_connector::certificates::Authorities;
 use highwater_connector::idempotent::Writer;
 use highwater_connector::retry::{Failure, RetryPolicy, describe};
 use highwater_core::batch::{Batch, batch_of};
@@ -98,6 +98,7 @@ pub(super) struct Endpoint {
     pub(super) method: Method,
     /// A later header replaces an earlier one of the same name.
     pub(super) headers: Vec<(HeaderName, Secret)>,
+    pub(super) authorities: Authorities,
     pub(super) timeout: Duration,
     pub(super) queues: u64,
     pub(super) success_codes: Vec<u16>,
@@ -160,7 +161,7 @@ impl RequestWriter {
             headers.insert(name, HeaderValue::try_from(value.reveal()?).map_err(wrong)?);
         }
         // a redirect may turn a POST into a GET, whose success would acknowledge a row that was never delivered
-        let client = reqwest::Client::builder().redirect(redirect::Policy::none());
+        let client = endpoint.authorities.client()?.redirect(redirect::Policy::none());
         let client = client.default_headers(headers).timeout(endpoint.timeout).build();
         let runtime = local_runtime()?;
         Ok(RequestWriter {
@@ -216,8 +217,11 @@ impl RequestWriter {
         let url = url.map_err(|error| Error::invalid(format!("it is not an address: {error}")))?;
         let sending =
             self.client.request(self.method(request), url).header("idempotency-key", request.idempotency_key());
-        let response =
-            sending.body(request.body.unwrap_or_default().to_vec()).send().await.map_err(transport_failure)?;
+        let response = sending
+            .body(request.body.unwrap_or_default().to_vec())
+            .send()
+            .await
+            .map_err(|error| self.endpoint.authorities.failure(error))?;
         fail::point("publish.sent")?;
         let (status, code) = (response.status(), response.status().as_u16());
         let is_deleted = request.body.is_none() && matches!(code, 404 | 410);
@@ -247,17 +251,6 @@ fn url(parts: &[Part], request: &Request) -> String {
         Part::Key { place, .. } => request.values.split('/').nth(*place).unwrap_or_default(),
     });
     texts.collect()
-}
-
-/// The failure of a request without a response. Waiting does not make a certificate trusted.
-fn transport_failure(error: reqwest::Error) -> Failure {
-    let is_untrusted = is_server_untrusted(&error);
-    match error.into() {
-        Failure::Transient(reason, _) if is_untrusted => Error::invalid(reason)
-            .help("look at the host in 'url'; SSL_CERT_FILE can name a file of authorities")
-            .into(),
-        failure => failure,
-    }
 }
 
 /// The start of a response. The status has decided already, so a response that breaks off is no failure.

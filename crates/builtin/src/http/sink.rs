@@ -7,6 +7,7 @@ use super::request::{Endpoint, Request, RequestWriter, Requests, schema};
 use super::{AUTHORIZATION, Address, Part, URL, described, encode, texts};
 use arrow::array::{Array, BinaryArray};
 use arrow::datatypes::SchemaRef;
+use highwater_connector::certificates::Authorities;
 use highwater_connector::chunks::deletions;
 use highwater_connector::idempotent::{Destination, IdempotentSink, Writer};
 use highwater_connector::{
@@ -131,6 +132,7 @@ fn endpoint(options: &Options, address: Address, format: &Format) -> Result<Endp
             _ => Method::POST,
         },
         headers,
+        authorities: Authorities::read(options, (&super::CA_CERTIFICATE).into()),
         timeout: options.duration(&REQUEST_TIMEOUT)?,
         queues: options.whole(&IN_FLIGHT)?,
         success_codes: statuses(options, &SUCCESS_CODES)?,

@@ -48,6 +48,8 @@ pub(super) const PROPERTIES: &[(&str, Rule)] = &[
     ("properties.ssl.*store.type", Only("PEM", PEM)),
     ("properties.ssl.protocol", Ignored("client and broker agree on the newest version of TLS that both have")),
     ("properties.ssl.enabled.protocols", Refused("leave it out, and limit the versions of TLS at the brokers")),
+    // the connector knows the classes of Amazon MSK, and refuses others
+    ("properties.sasl.*.callback.handler.class", IgnoredAt("", "it names no class")),
     ("properties.sasl.*.class", Refused(LOGIN)),
     // the consumer
     (

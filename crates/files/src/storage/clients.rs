@@ -5,6 +5,7 @@
 //! the access policy forbids counts as unset.
 
 use super::options::*;
+use highwater_connector::aws::CredentialSource;
 use highwater_connector::{OptionSpec, Options, Secret};
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
@@ -158,6 +159,19 @@ impl ClientSettings {
             builder = builder.with_config(key.parse().map_err(invalid)?, value);
         }
         Ok(Arc::new(builder.with_retry(retry()).build().map_err(invalid)?))
+    }
+
+    /// A client of S3 that is only asked for its credentials, which come from `source`.
+    pub fn for_credentials(source: CredentialSource, region: &str) -> Result<object_store::aws::AmazonS3> {
+        let mode = if source == CredentialSource::Instance { "instance" } else { "keys" };
+        let given = [(CREDENTIALS.name, mode), (S3_REGION.name, region)];
+        let given = given.map(|(name, value)| (name.to_owned(), Secret::new(value))).into();
+        let settings = ClientSettings { service: Service::Local, given };
+        let mut builder = AmazonS3Builder::new().with_bucket_name("none").with_client_options(settings.http()?);
+        for (key, value) in settings.config(&S3)? {
+            builder = builder.with_config(key.parse().map_err(invalid)?, value);
+        }
+        builder.with_retry(retry()).build().map_err(invalid)
     }
 
     fn google(&self, bucket: &str) -> Result<Arc<dyn ObjectStore>> {

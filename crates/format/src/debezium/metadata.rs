@@ -5,6 +5,7 @@ use crate::json::by_name::{ValuesByName, non_null};
 use crate::json::columns::{ColumnReader, Encoding};
 use crate::json::scan::Scanner;
 use crate::json::{explain, object};
+use crate::schemas::without_schema_id;
 use arrow::array::{ArrayRef, BinaryArray};
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use highwater_core::error::{Error, Result};
@@ -51,7 +52,7 @@ impl MetadataReader {
     /// The JSON of the field in `record`.
     fn find<'a>(&self, record: &'a [u8]) -> Result<Option<&'a str>, String> {
         let mut found = ValuesByName::new([self.path[0], "payload"].into_iter(), 1);
-        object(record, |name, value| {
+        object(without_schema_id(record), |name, value| {
             found.take(0, name, value);
             Ok(())
         })?;

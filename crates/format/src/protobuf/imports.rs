@@ -1,8 +1,12 @@
 //! Resolves the imports of a `.proto` file: files beside it or in a registry, and those that every registry and compiler has built in.
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
 use prost_reflect::DescriptorPool;
+use prost_reflect::prost::Message;
+use prost_reflect::prost_types::FileDescriptorProto;
 use protox::Compiler;
 use protox::file::{ChainFileResolver, File, FileResolver, GoogleFileResolver};
 use std::fmt::Write;
@@ -134,13 +138,20 @@ fn file(name: &str, text: &str) -> Result<File, protox::Error> {
     Ok(File::from_file_descriptor_proto(declared))
 }
 
+/// As [`file()`], but `text` may also be a file's descriptor in base64. Confluent's Python client registers that, and Apicurio returns it so.
+fn registered_file(name: &str, text: &str) -> Result<File, protox::Error> {
+    let decoded = BASE64_STANDARD.decode(text).ok().and_then(|bytes| FileDescriptorProto::decode(&*bytes).ok());
+    let Some(declared) = decoded else { return file(name, text) };
+    Ok(File::from_file_descriptor_proto(FileDescriptorProto { name: Some(name.to_owned()), ..declared }))
+}
+
 /// Resolves the file that is compiled, from its text.
 struct RootResolver(String);
 
 impl FileResolver for RootResolver {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         match name {
-            FILE => file(name, &self.0),
+            FILE => registered_file(name, &self.0),
             _ => Err(protox::Error::file_not_found(name)),
         }
     }
@@ -152,7 +163,7 @@ pub(super) struct MemoryResolver(pub(super) Vec<(String, String)>);
 impl FileResolver for MemoryResolver {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         match self.0.iter().find(|(own, _)| own == name) {
-            Some((_, text)) => file(name, text),
+            Some((_, text)) => registered_file(name, text),
             None => Err(protox::Error::file_not_found(name)),
         }
     }

@@ -9,6 +9,7 @@ use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_format::declared::{DeclaredField, same_name};
 use highwater_format::json::scan::{Scanner, unquoted};
+use highwater_format::schemas::without_schema_id;
 use highwater_format::{BadRecord, Decode, Format};
 use serde_json::Value;
 use std::borrow::Cow;
@@ -26,13 +27,20 @@ pub(super) struct JsonKeys {
     names: Vec<String>,
     /// True if a key is the text of its column, as in `raw`, unless it is an object of that column or an envelope.
     is_text: bool,
+    /// True if keys begin with a schema id.
+    is_framed: bool,
 }
 
 impl JsonKeys {
     /// Makes a decoder for the columns `columns` of `schema`. `format` is JSON.
     pub(super) fn new(format: &Format, schema: &SchemaRef, columns: &[usize], is_text: bool) -> Result<Self> {
         let names = schema.fields().iter().map(|field| DeclaredField::of(field).name).collect();
-        Ok(JsonKeys { objects: format.decoder(schema, columns)?, names, is_text })
+        Ok(JsonKeys {
+            objects: format.decoder(schema, columns)?,
+            names,
+            is_text,
+            is_framed: format.registry().is_some(),
+        })
     }
 
     /// `key` as an object of its columns; none if it is one already, or is left to the decoder to refuse.
@@ -61,9 +69,19 @@ impl JsonKeys {
 }
 
 impl Decode for JsonKeys {
+    fn prepare(&mut self, keys: &BinaryArray) -> Result<()> {
+        self.objects.prepare(keys)
+    }
+
     fn decode(&mut self, keys: &BinaryArray) -> Result<Batch, BadRecord> {
         let objects = keys.iter().map(|key| {
-            key.map(|key| self.rewrite(key).map_or(Cow::Borrowed(key), |object| Cow::Owned(object.into_bytes())))
+            let key = key?;
+            let text = if self.is_framed { without_schema_id(key) } else { key };
+            let prefix = &key[..key.len() - text.len()];
+            Some(
+                self.rewrite(text)
+                    .map_or(Cow::Borrowed(key), |object| Cow::Owned([prefix, object.as_bytes()].concat())),
+            )
         });
         let objects: BinaryArray = objects.collect();
         self.objects.decode(&objects)

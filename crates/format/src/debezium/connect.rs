@@ -1,0 +1,112 @@
+//! The logical types of Kafka Connect and Debezium, such as a number that is a time in microseconds.
+//!
+//! Connect's converters write a schema in one of three notations: their own in an envelope, Avro's, or JSON Schema. [`Node`] reads them all.
+
+use crate::declared::same_name;
+use crate::json::columns::{ColumnReader, Encoding};
+use arrow::datatypes::{DataType, Field, TimeUnit};
+use serde_json::Value;
+use std::sync::Arc;
+
+const DECIMAL: &str = "org.apache.kafka.connect.data.Decimal";
+const VARIABLE_SCALE_DECIMAL: &str = "io.debezium.data.VariableScaleDecimal";
+
+/// A type in a schema.
+#[derive(Clone, Copy)]
+pub(crate) struct Node<'a>(&'a Value);
+
+impl<'a> Node<'a> {
+    /// The type `schema`; of a union with null, its other branch.
+    pub(crate) fn new(schema: &'a Value) -> Self {
+        let mut branches = schema.as_array().or(schema["oneOf"].as_array()).into_iter().flatten();
+        Node(branches.find(|branch| **branch != "null" && branch["type"] != "null").unwrap_or(schema))
+    }
+
+    /// The type of the rows, if this is the type of a change.
+    pub(crate) fn row(self) -> Option<Node<'a>> {
+        // `after` may only name the type that `before` declares
+        let sides = || ["before", "after"].into_iter().filter_map(|side| self.field(side));
+        sides().find(|row| row.0["fields"].is_array() || row.0["properties"].is_object()).or_else(|| sides().next())
+    }
+
+    /// The name of the logical type, or of the type that this one refers to.
+    pub(crate) fn name(self) -> &'a str {
+        let names = [self.0, &self.0["connect.name"], &self.0["title"], &self.0["name"]];
+        names.into_iter().find_map(Value::as_str).unwrap_or_default()
+    }
+
+    fn field(self, name: &str) -> Option<Node<'a>> {
+        let listed = self.0["fields"].as_array().into_iter().flatten().filter_map(|field| match field.get("field") {
+            Some(name) => Some((name.as_str()?, field)),
+            None => Some((field["name"].as_str()?, &field["type"])),
+        });
+        let properties = self.0["properties"].as_object().into_iter().flatten();
+        let mut fields = listed.chain(properties.map(|(name, schema)| (name.as_str(), schema)));
+        let exact = fields.clone().find(|(own, _)| *own == name);
+        exact.or_else(|| fields.find(|(own, _)| same_name(own, name))).map(|(_, schema)| Node::new(schema))
+    }
+
+    /// The type of the nested part `name` of a column of type `column`. The key of a MAP has none.
+    fn part(self, column: &DataType, place: usize, name: &str) -> Option<Node<'a>> {
+        match column {
+            DataType::List(_) => self.0.get("items").map(Node::new),
+            DataType::Map(..) if place == 0 => None,
+            DataType::Map(..) => self.0.get("values").or(self.0.get("additionalProperties")).map(Node::new),
+            _ => self.field(name),
+        }
+    }
+
+    /// The name of a type of dates or times, without its package.
+    fn time_name(self) -> Option<&'a str> {
+        let connect = self.name().strip_prefix("org.apache.kafka.connect.data.").filter(|name| *name != "Decimal");
+        self.name().strip_prefix("io.debezium.time.").or(connect)
+    }
+
+    /// Sets the encodings in `reader` to those of this type, at every depth.
+    pub(crate) fn configure(self, reader: &mut ColumnReader) {
+        let column = reader.field.data_type().clone();
+        if column == DataType::Binary && (self.0["type"] == "bytes" || self.0["connect.type"] == "bytes") {
+            // Connect writes base64, as Flink does
+            *reader = reader.clone().with_flink(true);
+        }
+        let parameters = self.0.get("parameters").unwrap_or(&self.0["connect.parameters"]);
+        let scale = parameters["scale"].as_str().and_then(|scale| scale.parse().ok());
+        reader.encoding = match self.time_name() {
+            Some("Timestamp" | "Time") => Encoding::Unit(TimeUnit::Millisecond),
+            Some("MicroTimestamp" | "MicroTime") => Encoding::Unit(TimeUnit::Microsecond),
+            Some("NanoTimestamp" | "NanoTime") => Encoding::Unit(TimeUnit::Nanosecond),
+            _ => scale.filter(|_| self.name() == DECIMAL).map_or(reader.encoding, Encoding::Unscaled),
+        };
+        for (place, part) in reader.fields_mut().iter_mut().enumerate() {
+            if let Some(node) = self.part(&column, place, &part.name) {
+                node.configure(part);
+            }
+        }
+    }
+
+    /// The type as which Avro has the values of the field `column` of this row, if only their logical type makes them fit the column.
+    pub(crate) fn stored_type(self, column: &Field) -> Option<DataType> {
+        self.field(column.name())?.stored_type_for(column.data_type())
+    }
+
+    fn stored_type_for(self, column: &DataType) -> Option<DataType> {
+        match (column, self.time_name()) {
+            // Avro's own logical types need no help
+            _ if self.0.get("logicalType").is_some() => None,
+            (DataType::List(item), _) => {
+                let stored = self.part(column, 0, "")?.stored_type_for(item.data_type())?;
+                Some(DataType::List(Arc::new(Field::new(item.name(), stored, true))))
+            }
+            (_, Some(_)) if column.is_temporal() && self.0["type"] == "string" => Some(DataType::Utf8),
+            (_, Some(name)) if column.is_temporal() => {
+                (name == "Date" || name.contains("Time")).then_some(DataType::Int64)
+            }
+            _ if column.is_numeric() && self.name() == DECIMAL => Some(DataType::Binary),
+            _ if column.is_numeric() && self.name().ends_with(VARIABLE_SCALE_DECIMAL) => {
+                let parts = [("scale", DataType::Int32), ("value", DataType::Binary)];
+                Some(DataType::Struct(parts.into_iter().map(|(name, kind)| Field::new(name, kind, true)).collect()))
+            }
+            _ => None,
+        }
+    }
+}
