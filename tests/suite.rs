@@ -16,6 +16,7 @@ mod extensions;
 mod flink;
 mod flink_jobs;
 mod flink_options;
+mod foreign_confluent;
 mod formats;
 mod found_columns;
 mod frames;

@@ -1,0 +1,96 @@
+//! Events of Debezium that lack values, or whose schema says how values are encoded.
+
+use super::{assert_contains, read};
+use serde_json::{Value, json};
+
+/// The `values` of the final rows of a table with `columns` and further `options`, whose file has `events`.
+fn read_events(events: &[Value], columns: &str, options: &str, values: &str) -> String {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), events.iter().map(|event| format!("{event}\n")).collect::<String>()).unwrap();
+    let path = file.path().display();
+    read(
+        &format!("({columns}) WITH ('connector' = 'file', 'path' = '{path}', 'format' = 'debezium-json'{options})"),
+        values,
+    )
+}
+
+fn event(op: &str, before: &Value, after: &Value) -> Value {
+    json!({ "op": op, "before": before, "after": after, "source": { "connector": "postgresql" } })
+}
+
+fn insert(row: &Value) -> Value {
+    event("c", &Value::Null, row)
+}
+
+fn delete(row: &Value) -> Value {
+    event("d", row, &Value::Null)
+}
+
+#[test]
+fn a_delete_with_only_a_key_is_bad_and_a_whole_row_with_blanks_is_not() {
+    const COLUMNS: &str = "id INT, line INT, n INT, note STRING, at TIMESTAMP_LTZ(3)";
+    const ONLY_KEY: &str = "\"before\" seems to have only the key";
+    let row = |id: i32| json!({ "id": id, "line": 1, "n": 5, "note": "a", "at": "2026-01-01T00:00:00Z" });
+    let blank = |id: i32| json!({ "id": id, "line": 1, "n": 0, "note": "", "at": "1970-01-01T00:00:00Z" });
+    let sum = |events: &[Value], options: &str| read_events(events, COLUMNS, options, "sum(n)");
+    let added = [insert(&row(1)), insert(&row(2))];
+    let with = |more: &[Value]| [&added, more].concat();
+    for key in [blank(1), json!({ "id": 1, "line": 1, "n": null }), json!({ "id": 1, "n": 0, "note": "" })] {
+        assert_contains(&sum(&with(&[delete(&key)]), ""), &format!("line 3: {ONLY_KEY}"));
+    }
+    assert_eq!(sum(&with(&[insert(&blank(3)), delete(&blank(3))]), ""), "10");
+    assert_eq!(sum(&with(&[insert(&blank(1)), delete(&blank(1))]), ""), "10");
+    // a row from before the start, which is replaced; the records before a bad one are decoded twice
+    let replaced = with(&[event("u", &blank(3), &row(3)), json!({ "op": "x" })]);
+    assert_eq!(sum(&replaced, ", 'on_error' = 'skip'"), "15");
+
+    // the row is forgotten by then, but no other has such blanks
+    let many: Vec<Value> = (1..=10_000).map(|id| insert(&row(id))).chain([delete(&blank(1))]).collect();
+    assert_contains(&sum(&many, ""), &format!("line 10001: {ONLY_KEY}"));
+    assert_eq!(sum(&with(&[delete(&blank(1))]), ", 'debezium.whole-rows' = 'true'"), "10");
+    assert_eq!(read_events(&many, &format!("{COLUMNS}, PRIMARY KEY (id) NOT ENFORCED"), "", "sum(n)"), "49995");
+}
+
+#[test]
+fn the_placeholder_of_an_unchanged_value_never_becomes_a_value() {
+    let text = "__debezium_unavailable_value";
+    for (kind, value, placeholder, shown, expected) in [
+        ("STRING", json!("long"), json!(text), "v", "long"),
+        ("BYTES", json!("6869"), json!(hex::encode(text)), "encode(v, 'hex')", "6869"),
+        ("ARRAY<STRING>", json!(["long"]), json!([text]), "v[1]", "long"),
+        ("ARRAY<BIGINT>", json!([7]), json!(text.as_bytes()), "v[1]", "7"),
+        ("MAP<STRING, STRING>", json!({ "k": "long" }), json!({ text: text }), "v['k']", "long"),
+    ] {
+        let columns = format!("id INT, n INT, v {kind}, PRIMARY KEY (id) NOT ENFORCED");
+        let old = json!({ "id": 1, "n": 1, "v": value });
+        let new = json!({ "id": 1, "n": 2, "v": placeholder });
+        let update =
+            |before: &Value, values: &str| read_events(&[insert(&old), event("u", before, &new)], &columns, "", values);
+        assert_eq!(update(&old, &format!("n; {shown}")), format!("2 {expected}"));
+        for before in [&Value::Null, &json!({ "id": 1 }), &new] {
+            assert_contains(&update(before, shown), "line 2: column \"v\" has __debezium_unavailable_value");
+        }
+        assert_eq!(update(&Value::Null, "n"), "2", "the column is not read");
+    }
+    let events = [insert(&json!({ "id": 1, "v": "long" })), delete(&json!({ "id": 1, "v": text }))];
+    assert_contains(&read_events(&events, "id INT, v STRING", "", "v"), "line 2: column \"v\" has");
+    assert_eq!(read_events(&events, "id INT, v STRING, PRIMARY KEY (id) NOT ENFORCED", "", "count(v)"), "0");
+}
+
+#[test]
+fn an_embedded_schema_says_how_bytes_and_nested_values_are_encoded() {
+    let decimal =
+        json!({ "type": "bytes", "name": "org.apache.kafka.connect.data.Decimal", "parameters": { "scale": "2" } });
+    let fields = json!([
+        { "field": "raw", "type": "bytes" },
+        { "field": "digits", "type": "string" },
+        { "field": "times", "type": "array", "items": { "type": "int64", "name": "io.debezium.time.Timestamp" } },
+        { "field": "prices", "type": "map", "keys": { "type": "string" }, "values": decimal },
+    ]);
+    let row = json!({ "raw": "abcd", "digits": "abcd", "times": [1767261600123_i64], "prices": { "a": "BNI=" } });
+    let schema = json!({ "type": "struct", "fields": [{ "field": "after", "type": "struct", "fields": fields }] });
+    let columns = "raw BYTES, digits BYTES, times ARRAY<TIMESTAMP(6)>, prices MAP<STRING, DECIMAL(6, 2)>";
+    let values = "encode(raw, 'hex'); encode(digits, 'hex'); times[1]; prices['a']";
+    let read = read_events(&[json!({ "schema": schema, "payload": insert(&row) })], columns, "", values);
+    assert_eq!(read, "69b71d abcd 2026-01-01T10:00:00.123 12.34");
+}
