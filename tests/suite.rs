@@ -18,6 +18,7 @@ mod flink;
 mod flink_jobs;
 mod flink_options;
 mod foreign;
+mod foreign_confluent;
 mod foreign_text;
 mod formats;
 mod found_columns;
