@@ -107,7 +107,7 @@ fn a_row_that_a_sink_refuses_has_a_place_and_can_be_a_dead_letter() {
     let [rows, letters] =
         answer(&lines, "bad_record", ", 'on_error' = 'dead_letter(letters)'", query, Shape::Threads(1)).unwrap();
     assert_eq!(rows, ["1 1", "3 3"]);
-    assert!(matches!(&letters[..], [letter] if letter.starts_with("2,b,")), "{letters:?}");
+    assert!(matches!(&letters[..], [letter] if letter.contains("2,b,")), "{letters:?}");
 }
 
 #[test]

@@ -37,9 +37,10 @@ step all_tests
 mapfile -t results < <(grep -E '^ +(Running|Doc-tests)|^test result:' "$log" | sed 's/ (.*//' | grep -B1 --no-group-separator '^test result:')
 mapfile -t skipped < <(grep -E '^--  [0-9]+ skipped' "$log")
 if python3 -c 'import ensurepip' 2>/dev/null; then
+  step tools/foreign/check.sh
   step benches/everyday/check.sh
 else
-  skipped+=("--  benches/everyday/check.sh skipped, needs Python: apt-get install -y python3-venv")
+  skipped+=("--  tools/foreign/check.sh and benches/everyday/check.sh skipped, need Python: apt-get install -y python3-venv")
 fi
 step tools/demo.sh
 if command -v java >/dev/null && command -v mvn >/dev/null; then

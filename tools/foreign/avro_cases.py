@@ -266,7 +266,7 @@ def derived() -> list[Case]:
     flink = schema(millis, "record_place")
     released = schema(micros, "place", lambda kind: ["null", kind])
     for reader, writer in [(today, released), (schema(micros, "place", note="string"), today)]:
-        checker = ReaderWriterCompatibilityChecker()  # type: ignore[no-untyped-call]
+        checker = ReaderWriterCompatibilityChecker()
         result = checker.get_compatibility(avro.schema.parse(json.dumps(reader)), avro.schema.parse(json.dumps(writer)))
         assert result.compatibility == SchemaCompatibilityType.compatible
 

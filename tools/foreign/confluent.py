@@ -207,7 +207,7 @@ def make_written(program: str, broker: str, registry: Registry, events: Any) -> 
     return written
 
 
-class MadeUp(CredentialProvider):  # type: ignore[misc]
+class MadeUp(CredentialProvider):
     def __init__(self, credentials: Credentials) -> None:
         self.credentials = credentials
 
