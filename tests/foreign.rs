@@ -44,8 +44,31 @@ fn types_of_other_subjects_are_inferred() {
     let person = r#"{"type": "record", "name": "people.Person", "fields": [{"name": "age", "type": "int"}]}"#;
     let references = vec![("people.Person".to_owned(), person.to_owned())];
     let schema = RegisteredSchema { language: Language::Avro, text: text.into(), references };
-    let columns = avro_inference::columns_of(&avro_messages::self_contained(&schema).unwrap()).unwrap();
+    let columns = avro_inference::columns_of(&avro_messages::self_contained(&schema).unwrap(), false).unwrap();
     assert_eq!(columns[0].data_type().to_string(), "Struct(\"age\": Int32)");
+}
+
+#[test]
+fn the_times_of_debezium_are_inferred_from_avro_as_from_json() {
+    let time = |name: &str, kind: &str| json!({ "name": name, "type": { "type": kind, "connect.name": format!("io.debezium.time.{name}") } });
+    let row = json!({ "type": "record", "name": "Value", "fields": [time("Date", "int"), time("Timestamp", "long")] });
+    let fields = json!([{ "name": "before", "type": ["null", row] }, { "name": "op", "type": "string" }]);
+    let columns =
+        sql::avro_columns(&json!({ "type": "record", "name": "Envelope", "fields": fields }).to_string()).unwrap();
+    assert_eq!(columns.iter().map(|(_, kind)| kind).collect::<Vec<_>>(), ["DATE", "TIMESTAMP(3)"]);
+}
+
+#[test]
+fn of_two_columns_that_differ_in_case_each_takes_only_its_own_field() {
+    let schema = r#"{"type": "record", "name": "R", "fields": [{"name": "t", "type": "int"}]}"#;
+    let (table, format) =
+        declare("avro", &json!({ "columns": "t INT, \"T\" INT", "options": { "avro.schema": schema } })).unwrap();
+    for (columns, expected) in [(&[0, 1][..], &[0, 1][..]), (&[0], &[0]), (&[1], &[1])] {
+        let rows =
+            format.decoder(&table.schema, columns).unwrap().decode(&BinaryArray::from_iter_values([[2]])).unwrap();
+        let nulls: Vec<usize> = rows.columns().iter().map(|column| column.null_count()).collect();
+        assert_eq!(nulls, expected, "columns {columns:?}");
+    }
 }
 
 fn check_cases(format: &str) {

@@ -44,9 +44,10 @@ fn a_delete_with_only_a_key_is_bad_and_a_whole_row_with_blanks_is_not() {
     let replaced = with(&[event("u", &blank(3), &row(3)), json!({ "op": "x" })]);
     assert_eq!(sum(&replaced, ", 'on_error' = 'skip'"), "15");
 
-    // the row is forgotten by then, but no other has such blanks
-    let many: Vec<Value> = (1..=10_000).map(|id| insert(&row(id))).chain([delete(&blank(1))]).collect();
-    assert_contains(&sum(&many, ""), &format!("line 10001: {ONLY_KEY}"));
+    // a whole row that is forgotten by then, and the only one with blanks
+    let many = (2..=10_000).map(|id| insert(&row(id)));
+    let many: Vec<Value> = [insert(&blank(1))].into_iter().chain(many).chain([delete(&blank(1))]).collect();
+    assert_eq!(sum(&many, ""), "49995");
     assert_eq!(sum(&with(&[delete(&blank(1))]), ", 'debezium.whole-rows' = 'true'"), "10");
     assert_eq!(read_events(&many, &format!("{COLUMNS}, PRIMARY KEY (id) NOT ENFORCED"), "", "sum(n)"), "49995");
 }
@@ -93,4 +94,18 @@ fn an_embedded_schema_says_how_bytes_and_nested_values_are_encoded() {
     let values = "encode(raw, 'hex'); encode(digits, 'hex'); times[1]; prices['a']";
     let read = read_events(&[json!({ "schema": schema, "payload": insert(&row) })], columns, "", values);
     assert_eq!(read, "69b71d abcd 2026-01-01T10:00:00.123 12.34");
+}
+
+#[test]
+fn a_time_is_never_read_in_the_unit_of_another_kind() {
+    let read = |name: &str, column: &str| {
+        let fields = json!([{ "field": "v", "type": "int64", "name": format!("io.debezium.time.{name}") }]);
+        let schema = json!({ "type": "struct", "fields": [{ "field": "after", "type": "struct", "fields": fields }] });
+        let event = json!({ "schema": schema, "payload": insert(&json!({ "v": 20_454 })) });
+        read_events(&[event], &format!("v {column}"), "", "v")
+    };
+    assert_eq!(read("Date", "TIMESTAMP(3)"), "2026-01-01T00:00:00");
+    assert_contains(&read("Date", "TIME"), "20454 is a DATE by its schema");
+    assert_contains(&read("Timestamp", "DATE"), "20454 is a TIMESTAMP by its schema");
+    assert_contains(&read("MicroTime", "TIMESTAMP"), "20454 is a TIME by its schema");
 }

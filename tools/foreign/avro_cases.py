@@ -219,7 +219,17 @@ def evolution() -> list[Case]:
     records = [encode([old, new][n], {"items": [item, None]}, n) for n, item in enumerate(items)]
     resolved = [fastavro.schemaless_reader(io.BytesIO(bytes.fromhex(own)[5:]), [old, new][n], new) for n, own in enumerate(records)]
     both = {"registered": [old, new], "records": records}
+    card = record("Card", number="int")
+    growing = [record("R", u=card), record("R", u=["null", card]), record("R", u=["null", "string"]), record("R", u=[card, "string"])]
+    values: list[Any] = [{"number": 1}, {"number": 2}, "a", "b"]
     return [
+        {
+            "name": "a union that grows",
+            "columns": 'u ROW<Card ROW<number INT>, "string" STRING>',
+            "registered": growing,
+            "records": [encode(growing[n], {"u": value}, n) for n, value in enumerate(values)],
+            "rows": [{"u": {"card": None, "string": own} if isinstance(own, str) else {"card": own, "string": None}} for own in values],
+        },
         {
             **both,
             "name": "a reader schema",

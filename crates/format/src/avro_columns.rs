@@ -9,7 +9,7 @@ use crate::avro_schema::{RecordField, Type, TypeId, Types};
 use crate::avro_values::encode_default;
 use crate::column_mapping::ColumnMapping;
 use crate::conversion::scalar::retype;
-use crate::conversion::{Direction, TYPE_NAME, UNION, UUID, find, with_metadata};
+use crate::conversion::{Direction, TYPE_NAME, UNION, UUID, find, takes_any_case, with_metadata};
 use crate::declared::{only, parts, same_name, with_names};
 use arrow::array::{
     ArrayRef, AsArray, BinaryArray, BooleanArray, FixedSizeBinaryArray, ListArray, MapArray, NullArray, PrimitiveArray,
@@ -141,6 +141,14 @@ impl Schemas {
             };
             self.column(name, id, wanted, expected)
         };
+        if let Some(branch) = self.branch_of(id, wanted).filter(|_| !name.is_empty()) {
+            // a record of one field has the bytes of that field
+            let branches = vec![self.column(branch.name(), id, branch.data_type(), expected)];
+            return Column {
+                field: Arc::new(field(struct_of(&branches))),
+                values: Values::Record(branches, Vec::new()),
+            };
+        }
         let (field, values) = match types.get(id) {
             Type::Array(items) => {
                 let items = element("item", *items, 0);
@@ -193,6 +201,20 @@ impl Schemas {
             }
         };
         Column { field: Arc::new(field), values }
+    }
+
+    /// The field for type `id` if `wanted` is a ROW of branches: a later version of the schema has made the type one of several.
+    fn branch_of(&self, id: TypeId, wanted: &DataType) -> Option<FieldRef> {
+        let wanted = fields_of(wanted);
+        match self.writer.get(id) {
+            Type::Union(_) | Type::Null => return None,
+            Type::Record(fields) if fields.iter().any(|field| find(&wanted, &field.name).is_some()) => return None,
+            _ => {}
+        }
+        let index =
+            find(&wanted, self.writer.branch_name(&[id], id)).or_else(|| find(&wanted, self.writer.full_name(id)?))?;
+        let is_record = matches!(self.writer.get(id), Type::Record(_));
+        (is_record == matches!(wanted[index].data_type(), DataType::Struct(_))).then(|| Arc::clone(&wanted[index]))
     }
 
     fn scalar(&self, id: TypeId, kind: &Type, wanted: &DataType) -> (DataType, Values) {
@@ -249,6 +271,9 @@ impl Schemas {
         let mut defaults = Vec::new();
         for column in wanted {
             let name = column.name();
+            let position = |fields: &[RecordField], name: &str| {
+                position(fields, name).filter(|index| fields[*index].name == name || takes_any_case(column, wanted))
+            };
             let expected = position(expected, name).map(|index| &expected[index]);
             let make = |name: &str, field: &RecordField| {
                 self.column(name, field.kind, column.data_type(), expected.map(|own| own.kind))

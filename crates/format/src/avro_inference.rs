@@ -11,12 +11,13 @@ const PARTS_MAX: usize = 10_000;
 const DEPTH_MAX: usize = 32;
 
 /// The columns of the record, or the union of records, that `schema` describes in JSON. Recursive fields are left out, with a warning.
+/// With `by_connect_names`, the numbers that Kafka Connect names as times are times.
 ///
 /// # Errors
 /// If it describes no such thing.
-pub fn columns_of(schema: &str) -> Result<Fields> {
+pub fn columns_of(schema: &str, by_connect_names: bool) -> Result<Fields> {
     let types = Types::parse(schema).map_err(|reason| Error::data(format!("the Avro schema is invalid: {reason}")))?;
-    let mut inference = Inference { types: &types, open: Vec::new(), parts: 0 };
+    let mut inference = Inference { types: &types, by_connect_names, open: Vec::new(), parts: 0 };
     match inference.infer(types.root(), "") {
         Some(DataType::Struct(fields)) if types.has_records() => Ok(fields),
         _ => Err(Error::data("the schema is not an Avro record with fields")),
@@ -25,6 +26,7 @@ pub fn columns_of(schema: &str) -> Result<Fields> {
 
 struct Inference<'a> {
     types: &'a Types,
+    by_connect_names: bool,
     /// The records around the current type.
     open: Vec<TypeId>,
     parts: usize,
@@ -70,7 +72,7 @@ impl Inference<'_> {
                 common.unwrap_or(DataType::Struct(branches))
             }
             // Kafka Connect's times are numbers to every reader that does not know them
-            Type::Integer { is_long, is_logical: false, .. } => {
+            Type::Integer { is_long, is_logical: false, .. } if !self.by_connect_names => {
                 if *is_long {
                     DataType::Int64
                 } else {

@@ -130,6 +130,11 @@ impl Types {
         self.names.get(&self.root).map(String::as_str).filter(|_| matches!(self.get(self.root), Type::Record(_)))
     }
 
+    /// The name of a declared type, with its namespace.
+    pub(crate) fn full_name(&self, id: TypeId) -> Option<&str> {
+        self.names.get(&id).map(String::as_str)
+    }
+
     /// True if the outermost type is a record, or a union with one.
     pub(crate) fn has_records(&self) -> bool {
         self.branches(&self.root).iter().any(|id| matches!(self.get(*id), Type::Record(_)))

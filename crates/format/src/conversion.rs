@@ -7,7 +7,7 @@
 pub(crate) mod scalar;
 
 use crate::BadRecord;
-use crate::declared::only;
+use crate::declared::{has_namesake, only, same_name};
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, StructArray, new_null_array};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::{cast, interleave};
@@ -235,6 +235,12 @@ pub fn find(fields: &Fields, name: &str) -> Option<usize> {
     exact.or_else(|| only(fields.iter().map(|field| field.name().as_str()), name))
 }
 
+/// False if `column` takes only the field with its exact name, because another column has that name in another case. The other is among
+/// its `siblings`, or is not read.
+pub(crate) fn takes_any_case(column: &Field, siblings: &Fields) -> bool {
+    !has_namesake(column) && siblings.iter().filter(|other| same_name(other.name(), column.name())).count() < 2
+}
+
 /// For each of a schema's `fields`, the index of the column that is written to it: the one with its name, or else with its name in
 /// another case, unless that is the name of another field.
 pub(crate) fn match_names(fields: &[&str], columns: &[&str]) -> Vec<Option<usize>> {
@@ -264,7 +270,10 @@ fn match_fields(
     direction: Direction,
 ) -> Result<Vec<(Option<usize>, Conversion)>> {
     let sources = match direction {
-        Direction::Read { .. } => to.iter().map(|field| find(from, field.name())).collect(),
+        Direction::Read { .. } => {
+            let fits = |column: &Field, index: usize| from[index].name() == column.name() || takes_any_case(column, to);
+            to.iter().map(|column| find(from, column.name()).filter(|index| fits(column, *index))).collect()
+        }
         Direction::Write => match_names(&names_of(to), &names_of(from)),
     };
     if let Direction::Write = direction

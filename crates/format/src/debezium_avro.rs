@@ -36,14 +36,18 @@ pub struct Settings {
 /// Decodes records into [changes](crate::change).
 pub struct DebeziumAvroDecoder {
     events: EventReader,
+    /// Reads all columns of the table, for the check of whole rows; None if `events` does, or if they do not suit the schema.
+    whole_events: Option<EventReader>,
+    reads_all: bool,
     changes: ChangeBuilder,
 }
 
-/// Decodes records into [`Events`].
+/// Decodes records into their rows `before` and `after`.
 struct EventReader {
     settings: Settings,
+    /// The columns that are decoded.
     table: SchemaRef,
-    /// The columns that are read, by index into the table's, and their nullable fields.
+    /// The columns that are read, by index into those, and their nullable fields.
     columns: Vec<usize>,
     fields: Fields,
     versions: SchemaCache<Version>,
@@ -52,26 +56,58 @@ struct EventReader {
 impl DebeziumAvroDecoder {
     /// Makes a decoder for the columns `columns` of `schema`.
     pub fn new(schema: &SchemaRef, columns: &[usize], settings: &Settings) -> Result<Self> {
-        let mut versions = SchemaCache::default();
-        if settings.avro.registry.is_none() {
-            let text = settings.avro.schema.as_deref().unwrap_or_default();
-            versions.set(0, Version::new(text, &[], schema, &settings.avro)?);
-        }
-        let events = EventReader {
-            settings: settings.clone(),
-            table: Arc::clone(schema),
-            columns: columns.to_vec(),
-            fields: nullable_fields(&schema.project(columns).map_err(from_arrow)?),
-            versions,
-        };
-        let changes = ChangeBuilder::new(schema, columns, &settings.key, settings.whole_rows)?;
-        Ok(DebeziumAvroDecoder { events, changes })
+        let all: Vec<usize> = (0..schema.fields().len()).collect();
+        let reads_all = columns.len() == all.len();
+        let is_checked = !reads_all && settings.key.is_empty() && !settings.whole_rows;
+        Ok(DebeziumAvroDecoder {
+            events: EventReader::new(schema, columns, settings)?,
+            whole_events: is_checked.then(|| EventReader::new(schema, &all, settings).ok()).flatten(),
+            reads_all,
+            changes: ChangeBuilder::new(schema, columns, &settings.key, settings.whole_rows)?,
+        })
     }
 }
 
 impl Decode for DebeziumAvroDecoder {
     fn prepare(&mut self, records: &BinaryArray) -> Result<()> {
-        let EventReader { settings, table, versions, .. } = &mut self.events;
+        [&mut self.events].into_iter().chain(&mut self.whole_events).try_for_each(|reader| reader.prepare(records))
+    }
+
+    fn decode(&mut self, records: &BinaryArray) -> Result<Batch, BadRecord> {
+        self.changes.decode(records, |records, is_whole| {
+            let read = self.events.read(records)?;
+            let whole = match &mut self.whole_events {
+                _ if !is_whole => None,
+                // a column that is not read makes no record bad
+                Some(reader) => reader.read(records).ok(),
+                None => self.reads_all.then(|| read.clone()),
+            };
+            Ok(Events { read, whole })
+        })
+    }
+}
+
+impl EventReader {
+    fn new(schema: &SchemaRef, columns: &[usize], settings: &Settings) -> Result<Self> {
+        let read = Arc::new(schema.project(columns).map_err(from_arrow)?);
+        let fields = nullable_fields(&read);
+        // a derived schema follows from all columns, and Arrow cannot interleave rows without any
+        let is_derived = settings.avro.registry.is_none() && settings.avro.schema.is_none();
+        let (table, columns) = if is_derived || columns.is_empty() {
+            (Arc::clone(schema), columns.to_vec())
+        } else {
+            (read, (0..columns.len()).collect())
+        };
+        let mut versions = SchemaCache::default();
+        if settings.avro.registry.is_none() {
+            let text = settings.avro.schema.as_deref().unwrap_or_default();
+            versions.set(0, Version::new(text, &[], &table, &settings.avro)?);
+        }
+        Ok(EventReader { settings: settings.clone(), table, columns, fields, versions })
+    }
+
+    fn prepare(&mut self, records: &BinaryArray) -> Result<()> {
+        let EventReader { settings, table, versions, .. } = self;
         let Some(registry) = &settings.avro.registry else { return Ok(()) };
         versions.fetch(records, registry, Language::Avro, |id, found| {
             let version = Version::new(&found.text, &found.references, table, &settings.avro);
@@ -82,13 +118,7 @@ impl Decode for DebeziumAvroDecoder {
         })
     }
 
-    fn decode(&mut self, records: &BinaryArray) -> Result<Batch, BadRecord> {
-        self.changes.decode(records, |records, is_whole| self.events.read(records, is_whole))
-    }
-}
-
-impl EventReader {
-    fn read(&mut self, records: &BinaryArray, is_whole: bool) -> Result<Events, BadRecord> {
+    fn read(&mut self, records: &BinaryArray) -> Result<[StructArray; 2], BadRecord> {
         let count = records.len();
         let framed = self.settings.avro.registry.is_some();
         let found = decode_grouped(records, 0..count, &envelope(&self.table), framed, |id, members| {
@@ -102,16 +132,12 @@ impl EventReader {
             let sides = records.is_valid(index).then(|| used_sides(op, given, !self.settings.key.is_empty()));
             used.push(sides.transpose().map_err(|reason| BadRecord { index, reason })?.unwrap_or_default());
         }
-        let whole = [0, 1].map(|side| {
+        Ok([0, 1].map(|side| {
             let rows = found.column(side).as_struct();
-            let nulls: NullBuffer = used.iter().map(|used| used[side]).collect();
-            rows_of(rows.fields(), rows.columns().to_vec(), Some(nulls), count)
-        });
-        let read = whole.each_ref().map(|rows| {
+            let nulls: NullBuffer = used.iter().map(|used: &[bool; 2]| used[side]).collect();
             let columns = self.columns.iter().map(|column| Arc::clone(rows.column(*column))).collect();
-            rows_of(&self.fields, columns, rows.nulls().cloned(), count)
-        });
-        Ok(Events { read, whole: is_whole.then_some(whole) })
+            rows_of(&self.fields, columns, Some(nulls), count)
+        }))
     }
 }
 
@@ -224,6 +250,16 @@ mod tests {
         let (rows, _) = change::to_weighted_rows(changes, &Arc::new(weighted)).unwrap();
         let lines = Format::named("csv").unwrap().encoder(&rows.schema()).unwrap().encode(&rows).unwrap();
         lines.iter().map(|line| String::from_utf8(line.unwrap().to_vec()).unwrap()).collect()
+    }
+
+    #[test]
+    fn a_column_that_is_not_read_need_not_fit() {
+        let avro = avro_messages::Settings { schema: Some(ENVELOPE.into()), ..Default::default() };
+        let format = Format::DebeziumAvro(Settings { avro, ..Settings::default() });
+        let unfit = Field::clone(schema().field(1)).with_data_type(DataType::Boolean);
+        let table = Arc::new(Schema::new(vec![schema().field(0).clone(), unfit]));
+        assert!(format.decoder(&table, &[0]).is_ok());
+        assert!(format.decoder(&table, &[0, 1]).is_err());
     }
 
     #[test]

@@ -114,7 +114,13 @@ pub fn parts(data_type: &DataType) -> Vec<&FieldRef> {
 pub fn with_names(schema: &Schema) -> SchemaRef {
     let rename = |field: &FieldRef| match DeclaredField::of(field) {
         declared if declared.name == *field.name() && declared.parts.is_empty() => Arc::clone(field),
-        declared => Arc::new(declared.rename(field)),
+        declared => {
+            let mut renamed = declared.rename(field);
+            if has_namesake(field) {
+                renamed.metadata_mut().insert(NAMESAKE_KEY.to_owned(), String::new());
+            }
+            Arc::new(renamed)
+        }
     };
     Arc::new(Schema::new(schema.fields().iter().map(rename).collect::<Fields>()))
 }

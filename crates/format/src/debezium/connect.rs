@@ -3,7 +3,7 @@
 //! Connect's converters write a schema in one of three notations: their own in an envelope, Avro's, or JSON Schema. [`Node`] reads them all.
 
 use crate::declared::same_name;
-use crate::json::columns::{ColumnReader, Encoding};
+use crate::json::columns::{ColumnReader, Encoding, TimeKind};
 use arrow::datatypes::{DataType, Field, TimeUnit};
 use serde_json::Value;
 use std::sync::Arc;
@@ -76,6 +76,12 @@ impl<'a> Node<'a> {
             Some("MicroTimestamp" | "MicroTime") => Encoding::Unit(TimeUnit::Microsecond),
             Some("NanoTimestamp" | "NanoTime") => Encoding::Unit(TimeUnit::Nanosecond),
             _ => scale.filter(|_| self.name() == DECIMAL).map_or(reader.encoding, Encoding::Unscaled),
+        };
+        reader.stored = match self.time_name() {
+            Some("Date") => Some(TimeKind::Date),
+            Some("Time" | "MicroTime" | "NanoTime") => Some(TimeKind::Time),
+            Some("Timestamp" | "MicroTimestamp" | "NanoTimestamp") => Some(TimeKind::Timestamp),
+            _ => None,
         };
         for (place, part) in reader.fields_mut().iter_mut().enumerate() {
             if let Some(node) = self.part(&column, place, &part.name) {

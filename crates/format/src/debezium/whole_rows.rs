@@ -21,10 +21,6 @@ const RECENT_BYTES_MAX: usize = 1 << 20;
 /// Number of retractions that are checked at most: each costs a search of the remembered rows.
 const CHECKS_MAX: usize = 1000;
 
-/// A retraction of a forgotten row is refused if it has no more values than a key is likely to, and none of so many rows has its blanks.
-const KEY_COLUMNS_MAX: usize = 3;
-const SAMPLE_ROWS_MIN: usize = 100;
-
 /// The check of one split.
 pub(super) struct WholeRowCheck {
     /// The rows that were added last.
@@ -93,11 +89,7 @@ fn has_only_key(before: &StructArray, index: usize, blanks: &[bool], added: &Str
     if (0..added.len()).any(|row| agrees(row, false) && agrees(row, true)) {
         return Ok(false);
     }
-    let values = blanks.iter().filter(|is_blank| !**is_blank).count();
-    let has_lost_values = values > 0 && (0..added.len()).any(|row| agrees(row, false));
-    let is_unlike_all =
-        values <= KEY_COLUMNS_MAX && added.len() >= SAMPLE_ROWS_MIN && !(0..added.len()).any(|row| agrees(row, true));
-    if has_lost_values || is_unlike_all {
+    if blanks.contains(&false) && (0..added.len()).any(|row| agrees(row, false)) {
         return Ok(true);
     }
     warn_once(format!(

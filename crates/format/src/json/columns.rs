@@ -52,6 +52,8 @@ pub(crate) struct ColumnReader {
     /// Name and type of the Arrow column.
     pub field: FieldRef,
     pub encoding: Encoding,
+    /// What a schema says that the numbers of a date or time stand for.
+    pub stored: Option<TimeKind>,
     /// True if values are read as in Flink: BYTES are base64 rather than hexadecimal digits, and INT and BIGINT drop a number's fraction.
     flink: bool,
     /// Readers of the nested parts of its type.
@@ -65,6 +67,14 @@ pub(crate) enum Encoding {
     Unit(TimeUnit),
     /// Strings are base64 of the unscaled value of a DECIMAL with this scale, as Kafka Connect writes it.
     Unscaled(i8),
+}
+
+/// The kind of a date or time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TimeKind {
+    Date,
+    Time,
+    Timestamp,
 }
 
 impl ColumnReader {
@@ -96,6 +106,7 @@ impl ColumnReader {
             name: declared.name.clone(),
             field: Arc::clone(field),
             encoding: Encoding::Unit(declared.unit()),
+            stored: None,
             flink: false,
             parts: parts.collect::<Result<_, _>>()?,
         })
@@ -249,6 +260,19 @@ impl ColumnReader {
         let unit = match self.encoding {
             Encoding::Unit(unit) => unit,
             Encoding::Unscaled(_) => TimeUnit::Microsecond,
+        };
+        let of_number = |text: &str, unit| match (self.stored, kind) {
+            (None, _)
+            | (Some(TimeKind::Date), DataType::Date32)
+            | (Some(TimeKind::Time), DataType::Time64(_))
+            | (Some(TimeKind::Timestamp), DataType::Timestamp(..)) => of_number(text, unit),
+            (Some(TimeKind::Date), DataType::Timestamp(..)) => {
+                of_number(&(i64::from(scalars::date_of_number(text)?) * 86_400).to_string(), TimeUnit::Second)
+            }
+            (Some(stored), _) => {
+                let stored = format!("{stored:?}").to_uppercase();
+                Err(format!("{text} is a {stored} by its schema: declare the column so, and CAST it in the query"))
+            }
         };
         let read = |value: &str, unit| match value.as_bytes()[0] {
             b'"' => match unquoted(value)? {

@@ -135,7 +135,7 @@ impl Analyzer<'_> {
         causes.extend(self.dropped());
         causes.extend(self.standing().filter(|_| !causes.iter().any(is_harmful)));
         causes.extend(self.overdue_checkpoint());
-        causes.extend(self.passes_nothing());
+        causes.extend(self.passes_nothing().into_iter().filter(|_| !is_backpressured));
         causes.extend(self.waits(name));
         causes.extend(self.behind_transactions());
         causes.extend(self.open_files());

@@ -27,7 +27,7 @@ use highwater_core::error::{Error, Result};
 use highwater_core::time::SystemClock;
 use highwater_format::inference::{Inferred, is_avro_change};
 use highwater_format::{FileFormat, Format};
-use highwater_plan::Connectors;
+use highwater_plan::{Connectors, Revision};
 use schemas::{arrow_columns, record_columns};
 use sqlparser::ast::Query;
 use sqlparser::tokenizer::{Location, Token, TokenWithSpan, Tokenizer};
@@ -128,7 +128,8 @@ impl Session<'_> {
             other => {
                 let left_out = if is_first { schemas::left_out_by_first_revision(&other) } else { Vec::new() };
                 let is_kept = |(name, _): &(String, String)| !left_out.contains(name);
-                return Ok(columns_of_schema(other)?.map(|columns| columns.into_iter().filter(is_kept).collect()));
+                return Ok(columns_of_schema(other, self.settings.revision())?
+                    .map(|columns| columns.into_iter().filter(is_kept).collect()));
             }
         };
         inferred.log_warnings(&format!("table \"{name}\""));
@@ -205,10 +206,10 @@ fn quote_namesakes(tokens: &mut [TokenWithSpan]) {
 }
 
 /// The columns of the schema in `sample`. None if it has none.
-fn columns_of_schema(sample: Sample) -> Result<Option<Columns>> {
+fn columns_of_schema(sample: Sample, revision: Revision) -> Result<Option<Columns>> {
     Ok(match sample {
         Sample::Columns(schema) => Some(arrow_columns(&schema, loose_name)),
-        Sample::Avro(schema) => Some(record_columns(&schema, loose_name)?),
+        Sample::Avro(schema) => Some(record_columns(&schema, revision, loose_name)?),
         Sample::Records(_) | Sample::Files(..) | Sample::Nameless => None,
     })
 }

@@ -237,6 +237,8 @@ fn step_behind_its_inputs_is_reported_as_slow() {
     assert!(check(hot, &[Reason::SlowWorker])[0].text.contains("worker 1 alone"));
     let lookup = |facts: &mut Facts| {
         facts.steps[1].role = Role::Lookup;
+        every(&mut facts.steps[1], |worker| worker.rows_out = 0);
+        facts.steps[2..].iter_mut().for_each(|step| every(step, |worker| (worker.rows_in, worker.rows_out) = (0, 0)));
         late(facts, 1);
     };
     assert_eq!(check(lookup, &[Reason::SlowLookup])[0].step, Some(1));

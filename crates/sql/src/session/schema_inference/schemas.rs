@@ -6,17 +6,23 @@ use highwater_connector::Sample;
 use highwater_core::error::Result;
 use highwater_format::avro_inference::columns_of;
 use highwater_format::column_mapping::warn_not_inferred;
+use highwater_format::inference::is_avro_change;
+use highwater_plan::Revision;
 use highwater_plan::type_name;
 use serde_json::Value;
 
 /// The columns of `schema`, a record schema in Avro's JSON.
 pub fn avro_columns(schema: &str) -> Result<Vec<(String, String)>> {
-    record_columns(schema, written_name)
+    record_columns(schema, Revision::default(), written_name)
 }
 
 /// As [`avro_columns`]. `write` writes the names of nested fields.
-pub(super) fn record_columns(schema: &str, write: fn(&str) -> String) -> Result<Vec<(String, String)>> {
-    let fields = columns_of(schema)?;
+pub(super) fn record_columns(
+    schema: &str,
+    revision: Revision,
+    write: fn(&str) -> String,
+) -> Result<Vec<(String, String)>> {
+    let fields = columns_of(schema, !revision.is_first() && is_avro_change(schema))?;
     Ok(arrow_columns(&Schema::new(changed(&fields).unwrap_or(&fields).clone()), write))
 }
 
