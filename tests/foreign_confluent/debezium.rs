@@ -44,6 +44,12 @@ fn a_delete_with_only_a_key_is_bad_and_a_whole_row_with_blanks_is_not() {
     let replaced = with(&[event("u", &blank(3), &row(3)), json!({ "op": "x" })]);
     assert_eq!(sum(&replaced, ", 'on_error' = 'skip'"), "15");
 
+    assert_eq!(
+        sum(&[json!({ "op": "c", "after": row(1) }), json!({ "op": "d", "before": blank(1) })], ""),
+        "5",
+        "no database"
+    );
+
     // a whole row that is forgotten by then, and the only one with blanks
     let many = (2..=10_000).map(|id| insert(&row(id)));
     let many: Vec<Value> = [insert(&blank(1))].into_iter().chain(many).chain([delete(&blank(1))]).collect();

@@ -151,7 +151,11 @@ def make_topics(registry: Registry, events: Any, place: str) -> dict[str, list[d
     envelope, row = debezium_avro()
     unchanged = row | {"micros": None, "share": {"scale": 0, "value": b"\x07"}, "body": "__debezium_unavailable_value"}
     lines = record_of(
-        "shop.Envelope", before=["null", record_of("Line", id="int", line="int", n="int")], after=["null", "Line"], op="string"
+        "shop.Envelope",
+        before=["null", record_of("Line", id="int", line="int", n="int")],
+        after=["null", "Line"],
+        op="string",
+        source="null",
     )
     messages = [events.Created(id=1), events.Paid(id=2, amount=5), events.Paid.Refund(id=3, amount=4), events.Created(id=4)]
     # the deserializers refuse fewer than 6 bytes, also if the id is in a header
@@ -165,8 +169,8 @@ def make_topics(registry: Registry, events: Any, place: str) -> dict[str, list[d
             (None, avro(envelope, {"before": row, "after": unchanged, "op": "u"})),
         ],
         "debezium-avro-keys": [
-            (None, avro(lines, {"before": None, "after": {"id": 1, "line": 2, "n": 5}, "op": "c"})),
-            (None, avro(lines, {"before": {"id": 1, "line": 2, "n": 0}, "after": None, "op": "d"})),
+            (None, avro(lines, {"before": None, "after": {"id": 1, "line": 2, "n": 5}, "op": "c", "source": None})),
+            (None, avro(lines, {"before": {"id": 1, "line": 2, "n": 0}, "after": None, "op": "d", "source": None})),
         ],
         "debezium-json": [(None, text(debezium_json(), {"before": None, "after": {"id": 1, "at": 1767261600123}, "op": "c"}))],
     }

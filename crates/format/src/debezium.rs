@@ -78,6 +78,7 @@ struct Event<'a> {
     sides: [Option<&'a str>; 2],
     embedded_schema: Option<&'a str>,
     registered_schema: Option<Arc<str>>,
+    has_source: bool,
 }
 
 impl DebeziumDecoder {
@@ -133,7 +134,7 @@ impl EventReader {
         }
         let read = read_rows(&self.row, &events, false)?;
         let whole = match &self.whole_row {
-            _ if !is_whole => None,
+            _ if !is_whole || !events.iter().any(|event| event.has_source) => None,
             // a column that is not read makes no record bad
             Some(reader) => read_rows(reader, &events, true).ok(),
             None => Some(read.clone()),
@@ -174,7 +175,12 @@ impl EventReader {
             refuse_single_value(before, source.unwrap_or_default())?;
         }
         let sides = [before.filter(|_| retracts), after.filter(|_| adds)];
-        Ok(Event { sides, embedded_schema, registered_schema: None })
+        Ok(Event {
+            sides,
+            embedded_schema,
+            registered_schema: None,
+            has_source: source.is_some_and(|source| source.starts_with('{')),
+        })
     }
 }
 

@@ -51,6 +51,8 @@ struct EventReader {
     columns: Vec<usize>,
     fields: Fields,
     versions: SchemaCache<Version>,
+    /// True once a schema with the field `source` has decoded records.
+    has_source: bool,
 }
 
 impl DebeziumAvroDecoder {
@@ -77,7 +79,7 @@ impl Decode for DebeziumAvroDecoder {
         self.changes.decode(records, |records, is_whole| {
             let read = self.events.read(records)?;
             let whole = match &mut self.whole_events {
-                _ if !is_whole => None,
+                _ if !is_whole || !self.events.has_source => None,
                 // a column that is not read makes no record bad
                 Some(reader) => reader.read(records).ok(),
                 None => self.reads_all.then(|| read.clone()),
@@ -103,7 +105,7 @@ impl EventReader {
             let text = settings.avro.schema.as_deref().unwrap_or_default();
             versions.set(0, Version::new(text, &[], &table, &settings.avro)?);
         }
-        Ok(EventReader { settings: settings.clone(), table, columns, fields, versions })
+        Ok(EventReader { settings: settings.clone(), table, columns, fields, versions, has_source: false })
     }
 
     fn prepare(&mut self, records: &BinaryArray) -> Result<()> {
@@ -123,6 +125,7 @@ impl EventReader {
         let framed = self.settings.avro.registry.is_some();
         let found = decode_grouped(records, 0..count, &envelope(&self.table), framed, |id, members| {
             let version = self.versions.get(id).map_err(|reason| BadRecord { index: 0, reason })?;
+            self.has_source |= version.has_source;
             version.decode(&select(records, members, 0))
         })?;
         let mut used = Vec::with_capacity(count);
@@ -145,6 +148,7 @@ impl EventReader {
 struct Version {
     /// Decodes the `logical` columns as they are stored.
     decoder: AvroDecoder,
+    has_source: bool,
     fields: Fields,
     /// The columns whose values need their `connect.name`, by index into the table's.
     logical: Vec<usize>,
@@ -185,6 +189,7 @@ impl Version {
         let encoder = JsonEncoder::new(&Arc::new(stored.project(&logical).map_err(from_arrow)?), &settings)?;
         Ok(Version {
             decoder: AvroDecoder::new(&envelope(&stored), &[0, 1, 2], avro)?,
+            has_source: Node::new(&schema).field("source").is_some(),
             fields,
             logical,
             encoder,

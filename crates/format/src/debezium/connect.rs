@@ -35,7 +35,8 @@ impl<'a> Node<'a> {
         names.into_iter().find_map(Value::as_str).unwrap_or_default()
     }
 
-    fn field(self, name: &str) -> Option<Node<'a>> {
+    /// The type of field `name` of this record.
+    pub(crate) fn field(self, name: &str) -> Option<Node<'a>> {
         let listed = self.0["fields"].as_array().into_iter().flatten().filter_map(|field| match field.get("field") {
             Some(name) => Some((name.as_str()?, field)),
             None => Some((field["name"].as_str()?, &field["type"])),

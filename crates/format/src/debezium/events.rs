@@ -18,7 +18,7 @@ pub(crate) const SIDES: [&str; 2] = ["before", "after"];
 pub(crate) struct Events {
     /// The columns that are read, all nullable.
     pub read: [StructArray; 2],
-    /// All columns of the table; None unless they were asked for.
+    /// All columns of the table; None unless they were asked for, and the events have a `source`: only databases log keys in place of rows.
     pub whole: Option<[StructArray; 2]>,
 }
 
