@@ -459,8 +459,17 @@ fn an_open_transaction_blocks_and_is_not_idle(bootstrap: &str) {
     });
     // what is stable now is the end of a bounded read
     assert_eq!(read_all(&source(bootstrap, &topic, &[TO_THE_END])), [["before"]]);
+    // a read that is to end after the open record waits for it
+    let until = [("scan.bounded.mode", "specific-offsets"), ("scan.bounded.specific-offsets", "partition:0,offset:2")];
+    let mut bounded = open(&source(bootstrap, &topic, &until)).remove(0);
+    assert_eq!(read(&mut bounded, |rows| !rows.is_empty()).unwrap(), ["before"]);
+    for _ in 0..100 {
+        assert!(matches!(bounded.poll(10).unwrap(), Polled::Pending) && bounded.position() == 1);
+        std::thread::sleep(Duration::from_millis(10));
+    }
     writer.commit_transaction(PATIENCE).unwrap();
     assert_eq!(read(&mut split, |rows| rows.len() >= 2).unwrap(), ["inside", "after"]);
+    assert_eq!(read_to_end(&mut bounded), ["inside"]);
 }
 
 fn every_compression_is_read(bootstrap: &str) {

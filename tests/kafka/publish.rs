@@ -105,6 +105,23 @@ impl Job {
         command.spawn().unwrap()
     }
 
+    /// The offsets and values of all records and of the shard's markers, with a `!` after those that are not committed. They show whether a
+    /// publisher has overlooked a marker, or the broker has torn a transaction.
+    fn logs(&self) -> String {
+        let progress = format!("highwater.test.{}.progress", self.topic);
+        let log = |(topic, partition): (&String, i32)| {
+            let committed = records(&self.bootstrap, topic, partition, "read_committed");
+            let all = records(&self.bootstrap, topic, partition, "read_uncommitted").into_iter();
+            let all = all.map(|one| format!("{}:{}{}", one.0, one.1, if committed.contains(&one) { "" } else { "!" }));
+            format!("{topic} {partition}: {}\n", all.collect::<Vec<_>>().join(" "))
+        };
+        (0..PARTITIONS)
+            .map(|partition| (&self.topic, partition))
+            .chain([(&progress, self.shard as i32)])
+            .map(log)
+            .collect()
+    }
+
     fn run(&self, last: Epoch, fail: Option<&str>) -> ExitStatus {
         self.spawn(last, fail).wait().unwrap()
     }
@@ -156,10 +173,11 @@ impl Shard for Job {
             let differs = expected.iter().zip(&seen).position(|(expected, seen)| *expected != seen);
             assert!(
                 differs.is_none() && expected.len() == seen.len(),
-                "SEED={}: partition {partition}: {} records instead of {}, another first at {differs:?}",
+                "SEED={}: partition {partition}: {} records instead of {}, another first at {differs:?}\n{}",
                 self.seed,
                 seen.len(),
-                expected.len()
+                expected.len(),
+                self.logs()
             );
         }
     }
@@ -198,9 +216,14 @@ fn seed() -> u64 {
 
 /// The committed values of a partition, as they are when nothing is open.
 fn committed(bootstrap: &str, topic: &str, partition: i32) -> Vec<String> {
+    records(bootstrap, topic, partition, "read_committed").into_iter().map(|(_, value)| value).collect()
+}
+
+/// The offsets and values that a reader with this `isolation` level finds in a partition.
+fn records(bootstrap: &str, topic: &str, partition: i32, isolation: &str) -> Vec<(i64, String)> {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", bootstrap).set("group.id", "reader").set("enable.partition.eof", "true");
-    config.set("isolation.level", "read_committed").set("enable.auto.commit", "false");
+    config.set("isolation.level", isolation).set("enable.auto.commit", "false");
     let consumer: BaseConsumer = config.create().unwrap();
     let mut from = TopicPartitionList::new();
     from.add_partition_offset(topic, partition, Offset::Beginning).unwrap();
@@ -208,7 +231,9 @@ fn committed(bootstrap: &str, topic: &str, partition: i32) -> Vec<String> {
     let (mut values, start) = (Vec::new(), Instant::now());
     loop {
         match consumer.poll(PATIENCE) {
-            Some(Ok(record)) => values.push(String::from_utf8(record.payload().unwrap().to_vec()).unwrap()),
+            Some(Ok(record)) => {
+                values.push((record.offset(), String::from_utf8(record.payload().unwrap().to_vec()).unwrap()))
+            }
             Some(Err(KafkaError::PartitionEOF(_))) => return values,
             Some(Err(error)) if start.elapsed() < PATIENCE => eprintln!("reader: {error}"),
             other => panic!("no end of partition {partition}: {other:?}"),
@@ -649,6 +674,7 @@ fn publish_on(job: &Job, stop: &std::sync::atomic::AtomicBool) -> (Epoch, usize)
         while done < EPOCHS_MIN || !stop.load(std::sync::atomic::Ordering::Relaxed) {
             epoch += 1;
             if let Err(error) = job.publish(publisher.as_mut(), epoch) {
+                println!("epoch {epoch}: {error}");
                 assert!(
                     matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Fenced),
                     "SEED={}: {error:?}",

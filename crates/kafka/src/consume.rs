@@ -113,6 +113,8 @@ pub struct PartitionQueue {
     /// Messages that this queue owns; those before `next` were returned to the caller.
     taken: Vec<*mut sys::rd_kafka_message_t>,
     next: usize,
+    /// The offset of the last item that was no record. librdkafka counts it as read, though its record is yet to come.
+    reported_at: Option<i64>,
 }
 
 impl PartitionQueue {
@@ -129,7 +131,8 @@ impl PartitionQueue {
         }
         // SAFETY: `queue` is ours since the call above; no destination means that its messages stay in it.
         unsafe { sys::rd_kafka_queue_forward(queue, ptr::null_mut()) };
-        Some(PartitionQueue { consumer: Arc::clone(consumer), topic, partition, queue, taken: Vec::new(), next: 0 })
+        let consumer = Arc::clone(consumer);
+        Some(PartitionQueue { consumer, topic, partition, queue, taken: Vec::new(), next: 0, reported_at: None })
     }
 
     /// The next item of the queue; none if it is empty. Never waits.
@@ -143,6 +146,9 @@ impl PartitionQueue {
         // `&mut self` and so come after the borrow that is given out here.
         let message = unsafe { &*message };
         let code = Code::from(message.err);
+        if code != Code::NoError {
+            self.reported_at = self.reported_at.max(Some(message.offset));
+        }
         Some(match code {
             Code::NoError => QueueItem::Record(Record(message)),
             Code::PartitionEOF => QueueItem::End { offset: message.offset },
@@ -183,7 +189,8 @@ impl PartitionQueue {
         // SAFETY: the client and the list are alive; the call writes the response into the list before it returns.
         let error = unsafe { sys::rd_kafka_position(self.consumer.client().native_ptr(), requested.ptr()) };
         let response = requested.elements().first()?.offset();
-        response.to_raw().filter(|offset| Code::from(error) == Code::NoError && *offset >= 0)
+        let position = response.to_raw().filter(|offset| Code::from(error) == Code::NoError && *offset >= 0)?;
+        Some(self.reported_at.filter(|offset| offset + 1 == position).unwrap_or(position))
     }
 
     /// Frees the messages that were taken, and takes those that are there now.

@@ -43,7 +43,9 @@ impl IdWatch {
             }
         };
         let thread = std::thread::Builder::new().name("topic ids".into()).spawn(watch);
-        thread.map_err(|error| Error::unavailable("no thread is left to watch topics").caused_by(error))?;
+        thread.map_err(|error| {
+            Error::unavailable("cannot start a thread").help("raise the limit on threads").caused_by(error)
+        })?;
         Ok(IdWatch { replaced, _running })
     }
 
