@@ -1,7 +1,7 @@
 //! The slots and publications of tables that a pipeline no longer reads.
 
 use super::changes::database;
-use super::server::sql;
+use super::server::{Server, sql};
 use super::sources::{Program, folder_with, source};
 use super::writers::begin_as_released;
 use highwater::connector::{Release, SplitStart};
@@ -33,9 +33,13 @@ fn define(folder: &Path, parts: &[&str]) {
 
 /// Runs the pipeline of `parts` until it has committed a checkpoint. Returns its log.
 fn run(folder: &Path, parts: &[&str]) -> String {
+    run_with(folder, parts, "--allow-dropped-state")
+}
+
+fn run_with(folder: &Path, parts: &[&str], flag: &str) -> String {
     define(folder, parts);
     let mut run =
-        Program::start(folder, "run pipeline.sql --no-progress --no-restart --allow-dropped-state --log debug", None);
+        Program::start(folder, &format!("run pipeline.sql --no-progress --no-restart {flag} --log debug"), None);
     run.until(|run| run.log().contains("checkpoint committed"));
     let log = run.log();
     run.stop();
@@ -147,17 +151,27 @@ fn a_slot_that_reads_its_table_again_gives_up_the_shared_publication() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn another_address_names_the_slot_at_the_old_one_once() {
+fn the_slot_at_a_former_address_is_dropped_unless_that_is_the_same_server() {
     let url = database("moving", TABLES);
     let folder = folder_with("");
     let folder = folder.path();
     run(folder, &[&read(&url, "t", "t", "")]);
-    let moved = read(&url.replace("127.0.0.1", "localhost"), "t", "t", "");
-    let warning = "is on another server, run there: SELECT pg_drop_replication_slot('highwater_p_t_";
-    assert!(run(folder, &[&moved]).contains(warning));
-    assert!(!run(folder, &[&moved]).contains(warning));
-    command(folder, "state rm pipeline.sql --all");
-    assert!(reserved(&url).is_empty());
+    let log = run(folder, &[&read(&url.replace("127.0.0.1", "localhost"), "t", "t", "")]);
+    assert!(!log.contains("is not dropped"), "{log}");
+    assert_eq!(reserved(&url), ["t"]);
+
+    let mut other = Server::start();
+    other.sql(TABLES);
+    let move_to = |url: &str| run_with(folder, &[&read(url, "t", "t", "")], "--reprocess beginning");
+    move_to(&other.url);
+    assert_eq!((reserved(&url), reserved(&other.url)), (vec![], vec!["t".to_owned()]));
+
+    other.stop();
+    let log = move_to(&url);
+    assert!(log.contains("run on the former one: SELECT pg_drop_replication_slot('highwater_p_t_"), "{log}");
+    other.restart();
+    run(folder, &[&read(&url, "t", "t", "")]);
+    assert_eq!((reserved(&url), reserved(&other.url)), (vec!["t".to_owned()], vec![]));
 }
 
 #[test]

@@ -43,6 +43,11 @@ pub trait Releaser: Debug + Send + Sync {
     /// # Errors
     /// If the reservation was found, and stays. No other releaser is asked then.
     fn release(&self, reservation: &Reservation, all: &[Reservation], context: &Context) -> Result<Release>;
+    /// A text that identifies the running server at the address of `reservation`, and is the same under each of its addresses. None if
+    /// this releaser has another address.
+    fn identify_server(&self, _reservation: &Reservation) -> Result<Option<String>> {
+        Ok(None)
+    }
 }
 
 /// The result of [`Releaser::release`].

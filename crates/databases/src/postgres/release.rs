@@ -68,20 +68,26 @@ pub(super) struct SlotReleaser {
 }
 
 impl SlotReleaser {
+    fn server_for(&self, reservation: &Reservation) -> Result<Option<Server>> {
+        match (&self.server, reservation.details.get(LOCATION)) {
+            (None, Some(location)) => Server::at_location(location, reservation.details.get(USER).cloned()).map(Some),
+            (server, _) => Ok(server.clone()),
+        }
+    }
+
     /// A connection to the database of `reservation`; none if this releaser's is another.
     fn connect(&self, reservation: &Reservation) -> Result<Option<Client>> {
-        let location = reservation.details.get(LOCATION);
-        let server = match (&self.server, location) {
-            (Some(server), _) => server.clone(),
-            (None, Some(location)) => Server::at_location(location, reservation.details.get(USER).cloned())?,
-            (None, None) => return Ok(None),
-        };
+        let Some(server) = self.server_for(reservation)? else { return Ok(None) };
         let client = server.connect("the database")?;
         // the address may be unknown, or written in another way
-        let is_there = location == Some(&server.address()?.location())
-            || Slot { client: &client, name: &reservation.name }.exists()?;
+        let is_there =
+            has_address(reservation, &server)? || Slot { client: &client, name: &reservation.name }.exists()?;
         Ok(is_there.then_some(client))
     }
+}
+
+fn has_address(reservation: &Reservation, server: &Server) -> Result<bool> {
+    Ok(reservation.connector == CONNECTOR && reservation.details.get(LOCATION) == Some(&server.address()?.location()))
 }
 
 impl Releaser for SlotReleaser {
@@ -101,6 +107,20 @@ impl Releaser for SlotReleaser {
             Ok(Some(client)) => drop_reserved(&client, reservation, all, context).map(Release::Done),
             unreached => Ok(Release::OutOfReach(unreached.err())),
         }
+    }
+
+    fn identify_server(&self, reservation: &Reservation) -> Result<Option<String>> {
+        let server = match self.server_for(reservation)? {
+            Some(server) if has_address(reservation, &server)? => server,
+            _ => return Ok(None),
+        };
+        // copies of a server have its system identifier, but not the microsecond of its start
+        let query = "SELECT extract(epoch FROM pg_postmaster_start_time()) || ' ' || current_database() WHERE NOT pg_is_in_recovery()";
+        let row = server.connect("the database")?.query(query, &[])?.pop();
+        let standby = || {
+            Error::invalid(format!("{} is on a standby, which has its primary's publications", reservation.description))
+        };
+        row.map(|row| Some(row.get(0))).ok_or_else(standby)
     }
 }
 

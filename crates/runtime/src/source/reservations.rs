@@ -1,7 +1,8 @@
 //! Reserves and releases what sources keep for a pipeline in external systems, such as replication slots.
 //!
 //! Each start records the reservations of the plan's sources before they are made. Recorded ones that the plan does not
-//! use are [leftovers](crate::source::leftovers): their table was removed or renamed, or reads its input again in another way.
+//! use are [leftovers](crate::source::leftovers): their table was removed or renamed, names another server, or reads its
+//! input again in another way.
 
 use crate::checkpointing::restore_point::Beginning;
 use crate::dataflow::local::Local;
@@ -16,7 +17,6 @@ use highwater_core::error::{Error, Result};
 use highwater_core::time::SystemClock;
 use highwater_plan::{Plan, SourceStep};
 use std::sync::Arc;
-use tracing::warn;
 
 /// Lists the splits of a source that no checkpoint has. It reserves nothing for a run that will not be resumed.
 pub fn reserve_splits(step: &SourceStep, local: &Local) -> Result<Vec<String>> {
@@ -44,43 +44,44 @@ pub fn record_reservations(
     let latest = if from_latest { beginning.manifest.clone() } else { read_latest(store)? };
     let mut departed = recognize(latest.as_ref(), &releasers);
     departed.retain(|reserved| !is_used(reserved));
-    if let Some(latest) = latest.filter(|_| !departed.is_empty()) {
+    let has_just_moved = |reserved: &Reserved| {
+        let is_new =
+            |used: &Reserved| used.reservation.is_named_like(&reserved.reservation) && !is_among(used, &recorded);
+        !is_among(reserved, &used) && used.iter().any(is_new)
+    };
+    let mut savepoint = None;
+    if let Some(latest) = latest.filter(|_| !departed.is_empty() || recorded.iter().any(has_just_moved)) {
         let log = Log::read(store)?;
         let saved = log.savepoints().find(|(_, name, epoch, _)| *epoch == latest.epoch && !is_automatic(name, *epoch));
-        let savepoint = saved.map(|(_, name, ..)| name.to_owned());
-        departed.iter_mut().for_each(|reserved| reserved.savepoint.clone_from(&savepoint));
+        savepoint = saved.map(|(_, name, ..)| name.to_owned());
     }
+    departed.iter_mut().for_each(|reserved| reserved.savepoint.clone_from(&savepoint));
 
-    warn_of_moved(&used, &recorded);
     let mut current = merge(&used, &recorded, departed);
     let all = current.iter().map(|reserved| reserved.reservation.clone()).collect();
-    // the positions of a table that is read are in the checkpoints
-    for reserved in current.iter_mut().filter(|reserved| is_used(reserved)) {
-        reserved.reservation.splits.clear();
-        reserved.savepoint = None;
+    for reserved in &mut current {
+        if is_among(reserved, &used) {
+            // the positions of a table that is read are in the checkpoints
+            reserved.reservation.splits.clear();
+            reserved.savepoint = None;
+        } else if has_just_moved(reserved) && savepoint.is_some() {
+            reserved.savepoint.clone_from(&savepoint);
+        }
     }
     current.iter().filter(|reserved| !recorded.contains(reserved)).try_for_each(|reserved| reserved.write(store))?;
     recorded.iter().filter(|reserved| !current.contains(reserved)).try_for_each(|reserved| reserved.delete(store))?;
-    current.retain(|reserved| !is_used(reserved));
-    let context = local.context.clone();
-    Ok((!current.is_empty()).then_some(Leftovers { unused: current, all, releasers, context }))
+    current.retain(|reserved| !is_among(reserved, &used));
+    let (used, context) = (used.into_iter().map(|used| used.reservation).collect(), local.context.clone());
+    Ok((!current.is_empty()).then_some(Leftovers { unused: current, used, all, releasers, context }))
 }
 
-/// Warns once of each reservation that was made under other settings than its table has now. It is not released: another address may be
-/// that of the same server.
-fn warn_of_moved(used: &[Reserved], recorded: &[Reserved]) {
-    for now in used.iter().map(|used| &used.reservation) {
-        let earlier = || recorded.iter().map(|known| &known.reservation).filter(|known| known.is_named_like(now));
-        if earlier().any(|known| known.details == now.details) {
-            continue;
-        }
-        for Reservation { description, command, .. } in earlier().filter(|known| known.description != now.description) {
-            warn!(
-                "the pipeline now uses {}; if {description} is on another server, run there: {command}",
-                now.description
-            );
-        }
-    }
+/// True if both have the same name and the same details, such as the server's address.
+fn is_same(one: &Reservation, other: &Reservation) -> bool {
+    one.is_named_like(other) && one.details == other.details
+}
+
+fn is_among(reserved: &Reserved, others: &[Reserved]) -> bool {
+    others.iter().any(|other| is_same(&other.reservation, &reserved.reservation))
 }
 
 /// As [`release_all`], with the releasers of the plan's sources alone.
@@ -105,7 +106,7 @@ pub fn release_all(plan: &Plan, store: &Store, more_releasers: &[Arc<dyn Release
     let used = find_used(plan, store, manifest.as_ref())?;
     let unused = merge(&used, &Reserved::read_all(store)?, recognize(manifest.as_ref(), &releasers));
     let all = unused.iter().map(|reserved| reserved.reservation.clone()).collect();
-    removed.extend(Leftovers { unused, all, releasers, context }.release_all());
+    removed.extend(Leftovers { unused, used: Vec::new(), all, releasers, context }.release_all());
     Ok(removed)
 }
 
@@ -157,10 +158,9 @@ fn recognize(manifest: Option<&Manifest>, releasers: &[Arc<dyn Releaser>]) -> Ve
 /// Joins three accounts of the same reservations. Those that are `used` or `recorded` have the details, those that were
 /// `recognized` in a checkpoint have the positions.
 fn merge(used: &[Reserved], recorded: &[Reserved], recognized: Vec<Reserved>) -> Vec<Reserved> {
-    let is_same = |one: &Reservation, other: &Reservation| one.is_named_like(other) && one.details == other.details;
     let mut merged: Vec<Reserved> = Vec::new();
     for reserved in used.iter().chain(recorded) {
-        if !merged.iter().any(|known| is_same(&known.reservation, &reserved.reservation)) {
+        if !is_among(reserved, &merged) {
             merged.push(reserved.clone());
         }
     }
