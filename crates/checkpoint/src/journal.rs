@@ -263,23 +263,31 @@ impl<R: Clone + PartialEq + Serialize + DeserializeOwned> Journal<R> {
     }
 
     /// The paths of the records that the boundary drops, and those of older boundaries.
-    pub fn dropped(&self) -> Result<[Vec<String>; 2]> {
+    pub fn dropped(&self) -> Result<Dropped> {
         let paths = |folder: &str, is_dropped: &dyn Fn(u64) -> bool| -> Result<Vec<String>> {
             let paths = self.store.list(folder)?.into_iter().map(|entry| entry.path);
             Ok(paths.filter(|path| number_of(path).is_some_and(is_dropped)).collect())
         };
-        Ok([
-            paths("log", &|number| self.boundary.drops(number))?,
-            paths("gc", &|number| number < self.boundary.number)?,
-        ])
+        Ok(Dropped {
+            records: paths("log", &|number| self.boundary.drops(number))?,
+            boundaries: paths("gc", &|number| number < self.boundary.number)?,
+        })
     }
 
     /// Deletes the [dropped](Self::dropped) records and boundaries. Returns the number of records.
     pub fn delete_dropped(&self) -> Result<u64> {
-        let [records, boundaries] = self.dropped()?;
+        let Dropped { records, boundaries } = self.dropped()?;
         records.iter().chain(&boundaries).try_for_each(|path| self.store.delete(path))?;
         Ok(records.len() as u64)
     }
+}
+
+/// The paths of a journal's objects that no reader needs.
+pub struct Dropped {
+    /// Records that the boundary drops.
+    pub records: Vec<String>,
+    /// Earlier boundaries.
+    pub boundaries: Vec<String>,
 }
 
 /// Reads the boundary that is in force: the greatest.

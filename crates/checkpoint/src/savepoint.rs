@@ -8,11 +8,17 @@ use crate::manifest::Manifest;
 use crate::object::bytes_of;
 use crate::seal::seal;
 use crate::store::{Created, Store, check_name, is_name};
+use bytes::Bytes;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_core::time::Epoch;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::Duration;
 
 const MANIFEST: &str = "manifest.json";
 const MANIFEST_BYTES_MAX: u64 = 1 << 30;
+
+/// Well below the ten minutes after which a sweep takes the writer of a savepoint for dead.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Savepoints that are taken automatically before a change: the start of their names, and the number that is kept.
 const AUTOMATIC_PREFIX: &str = "before-change-";
@@ -39,21 +45,49 @@ pub fn save(store: &Store, log: &mut Log, generation: u64, epoch: Epoch, name: &
     let path = format!("savepoints/{name}");
     let folder = store.below(&path);
     let mut copied: Vec<String> = Vec::new();
-    for object in manifest.objects_mut() {
-        let bytes = bytes_of(store, object)?;
-        object.path = format!("objects/{}", &object.blake3[..32]);
-        // an object with state and records is in both lists
-        if !copied.contains(&object.path) {
-            folder.put(&object.path, bytes)?;
-            copied.push(object.path.clone());
+    with_heartbeats(&folder, HEARTBEAT_INTERVAL, || {
+        for object in manifest.objects_mut() {
+            let bytes = bytes_of(store, object)?;
+            object.path = format!("objects/{}", &object.blake3[..32]);
+            // an object with state and records is in both lists
+            if !copied.contains(&object.path) {
+                folder.put(&object.path, bytes)?;
+                copied.push(object.path.clone());
+            }
         }
-    }
+        Ok(())
+    })?;
     // repeated after a crash, this creates the same bytes; other bytes are another savepoint of this name
     if let Created::Existed(_) = folder.create(MANIFEST, seal(&manifest)?)? {
         return Err(taken());
     }
     log.append(generation, Record::Savepoint { name: name.to_owned(), epoch, path })?;
     Ok(folder.location().to_owned())
+}
+
+/// Runs `copy`, and meanwhile adds an empty object to `folder` at each `interval`. A sweep spares a savepoint without a record, and all that it may
+/// read, as long as it has a young object.
+fn with_heartbeats(folder: &Store, interval: Duration, copy: impl FnOnce() -> Result<()>) -> Result<()> {
+    let (copying, ended) = channel::<()>();
+    let path = |number: usize| format!("heartbeats/{number}");
+    let beat = move || {
+        let mut beats = 0;
+        while ended.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+            // the copy reports a store that fails
+            _ = folder.put(&path(beats), Bytes::new());
+            beats += 1;
+        }
+        beats
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("savepoint".into()).spawn_scoped(scope, beat);
+        let thread = thread.map_err(|error| Error::unavailable("cannot start a thread").caused_by(error))?;
+        let copied = copy();
+        drop(copying);
+        let beats = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        copied?;
+        (0..beats).try_for_each(|number| folder.delete(&path(number)))
+    })
 }
 
 /// Keeps the newest checkpoint as `before-change-EPOCH`, unless that was done already, and removes the oldest savepoints of this kind,
@@ -160,4 +194,22 @@ pub fn names(store: &Store) -> Result<Vec<String>> {
 fn read(folder: &Store) -> Result<Option<Manifest>> {
     let Some(bytes) = folder.get_within(MANIFEST, MANIFEST_BYTES_MAX)? else { return Ok(None) };
     Manifest::parse(&bytes).map(Some).map_err(|error| folder.about(MANIFEST, error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_copy_leaves_heartbeats_until_it_has_ended() {
+        let folder = Store::in_memory("p").below("savepoints/slow");
+        let copy = || {
+            while folder.list("")?.len() < 3 {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            Ok(())
+        };
+        with_heartbeats(&folder, Duration::from_millis(1), copy).unwrap();
+        assert!(folder.list("").unwrap().is_empty());
+    }
 }

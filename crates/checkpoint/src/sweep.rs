@@ -11,7 +11,7 @@
 //! Garbage ages from when it became garbage, so that a reader of a checkpoint has that long to finish. The writer of a savepoint and a fold
 //! have as long as they need.
 
-use crate::journal::Boundary;
+use crate::journal::{Boundary, Dropped};
 use crate::log::{Committed, Log, Record};
 use crate::manifest::Manifest;
 use crate::store::{Entry, Store};
@@ -104,7 +104,7 @@ pub fn find_garbage(
         log.journal_mut().advance(boundary)?;
     }
     fail::point("sweep.boundary")?;
-    let [records, boundaries] = log.journal().dropped()?;
+    let Dropped { records, boundaries } = log.journal().dropped()?;
     let age_min = Micros::try_from(age_min.as_micros()).unwrap_or(Micros::MAX);
     // a savepoint without a record is still being written, or was never finished
     let young = objects.iter().filter(|entry| entry.modified >= now.saturating_sub(age_min));

@@ -11,8 +11,8 @@ use tracing::{debug, warn};
 const REQUESTS: usize = 8;
 
 /// How long a commit waits for its sweep in a bucket and in a directory, so that a short run leaves no garbage behind.
-const BUCKET_PATIENCE: Duration = Duration::from_millis(200);
-const LOCAL_PATIENCE: Duration = Duration::from_secs(1);
+const BUCKET_TIMEOUT: Duration = Duration::from_millis(200);
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The thread that deletes.
 pub struct Sweeper {
@@ -23,7 +23,7 @@ pub struct Sweeper {
 impl Sweeper {
     pub fn start(store: &Store, offload: &Offload) -> Result<Self> {
         let requests = if store.is_local() || matches!(offload, Offload::Inline(_)) { 1 } else { REQUESTS };
-        let patience = if store.is_local() { LOCAL_PATIENCE } else { BUCKET_PATIENCE };
+        let patience = if store.is_local() { LOCAL_TIMEOUT } else { BUCKET_TIMEOUT };
         let store = store.clone();
         let thread = IoThread::start("sweep", offload, move |garbage: Garbage| garbage.delete(&store, requests))?;
         Ok(Sweeper { thread, patience })
