@@ -28,8 +28,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Interval between checks whether a followed file has grown.
-const SIZE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// Bounds of the interval between checks whether a followed file has grown.
+const SIZE_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
+const SIZE_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// What each file that a table follows adds to the interval of the quiet ones, so that they cost about 5,000 checks a second in all.
+const SIZE_CHECK_INTERVAL_PER_FILE: Duration = Duration::from_micros(200);
+
 pub(super) const FOLLOW_HELP: &str = "only append to a followed file, or write new data to a new file";
 /// When a followed file has grown, this many bytes before the position are compared with those that were read before.
 const SEEN_BYTES: usize = 1 << 10;
@@ -328,11 +333,22 @@ struct Follow {
     opens: Arc<AtomicU64>,
     /// Time of the last check, and the value of `opens` then.
     last_check: Option<(Duration, u64)>,
+    /// Time at which the file was opened, or last found grown.
+    grown_at: Duration,
     /// Number of bytes after the last complete record, up to the end that the file had.
     partial: u64,
     /// The last bytes before the position; `None` until some were read.
     seen: Option<Vec<u8>>,
     deleted: bool,
+}
+
+impl Follow {
+    fn check_interval(&self, now: Duration) -> Duration {
+        // each followed file of the table holds the counter
+        let files = u32::try_from(Arc::strong_count(&self.opens)).unwrap_or(u32::MAX);
+        let interval = (SIZE_CHECK_INTERVAL_PER_FILE * files).min(now.saturating_sub(self.grown_at) / 4);
+        interval.clamp(SIZE_CHECK_INTERVAL_MIN, SIZE_CHECK_INTERVAL_MAX)
+    }
 }
 
 impl Blocks {
@@ -352,6 +368,7 @@ impl Blocks {
             clock: Arc::clone(clock),
             opens: Arc::clone(opens),
             last_check: None,
+            grown_at: clock.monotonic(),
             partial: 0,
             seen: None,
             deleted: false,
@@ -365,13 +382,18 @@ impl Blocks {
         {
             let now = follow.clock.monotonic();
             let opens = follow.opens.load(Relaxed);
-            if follow.last_check.is_some_and(|(at, then)| then == opens && now.saturating_sub(at) < SIZE_CHECK_INTERVAL)
+            if follow
+                .last_check
+                .is_some_and(|(at, then)| then == opens && now.saturating_sub(at) < follow.check_interval(now))
             {
                 return Ok(ReadResult::Pending);
             }
             follow.last_check = Some((now, opens));
             match self.file.check_size() {
-                Ok(FileChange::Grown) => self.compare(offset)?,
+                Ok(FileChange::Grown) => {
+                    follow.grown_at = now;
+                    self.compare(offset)?;
+                }
                 Ok(FileChange::Same) => return Ok(ReadResult::Pending),
                 Ok(FileChange::Deleted) => follow.deleted = true,
                 Err(error) => {
