@@ -146,6 +146,14 @@ fn the_error_names_the_place_and_the_values() {
 }
 
 #[test]
+fn the_place_is_exact_after_bad_records() {
+    let lines = ["x,7,1", "1,7,1", "x,7,1", "x,7,1", "4,7,1", "5,9,0", "6,7,1"].map(str::to_owned);
+    let query = format!("{}; SET 'tick' = '1 h'", with(NEAR[0], FAILING));
+    let error = answer(&lines, "fail", ", 'on_error' = 'skip'", &query, Shape::Threads(1)).unwrap_err().to_string();
+    assert!(error.contains("line 6: "), "{error}");
+}
+
+#[test]
 fn guarding_an_expression_keeps_the_state() {
     let half = "TRY_CAST(s AS BIGINT) / y";
     for (query, expected) in [

@@ -10,6 +10,7 @@ use highwater::checkpoint::store::{Fault, Faults, Operation, Store};
 use highwater::connector::builtin::Builtin;
 use highwater::runtime::{Environment, Maintenance};
 use std::io::Write;
+use std::net::TcpListener;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 use tempfile::NamedTempFile;
@@ -184,4 +185,27 @@ fn a_savepoint_that_reads_slowly_finds_what_the_pipeline_has_left_behind() {
     run.stop();
     let (folder, manifest) = open_savepoint("slow", &counter.store).unwrap();
     assert!(manifest.objects().all(|object| folder.get(&object.path).unwrap().is_some()));
+}
+
+#[test]
+fn a_stop_gives_up_on_a_lookup_without_an_answer() {
+    let (mut counter, silent) = (Counter::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    counter.input.write_all(b"a\n").unwrap();
+    let text = format!(
+        "CREATE TABLE t (k STRING) WITH ('connector' = 'file', 'path' = '{}', 'format' = 'raw', 'scan.follow' = 'true');
+         CREATE TABLE sizes (k STRING, n BIGINT) WITH ('connector' = 'http', 'url' = 'http://{}/{{k}}', 'format' = 'json');
+         CREATE TABLE out (n BIGINT) WITH ('connector' = 'memory');
+         INSERT INTO out SELECT n FROM t JOIN sizes FOR SYSTEM_TIME AS OF PROCTIME() ON t.k = sizes.k;",
+        counter.input.path().display(),
+        silent.local_addr().unwrap()
+    );
+    let run = Run::start_in(&text, Builtin::default(), 1, Environment::new(counter.clock.clone()));
+    let _request = silent.accept().unwrap();
+    run.running.control().stop();
+    run.wait_until("the end", || {
+        counter.clock.skip(Duration::from_secs(1));
+        run.running.control().failed()
+    });
+    let error = run.error().to_string();
+    assert!(error.contains("has stopped with keys that are not answered: 1"), "{error}");
 }

@@ -123,7 +123,10 @@ pub fn source<'scope>(
         Alignment::new(&local.plan, id, scope.activator_for(builder.operator_info().address), &local.backlogs);
     let reader = Rc::new(RefCell::new(Reader::new(id, step.clone(), local.clone(), alignment, index, peers)));
     let known = Rc::downgrade(&reader);
-    local.locators.borrow_mut().push(Box::new(move |error| known.upgrade()?.try_borrow().ok()?.locate(error)));
+    local
+        .locators
+        .borrow_mut()
+        .push(Box::new(move |step, error| known.upgrade()?.try_borrow().ok()?.locate(step, error)));
     builder.build(move |capabilities| {
         let mut capabilities: Option<Vec<Capability<Epoch>>> = Some(capabilities);
         let mut inbox: VecDeque<Order> = VecDeque::new();
@@ -696,16 +699,17 @@ impl Reader {
         if rows.num_rows() > 0 {
             if self.local.replay.is_none() {
                 let [first, last] = [0, polled - 1].map(|row| open.split.place(row));
-                self.emitted.push(Emitted { rows: rows.clone(), first, last });
+                let refused = refused.iter().map(|refused| refused.origin.place.clone()).collect();
+                self.emitted.push(Emitted { rows: rows.clone(), first, last, refused });
             }
             outbox.push(Event::Rows(rows));
         }
         Ok(records)
     }
 
-    /// The place of the record for which a later step has failed with `error`, if it is one of the last turn.
-    fn locate(&self, error: &Error) -> Option<String> {
-        let rehearsal = Rehearsal::new(&self.local.plan, self.id, &self.local.context);
+    /// The place of the record for which the later `step` has failed with `error`, if it is one of the last turn.
+    fn locate(&self, step: StepId, error: &Error) -> Option<String> {
+        let rehearsal = Rehearsal::after_failure(&self.local.plan, self.id, step, &self.local.context);
         self.emitted.iter().find_map(|batch| Some(batch.place(rehearsal.find(&batch.rows, error)?)))
     }
 

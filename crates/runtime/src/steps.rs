@@ -67,7 +67,8 @@ impl Site {
     pub(crate) fn fail(&self, error: Error) {
         self.counters.failed();
         let is_of_a_row = error.kind() == ErrorKind::Data;
-        let place = self.local.locators.borrow().iter().filter(|_| is_of_a_row).find_map(|locate| locate(&error));
+        let place =
+            self.local.locators.borrow().iter().filter(|_| is_of_a_row).find_map(|locate| locate(self.id, &error));
         self.local.control.fail(place.into_iter().fold(error, Error::within));
     }
 

@@ -73,7 +73,7 @@ pub struct Local {
 }
 
 /// Finds the place of the record for which a step has failed with an error.
-pub type Locator = Box<dyn Fn(&Error) -> Option<String>>;
+pub type Locator = Box<dyn Fn(StepId, &Error) -> Option<String>>;
 
 /// A source's request to the metronome to end the epoch early.
 #[derive(Default)]

@@ -14,7 +14,7 @@ use highwater_plan::expr::first_failure;
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{Action, Emit, Plan, StepId};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The steps that the rows of one source reach without state.
@@ -29,6 +29,12 @@ pub struct Rehearsal {
 impl Rehearsal {
     pub fn new(plan: &Arc<Plan>, source: StepId, context: &Context) -> Self {
         Rehearsal { plan: Arc::clone(plan), source, context: context.clone(), stagers: RefCell::default() }
+    }
+
+    /// As [`Rehearsal::new`], after `failed` has failed. It connects to no other sink.
+    pub fn after_failure(plan: &Arc<Plan>, source: StepId, failed: StepId, context: &Context) -> Self {
+        let others = plan.sinks().filter(|(id, _)| *id != failed).map(|(id, _)| (id, None));
+        Rehearsal { stagers: RefCell::new(others.collect()), ..Rehearsal::new(plan, source, context) }
     }
 
     /// Fails if an expression or a sink will for one of `rows`, which the source is about to emit.
@@ -95,26 +101,33 @@ impl Rehearsal {
     }
 }
 
-/// A batch that a source has emitted, with the places of its first and last record: a split knows them only until it is polled again.
+/// A batch that a source has emitted, with the places of its records: a split knows them only until it is polled again.
 pub struct Emitted {
     pub rows: Batch,
     pub first: String,
     pub last: String,
+    /// The places of the batch's bad records.
+    pub refused: Vec<String>,
 }
 
 impl Emitted {
     /// The place of `row`. It is exact if the records have consecutive numbers, as lines and offsets mostly do.
     pub fn place(&self, row: usize) -> String {
-        let numbered = |place: &str| {
-            let (unit, number) = place.rsplit_once(' ')?;
-            Some((unit.to_owned(), number.parse::<usize>().ok()?))
-        };
-        match (numbered(&self.first), numbered(&self.last)) {
-            (Some((unit, first)), Some((_, last))) if first + self.rows.num_rows() == last + 1 => {
-                format!("{unit} {}", first + row)
-            }
-            _ if row == 0 => self.first.clone(),
+        self.exact_place(row).unwrap_or_else(|| match row {
+            0 if !self.refused.contains(&self.first) => self.first.clone(),
             _ => format!("{}, and about {row} records on", self.first),
-        }
+        })
+    }
+
+    fn exact_place(&self, row: usize) -> Option<String> {
+        let number = |place: &str| place.rsplit_once(' ')?.1.parse::<usize>().ok();
+        let (unit, _) = self.first.rsplit_once(' ')?;
+        let numbers = number(&self.first)?..=number(&self.last)?;
+        let count = (numbers.end() + 1).checked_sub(*numbers.start())?;
+        // bad records that became rows of NULLs are in the batch
+        let missing = self.refused.iter().filter(|_| count != self.rows.num_rows()).filter_map(|place| number(place));
+        let missing: BTreeSet<usize> = missing.filter(|number| numbers.contains(number)).collect();
+        let found = numbers.filter(|number| !missing.contains(number)).nth(row)?;
+        (count - missing.len() == self.rows.num_rows()).then(|| format!("{unit} {found}"))
     }
 }

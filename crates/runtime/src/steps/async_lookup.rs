@@ -43,7 +43,7 @@ type Key = Arc<[u8]>;
 type LookupResult = Arc<Batch>;
 
 /// How long a run that is stopping waits for the next answer. A service may ask for a pause of many minutes, and Kubernetes kills after 30 s.
-const STOP_PATIENCE: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often the operator looks for a request to stop while rows wait.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -292,18 +292,19 @@ impl AsyncLookup {
         Ok(())
     }
 
-    /// Fails if the run is to stop, and the table has not answered for [`STOP_PATIENCE`] since. A drain waits.
+    /// Fails if the run is to stop, and the table has not answered for [`STOP_TIMEOUT`] since. A drain waits.
     fn check_stop(&mut self) -> Result<()> {
         let control = &self.site.local.control;
         if self.open.is_empty() || !control.stopping() || control.draining() {
             return Ok(());
         }
         let now = self.site.local.context.clock.monotonic();
-        if now.saturating_sub(*self.unanswered_since.get_or_insert(now)) < STOP_PATIENCE {
+        if now.saturating_sub(*self.unanswered_since.get_or_insert(now)) < STOP_TIMEOUT {
             return Ok(());
         }
-        let error = Error::unavailable(format!("the run has stopped without the answers for {} keys", self.open.len()));
-        Err(error.help("the next run goes on from the last checkpoint, and asks again"))
+        let error =
+            Error::unavailable(format!("the run has stopped with keys that are not answered: {}", self.open.len()));
+        Err(error.help("the next run goes on from the last checkpoint, and repeats the lookups"))
     }
 
     fn publish_room(&self) {
