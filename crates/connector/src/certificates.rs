@@ -42,11 +42,7 @@ impl Authorities {
     pub fn client(&self) -> Result<ClientBuilder> {
         let Some(pem) = &self.pem else { return Ok(ClientBuilder::new()) };
         let pem = pem.reveal().map_err(|error| error.about(format!("option '{}'", self.option)))?;
-        match Certificate::from_pem_bundle(pem.as_bytes()) {
-            Ok(all) if !all.is_empty() => Ok(ClientBuilder::new().tls_certs_merge(all)),
-            _ => Err(error::Error::invalid(format!("option '{}' has no certificate in PEM", self.option))
-                .help("refer to a file: '${file:ca.pem}'")),
-        }
+        Ok(ClientBuilder::new().tls_certs_merge(parse_bundle(&pem, &self.option, Certificate::from_pem_bundle)?))
     }
 
     /// The failure of a request without a response. Waiting does not make a certificate trusted.
@@ -62,6 +58,17 @@ impl Authorities {
             failure => failure,
         }
     }
+}
+
+/// The certificates in `pem`, which is the value of `option`. `parse` is the parser of the client that will trust them.
+///
+/// # Errors
+/// If there is no certificate.
+pub fn parse_bundle<C, E>(pem: &str, option: &str, parse: fn(&[u8]) -> Result<Vec<C>, E>) -> Result<Vec<C>> {
+    parse(pem.as_bytes()).ok().filter(|all| !all.is_empty()).ok_or_else(|| {
+        error::Error::invalid(format!("option '{option}' has no certificate in PEM"))
+            .help("refer to a file: '${file:ca.pem}'")
+    })
 }
 
 /// True if this client does not trust the server's certificate: for its authority, its dates or its host name.

@@ -343,8 +343,9 @@ impl Client {
         Ok(Some(RegisteredSchema { language, text: text.to_owned(), references }))
     }
 
-    /// Fetches the schemas to which `schema` refers, as pairs of name and text. `schema` is a response of the registry. A
-    /// subject that names no context is in that of the schema that refers to it, which for `schema` is `context`.
+    /// Fetches the name and text of each schema that `schema`, a response of the registry, refers to, directly or indirectly.
+    ///
+    /// A reference without a context is looked up in the context of the schema that has it. `context` is the context of `schema`.
     fn references(&self, schema: &Value, context: &str, timeout: Duration) -> Result<Vec<(String, String)>> {
         let mut found: Vec<(String, String)> = Vec::new();
         let listed = |schema: &Value, context: &str| -> Vec<(Value, String)> {

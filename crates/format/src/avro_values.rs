@@ -171,7 +171,7 @@ fn match_record(types: &Types, fields: &[RecordField], row: &Column) -> Result<(
                 "{subject} has no column, and column \"{}\" has no field",
                 path(unused)
             ))
-            .help("give the column the name of its field, or leave it out"));
+            .help("rename the column to match a field of the schema, or leave it out"));
         }
         let Some(default) = &field.default else {
             return Err(

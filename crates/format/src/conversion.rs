@@ -280,7 +280,7 @@ fn match_fields(
         && let Some(unused) = (0..from.len()).find(|index| !sources.contains(&Some(*index)))
     {
         return Err(Error::invalid(format!("column \"{}\" has no field", path_of(path, from[unused].name())))
-            .help("give the column the name of its field, or leave it out"));
+            .help("rename the column to match a field of the schema, or leave it out"));
     }
     let match_field = |(field, source): (&FieldRef, Option<usize>)| {
         let path = path_of(path, field.name());

@@ -232,7 +232,7 @@ impl CsvDecoder {
 impl Decode for CsvDecoder {
     fn header(&mut self, record: &[u8]) -> Result<bool> {
         let names = header::names(record, &self.settings);
-        let has_all_columns = |names: &[String]| header::places(&self.table, names).iter().all(Option::is_some);
+        let has_all_columns = |names: &[String]| header::field_indexes(&self.table, names).iter().all(Option::is_some);
         if !self.settings.header {
             if names.is_ok_and(|names| has_all_columns(&names)) {
                 let what = "the first line of a file has the names of the columns, and is read as a row";
@@ -241,7 +241,7 @@ impl Decode for CsvDecoder {
             return Ok(false);
         }
         let names = names?;
-        let places: Vec<usize> = header::places(&self.table, &names).into_iter().flatten().collect();
+        let places: Vec<usize> = header::field_indexes(&self.table, &names).into_iter().flatten().collect();
         if places.len() == self.places.len() {
             self.places = places;
             self.width = names.len();

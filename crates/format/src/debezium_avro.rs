@@ -6,7 +6,7 @@
 
 use crate::avro_messages::{self, AvroDecoder};
 use crate::debezium::connect::Node;
-use crate::debezium::events::{self, ChangeBuilder, Events, SIDES, nullable_fields, rows_of, used_sides};
+use crate::debezium::events::{self, ChangeBuilder, Events, SIDES, nullable_fields, struct_array, used_sides};
 use crate::json::columns::ColumnReader;
 use crate::json::{self, JsonEncoder, explain};
 use crate::messages::{decode_grouped, select};
@@ -139,7 +139,7 @@ impl EventReader {
             let rows = found.column(side).as_struct();
             let nulls: NullBuffer = used.iter().map(|used: &[bool; 2]| used[side]).collect();
             let columns = self.columns.iter().map(|column| Arc::clone(rows.column(*column))).collect();
-            rows_of(&self.fields, columns, Some(nulls), count)
+            struct_array(&self.fields, columns, Some(nulls), count)
         }))
     }
 }
@@ -213,7 +213,8 @@ impl Version {
     fn convert(&mut self, side: &str, rows: &StructArray) -> Result<ArrayRef, BadRecord> {
         let fields: Fields = self.logical.iter().map(|column| Arc::clone(&rows.fields()[*column])).collect();
         let stored = self.logical.iter().map(|column| Arc::clone(rows.column(*column))).collect();
-        let objects = self.encoder.encode(&rows_of(&fields, stored, None, rows.len()).into()).map_err(unexpected)?;
+        let objects =
+            self.encoder.encode(&struct_array(&fields, stored, None, rows.len()).into()).map_err(unexpected)?;
         let text = |row: usize| str::from_utf8(objects.value(row)).ok().filter(|_| rows.is_valid(row));
         let converted = self.reader.column(&(0..rows.len()).map(text).collect::<Vec<_>>(), false);
         let converted = converted.map_err(|mut mismatch| {
@@ -224,7 +225,7 @@ impl Version {
         for (column, values) in self.logical.iter().zip(converted.as_struct().columns()) {
             columns[*column] = Arc::clone(values);
         }
-        Ok(Arc::new(rows_of(&self.fields, columns, rows.nulls().cloned(), rows.len())))
+        Ok(Arc::new(struct_array(&self.fields, columns, rows.nulls().cloned(), rows.len())))
     }
 }
 

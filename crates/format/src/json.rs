@@ -64,7 +64,7 @@ pub struct JsonDecoder {
     schema: SchemaRef,
     parts: Vec<ColumnReader>,
     /// The names of all columns of the table.
-    table: Vec<String>,
+    column_names: Vec<String>,
     /// True once the first records have been checked for fields of the table.
     known: bool,
 }
@@ -78,7 +78,7 @@ impl JsonDecoder {
         Ok(JsonDecoder {
             schema: read,
             parts: parts.map_err(|mismatch| Error::invalid(format!("format 'json': {mismatch}")))?,
-            table: schema.fields().iter().map(|field| DeclaredField::of(field).name).collect(),
+            column_names: schema.fields().iter().map(|field| DeclaredField::of(field).name).collect(),
             known: false,
         })
     }
@@ -135,7 +135,7 @@ impl JsonDecoder {
         }
         let fields = text_of(record).map(fields_of).unwrap_or_default();
         let has = |fields: &[(Cow<str>, &str)], column: &str| fields.iter().any(|(name, _)| same_name(name, column));
-        let is_envelope = |name: &str| !self.table.iter().any(|column| same_name(column, name));
+        let is_envelope = |name: &str| !self.column_names.iter().any(|column| same_name(column, name));
         for (name, value) in fields.iter().filter(|(name, value)| value.starts_with('{') && is_envelope(name)) {
             let inner = fields_of(value);
             let mut nested = absent.to_vec();
@@ -150,7 +150,7 @@ impl JsonDecoder {
             }
         }
         if !found_any {
-            warn_if_no_column_matches(&self.table, &fields.iter().map(|(name, _)| name).collect::<Vec<_>>());
+            warn_if_no_column_matches(&self.column_names, &fields.iter().map(|(name, _)| name).collect::<Vec<_>>());
         }
     }
 }

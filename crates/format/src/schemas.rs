@@ -4,6 +4,7 @@
 //! the schemas by id. It is queried before records are decoded, so that decoding itself never waits. A byte 1 and a [`Guid`] may stand in
 //! place of the zero byte and the id.
 
+use crate::conversion::scalar::format_uuid;
 use arrow::array::BinaryArray;
 use highwater_core::error::{Error, ErrorKind, Result};
 use std::collections::HashMap;
@@ -47,8 +48,7 @@ pub struct Guid(pub u128);
 
 impl fmt::Display for Guid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let digits = format!("{:032x}", self.0);
-        f.write_str(&[0..8, 8..12, 12..16, 16..20, 20..32].map(|group| &digits[group]).join("-"))
+        f.write_str(&format_uuid(self.0))
     }
 }
 

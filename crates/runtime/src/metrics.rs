@@ -123,8 +123,8 @@ pub struct SplitProgress {
     pub watermark: Watermark,
     /// Time of the last row by the wall clock, or that at which reading began.
     pub last_row: Micros,
-    /// True if it has given no row in this run.
-    pub unread: bool,
+    /// True if rows were read from it in this run.
+    pub has_read_rows: bool,
     /// True if there is nothing more to read at the moment.
     pub caught_up: bool,
     /// True if it counts as idle and does not hold the watermark back.

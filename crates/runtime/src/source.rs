@@ -278,7 +278,7 @@ struct Open {
     empty_since: Option<Duration>,
     /// Wall clock at the end of the last epoch with rows, or when it was opened.
     last_row: Micros,
-    unread: bool,
+    has_read_rows: bool,
 }
 
 impl Open {
@@ -459,7 +459,7 @@ impl Reader {
             description: self.step.source.describe(assigned.start.id()).map(Arc::from),
             phase: self.step.source.phase(assigned.start.id()),
             last_row,
-            unread: true,
+            has_read_rows: false,
             split,
             watermark: assigned.watermark,
             floor,
@@ -751,7 +751,7 @@ impl Reader {
             };
             if rows > 0 {
                 open.last_row = clock;
-                open.unread = false;
+                open.has_read_rows = true;
             }
             if report.idle && !open.ended && open.split.ends_silently() {
                 self.reached = self.reached.max(open.watermark);
@@ -767,7 +767,7 @@ impl Reader {
                 lag_bytes: open.split.lag_bytes(),
                 watermark: report.watermark,
                 last_row: open.last_row,
-                unread: open.unread,
+                has_read_rows: open.has_read_rows,
                 caught_up: open.ended || caught_up,
                 idle: report.idle,
             });

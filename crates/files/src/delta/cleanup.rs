@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// Time between cleanups by one writer, each of which lists the whole log.
 const INTERVAL: Micros = 3_600_000_000;
-/// Number of entries that one cleanup deletes at most: it holds up the writer's commits.
+/// Maximum number of entries that one cleanup deletes. The writer cannot commit while a cleanup runs.
 const DELETIONS_MAX: usize = 1000;
 
 /// How long the table keeps the entries of its log; none for ever. Without the property nothing is deleted, unlike in Spark: tables of

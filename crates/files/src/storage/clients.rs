@@ -8,6 +8,7 @@ use super::keys::ListingEncoder;
 use super::options::*;
 use super::time_limits::TimeLimits;
 use highwater_connector::aws::CredentialSource;
+use highwater_connector::certificates::parse_bundle;
 use highwater_connector::refusals::Refusal;
 use highwater_connector::{OptionSpec, Options, Secret};
 use highwater_core::access;
@@ -295,11 +296,8 @@ impl ClientSettings {
         // Only an endpoint that is written with http:// goes without TLS.
         let options = ClientOptions::new().with_allow_http(true).with_timeout(Duration::from_secs(120));
         let Some(pem) = self.option(&CA_CERTIFICATE)? else { return Ok(options) };
-        match Certificate::from_pem_bundle(pem.as_bytes()) {
-            Ok(all) if !all.is_empty() => Ok(all.into_iter().fold(options, ClientOptions::with_root_certificate)),
-            _ => Err(Error::invalid("option 'storage.ca-certificate' has no certificate in PEM")
-                .help("refer to a file: '${file:ca.pem}'")),
-        }
+        let certificates = parse_bundle(&pem, CA_CERTIFICATE.name, Certificate::from_pem_bundle)?;
+        Ok(certificates.into_iter().fold(options, ClientOptions::with_root_certificate))
     }
 
     fn options(&self, settings: &[Setting]) -> Result<Config> {

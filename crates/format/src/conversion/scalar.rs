@@ -64,7 +64,9 @@ impl ScalarConversion {
         Some(ScalarConversion { to: to.clone(), method })
     }
 
-    /// The conversion from a column to a schema's field, wherever there is a cast. A time is declared with `precision` digits of a second.
+    /// The conversion from a column to a schema's field. None if there is no cast between the types.
+    ///
+    /// `precision` is the number of decimal places of seconds that a time column declares; further digits may be dropped.
     pub(crate) fn for_writing(from: &DataType, to: &DataType, precision: Option<u8>) -> Option<Self> {
         use DataType as T;
         let is_time = |kind: &DataType| tick_ns(kind).is_some();
@@ -130,7 +132,10 @@ impl ScalarConversion {
             }
             Method::Fixed => cast(&cast(column, &DataType::Binary)?, to),
             Method::Uuid => {
-                let texts = column.as_fixed_size_binary().iter().map(|bytes| format_uuid(bytes?));
+                let texts = column
+                    .as_fixed_size_binary()
+                    .iter()
+                    .map(|bytes| Some(format_uuid(u128::from_be_bytes(bytes?.try_into().ok()?))));
                 Ok(Arc::new(texts.collect::<StringArray>()))
             }
         }
@@ -182,10 +187,11 @@ pub(crate) fn retype(column: &dyn Array, to: &DataType) -> Result<ArrayRef, Arro
     column.to_data().into_builder().data_type(to.clone()).build().map(make_array)
 }
 
-fn format_uuid(bytes: &[u8]) -> Option<String> {
-    let mut text = format!("{:032x}", u128::from_be_bytes(bytes.try_into().ok()?));
+/// Writes a UUID in the form that [`parse_uuid`] reads.
+pub(crate) fn format_uuid(uuid: u128) -> String {
+    let mut text = format!("{uuid:032x}");
     [8, 13, 18, 23].into_iter().for_each(|index| text.insert(index, '-'));
-    Some(text)
+    text
 }
 
 /// Parses the form of RFC 4122: 32 hex digits in groups of 8, 4, 4, 4 and 12.

@@ -25,7 +25,7 @@ pub(crate) fn names(record: &[u8], settings: &Settings) -> Result<Vec<String>> {
 }
 
 /// For each column of `table` its index in `names`.
-pub(super) fn places(table: &Schema, names: &[String]) -> Vec<Option<usize>> {
+pub(super) fn field_indexes(table: &Schema, names: &[String]) -> Vec<Option<usize>> {
     let place = |column: &FieldRef| {
         let exact = names.iter().position(|name| name == column.name());
         exact.or_else(|| only(names.iter().map(String::as_str), column.name()))
@@ -56,7 +56,7 @@ pub(crate) fn title_advice(record: &[u8]) -> &'static str {
 /// The error for a header with `names` that lacks some or all of the columns of `table`.
 pub(super) fn missing_column_error(record: &[u8], names: &[String], table: &Schema) -> Error {
     let listed = names.join(", ");
-    let places = places(table, names);
+    let places = field_indexes(table, names);
     if places.iter().all(Option::is_none) {
         let error = Error::data(format!("its first line is no header of the table: it has \"{listed}\""));
         return error.help(title_advice(record));

@@ -92,7 +92,7 @@ impl ChangeBuilder {
                     });
                 }
             }
-            let rows = rows_of(fields, rows.columns().to_vec(), rows.nulls().cloned(), rows.len());
+            let rows = struct_array(fields, rows.columns().to_vec(), rows.nulls().cloned(), rows.len());
             columns.push((side, Arc::new(rows) as ArrayRef, true));
         }
         Ok(Batch::try_from_iter_with_nullable(columns).expect("each change has both rows"))
@@ -100,7 +100,12 @@ impl ChangeBuilder {
 }
 
 /// `count` rows of `columns`, which must fit `fields`.
-pub(crate) fn rows_of(fields: &Fields, columns: Vec<ArrayRef>, nulls: Option<NullBuffer>, count: usize) -> StructArray {
+pub(crate) fn struct_array(
+    fields: &Fields,
+    columns: Vec<ArrayRef>,
+    nulls: Option<NullBuffer>,
+    count: usize,
+) -> StructArray {
     StructArray::try_new_with_length(fields.clone(), columns, nulls, count)
         .expect("the columns were made for the fields")
 }

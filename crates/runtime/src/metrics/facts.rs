@@ -219,9 +219,9 @@ pub struct SplitFacts {
     pub watermark: Option<Micros>,
     /// Seconds without rows.
     pub silent: f64,
-    /// True if it has given no row in this run.
+    /// True if rows were read from it in this run.
     #[serde(default)]
-    pub unread: bool,
+    pub has_read_rows: bool,
     /// True if there is nothing more to read at the moment.
     pub caught_up: bool,
     /// True if it counts as idle and does not hold the watermark back.
@@ -404,7 +404,7 @@ impl Metrics {
                     lag: split.lag_rows,
                     watermark: split.watermark.moment(),
                     silent: seconds(split.last_row),
-                    unread: split.unread,
+                    has_read_rows: split.has_read_rows,
                     caught_up: split.caught_up,
                     idle: split.idle,
                     ended: split.watermark == Watermark::END,

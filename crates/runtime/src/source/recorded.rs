@@ -191,7 +191,7 @@ impl Reader {
                 number,
                 name,
                 description: None,
-                unread: true,
+                has_read_rows: false,
                 phase,
                 split,
                 watermark,

@@ -19,7 +19,7 @@ impl Analyzer<'_> {
     /// A split that is not at its end and gives no rows, although it need not wait for the backlog of another one.
     pub(super) fn unread(&self) -> Option<Cause> {
         let behind = || self.0.splits.iter().filter(|split| !split.ended && !split.caught_up);
-        let is_read = |split: &SplitFacts| !split.unread && split.silent < UNREAD_SECONDS;
+        let is_read = |split: &SplitFacts| split.has_read_rows && split.silent < UNREAD_SECONDS;
         let has_backlog = |split: &SplitFacts| !split.caught_up && split.lag.is_none_or(|lag| lag >= BACKLOG_ROWS);
         if self.0.splits.iter().any(|split| is_read(split) && (split.ended || has_backlog(split))) {
             return None;

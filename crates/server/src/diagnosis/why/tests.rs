@@ -51,6 +51,7 @@ fn split(name: &str) -> SplitFacts {
         lag: Some(0),
         watermark: Some(NOON - SECOND),
         silent: 0.1,
+        has_read_rows: true,
         caught_up: true,
         ..SplitFacts::default()
     }
@@ -171,7 +172,7 @@ fn rows_that_nothing_accounts_for_are_not_healthy() {
     check(waits_its_turn, &[]);
     let more_files_come = |facts: &mut Facts| {
         waits_its_turn(facts);
-        facts.splits[0].unread = true;
+        facts.splits[0].has_read_rows = false;
     };
     check(more_files_come, &[Reason::UnreadableSplit]);
     let unlisted = |facts: &mut Facts| {
