@@ -104,6 +104,8 @@ fn names_that_differ_in_case_are_different_columns() {
     let changes = Files::new(&[r#"{"op":"c","after":{"T":3}}"#]);
     let (rows, _) = changes.query(r#"("t" INT, "T" INT)"#, "'format' = 'debezium-json'", "SELECT t FROM t");
     assert!(rows.contains(r#""t":null"#), "{rows}");
+    let (_, said) = Files::new(&["T\n3\n"]).query(r#"("t" INT, "T" INT)"#, CSV, "SELECT t FROM t");
+    assert_says(&said, &["its header has no column \"t\""]);
 }
 
 #[test]

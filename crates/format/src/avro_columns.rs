@@ -9,8 +9,8 @@ use crate::avro_schema::{RecordField, Type, TypeId, Types};
 use crate::avro_values::encode_default;
 use crate::column_mapping::ColumnMapping;
 use crate::conversion::scalar::retype;
-use crate::conversion::{Direction, TYPE_NAME, UNION, UUID, find, takes_any_case, with_metadata};
-use crate::declared::{only, parts, same_name, with_names};
+use crate::conversion::{Direction, TYPE_NAME, UNION, UUID, find, with_metadata};
+use crate::declared::{find_field, parts, same_name, with_names};
 use arrow::array::{
     ArrayRef, AsArray, BinaryArray, BooleanArray, FixedSizeBinaryArray, ListArray, MapArray, NullArray, PrimitiveArray,
     StringArray, StructArray,
@@ -263,18 +263,13 @@ impl Schemas {
 
     /// Makes the columns for a record's `fields`, and those for `wanted` fields that only the reader's `expected` ones have a default for.
     fn record(&self, fields: &[RecordField], wanted: &Fields, expected: &[RecordField]) -> (Vec<Column>, Defaults) {
-        let position = |fields: &[RecordField], name: &str| {
-            let names = || fields.iter().map(|field| field.name.as_str());
-            names().position(|own| own == name).or_else(|| only(names(), name))
-        };
         let mut columns: Vec<Column> = fields.iter().map(|field| self.skipped(&field.name, field.kind)).collect();
         let mut defaults = Vec::new();
         for column in wanted {
             let name = column.name();
-            let position = |fields: &[RecordField], name: &str| {
-                position(fields, name).filter(|index| fields[*index].name == name || takes_any_case(column, wanted))
-            };
-            let expected = position(expected, name).map(|index| &expected[index]);
+            let position =
+                |fields: &[RecordField]| find_field(fields.iter().map(|field| field.name.as_str()), column, wanted);
+            let expected = position(expected).map(|index| &expected[index]);
             let make = |name: &str, field: &RecordField| {
                 self.column(name, field.kind, column.data_type(), expected.map(|own| own.kind))
             };
@@ -282,7 +277,7 @@ impl Schemas {
                 field.aliases.iter().any(|alias| same_name(alias, name))
                     || expected.is_some_and(|own| own.aliases.contains(&field.name))
             };
-            if let Some(index) = position(fields, name) {
+            if let Some(index) = position(fields) {
                 columns[index] = make(&fields[index].name, &fields[index]);
             } else if let Some(index) = fields.iter().position(is_alias) {
                 columns[index] = make(name, &fields[index]);

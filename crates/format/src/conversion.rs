@@ -7,7 +7,7 @@
 pub(crate) mod scalar;
 
 use crate::BadRecord;
-use crate::declared::{has_namesake, only, same_name};
+use crate::declared::{find_field, find_name};
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, StructArray, new_null_array};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::{cast, interleave};
@@ -231,25 +231,15 @@ fn collect_or_earliest(columns: impl Iterator<Item = Result<ArrayRef, BadRecord>
 
 /// The index of the field called `name`, in the exact case or else in any case.
 pub fn find(fields: &Fields, name: &str) -> Option<usize> {
-    let exact = fields.iter().position(|field| field.name() == name);
-    exact.or_else(|| only(fields.iter().map(|field| field.name().as_str()), name))
-}
-
-/// False if `column` takes only the field with its exact name, because another column has that name in another case. The other is among
-/// its `siblings`, or is not read.
-pub(crate) fn takes_any_case(column: &Field, siblings: &Fields) -> bool {
-    !has_namesake(column) && siblings.iter().filter(|other| same_name(other.name(), column.name())).count() < 2
+    find_name(fields.iter().map(|field| field.name().as_str()), name)
 }
 
 /// For each of a schema's `fields`, the index of the column that is written to it: the one with its name, or else with its name in
 /// another case, unless that is the name of another field.
 pub(crate) fn match_names(fields: &[&str], columns: &[&str]) -> Vec<Option<usize>> {
-    let is_free = |index: &usize| !fields.contains(&columns[*index]);
     let find = |field: &&str| {
-        columns
-            .iter()
-            .position(|column| column == field)
-            .or_else(|| only(columns.iter().copied(), field).filter(is_free))
+        let index = find_name(columns.iter().copied(), field)?;
+        (columns[index] == *field || !fields.contains(&columns[index])).then_some(index)
     };
     fields.iter().map(find).collect()
 }
@@ -271,8 +261,8 @@ fn match_fields(
 ) -> Result<Vec<(Option<usize>, Conversion)>> {
     let sources = match direction {
         Direction::Read { .. } => {
-            let fits = |column: &Field, index: usize| from[index].name() == column.name() || takes_any_case(column, to);
-            to.iter().map(|column| find(from, column.name()).filter(|index| fits(column, *index))).collect()
+            let names = names_of(from);
+            to.iter().map(|column| find_field(names.iter().copied(), column, to)).collect()
         }
         Direction::Write => match_names(&names_of(to), &names_of(from)),
     };

@@ -156,8 +156,32 @@ pub fn column_called(schema: &Schema, name: &str) -> Option<usize> {
     exact.or_else(declared).or_else(|| only(fields.iter().map(|field| field.name().as_str()), name))
 }
 
+/// Index of `name` in `names`: in its exact case, or else of the only one in another case.
+pub(crate) fn find_name<'a>(names: impl Iterator<Item = &'a str> + Clone, name: &str) -> Option<usize> {
+    names.clone().position(|own| own == name).or_else(|| only(names, name))
+}
+
+/// Index of the field from which `column` is read, among the `names` of a record's fields. `siblings` are the columns that are read with it.
+pub(crate) fn find_field<'a>(
+    mut names: impl Iterator<Item = &'a str> + Clone,
+    column: &Field,
+    siblings: &Fields,
+) -> Option<usize> {
+    if takes_any_case(column, siblings) {
+        find_name(names, column.name())
+    } else {
+        names.position(|own| own == column.name())
+    }
+}
+
+/// False if `column` takes only the field with its exact name, because another column has that name in another case. The other is among
+/// its `siblings`, or is not read.
+pub(crate) fn takes_any_case(column: &Field, siblings: &Fields) -> bool {
+    !has_namesake(column) && siblings.iter().filter(|other| same_name(other.name(), column.name())).count() < 2
+}
+
 /// Index of the only name in `names` that equals `name` in any case; None if there are several.
-pub(crate) fn only<'a>(names: impl Iterator<Item = &'a str>, name: &str) -> Option<usize> {
+fn only<'a>(names: impl Iterator<Item = &'a str>, name: &str) -> Option<usize> {
     let mut like = names.enumerate().filter(|(_, other)| same_name(other, name));
     like.next().filter(|_| like.next().is_none()).map(|(index, _)| index)
 }

@@ -15,7 +15,7 @@ mod json;
 mod values;
 
 use crate::column_mapping::{ColumnMapping, FROM_RECORDS, renamed, with_advice};
-use crate::conversion::{Conversion, Direction};
+use crate::conversion::{Conversion, Direction, find, match_names};
 use crate::messages::{decode_by_key, decode_grouped};
 use crate::schemas::{Language, RegisteredSchema, Registry, SchemaCache, frame, split_schema_id, unsupported_schema};
 use crate::{BadRecord, Decode, Encode, in_batches};
@@ -184,9 +184,7 @@ fn wrapped(message: &MessageDescriptor) -> Option<FieldDescriptor> {
 /// The fields of `message` that the row type `wanted` has, or all fields if there is no `wanted`.
 fn row_type(message: &MessageDescriptor, wanted: Option<&DataType>, depth: usize) -> Result<Fields, String> {
     let named = |field: &FieldDescriptor| match wanted {
-        Some(DataType::Struct(fields)) => {
-            crate::conversion::find(fields, field.name()).map(|at| Some(fields[at].clone()))
-        }
+        Some(DataType::Struct(fields)) => find(fields, field.name()).map(|at| Some(fields[at].clone())),
         _ => Some(None),
     };
     let column = |field: FieldDescriptor| -> Option<Result<Field, String>> {
@@ -333,15 +331,11 @@ struct Reader {
 impl Reader {
     fn new(message: MessageDescriptor, table: &SchemaRef) -> Result<Self, String> {
         // of a field that the table does not declare, only the name is needed
-        let exact = |field: &FieldDescriptor| table.fields().iter().find(|column| column.name() == field.name());
-        let folded = |field: &FieldDescriptor| {
-            table.fields().iter().find(|column| column.name().eq_ignore_ascii_case(field.name()))
-        };
         let all: Vec<(FieldDescriptor, DataType)> = message
             .fields()
             .map(|field| {
-                let kind = match exact(&field).or_else(|| folded(&field)) {
-                    Some(column) => column_type(&field, Some(column.data_type()), 0)?,
+                let kind = match find(table.fields(), field.name()) {
+                    Some(column) => column_type(&field, Some(table.field(column).data_type()), 0)?,
                     None => DataType::Null,
                 };
                 Ok((field, kind))
@@ -606,16 +600,18 @@ impl ProtobufEncoder {
     /// Makes an encoder for rows with the columns of `schema`.
     pub fn new(schema: &SchemaRef, settings: &Settings) -> Result<Self> {
         let DeclaredMessage { descriptor, source } = declared(schema, settings)?;
-        let field = |column: &FieldRef| {
-            let exact = descriptor.get_field_by_name(column.name());
-            let folded = || descriptor.fields().find(|field| field.name().eq_ignore_ascii_case(column.name()));
-            let field = exact.or_else(folded).ok_or_else(|| {
-                let names: Vec<String> = descriptor.fields().map(|field| field.name().to_owned()).collect();
+        let all: Vec<FieldDescriptor> = descriptor.fields().collect();
+        let names: Vec<&str> = all.iter().map(FieldDescriptor::name).collect();
+        let columns: Vec<&str> = schema.fields().iter().map(|column| column.name().as_str()).collect();
+        let sources = match_names(&names, &columns);
+        let field = |(index, column): (usize, &FieldRef)| {
+            let field = sources.iter().position(|source| *source == Some(index)).map(|place| all[place].clone());
+            let field = field.ok_or_else(|| {
                 let error = unsupported_schema(
                     "protobuf",
                     format!("message \"{}\" has no field \"{}\"", descriptor.full_name(), column.name()),
                 );
-                error.help(match nearest(column.name(), names.iter().map(String::as_str)) {
+                error.help(match nearest(column.name(), names.iter().copied()) {
                     Some(near) => format!("did you mean \"{near}\"?"),
                     None => format!("its fields are {}", names.join(", ")),
                 })
@@ -626,7 +622,8 @@ impl ProtobufEncoder {
             let conversion = Conversion::new(column, &to, column.name(), Direction::Write);
             Ok((field, conversion.map_err(|error| error.within("format 'protobuf'"))?))
         };
-        let fields: Vec<(FieldDescriptor, Conversion)> = schema.fields().iter().map(field).collect::<Result<_>>()?;
+        let fields: Vec<(FieldDescriptor, Conversion)> =
+            schema.fields().iter().enumerate().map(field).collect::<Result<_>>()?;
         if let Some(missing) = descriptor
             .fields()
             .find(|field| field.cardinality() == Cardinality::Required && !fields.iter().any(|(own, _)| own == field))

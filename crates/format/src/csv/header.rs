@@ -2,9 +2,9 @@
 
 use super::{Settings, fields};
 use crate::CONVERT;
-use crate::declared::only;
+use crate::declared::find_field;
 use crate::records::COMMENT;
-use arrow::datatypes::{FieldRef, Schema};
+use arrow::datatypes::Schema;
 use highwater_core::error::{Error, Result, nearest};
 use memchr::memchr_iter;
 
@@ -26,11 +26,7 @@ pub(crate) fn names(record: &[u8], settings: &Settings) -> Result<Vec<String>> {
 
 /// For each column of `table` its index in `names`.
 pub(super) fn field_indexes(table: &Schema, names: &[String]) -> Vec<Option<usize>> {
-    let place = |column: &FieldRef| {
-        let exact = names.iter().position(|name| name == column.name());
-        exact.or_else(|| only(names.iter().map(String::as_str), column.name()))
-    };
-    table.fields().iter().map(place).collect()
+    table.fields().iter().map(|column| find_field(names.iter().map(String::as_str), column, table.fields())).collect()
 }
 
 /// The error for a header `record` whose names `fit` if it is split at another delimiter; None if there is no such delimiter.

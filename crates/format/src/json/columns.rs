@@ -7,7 +7,7 @@ mod wrapped;
 
 use super::by_name::{Values, ValuesByName, non_null};
 use super::scan::{Scanner, compact, unquoted};
-use crate::declared::{DeclaredField, has_namesake};
+use crate::declared::{DeclaredField, takes_any_case};
 use crate::scalars::{self, Zone};
 use crate::warn_once;
 use arrow::array::{
@@ -56,6 +56,8 @@ pub(crate) struct ColumnReader {
     pub stored: Option<TimeKind>,
     /// True if values are read as in Flink: BYTES are base64 rather than hexadecimal digits, and INT and BIGINT drop a number's fraction.
     flink: bool,
+    /// True if a field with its name in another case is read, too.
+    takes_any_case: bool,
     /// Readers of the nested parts of its type.
     parts: Vec<ColumnReader>,
 }
@@ -83,10 +85,10 @@ impl ColumnReader {
     /// # Errors
     /// Names the column if JSON has no values of its type.
     pub fn new(field: &FieldRef) -> Result<ColumnReader, String> {
-        ColumnReader::declared(field, &DeclaredField::of(field))
+        ColumnReader::declared(field, &DeclaredField::of(field), &Fields::empty())
     }
 
-    fn declared(field: &FieldRef, declared: &DeclaredField) -> Result<ColumnReader, String> {
+    fn declared(field: &FieldRef, declared: &DeclaredField, siblings: &Fields) -> Result<ColumnReader, String> {
         use DataType as T;
         let kind = field.data_type();
         let known = kind.is_integer()
@@ -100,14 +102,16 @@ impl ColumnReader {
         if !known || (kind.is_nested() && !matches!(kind, T::Struct(_) | T::List(_) | T::Map(..))) {
             return Err(format!("column \"{}\" of type {} cannot be read", declared.name, type_name(kind)));
         }
-        let parts =
-            parts.into_iter().zip(&declared.parts).map(|(field, declared)| ColumnReader::declared(field, declared));
+        let fields = if let T::Struct(fields) = kind { fields.clone() } else { Fields::empty() };
+        let parts = parts.into_iter().zip(&declared.parts);
+        let parts = parts.map(|(field, declared)| ColumnReader::declared(field, declared, &fields));
         Ok(ColumnReader {
             name: declared.name.clone(),
             field: Arc::clone(field),
             encoding: Encoding::Unit(declared.unit()),
             stored: None,
             flink: false,
+            takes_any_case: takes_any_case(field, siblings),
             parts: parts.collect::<Result<_, _>>()?,
         })
     }
@@ -403,7 +407,7 @@ impl Mismatch {
 /// Makes room for the values that `readers` find in `rows` objects.
 pub(crate) fn values_for<'a>(readers: &[ColumnReader], rows: usize) -> ValuesByName<'a, '_> {
     let mut values = ValuesByName::new(readers.iter().map(|reader| reader.name.as_str()), rows);
-    values.case_sensitive.extend((0..readers.len()).filter(|column| has_namesake(&readers[*column].field)));
+    values.case_sensitive.extend((0..readers.len()).filter(|column| !readers[*column].takes_any_case));
     values
 }
 
