@@ -4,6 +4,7 @@
 //! is ignored, as the specification demands.
 
 use crate::declared::same_name;
+use crate::time_types::Meaning;
 use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
 use serde_json::Value;
 use std::collections::HashMap;
@@ -76,14 +77,6 @@ impl Type {
             Type::Null | Type::Array(_) | Type::Map(_) | Type::Record(_) | Type::Union(_) => T::Null,
         }
     }
-}
-
-/// The time that an integer stands for.
-#[derive(Clone, Copy)]
-pub(crate) enum Meaning {
-    Date,
-    Time(TimeUnit),
-    Timestamp(TimeUnit),
 }
 
 /// A field of a record.
@@ -299,26 +292,26 @@ fn full_name(name: &str, namespace: &str) -> String {
 /// Parses `int` or `long`. Kafka Connect and Debezium give the unit of a time in `connect.name` alone.
 fn parse_integer(name: &str, schema: &Value) -> (Type, String) {
     use TimeUnit::{Microsecond, Millisecond, Nanosecond};
-    let meaning_of = |key: &str| {
-        let label = schema[key].as_str()?;
-        let short = ["io.debezium.time.", "org.apache.kafka.connect.data.", "local-"]
-            .iter()
-            .find_map(|prefix| label.strip_prefix(prefix));
-        let meaning = match (name, short.unwrap_or(label)) {
-            ("int", "date" | "Date") => Meaning::Date,
-            ("int", "time-millis" | "Time") => Meaning::Time(Millisecond),
-            ("long", "time-micros" | "MicroTime") => Meaning::Time(Microsecond),
-            ("long", "NanoTime") => Meaning::Time(Nanosecond),
-            ("long", "timestamp-millis" | "Timestamp") => Meaning::Timestamp(Millisecond),
-            ("long", "timestamp-micros" | "MicroTimestamp") => Meaning::Timestamp(Microsecond),
-            ("long", "timestamp-nanos" | "NanoTimestamp") => Meaning::Timestamp(Nanosecond),
-            _ => return None,
-        };
-        Some((meaning, format!("{name} ({label})")))
+    let of_logical_type = |label: &str| match label.strip_prefix("local-").unwrap_or(label) {
+        "date" => Some(Meaning::Date),
+        "time-millis" => Some(Meaning::Time(Millisecond)),
+        "time-micros" => Some(Meaning::Time(Microsecond)),
+        "timestamp-millis" => Some(Meaning::Timestamp(Millisecond)),
+        "timestamp-micros" => Some(Meaning::Timestamp(Microsecond)),
+        "timestamp-nanos" => Some(Meaning::Timestamp(Nanosecond)),
+        _ => None,
     };
-    let (meaning, display) = meaning_of("logicalType").or_else(|| meaning_of("connect.name")).unzip();
-    let is_logical = meaning_of("logicalType").is_some();
-    (Type::Integer { is_long: name == "long", meaning, is_logical }, display.unwrap_or_else(|| name.to_owned()))
+    let is_long = name == "long";
+    let meaning_of = |key: &str, parse: fn(&str) -> Option<Meaning>| {
+        let label = schema[key].as_str()?;
+        let meaning = parse(label)?;
+        let needs_long = !matches!(meaning, Meaning::Date | Meaning::Time(Millisecond));
+        (is_long == needs_long).then(|| (meaning, format!("{name} ({label})")))
+    };
+    let logical = meaning_of("logicalType", of_logical_type);
+    let is_logical = logical.is_some();
+    let (meaning, display) = logical.or_else(|| meaning_of("connect.name", Meaning::of_connect_name)).unzip();
+    (Type::Integer { is_long, meaning, is_logical }, display.unwrap_or_else(|| name.to_owned()))
 }
 
 /// Parses `bytes`, or a `fixed` of `size`.

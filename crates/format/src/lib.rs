@@ -44,6 +44,7 @@ mod scalars;
 pub mod schemas;
 pub mod swar;
 pub mod text;
+mod time_types;
 mod unmatched;
 
 pub use column_mapping::Missing;

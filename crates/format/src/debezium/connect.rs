@@ -3,8 +3,9 @@
 //! Connect's converters write a schema in one of three notations: their own in an envelope, Avro's, or JSON Schema. [`Node`] reads them all.
 
 use crate::declared::same_name;
-use crate::json::columns::{ColumnReader, Encoding, TimeKind};
-use arrow::datatypes::{DataType, Field, TimeUnit};
+use crate::json::columns::{ColumnReader, Encoding};
+use crate::time_types::{Meaning, connect_time_name};
+use arrow::datatypes::{DataType, Field};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -57,12 +58,6 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// The name of a type of dates or times, without its package.
-    fn time_name(self) -> Option<&'a str> {
-        let connect = self.name().strip_prefix("org.apache.kafka.connect.data.").filter(|name| *name != "Decimal");
-        self.name().strip_prefix("io.debezium.time.").or(connect)
-    }
-
     /// Sets the encodings in `reader` to those of this type, at every depth.
     pub(crate) fn configure(self, reader: &mut ColumnReader) {
         let column = reader.field.data_type().clone();
@@ -72,17 +67,10 @@ impl<'a> Node<'a> {
         }
         let parameters = self.0.get("parameters").unwrap_or(&self.0["connect.parameters"]);
         let scale = parameters["scale"].as_str().and_then(|scale| scale.parse().ok());
-        reader.encoding = match self.time_name() {
-            Some("Timestamp" | "Time") => Encoding::Unit(TimeUnit::Millisecond),
-            Some("MicroTimestamp" | "MicroTime") => Encoding::Unit(TimeUnit::Microsecond),
-            Some("NanoTimestamp" | "NanoTime") => Encoding::Unit(TimeUnit::Nanosecond),
+        reader.stored = Meaning::of_connect_name(self.name());
+        reader.encoding = match reader.stored {
+            Some(Meaning::Time(unit) | Meaning::Timestamp(unit)) => Encoding::Unit(unit),
             _ => scale.filter(|_| self.name() == DECIMAL).map_or(reader.encoding, Encoding::Unscaled),
-        };
-        reader.stored = match self.time_name() {
-            Some("Date") => Some(TimeKind::Date),
-            Some("Time" | "MicroTime" | "NanoTime") => Some(TimeKind::Time),
-            Some("Timestamp" | "MicroTimestamp" | "NanoTimestamp") => Some(TimeKind::Timestamp),
-            _ => None,
         };
         for (place, part) in reader.fields_mut().iter_mut().enumerate() {
             if let Some(node) = self.part(&column, place, &part.name) {
@@ -97,7 +85,7 @@ impl<'a> Node<'a> {
     }
 
     fn stored_type_for(self, column: &DataType) -> Option<DataType> {
-        match (column, self.time_name()) {
+        match (column, connect_time_name(self.name())) {
             // Avro's own logical types need no help
             _ if self.0.get("logicalType").is_some() => None,
             (DataType::List(item), _) => {

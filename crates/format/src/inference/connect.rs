@@ -1,6 +1,8 @@
 //! Schemas of changes. In the one that Kafka Connect's envelope has, a field's `name` says what its numbers or bytes stand for.
 
 use super::kind::{DECIMAL_DIGITS_MAX, Kind};
+use crate::time_types::Meaning;
+use arrow::datatypes::TimeUnit;
 use serde_json::Value;
 
 /// The kind of the rows in changes with `schema`; None if it has no fields of theirs.
@@ -22,16 +24,13 @@ pub fn is_avro_change(schema: &str) -> bool {
 
 fn kind_of(schema: &Value) -> Option<Kind> {
     let name = schema["name"].as_str().unwrap_or_default();
+    if let Some(meaning) = Meaning::of_connect_name(name) {
+        return Some(time_kind(meaning));
+    }
     let prefixes = ["io.debezium.time.", "io.debezium.data.", "org.apache.kafka.connect.data."];
     let logical = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or_default();
     Some(match (logical, schema["type"].as_str()?) {
-        ("Date", _) => Kind::Date,
-        ("Time", _) => Kind::Time(3),
-        ("MicroTime", _) => Kind::Time(6),
-        ("NanoTime", _) => Kind::Time(9),
-        ("Timestamp", _) => Kind::Timestamp(3),
-        ("MicroTimestamp" | "ZonedTimestamp" | "IsoTimestamp", _) => Kind::Timestamp(6),
-        ("NanoTimestamp", _) => Kind::Timestamp(9),
+        ("ZonedTimestamp" | "IsoTimestamp", _) => Kind::Timestamp(6),
         ("Decimal", _) => decimal_kind(&schema["parameters"]).unwrap_or(Kind::VariableDecimal),
         ("VariableScaleDecimal", _) => Kind::VariableDecimal,
         (_, "boolean") => Kind::Boolean,
@@ -47,6 +46,20 @@ fn kind_of(schema: &Value) -> Option<Kind> {
         }
         _ => Kind::Text,
     })
+}
+
+fn time_kind(meaning: Meaning) -> Kind {
+    let precision = |unit| match unit {
+        TimeUnit::Second => 0,
+        TimeUnit::Millisecond => 3,
+        TimeUnit::Microsecond => 6,
+        TimeUnit::Nanosecond => 9,
+    };
+    match meaning {
+        Meaning::Date => Kind::Date,
+        Meaning::Time(unit) => Kind::Time(precision(unit)),
+        Meaning::Timestamp(unit) => Kind::Timestamp(precision(unit)),
+    }
 }
 
 /// The kind of decimals with these `parameters`; None if no DECIMAL has their scale.

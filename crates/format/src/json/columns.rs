@@ -9,6 +9,7 @@ use super::by_name::{Values, ValuesByName, non_null};
 use super::scan::{Scanner, compact, unquoted};
 use crate::declared::{DeclaredField, takes_any_case};
 use crate::scalars::{self, Zone};
+use crate::time_types::Meaning;
 use crate::warn_once;
 use arrow::array::{
     Array, ArrayRef, ArrowPrimitiveType, BinaryArray, BooleanArray, ListArray, MapArray, NullArray, PrimitiveBuilder,
@@ -53,7 +54,7 @@ pub(crate) struct ColumnReader {
     pub field: FieldRef,
     pub encoding: Encoding,
     /// What a schema says that the numbers of a date or time stand for.
-    pub stored: Option<TimeKind>,
+    pub stored: Option<Meaning>,
     /// True if values are read as in Flink: BYTES are base64 rather than hexadecimal digits, and INT and BIGINT drop a number's fraction.
     flink: bool,
     /// True if a field with its name in another case is read, too.
@@ -69,14 +70,6 @@ pub(crate) enum Encoding {
     Unit(TimeUnit),
     /// Strings are base64 of the unscaled value of a DECIMAL with this scale, as Kafka Connect writes it.
     Unscaled(i8),
-}
-
-/// The kind of a date or time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TimeKind {
-    Date,
-    Time,
-    Timestamp,
 }
 
 impl ColumnReader {
@@ -267,14 +260,14 @@ impl ColumnReader {
         };
         let of_number = |text: &str, unit| match (self.stored, kind) {
             (None, _)
-            | (Some(TimeKind::Date), DataType::Date32)
-            | (Some(TimeKind::Time), DataType::Time64(_))
-            | (Some(TimeKind::Timestamp), DataType::Timestamp(..)) => of_number(text, unit),
-            (Some(TimeKind::Date), DataType::Timestamp(..)) => {
+            | (Some(Meaning::Date), DataType::Date32)
+            | (Some(Meaning::Time(_)), DataType::Time64(_))
+            | (Some(Meaning::Timestamp(_)), DataType::Timestamp(..)) => of_number(text, unit),
+            (Some(Meaning::Date), DataType::Timestamp(..)) => {
                 of_number(&(i64::from(scalars::date_of_number(text)?) * 86_400).to_string(), TimeUnit::Second)
             }
             (Some(stored), _) => {
-                let stored = format!("{stored:?}").to_uppercase();
+                let stored = stored.sql_name();
                 Err(format!("{text} is a {stored} by its schema: declare the column so, and CAST it in the query"))
             }
         };
