@@ -136,6 +136,7 @@ fn records_of_confluents_serializers_are_read_with_ids_in_prefixes_and_in_header
         );
         // a time can still be read as the number that it is stored as
         assert_eq!(read(&format!("(day INT, millis BIGINT) WITH ({options})"), "day; millis"), "20454 1767261600123");
+        assert_eq!(read(&format!("(price STRING, rate STRING) WITH ({options})"), "price; rate"), "12.34 -1.234");
 
         let lines = format!("(id INT, line INT, n INT) WITH ({})", table("debezium-avro-keys", "debezium-avro"));
         assert_contains(&read(&lines, "sum(n)"), "offset 1: \"before\" seems to have only the key");

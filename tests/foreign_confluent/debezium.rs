@@ -103,6 +103,24 @@ fn an_embedded_schema_says_how_bytes_and_nested_values_are_encoded() {
 }
 
 #[test]
+fn a_decimal_that_is_declared_as_a_string_has_its_digits() {
+    let read = |name: &str, value: Value| {
+        let fields = json!([{ "field": "v", "name": name, "parameters": { "scale": "2" } }]);
+        let schema = json!({ "type": "struct", "fields": [{ "field": "after", "type": "struct", "fields": fields }] });
+        let event = json!({ "schema": schema, "payload": insert(&json!({ "v": value })) });
+        read_events(&[event], "v STRING", "", "v")
+    };
+    let fixed = "org.apache.kafka.connect.data.Decimal";
+    assert_eq!(read(fixed, json!("BNI=")), "12.34");
+    assert_eq!(read(fixed, json!("/w==")), "-0.01");
+    // 2 to the power of 136
+    assert_eq!(read(fixed, json!("AQAAAAAAAAAAAAAAAAAAAAAA")), "871122859317602466466238995025326621327.36");
+    assert_eq!(read(fixed, json!(12.5)), "12.5");
+    assert_contains(&read(fixed, json!("?")), "cannot read \"?\" as a decimal");
+    assert_eq!(read("io.debezium.data.VariableScaleDecimal", json!({ "scale": 3, "value": "+y4=" })), "-1.234");
+}
+
+#[test]
 fn a_time_is_never_read_in_the_unit_of_another_kind() {
     let read = |name: &str, column: &str| {
         let fields = json!([{ "field": "v", "type": "int64", "name": format!("io.debezium.time.{name}") }]);

@@ -70,6 +70,7 @@ impl<'a> Node<'a> {
         reader.stored = Meaning::of_connect_name(self.name());
         reader.encoding = match reader.stored {
             Some(Meaning::Time(unit) | Meaning::Timestamp(unit)) => Encoding::Unit(unit),
+            _ if self.name().ends_with(VARIABLE_SCALE_DECIMAL) => Encoding::VariableScale,
             _ => scale.filter(|_| self.name() == DECIMAL).map_or(reader.encoding, Encoding::Unscaled),
         };
         for (place, part) in reader.fields_mut().iter_mut().enumerate() {
@@ -85,6 +86,7 @@ impl<'a> Node<'a> {
     }
 
     fn stored_type_for(self, column: &DataType) -> Option<DataType> {
+        let takes_decimals = column.is_numeric() || *column == DataType::Utf8;
         match (column, connect_time_name(self.name())) {
             // Avro's own logical types need no help
             _ if self.0.get("logicalType").is_some() => None,
@@ -96,8 +98,8 @@ impl<'a> Node<'a> {
             (_, Some(name)) if column.is_temporal() => {
                 (name == "Date" || name.contains("Time")).then_some(DataType::Int64)
             }
-            _ if column.is_numeric() && self.name() == DECIMAL => Some(DataType::Binary),
-            _ if column.is_numeric() && self.name().ends_with(VARIABLE_SCALE_DECIMAL) => {
+            _ if takes_decimals && self.name() == DECIMAL => Some(DataType::Binary),
+            _ if takes_decimals && self.name().ends_with(VARIABLE_SCALE_DECIMAL) => {
                 let parts = [("scale", DataType::Int32), ("value", DataType::Binary)];
                 Some(DataType::Struct(parts.into_iter().map(|(name, kind)| Field::new(name, kind, true)).collect()))
             }

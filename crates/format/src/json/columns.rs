@@ -70,6 +70,8 @@ pub(crate) enum Encoding {
     Unit(TimeUnit),
     /// Strings are base64 of the unscaled value of a DECIMAL with this scale, as Kafka Connect writes it.
     Unscaled(i8),
+    /// Objects have such a string and its scale.
+    VariableScale,
 }
 
 impl ColumnReader {
@@ -197,6 +199,10 @@ impl ColumnReader {
                 let read = |value: &str| read(value).ok_or_else(|| unreadable(value, kind));
                 Ok(Arc::new(each(values, lenient, read).collect::<Result<BooleanArray, _>>()?))
             }
+            T::Utf8 if !matches!(self.encoding, Encoding::Unit(_)) => {
+                let read = |value| self.decimal_text(value);
+                Ok(Arc::new(each(values, lenient, read).collect::<Result<StringArray, _>>()?))
+            }
             T::Utf8 => match plain_strings(values) {
                 Some(strings) => Ok(Arc::new(strings)),
                 None => Ok(Arc::new(each(values, lenient, text).collect::<Result<StringArray, _>>()?)),
@@ -246,6 +252,18 @@ impl ColumnReader {
         })
     }
 
+    /// The digits of a `value` that is a decimal by its schema.
+    fn decimal_text<'a>(&self, value: &'a str) -> Result<Cow<'a, str>, String> {
+        let digits = match self.encoding {
+            Encoding::Unscaled(scale) if is_string(value) => wrapped::unscaled_text(value, scale),
+            Encoding::VariableScale if value.starts_with('{') => wrapped::variable_scale_text(value),
+            _ => return text(value),
+        };
+        digits
+            .map(Cow::Owned)
+            .ok_or_else(|| format!("cannot read {} as a decimal of at most 76 digits", compact(value)))
+    }
+
     /// Builds a column of dates or times: strings by `of_text`, numbers in the column's unit by `of_number`.
     fn times<T: ArrowPrimitiveType>(
         &self,
@@ -256,7 +274,7 @@ impl ColumnReader {
         let kind = self.field.data_type();
         let unit = match self.encoding {
             Encoding::Unit(unit) => unit,
-            Encoding::Unscaled(_) => TimeUnit::Microsecond,
+            Encoding::Unscaled(_) | Encoding::VariableScale => TimeUnit::Microsecond,
         };
         let of_number = |text: &str, unit| match (self.stored, kind) {
             (None, _)

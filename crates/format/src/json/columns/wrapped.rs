@@ -6,6 +6,7 @@
 use super::{is_string, scalar};
 use crate::json::by_name::ValuesByName;
 use crate::json::scan::{Scanner, unquoted};
+use arrow::datatypes::{Decimal256Type, DecimalType, i256};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use std::borrow::Cow;
@@ -40,13 +41,29 @@ pub(super) fn date(value: &str) -> Option<Cow<'_, str>> {
     date.and_then(|date| if date.starts_with('{') { number(date) } else { Some(Cow::Borrowed(date)) })
 }
 
-/// Decodes a decimal number as Kafka Connect writes it. `string` is the unscaled value in quotes: a signed big-endian integer in base64.
+/// Decodes a decimal number as Kafka Connect writes it, for a parser of numbers. `string` is the unscaled value.
 pub(super) fn unscaled(string: &str, scale: i32) -> Option<String> {
+    Some(format!("{}e{}", integer(string)?.to_i128()?, -i64::from(scale)))
+}
+
+/// As [`unscaled`], for people: `12.30`.
+pub(super) fn unscaled_text(string: &str, scale: i8) -> Option<String> {
+    Some(Decimal256Type::format_decimal(integer(string)?, u8::MAX, scale))
+}
+
+/// As [`unscaled_text`], for an `object` that has the scale, too.
+pub(super) fn variable_scale_text(object: &str) -> Option<String> {
+    let [scale, value] = fields(object, ["scale", "value"])?;
+    unscaled_text(value?, scale?.parse().ok()?)
+}
+
+/// Decodes `string`, which is in quotes: a signed big-endian integer in base64.
+fn integer(string: &str) -> Option<i256> {
     let text = unquoted(Some(string).filter(|string| is_string(string))?).ok()?;
-    let bytes = BASE64_STANDARD.decode(text.as_bytes()).ok().filter(|bytes| (1..=16).contains(&bytes.len()))?;
-    let mut whole = if bytes[0] & 0x80 == 0 { [0; 16] } else { [0xff; 16] };
-    whole[16 - bytes.len()..].copy_from_slice(&bytes);
-    Some(format!("{}e{}", i128::from_be_bytes(whole), -i64::from(scale)))
+    let bytes = BASE64_STANDARD.decode(text.as_bytes()).ok().filter(|bytes| (1..=32).contains(&bytes.len()))?;
+    let mut whole = if bytes[0] & 0x80 == 0 { [0; 32] } else { [0xff; 32] };
+    whole[32 - bytes.len()..].copy_from_slice(&bytes);
+    Some(i256::from_be_bytes(whole))
 }
 
 #[cfg(test)]
