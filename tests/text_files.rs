@@ -94,6 +94,27 @@ fn json_is_inferred_as_it_is_read() {
 }
 
 #[test]
+fn a_value_after_the_sample_is_not_changed_to_fit_an_inferred_type() {
+    let csv = |last: &str| Files::new(&[format!("n,day\n{}{last}\n", "1,2026-01-01\n".repeat(1000))]);
+    let changed = "SELECT * FROM t WHERE n IS DISTINCT FROM 1 OR day IS NULL";
+    let code = csv("007,2026-01-02");
+    assert_says(&code.query("", CSV, changed).1, &["line 1002", "'007' would change", "declare the column, as STRING"]);
+    assert_eq!(code.query("(n INT, day DATE)", CSV, changed).0, r#"{"n":7,"day":"2026-01-02"}"#);
+    assert_eq!(code.query("", &format!("{CSV}, 'on_error' = 'null'"), changed).0, r#"{"n":null,"day":"2026-01-02"}"#);
+    assert_says(&csv("2,2026-01-02 10:00:00").query("", CSV, changed).1, &["column \"day\"", "as TIMESTAMP"]);
+
+    let json = |first: &str, last: &str, options: &str| {
+        let files = Files::new(&[format!("{first}\n").repeat(1000) + last]);
+        files.query("", options, "SELECT * FROM t").1
+    };
+    assert_says(&json(r#"{"a":[{"n":1}]}"#, r#"{"a":[{"n":"007"}]}"#, JSON), &["column \"a.n\"", "as STRING"]);
+    assert_says(&json(r#"{"n":18446744073709551615}"#, r#"{"n":2.5}"#, JSON), &["as DOUBLE"]);
+    let dated = r#"{"schema":{"fields":[{"field":"after","type":"struct","fields":[{"field":"day","type":"int32","name":"io.debezium.time.Date"}]}]},"payload":{"op":"c","after":{"day":1}}}"#;
+    let timed = r#"{"op":"c","after":{"day":"2026-01-02T10:00:00Z"}}"#;
+    assert_says(&json(dated, timed, "'format' = 'debezium-json'"), &["column \"after.day\"", "as TIMESTAMP"]);
+}
+
+#[test]
 fn names_that_differ_in_case_are_different_columns() {
     let nested = Files::new(&[r#"{"k":{"items":[{"Id":3}],"t":1,"T":2,"ID":4}}"#]);
     assert_eq!(nested.query("", JSON, r#"SELECT k.t AS a, k."T" AS b, k.id AS c FROM t"#).0, r#"{"a":1,"b":2,"c":4}"#);

@@ -11,7 +11,7 @@ mod fields;
 mod flink;
 pub(crate) mod header;
 
-use crate::declared::{DeclaredField, with_names};
+use crate::declared::{DeclaredField, is_inferred, with_names};
 use crate::records::{self, COMMENT, SkippedLines};
 use crate::{
     BadRecord, CONVERT, Decode, Encode, Framing, RECORD_BYTES_MAX, first_bad, in_batches, reason, scalars, warn_once,
@@ -169,7 +169,7 @@ impl CsvDecoder {
             let named = |what: String| format!("column \"{}\": {what}", DeclaredField::of(field).name);
             let texts =
                 StringArray::try_from_binary(texts.finish()).map_err(|_| named(format!("not UTF-8: {CONVERT}")))?;
-            let column = self.parse(&texts, field.data_type()).map_err(named)?;
+            let column = self.parse(&texts, field).map_err(named)?;
             if !field.is_nullable() && column.null_count() > 0 {
                 return Err(named("NULL, but it is NOT NULL".into()));
             }
@@ -191,8 +191,12 @@ impl CsvDecoder {
         Ok(self.columns.iter().map(|column| fields.get(self.places[*column]).map(text)).collect())
     }
 
-    /// Parses fields into a column of type `kind`.
-    fn parse(&self, texts: &StringArray, kind: &DataType) -> Result<ArrayRef, String> {
+    /// Parses fields into the column `field`.
+    fn parse(&self, texts: &StringArray, field: &Field) -> Result<ArrayRef, String> {
+        let kind = field.data_type();
+        if is_inferred(field) && *kind != DataType::Utf8 {
+            texts.iter().flatten().try_for_each(|text| scalars::check_inferred(text, kind))?;
+        }
         if self.settings.flink { flink::parse(texts, kind, &self.settings) } else { of_texts(texts, kind) }
     }
 
@@ -298,7 +302,7 @@ impl Decode for CsvDecoder {
         let texts = self.texts(record).unwrap_or_default();
         let columns = self.schema.fields().iter().enumerate().map(|(index, field)| {
             let text = texts.get(index).and_then(Option::as_ref);
-            let value = text.and_then(|text| self.parse(text, field.data_type()).ok());
+            let value = text.and_then(|text| self.parse(text, field).ok());
             value.unwrap_or_else(|| new_null_array(field.data_type(), 1))
         });
         let options = RecordBatchOptions::new().with_row_count(Some(1));

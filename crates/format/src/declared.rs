@@ -15,6 +15,9 @@ const KEY: &str = "highwater.declared";
 /// The metadata key that marks a column whose table has another with its name in another case.
 const NAMESAKE_KEY: &str = "highwater.namesake";
 
+/// The metadata key that marks a column whose type is inferred.
+const INFERRED_KEY: &str = "highwater.inferred";
+
 /// A column, or a nested part of its type, as it is declared.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeclaredField {
@@ -145,6 +148,16 @@ pub fn with_distinct_names(fields: Vec<Field>) -> Vec<Field> {
 /// whichever of them are read.
 pub fn has_namesake(field: &Field) -> bool {
     field.metadata().contains_key(NAMESAKE_KEY)
+}
+
+/// Marks the column `field` as one whose type is inferred, so that nobody has asked for its values to be converted to that type.
+pub fn mark_inferred(field: &mut Field) {
+    field.metadata_mut().insert(INFERRED_KEY.to_owned(), String::new());
+}
+
+/// True for a column that [`mark_inferred`] has marked.
+pub(crate) fn is_inferred(field: &Field) -> bool {
+    field.metadata().contains_key(INFERRED_KEY)
 }
 
 /// Finds the column that an option calls `name`: by its name in the plan, else by its declared name, else in another case if only one

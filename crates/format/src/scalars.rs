@@ -21,6 +21,9 @@ const DAYS: std::ops::RangeInclusive<i32> = -719_162..=2_932_896;
 const TIMESTAMP_RANGE: std::ops::RangeInclusive<i64> = -62_135_596_800_000_000..=253_402_300_799_999_999;
 const DAY_MICROS: i64 = 86_400_000_000;
 
+/// Length of a date as text.
+const DATE_BYTES: usize = "2026-12-18".len();
+
 const POWERS_OF_TEN: [u128; 39] = {
     let (mut powers, mut exponent) = ([1; 39], 1);
     while exponent < powers.len() {
@@ -148,10 +151,9 @@ pub(crate) fn boolean(text: &str) -> Option<bool> {
 
 /// Parses a DATE, as days since 1970. Of a text with a time it takes the day as written, whatever the time zone.
 pub(crate) fn date(text: &str) -> Option<i32> {
-    const DAY: usize = "2026-12-18".len();
     let text = text.trim_ascii();
-    let day = match text.starts_with(|c: char| c.is_ascii_digit()) && text.len() > DAY {
-        true => timestamp(text, &Zone::named(None).ok()?).and(text.get(..DAY))?,
+    let day = match text.starts_with(|c: char| c.is_ascii_digit()) && text.len() > DATE_BYTES {
+        true => timestamp(text, &Zone::named(None).ok()?).and(text.get(..DATE_BYTES))?,
         false => text,
     };
     Date32Type::parse(day).filter(|days| DAYS.contains(days))
@@ -281,6 +283,31 @@ fn micros(text: &str, unit: TimeUnit) -> Option<i64> {
     // three digits more, so that nothing is rounded into the next microsecond
     let (thousandths, _) = Digits::of(text)?.scaled(per_unit + 3)?;
     i64::try_from(thousandths.div_euclid(1000)).ok()
+}
+
+/// True for digits that a number would change: `02134`, `+4930123`.
+pub(crate) fn is_code(text: &str) -> bool {
+    matches!(text.strip_prefix('-').unwrap_or(text).as_bytes(), [b'+', ..] | [b'0', b'0'..=b'9', ..])
+}
+
+/// Refuses `text` for a column whose type `kind` is inferred, if reading would lose a part of it.
+pub(crate) fn check_inferred(text: &str, kind: &DataType) -> Result<(), String> {
+    let text = text.trim_ascii();
+    let is_integer = kind.is_integer() || matches!(kind, DataType::Decimal128(_, 0));
+    let has_fraction = || {
+        text.contains(['.', 'e', 'E'])
+            && Digits::of(text).and_then(|number| number.scaled(0)).is_some_and(|(_, exact)| !exact)
+    };
+    let fitting = match kind {
+        DataType::Date32 if text.len() > DATE_BYTES && date(text).is_some() => "TIMESTAMP",
+        _ if kind.is_numeric() && is_code(text) => "STRING",
+        _ if is_integer && has_fraction() => "DOUBLE",
+        _ => return Ok(()),
+    };
+    let inferred = type_name(kind);
+    Err(format!(
+        "'{text}' would change in the inferred type {inferred}: declare the column, as {fitting} to keep the value"
+    ))
 }
 
 /// The error message for a `value` that is not of type `kind`, with advice on forms that are common elsewhere.

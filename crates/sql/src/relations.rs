@@ -153,7 +153,12 @@ impl<'a> Relations<'a> {
             }
             Columns::Like(schema) => table.columns.extend(schema.fields().iter().map(|field| {
                 let kind = ColumnKind::Physical { data_type: field.data_type().clone(), nullable: field.is_nullable() };
-                ColumnText { name: Ident::with_quote('"', field.name()), declared: DeclaredField::of(field), kind }
+                ColumnText {
+                    name: Ident::with_quote('"', field.name()),
+                    declared: DeclaredField::of(field),
+                    kind,
+                    is_inferred: false,
+                }
             })),
         }
         if let Some((column, value)) = &parts.watermark {

@@ -59,7 +59,7 @@ impl Kind {
     /// The kind of the number `text`; None if it is none. A code such as `02134` or `+4930123` is none, as a number would change it.
     pub(super) fn of_number(text: &str) -> Option<Kind> {
         let unsigned = text.strip_prefix('-').unwrap_or(text);
-        if matches!(unsigned.as_bytes(), [] | [b'+', ..] | [b'0', b'0'..=b'9', ..]) {
+        if unsigned.is_empty() || scalars::is_code(text) {
             return None;
         }
         if unsigned.bytes().all(|byte| byte.is_ascii_digit()) {

@@ -7,7 +7,7 @@ mod wrapped;
 
 use super::by_name::{Values, ValuesByName, non_null};
 use super::scan::{Scanner, compact, unquoted};
-use crate::declared::{DeclaredField, takes_any_case};
+use crate::declared::{DeclaredField, is_inferred, takes_any_case};
 use crate::scalars::{self, Zone};
 use crate::time_types::Meaning;
 use crate::warn_once;
@@ -59,6 +59,8 @@ pub(crate) struct ColumnReader {
     flink: bool,
     /// True if a field with its name in another case is read, too.
     takes_any_case: bool,
+    /// True if the type is inferred; then a value that it would change does not fit.
+    is_inferred: bool,
     /// Readers of the nested parts of its type.
     parts: Vec<ColumnReader>,
 }
@@ -100,15 +102,25 @@ impl ColumnReader {
         let fields = if let T::Struct(fields) = kind { fields.clone() } else { Fields::empty() };
         let parts = parts.into_iter().zip(&declared.parts);
         let parts = parts.map(|(field, declared)| ColumnReader::declared(field, declared, &fields));
-        Ok(ColumnReader {
+        let mut reader = ColumnReader {
             name: declared.name.clone(),
             field: Arc::clone(field),
             encoding: Encoding::Unit(declared.unit()),
             stored: None,
             flink: false,
             takes_any_case: takes_any_case(field, siblings),
+            is_inferred: false,
             parts: parts.collect::<Result<_, _>>()?,
-        })
+        };
+        if is_inferred(field) {
+            reader.set_inferred();
+        }
+        Ok(reader)
+    }
+
+    fn set_inferred(&mut self) {
+        self.is_inferred = true;
+        self.parts.iter_mut().for_each(ColumnReader::set_inferred);
     }
 
     /// Sets whether values are read as in Flink.
@@ -153,6 +165,8 @@ impl ColumnReader {
     fn nullable_column(&self, values: &[Option<&str>], lenient: bool) -> Result<ArrayRef, Mismatch> {
         use DataType as T;
         let kind = self.field.data_type();
+        let kept = self.check_inferred(values, lenient)?;
+        let values = kept.as_deref().unwrap_or(values);
         let given = (values, lenient);
         match kind {
             T::Null => Ok(Arc::new(NullArray::new(values.len()))),
@@ -224,6 +238,21 @@ impl ColumnReader {
             T::Struct(fields) => self.rows(fields, values, lenient),
             other => Err(Mismatch::at(0, format!("JSON cannot be read as {}", type_name(other)))),
         }
+    }
+
+    /// Refuses `values` that an inferred type would change. If `lenient`, returns `values` with None in their place.
+    fn check_inferred<'a>(&self, values: &[Option<&'a str>], lenient: bool) -> Result<Option<Values<'a>>, Mismatch> {
+        let kind = self.field.data_type();
+        let is_plain = matches!(self.encoding, Encoding::Unit(_));
+        if !self.is_inferred || !is_plain || !(kind.is_numeric() || *kind == DataType::Date32) {
+            return Ok(None);
+        }
+        let check = |value: &str| scalar(value).map_or(Ok(()), |text| scalars::check_inferred(&text, kind));
+        if lenient {
+            return Ok(Some(values.iter().map(|value| value.filter(|value| check(value).is_ok())).collect()));
+        }
+        each(values, false, check).try_for_each(|checked| checked.map(drop))?;
+        Ok(None)
     }
 
     /// Builds a column of numbers, each of which `read` gets as text.

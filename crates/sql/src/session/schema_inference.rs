@@ -61,7 +61,7 @@ impl Session<'_> {
         }
         if let Some(query) = &table.query {
             let columns = self.columns_of_query(query, table.name.span.start)?;
-            return self.declare(table, columns);
+            return self.declare(table, columns, false);
         }
         let dialect = self.catalog.dialect() == Dialect::Flink;
         let translated = translated(table.options.clone(), dialect, connectors.specs());
@@ -103,7 +103,8 @@ impl Session<'_> {
                 return Err(self.text.error_at(error, at));
             }
         };
-        self.declare(table, columns)?;
+        // revision 1 infers types that change even the values of the sample, such as BIGINT for `02134`
+        self.declare(table, columns, !self.settings.revision().is_first())?;
         table.columns_inferred = true;
         self.notes.push(format!(
             "table \"{name}\": its columns are inferred from its current records; `highwater tables … --format sql` prints them"
@@ -149,7 +150,7 @@ impl Session<'_> {
     }
 
     /// Adds `columns` before those of `table`.
-    fn declare(&mut self, table: &mut CreateTable, columns: Columns) -> Result<()> {
+    fn declare(&mut self, table: &mut CreateTable, columns: Columns, is_inferred: bool) -> Result<()> {
         let computed = std::mem::take(&mut table.columns);
         let directories = table.options.get(PARTITION).map(|option| option.text.clone()).unwrap_or_default();
         let directories = directories.split(';').map(str::trim).filter(|name| !name.is_empty());
@@ -177,6 +178,7 @@ impl Session<'_> {
             let mut parser = parser().with_tokens_with_locations(rewrite(tokens));
             parse_element(self.text, &mut parser, table).map_err(|_| invalid_column())?;
         }
+        table.columns.iter_mut().for_each(|column| column.is_inferred = is_inferred);
         self.inferred.insert(normal(&table.name), table.columns.clone());
         table.columns.extend(computed);
         Ok(())

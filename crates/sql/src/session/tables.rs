@@ -20,7 +20,7 @@ use highwater_connector::{
     self as connector, CONNECTOR, ConnectorSpec, MetadataColumn, Options, find_metadata, unknown_connector,
 };
 use highwater_core::error::{Error, Result, nearest};
-use highwater_format::declared::with_distinct_names;
+use highwater_format::declared::{mark_inferred, with_distinct_names};
 use highwater_functions::opaque::Opaque;
 use highwater_functions::volatile::random_function;
 use highwater_plan::Connectors;
@@ -147,7 +147,11 @@ impl Session<'_> {
                 DataType::Null
             });
             let field = Field::new(normal(&column.name), data_type, nullable);
-            declared.push(column.declared.on(field.clone()));
+            let mut of_records = column.declared.on(field.clone());
+            if column.is_inferred {
+                mark_inferred(&mut of_records);
+            }
+            declared.push(of_records);
             physical.push(field);
         }
         Records { physical: Arc::new(Schema::new(physical)), declared, metadata }

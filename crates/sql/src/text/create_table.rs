@@ -51,6 +51,8 @@ pub(crate) struct ColumnText {
     /// The name and type as declared, for formats.
     pub declared: DeclaredField,
     pub kind: ColumnKind,
+    /// True if its type is inferred from the table's data.
+    pub is_inferred: bool,
 }
 
 /// The origin of a column's values.
@@ -198,7 +200,12 @@ fn parse_column(text: Text, parser: &mut Parser, table: &mut CreateTable, at: Lo
             parser.parse_literal_string()?;
         }
         let declared = DeclaredField { name: name.value.clone(), precision: None, parts: Vec::new() };
-        table.columns.push(ColumnText { name, declared, kind: ColumnKind::Computed { value, at: value_at } });
+        table.columns.push(ColumnText {
+            name,
+            declared,
+            kind: ColumnKind::Computed { value, at: value_at },
+            is_inferred: false,
+        });
         return Ok(());
     }
     let type_at = parser.peek_token().span.start;
@@ -248,7 +255,7 @@ fn parse_column(text: Text, parser: &mut Parser, table: &mut CreateTable, at: Lo
         }
         (None, None) => ColumnKind::Physical { data_type: data_type.1, nullable },
     };
-    table.columns.push(ColumnText { name, declared, kind });
+    table.columns.push(ColumnText { name, declared, kind, is_inferred: false });
     Ok(())
 }
 
