@@ -69,6 +69,11 @@ fn an_open_quote_takes_only_its_line_wherever_a_block_ends() {
     check("1,\"Bob\r\n2,x\r\n3,\"\"\r\n", &["1,\"Bob", "2,x", "3,\"\""]);
     check("1,\"Bob\n2,x\n3,\"Al\nice\" \n4,y", &["1,\"Bob", "2,x", "3,\"Al\nice\" ", "4,y"]);
     check("\"a\nb\",\"c\nd", &["\"a\nb\",\"c", "d"]);
+    // quotes that are not escaped
+    check("1,\"a\nb \"c\", d\ne\"\n2,x\n", &["1,\"a\nb \"c\", d\ne\"", "2,x"]);
+    check("1,\"a \"b\" c\nd\",e\n2,x\n", &["1,\"a \"b\" c\nd\",e", "2,x"]);
+    check("1,\"a\nb\"c\n2,\"x\"\n", &["1,\"a\nb\"c", "2,\"x\""]);
+    check("1,\"a\" b\n2,5\"\n3,\"a \"b\n4,5\"\n", &["1,\"a\" b", "2,5\"", "3,\"a \"b", "4,5\""]);
     let long = [b"\"\n", &vec![b'x'; RECORD_BYTES_MAX][..], b"\"\n"].concat();
     for end in [RECORD_BYTES_MAX + 1, long.len()] {
         assert_eq!(framing.first(&long[..end], false).map(|frame| frame.length), Some(2));

@@ -192,8 +192,27 @@ fn a_stray_quote_makes_one_bad_record() {
     check("3,y,z", 100_001, &[]);
     check("3,\"y\",z", 100_001, &[]);
     check("3,y,5\"", 100_001, &[]);
+    check("3,5\" disk,z", 100_001, &[]);
     // this is valid CSV
     check("3,5\",z", 1, &["each of which looks like a record"]);
+    let header = Files::new(&["a,\"b\n1,2\n"]).query("(a INT, b INT)", CSV, "SELECT * FROM t").1;
+    assert_says(&header, &["a quote is not closed", "close the quote, or set"]);
+}
+
+#[test]
+fn the_last_line_of_a_badly_quoted_field_is_no_row() {
+    for bad in [
+        "1,\"one\ntwo, with \"quotes\" in it\"",
+        "1,\"one\na 5\" disk\nthree, and four\"",
+        "1,\"say \"one\" and\ntwo, three\"",
+        "1,\"one\ntwo, three\"!",
+        "\"one\ntwo\"!,x",
+    ] {
+        let files = Files::new(&[format!("0,a\n{bad}\n2,b\n3,\"c\"\n")]);
+        let (rows, said) =
+            files.query("(id STRING, s STRING)", "'format' = 'csv', 'on_error' = 'skip'", "SELECT id FROM t");
+        assert_eq!(rows, r#"{"id":"0"} {"id":"2"} {"id":"3"}"#, "{bad}: {said}");
+    }
 }
 
 #[test]

@@ -273,14 +273,24 @@ impl Decode for CsvDecoder {
     }
 
     fn joins_records(&self, record: &[u8]) -> bool {
-        let lines = record.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
-        let mut widths = lines.map(|line| memchr_iter(self.settings.delimiter, line).count() + 1);
+        let width = |line: &[u8]| memchr_iter(self.settings.delimiter, line).count() + 1;
+        let mut lines = record.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
         // the stray quote may have been meant to enclose delimiters
-        if widths.next().is_none_or(|first| first < self.width) || widths.any(|width| width != self.width) {
+        if lines.next().is_none_or(|first| width(first) < self.width) {
             return false;
         }
         let mut fields = Vec::new();
-        let is_valid = self.split(record, &mut fields).is_ok() && fields.len() == self.width;
+        let split = self.split(record, &mut fields);
+        if split.as_ref().is_err_and(|reason| reason == fields::UNESCAPED_QUOTE) {
+            // a line with a quote left over may be the end of the field
+            let quotes = |line: &[u8]| line.iter().filter(|byte| Some(**byte) == self.settings.quote).count();
+            let whole = lines.clone().filter(|line| width(line) == self.width && quotes(line).is_multiple_of(2));
+            return whole.count() * 2 >= lines.count();
+        }
+        if lines.any(|line| width(line) != self.width) {
+            return false;
+        }
+        let is_valid = split.is_ok() && fields.len() == self.width;
         if is_valid && self.width > 1 {
             let what = "a field in quotes has several lines, each of which looks like a record";
             warn_once(format!("{what}: is 'csv.disable-quote-character' = 'true' missing?"));

@@ -7,10 +7,13 @@
 use arrow::array::BinaryArray;
 use arrow::buffer::{Buffer, OffsetBuffer, ScalarBuffer};
 use highwater_core::error::{Error, Result};
-use memchr::{memchr, memchr3_iter};
+use memchr::{memchr, memchr2_iter, memchr3_iter};
 
 /// Maximum length of a record; a longer one is refused, because most likely it is not a record.
 pub const RECORD_BYTES_MAX: usize = 64 << 20;
+
+/// Number of lines in which the closing quote of a field is searched, after a quote in it that is not escaped.
+const UNESCAPED_LINES_MAX: usize = 100;
 
 /// Records, one after the other in one buffer.
 #[derive(Debug)]
@@ -175,15 +178,18 @@ impl Framing {
 /// Offset of the newline that ends the first record of `bytes`. As in the CSV reader, a quote opens a quoted field only at the field's
 /// start.
 ///
-/// A field of several lines ends with its first line if text follows its closing quote, which most likely opens a field of a later record,
-/// or if it has none within [`RECORD_BYTES_MAX`]. The answer does not depend on how many bytes follow those that decide it.
+/// A field of several lines ends with its first line if the next quote opens a field of a later record, or if it has no closing quote
+/// within [`RECORD_BYTES_MAX`]. The answer does not depend on how many bytes follow those that decide it.
 fn newline_outside_quotes(bytes: &[u8], delimiter: u8, quote: u8, escape: Option<u8>, at_end: bool) -> Option<usize> {
     let mut quoted = false;
     let mut escaped = None;
     // the first newline in the open field
     let mut newline = None;
+    // the end of a field with quotes that are not escaped
+    let mut skipped = 0;
     for at in memchr3_iter(quote, b'\n', escape.unwrap_or(quote), bytes) {
         match (bytes[at], quoted) {
+            _ if at < skipped => {}
             _ if at >= RECORD_BYTES_MAX && newline.is_some() => return newline,
             (b'\n', false) => return Some(at),
             (b'\n', true) => newline = newline.or(Some(at)),
@@ -192,8 +198,11 @@ fn newline_outside_quotes(bytes: &[u8], delimiter: u8, quote: u8, escape: Option
             (byte, false) if byte == quote => quoted = at == 0 || bytes[at - 1] == delimiter,
             (byte, true) if byte == quote && bytes.get(at + 1) == Some(&quote) => escaped = Some(at + 1),
             (byte, true) if byte == quote => {
-                if newline.is_some() && !is_field_end(&bytes[at + 1..], delimiter) {
-                    return newline;
+                if !is_field_end(&bytes[at + 1..], delimiter) {
+                    if newline.is_some() && is_field_start(bytes, at, delimiter) {
+                        return newline;
+                    }
+                    skipped = closing_quote(bytes, at, delimiter, newline.is_some(), at_end)? + 1;
                 }
                 quoted = false;
                 newline = None;
@@ -202,6 +211,41 @@ fn newline_outside_quotes(bytes: &[u8], delimiter: u8, quote: u8, escape: Option
         }
     }
     newline.filter(|_| at_end || bytes.len() > RECORD_BYTES_MAX)
+}
+
+/// Offset of the quote that was meant to close a field whose quotes are not escaped, so that its last lines do not pass for records. The
+/// first of these quotes is at `first`, which is the answer if no other is found. None if that depends on bytes that follow.
+fn closing_quote(bytes: &[u8], first: usize, delimiter: u8, has_lines: bool, at_end: bool) -> Option<usize> {
+    // unlike an inch mark
+    let opens_quotation = |at: usize| {
+        !bytes[at - 1].is_ascii_alphanumeric() && bytes.get(at + 1).is_some_and(|next| !next.is_ascii_whitespace())
+    };
+    let mut in_quotation = opens_quotation(first);
+    // a field of one line, such as `"Emma" by Austen`
+    if !has_lines && !in_quotation {
+        return Some(first);
+    }
+    let mut lines = 0;
+    for at in memchr2_iter(bytes[first], b'\n', &bytes[first + 1..]).map(|offset| first + 1 + offset) {
+        if bytes[at] == b'\n' {
+            lines += 1;
+            if lines > UNESCAPED_LINES_MAX || (in_quotation && !has_lines && lines == 1) {
+                return Some(first);
+            }
+        } else if is_field_start(bytes, at, delimiter) {
+            return Some(first);
+        } else if !in_quotation && is_field_end(&bytes[at + 1..], delimiter) {
+            return Some(at);
+        } else {
+            in_quotation = !in_quotation && opens_quotation(at);
+        }
+    }
+    at_end.then_some(first)
+}
+
+/// True if the byte at `at`, which is not the first, follows a delimiter or a newline.
+fn is_field_start(bytes: &[u8], at: usize, delimiter: u8) -> bool {
+    [delimiter, b'\n'].contains(&bytes[at - 1])
 }
 
 /// True if `rest` has only white space before its first delimiter or newline.

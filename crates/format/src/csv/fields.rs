@@ -12,6 +12,10 @@ use std::borrow::Cow;
 /// Number of characters of a text that an error message shows at most.
 const EXCERPT_CHARS_MAX: usize = 40;
 
+/// Reasons why a record cannot be split, which callers tell apart.
+pub(super) const OPEN_QUOTE: &str = "a quote is not closed";
+pub(super) const UNESCAPED_QUOTE: &str = "a record of several lines has a quote that is not escaped";
+
 /// One field of a record, without its quotes and escapes.
 pub(super) struct RawField<'a> {
     pub bytes: Cow<'a, [u8]>,
@@ -40,7 +44,7 @@ pub(super) fn split<'a>(record: &'a [u8], settings: &Settings, fields: &mut Vec<
     loop {
         let mut quoted = None;
         if let Some(quote) = settings.quote.filter(|quote| rest.first() == Some(quote)) {
-            let (text, after) = read_quoted(&rest[1..], quote, settings.escape).ok_or("a quote is not closed")?;
+            let (text, after) = read_quoted(&rest[1..], quote, settings.escape).ok_or(OPEN_QUOTE)?;
             quoted = Some(text);
             rest = after;
         }
@@ -51,6 +55,9 @@ pub(super) fn split<'a>(record: &'a [u8], settings: &Settings, fields: &mut Vec<
             Some(bytes) if unquoted.is_empty() => RawField { bytes, is_quoted: true },
             Some(bytes) => {
                 if !unquoted.trim_ascii().is_empty() {
+                    if record.trim_ascii().contains(&b'\n') {
+                        return Err(UNESCAPED_QUOTE.into());
+                    }
                     warn_of_text_after_quote(record);
                 }
                 RawField { bytes: Cow::Owned([&*bytes, unquoted].concat()), is_quoted: true }

@@ -19,7 +19,11 @@ pub(crate) fn names(record: &[u8], settings: &Settings) -> Result<Vec<String>> {
     }
     let unreadable = |reason: String| Error::data(format!("its header cannot be read: {reason}"));
     let mut names = Vec::new();
-    fields::split(record, settings, &mut names).map_err(unreadable)?;
+    fields::split(record, settings, &mut names).map_err(|reason| match reason.as_str() {
+        fields::OPEN_QUOTE | fields::UNESCAPED_QUOTE => unreadable(reason)
+            .help("close the quote, or set 'csv.disable-quote-character' = 'true' if it is part of a name"),
+        _ => unreadable(reason),
+    })?;
     let names = names.iter().map(|name| str::from_utf8(&name.bytes).map(|name| name.trim().to_owned()));
     names.collect::<Result<_, _>>().map_err(|_| unreadable("not UTF-8".into()).help(CONVERT))
 }
