@@ -59,6 +59,34 @@ fn a_delete_with_only_a_key_is_bad_and_a_whole_row_with_blanks_is_not() {
 }
 
 #[test]
+fn the_source_or_the_schema_tells_a_key_from_a_whole_row() {
+    let count = |events: &[Value]| read_events(events, "id INT, n INT", "", "count(n)");
+    let row = |n: Value| json!({ "id": 1, "n": n });
+    let added = insert(&row(json!(5)));
+    let alone = row(Value::Null);
+    assert_eq!(count(&[insert(&alone), delete(&alone)]), "0");
+    assert_eq!(count(&[event("u", &alone, &row(json!(5)))]), "1");
+    assert_contains(&count(&[delete(&alone)]), "seems to have only the key");
+
+    let of_mysql = json!({ "op": "d", "before": alone, "source": { "connector": "mysql" } });
+    assert_eq!(count(&[added.clone(), added.clone(), of_mysql]), "2");
+
+    let with_schema = |n: Value, before: Value| {
+        let schema = json!({ "fields": [{ "field": "before", "fields": [{ "field": "id", "optional": false }, n] }] });
+        count(&[added.clone(), added.clone(), json!({ "schema": schema, "payload": delete(&row(before)) })])
+    };
+    assert_eq!(with_schema(json!({ "field": "n", "optional": true }), json!(0)), "1");
+    assert_contains(
+        &with_schema(json!({ "field": "n", "optional": true, "default": 0 }), json!(0)),
+        "seems to have only",
+    );
+    assert_contains(
+        &with_schema(json!({ "field": "n", "optional": false }), Value::Null),
+        "\"before\" has only the key",
+    );
+}
+
+#[test]
 fn the_placeholder_of_an_unchanged_value_never_becomes_a_value() {
     let text = "__debezium_unavailable_value";
     for (kind, value, placeholder, shown, expected) in [

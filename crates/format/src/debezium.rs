@@ -20,13 +20,13 @@ pub(crate) mod connect;
 pub(crate) mod events;
 pub mod metadata;
 mod placeholders;
-mod whole_rows;
+pub(crate) mod whole_rows;
 
 use crate::declared::with_names;
 use crate::json::by_name::{Values, ValuesByName};
 use crate::json::columns::ColumnReader;
 use crate::json::scan::{Scanner, unquoted};
-use crate::json::{self, JsonEncoder, Texts, explain, one_object};
+use crate::json::{self, JsonEncoder, Texts, explain, fields_of, one_object};
 use crate::schemas::{Language, Registry, SchemaCache, split_schema_id};
 use crate::{BadRecord, Decode, Encode};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, StringArray, StructArray, new_empty_array};
@@ -36,7 +36,9 @@ use connect::Node;
 use events::{ChangeBuilder, Events, SIDES, envelope, nullable_fields, used_sides};
 use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, Result};
+use serde_json::Value;
 use std::sync::Arc;
+use whole_rows::{Evidence, WholeEvents, logs_whole_rows};
 
 /// Settings of the format.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -65,11 +67,19 @@ struct EventReader {
     /// Reads rows with all columns of the table; None if `row` does.
     whole_row: Option<ColumnReader>,
     keyed: bool,
-    /// True if a `before` with one value is refused. In a table of one column that is a whole row.
-    refuses_single_values: bool,
+    /// True if a `before` with one field or value is suspect. In a table of one column that is a whole row.
+    checks_single_values: bool,
     registry: Option<Registry>,
     /// The texts of the registry's schemas.
     schemas: SchemaCache<Arc<str>>,
+    last_schema: LastSchema,
+}
+
+/// The schema that was parsed last. Most events have that of the one before.
+#[derive(Default)]
+struct LastSchema {
+    text: String,
+    parsed: Value,
 }
 
 /// One record: the JSON of `before` and `after`, each only if its `op` uses it, and its schema.
@@ -78,7 +88,7 @@ struct Event<'a> {
     sides: [Option<&'a str>; 2],
     embedded_schema: Option<&'a str>,
     registered_schema: Option<Arc<str>>,
-    has_source: bool,
+    source: Option<&'a str>,
 }
 
 impl DebeziumDecoder {
@@ -94,9 +104,10 @@ impl DebeziumDecoder {
             row: reader(&schema.project(columns).map_err(from_arrow)?)?,
             whole_row: reader(schema).ok().filter(|_| columns.len() < schema.fields().len()),
             keyed,
-            refuses_single_values: !keyed && !settings.whole_rows && schema.fields().len() > 1,
+            checks_single_values: !keyed && !settings.whole_rows && schema.fields().len() > 1,
             registry: settings.json.registry.clone(),
             schemas: SchemaCache::default(),
+            last_schema: LastSchema::default(),
         };
         Ok(DebeziumDecoder {
             events,
@@ -132,14 +143,35 @@ impl EventReader {
             };
             events.push(event.map_err(|reason| BadRecord { index, reason })?);
         }
-        let read = read_rows(&self.row, &events, false)?;
-        let whole = match &self.whole_row {
-            _ if !is_whole || !events.iter().any(|event| event.has_source) => None,
+        let read = read_rows(&self.row, &events, &mut self.last_schema, false)?;
+        let sides = match &self.whole_row {
+            _ if !is_whole || events.iter().all(|event| event.source.is_none()) => None,
             // a column that is not read makes no record bad
-            Some(reader) => read_rows(reader, &events, true).ok(),
+            Some(reader) => read_rows(reader, &events, &mut self.last_schema, true).ok(),
             None => Some(read.clone()),
         };
+        let whole = sides
+            .map(|sides| WholeEvents { sides, evidence: events.iter().map(|event| self.evidence(event)).collect() });
         Ok(Events { read, whole })
+    }
+
+    /// What the source and the schema of `event` show about its `before`.
+    fn evidence(&mut self, event: &Event) -> Evidence {
+        let [Some(before), after] = event.sides else { return Evidence::None };
+        let connector = connector_of(event.source);
+        let mut values = fields_of(before);
+        values.retain(|(_, value)| *value != "null");
+        let has_value = |field: &str| values.iter().any(|(name, _)| name == field);
+        let row = self.last_schema.row(event.schema());
+        if logs_whole_rows(connector) || row.is_some_and(|row| row.optional_fields().any(has_value)) {
+            Evidence::WholeRow
+        } else if row.is_some_and(|row| !row.required_fields().all(has_value)) {
+            Evidence::Key
+        } else if self.checks_single_values && connector == "postgresql" && after.is_none() && values.len() == 1 {
+            Evidence::LikelyKey
+        } else {
+            Evidence::None
+        }
     }
 
     /// As [`EventReader::parse`], for a record that begins with a schema id.
@@ -169,32 +201,62 @@ impl EventReader {
             None => outer,
         };
         let [before, after, op, source] = [0, 1, 2, 3].map(|part| found.values[part][row]);
+        // a tombstone, as Connect's early versions wrap it
+        if op.is_none() && fields_of(record).iter().any(|(name, value)| name == "payload" && *value == "null") {
+            return Ok(Event::default());
+        }
         let op = op.filter(|op| op.starts_with('"')).map(unquoted).transpose()?;
         let [retracts, adds] = used_sides(op.as_deref(), [before.is_some(), after.is_some()], self.keyed)?;
-        if let Some(before) = before.filter(|_| retracts && self.refuses_single_values) {
-            refuse_single_value(before, source.unwrap_or_default())?;
+        if let Some(before) = before.filter(|_| retracts && self.checks_single_values) {
+            refuse_single_field(before, source)?;
         }
         let sides = [before.filter(|_| retracts), after.filter(|_| adds)];
         Ok(Event {
             sides,
             embedded_schema,
             registered_schema: None,
-            has_source: source.is_some_and(|source| source.starts_with('{')),
+            source: source.filter(|source| source.starts_with('{')),
         })
     }
 }
 
+impl Event<'_> {
+    fn schema(&self) -> Option<&str> {
+        self.embedded_schema.or(self.registered_schema.as_deref())
+    }
+}
+
+impl LastSchema {
+    /// The type of the rows in the schema `text`.
+    fn row(&mut self, text: Option<&str>) -> Option<Node<'_>> {
+        let text = text?;
+        if self.text != text {
+            *self = LastSchema { text: text.to_owned(), parsed: serde_json::from_str(text).unwrap_or_default() };
+        }
+        Node::new(&self.parsed).row()
+    }
+}
+
 /// Reads the rows `before` and `after` of `events` with `reader`. A value that does not fit is NULL if `lenient`.
-fn read_rows(reader: &ColumnReader, events: &[Event], lenient: bool) -> Result<[StructArray; 2], BadRecord> {
+fn read_rows(
+    reader: &ColumnReader,
+    events: &[Event],
+    schema: &mut LastSchema,
+    lenient: bool,
+) -> Result<[StructArray; 2], BadRecord> {
     let mut sides = [Vec::new(), Vec::new()];
     let mut start = 0;
-    for run in
-        events.chunk_by(|a, b| (a.embedded_schema, &a.registered_schema) == (b.embedded_schema, &b.registered_schema))
-    {
+    // a tombstone has no schema, and belongs to any run
+    let has_rows = |event: &&Event| event.sides.iter().any(Option::is_some);
+    while start < events.len() {
+        let rest = &events[start..];
+        let first = rest.iter().find(has_rows).unwrap_or(&rest[0]);
+        let is_other = |event: &Event| {
+            (event.embedded_schema, &event.registered_schema) != (first.embedded_schema, &first.registered_schema)
+        };
+        let run = &rest[..rest.iter().position(|event| has_rows(&event) && is_other(event)).unwrap_or(rest.len())];
         let mut reader = reader.clone();
-        let schema = run[0].embedded_schema.or(run[0].registered_schema.as_deref());
-        let schema = schema.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-        if let Some(row) = Node::new(&schema).row() {
+        if let Some(row) = schema.row(first.schema()) {
             row.configure(&mut reader);
         }
         for (side, rows) in sides.iter_mut().enumerate() {
@@ -214,18 +276,15 @@ fn read_rows(reader: &ColumnReader, events: &[Event], lenient: bool) -> Result<[
     Ok([join(&sides[0])?.as_struct().clone(), join(&sides[1])?.as_struct().clone()])
 }
 
-/// Refuses `before` if it has only a key of one column, as PostgreSQL writes it by default. Unlike other keys, this shows in one record.
-fn refuse_single_value(before: &str, source: &str) -> Result<(), String> {
-    let mut fields = 0;
-    let mut values = 0;
-    if before.starts_with('{') {
-        Scanner::new(before).object(|_, value| {
-            fields += 1;
-            values += usize::from(value != "null");
-            Ok(())
-        })?;
-    }
-    if values == 1 && (fields == 1 || source.contains("\"postgresql\"")) {
+/// The name of Debezium's connector in the `source` of an event; empty if there is none.
+fn connector_of(source: Option<&str>) -> &str {
+    let fields = fields_of(source.unwrap_or_default());
+    fields.iter().find(|(name, _)| name == "connector").map_or("", |(_, value)| value.trim_matches('"'))
+}
+
+/// Refuses `before` if it has one field, which is a key. Unlike other keys, this shows without a `source` and without earlier rows.
+fn refuse_single_field(before: &str, source: Option<&str>) -> Result<(), String> {
+    if matches!(fields_of(before)[..], [(_, value)] if value != "null") && !logs_whole_rows(connector_of(source)) {
         let advice = whole_rows::ADVICE;
         return Err(format!("\"before\" has only one value, which is most likely the key of its row: {advice}"));
     }
@@ -319,6 +378,7 @@ mod tests {
             Some(r#"{"before":{"id":1,"name":"a"},"after":{"id":1,"name":"b"},"op":"u"}"#),
             None,
             Some(r#"{"payload":{"before":{"id":2,"name":null},"after":null,"op":"d"}}"#),
+            Some(r#"{"schema":null,"payload":null}"#),
         ];
         let expected = ["0: 1,a,1", "1: 2,,1", "2: 1,a,-1", "2: 1,b,1", "4: 2,,-1"];
         assert_eq!(read(&[0, 1], &records).unwrap(), expected);
@@ -343,7 +403,7 @@ mod tests {
         rejected(r#"{"op":"d","before":{"name":"a","at":0}}"#, "NULL, but it is NOT NULL");
         rejected(r#"{"op":"d","before":{"id":1}}"#, "has only one value");
         let source = r#""source":{"connector":"postgresql"}"#;
-        rejected(&format!(r#"{{"op":"d","before":{{"id":1,"name":null}},{source}}}"#), "declare a PRIMARY KEY");
+        rejected(&format!(r#"{{"op":"d","before":{{"id":2,"name":null}},{source}}}"#), "declare a PRIMARY KEY");
         rejected(r#"{"op":"c","after":{"id":"x"}}"#, "after");
         rejected("7", "not an object");
     }

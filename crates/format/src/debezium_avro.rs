@@ -5,12 +5,14 @@
 //! formats give the same rows.
 
 use crate::avro_messages::{self, AvroDecoder};
+use crate::conversion::find;
 use crate::debezium::connect::Node;
 use crate::debezium::events::{self, ChangeBuilder, Events, SIDES, nullable_fields, struct_array, used_sides};
+use crate::debezium::whole_rows::{Evidence, WholeEvents, logs_whole_rows};
 use crate::json::columns::ColumnReader;
 use crate::json::{self, JsonEncoder, explain};
 use crate::messages::{decode_grouped, select};
-use crate::schemas::{Language, SchemaCache, frame, unsupported_schema};
+use crate::schemas::{Language, SchemaCache, frame, split_schema_id, unsupported_schema};
 use crate::{BadRecord, Decode, Encode};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryArray, StructArray};
 use arrow::buffer::NullBuffer;
@@ -38,6 +40,8 @@ pub struct DebeziumAvroDecoder {
     events: EventReader,
     /// Reads all columns of the table, for the check of whole rows; None if `events` does, or if they do not suit the schema.
     whole_events: Option<EventReader>,
+    /// The columns that are read, by index into the table's.
+    columns: Vec<usize>,
     reads_all: bool,
     changes: ChangeBuilder,
 }
@@ -51,8 +55,6 @@ struct EventReader {
     columns: Vec<usize>,
     fields: Fields,
     versions: SchemaCache<Version>,
-    /// True once a schema with the field `source` has decoded records.
-    has_source: bool,
 }
 
 impl DebeziumAvroDecoder {
@@ -64,6 +66,7 @@ impl DebeziumAvroDecoder {
         Ok(DebeziumAvroDecoder {
             events: EventReader::new(schema, columns, settings)?,
             whole_events: is_checked.then(|| EventReader::new(schema, &all, settings).ok()).flatten(),
+            columns: columns.to_vec(),
             reads_all,
             changes: ChangeBuilder::new(schema, columns, &settings.key, settings.whole_rows)?,
         })
@@ -77,12 +80,20 @@ impl Decode for DebeziumAvroDecoder {
 
     fn decode(&mut self, records: &BinaryArray) -> Result<Batch, BadRecord> {
         self.changes.decode(records, |records, is_whole| {
-            let read = self.events.read(records)?;
+            let mut has_source = |record| self.events.version_of(record).is_some_and(|version| version.has_source);
             let whole = match &mut self.whole_events {
-                _ if !is_whole || !self.events.has_source => None,
+                _ if !is_whole || !records.iter().any(&mut has_source) => None,
                 // a column that is not read makes no record bad
-                Some(reader) => reader.read(records).ok(),
-                None => self.reads_all.then(|| read.clone()),
+                Some(reader) => reader.read_whole(records).ok(),
+                None => self.reads_all.then(|| self.events.read_whole(records)).transpose()?,
+            };
+            let project = |rows: &StructArray| {
+                let columns = self.columns.iter().map(|column| Arc::clone(rows.column(*column))).collect();
+                struct_array(&self.events.fields, columns, rows.nulls().cloned(), rows.len())
+            };
+            let read = match &whole {
+                Some(whole) => whole.sides.each_ref().map(project),
+                None => self.events.read(records)?,
             };
             Ok(Events { read, whole })
         })
@@ -105,7 +116,7 @@ impl EventReader {
             let text = settings.avro.schema.as_deref().unwrap_or_default();
             versions.set(0, Version::new(text, &[], &table, &settings.avro)?);
         }
-        Ok(EventReader { settings: settings.clone(), table, columns, fields, versions, has_source: false })
+        Ok(EventReader { settings: settings.clone(), table, columns, fields, versions })
     }
 
     fn prepare(&mut self, records: &BinaryArray) -> Result<()> {
@@ -120,12 +131,32 @@ impl EventReader {
         })
     }
 
+    /// The version of the schema of `record`; None if it has none that can be used.
+    fn version_of(&mut self, record: Option<&[u8]>) -> Option<&Version> {
+        let record = record?;
+        let id = if self.settings.avro.registry.is_some() { split_schema_id(record).ok()?.0 } else { 0 };
+        self.versions.get(id).ok().map(|version| &*version)
+    }
+
+    /// Decodes `records` for the check of whole rows. This reader must read all columns.
+    fn read_whole(&mut self, records: &BinaryArray) -> Result<WholeEvents, BadRecord> {
+        let sides = self.read(records)?;
+        let before = &sides[0];
+        let evidence = |(index, record): (usize, Option<&[u8]>)| {
+            let has_value = |column: &usize| before.column(*column).is_valid(index);
+            let version = self.version_of(record.filter(|_| before.is_valid(index)));
+            let is_whole = version.is_some_and(|own| own.logs_whole_rows || own.optional.iter().any(has_value));
+            if is_whole { Evidence::WholeRow } else { Evidence::None }
+        };
+        let evidence = records.iter().enumerate().map(evidence).collect();
+        Ok(WholeEvents { sides, evidence })
+    }
+
     fn read(&mut self, records: &BinaryArray) -> Result<[StructArray; 2], BadRecord> {
         let count = records.len();
         let framed = self.settings.avro.registry.is_some();
         let found = decode_grouped(records, 0..count, &envelope(&self.table), framed, |id, members| {
             let version = self.versions.get(id).map_err(|reason| BadRecord { index: 0, reason })?;
-            self.has_source |= version.has_source;
             version.decode(&select(records, members, 0))
         })?;
         let mut used = Vec::with_capacity(count);
@@ -149,6 +180,10 @@ struct Version {
     /// Decodes the `logical` columns as they are stored.
     decoder: AvroDecoder,
     has_source: bool,
+    /// True if the source's database always logs whole rows.
+    logs_whole_rows: bool,
+    /// The columns that have a value only in a whole row, by index into the table's.
+    optional: Vec<usize>,
     fields: Fields,
     /// The columns whose values need their `connect.name`, by index into the table's.
     logical: Vec<usize>,
@@ -187,9 +222,15 @@ impl Version {
         // Flink's dialect has bytes in base64, as Connect does
         let settings = json::Settings { flink: true, ..json::Settings::default() };
         let encoder = JsonEncoder::new(&Arc::new(stored.project(&logical).map_err(from_arrow)?), &settings)?;
+        let source = Node::new(&schema).field("source");
+        // such as io.debezium.connector.mysql.Source
+        let connector =
+            source.and_then(|source| source.name().strip_prefix("io.debezium.connector.")?.split('.').next());
         Ok(Version {
             decoder: AvroDecoder::new(&envelope(&stored), &[0, 1, 2], avro)?,
-            has_source: Node::new(&schema).field("source").is_some(),
+            has_source: source.is_some(),
+            logs_whole_rows: connector.is_some_and(logs_whole_rows),
+            optional: row.optional_fields().filter_map(|name| find(&fields, name)).collect(),
             fields,
             logical,
             encoder,
@@ -286,6 +327,31 @@ mod tests {
         let bad = read(&[], &[created, half]).unwrap_err();
         assert_eq!(bad.index, 1);
         assert!(bad.reason.contains("has no \"before\""), "{}", bad.reason);
+    }
+
+    #[test]
+    fn the_schema_shows_that_a_row_with_blanks_is_whole() {
+        let read = |connector: &str, note: &[u8]| {
+            let text = format!(
+                r#"{{"type": "record", "name": "Envelope", "fields": [
+                {{"name": "before", "type": ["null", {{"type": "record", "name": "Value", "fields": [
+                    {{"name": "id", "type": "long"}}, {{"name": "n", "type": "long"}}, {{"name": "note", "type": ["null", "string"]}}]}}]}},
+                {{"name": "after", "type": ["null", "Value"]}}, {{"name": "op", "type": "string"}},
+                {{"name": "source", "type": {{"type": "record", "name": "Source", "fields": [],
+                    "connect.name": "io.debezium.connector.{connector}.Source"}}}}]}}"#
+            );
+            let avro = avro_messages::Settings { schema: Some(text), ..Default::default() };
+            let columns = [("id", DataType::Int64), ("n", DataType::Int64), ("note", DataType::Utf8)];
+            let table = Arc::new(Schema::new(columns.map(|(name, kind)| Field::new(name, kind, true)).to_vec()));
+            // (7, 5, NULL) is added, and (7, 0, note) deleted
+            let records = [b"\x00\x02\x0e\x0a\x00\x02c".to_vec(), [b"\x02\x0e\x00", note, b"\x00\x02d"].concat()];
+            let mut decoder =
+                Format::DebeziumAvro(Settings { avro, ..Settings::default() }).decoder(&table, &[1]).unwrap();
+            decoder.decode(&BinaryArray::from_iter_values(records)).is_ok()
+        };
+        assert!(!read("postgresql", b"\x00"));
+        assert!(read("postgresql", b"\x02\x00"));
+        assert!(read("mysql", b"\x00"));
     }
 
     #[test]

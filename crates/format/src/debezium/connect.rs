@@ -2,7 +2,7 @@
 //!
 //! Connect's converters write a schema in one of three notations: their own in an envelope, Avro's, or JSON Schema. [`Node`] reads them all.
 
-use crate::declared::same_name;
+use crate::declared::find_name;
 use crate::json::columns::{ColumnReader, Encoding};
 use crate::time_types::{Meaning, connect_time_name};
 use arrow::datatypes::{DataType, Field};
@@ -19,8 +19,7 @@ pub(crate) struct Node<'a>(&'a Value);
 impl<'a> Node<'a> {
     /// The type `schema`; of a union with null, its other branch.
     pub(crate) fn new(schema: &'a Value) -> Self {
-        let mut branches = schema.as_array().or(schema["oneOf"].as_array()).into_iter().flatten();
-        Node(branches.find(|branch| **branch != "null" && branch["type"] != "null").unwrap_or(schema))
+        Node(branches(schema).find(|branch| !is_null(branch)).unwrap_or(schema))
     }
 
     /// The type of the rows, if this is the type of a change.
@@ -36,16 +35,34 @@ impl<'a> Node<'a> {
         names.into_iter().find_map(Value::as_str).unwrap_or_default()
     }
 
-    /// The type of field `name` of this record.
-    pub(crate) fn field(self, name: &str) -> Option<Node<'a>> {
+    /// The fields of this record, each with its name, its declaration and its type. Only in Avro are the last two different.
+    fn fields(self) -> impl Iterator<Item = (&'a str, &'a Value, &'a Value)> + Clone {
         let listed = self.0["fields"].as_array().into_iter().flatten().filter_map(|field| match field.get("field") {
-            Some(name) => Some((name.as_str()?, field)),
-            None => Some((field["name"].as_str()?, &field["type"])),
+            Some(name) => Some((name.as_str()?, field, field)),
+            None => Some((field["name"].as_str()?, field, &field["type"])),
         });
         let properties = self.0["properties"].as_object().into_iter().flatten();
-        let mut fields = listed.chain(properties.map(|(name, schema)| (name.as_str(), schema)));
-        let exact = fields.clone().find(|(own, _)| *own == name);
-        exact.or_else(|| fields.find(|(own, _)| same_name(own, name))).map(|(_, schema)| Node::new(schema))
+        listed.chain(properties.map(|(name, schema)| (name.as_str(), schema, schema)))
+    }
+
+    /// The type of field `name` of this record.
+    pub(crate) fn field(self, name: &str) -> Option<Node<'a>> {
+        let index = find_name(self.fields().map(|(name, ..)| name), name)?;
+        self.fields().nth(index).map(|(.., schema)| Node::new(schema))
+    }
+
+    /// The fields that are NULL if the database has logged only the key: the optional ones without a default.
+    pub(crate) fn optional_fields(self) -> impl Iterator<Item = &'a str> {
+        self.fields().filter_map(|(name, declaration, schema)| {
+            let is_optional = declaration["optional"] == true || branches(schema).any(is_null);
+            let has_default = !declaration["default"].is_null() || !Node::new(schema).0["default"].is_null();
+            (is_optional && !has_default).then_some(name)
+        })
+    }
+
+    /// The fields that an envelope's schema says are never NULL.
+    pub(crate) fn required_fields(self) -> impl Iterator<Item = &'a str> {
+        self.fields().filter(|(_, declaration, _)| declaration["optional"] == false).map(|(name, ..)| name)
     }
 
     /// The type of the nested part `name` of a column of type `column`. The key of a MAP has none.
@@ -106,4 +123,13 @@ impl<'a> Node<'a> {
             _ => None,
         }
     }
+}
+
+/// The branches of `schema`, if it is a union.
+fn branches(schema: &Value) -> impl Iterator<Item = &Value> {
+    schema.as_array().or(schema["oneOf"].as_array()).into_iter().flatten()
+}
+
+fn is_null(schema: &Value) -> bool {
+    *schema == "null" || schema["type"] == "null"
 }

@@ -1,7 +1,7 @@
 //! The meaning of Debezium's events, in whatever encoding they came: from `before`, `after` and `op` to [changes](crate::change).
 
 use super::placeholders;
-use super::whole_rows::{ADVICE, WholeRowCheck};
+use super::whole_rows::{ADVICE, WholeEvents, WholeRowCheck};
 use crate::BadRecord;
 use crate::declared::DeclaredField;
 use arrow::array::{Array, ArrayRef, BinaryArray, StructArray};
@@ -19,7 +19,7 @@ pub(crate) struct Events {
     /// The columns that are read, all nullable.
     pub read: [StructArray; 2],
     /// All columns of the table; None unless they were asked for, and the events have a `source`: only databases log keys in place of rows.
-    pub whole: Option<[StructArray; 2]>,
+    pub whole: Option<WholeEvents>,
 }
 
 /// Checks events, and makes changes of them.
@@ -57,7 +57,7 @@ impl ChangeBuilder {
         let mut attempt = |count: usize| {
             let Events { read, whole } = read(&records.slice(0, count), is_checked)?;
             let changes = self.build(read)?;
-            let check = whole.map(|[before, after]| self.whole_rows.check(&before, &after)).transpose()?;
+            let check = whole.map(|whole| self.whole_rows.check(&whole)).transpose()?;
             Ok((changes, check))
         };
         let mut first: BadRecord = match attempt(records.len()) {

@@ -1,7 +1,7 @@
 //! Finds retractions that have only the key of their row, in a table without a PRIMARY KEY. They would cancel nothing.
 //!
 //! Where the database logs only the key, Debezium fills the other columns with NULL, or with `''`, 0 and the like if they are NOT NULL. A
-//! whole row may have these *blanks*, too, and no event says which it is. So a retraction with blanks is compared with the rows that were
+//! whole row may have these *blanks*, too. Unless its event has [`Evidence`], a retraction with blanks is compared with the rows that were
 //! added last. The check ends once the events show that the database logs whole rows. It is not part of a checkpoint.
 
 use crate::{BadRecord, warn_once};
@@ -21,6 +21,32 @@ const RECENT_BYTES_MAX: usize = 1 << 20;
 /// Number of retractions that are checked at most: each costs a search of the remembered rows.
 const CHECKS_MAX: usize = 1000;
 
+/// What the source or the schema of an event shows about its `before`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Evidence {
+    /// Nothing, or there is no `before`.
+    None,
+    /// It is a whole row.
+    WholeRow,
+    /// It is only a key.
+    Key,
+    /// It has one value, as PostgreSQL's deletes have by default.
+    LikelyKey,
+}
+
+/// Events with all columns of the table.
+pub(crate) struct WholeEvents {
+    /// The rows `before` and `after`.
+    pub sides: [StructArray; 2],
+    /// One for each event.
+    pub evidence: Vec<Evidence>,
+}
+
+/// True if Debezium's `connector` works only with databases that log whole rows.
+pub(crate) fn logs_whole_rows(connector: &str) -> bool {
+    matches!(connector, "mysql" | "mariadb" | "sqlserver" | "db2")
+}
+
 /// The check of one split.
 pub(super) struct WholeRowCheck {
     /// The rows that were added last.
@@ -38,7 +64,8 @@ impl WholeRowCheck {
     }
 
     /// Checks the next events. Returns the check for those that follow.
-    pub(super) fn check(&self, before: &StructArray, after: &StructArray) -> Result<WholeRowCheck, BadRecord> {
+    pub(super) fn check(&self, events: &WholeEvents) -> Result<WholeRowCheck, BadRecord> {
+        let [before, after] = &events.sides;
         let failed = |error| BadRecord { index: 0, reason: crate::reason(&error) };
         let added = self.with_added(after).map_err(failed)?;
         let mut known = self.recent.as_ref().map_or(0, |rows| rows.len());
@@ -46,10 +73,18 @@ impl WholeRowCheck {
         for index in 0..before.len() {
             if before.is_valid(index) {
                 let blanks: Vec<bool> = before.columns().iter().map(|column| is_blank(column, index)).collect();
-                if !blanks.contains(&true) {
+                let evidence = events.evidence[index];
+                if evidence == Evidence::WholeRow || !blanks.contains(&true) {
                     return Ok(WholeRowCheck::new(false));
                 }
-                if has_only_key(before, index, &blanks, &added.as_struct().slice(0, known)).map_err(failed)? {
+                if evidence == Evidence::Key {
+                    return Err(BadRecord {
+                        index,
+                        reason: format!("\"before\" has only the key of its row: {ADVICE}"),
+                    });
+                }
+                let earlier = added.as_struct().slice(0, known);
+                if has_only_key(before, index, &blanks, &earlier, evidence == Evidence::LikelyKey).map_err(failed)? {
                     let reason = format!(
                         "\"before\" seems to have only the key of its row: {ADVICE}; if its rows are whole, set 'debezium.whole-rows' = 'true'"
                     );
@@ -77,8 +112,15 @@ impl WholeRowCheck {
     }
 }
 
-/// True if the rows that were `added` show that row `index` of `before`, which has these `blanks`, is only a key.
-fn has_only_key(before: &StructArray, index: usize, blanks: &[bool], added: &StructArray) -> Result<bool, ArrowError> {
+/// True if the rows that were `added` show that row `index` of `before`, which has these `blanks`, is only a key. If that `is_likely`,
+/// true unless one of them equals it.
+fn has_only_key(
+    before: &StructArray,
+    index: usize,
+    blanks: &[bool],
+    added: &StructArray,
+    is_likely: bool,
+) -> Result<bool, ArrowError> {
     let pairs = before.columns().iter().zip(added.columns());
     let comparators = pairs.map(|(retracted, added)| make_comparator(retracted, added, SortOptions::default()));
     let comparators = comparators.collect::<Result<Vec<_>, _>>()?;
@@ -89,7 +131,7 @@ fn has_only_key(before: &StructArray, index: usize, blanks: &[bool], added: &Str
     if (0..added.len()).any(|row| agrees(row, false) && agrees(row, true)) {
         return Ok(false);
     }
-    if blanks.contains(&false) && (0..added.len()).any(|row| agrees(row, false)) {
+    if is_likely || (blanks.contains(&false) && (0..added.len()).any(|row| agrees(row, false))) {
         return Ok(true);
     }
     warn_once(format!(
