@@ -318,6 +318,33 @@ fn a_proto_file_may_have_any_name_and_import_from_the_folders_above() {
 }
 
 #[test]
+fn message_indexes_count_the_messages_that_the_text_declares() {
+    let nested = "message A { int32 n = 1; } message B { int32 n = 2; }";
+    let entry = "message TagsEntry { option map_entry = true; string key = 1; string value = 2; }";
+    let table = Arc::new(Schema::new(vec![Field::new("n", DataType::Int32, true)]));
+    let rows =
+        RecordBatch::try_new(Arc::clone(&table), vec![Arc::new(arrow::array::Int32Array::from(vec![7]))]).unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("outer.proto");
+    // indexes are doubled
+    for (tags, index) in
+        [("map<string, string> tags = 1;".into(), 2), (format!("repeated TagsEntry tags = 1; {entry}"), 4)]
+    {
+        fs::write(&path, format!("syntax = \"proto3\"; message Outer {{ {tags} {nested} }}")).unwrap();
+        let message = protobuf::DeclaredMessage::read(&path, Some("Outer.B")).ok();
+        let format = Format::Protobuf(protobuf::Settings { message, registry: registry(&Arc::default()) });
+        let written = format.encoder(&table).unwrap().encode(&rows).unwrap();
+        assert_eq!(written.value(0)[5..], [4, 0, index, 0x10, 7], "{tags}");
+        // the second is of a writer that counts the entry type in any case
+        let records = BinaryArray::from_iter_values([written.value(0), &[0, 0, 0, 0, 0, 4, 0, 4, 0x10, 7]]);
+        let mut decoder = format.decoder(&table, &[0]).unwrap();
+        decoder.prepare(&records).unwrap();
+        let read = decoder.decode(&records).unwrap();
+        assert_eq!([read.slice(0, 1), read.slice(1, 1)], [rows.clone(), rows.clone()], "{tags}");
+    }
+}
+
+#[test]
 fn a_message_is_found_in_what_declares_it() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("kinds.proto"), "syntax = \"proto3\"; enum Kind { NONE = 0; CAT = 1; }").unwrap();

@@ -11,6 +11,7 @@
 
 mod editions;
 mod imports;
+mod indexes;
 mod json;
 mod values;
 
@@ -32,6 +33,7 @@ use highwater_core::access;
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result, nearest};
 use imports::{DirectoryResolver, MemoryResolver, compiled, is_built_in};
+use indexes::Numbering;
 use prost_reflect::prost::Message;
 use prost_reflect::{
     Cardinality, DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, Syntax, Value,
@@ -400,6 +402,7 @@ impl Reader {
 struct Declarations {
     pool: DescriptorPool,
     file: &'static str,
+    numbering: Numbering,
     readers: HashMap<Vec<usize>, Result<Reader, String>>,
 }
 
@@ -415,9 +418,7 @@ impl Declarations {
     fn message(&self, path: &[usize]) -> Result<MessageDescriptor, String> {
         let none = || format!("its schema has no message at {path:?}");
         let file = self.pool.get_file_by_name(self.file).ok_or_else(none)?;
-        let (first, rest) = path.split_first().ok_or_else(none)?;
-        let first = file.messages().nth(*first).ok_or_else(none)?;
-        rest.iter().try_fold(first, |message, &index| message.child_messages().nth(index)).ok_or_else(none)
+        self.numbering.find(&file, path).ok_or_else(none)
     }
 }
 
@@ -455,7 +456,7 @@ impl Decode for ProtobufDecoder {
         let Some(registry) = &self.registry else { return Ok(()) };
         self.files.fetch(records, registry, Language::Protobuf, |_, found| {
             let (pool, file) = compiled_text(found).map_err(|error| error.to_string())?;
-            Ok(Declarations { pool, file, readers: HashMap::new() })
+            Ok(Declarations { pool, file, numbering: Numbering::of(&found.text), readers: HashMap::new() })
         })
     }
 
@@ -660,12 +661,10 @@ impl ProtobufEncoder {
         let (Some(registry), Some(text)) = (&self.registry, &self.source) else { return Ok(Vec::new()) };
         let schema = RegisteredSchema { language: Language::Protobuf, text: text.clone(), references: Vec::new() };
         let mut head = frame(registry.id_of(self.message.full_name(), &schema)?).to_vec();
-        // a descriptor's path alternates between field numbers and indexes; the format wants the indexes
-        let path: Vec<i32> = self.message.path().iter().skip(1).step_by(2).copied().collect();
-        match path.as_slice() {
+        match Numbering::of(text).indexes(&self.message).as_slice() {
             [0] => head.push(0),
-            path => [path.len() as i32].iter().chain(path).for_each(|number| {
-                let mut rest = (*number as u32) << 1;
+            path => [path.len()].iter().chain(path).for_each(|number| {
+                let mut rest = number << 1;
                 while rest >= 0x80 {
                     head.push(rest as u8 | 0x80);
                     rest >>= 7;
