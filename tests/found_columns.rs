@@ -84,6 +84,24 @@ fn files_say_what_their_columns_are() {
 }
 
 #[test]
+fn avro_files_in_flinks_dialect_have_its_units() {
+    let folder = tempfile::tempdir().unwrap();
+    let options =
+        format!("WITH ('connector' = 'file', 'path' = '{}/f.avro', 'format' = 'avro')", folder.path().display());
+    let at = "TIMESTAMP '1969-12-31 23:59:58.9999'";
+    let text = format!(
+        "SET 'dialect' = 'flink'; CREATE TABLE f (a TIMESTAMP(3), b TIMESTAMP(6), c TIME, d ROW<e ARRAY<TIMESTAMP(0)>>) {options};
+         INSERT INTO f VALUES ({at}, {at}, TIME '00:00:01', ROW(ARRAY[{at}]));"
+    );
+    run_with(&text, &Builtin::default(), Shape::Threads(1)).1.unwrap();
+    let numbers = format!(
+        "CREATE TABLE f (a BIGINT, b BIGINT, c INT, d ROW<e ARRAY<BIGINT>>) {options};
+         CREATE VIEW v AS SELECT concat_ws(' ', CAST(a AS STRING), CAST(b AS STRING), CAST(c AS STRING), CAST(d.e[1] AS STRING)) AS line FROM f"
+    );
+    assert_eq!(given(&numbers), ["-1001 -1000100 1000 -2000"]);
+}
+
+#[test]
 fn what_has_no_columns_is_said() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("t.txt"), "1,2\n").unwrap();

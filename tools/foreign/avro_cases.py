@@ -284,7 +284,23 @@ def derived() -> list[Case]:
         records = [encode(writer, row, registered.index(writer) if registered else None) for row in rows]
         return {"name": name, "columns": columns, "registered": registered, "records": records, "rows": rows, "writes": True, **more}
 
+    def timestamps(name: str, unit: str, read: list[datetime], refused: list[datetime], **more: Any) -> Case:
+        writer = record("record", at=logical("long", f"timestamp-{unit}"))
+        records = [encode(writer, {"at": at}, None) for at in read + refused]
+        advice = "set 'avro.dialect' to 'flink' for the first, or to 'highwater' for the second"
+        reason = f"a timestamp may be in milliseconds, or in the microseconds of earlier releases: {advice}"
+        bad = [f"{index}: {reason}" for index in range(len(read), len(records))]
+        table = {"columns": "at TIMESTAMP(3) NOT NULL", "dialect": "flink"}
+        return {"name": name, **table, "records": records, "rows": [{"at": at} for at in read], "bad": bad, **more}
+
+    def years(*numbers: int) -> list[datetime]:
+        return [datetime(year, 1, 1, tzinfo=UTC) for year in numbers]
+
+    never = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
     return [
+        timestamps("the release's microseconds are not taken for far years", "micros", years(1965, 1970, 1979), years(1969, 1975)),
+        timestamps("Flink's far years need the option", "millis", [*years(1, 1900, 1975, 2100), never], years(1800, 3000)),
+        timestamps("Flink's far years with the option", "millis", years(1800, 3000), [], options={"avro.dialect": "flink"}),
         case("derived", today, [released, today]),
         case("derived, bare", released, None),
         case("only the released schema is registered", released, [released]),

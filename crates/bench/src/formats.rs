@@ -41,7 +41,12 @@ pub fn run(case: &Case, preparation: Preparation) -> Result<ResourceUsage> {
     let (name, step) = case.variant.as_deref().and_then(|variant| variant.split_once(' ')).ok_or_else(unknown)?;
     let format = match name {
         "avro" => {
-            return file(case, &FileFormat::Avro(avro::Settings { codec: avro::Codec::Snappy }), step, preparation);
+            return file(
+                case,
+                &FileFormat::Avro(avro::Settings { codec: avro::Codec::Snappy, flink: false }),
+                step,
+                preparation,
+            );
         }
         "parquet" => {
             let settings = parquet::Settings { compression: parquet::Compression::Zstd, group_bytes: 64 << 20 };

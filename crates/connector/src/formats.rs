@@ -225,7 +225,7 @@ const AVRO_RECORD: OptionSpec = OptionSpec::both(
 /// The default is that of the pipeline's `dialect`.
 const AVRO_DIALECT: OptionSpec = OptionSpec {
     name: "avro.dialect",
-    about: "in topics: `flink` derives the schema from the columns as Flink does; the default in a pipeline with `SET 'dialect' = 'flink'`",
+    about: "`flink` derives the schema from the columns as Flink does, in files only its units of times; the default in a pipeline with `SET 'dialect' = 'flink'`",
     ..JSON_DIALECT
 };
 
@@ -288,7 +288,8 @@ impl Options {
             };
             let flink = schema.is_none() && self.choice(AVRO_DIALECT.under(prefix))? == "flink";
             let registry = registry::named(self, prefix)?;
-            let avro = avro_messages::Settings { schema, record, registry, flink };
+            let takes_micros = flink && !self.is_given(AVRO_DIALECT.under(prefix));
+            let avro = avro_messages::Settings { schema, record, registry, flink, takes_micros };
             return Ok(match name {
                 "avro" => Format::Avro(avro),
                 _ => {
@@ -372,7 +373,8 @@ impl Options {
                     "zstandard" => avro::Codec::Zstandard,
                     _ => avro::Codec::Snappy,
                 };
-                return Ok(FileFormat::Avro(avro::Settings { codec }));
+                let flink = self.choice(AVRO_DIALECT.under(prefix))? == "flink";
+                return Ok(FileFormat::Avro(avro::Settings { codec, flink }));
             }
             _ => {}
         }

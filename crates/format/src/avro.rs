@@ -8,9 +8,11 @@ use crate::avro_columns::{RowDecoder, Schemas};
 use crate::avro_input::Input;
 use crate::avro_schema::Types;
 use crate::column_mapping::{ColumnMapping, Missing, from_file, refuse_types, renamed};
+use crate::declared::{DeclaredField, with_names};
 use crate::objects::{Failure, FileStream, ReadAt, ReadRows, WriteFile, guarded, too_few};
+use crate::precision::Precisions;
 use arrow::compute::concat_batches;
-use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
 use arrow::error::ArrowError;
 use arrow_avro::compression::CompressionCodec;
 use arrow_avro::errors::AvroError;
@@ -40,6 +42,8 @@ const GATHERED_BYTES: usize = 1 << 20;
 pub struct Settings {
     /// Compression of the blocks.
     pub codec: Codec,
+    /// True if times have the units of Flink, whose reader does not look at those in a file.
+    pub flink: bool,
 }
 
 /// The compression of blocks.
@@ -297,6 +301,7 @@ fn decompress_snappy(stored: &[u8]) -> io::Result<Vec<u8>> {
 /// Writes rows into an object container file.
 pub struct AvroWriter {
     schema: SchemaRef,
+    precisions: Precisions,
     writer: Writer<SharedBuffer, AvroOcfFormat>,
     /// Bytes that the writer has written and that are not taken yet.
     ready: SharedBuffer,
@@ -308,8 +313,9 @@ pub struct AvroWriter {
 }
 
 impl AvroWriter {
-    /// Makes a writer for rows with the columns of `schema`.
-    pub fn new(schema: &SchemaRef, settings: &Settings) -> Result<AvroWriter> {
+    /// Makes a writer for rows with `columns`, which carry their declarations.
+    pub fn new(columns: &SchemaRef, settings: &Settings) -> Result<AvroWriter> {
+        let schema = &if settings.flink { with_flink_units(columns) } else { with_names(columns) };
         check_types(schema)?;
         let codec = match settings.codec {
             Codec::Null => None,
@@ -324,6 +330,7 @@ impl AvroWriter {
             .map_err(|error| Error::invalid(format!("format 'avro': {}", reason(&error))))?;
         Ok(AvroWriter {
             schema: Arc::clone(schema),
+            precisions: if settings.flink { Precisions::of(columns) } else { Precisions::default() },
             writer,
             ready,
             taken: 0,
@@ -349,7 +356,7 @@ impl WriteFile for AvroWriter {
         if rows.num_rows() == 0 {
             return Ok(());
         }
-        let rows = renamed(rows, &self.schema)?;
+        let rows = renamed(&self.precisions.cut(rows)?, &self.schema)?;
         self.gathered_rows += rows.num_rows();
         self.gathered_bytes += rows.get_array_memory_size();
         self.gathered.push(rows);
@@ -373,6 +380,35 @@ impl WriteFile for AvroWriter {
         self.write_block()?;
         self.take()
     }
+}
+
+/// `columns` under their declared names, with milliseconds for the times that Flink stores so.
+fn with_flink_units(columns: &Schema) -> SchemaRef {
+    fn coarsen(field: &Field, declared: &DeclaredField) -> Field {
+        let coarsen_all =
+            |fields: &Fields| fields.iter().zip(&declared.parts).map(|(field, part)| coarsen(field, part)).collect();
+        field.clone().with_data_type(match field.data_type() {
+            DataType::Timestamp(_, zone) if has_flink_millis(declared, true) => {
+                DataType::Timestamp(TimeUnit::Millisecond, zone.clone())
+            }
+            DataType::Time64(_) if has_flink_millis(declared, false) => DataType::Time32(TimeUnit::Millisecond),
+            DataType::Struct(fields) => DataType::Struct(coarsen_all(fields)),
+            DataType::List(item) => DataType::List(Arc::new(coarsen(item, &declared.parts[0]))),
+            // the parts that a MAP declares are the fields of its entries
+            DataType::Map(entries, sorted) => DataType::Map(Arc::new(coarsen(entries, declared)), *sorted),
+            other => other.clone(),
+        })
+    }
+    let coarsen_column = |field: &Field| {
+        let declared = DeclaredField::of(field);
+        coarsen(&declared.rename(field), &declared)
+    };
+    Arc::new(Schema::new(columns.fields().iter().map(|field| coarsen_column(field)).collect::<Fields>()))
+}
+
+/// True if Flink stores a timestamp, or else a time of day, that is `declared` so in milliseconds.
+pub(crate) fn has_flink_millis(declared: &DeclaredField, is_timestamp: bool) -> bool {
+    declared.precision.map_or(!is_timestamp, |digits| digits <= 3)
 }
 
 /// The buffer that the library writes to, and from which we take the bytes.

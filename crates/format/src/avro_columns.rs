@@ -6,6 +6,7 @@
 
 use crate::avro_input::{Corrupt, Input, NO_BRANCH, TOO_LARGE};
 use crate::avro_schema::{RecordField, Type, TypeId, Types};
+use crate::avro_units::UnitGuess;
 use crate::avro_values::encode_default;
 use crate::column_mapping::ColumnMapping;
 use crate::conversion::scalar::retype;
@@ -24,17 +25,13 @@ use arrow::error::ArrowError;
 use highwater_core::error::{Error, Result};
 use std::sync::Arc;
 
-/// The last millisecond of the year 9999, and of a day.
-const TIMESTAMP_MS_MAX: i64 = 253_402_300_799_999;
-const TIME_MS_MAX: i64 = 86_399_999;
-
 /// The schemas by which values are read.
 pub(crate) struct Schemas {
     /// The schema of the values.
     pub writer: Arc<Types>,
     /// The schema that gives aliases and defaults.
     pub reader: Option<Arc<Types>>,
-    /// True if a time that is out of range in milliseconds is in microseconds.
+    /// True if times in milliseconds may be in microseconds, see [`UnitGuess`].
     pub takes_micros: bool,
 }
 
@@ -87,8 +84,8 @@ enum Values {
     Boolean(Vec<bool>),
     Int(Vec<i32>),
     Long(Vec<i64>),
-    /// Times in microseconds, from numbers that are milliseconds up to this bound and microseconds beyond it.
-    MillisOrMicros(Vec<i64>, i64),
+    /// Times in microseconds, from numbers in either unit.
+    MillisOrMicros(Vec<i64>, UnitGuess),
     Float(Vec<f32>),
     Double(Vec<f64>),
     Decimal(Vec<i128>, Option<usize>),
@@ -232,10 +229,10 @@ impl Schemas {
             // the column's precision is checked; writers do not always keep to their own
             (_, T::Decimal128(_, scale)) if wanted.is_decimal() => T::Decimal128(38, scale),
             (_, T::Timestamp(Millisecond, zone)) if self.takes_micros => {
-                return (T::Timestamp(Microsecond, zone), Values::MillisOrMicros(Vec::new(), TIMESTAMP_MS_MAX));
+                return (T::Timestamp(Microsecond, zone), Values::MillisOrMicros(Vec::new(), UnitGuess::new(true)));
             }
             (_, T::Time32(Millisecond)) if self.takes_micros => {
-                return (T::Time64(Microsecond), Values::MillisOrMicros(Vec::new(), TIME_MS_MAX));
+                return (T::Time64(Microsecond), Values::MillisOrMicros(Vec::new(), UnitGuess::new(false)));
             }
             (_, data_type) => data_type,
         };
@@ -307,10 +304,7 @@ impl Column {
             Values::Boolean(values) => values.push(input.array()? != [0]),
             Values::Int(values) => values.push(i32::try_from(input.long()?).map_err(|_| TOO_LARGE)?),
             Values::Long(values) => values.push(input.long()?),
-            Values::MillisOrMicros(values, bound) => {
-                let time = input.long()?;
-                values.push(if (-*bound..=*bound).contains(&time) { time * 1000 } else { time });
-            }
+            Values::MillisOrMicros(values, unit) => values.push(unit.micros(input.long()?)?),
             Values::Float(values) => values.push(f32::from_le_bytes(input.array()?)),
             Values::Double(values) => values.push(f64::from_le_bytes(input.array()?)),
             Values::Decimal(values, size) => values.push(i128::from_be_bytes(extend_sign(input.sized(*size)?)?)),

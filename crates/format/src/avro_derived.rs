@@ -1,6 +1,6 @@
 //! The Avro schema that follows from a table's columns.
 
-use crate::avro::check_types;
+use crate::avro::{check_types, has_flink_millis};
 use crate::declared::{DeclaredField, with_names};
 use crate::schemas::unsupported_schema;
 use arrow::datatypes::Schema;
@@ -55,7 +55,7 @@ impl Refinement<'_> {
         if let Value::Array(branches) = kind {
             return branches.iter_mut().for_each(|branch| self.refine_type(branch, declared, path));
         }
-        let is_millis = |default: u8| self.flink && declared.precision.unwrap_or(default) <= 3;
+        let is_millis = |is_timestamp| self.flink && has_flink_millis(declared, is_timestamp);
         match (kind["logicalType"].as_str().or(kind["type"].as_str()), &declared.parts[..]) {
             (Some("record"), parts) => {
                 if self.flink || kind["name"] == self.root {
@@ -65,10 +65,12 @@ impl Refinement<'_> {
             }
             (Some("array"), [items]) => self.refine_type(&mut kind["items"], items, path),
             (Some("map"), [_, values]) => self.refine_type(&mut kind["values"], values, path),
-            (Some("timestamp-micros" | "local-timestamp-micros"), _) if is_millis(6) => {
+            (Some("timestamp-micros" | "local-timestamp-micros"), _) if is_millis(true) => {
                 *kind = json!({ "type": "long", "logicalType": "timestamp-millis" });
             }
-            (Some("time-micros"), _) if is_millis(0) => *kind = json!({ "type": "int", "logicalType": "time-millis" }),
+            (Some("time-micros"), _) if is_millis(false) => {
+                *kind = json!({ "type": "int", "logicalType": "time-millis" })
+            }
             _ => {}
         }
     }

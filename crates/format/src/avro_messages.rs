@@ -33,11 +33,13 @@ pub struct Settings {
     pub registry: Option<Registry>,
     /// True if a schema that follows from the columns is the one that Flink derives.
     pub flink: bool,
+    /// With `flink`: true if records without a registry may have the microseconds that the releases up to f470350 wrote.
+    pub takes_micros: bool,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Settings { schema: None, record: "record".into(), registry: None, flink: false }
+        Settings { schema: None, record: "record".into(), registry: None, flink: false, takes_micros: false }
     }
 }
 
@@ -81,8 +83,7 @@ impl AvroDecoder {
         let mut reader = None;
         if settings.registry.is_none() {
             let writer = Arc::new(parse(&own_schema(schema, settings)?)?);
-            // in Flink's dialect, too, the releases up to f470350 wrote microseconds
-            let schemas = Schemas { writer, reader: None, takes_micros: settings.flink && settings.schema.is_none() };
+            let schemas = Schemas { writer, reader: None, takes_micros: settings.takes_micros };
             let decoder = RowDecoder::new(&schemas, &projected, FROM_RECORDS);
             readers.set(0, decoder.map_err(|error| unsupported_schema("avro", with_advice(error)))?);
         } else if let Some(text) = &settings.schema {

@@ -21,11 +21,10 @@ pub enum FileFormat {
 impl FileFormat {
     /// Makes a writer of files with the columns of `schema`. Columns of a batch are matched by position. `compression` is for records.
     pub fn writer(&self, schema: &SchemaRef, compression: FileCompression) -> Result<Box<dyn WriteFile>> {
-        let named = || with_names(schema);
         Ok(match self {
             FileFormat::Records(format) => Box::new(LinesWriter::new(schema, format, compression)?),
-            FileFormat::Parquet(settings) => Box::new(parquet::ParquetWriter::new(&named(), settings)?),
-            FileFormat::Avro(settings) => Box::new(avro::AvroWriter::new(&named(), settings)?),
+            FileFormat::Parquet(settings) => Box::new(parquet::ParquetWriter::new(&with_names(schema), settings)?),
+            FileFormat::Avro(settings) => Box::new(avro::AvroWriter::new(schema, settings)?),
         })
     }
 

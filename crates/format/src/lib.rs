@@ -17,6 +17,7 @@ mod avro_input;
 pub mod avro_messages;
 mod avro_names;
 mod avro_schema;
+mod avro_units;
 mod avro_values;
 pub mod change;
 pub mod column_mapping;

@@ -163,7 +163,11 @@ fn some(schema: &SchemaRef) -> SchemaRef {
 
 fn avro_files() -> Vec<Vec<u8>> {
     let codecs = [avro::Codec::Null, avro::Codec::Deflate, avro::Codec::Snappy, avro::Codec::Zstandard];
-    codecs.map(|codec| written(&FileFormat::Avro(avro::Settings { codec }), &files(), FileCompression::None)).into()
+    codecs
+        .map(|codec| {
+            written(&FileFormat::Avro(avro::Settings { codec, flink: false }), &files(), FileCompression::None)
+        })
+        .into()
 }
 
 /// The columns of files.
