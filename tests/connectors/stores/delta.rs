@@ -226,6 +226,42 @@ fn no_table_is_created_among_other_files() {
 }
 
 #[test]
+fn a_table_that_allows_constraints_gets_checkpoints_with_its_protocol() {
+    let legacy = json!({"protocol": {"minReaderVersion": 1, "minWriterVersion": 4}});
+    for protocol in [legacy, protocol(&["timestampNtz"], &["timestampNtz", "checkConstraints", "changeDataFeed"])] {
+        let lake = Lake::new();
+        let mut metadata = lake.action(0, "metaData");
+        metadata["configuration"] = json!({"delta.checkpointInterval": "3", "delta.enableChangeDataFeed": "true"});
+        lake.commit(2, &[protocol.clone(), json!({"metaData": metadata})]);
+        lake.table.write(10..11).unwrap();
+        let file = fs::File::open(lake.path(3).with_extension("checkpoint.parquet")).unwrap();
+        let batches = parquet::arrow::arrow_reader::ParquetRecordBatchReader::try_new(file, 100).unwrap();
+        let actions = batches.flat_map(|rows| highwater::format::json::objects_of(&rows.unwrap()).unwrap());
+        let mut actions = actions.map(|action| serde_json::from_str::<Value>(&action).unwrap());
+        let kept = actions.find(|action| action["protocol"].is_object()).unwrap();
+        for key in ["minWriterVersion", "writerFeatures"] {
+            assert_eq!(kept["protocol"][key], protocol["protocol"][key]);
+        }
+        assert_ids(lake.table.read(), 0..11);
+    }
+}
+
+#[test]
+fn a_table_chooses_the_columns_with_statistics() {
+    for (name, value, count) in
+        [("delta.dataSkippingStatsColumns", "ID", 1), ("delta.dataSkippingNumIndexedCols", "0", 0)]
+    {
+        let lake = Lake::new();
+        let mut metadata = lake.action(0, "metaData");
+        metadata["configuration"] = json!({name: value});
+        lake.commit(2, &[json!({"metaData": metadata})]);
+        lake.table.write(10..11).unwrap();
+        let statistics: Value = serde_json::from_str(lake.action(3, "add")["stats"].as_str().unwrap()).unwrap();
+        assert_eq!(statistics["nullCount"].as_object().unwrap().len(), count, "{statistics}");
+    }
+}
+
+#[test]
 fn the_log_is_cleaned_up_to_the_last_expired_checkpoint() {
     for (retention, oldest) in [(json!({}), 0), (json!({"delta.logRetentionDuration": "interval 2 days"}), 4)] {
         let lake = Lake::new();

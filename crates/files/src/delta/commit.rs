@@ -7,11 +7,14 @@
 use super::cleanup;
 use super::layout::{Declaration, DeltaLayout};
 use super::log::{Action, Listing, Log};
-use super::statistics::statistics;
+use super::statistics::{StatisticsColumns, statistics};
 use crate::file::upload::{Destination, Part};
 use crate::storage::unique_token;
 use bytes::Bytes;
-use delta_kernel::{Snapshot, Version};
+use delta_kernel::actions::Protocol;
+use delta_kernel::table_configuration::TableConfiguration;
+use delta_kernel::table_features::TableFeature;
+use delta_kernel::{KernelResult, Snapshot, SnapshotRef, Version};
 use highwater_connector::ShardName;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
@@ -34,6 +37,7 @@ pub(super) struct Committer {
     clock: Arc<dyn Clock>,
     table_id: String,
     checkpoint_interval: u64,
+    statistics_columns: StatisticsColumns,
     /// The last version that was read or written.
     version: Version,
     listing: Listing,
@@ -78,6 +82,7 @@ impl Committer {
             clock: Arc::clone(clock),
             table_id: snapshot.table_configuration().metadata().id().to_owned(),
             checkpoint_interval: CHECKPOINT_INTERVAL,
+            statistics_columns: StatisticsColumns::of(&snapshot),
             version: snapshot.version(),
             listing: Listing::default(),
             next_cleanup: 0,
@@ -129,6 +134,7 @@ impl Committer {
         }
         self.checkpoint_interval =
             snapshot.table_properties().checkpoint_interval.map_or(CHECKPOINT_INTERVAL, u64::from);
+        self.statistics_columns = StatisticsColumns::of(snapshot);
         self.version = snapshot.version();
         Ok(())
     }
@@ -205,7 +211,7 @@ impl Committer {
         }
         let snapshot = self.log.snapshot(Some(self.version))?;
         let retention = cleanup::retention(&snapshot);
-        self.log.kernel.call(|engine| snapshot.checkpoint(engine, None))?;
+        self.log.kernel.call(|engine| without_row_rules(&snapshot)?.checkpoint(engine, None))?;
         let now = self.clock.wall();
         if let Some(retention) = retention.filter(|_| now >= self.next_cleanup) {
             self.next_cleanup = cleanup::delete_expired(&self.log, retention, now)?;
@@ -222,6 +228,36 @@ impl Committer {
     }
 }
 
+/// `snapshot` without the features that only restrict the values of new rows. Delta Kernel writes no checkpoint of a table with these, and
+/// writer versions 3 to 6 imply them. A checkpoint copies its protocol from the log, so the table keeps them.
+fn without_row_rules(snapshot: &Snapshot) -> KernelResult<SnapshotRef> {
+    use TableFeature::{CheckConstraints, GeneratedColumns, IdentityColumns};
+    let table = snapshot.table_configuration();
+    let protocol = table.protocol();
+    let protocol = match protocol.writer_features() {
+        Some(features) => {
+            let kept =
+                features.iter().filter(|own| !matches!(own, CheckConstraints | GeneratedColumns | IdentityColumns));
+            let readers = protocol.reader_features().map(<[_]>::to_vec);
+            Protocol::try_new(
+                protocol.min_reader_version(),
+                protocol.min_writer_version(),
+                readers,
+                Some(kept.cloned()),
+            )?
+        }
+        // the reader version 2 is for column mapping, which a table that is written does not use
+        None => Protocol::try_new(1, 2, None::<Vec<TableFeature>>, None::<Vec<TableFeature>>)?,
+    };
+    let table = TableConfiguration::try_new(
+        table.metadata().clone(),
+        protocol,
+        snapshot.table_root().clone(),
+        snapshot.version(),
+    )?;
+    Ok(Arc::new(Snapshot::new(snapshot.log_segment().clone(), table)?))
+}
+
 impl Destination for Committer {
     fn upload(&mut self, part: &mut Part) -> Result<()> {
         let name = format!("{}part-{:05}-{}.parquet", part.directory, self.added.len(), self.commit_id);
@@ -231,7 +267,7 @@ impl Destination for Committer {
             "size": part.size,
             "modificationTime": self.now_ms(),
             "dataChange": true,
-            "stats": statistics(part, &self.layout.stored)?,
+            "stats": statistics(part, &self.layout.stored, &self.statistics_columns)?,
         });
         part.upload(&self.log.storage, &format!("{}{name}", self.log.directory))?;
         self.added.push(json!({"add": add}));

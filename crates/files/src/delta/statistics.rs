@@ -5,7 +5,10 @@ use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::compute::{SortOptions, sort_limit};
 use arrow::datatypes::{DataType, Schema, TimestampMicrosecondType};
 use arrow::util::display::array_value_to_string;
+use delta_kernel::Snapshot;
+use delta_kernel::table_properties::DataSkippingNumIndexedCols;
 use highwater_core::error::{Error, Result};
+use highwater_format::declared::same_name;
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use parquet::errors::ParquetError;
 use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
@@ -13,14 +16,37 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::io::{self, Read, Seek, SeekFrom};
 
-/// Number of columns with statistics, as in other writers.
-const COLUMNS_MAX: usize = 32;
+/// The columns that have statistics, as the table's properties choose them.
+pub(super) enum StatisticsColumns {
+    First(u64),
+    Named(Vec<String>),
+}
+
+impl StatisticsColumns {
+    pub(super) fn of(snapshot: &Snapshot) -> Self {
+        let properties = snapshot.table_properties();
+        if let Some(paths) = &properties.data_skipping_stats_columns {
+            return StatisticsColumns::Named(paths.iter().filter_map(|path| path.first().cloned()).collect());
+        }
+        match properties.data_skipping_num_indexed_cols.unwrap_or_default() {
+            DataSkippingNumIndexedCols::AllColumns => StatisticsColumns::First(u64::MAX),
+            DataSkippingNumIndexedCols::NumColumns(count) => StatisticsColumns::First(count),
+        }
+    }
+
+    fn contains(&self, index: usize, name: &str) -> bool {
+        match self {
+            StatisticsColumns::First(count) => (index as u64) < *count,
+            StatisticsColumns::Named(names) => names.iter().any(|own| same_name(own, name)),
+        }
+    }
+}
 
 /// The `stats` of the `add` action for `part`, which has the columns `schema`.
-pub(super) fn statistics(part: &mut Part, schema: &Schema) -> Result<String> {
+pub(super) fn statistics(part: &mut Part, schema: &Schema, columns: &StatisticsColumns) -> Result<String> {
     let footer = footer(&mut part.content).map_err(temporary_error)?;
-    let text =
-        ParquetMetaDataReader::decode_metadata(&footer).and_then(|footer| to_json(&footer, schema, &part.nan_columns));
+    let text = ParquetMetaDataReader::decode_metadata(&footer)
+        .and_then(|footer| to_json(&footer, schema, columns, &part.nan_columns));
     text.map_err(|error| Error::internal(format!("the statistics of a file cannot be read: {error}")))
 }
 
@@ -36,10 +62,15 @@ fn footer(file: &mut (impl Read + Seek)) -> io::Result<Vec<u8>> {
 }
 
 /// The JSON is put together as text, because decimals must keep all their digits.
-fn to_json(footer: &ParquetMetaData, schema: &Schema, nan_columns: &BTreeSet<usize>) -> Result<String, ParquetError> {
+fn to_json(
+    footer: &ParquetMetaData,
+    schema: &Schema,
+    columns: &StatisticsColumns,
+    nan_columns: &BTreeSet<usize>,
+) -> Result<String, ParquetError> {
     let (mut minima, mut maxima, mut nulls) = (Vec::new(), Vec::new(), Vec::new());
     let (file, groups) = (footer.file_metadata(), footer.row_groups());
-    let fields = schema.fields().iter().enumerate().take(COLUMNS_MAX);
+    let fields = schema.fields().iter().enumerate().filter(|(index, field)| columns.contains(*index, field.name()));
     for (index, field) in fields.filter(|(_, field)| !field.data_type().is_nested()) {
         let column = StatisticsConverter::try_new(field.name(), schema, file.schema_descr())?;
         let entry = |value: String| format!("{}:{value}", json!(field.name()));
