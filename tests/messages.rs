@@ -318,6 +318,13 @@ fn a_proto_file_may_have_any_name_and_import_from_the_folders_above() {
 }
 
 #[test]
+fn columns_from_which_no_message_follows_are_a_mistake_of_the_definition() {
+    let columns = Schema::new(["userId", "user_id"].map(|name| Field::new(name, DataType::Int32, true)).to_vec());
+    let error = Format::named("protobuf").unwrap().encoder(&Arc::new(columns)).err().unwrap();
+    assert_eq!(error.kind(), highwater::error::ErrorKind::Invalid, "{error}");
+}
+
+#[test]
 fn message_indexes_count_the_messages_that_the_text_declares() {
     let nested = "message A { int32 n = 1; } message B { int32 n = 2; }";
     let entry = "message TagsEntry { option map_entry = true; string key = 1; string value = 2; }";

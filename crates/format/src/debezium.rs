@@ -133,8 +133,8 @@ impl EventReader {
         let mut parts = [&PARTS[..], &PARTS[..4]].map(|parts| ValuesByName::new(parts.iter().copied(), records.len()));
         let texts = Texts::new(records, &(0..records.len()));
         for index in 0..records.len() {
-            let event = if records.is_null(index) {
-                // a tombstone, which follows a deletion so that the topic can drop the key
+            let event = if records.is_null(index) || records.value(index).is_empty() {
+                // a tombstone, which follows a deletion so that the topic can drop the key; Flink takes an empty value for one, too
                 Ok(Event::default())
             } else if self.registry.is_some() {
                 self.parse_framed(records.value(index), index, &mut parts)
@@ -379,6 +379,7 @@ mod tests {
             None,
             Some(r#"{"payload":{"before":{"id":2,"name":null},"after":null,"op":"d"}}"#),
             Some(r#"{"schema":null,"payload":null}"#),
+            Some(""),
         ];
         let expected = ["0: 1,a,1", "1: 2,,1", "2: 1,a,-1", "2: 1,b,1", "4: 2,,-1"];
         assert_eq!(read(&[0, 1], &records).unwrap(), expected);

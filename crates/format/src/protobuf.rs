@@ -30,7 +30,7 @@ use arrow::datatypes::{
     TimestampMicrosecondType, UInt32Type, UInt64Type,
 };
 use highwater_core::access;
-use highwater_core::batch::Batch;
+use highwater_core::batch::{Batch, type_name};
 use highwater_core::error::{Error, Result, nearest};
 use imports::{DirectoryResolver, MemoryResolver, compiled, is_built_in};
 use indexes::Numbering;
@@ -515,7 +515,10 @@ fn declared(schema: &SchemaRef, settings: &Settings) -> Result<DeclaredMessage> 
     }
     let source = proto_of(schema)?;
     let registered = RegisteredSchema { language: Language::Protobuf, text: source.clone(), references: Vec::new() };
-    let (pool, _) = compiled_text(&registered).map_err(|error| Error::internal(format!("{error}:\n{source}")))?;
+    let (pool, _) = compiled_text(&registered).map_err(|error| {
+        unsupported_schema("protobuf", format!("no message follows from the columns: {error}"))
+            .help("change the columns, or say which message it is with 'protobuf.descriptor'")
+    })?;
     let descriptor =
         pool.get_message_by_name("Row").ok_or_else(|| Error::internal("a message that was compiled is not there"))?;
     Ok(DeclaredMessage { descriptor, source: Some(source) })
@@ -561,7 +564,7 @@ fn fields_text(fields: &Fields, depth: usize, text: &mut String) -> Result<()> {
                 other => {
                     return Err(unsupported_schema(
                         "protobuf",
-                        format!("column \"{name}\" is {other}, which has no Protobuf type"),
+                        format!("column \"{name}\" is {}, which has no Protobuf type", type_name(field.data_type())),
                     )
                     .help("CAST it, to STRING or BIGINT, or say which message it is with 'protobuf.descriptor'"));
                 }

@@ -209,6 +209,7 @@ fn each_write_asks_for_the_encryption() {
     assert_refused(table.below("plain/").publisher(1, 0), "'s3.sse.type'");
     assert_refused(kms.read(), "it needs 's3.sse.type'");
     assert_refused(table.with("s3.sse.type", "sse-c").read(), "set 's3.sse.customer-key'");
+    assert_refused(table.with("s3.sse.type", "sse-c").with("s3.sse.customer-key", "c2hvcnQ=").read(), "256 bits");
     assert!(run_with_checkpoints(&table, &[]).contains("AWS_SERVER_SIDE_ENCRYPTION"));
     let variables = [("AWS_SERVER_SIDE_ENCRYPTION", "aws:kms"), ("AWS_SSE_KMS_KEY_ID", "alias/lake")];
     assert_eq!(run_with_checkpoints(&table, &variables), "");

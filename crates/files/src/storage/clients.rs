@@ -350,6 +350,13 @@ fn checked(key: &str, value: String) -> Result<String> {
         }
         "region" | "account_name" => value.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)),
         "service_account_key" => true,
+        // 32 bytes are 43 characters and one of padding
+        "sse_customer_key_base64"
+            if value.strip_suffix('=').is_none_or(|key| key.len() != 43 || key.ends_with('=')) =>
+        {
+            return Err(Error::invalid("option 's3.sse.customer-key' is not a key of 256 bits in Base64")
+                .help("make one with: openssl rand -base64 32"));
+        }
         _ => !value.contains(char::is_control),
     };
     valid
