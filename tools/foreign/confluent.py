@@ -155,8 +155,9 @@ def make_topics(registry: Registry, events: Any, place: str) -> dict[str, list[d
         before=["null", record_of("Line", id="int", line="int", n="int")],
         after=["null", "Line"],
         op="string",
-        source="null",
+        source=record_of("io.debezium.connector.postgresql.Source", connector="string"),
     )
+    source = {"connector": "postgresql"}
     messages = [events.Created(id=1), events.Paid(id=2, amount=5), events.Paid.Refund(id=3, amount=4), events.Created(id=4)]
     # the deserializers refuse fewer than 6 bytes, also if the id is in a header
     topics: dict[str, list[tuple[Part | None, Part | None]]] = {
@@ -169,8 +170,8 @@ def make_topics(registry: Registry, events: Any, place: str) -> dict[str, list[d
             (None, avro(envelope, {"before": row, "after": unchanged, "op": "u"})),
         ],
         "debezium-avro-keys": [
-            (None, avro(lines, {"before": None, "after": {"id": 1, "line": 2, "n": 5}, "op": "c", "source": None})),
-            (None, avro(lines, {"before": {"id": 1, "line": 2, "n": 0}, "after": None, "op": "d", "source": None})),
+            (None, avro(lines, {"before": None, "after": {"id": 1, "line": 2, "n": 5}, "op": "c", "source": source})),
+            (None, avro(lines, {"before": {"id": 1, "line": 2, "n": 0}, "after": None, "op": "d", "source": source})),
         ],
         "debezium-json": [(None, text(debezium_json(), {"before": None, "after": {"id": 1, "at": 1767261600123}, "op": "c"}))],
     }
