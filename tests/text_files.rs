@@ -195,6 +195,11 @@ fn a_stray_quote_makes_one_bad_record() {
     check("3,5\" disk,z", 100_001, &[]);
     // this is valid CSV
     check("3,5\",z", 1, &["each of which looks like a record"]);
+    let cut_off = Files::new(&["1,\"Bob\n2,y,z\n2,y,z\n3,5\" disk,z\n"]);
+    assert_eq!(
+        cut_off.query("(a INT, b STRING, c STRING)", options, "SELECT a FROM t").0,
+        r#"{"a":2} {"a":2} {"a":3}"#
+    );
     let header = Files::new(&["a,\"b\n1,2\n"]).query("(a INT, b INT)", CSV, "SELECT * FROM t").1;
     assert_says(&header, &["a quote is not closed", "close the quote, or set"]);
 }

@@ -275,19 +275,17 @@ impl Decode for CsvDecoder {
     fn joins_records(&self, record: &[u8]) -> bool {
         let width = |line: &[u8]| memchr_iter(self.settings.delimiter, line).count() + 1;
         let mut lines = record.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
-        // the stray quote may have been meant to enclose delimiters
-        if lines.next().is_none_or(|first| width(first) < self.width) {
-            return false;
-        }
+        let Some(first) = lines.next() else { return false };
         let mut fields = Vec::new();
         let split = self.split(record, &mut fields);
         if split.as_ref().is_err_and(|reason| reason == fields::UNESCAPED_QUOTE) {
             // a line with a quote left over may be the end of the field
             let quotes = |line: &[u8]| line.iter().filter(|byte| Some(**byte) == self.settings.quote).count();
             let whole = lines.clone().filter(|line| width(line) == self.width && quotes(line).is_multiple_of(2));
-            return whole.count() * 2 >= lines.count();
+            return whole.count() * 2 > lines.count();
         }
-        if lines.any(|line| width(line) != self.width) {
+        // the stray quote may have been meant to enclose delimiters
+        if width(first) < self.width || lines.any(|line| width(line) != self.width) {
             return false;
         }
         let is_valid = split.is_ok() && fields.len() == self.width;
