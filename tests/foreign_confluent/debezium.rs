@@ -75,7 +75,7 @@ fn the_source_or_the_schema_tells_a_key_from_a_whole_row() {
         let schema = json!({ "fields": [{ "field": "before", "fields": [{ "field": "id", "optional": false }, n] }] });
         count(&[added.clone(), added.clone(), json!({ "schema": schema, "payload": delete(&row(before)) })])
     };
-    assert_eq!(with_schema(json!({ "field": "n", "optional": true }), json!(0)), "1");
+    assert_eq!(with_schema(json!({ "field": "n", "optional": true }), json!(0)), "2");
     assert_contains(
         &with_schema(json!({ "field": "n", "optional": true, "default": 0 }), json!(0)),
         "seems to have only",

@@ -202,7 +202,7 @@ impl EventReader {
         };
         let [before, after, op, source] = [0, 1, 2, 3].map(|part| found.values[part][row]);
         // a tombstone, as Connect's early versions wrap it
-        if op.is_none() && fields_of(record).iter().any(|(name, value)| name == "payload" && *value == "null") {
+        if op.is_none() && fields_of(record) == [("schema".into(), "null"), ("payload".into(), "null")] {
             return Ok(Event::default());
         }
         let op = op.filter(|op| op.starts_with('"')).map(unquoted).transpose()?;
@@ -401,6 +401,7 @@ mod tests {
         rejected(r#"{"op":"m"}"#, "unknown op \"m\"");
         rejected(r#"{"id":1}"#, "no \"op\"");
         rejected("{}", "no \"op\"");
+        rejected(r#"{"id":1,"payload":null}"#, "no \"op\"");
         rejected(r#"{"op":"d","before":{"name":"a","at":0}}"#, "NULL, but it is NOT NULL");
         rejected(r#"{"op":"d","before":{"id":1}}"#, "has only one value");
         let source = r#""source":{"connector":"postgresql"}"#;
