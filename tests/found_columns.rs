@@ -89,8 +89,9 @@ fn avro_files_in_flinks_dialect_have_its_units() {
     let options =
         format!("WITH ('connector' = 'file', 'path' = '{}/f.avro', 'format' = 'avro')", folder.path().display());
     let at = "TIMESTAMP '1969-12-31 23:59:58.9999'";
+    let of_flink = options.replace("'format'", "'avro.timestamp_mapping.legacy' = 'false', 'format'");
     let text = format!(
-        "SET 'dialect' = 'flink'; CREATE TABLE f (a TIMESTAMP(3), b TIMESTAMP(6), c TIME, d ROW<e ARRAY<TIMESTAMP(0)>>) {options};
+        "SET 'dialect' = 'flink'; CREATE TABLE f (a TIMESTAMP(3), b TIMESTAMP(6), c TIME, d ROW<e ARRAY<TIMESTAMP(0)>>) {of_flink};
          INSERT INTO f VALUES ({at}, {at}, TIME '00:00:01', ROW(ARRAY[{at}]));"
     );
     run_with(&text, &Builtin::default(), Shape::Threads(1)).1.unwrap();

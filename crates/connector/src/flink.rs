@@ -186,6 +186,7 @@ const FORMAT_OPTIONS: &[(&str, Rule)] = &[
         Refused("Java's key stores are not supported: give PEM text as 'schema.registry.ca-certificate'"),
     ),
     ("avro.encoding", Only("binary", "Avro is read and written in its binary encoding; for JSON use format 'json'")),
+    ("avro.timestamp_mapping.legacy", Ignored("both mappings store the same numbers")),
     ("parquet.utc-timezone", Ignored("times in files are in UTC")),
     (
         "protobuf.message-class-name",

@@ -561,7 +561,7 @@ fn fields_text(fields: &Fields, depth: usize, text: &mut String) -> Result<()> {
                     let _ = writeln!(text, "{indent}}}");
                     own
                 }
-                other => {
+                _ => {
                     return Err(unsupported_schema(
                         "protobuf",
                         format!("column \"{name}\" is {}, which has no Protobuf type", type_name(field.data_type())),
