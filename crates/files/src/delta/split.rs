@@ -152,7 +152,7 @@ impl Task {
         let log = Log::open(&self.scan.location)?;
         match self.send_rows(&log, sender) {
             Err(error) if error.kind() != ErrorKind::Unavailable && is_vacuumed(&log, &self.file)? => {
-                Err(Error::invalid("the data file does not exist: has VACUUM deleted it?").help(
+                Err(Error::invalid("the data file or its deletion vector does not exist: has VACUUM deleted it?").help(
                     "start with --accept-gap to go on without its rows, and raise the table's delta.deletedFileRetentionDuration",
                 ))
             }
