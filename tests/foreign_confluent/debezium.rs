@@ -1,17 +1,31 @@
 //! Events of Debezium that lack values, or whose schema says how values are encoded.
 
-use super::{assert_contains, read};
+use super::{assert_contains, read, run};
+use crate::support::pipeline::{SHAPES, run_with, sorted};
+use highwater::connector::builtin::Builtin;
+use highwater::connector::memory::MemorySink;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-/// The `values` of the final rows of a table with `columns` and further `options`, whose file has `events`.
-fn read_events(events: &[Value], columns: &str, options: &str, values: &str) -> String {
+const PLACEHOLDER: &str = "__debezium_unavailable_value";
+
+/// A file with `events`, and the definition of a table with `columns` and further `options` that reads it.
+fn table_of(events: &[Value], columns: &str, options: &str) -> (tempfile::NamedTempFile, String) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), events.iter().map(|event| format!("{event}\n")).collect::<String>()).unwrap();
     let path = file.path().display();
-    read(
-        &format!("({columns}) WITH ('connector' = 'file', 'path' = '{path}', 'format' = 'debezium-json'{options})"),
-        values,
-    )
+    let definition =
+        format!("({columns}) WITH ('connector' = 'file', 'path' = '{path}', 'format' = 'debezium-json'{options})");
+    (file, definition)
+}
+
+/// The `values` of the final rows of a table with `columns` and further `options`, whose file has `events`.
+fn read_events(events: &[Value], columns: &str, options: &str, values: &str) -> String {
+    let (_file, definition) = table_of(events, columns, options);
+    read(&definition, values)
 }
 
 fn event(op: &str, before: &Value, after: &Value) -> Value {
@@ -60,7 +74,7 @@ fn a_delete_with_only_a_key_is_bad_and_a_whole_row_with_blanks_is_not() {
 
 #[test]
 fn the_placeholder_of_an_unchanged_value_never_becomes_a_value() {
-    let text = "__debezium_unavailable_value";
+    let text = PLACEHOLDER;
     for (kind, value, placeholder, shown, expected) in [
         ("STRING", json!("long"), json!(text), "v", "long"),
         ("BYTES", json!("6869"), json!(hex::encode(text)), "encode(v, 'hex')", "6869"),
@@ -75,13 +89,83 @@ fn the_placeholder_of_an_unchanged_value_never_becomes_a_value() {
             |before: &Value, values: &str| read_events(&[insert(&old), event("u", before, &new)], &columns, "", values);
         assert_eq!(update(&old, &format!("n; {shown}")), format!("2 {expected}"));
         for before in [&Value::Null, &json!({ "id": 1 }), &new] {
-            assert_contains(&update(before, shown), "line 2: column \"v\" has __debezium_unavailable_value");
+            assert_eq!(update(before, &format!("n; {shown}")), format!("2 {expected}"));
         }
+        let alone = read_events(&[event("u", &Value::Null, &new)], &columns, "", shown);
+        assert_contains(
+            &alone,
+            "line 1: a change of the row with id = 1 leaves out the large, unchanged value of column \"v\"",
+        );
         assert_eq!(update(&Value::Null, "n"), "2", "the column is not read");
     }
     let events = [insert(&json!({ "id": 1, "v": "long" })), delete(&json!({ "id": 1, "v": text }))];
     assert_contains(&read_events(&events, "id INT, v STRING", "", "v"), "line 2: column \"v\" has");
     assert_eq!(read_events(&events, "id INT, v STRING, PRIMARY KEY (id) NOT ENFORCED", "", "count(v)"), "0");
+}
+
+#[test]
+fn omitted_values_follow_their_row_through_updates_and_new_keys() {
+    const COLUMNS: &str =
+        "id INT, a STRING NOT NULL, b STRING, c STRING, ab AS a || b, big AS upper(c), PRIMARY KEY (id) NOT ENFORCED";
+    let seed: u64 = rand::random();
+    println!("seed {seed}");
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut rows: BTreeMap<u32, [String; 3]> = BTreeMap::new();
+    let mut events = Vec::new();
+    for turn in 0..300 {
+        let [id, other] = [(); 2].map(|()| random.random_range(0..20));
+        let mut values = ["a", "b", "c"].map(|name| format!("{name}{turn}"));
+        let mut after = json!({ "id": id, "a": values[0], "b": values[1], "c": values[2] });
+        let Some(old) = rows.remove(&id) else {
+            events.push(insert(&after));
+            rows.insert(id, values);
+            continue;
+        };
+        if turn % 10 == 0 {
+            events.push(delete(&json!({ "id": id })));
+            continue;
+        }
+        for (column, name) in ["a", "b", "c"].into_iter().enumerate().filter(|_| random.random_bool(0.8)) {
+            after[name] = PLACEHOLDER.into();
+            values[column].clone_from(&old[column]);
+        }
+        let new_id = if rows.contains_key(&other) { id } else { other };
+        after["id"] = new_id.into();
+        events.push(event("u", &if new_id == id { Value::Null } else { json!({ "id": id }) }, &after));
+        rows.insert(new_id, values);
+    }
+    let (_file, table) = table_of(&events, COLUMNS, "");
+    let mut expected: Vec<String> =
+        rows.iter().map(|(id, [a, b, c])| format!("\"{id}_{a}_{b}_{a}{b}_{}\"", c.to_uppercase())).collect();
+    expected.sort();
+    for shape in SHAPES {
+        for settings in ["", "SET 'tick' = '20 rows';", "SET 'tick' = '20 rows'; SET 'state_memory' = '0';"] {
+            let text = format!(
+                "{settings} CREATE TABLE t {table}; CREATE TABLE out (v STRING) WITH ('connector' = 'memory');
+                 INSERT INTO out SELECT concat_ws('_', CAST(id AS STRING), a, b, ab, big) FROM t EMIT FINAL;"
+            );
+            let sink = MemorySink::new();
+            run_with(&text, &Builtin::default().with_sink("out", Arc::new(sink.clone())), shape).1.unwrap();
+            assert_eq!(sorted(&sink), expected, "{shape:?} {settings}");
+        }
+    }
+}
+
+#[test]
+fn a_value_that_cannot_be_filled_in_makes_a_bad_record() {
+    const COLUMNS: &str = "id INT, n INT, v STRING, size AS length(v) + n, PRIMARY KEY (id) NOT ENFORCED";
+    let update = |id: i32| event("u", &json!({ "id": id }), &json!({ "id": id, "n": 2, "v": PLACEHOLDER }));
+    let events = [insert(&json!({ "id": 1, "n": 1, "v": "long" })), update(7), update(1)];
+    assert_eq!(read_events(&events, COLUMNS, ", 'on_error' = 'skip'", "id; n; v; size"), "1 2 long 6");
+    assert_eq!(read_events(&events, COLUMNS, ", 'on_error' = 'skip'", "size"), "5");
+    let computed = read_events(&[events[0].clone(), update(1)], COLUMNS, "", "size");
+    assert_contains(&computed, "column \"v\", from which \"size\" is computed");
+    let (_file, table) = table_of(&events, COLUMNS, ", 'on_error' = 'dead_letter(out)'");
+    let letters = run(&format!(
+        "CREATE TABLE out (reason STRING) WITH ('connector' = 'memory'); CREATE TABLE t {table};
+         CREATE TABLE nowhere (v STRING) WITH ('connector' = 'blackhole'); INSERT INTO nowhere SELECT v FROM t;"
+    ));
+    assert_contains(&letters, "the row with id = 7");
 }
 
 #[test]

@@ -87,6 +87,39 @@ fn a_table_without_a_key_is_followed_through_kills() {
     check_kills(&url, &TOTALS.replace(", PRIMARY KEY (id) NOT ENFORCED", ""));
 }
 
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn large_values_that_updates_keep_come_from_the_kept_rows() {
+    let url = database(
+        "toasted",
+        "CREATE TABLE t (id int PRIMARY KEY, views int, body text); ALTER TABLE t ALTER body SET STORAGE EXTERNAL; \
+         CREATE TABLE copy (LIKE t INCLUDING ALL); INSERT INTO t SELECT n, 0, repeat(md5(n::text), 100) FROM generate_series(1, 40) n",
+    );
+    let table = |name: &str| {
+        format!(
+            "CREATE TABLE {name} (id INT, views INT, body STRING NOT NULL, PRIMARY KEY (id) NOT ENFORCED)
+             WITH ('connector' = 'postgres', 'url' = '{url}', 'table-name' = '{name}');"
+        )
+    };
+    let folder = folder_with(&format!(
+        "SET 'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '1 epochs'; {} {} INSERT INTO copy SELECT * FROM t;",
+        table("t"),
+        table("copy")
+    ));
+    let rows = |name: &str| sql(&url, &format!("SELECT id, views, md5(body) FROM {name} ORDER BY id"));
+    for more in ["--workers 2", "--workers 2 --set state_memory=0", "--workers 3 --set state_memory=0"] {
+        let mut run = Program::run(folder.path(), more, None);
+        run.until(|_| rows("copy") == rows("t"));
+        sql(&url, "UPDATE t SET views = views + 1; UPDATE t SET id = id + 100; UPDATE t SET id = id + 100, views = id");
+        run.until(|_| rows("copy") == rows("t"));
+        run.stop();
+        sql(
+            &url,
+            "UPDATE t SET id = -id WHERE id % 2 = 0; UPDATE t SET body = 'x' || body WHERE id % 3 = 0; UPDATE t SET id = abs(id)",
+        );
+    }
+}
+
 const EVENTS: &str = "\
 CREATE TABLE events (at timestamp); CREATE TABLE minutes (starts timestamp, events bigint); CREATE PUBLICATION events FOR TABLE events";
 

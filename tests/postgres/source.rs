@@ -93,7 +93,7 @@ fn metadata_has_the_names_of_the_table_and_the_time_of_the_commit() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn a_key_is_enough_until_a_large_value_is_left_out() {
+fn a_key_is_enough_and_a_large_value_that_is_left_out_is_named() {
     let server = server();
     server.sql("CREATE TABLE large (id int PRIMARY KEY, v text); ALTER TABLE large ALTER v SET STORAGE EXTERNAL");
     let mut changes = Changes::begin(table(server, "large", KEYED, "")).unwrap();
@@ -106,7 +106,7 @@ fn a_key_is_enough_until_a_large_value_is_left_out() {
     server.sql("ALTER TABLE large REPLICA IDENTITY FULL; INSERT INTO large VALUES (3, repeat('x', 300000)); UPDATE large SET id = 4");
     assert!(changes.next(2).unwrap()[1] == format!("{{id: 3, v: NULL}} | {{id: 4, v: {}}}", "x".repeat(300_000)));
     server.sql("ALTER TABLE large REPLICA IDENTITY DEFAULT; UPDATE large SET id = 5");
-    refused(changes.next(1), "row with id = 5 leaves out the large, unchanged value of column \"v\"");
+    assert_eq!(changes.next(1).unwrap(), ["{id: 4, v: NULL} | {id: 5, v: NULL} | [v]"]);
 }
 
 #[test]

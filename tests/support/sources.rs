@@ -171,7 +171,11 @@ fn read(split: &mut dyn Split, count: usize) -> Result<Vec<String>> {
         let Polled::Rows { rows, .. } = polled? else { break };
         let columns: Vec<_> =
             rows.columns().iter().map(|column| ArrayFormatter::try_new(column, &options).unwrap()).collect();
-        let line = |row| columns.iter().map(|column| column.value(row).to_string()).collect::<Vec<_>>().join(" | ");
+        let line = |row| {
+            let omits_nothing = rows.column_by_name("omitted").is_some_and(|names| names.is_null(row));
+            let shown = columns.iter().take(columns.len() - usize::from(omits_nothing));
+            shown.map(|column| column.value(row).to_string()).collect::<Vec<_>>().join(" | ")
+        };
         lines.extend((0..rows.num_rows()).map(line));
     }
     Ok(lines)

@@ -233,7 +233,7 @@ pub enum Gives {
     Rows,
     /// A changelog: batches have the columns of [`change::schema`](highwater_format::change::schema) over those of
     /// [`Source::schema`]. If the table has a PRIMARY KEY, the newest row of each key counts: a change may then come twice,
-    /// and a retraction needs only the key.
+    /// a retraction needs only the key, and an update may [omit](highwater_format::change::OMITTED) unchanged values.
     Changes,
     /// Upserts: the newest row of each PRIMARY KEY counts. Batches have the columns of [`Source::schema`], the key's among
     /// them, and a weight as the last column: +1 for the key's new row, -1 if the key is deleted; then only the key's

@@ -3,6 +3,9 @@
 //! A batch of changes has two columns, `before` and `after`. Each is a struct of the row's columns, or NULL if there is no such row. A
 //! change with only `after` adds a row, with only `before` retracts it, with both replaces it, and with neither does nothing.
 //!
+//! In a table with a key a third column, [`OMITTED`], may follow. It names the columns whose values a change has left out of `after`
+//! because they are those of the replaced row. They are NULL there.
+//!
 //! ```text
 //! record ─ Decode ─▶ change ─ opened ─▶ rows with weights          rows with weights ─ closed ─▶ change ─ Encode ─▶ record
 //! ```
@@ -15,6 +18,25 @@ use arrow::row::{RowConverter, SortField};
 use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::{Error, Result};
 use std::sync::Arc;
+
+/// The name of the column with the names of omitted columns. It is NULL for a change that omits none.
+pub const OMITTED: &str = "omitted";
+
+/// The column [`OMITTED`].
+pub fn omitted_field() -> Field {
+    Field::new_list(OMITTED, Field::new_list_field(DataType::Utf8, true), true)
+}
+
+/// The index of each of `changes` that omits values, with the indexes that their columns have in `row`.
+pub fn omitted_columns(changes: &Batch, row: &Schema) -> Result<Vec<(usize, Vec<usize>)>> {
+    let Some(omitted) = changes.column_by_name(OMITTED) else { return Ok(Vec::new()) };
+    let of_change = |(change, names): (usize, ArrayRef)| {
+        let columns = names.as_string::<i32>().iter().flatten().map(|name| row.index_of(name).map_err(from_arrow));
+        Ok((change, columns.collect::<Result<_>>()?))
+    };
+    let changes = omitted.as_list::<i32>().iter().enumerate();
+    changes.filter_map(|(change, names)| Some((change, names?))).map(of_change).collect()
+}
 
 /// The schema of changes of rows with the columns of `row`.
 pub fn schema(row: &Schema) -> SchemaRef {
@@ -47,7 +69,7 @@ pub fn to_weighted_rows(changes: &Batch, weighted: &SchemaRef) -> Result<(Batch,
 
 fn sides(changes: &Batch) -> Result<[&StructArray; 2]> {
     match changes.columns() {
-        [before, after] => before.as_struct_opt().zip(after.as_struct_opt()).map(|(before, after)| [before, after]),
+        [before, after, ..] => before.as_struct_opt().zip(after.as_struct_opt()).map(|(before, after)| [before, after]),
         _ => None,
     }
     .ok_or_else(|| Error::internal(format!("these are no changes: {:?}", changes.schema())))

@@ -10,5 +10,6 @@ pub mod held_rows;
 pub mod match_retractions;
 pub mod net_changes;
 pub mod of_touched_keys;
+pub mod omitted_values;
 pub mod passing;
 pub mod upsert;

@@ -79,6 +79,12 @@ pub trait Operator: Send {
         self.whole()
     }
 
+    /// The rows that `keys` had at the end of the last complete epoch, of an operator that keeps one for each key; none if they had none.
+    #[doc(hidden)]
+    fn rows_of_keys(&self, _keys: &Batch) -> Result<Option<Batch>> {
+        Ok(None)
+    }
+
     /// Approximate size of the state in memory, in bytes, for metrics and for the error at the memory limit.
     fn state_bytes(&self) -> usize {
         0
@@ -152,6 +158,12 @@ pub trait MultiInputOperator: Send {
     /// As [`Operator::snapshot`].
     fn snapshot(&mut self) -> Result<Delta>;
 
+    /// As [`Operator::rows_of_keys`].
+    #[doc(hidden)]
+    fn rows_of_keys(&self, _keys: &Batch) -> Result<Option<Batch>> {
+        Ok(None)
+    }
+
     /// As [`Operator::state_bytes`].
     fn state_bytes(&self) -> usize {
         0
@@ -200,6 +212,10 @@ impl MultiInputOperator for OneInput {
 
     fn snapshot(&mut self) -> Result<Delta> {
         self.0.snapshot()
+    }
+
+    fn rows_of_keys(&self, keys: &Batch) -> Result<Option<Batch>> {
+        self.0.rows_of_keys(keys)
     }
 
     fn state_bytes(&self) -> usize {

@@ -29,6 +29,7 @@ use crate::sink::publisher::publisher;
 use crate::sink::staging::Staging;
 use crate::sink::tap::tap;
 use crate::sink::{sink, takes_insertions_only};
+use crate::source::omitted_values::HeldEpochs;
 use crate::source::{Reports, source};
 use crate::spill::operator_state::OperatorState;
 use crate::steps::async_lookup::async_lookup;
@@ -51,7 +52,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
-use timely::dataflow::operators::{Concatenate, Exchange, Inspect, Probe};
+use timely::dataflow::operators::{Concatenate, ConnectLoop, Exchange, Feedback, Inspect, Probe};
 use timely::dataflow::{Scope, Stream};
 
 /// Bytes of spilled rows that a worker replays in one round.
@@ -84,6 +85,8 @@ struct Dataflow<'scope, 'a> {
     outputs: Vec<Option<Rows<'scope>>>,
     reports: BTreeMap<StepId, Stream<'scope, Epoch, Reports>>,
     dead_letters: BTreeMap<StepId, Rows<'scope>>,
+    /// For each source of changes with a key, the epochs that wait for the state of the step that reads it.
+    held_epochs: BTreeMap<StepId, HeldEpochs<'scope>>,
     collections: Collections<'scope>,
     step_deltas: Vec<Stream<'scope, Epoch, Vec<StepDelta>>>,
     /// Streams without rows, whose frontiers tell how far at-least-once sinks have written, and exactly-once sinks staged.
@@ -112,6 +115,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             outputs: vec![None; local.plan.steps.len()],
             reports: BTreeMap::new(),
             dead_letters: BTreeMap::new(),
+            held_epochs: BTreeMap::new(),
             collections: Collections::default(),
             step_deltas: Vec::new(),
             written: Vec::new(),
@@ -191,6 +195,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let reports = broadcast(streams.reports, &self.local.workers);
         self.reports.insert(id, observed(reports, move |report| snapshots.on_report(report)));
         self.dead_letters.insert(id, streams.dead_letters);
+        self.held_epochs.extend(streams.held_epochs.map(|held| (id, held)));
         streams.rows
     }
 
@@ -238,7 +243,19 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let mark = self.local.checkpoints.as_ref().map_or(Watermark::NONE, |kept| kept.beginning.mark_of(&step.name));
         // collections have no state in checkpoints
         let checkpointer = self.checkpointer(id, None).filter(|_| !step.action.over_collections());
-        Ok(self.add_operator(id, state, mark, checkpointer))
+        let state = Rc::new(RefCell::new(state));
+        let from = step.inputs[0].from;
+        let (Action::Upsert { every, .. }, Some(held)) = (&step.action, self.held_epochs.remove(&from)) else {
+            return Ok(self.add_operator(id, state, mark, checkpointer));
+        };
+        let (feedback, emitted) = self.scope.feedback(0);
+        let (completed, dead_letters) = held.complete(Rc::clone(&state), emitted, *every, &self.site(id))?;
+        self.outputs[from] = Some(self.scope.concatenate([self.output(from), completed]));
+        let dead_letters = self.scope.concatenate(self.dead_letters.remove(&from).into_iter().chain([dead_letters]));
+        self.dead_letters.insert(from, dead_letters);
+        let rows = self.add_operator(id, state, mark, checkpointer);
+        rows.clone().connect_loop(feedback);
+        Ok(rows)
     }
 
     /// As [`Dataflow::input`], without rows that need not be exchanged.
@@ -259,13 +276,19 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
     fn add_operator(
         &mut self,
         id: StepId,
-        state: OperatorState,
+        state: Rc<RefCell<OperatorState>>,
         mark: Watermark,
         checkpointer: Option<StepCheckpointer>,
     ) -> Rows<'scope> {
         let step = &self.plan.steps[id];
-        let inputs: Vec<_> =
-            state.inputs.iter().cloned().enumerate().map(|(n, schema)| (self.filtered_input(id, n), schema)).collect();
+        let inputs: Vec<_> = state
+            .borrow()
+            .inputs
+            .iter()
+            .cloned()
+            .enumerate()
+            .map(|(n, schema)| (self.filtered_input(id, n), schema))
+            .collect();
         let timed = self.plan.watermark_sources(id);
         // staged records belong to the epoch of the checkpoint that stores them, also where their own sources have ended before it
         let is_sink = matches!(step.action, Action::Sink(_));
@@ -330,7 +353,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             let (operator, outbox) =
                 staging(id, definition, self.scope.index(), self.scope.peers(), self.local, checkpoints)?;
             let operator = StepOperator { operator, inputs: vec![Arc::clone(&site.input)] };
-            let state = OperatorState::new(id, operator, false, self.local);
+            let state = Rc::new(RefCell::new(OperatorState::new(id, operator, false, self.local)));
             let staged = self.add_operator(id, state, Watermark::NONE, self.checkpointer(id, outbox.clone()));
             self.staged.push(staged);
             self.publishing.push((definition, outbox, site));

@@ -9,6 +9,7 @@ pub(crate) mod alignment;
 pub(crate) mod discovery;
 pub(crate) mod follow;
 pub(crate) mod leftovers;
+pub(crate) mod omitted_values;
 mod poison_row;
 mod preview;
 mod recorded;
@@ -28,12 +29,13 @@ use crate::steps::async_lookup::pacing::lookups_of;
 use crate::steps::poller::Poller;
 use alignment::{Alignment, Queue};
 use highwater_connector::bad::{Refused, dead_letters};
-use highwater_connector::{Phase, Polled, RowOrder, Split, SplitStart};
+use highwater_connector::{Gives, Phase, Polled, RowOrder, Split, SplitStart};
 use highwater_core::batch::{BATCH_ROWS, Batch};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, Micros, Report, SplitReport, Watermark};
 use highwater_format::bad_records::OnBad;
 use highwater_plan::{ExpressionErrors, Interval, Position, SourceStep, StepId, Tick, WhenAllIdle};
+use omitted_values::{HeldEpochs, Holder, Omissions};
 use preview::Previews;
 use recorded::ReplayCursor;
 use rehearsal::{Emitted, Rehearsal};
@@ -89,6 +91,8 @@ pub struct Streams<'scope> {
     pub reports: Stream<'scope, Epoch, Reports>,
     /// Dead letters: the records that could not be read.
     pub dead_letters: Stream<'scope, Epoch, Packet>,
+    /// The rows that are missing from `rows` because updates omit values; `None` if the source has no such updates.
+    pub held_epochs: Option<HeldEpochs<'scope>>,
 }
 
 /// Builds the operator for source step `id`, which sends its reports to the workers `receivers`.
@@ -110,6 +114,8 @@ pub fn source<'scope>(
     let mut rows: OutputBuilder<Epoch, NoopBuilder<Packet>> = OutputBuilder::from(rows);
     let mut reports: OutputBuilder<Epoch, CapacityContainerBuilder<Reports>> = OutputBuilder::from(reports);
     let mut dead_letters: OutputBuilder<Epoch, NoopBuilder<Packet>> = OutputBuilder::from(dead_letters);
+    let may_omit = step.source.gives() == Gives::Changes && !step.key.is_empty();
+    let (mut holder, held_epochs) = may_omit.then(|| Holder::new(&mut builder)).unzip();
     let mut poller = Poller::new(scope, builder.operator_info().address);
     if let Tick::Every(every) = local.plan.settings.tick {
         // rows wait for the end of their epoch anyway
@@ -122,6 +128,7 @@ pub fn source<'scope>(
     let alignment =
         Alignment::new(&local.plan, id, scope.activator_for(builder.operator_info().address), &local.backlogs);
     let reader = Rc::new(RefCell::new(Reader::new(id, step.clone(), local.clone(), alignment, index, peers)));
+    let held_epochs = held_epochs.map(|epochs| HeldEpochs { epochs, reader: Rc::clone(&reader) });
     let known = Rc::downgrade(&reader);
     local.locators.borrow_mut().push(Box::new(move |error| known.upgrade()?.try_borrow().ok()?.locate(error)));
     builder.build(move |capabilities| {
@@ -145,8 +152,11 @@ pub fn source<'scope>(
                 Ok(next_turn) => {
                     for event in outbox {
                         match event {
-                            Event::Rows(batch) => {
+                            Event::Rows(batch, omissions) => {
                                 counters.count_output(batch.num_rows());
+                                if holder.as_mut().is_some_and(|holder| holder.hold(&batch, omissions)) {
+                                    continue;
+                                }
                                 rows.activate().session_with_builder(&held[0]).give_container(&mut Packet::Rows(batch));
                             }
                             Event::DeadLetters(batch) => {
@@ -156,6 +166,7 @@ pub fn source<'scope>(
                                     .give_container(&mut Packet::Rows(batch));
                             }
                             Event::Closed(report, next) => {
+                                holder.iter_mut().for_each(|holder| holder.close(&held[3]));
                                 let copies = receivers.clone().map(|worker| (worker as u64, report.clone()));
                                 reports.activate().session_with_builder(&held[1]).give_iterator(copies);
                                 held.iter_mut().for_each(|capability| capability.downgrade(&next));
@@ -180,12 +191,12 @@ pub fn source<'scope>(
             }
         }
     });
-    Streams { rows: row_stream, reports: report_stream, dead_letters: dead_letter_stream }
+    Streams { rows: row_stream, reports: report_stream, dead_letters: dead_letter_stream, held_epochs }
 }
 
 /// An output of [`Reader::turn`]. Outputs are sent in order.
 enum Event {
-    Rows(Batch),
+    Rows(Batch, Omissions),
     DeadLetters(Batch),
     /// The report of a closed epoch, and the number of the epoch that is open from then on.
     Closed(Report, Epoch),
@@ -674,7 +685,7 @@ impl Reader {
         open.rows_in_epoch += records as u64;
         open.empty_since = None;
         let polled = rows.num_rows();
-        let rows = match self.row_builder.rows(rows, open.split.as_ref(), first, self.wall, refused) {
+        let (rows, omissions) = match self.row_builder.rows(rows, open.split.as_ref(), first, self.wall, refused) {
             Err(error) if open.split.reject(&error) => {
                 self.counters.count_read(bytes, records);
                 return Ok(records);
@@ -698,7 +709,7 @@ impl Reader {
                 let [first, last] = [0, polled - 1].map(|row| open.split.place(row));
                 self.emitted.push(Emitted { rows: rows.clone(), first, last });
             }
-            outbox.push(Event::Rows(rows));
+            outbox.push(Event::Rows(rows, omissions));
         }
         Ok(records)
     }

@@ -94,10 +94,12 @@ impl Layout {
 
     pub(super) fn decoder(&self) -> Result<RecordDecoder> {
         let nullable = self.rows.fields().iter().map(|field| field.as_ref().clone().with_nullable(true));
-        let schema = match self.retracts {
-            true => change::schema(&Schema::new(nullable.collect::<Vec<_>>())),
-            false => Arc::clone(&self.rows),
-        };
+        let mut schema = Arc::clone(&self.rows);
+        if self.retracts {
+            let sides = change::schema(&Schema::new(nullable.collect::<Vec<_>>()));
+            let omitted = self.has_key.then(|| Arc::new(change::omitted_field()));
+            schema = Arc::new(Schema::new(sides.fields().iter().cloned().chain(omitted).collect::<Vec<_>>()));
+        }
         let all: Vec<usize> = (0..schema.fields().len()).collect();
         Ok(RecordDecoder::new(Format::named("json")?.decoder(&schema, &all)?, self.on_bad))
     }
@@ -148,6 +150,14 @@ impl Layout {
         }
         out.push(b'}');
         Ok(())
+    }
+
+    /// Adds to the record at the end of `out` that its new row omits the values of `columns`, which are those of the key's kept row.
+    pub fn write_omitted(&self, out: &mut Vec<u8>, columns: &[usize]) {
+        let names: serde_json::Value =
+            columns.iter().map(|column| self.schema.field(*column).name().as_str()).collect();
+        out.pop();
+        out.extend_from_slice(format!(",\"{}\":{names}}}", change::OMITTED).as_bytes());
     }
 
     /// Fails for a TRUNCATE of the table, unless it is to be ignored.

@@ -6,7 +6,6 @@ use super::values::Conversion;
 use super::wire::Wire;
 use crate::cdc::{Layout, START_OVER, TableNames};
 use highwater_core::error::{Error, ErrorKind, Result};
-use tracing::warn;
 
 const RELATION: &str = "\
 SELECT oid, relkind::text, relname::text, current_setting('server_version_num')::int, session_user::text, \
@@ -163,21 +162,11 @@ impl Relation {
 
     /// Fails unless the log has the columns of old rows by which `layout` retracts them.
     fn check_identity(&self, client: &Client, layout: &Layout) -> Result<()> {
-        let query = format!(
-            "SELECT c.oid::regclass::text, {IDENTITY}, coalesce(pg_relation_size(c.reltoastrelid) > 0, false) \
-             FROM {TREE} AND c.relreplident <> 'f'"
-        );
+        let query = format!("SELECT c.oid::regclass::text, {IDENTITY} FROM {TREE} AND c.relreplident <> 'f'");
         for row in client.query(&query, &[&self.oid])? {
             let (table, logged): (&str, Vec<String>) = (row.get(0), row.get(1));
             if !layout.has_key || !layout.identity.iter().all(|column| logged.contains(&self.columns[*column].0)) {
                 return Err(self.no_identity(table, &logged));
-            }
-            if row.get(2) {
-                warn!(
-                    table,
-                    "an update that keeps a large value of a column that is read will end the pipeline: {}",
-                    self.advise_full_identity(table)
-                );
             }
         }
         Ok(())

@@ -106,7 +106,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    fn write_change(&self, mut fields: Fields, out: &mut Vec<u8>) -> Result<()> {
+    fn write_change<'b>(&self, mut fields: Fields<'b>, out: &mut Vec<u8>) -> Result<()> {
         let (mut before, mut after) = (None, None);
         while !fields.0.is_empty() {
             match fields.u8()? {
@@ -115,34 +115,43 @@ impl<'a> Decoder<'a> {
                 _ => return Err(malformed()),
             }
         }
+        let cell = |row: &[Cell<'b>], column: usize| -> Result<Cell<'b>> {
+            let place = self.columns.get(column).ok_or_else(malformed)?.place;
+            match (row.get(place).ok_or_else(malformed)?, before.as_ref().and_then(|before| before.get(place))) {
+                (Cell::Unchanged, Some(old @ Cell::Value(Some(_)))) => Ok(*old),
+                (new, _) => Ok(*new),
+            }
+        };
+        let is_omitted =
+            |column: &usize| after.as_ref().is_some_and(|row| matches!(cell(row, *column), Ok(Cell::Unchanged)));
+        let omitted: Vec<usize> = (0..self.columns.len()).filter(is_omitted).collect();
         self.layout.write(
             out,
             (&self.relation.names, self.commit_time),
             (before.as_deref(), after.as_deref()),
             |out, row, column| {
                 let (name, conversion) = &self.relation.columns[column];
-                let place = self.columns.get(column).ok_or_else(malformed)?.place;
-                match (row.get(place).ok_or_else(malformed)?, before.as_ref().and_then(|before| before.get(place))) {
-                    (Cell::Value(value), _) | (_, Some(Cell::Value(value @ Some(_)))) => conversion.write(out, *value),
-                    _ => return Err(self.left_out(name, row)),
+                match cell(row, column)? {
+                    Cell::Value(value) => conversion.write(out, value),
+                    Cell::Unchanged if !self.layout.identity.contains(&column) => conversion.write(out, None),
+                    Cell::Unchanged => return Err(self.left_out(name)),
                 }
                 Ok(())
             },
-        )
+        )?;
+        if !omitted.is_empty() {
+            self.layout.write_omitted(out, &omitted);
+        }
+        Ok(())
     }
 
-    /// The error for an unchanged value that the old row lacks, too.
-    fn left_out(&self, name: &str, row: &[Cell]) -> Error {
-        let key = self.layout.identity.iter().filter_map(|column| {
-            let Cell::Value(Some(value)) = row.get(self.columns[*column].place)? else { return None };
-            Some(format!("{} = {}", self.relation.columns[*column].0, String::from_utf8_lossy(value)))
-        });
-        let key = key.collect::<Vec<_>>().join(", ");
+    /// The error for an unchanged value that identifies its row, and that the old row lacks, too.
+    fn left_out(&self, name: &str) -> Error {
         let full_identity = self.relation.advise_full_identity(&self.relation.name);
         Error::invalid(format!(
-            "an update of the row with {key} leaves out the large, unchanged value of column \"{name}\""
+            "an update leaves out the large, unchanged value of column \"{name}\", which identifies its row"
         ))
-        .help(format!("do not read the column, or {full_identity} and {START_OVER}"))
+        .help(format!("{full_identity}, and {START_OVER}"))
     }
 }
 

@@ -3,6 +3,7 @@
 use super::placeholders;
 use super::whole_rows::{ADVICE, WholeRowCheck};
 use crate::BadRecord;
+use crate::change::OMITTED;
 use crate::declared::DeclaredField;
 use arrow::array::{Array, ArrayRef, BinaryArray, StructArray};
 use arrow::buffer::NullBuffer;
@@ -80,11 +81,16 @@ impl ChangeBuilder {
     }
 
     fn build(&self, [before, after]: [StructArray; 2]) -> Result<Batch, BadRecord> {
-        let rows = placeholders::resolve([before, after], self.keyed)?;
-        let mut columns = Vec::with_capacity(2);
+        let count = after.len();
+        let (rows, omitted) = placeholders::resolve([before, after], self.keyed.then_some(&self.fields[0]))?;
+        let mut columns = Vec::with_capacity(3);
         for ((side, fields), rows) in SIDES.into_iter().zip(&self.fields).zip(rows) {
-            for (field, column) in fields.iter().zip(rows.columns()).filter(|(field, _)| !field.is_nullable()) {
-                if let Some(index) = (0..rows.len()).find(|row| column.is_null(*row) && rows.is_valid(*row)) {
+            for ((field, column), omitted) in fields.iter().zip(rows.columns()).zip(&omitted) {
+                let lacks =
+                    |row: &usize| column.is_null(*row) && rows.is_valid(*row) && omitted.binary_search(row).is_err();
+                if !field.is_nullable()
+                    && let Some(index) = (0..rows.len()).find(lacks)
+                {
                     let name = DeclaredField::of(field).name;
                     return Err(BadRecord {
                         index,
@@ -92,9 +98,12 @@ impl ChangeBuilder {
                     });
                 }
             }
-            let rows = rows_of(fields, rows.columns().to_vec(), rows.nulls().cloned(), rows.len());
+            // with a key, `after` may have NULL wherever `before` may
+            let rows = rows_of(&self.fields[0], rows.columns().to_vec(), rows.nulls().cloned(), rows.len());
             columns.push((side, Arc::new(rows) as ArrayRef, true));
         }
+        columns
+            .extend(self.keyed.then(|| (OMITTED, placeholders::omitted_names(&self.fields[1], &omitted, count), true)));
         Ok(Batch::try_from_iter_with_nullable(columns).expect("each change has both rows"))
     }
 }

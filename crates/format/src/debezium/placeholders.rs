@@ -1,15 +1,17 @@
 //! `__debezium_unavailable_value`: it stands for a large value that the database did not log, because an update left it as it was.
 //!
-//! It never becomes a value of a row. It is replaced by the value in `before`, and without one its record is bad. Only columns that are read
-//! are looked at.
+//! It never becomes a value of a row. It is replaced by the value in `before`. Without one it is [omitted](crate::change::OMITTED) in a
+//! table with a key, and elsewhere its record is bad. Only columns that are read are looked at.
 
 use super::whole_rows::is_blank;
 use crate::BadRecord;
+use crate::change::omitted_field;
 use crate::declared::DeclaredField;
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, StructArray};
-use arrow::compute::cast;
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, ListBuilder, StringBuilder, StructArray, new_null_array};
 use arrow::compute::kernels::zip::zip;
-use arrow::datatypes::{DataType, Field, Int64Type};
+use arrow::compute::{cast, nullif};
+use arrow::datatypes::{DataType, Field, Fields, Int64Type};
+use std::sync::Arc;
 
 const PLACEHOLDER: &str = "__debezium_unavailable_value";
 
@@ -21,11 +23,17 @@ const TEXTS: [&str; 4] = [
     "b68a35a7-17ad-35b3-af2a-ae46edb4545a",
 ];
 
-/// Replaces the placeholders in `after` by the values in `before`. If the table is `keyed`, those in `before` do no harm.
-pub(super) fn resolve([before, after]: [StructArray; 2], keyed: bool) -> Result<[StructArray; 2], BadRecord> {
+/// Replaces the placeholders in `after` by the values in `before`, or else by NULL. Also returns for each column the rows that got NULL.
+/// `keyed` has the fields of `before` in a table with a key: only the key's are NOT NULL, and placeholders in the others do no harm.
+pub(super) fn resolve(
+    [before, after]: [StructArray; 2],
+    keyed: Option<&Fields>,
+) -> Result<([StructArray; 2], Vec<Vec<usize>>), BadRecord> {
     let mut columns = after.columns().to_vec();
-    for ((field, old), new) in after.fields().iter().zip(before.columns()).zip(&mut columns) {
-        if !keyed && let Some(index) = find_placeholders(&before, old).first() {
+    let mut omitted = vec![Vec::new(); columns.len()];
+    for (column, ((field, old), new)) in after.fields().iter().zip(before.columns()).zip(&mut columns).enumerate() {
+        let may_omit = keyed.is_some_and(|fields| fields[column].is_nullable());
+        if !may_omit && let Some(index) = find_placeholders(&before, old).first() {
             return Err(refuse(field, *index));
         }
         let rows = find_placeholders(&after, new);
@@ -33,20 +41,38 @@ pub(super) fn resolve([before, after]: [StructArray; 2], keyed: bool) -> Result<
             continue;
         }
         // a blank is what `before` has if the database logs only keys
-        let is_unknown = |row: &&usize| before.is_null(**row) || is_blank(old, **row) || is_placeholder(old, **row);
-        if let Some(index) = rows.iter().find(is_unknown) {
+        let is_unknown = |row: &usize| before.is_null(*row) || is_blank(old, *row) || is_placeholder(old, *row);
+        let unknown: Vec<usize> = rows.iter().copied().filter(is_unknown).collect();
+        if !may_omit && let Some(index) = unknown.first() {
             return Err(refuse(field, *index));
         }
-        let is_unchanged: BooleanArray = (0..new.len()).map(|row| Some(rows.binary_search(&row).is_ok())).collect();
-        *new = zip(&is_unchanged, old, &*new).expect("both have the column's type");
+        let mask =
+            |rows: &[usize]| (0..old.len()).map(|row| Some(rows.binary_search(&row).is_ok())).collect::<BooleanArray>();
+        let known = nullif(old, &mask(&unknown)).expect("the mask has a value for each row");
+        *new = zip(&mask(&rows), &known, &*new).expect("both have the column's type");
+        omitted[column] = unknown;
     }
     let after = StructArray::try_new_with_length(after.fields().clone(), columns, after.nulls().cloned(), after.len());
-    Ok([before, after.expect("the columns have kept their types")])
+    Ok(([before, after.expect("the columns have kept their types")], omitted))
+}
+
+/// The column [`OMITTED`](crate::change::OMITTED) of `count` changes. `omitted` has for each of `fields` the changes that omit it.
+pub(super) fn omitted_names(fields: &Fields, omitted: &[Vec<usize>], count: usize) -> ArrayRef {
+    if omitted.iter().all(Vec::is_empty) {
+        return new_null_array(omitted_field().data_type(), count);
+    }
+    let mut lists = ListBuilder::new(StringBuilder::new());
+    for change in 0..count {
+        let names = fields.iter().zip(omitted).filter(|(_, changes)| changes.binary_search(&change).is_ok());
+        let mut names = names.map(|(field, _)| Some(field.name())).peekable();
+        lists.append_option(names.peek().is_some().then_some(names));
+    }
+    Arc::new(lists.finish())
 }
 
 fn refuse(field: &Field, index: usize) -> BadRecord {
     let name = DeclaredField::of(field).name;
-    let advice = "let the database write whole rows (REPLICA IDENTITY FULL), let Debezium reselect the column, or do not read it";
+    let advice = "declare the PRIMARY KEY, let the database write whole rows (REPLICA IDENTITY FULL), let Debezium reselect the column, or do not read it";
     BadRecord {
         index,
         reason: format!("column \"{name}\" has {PLACEHOLDER} in place of a large, unchanged value: {advice}"),

@@ -11,6 +11,7 @@ use highwater_connector::metadata::{convert, differs_in_retractions};
 use highwater_core::batch::Batch;
 use highwater_core::error::Result;
 use highwater_format::BadRecord;
+use highwater_format::change::OMITTED;
 use highwater_format::debezium::metadata::MetadataReader;
 use std::ops::Range;
 use std::sync::Arc;
@@ -62,7 +63,9 @@ impl ChangeMetadata {
         let side = |name: &'static str, side: usize| -> Result<_, BadRecord> {
             Ok((name, self.add_to_rows(changes.column(side).as_struct(), &metadata)?, true))
         };
-        Ok(Batch::try_from_iter_with_nullable([side("before", 0)?, side("after", 1)?]).expect("each change has both"))
+        let omitted = changes.column_by_name(OMITTED).map(|names| (OMITTED, Arc::clone(names), true));
+        let columns = [side("before", 0)?, side("after", 1)?].into_iter().chain(omitted);
+        Ok(Batch::try_from_iter_with_nullable(columns).expect("each change has both"))
     }
 
     fn add_to_rows(&self, rows: &StructArray, metadata: &[ArrayRef]) -> Result<ArrayRef, BadRecord> {

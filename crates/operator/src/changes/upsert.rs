@@ -364,6 +364,12 @@ impl Operator for Upsert {
         Ok(untracked.into_iter().chain(self.table(&numbers)?).collect())
     }
 
+    fn rows_of_keys(&self, keys: &Batch) -> Result<Option<Batch>> {
+        let keys = self.keys.convert_columns(keys.columns()).map_err(from_arrow)?;
+        let numbers: BTreeSet<u32> = keys.iter().filter_map(|key| self.numbers.get(key.data()).copied()).collect();
+        Ok(self.table(&Vec::from_iter(numbers))?.map(|table| table.rows))
+    }
+
     fn state_bytes(&self) -> usize {
         self.rows.bytes() + self.numbers.capacity() * size_of::<(Key, u32)>()
     }

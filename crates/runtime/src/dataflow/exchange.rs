@@ -6,8 +6,9 @@
 
 use crate::metrics::StepCounters;
 use crate::process::control::RunControl;
+use arrow::array::AsArray;
 use arrow::buffer::Buffer;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{SchemaRef, UInt32Type};
 use bytes::Bytes;
 use highwater_core::batch::keys::select_by_key;
 use highwater_core::batch::selected::Selected;
@@ -114,6 +115,8 @@ pub struct Router {
     /// `None` until rows leave the process.
     encoder: Option<wire::VectoredEncoder>,
     local_top: Option<LocalTop>,
+    /// True if the single worker that gets a batch is the one in its last column.
+    by_last_column: bool,
     control: Arc<RunControl>,
     counters: Arc<StepCounters>,
     step: String,
@@ -130,7 +133,18 @@ impl Router {
         counters: Arc<StepCounters>,
         step: String,
     ) -> Self {
-        Router { route, schema, worker, local, encoder: None, local_top: None, control, counters, step }
+        Router {
+            route,
+            schema,
+            worker,
+            local,
+            encoder: None,
+            local_top: None,
+            by_last_column: false,
+            control,
+            counters,
+            step,
+        }
     }
 
     /// Filters the rows that leave the process by `local_top`.
@@ -138,10 +152,19 @@ impl Router {
         Router { local_top, ..self }
     }
 
+    /// Lets a route to a single worker send each batch, which is not empty, to the worker that its last column names.
+    pub fn by_last_column(self) -> Self {
+        Router { by_last_column: true, ..self }
+    }
+
     fn shares(&mut self, packet: &mut Packet, workers: usize) -> Result<Vec<(usize, Packet)>> {
         let rows = packet.take(&self.schema)?;
         let shares = match &self.route {
             Route::Key(columns) => select_by_key(&rows, columns, workers)?,
+            Route::Single if self.by_last_column => {
+                let worker = rows.column(rows.num_columns() - 1).as_primitive::<UInt32Type>().value(0);
+                vec![(worker as usize, Selected::all(rows))]
+            }
             Route::Single => vec![(0, Selected::all(rows))],
             Route::Forward => vec![(self.worker, Selected::all(rows))],
         };

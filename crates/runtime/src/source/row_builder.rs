@@ -4,6 +4,7 @@
 //! A batch without bad rows is evaluated once. If the table tolerates bad rows, a batch with some is halved until the bad ones
 //! are alone.
 
+use super::omitted_values::Omissions;
 use super::rehearsal::Rehearsal;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, StringArray, TimestampMicrosecondArray};
 use arrow::compute::{concat_batches, filter_record_batch, max};
@@ -14,8 +15,9 @@ use highwater_core::batch::with_weight;
 use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Micros, Watermark, format_micros};
-use highwater_format::change::to_weighted_rows;
+use highwater_format::change::{omitted_columns, to_weighted_rows};
 use highwater_operator::aggregate::panes::{event_times, timestamps};
+use highwater_operator::changes::omitted_values::Omission;
 use highwater_plan::{Position, SourceStep};
 use std::ops::Range;
 use std::sync::Arc;
@@ -58,7 +60,7 @@ impl RowBuilder {
     }
 
     /// The rows of `polled`, the last batch of `split`, whose first row has the position `first`. `wall` is the wall clock at the
-    /// beginning of the epoch. Bad rows are added to `refused`.
+    /// beginning of the epoch. Bad rows are added to `refused`. Also returns the updates among the rows that omit values.
     ///
     /// # Errors
     /// The first bad row, if the table does not tolerate any.
@@ -69,11 +71,13 @@ impl RowBuilder {
         first: Position,
         wall: Micros,
         refused: &mut Vec<Refused>,
-    ) -> Result<Batch> {
+    ) -> Result<(Batch, Omissions)> {
         let mut bad: Vec<(usize, Error)> = Vec::new();
+        let mut omissions = Vec::new();
         let (polled, origins) = match self.gives {
             Gives::Changes => {
                 let (rows, origins) = to_weighted_rows(&polled, &self.opened)?;
+                omissions = self.omissions(&polled, &origins)?;
                 (rows, Some(origins))
             }
             Gives::Rows | Gives::Upserts => (polled, None),
@@ -94,7 +98,9 @@ impl RowBuilder {
                 (concat_batches(&self.schema, &parts).map_err(from_arrow)?, Some(kept))
             }
         };
-        let wrong_time = self.wrong_time(&rows, wall)?;
+        let polled_row = |row: usize| kept.as_ref().map_or(row, |kept| kept[row]);
+        let mut wrong_time = self.wrong_time(&rows, wall)?;
+        wrong_time.retain(|(row, _)| !self.omits_time(&omissions, polled_row(*row)));
         let rows = match wrong_time.is_empty() {
             true => rows,
             false => {
@@ -103,8 +109,15 @@ impl RowBuilder {
                 take_rows(&rows, (0..rows.num_rows()).filter(|row| valid[*row]).map(|row| row as u32).collect())?
             }
         };
-        bad.extend(wrong_time.into_iter().map(|(row, error)| (kept.as_ref().map_or(row, |kept| kept[row]), error)));
+        bad.extend(wrong_time.into_iter().map(|(row, error)| (polled_row(row), error)));
         bad.sort_by_key(|(row, _)| *row);
+        let without_bad_rows = |Omission { row, first, columns }| {
+            let place = |row: usize| bad.binary_search_by_key(&row, |(row, _)| *row).err().map(|before| row - before);
+            let record = self.step.bad.on_bad.is_tolerant().then(|| split.record(record_of(row))).flatten();
+            let record = Refused { record, reason: String::new(), origin: split.origin(record_of(row)) };
+            Some((Omission { row: place(row)?, first: place(first).or(place(row))?, columns }, record))
+        };
+        let omissions = omissions.into_iter().filter_map(without_bad_rows).collect();
         for (row, error) in bad {
             let row = record_of(row);
             if !self.step.bad.on_bad.is_tolerant() {
@@ -112,7 +125,26 @@ impl RowBuilder {
             }
             refused.push(Refused { record: split.record(row), reason: error.to_string(), origin: split.origin(row) });
         }
-        Ok(rows)
+        Ok((rows, omissions))
+    }
+
+    /// The updates among `changes` that omit values. `origins` has the change of each of their rows.
+    fn omissions(&self, changes: &Batch, origins: &[usize]) -> Result<Vec<Omission>> {
+        let omission = |(change, columns): (usize, Vec<usize>)| Omission {
+            row: origins.partition_point(|origin| *origin <= change) - 1,
+            first: origins.partition_point(|origin| *origin < change),
+            columns,
+        };
+        Ok(omitted_columns(changes, &self.opened)?.into_iter().map(omission).collect())
+    }
+
+    /// True if the event time of `row` is computed from a value that is omitted.
+    fn omits_time(&self, omissions: &[Omission], row: usize) -> bool {
+        let found = omissions.binary_search_by_key(&row, |omission| omission.row);
+        let (Some(time), Ok(found)) = (&self.step.time, found) else { return false };
+        let mut inputs = Vec::new();
+        self.step.columns[time.column].collect_columns(&mut inputs);
+        inputs.iter().any(|input| omissions[found].columns.contains(input))
     }
 
     /// `polled` with the time of the wall clock behind the source's columns.
@@ -133,7 +165,9 @@ impl RowBuilder {
         let timed;
         let rows = match self.weights(rows) {
             Some(weights) => {
-                let kept: BooleanArray = weights.values().iter().map(|weight| Some(*weight > 0)).collect();
+                let times = rows.column(time.column);
+                let is_timed = |(row, weight): (usize, &i64)| Some(*weight > 0 && times.is_valid(row));
+                let kept: BooleanArray = weights.values().iter().enumerate().map(is_timed).collect();
                 timed = filter_record_batch(rows, &kept).map_err(from_arrow)?;
                 &timed
             }

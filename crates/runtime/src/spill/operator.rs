@@ -358,6 +358,11 @@ impl MultiInputOperator for SpilledOperator {
         self.decode(&self.scan(TokenRange::ALL)?)
     }
 
+    fn rows_of_keys(&self, keys: &Batch) -> Result<Option<Batch>> {
+        let tokens = self.scheme.tokens(keys, &Vec::from_iter(0..keys.num_columns()))?;
+        self.restored_from(&self.lookup(|_| tokens.clone())?)?.rows_of_keys(keys)
+    }
+
     fn state_bytes(&self) -> usize {
         self.trees().map(Tree::memory).sum()
     }

@@ -11,7 +11,9 @@ use crate::spill::operator_state::OperatorState;
 use arrow::datatypes::SchemaRef;
 use highwater_core::time::{Epoch, Report, Watermark};
 use highwater_plan::operator::Output;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use timely::container::CapacityContainerBuilder;
 use timely::dataflow::Stream;
 use timely::dataflow::channels::pact::{ParallelizationContract, Pipeline};
@@ -67,7 +69,7 @@ pub fn stateful<'scope>(
     reports: Stream<'scope, Epoch, Reports>,
     mut watermarks: Watermarks,
     site: Site,
-    mut state: OperatorState,
+    state: Rc<RefCell<OperatorState>>,
     checkpointer: Option<StepCheckpointer>,
     replay_rounds: u64,
 ) -> StepOutputs<'scope> {
@@ -86,7 +88,7 @@ pub fn stateful<'scope>(
     let mut poller = Poller::new(scope, builder.operator_info().address);
     let first = site.local.first_epoch();
     site.finished_until(first);
-    state.measure_if_due();
+    state.borrow_mut().measure_if_due();
     builder.build(move |capabilities| {
         let mut replaying = capabilities.into_iter().next().filter(|_| first > 0);
         let mut stash: BTreeMap<Epoch, PendingEpoch> = BTreeMap::new();
@@ -96,6 +98,7 @@ pub fn stateful<'scope>(
         let mut mark = Watermark::NONE;
         move |frontiers| {
             let _busy = site.busy();
+            let mut state = state.borrow_mut();
             replaying =
                 replaying.take().and_then(|capability| replay(capability, replay_rounds, &mut state, &mut rows, &site));
             for (port, (batches, _)) in inputs.iter_mut().enumerate() {
