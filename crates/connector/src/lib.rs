@@ -61,6 +61,10 @@ pub trait Source: Send + Sync {
     fn gives(&self) -> Gives {
         self.wrapped().map_or(Gives::Rows, Source::gives)
     }
+    /// True if its changes begin without the rows that exist, so that a key may be deleted which it never gave.
+    fn skips_earlier_rows(&self) -> bool {
+        self.wrapped().is_some_and(Source::skips_earlier_rows)
+    }
     /// The order of the rows. It decides when they move the watermark, and whether splits are read side by side.
     fn row_order(&self) -> RowOrder {
         self.wrapped().map_or(RowOrder::WithinSplits, Source::row_order)

@@ -40,6 +40,8 @@ pub struct Upsert {
     every: bool,
     /// True if a row that equals the key's present one is an update, too.
     repeats: bool,
+    /// True if the deletion of a key without a row is passed on.
+    forwards_deletions: bool,
     /// The columns of the input, including the weight. They may be NULL where the output's may not.
     input: SchemaRef,
     /// The columns of a row, without the weight.
@@ -100,6 +102,8 @@ struct Change {
     between: Vec<u32>,
     /// Place in the epoch of the key's new row; None if the key is deleted.
     after: Option<u32>,
+    /// Place in the epoch of a deletion that is passed on as it is.
+    forwarded: Option<u32>,
 }
 
 impl Upsert {
@@ -117,6 +121,7 @@ impl Upsert {
             key: key.to_vec(),
             every,
             repeats: false,
+            forwards_deletions: false,
             input,
             schema: Arc::clone(schema),
             numbers: FastMap::default(),
@@ -132,6 +137,12 @@ impl Upsert {
     /// The operator that, if it `repeats`, emits updates that change nothing: they renew the row in steps that would forget it.
     pub fn with_repeats(self, repeats: bool) -> Self {
         Upsert { repeats, ..self }
+    }
+
+    /// The operator that, if it `forwards_deletions`, emits the deletion of a key that has no row. That retracts a row which was never
+    /// added, so only sinks that delete by key may follow.
+    pub fn with_forwarded_deletions(self, forwards_deletions: bool) -> Self {
+        Upsert { forwards_deletions, ..self }
     }
 
     /// Adds the untracked rows that `rows` retract: for a key without a row, its first change if that has weight -1.
@@ -237,9 +248,10 @@ impl Upsert {
                 _ => !stays,
             };
             let between = between.remove(&row).unwrap_or_default();
-            if !same || !between.is_empty() {
+            let forwarded = (self.forwards_deletions && !stays && before.is_none()).then_some(row);
+            if !same || !between.is_empty() || forwarded.is_some() {
                 let key = keys.row(row as usize).data().into();
-                changes.push(Change { key, before, between, after: stays.then_some(row) });
+                changes.push(Change { key, before, between, after: stays.then_some(row), forwarded });
             }
         }
         Ok((changes, before))
@@ -252,6 +264,8 @@ impl Upsert {
         for change in changes {
             picks.extend(change.before);
             weights.extend(change.before.map(|_| -1));
+            picks.extend(change.forwarded.map(|row| old_rows + row));
+            weights.extend(change.forwarded.map(|_| -1));
             for row in &change.between {
                 picks.extend([old_rows + row; 2]);
                 weights.extend([1, -1]);
