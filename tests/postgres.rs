@@ -4,6 +4,8 @@
 mod changes;
 #[path = "support/contract.rs"]
 mod contract;
+#[path = "postgres/definitions.rs"]
+mod definitions;
 #[path = "postgres/leftovers.rs"]
 mod leftovers;
 #[path = "postgres/lookup.rs"]

@@ -5,11 +5,12 @@
 # What it writes survives its own death, but not the machine's. It has a certificate for localhost, DIR/data/server.crt, and wants passwords of members of role `with_password`.
 #
 #   tools/postgres.sh start DIR [--watch-pid PID] [SETTING=VALUE …]     prints its address
+#   tools/postgres.sh copy DIR URL                                      prepares DIR as a standby of the server at URL
 #   tools/postgres.sh stop DIR                                          ends it, and keeps its data
 #   tools/postgres.sh kill DIR                                          ends it as a power cut would
 #   tools/postgres.sh pause DIR | resume DIR                            makes it stand still, lets it go on
 set -euo pipefail
-what=${1:?start, stop, kill, pause or resume} dir=${2:?a directory}
+what=${1:?start, copy, stop, kill, pause or resume} dir=${2:?a directory}
 shift 2
 
 bin=${HIGHWATER_POSTGRES_BIN:-$(ls -d /usr/lib/postgresql/*/bin 2>/dev/null | sort -V | tail -n 1 || true)}
@@ -20,12 +21,12 @@ server() { head -n 1 "$dir/data/postmaster.pid" 2>/dev/null; }
 signal() { local pid; pid=$(server); kill "-$1" "$pid"; pkill "-$1" -P "$pid" || true; }
 
 case $what in
-  start) ;;
+  start | copy) ;;
   stop) pid=$(server) || exit 0; kill -INT "$pid"; while kill -0 "$pid" 2>/dev/null; do sleep 0.1; done; exit 0 ;;
   kill) pid=$(server); signal KILL; while kill -0 "$pid" 2>/dev/null; do sleep 0.05; done; exit 0 ;;
   pause) signal STOP; exit 0 ;;
   resume) signal CONT; exit 0 ;;
-  *) echo "postgres.sh: start, stop, kill, pause or resume?" >&2; exit 2 ;;
+  *) echo "postgres.sh: start, copy, stop, kill, pause or resume?" >&2; exit 2 ;;
 esac
 
 watch=
@@ -34,6 +35,11 @@ as=()
 mkdir -p "$dir"; dir=$(cd "$dir" && pwd)
 [ "$(id -u)" != 0 ] || { as=(runuser -u postgres --); chown postgres "$dir"; }
 cd "$dir"
+if [ "$what" = copy ]; then
+  "${as[@]}" "$bin/pg_basebackup" -d "$1" -D "$dir/data" --write-recovery-conf --create-slot --slot standby --checkpoint fast --no-sync
+  echo "hot_standby_feedback = on" >>data/postgresql.auto.conf
+  exit 0
+fi
 if ! [ -s data/PG_VERSION ]; then
   "${as[@]}" "$bin/initdb" -D "$dir/data" -U postgres -A trust --no-sync >initdb.log
   sed -i '1i host all +with_password 127.0.0.1/32 scram-sha-256' data/pg_hba.conf

@@ -28,6 +28,15 @@ impl Server {
         server
     }
 
+    /// A standby of this server that may copy its slots.
+    pub fn start_standby(&self) -> Server {
+        let directory = std::env::temp_dir().join(unique("highwater-postgres"));
+        let mut standby = Server { url: String::new(), directory };
+        standby.script("copy", &[&self.url]);
+        standby.restart();
+        standby
+    }
+
     /// Starts it, for the first time or where it was killed.
     pub fn restart(&mut self) {
         let pid = std::process::id().to_string();

@@ -7,11 +7,11 @@ use highwater::connector::{Source, SplitStart};
 use highwater::error::Result;
 use std::sync::Arc;
 
-const KEYED: &str = "id INT, v STRING, PRIMARY KEY (id) NOT ENFORCED";
+pub const KEYED: &str = "id INT, v STRING, PRIMARY KEY (id) NOT ENFORCED";
 const PUBLICATIONS: &str = "SELECT string_agg(pubname, ' ') FROM pg_publication";
 const WRITE: &str = "UPDATE t SET v = v; DELETE FROM t WHERE id < 0";
 
-fn table(url: &str, columns: &str, more: &str) -> Result<Arc<dyn Source>> {
+pub fn table(url: &str, columns: &str, more: &str) -> Result<Arc<dyn Source>> {
     source(columns, &format!("'connector' = 'postgres', 'url' = '{url}', 'table-name' = 't'{more}"))
 }
 

@@ -4,16 +4,21 @@
 //! snapshot or log ─ a thread of the split ─▶ JSON records in a Feed ─ bounded queue ─▶ FeedSplit::poll ─▶ batches
 //! ```
 //! Rows pass through format `json`, so all types, `on_error` and dead letters work as for any other table. A split's
-//! position counts its records; its [`Cursor`] locates the next one in the database's log.
+//! position counts its records; its [`Cursor`] locates the next one in the database's log. Behind the cursor a checkpoint may have
+//! *facts*: what the source knows of the table's definition, as JSON.
 
+mod checks;
 mod feed;
 mod layout;
 
+pub(crate) use checks::{UniqueKey, check_digits, check_key, unlogged};
 pub(crate) use feed::{Feed, FeedSplit};
 pub(crate) use layout::{Layout, TableNames, write_json, write_text};
 
 use highwater_connector::{Phase, SplitStart};
 use highwater_core::error::{Error, Result};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::fmt;
 use std::str::FromStr;
 
@@ -35,6 +40,23 @@ pub(crate) fn phase(name: &str) -> Phase {
 pub(crate) fn field<T: FromStr>(split: &SplitStart, key: &str) -> Result<T> {
     let value = split.id().split(' ').find_map(|word| word.strip_prefix(key)?.strip_prefix('='));
     value.and_then(|value| value.parse().ok()).ok_or_else(|| foreign(split))
+}
+
+/// The facts behind the cursor of `split`; none if an earlier version has written it.
+pub(crate) fn facts<T: DeserializeOwned>(split: &SplitStart) -> Option<T> {
+    serde_json::from_str(split.cursor()?.split_once(' ')?.1).ok()
+}
+
+/// Replaces the facts behind the cursor of `split`.
+pub(crate) fn set_facts(split: &mut SplitStart, facts: &impl Serialize) -> Result<()> {
+    let cursor = Cursor::of(split)?;
+    split.position.get_or_insert(0);
+    split.set_cursor(&format!("{cursor} {}", facts_text(facts)));
+    Ok(())
+}
+
+fn facts_text(facts: &impl Serialize) -> String {
+    serde_json::to_string(facts).expect("the keys of facts are texts")
 }
 
 fn foreign(split: &SplitStart) -> Error {
@@ -61,7 +83,8 @@ impl Cursor {
         let Some(text) = split.cursor() else { return field(split, "from").map(Cursor::at) };
         let parse =
             |(offset, skip): (&str, &str)| Some(Cursor { offset: offset.parse().ok()?, skip: skip.parse().ok()? });
-        text.split_once('+').and_then(parse).ok_or_else(|| foreign(split))
+        let cursor = text.split_once(' ').map_or(text, |(cursor, _)| cursor);
+        cursor.split_once('+').and_then(parse).ok_or_else(|| foreign(split))
     }
 }
 

@@ -15,6 +15,10 @@
 #[cfg(feature = "postgres")]
 mod catalog;
 #[cfg(feature = "postgres")]
+mod facts;
+#[cfg(feature = "postgres")]
+mod history;
+#[cfg(feature = "postgres")]
 pub mod lookup;
 #[cfg(feature = "postgres")]
 mod parameters;
@@ -40,6 +44,8 @@ mod snapshot;
 pub mod source;
 #[cfg(feature = "postgres")]
 mod target;
+#[cfg(feature = "postgres")]
+mod timeline;
 #[cfg(feature = "postgres")]
 mod values;
 #[cfg(feature = "postgres")]

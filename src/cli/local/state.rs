@@ -411,9 +411,11 @@ fn show_text(store: &Store, manifest: &Manifest) -> String {
     let mut sources = table(["source", "split", "position", "watermark", ""]);
     for SourceState { table, splits, .. } in &manifest.sources {
         for split in splits {
+            // the rest of a cursor is the connector's record of the table's definition
+            let cursor = split.start.cursor().and_then(|cursor| cursor.split(' ').next());
             sources.add_row([
                 table,
-                &split.start.name,
+                &cursor.map_or(split.start.name.clone(), |cursor| format!("{} {cursor}", split.start.id())),
                 &split.start.position.map_or("its start".to_owned(), |position| position.to_string()),
                 &split.watermark.to_string(),
                 &if split.idle { "idle".to_owned() } else { String::new() },

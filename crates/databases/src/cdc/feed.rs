@@ -1,6 +1,6 @@
 //! A split whose records are fetched by a thread that may wait for the database.
 
-use super::{Cursor, Layout};
+use super::{Cursor, Layout, facts_text};
 use arrow::array::{Array, BinaryArray};
 use arrow::buffer::OffsetBuffer;
 use crossbeam_channel::{Receiver, SendTimeoutError, Sender, TryRecvError, bounded};
@@ -11,7 +11,8 @@ use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use highwater_core::time::{Backoff, Clock};
 use highwater_format::RECORD_BYTES_MAX;
-use std::mem::take;
+use serde::Serialize;
+use std::mem::{replace, take};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -45,6 +46,8 @@ struct Chunk {
     cursors: Vec<Cursor>,
     /// The cursor after the chunk, which may be behind changes of other tables.
     end: Cursor,
+    /// The facts from this chunk on, if they have changed.
+    facts: Option<String>,
 }
 
 /// None is the end of the split.
@@ -77,6 +80,8 @@ pub struct Feed {
     to_skip: u64,
     /// The end of the last chunk, and when it was sent.
     sent: (Cursor, Duration),
+    facts: String,
+    are_facts_sent: bool,
     /// Disconnects when the thread ends.
     _alive: Sender<()>,
 }
@@ -116,24 +121,45 @@ impl Feed {
         Ok(())
     }
 
+    /// Lets checkpoints keep `facts` with the cursor, from the next chunk on.
+    pub fn set_facts(&mut self, facts: &impl Serialize) {
+        let facts = facts_text(facts);
+        self.are_facts_sent &= facts == self.facts;
+        self.facts = facts;
+    }
+
+    /// Drops the records that are not handed over yet. The connection that has read them is of no more use.
+    pub fn discard(&mut self) {
+        self.bytes.clear();
+        self.lengths.clear();
+        self.cursors.clear();
+        self.cursor = self.sent.0;
+    }
+
     /// The time after which [`Feed::flush_if_due`] should be called again.
     pub fn poll_timeout(&self) -> Duration {
         if self.lengths.is_empty() { POLL_INTERVAL } else { LINGER }
     }
 
-    /// Hands records over if they are many or old enough. While the queue is full, `waiting` is called periodically.
-    pub fn flush_if_due(&mut self, waiting: impl FnMut(&Feed)) -> Result<()> {
+    /// True if the records are many or old enough to be handed over.
+    pub fn is_due(&self) -> bool {
         // a cursor that moves causes a checkpoint, whose sinks may write to the same log
         let idle = self.lengths.is_empty() && self.sent.0.skip == 0;
         let old = self.clock.monotonic() - self.sent.1 >= if idle { self.heartbeat } else { LINGER };
         let full = self.bytes.len() >= CHUNK_BYTES || self.lengths.len() >= BATCH_ROWS;
-        if full || (old && self.cursor != self.sent.0) { self.flush(waiting) } else { Ok(()) }
+        full || (old && self.cursor != self.sent.0) || !self.are_facts_sent
     }
 
-    fn flush(&mut self, waiting: impl FnMut(&Feed)) -> Result<()> {
+    pub fn flush_if_due(&mut self, waiting: impl FnMut(&Feed)) -> Result<()> {
+        if self.is_due() { self.flush(waiting) } else { Ok(()) }
+    }
+
+    /// Hands the records over. While the queue is full, `waiting` is called periodically.
+    pub fn flush(&mut self, waiting: impl FnMut(&Feed)) -> Result<()> {
         let offsets = OffsetBuffer::from_lengths(self.lengths.drain(..));
         let records = BinaryArray::new(offsets, take(&mut self.bytes).into(), None);
-        let chunk = Chunk { records, cursors: take(&mut self.cursors), end: self.cursor };
+        let facts = (!replace(&mut self.are_facts_sent, true)).then(|| self.facts.clone());
+        let chunk = Chunk { records, cursors: take(&mut self.cursors), end: self.cursor, facts };
         self.send(Ok(Some(chunk)), waiting)?;
         self.sent = (self.cursor, self.clock.monotonic());
         Ok(())
@@ -223,6 +249,8 @@ pub struct FeedSplit {
     position: u64,
     /// None in a snapshot.
     cursor: Option<Cursor>,
+    /// Empty if there are none.
+    facts: String,
     /// The offset of the last acknowledgement.
     last_ack_offset: u64,
     ended: bool,
@@ -243,6 +271,7 @@ impl FeedSplit {
                 .within(place));
         }
         let cursor = start.name.starts_with(super::CHANGES).then(|| Cursor::of(start)).transpose()?;
+        let facts = start.cursor().and_then(|text| text.split_once(' ')).map_or("", |(_, facts)| facts);
         let ((sender, receiver), (_alive, alive)) = (bounded(CHUNKS_MAX), bounded(0));
         let shared = Arc::new(Shared { lag_bytes: UNKNOWN.into(), ..Shared::default() });
         let feed = Feed {
@@ -257,6 +286,8 @@ impl FeedSplit {
             cursor: cursor.unwrap_or_default(),
             to_skip: 0,
             sent: (cursor.unwrap_or_default(), context.clock.monotonic()),
+            facts: facts.to_owned(),
+            are_facts_sent: true,
             _alive,
         };
         Ok(Box::new(FeedSplit {
@@ -268,6 +299,7 @@ impl FeedSplit {
             polled: BinaryArray::new_null(0),
             position: start.position.unwrap_or_default(),
             cursor,
+            facts: facts.to_owned(),
             last_ack_offset: 0,
             ended: false,
         }))
@@ -288,7 +320,7 @@ impl FeedSplit {
     /// Moves up to `rows_max` records into `polled`. False if none are there.
     fn take_records(&mut self, rows_max: usize) -> Result<bool> {
         while !self.ended {
-            let Some((chunk, next)) = self.chunk.take() else {
+            let Some((mut chunk, next)) = self.chunk.take() else {
                 self.chunk = match self.handle.receiver.try_recv() {
                     Ok(message) => message?.map(|chunk| (chunk, 0)),
                     Err(TryRecvError::Empty) => break,
@@ -300,6 +332,9 @@ impl FeedSplit {
                 continue;
             };
             fail::point("database.chunk")?;
+            if let Some(facts) = chunk.facts.take() {
+                self.facts = facts;
+            }
             let count = rows_max.min(chunk.records.len() - next);
             let more = next + count < chunk.records.len();
             self.polled = chunk.records.slice(next, count);
@@ -339,7 +374,7 @@ impl Split for FeedSplit {
     }
 
     fn cursor(&self) -> Option<String> {
-        self.cursor.map(|cursor| cursor.to_string())
+        self.cursor.map(|cursor| format!("{cursor} {}", self.facts).trim_end().to_owned())
     }
 
     fn acknowledgement(&mut self) -> Option<Acknowledgement> {

@@ -29,7 +29,8 @@ pub struct Layout {
     /// False if only insertions are read.
     pub retracts: bool,
     pub heartbeat: Duration,
-    ignores_truncate: bool,
+    /// True if rows that are removed in bulk may stay in the results.
+    pub ignores_truncate: bool,
     on_bad: OnBad,
     /// `"name":` for each column of `rows`.
     labels: Vec<String>,

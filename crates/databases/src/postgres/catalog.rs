@@ -4,8 +4,9 @@ use super::server::{Address, Client, Server};
 use super::target::{TableName, Target};
 use super::values::Conversion;
 use super::wire::Wire;
-use crate::cdc::{Layout, START_OVER, TableNames};
+use crate::cdc::{Layout, START_OVER, TableNames, UniqueKey, check_key};
 use highwater_core::error::{Error, ErrorKind, Result};
+use serde::{Deserialize, Serialize};
 
 const RELATION: &str = "\
 SELECT oid, relkind::text, relname::text, current_setting('server_version_num')::int, session_user::text, \
@@ -13,8 +14,10 @@ SELECT oid, relkind::text, relname::text, current_setting('server_version_num'):
   current_database()::text, (SELECT nspname::text FROM pg_namespace n WHERE n.oid = relnamespace) \
 FROM pg_class WHERE oid = to_regclass($1)";
 
-/// The table `$1` and its partitions, as `c`.
-const TREE: &str = "pg_class c WHERE (c.oid = $1 OR c.oid IN (SELECT relid FROM pg_partition_tree($1::oid)))";
+/// The table `$1` and its partitions, as `c`. `pg_partition_tree` would wait for locks on them.
+pub(super) const TREE: &str = "\
+pg_class c WHERE c.oid = ANY (ARRAY(WITH RECURSIVE tree(oid) AS (SELECT $1::oid UNION ALL SELECT h.inhrelid FROM tree t \
+  JOIN pg_inherits h ON h.inhparent = t.oid JOIN pg_class k ON k.oid = h.inhrelid AND k.relispartition) TABLE tree))";
 
 /// The columns of the index that is the replica identity of `c`.
 const IDENTITY: &str = "\
@@ -22,11 +25,53 @@ ARRAY(SELECT a.attname::text FROM pg_index i JOIN pg_attribute a ON a.attrelid =
   AND a.attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1]) WHERE i.indrelid = c.oid AND i.indimmediate \
   AND CASE c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END)";
 
-/// Row filters came with PostgreSQL 15, so their column is looked up by name.
-const PUBLISHED: &str = "\
-SELECT p.pubinsert AND (NOT $3 OR p.pubupdate AND p.pubdelete AND p.pubtruncate) AND to_jsonb(t) ->> 'rowfilter' IS NULL \
-FROM pg_publication p JOIN pg_publication_tables t USING (pubname) JOIN pg_namespace n ON n.nspname = t.schemaname \
-JOIN pg_class c ON c.relnamespace = n.oid AND c.relname = t.tablename WHERE p.pubname::text = $1 AND c.oid = $2";
+/// The unique indexes of table `$1` that cover all rows and have no expressions.
+const UNIQUE_KEYS: &str = "\
+SELECT ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = $1 AND attnum = ANY ((indkey::int2[])[0:indnkeyatts - 1]) ORDER BY attnum), \
+  NOT indimmediate FROM pg_index WHERE indrelid = $1 AND indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL \
+ORDER BY NOT indisprimary";
+
+/// Publication `$1`: whether it has the kinds of changes that are read, and whether it has partitions under their parent's name. Columns of
+/// later versions are looked up by name.
+const PUBLICATION: &str = "\
+SELECT oid, xmin::text, concat(pubowner, to_jsonb(p) ->> 'pubgencols'), pubinsert AND (NOT $2 OR pubupdate AND pubdelete AND pubtruncate), \
+  (to_jsonb(p) ->> 'pubviaroot' = 'true') IS TRUE FROM pg_publication p WHERE pubname::text = $1";
+
+/// The ways in which publication `$1` has table `$2` or one of its ancestors: the oid of the catalog's row, whether it is about the table
+/// itself, whether it has a row filter, and one of the columns `$3` that its column list lacks. `pg_publication_tables` would wait for locks on
+/// all tables of the publication.
+const MEMBERSHIPS: &str = "\
+WITH RECURSIVE line(oid) AS (SELECT $2::oid UNION ALL SELECT h.inhparent FROM line l JOIN pg_class k ON k.oid = l.oid AND k.relispartition \
+  JOIN pg_inherits h ON h.inhrelid = l.oid) \
+SELECT r.oid, l.oid = $2, to_jsonb(r) ->> 'prqual' IS NOT NULL, (SELECT min(attname::text) FROM pg_attribute WHERE attrelid = l.oid \
+  AND attname::text = ANY ($3) AND NOT nullif(to_jsonb(r) -> 'prattrs', 'null') @> to_jsonb(attnum)) \
+FROM line l JOIN pg_publication_rel r ON r.prrelid = l.oid AND r.prpubid = $1 \
+UNION ALL SELECT p.oid, l.oid = $2, false, NULL FROM line l JOIN pg_publication p ON p.oid = $1 AND p.puballtables";
+
+/// Further [`MEMBERSHIPS`] from PostgreSQL 15 on.
+const SCHEMA_MEMBERSHIPS: &str = " \
+UNION ALL SELECT n.oid, l.oid = $2, false, NULL FROM line l JOIN pg_class c USING (oid) \
+JOIN pg_publication_namespace n ON n.pnnspid = c.relnamespace AND n.pnpubid = $1";
+
+/// The rows of the catalog by which a publication has a table.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Published {
+    pub oid: u32,
+    /// The transaction that has last altered the publication itself.
+    xmin: String,
+    /// Its settings that do not decide which changes it has.
+    neutral: String,
+    /// The oids of its [`MEMBERSHIPS`]. A table that leaves and is added again gets another.
+    memberships: Vec<u32>,
+}
+
+impl Published {
+    /// True if the publication has had all changes since it was `earlier`.
+    pub(super) fn continues(&self, earlier: &Published) -> bool {
+        let is_unaltered = self.xmin == earlier.xmin || self.neutral != earlier.neutral;
+        is_unaltered && self.memberships.iter().any(|oid| earlier.memberships.contains(oid))
+    }
+}
 
 /// The definition of a table that is read.
 pub(super) struct SourceTable {
@@ -83,6 +128,10 @@ impl Relation {
             has_virtual_columns: row.get(5),
             address,
         })
+    }
+
+    pub(super) fn column_names(&self) -> Vec<&str> {
+        self.columns.iter().map(|(name, _)| name.as_str()).collect()
     }
 
     /// True if the server can publish stored generated columns, and demands that for those of a replica identity.
@@ -150,14 +199,44 @@ impl Relation {
             return Err(Error::invalid("the log has no changes of views, foreign tables and unlogged tables")
                 .help("read it once, with 'scan.startup.mode' = 'snapshot'"));
         }
-        let names: Vec<&String> = self.columns.iter().map(|(name, _)| name).collect();
+        if self.kind == "p" && self.version < 130_000 {
+            return Err(Error::invalid("changes of a partitioned table are read from PostgreSQL 13 on")
+                .help("declare its partitions as tables of their own"));
+        }
+        if let Some((_, error)) = self.flaws(client, layout)?.into_iter().next() {
+            return Err(error);
+        }
         let generated = "SELECT attname::text FROM pg_attribute WHERE attrelid = $1 AND attgenerated <> '' AND attname::text = ANY ($2)";
-        if let Some(row) = client.query(generated, &[&self.oid, &names])?.first() {
+        if let Some(row) = client.query(generated, &[&self.oid, &self.column_names()])?.first() {
             let name: &str = row.get(0);
             return Err(Error::invalid(format!("column \"{name}\" is GENERATED, so changes do not have it"))
                 .help("declare it as a computed column here"));
         }
         if layout.retracts { self.check_identity(client, layout) } else { Ok(()) }
+    }
+
+    /// The reasons why rows would be missing although the log can be read, each with a name.
+    pub(super) fn flaws(&self, client: &Client, layout: &Layout) -> Result<Vec<(&'static str, Error)>> {
+        let mut flaws = Vec::new();
+        let children = "SELECT inhrelid::regclass::text FROM pg_inherits WHERE inhparent = $1 ORDER BY 1 LIMIT 1";
+        if self.kind == "r"
+            && let Some(row) = client.query(children, &[&self.oid])?.first()
+        {
+            let child: &str = row.get(0);
+            let error = Error::invalid(format!(
+                "table {child} inherits from it, and the changes of a parent lack the rows of its children"
+            ));
+            let help = "declare the children as tables and combine them by UNION ALL, or read it once, with 'scan.startup.mode' = 'snapshot'";
+            flaws.push(("children", error.help(help)));
+        }
+        if layout.has_key {
+            let declared: Vec<&str> = layout.identity.iter().map(|column| self.columns[*column].0.as_str()).collect();
+            let unique = client.query(UNIQUE_KEYS, &[&self.oid])?;
+            let unique: Vec<UniqueKey> =
+                unique.iter().map(|row| UniqueKey { columns: row.get(0), is_deferrable: row.get(1) }).collect();
+            flaws.extend(check_key(&declared, &unique).err().map(|error| ("key", error)));
+        }
+        Ok(flaws)
     }
 
     /// Fails unless the log has the columns of old rows by which `layout` retracts them.
@@ -179,20 +258,34 @@ impl Relation {
     }
 
     /// Fails if the publication leaves changes of the table out. The stream would omit them without an error.
-    pub(super) fn check_published(&self, client: &Client, layout: &Layout) -> Result<()> {
+    pub(super) fn check_published(&self, client: &Client, layout: &Layout) -> Result<Published> {
         let name = &self.publication;
-        match client.query(PUBLISHED, &[name, &self.oid, &layout.retracts])?.first().map(|row| row.get(0)) {
-            Some(true) => Ok(()),
-            Some(false) => Err(Error::invalid(format!("publication \"{name}\" leaves rows or kinds of changes out"))
-                .help("name one without WHERE that publishes insert, update, delete and truncate")),
-            None => Err(Error::invalid(format!(
-                "the table is not in publication \"{name}\", or one of them was dropped"
-            ))
-            .help(format!(
+        let absent = || {
+            Error::invalid(format!("the table is not in publication \"{name}\", or one of them was dropped")).help(format!(
                 "'publication.name' must name one that has it, with publish_via_partition_root if it has partitions; \
-                     if changes were missed, {START_OVER}"
-            ))),
+                 if changes were missed, {START_OVER}"
+            ))
+        };
+        let publication = client.query(PUBLICATION, &[name, &layout.retracts])?.pop().ok_or_else(absent)?;
+        let (oid, has_all_kinds, is_via_root): (u32, bool, bool) =
+            (publication.get(0), publication.get(3), publication.get(4));
+        let query = [MEMBERSHIPS, if self.version >= 150_000 { SCHEMA_MEMBERSHIPS } else { "" }].concat();
+        let rows = client.query(&query, &[&oid, &self.oid, &self.column_names()])?;
+        // changes have the name of the topmost table that is published, or else that of their partition
+        let has_own_name = if is_via_root { rows.iter().all(|row| row.get(1)) } else { self.kind != "p" };
+        if rows.is_empty() || !has_own_name {
+            return Err(absent());
         }
+        if !has_all_kinds || rows.iter().all(|row| row.get(2)) {
+            return Err(Error::invalid(format!("publication \"{name}\" leaves rows or kinds of changes out"))
+                .help("name one without WHERE that publishes insert, update, delete and truncate"));
+        }
+        if let Some(column) = rows.iter().find_map(|row| row.get::<_, Option<&str>>(3)) {
+            return Err(Error::invalid(format!("the column list of publication \"{name}\" lacks column \"{column}\""))
+                .help("add it there, or do not read it"));
+        }
+        let memberships = rows.iter().map(|row| row.get(0)).collect();
+        Ok(Published { oid, xmin: publication.get(1), neutral: publication.get(2), memberships })
     }
 }
 

@@ -3,13 +3,17 @@
 //! ```text
 //! (Begin (Relation | Insert | Update | Delete | Truncate)* Commit)*
 //! ```
-//! A Relation comes before the first change of a table on a connection, and again after the table was altered.
+//! A Relation comes before the first change of a table on a connection, and again after the table was altered. That of a partitioned table
+//! is followed by that of the partition whose change comes next.
 
 use super::catalog::Relation;
+use super::history::{self, Location};
+use super::server::Client;
 use super::wire::{Fields, malformed};
 use crate::cdc::{Feed, Layout, START_OVER};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Micros;
+use std::collections::BTreeMap;
 use tracing::warn;
 
 /// 2000-01-01, from which PostgreSQL counts time.
@@ -23,31 +27,81 @@ enum Cell<'a> {
     Unchanged,
 }
 
-/// A column in a Relation message.
+/// A column that is read.
 struct Column {
-    /// Index in the rows of changes.
-    place: usize,
-    /// Type and type modifier.
-    kind: u64,
+    location: Location,
+    /// Type and type modifier; none if it is not logged.
+    kind: Option<u64>,
+}
+
+/// The fields of a Relation message after the oid.
+struct Description<'a> {
+    name: &'a str,
+    has_full_identity: bool,
+    columns: Vec<&'a str>,
+    kinds: Vec<u64>,
+    /// The columns of the replica identity.
+    logged: Vec<String>,
+}
+
+impl<'a> Description<'a> {
+    fn parse(mut fields: Fields<'a>) -> Result<Self> {
+        let text = |bytes| str::from_utf8(bytes).map_err(|_| malformed());
+        let (_schema, name, has_full_identity) = (fields.name()?, text(fields.name()?)?, fields.u8()? == b'f');
+        let mut description =
+            Description { name, has_full_identity, columns: Vec::new(), kinds: Vec::new(), logged: Vec::new() };
+        for _ in 0..fields.u16()? {
+            let (flags, name) = (fields.u8()?, text(fields.name()?)?);
+            description.logged.extend((flags & 1 == 1).then(|| name.to_owned()));
+            description.columns.push(name);
+            description.kinds.push(fields.u64()?);
+        }
+        Ok(description)
+    }
+}
+
+/// A partition's replica identity, which its changes do not show: they look as if it had that of its parent.
+struct Partition {
+    name: String,
+    logged: Vec<String>,
+    /// The columns that a retraction needs, and that are NULL in its old rows.
+    unlogged: Vec<usize>,
 }
 
 /// Decodes the messages of one connection.
 pub(super) struct Decoder<'a> {
+    client: &'a Client,
     relation: &'a Relation,
     layout: &'a Layout,
-    /// The columns that are read.
     columns: Vec<Column>,
     pub in_transaction: bool,
+    /// Set when the table is described, which it is after most changes of its definition.
+    pub is_altered: bool,
+    /// The table of the last Relation message, unless it is this one. It is a partition if a change of this one follows.
+    described: Option<(u32, Partition)>,
+    /// The partitions whose old rows lack columns, by oid.
+    partitions: BTreeMap<u32, Partition>,
     /// When the open transaction was committed.
     commit_time: Micros,
 }
 
 impl<'a> Decoder<'a> {
-    pub(super) fn new(relation: &'a Relation, layout: &'a Layout) -> Self {
-        Decoder { relation, layout, columns: Vec::new(), in_transaction: false, commit_time: 0 }
+    pub(super) fn new(client: &'a Client, relation: &'a Relation, layout: &'a Layout) -> Self {
+        Decoder {
+            client,
+            relation,
+            layout,
+            columns: Vec::new(),
+            in_transaction: false,
+            is_altered: false,
+            described: None,
+            partitions: BTreeMap::new(),
+            commit_time: 0,
+        }
     }
 
     pub(super) fn on_message(&mut self, mut fields: Fields, feed: &mut Feed) -> Result<()> {
+        let described = self.described.take();
         match fields.u8()? {
             b'B' => {
                 // the LSN of the commit record: a connection that starts there gets this transaction first
@@ -68,10 +122,17 @@ impl<'a> Decoder<'a> {
                     }
                 }
             }
-            b'R' if fields.u32()? == self.relation.oid => self.on_relation(fields)?,
+            b'R' => match (fields.u32()?, Description::parse(fields)?) {
+                (oid, table) if oid == self.relation.oid => self.on_relation(&table)?,
+                (oid, table) => self.described = Some((oid, self.as_partition(table))),
+            },
             b'U' | b'D' if !self.layout.retracts => {}
-            b'I' | b'U' | b'D' if fields.u32()? == self.relation.oid => {
-                feed.push(|out| self.write_change(fields, out))?
+            kind @ (b'I' | b'U' | b'D') if fields.u32()? == self.relation.oid => {
+                if let Some((oid, partition)) = described {
+                    self.partitions.insert(oid, partition);
+                    self.partitions.retain(|_, partition| !partition.unlogged.is_empty());
+                }
+                feed.push(|out| self.write_change(kind != b'I', fields, out))?
             }
             _ => {}
         }
@@ -79,34 +140,46 @@ impl<'a> Decoder<'a> {
     }
 
     /// Finds the columns by their names, so that other columns may be added or dropped.
-    fn on_relation(&mut self, mut fields: Fields) -> Result<()> {
-        let (_schema, _name, identity) = (fields.name()?, fields.name()?, fields.u8()?);
-        let (mut all, mut logged) = (Vec::new(), Vec::new());
-        for _ in 0..fields.u16()? {
-            let (flags, name) = (fields.u8()?, String::from_utf8_lossy(fields.name()?));
-            logged.extend((flags & 1 == 1).then(|| name.to_string()));
-            all.push((name, fields.u64()?));
-        }
+    fn on_relation(&mut self, table: &Description) -> Result<()> {
+        self.is_altered = true;
         let before = std::mem::take(&mut self.columns);
         for (column, (name, _)) in self.relation.columns.iter().enumerate() {
-            let place = all.iter().position(|(other, _)| other == name).ok_or_else(|| self.layout.missing(column))?;
-            let kind = all[place].1;
-            if before.get(column).is_some_and(|before| before.kind != kind) {
+            let location = match table.columns.iter().position(|other| other == name) {
+                Some(place) => Location::Logged(place),
+                None => history::locate(self.client, self.relation, &table.columns, name)?
+                    .ok_or_else(|| self.layout.missing(column))?,
+            };
+            let kind = if let Location::Logged(place) = location { Some(table.kinds[place]) } else { None };
+            if before.get(column).is_some_and(|before| before.kind.is_some() && before.kind != kind) {
                 let table = &self.relation.name;
                 warn!(table, column = name, "its type has changed; rows that were already read keep their old values");
             }
-            self.columns.push(Column { place, kind });
+            self.columns.push(Column { location, kind });
         }
-        let is_logged = |column: &usize| logged.contains(&self.relation.columns[*column].0);
-        let has_identity = identity == b'f' || (self.layout.has_key && self.layout.identity.iter().all(is_logged));
+        let is_logged = |column: &usize| match self.columns[*column].location {
+            Location::Logged(place) => table.logged.iter().any(|name| name == table.columns[place]),
+            Location::Added(_) => false,
+        };
+        let has_identity =
+            table.has_full_identity || (self.layout.has_key && self.layout.identity.iter().all(is_logged));
         if self.layout.retracts && !has_identity {
-            Err(self.relation.no_identity(&self.relation.name, &logged))
+            Err(self.relation.no_identity(&self.relation.name, &table.logged))
         } else {
             Ok(())
         }
     }
 
-    fn write_change<'b>(&self, mut fields: Fields<'b>, out: &mut Vec<u8>) -> Result<()> {
+    fn as_partition(&self, table: Description) -> Partition {
+        let is_unlogged = |column: &usize| {
+            let name = &self.relation.columns[*column].0;
+            !table.has_full_identity && table.columns.contains(&name.as_str()) && !table.logged.contains(name)
+        };
+        let unlogged = self.layout.identity.iter().copied().filter(is_unlogged).collect();
+        Partition { name: table.name.to_owned(), logged: table.logged, unlogged }
+    }
+
+    /// Writes an insertion, or a change that `retracts` a row.
+    fn write_change<'b>(&'b self, retracts: bool, mut fields: Fields<'b>, out: &mut Vec<u8>) -> Result<()> {
         let (mut before, mut after) = (None, None);
         while !fields.0.is_empty() {
             match fields.u8()? {
@@ -116,12 +189,25 @@ impl<'a> Decoder<'a> {
             }
         }
         let cell = |row: &[Cell<'b>], column: usize| -> Result<Cell<'b>> {
-            let place = self.columns.get(column).ok_or_else(malformed)?.place;
+            let place = match &self.columns.get(column).ok_or_else(malformed)?.location {
+                Location::Logged(place) => *place,
+                Location::Added(value) => return Ok(Cell::Value(value.as_ref().map(String::as_bytes))),
+            };
             match (row.get(place).ok_or_else(malformed)?, before.as_ref().and_then(|before| before.get(place))) {
                 (Cell::Unchanged, Some(old @ Cell::Value(Some(_)))) => Ok(*old),
                 (new, _) => Ok(*new),
             }
         };
+        let is_missing =
+            |column: &usize| before.as_ref().is_none_or(|row| matches!(cell(row, *column), Ok(Cell::Value(None))));
+        if retracts
+            && let Some(partition) =
+                self.partitions.values().find(|partition| partition.unlogged.iter().all(is_missing))
+        {
+            let error = self.relation.no_identity(&partition.name, &partition.logged);
+            let advice = format!("{}; then {START_OVER}", error.advice().unwrap_or_default());
+            return Err(error.help(advice).within(format!("partition {}", partition.name)));
+        }
         let is_omitted =
             |column: &usize| after.as_ref().is_some_and(|row| matches!(cell(row, *column), Ok(Cell::Unchanged)));
         let omitted: Vec<usize> = (0..self.columns.len()).filter(is_omitted).collect();

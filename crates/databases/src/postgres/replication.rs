@@ -1,10 +1,12 @@
 //! Streams a table's changes from a slot, and confirms the slot as checkpoints are committed.
 
 use super::catalog::{Relation, SourceTable, replaced};
+use super::facts::Facts;
 use super::pgoutput::{Decoder, EPOCH_MICROS};
 use super::server::Client;
 use super::slot::{Slot, log_end};
 use super::target::quoted;
+use super::timeline;
 use super::wire::{Fields, Wire, timeout_error};
 use super::writers::WriterGuard;
 use crate::cdc::{CHANGES, Feed, field};
@@ -17,7 +19,7 @@ use tokio_postgres::types::PgLsn;
 /// Interval between status updates, without which the server ends the connection.
 const STATUS_EVERY: Duration = Duration::from_secs(1);
 
-/// Interval at which the slot's lag and the publication are looked up.
+/// Interval at which the slot's lag is looked up, and the catalog is compared with the facts.
 const MONITOR_EVERY: Duration = Duration::from_secs(5);
 
 /// Interval at which the table is checked for alterations that make the server refuse writes to it.
@@ -82,32 +84,58 @@ impl Stream {
     }
 
     /// Reads until the split is dropped. `exporter` is the connection that has exported the snapshot, in the run that took it.
-    pub(super) fn read(&self, table: &SourceTable, exporter: Option<Wire>, feed: &mut Feed) -> Result<()> {
+    /// `facts` are those of the cursor.
+    pub(super) fn read(
+        &self,
+        table: &SourceTable,
+        exporter: Option<Wire>,
+        mut facts: Option<Facts>,
+        feed: &mut Feed,
+    ) -> Result<()> {
         if let Some(wire) = exporter.filter(|_| self.is_temporary()) {
-            return self.session(table, Some(wire), &mut false, feed).map_err(|error| match error.kind() {
+            return self.session(table, Some(wire), &mut false, &mut facts, feed).map_err(|error| match error.kind() {
                 ErrorKind::Unavailable => error.help("SET 'checkpoint_store' for a slot that outlives its connection"),
                 _ => error,
             });
         }
         let mut takes_over = true;
-        feed.reconnecting(|feed| self.session(table, None, &mut takes_over, feed))
+        feed.reconnecting(|feed| self.session(table, None, &mut takes_over, &mut facts, feed))
     }
 
     /// Reads over one connection. Only the first one `takes_over`, or a fenced generation would take the slot back from its successor.
-    fn session(&self, table: &SourceTable, wire: Option<Wire>, takes_over: &mut bool, feed: &mut Feed) -> Result<()> {
+    fn session(
+        &self,
+        table: &SourceTable,
+        wire: Option<Wire>,
+        takes_over: &mut bool,
+        facts: &mut Option<Facts>,
+        feed: &mut Feed,
+    ) -> Result<()> {
         let client = table.server.connect(&table.name.display())?;
         let mut relation = self.describe(&client, table)?;
         let mut guard = (!access::is_read_only()).then(WriterGuard::new);
         if let Some(guard) = &mut guard {
             guard.check(&client, &relation, table)?.map_or(Ok(()), Err)?;
         }
-        relation.check_published(&client, &table.layout)?;
+        let facts = facts.insert(match &*facts {
+            Some(facts) => facts.check(&client, &relation, &table.layout)?,
+            None => Facts::adopt(&client, &relation, &table.layout)?,
+        });
         let (slot, offset) = (Slot { client: &client, name: &self.slot }, feed.cursor().offset);
         slot.check(offset)?;
         if *takes_over {
             slot.await_free(Some(&self.reader), feed.clock.as_ref())?;
         }
         let mut wire = wire.map_or_else(|| relation.connect_replication(&self.reader), Ok)?;
+        if let Some(fork) = timeline::fork_before(&mut wire, facts.timeline, offset)? {
+            return Err(timeline::forked(fork));
+        }
+        facts.timeline = timeline::of_primary(&mut wire)?;
+        feed.set_facts(facts);
+        // earlier versions have created slots without it
+        if *takes_over && self.owned && self.slot == self.reader {
+            slot.enable_failover(&mut wire)?;
+        }
         wire.run(&format!(
             "START_REPLICATION SLOT {} LOGICAL {} (proto_version '1', publication_names '{}')",
             quoted(&self.slot),
@@ -123,6 +151,8 @@ impl Stream {
             relation: &relation,
             client: &client,
             wire,
+            decoder: Decoder::new(&client, &relation, &table.layout),
+            facts,
             guard,
             confirmed: 0,
             status_due: Duration::ZERO,
@@ -130,7 +160,13 @@ impl Stream {
             guard_due: feed.clock.monotonic() + GUARD_EVERY,
         };
         let result = session.read(feed);
-        if feed.is_closed() { session.send_status(feed) } else { result }
+        if feed.is_closed() {
+            return session.send_status(feed);
+        }
+        if result.is_err() && session.check_records(feed).is_err() {
+            feed.discard();
+        }
+        result
     }
 }
 
@@ -141,6 +177,8 @@ struct Session<'a> {
     relation: &'a Relation,
     client: &'a Client,
     wire: Wire,
+    decoder: Decoder<'a>,
+    facts: &'a mut Facts,
     /// None in a preview, which changes nothing.
     guard: Option<WriterGuard>,
     /// The last acknowledgement that this connection has passed on.
@@ -152,7 +190,6 @@ struct Session<'a> {
 
 impl Session<'_> {
     fn read(&mut self, feed: &mut Feed) -> Result<()> {
-        let mut decoder = Decoder::new(self.relation, &self.table.layout);
         let (backlog_end, mut idle) = (log_end(self.client)?, Duration::ZERO);
         while !feed.is_closed() {
             if self.stream.until.is_some_and(|until| feed.cursor().offset >= until) {
@@ -161,30 +198,47 @@ impl Session<'_> {
             match self.wire.next(feed.poll_timeout())? {
                 Some((b'd', body)) => {
                     idle = Duration::ZERO;
-                    self.on_data(Fields(&body), &mut decoder, feed)?;
+                    self.on_data(Fields(&body), feed)?;
                 }
                 Some((b'c' | b'C', _)) => return Err(Error::unavailable("the server is shutting down")),
                 Some(_) => {}
                 None if idle > IDLE_TIMEOUT => return Err(timeout_error(IDLE_TIMEOUT)),
                 None => idle += feed.poll_timeout(),
             }
-            feed.set_caught_up(!decoder.in_transaction && feed.cursor().offset >= backlog_end);
-            // an error while the queue is full comes again in the next line
-            feed.flush_if_due(|feed| drop(self.keep_alive(feed)))?;
+            feed.set_caught_up(!self.decoder.in_transaction && feed.cursor().offset >= backlog_end);
+            if feed.is_due() {
+                self.check_records(feed)?;
+                // an error while the queue is full comes again in the next line
+                feed.flush(|feed| drop(self.keep_alive(feed)))?;
+            }
             self.keep_alive(feed)?;
         }
         Ok(())
     }
 
-    fn on_data(&mut self, mut fields: Fields, decoder: &mut Decoder, feed: &mut Feed) -> Result<()> {
+    /// Fails if the table's definition has changed in a way that makes the records wrong which are about to be handed over.
+    fn check_records(&mut self, feed: &mut Feed) -> Result<()> {
+        let layout = &self.table.layout;
+        if self.decoder.is_altered {
+            *self.facts = self.facts.check(self.client, self.relation, layout)?;
+            self.decoder.is_altered = false;
+        } else if layout.retracts && self.facts.has_enums() {
+            // the stream does not show that a value was renamed
+            *self.facts = self.facts.check_columns(self.client, self.relation, layout)?;
+        }
+        feed.set_facts(self.facts);
+        Ok(())
+    }
+
+    fn on_data(&mut self, mut fields: Fields, feed: &mut Feed) -> Result<()> {
         match fields.u8()? {
             b'w' => {
                 let (_start, _end, _time) = (fields.u64()?, fields.u64()?, fields.u64()?);
-                decoder.on_message(fields, feed)
+                self.decoder.on_message(fields, feed)
             }
             b'k' => {
                 let (decoded, _time, wants_reply) = (fields.u64()?, fields.u64()?, fields.u8()? == 1);
-                if !decoder.in_transaction {
+                if !self.decoder.in_transaction {
                     feed.advance(decoded);
                 }
                 if wants_reply { self.send_status(feed) } else { Ok(()) }
@@ -195,6 +249,7 @@ impl Session<'_> {
 
     /// Ends a bounded split, and stays connected to confirm its last checkpoint.
     fn end(&mut self, feed: &mut Feed) -> Result<()> {
+        self.check_records(feed)?;
         feed.end(|feed| drop(self.keep_alive(feed)))?;
         while self.stream.owned && !feed.is_closed() {
             self.wire.next(feed.poll_timeout())?;
@@ -222,8 +277,7 @@ impl Session<'_> {
             if let Some(confirmed) = (Slot { client: self.client, name: &self.stream.slot }).confirmed()? {
                 feed.set_lag_bytes(log_end(self.client)?.saturating_sub(confirmed));
             }
-            self.relation.check_not_replaced(self.client)?;
-            self.relation.check_published(self.client, &self.table.layout)?;
+            *self.facts = self.facts.check(self.client, self.relation, &self.table.layout)?;
             self.monitor_due = now + MONITOR_EVERY;
         }
         Ok(())

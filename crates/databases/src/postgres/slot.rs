@@ -10,7 +10,7 @@ use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
 use std::time::Duration;
 use tokio_postgres::types::PgLsn;
-use tracing::info;
+use tracing::{info, warn};
 
 /// `wal_status` and `conflicting` came with PostgreSQL 13 and 16, so they are looked up by name.
 const STATE: &str = "\
@@ -93,11 +93,22 @@ impl Slot<'_> {
         }
         self.remove()?;
         let (offset, _) = create(wire, self.name, "LOGICAL pgoutput NOEXPORT_SNAPSHOT")?;
+        self.enable_failover(wire)?;
         info!(
             slot = self.name,
             "created; the server keeps its log for it until the table leaves the pipeline, or `highwater state rm FILE --all`"
         );
         Ok(offset)
+    }
+
+    /// Lets standbys keep a copy of the slot, which must be inactive. They can from PostgreSQL 17 on.
+    pub(super) fn enable_failover(&self, wire: &mut Wire) -> Result<()> {
+        let query = "SELECT FROM pg_replication_slots s \
+            WHERE slot_name::text = $1 AND to_jsonb(s) ->> 'failover' = 'false' AND NOT pg_is_in_recovery()";
+        if self.client.query(query, &[&self.name])?.is_empty() {
+            return Ok(());
+        }
+        wire.run(&format!("ALTER_REPLICATION_SLOT \"{}\" (FAILOVER true)", self.name))
     }
 
     /// Drops the slot. False if there was none.
@@ -131,6 +142,18 @@ impl Slot<'_> {
 pub(super) fn create(wire: &mut Wire, name: &str, kind: &str) -> Result<(u64, String)> {
     let [_, offset, snapshot] = wire.query(&format!("CREATE_REPLICATION_SLOT \"{name}\" {kind}"))?;
     Ok((offset.parse::<PgLsn>().map_err(|_| malformed())?.into(), snapshot))
+}
+
+/// Names the transactions that have been writing for some time, because creating a slot waits for them.
+pub(super) fn warn_of_open_transactions(client: &Client) -> Result<()> {
+    // without the privilege to see its start, a transaction of another role counts once many have begun after it
+    let query = "SELECT pid, coalesce(usename::text, ''), coalesce(application_name, '') FROM pg_stat_activity \
+        WHERE backend_xid IS NOT NULL AND coalesce(xact_start < now() - interval '2 s', age(backend_xid) > 1000)";
+    for row in client.query(query, &[])? {
+        let (pid, role, application): (i32, &str, &str) = (row.get(0), row.get(1), row.get(2));
+        warn!(pid, role, application, "the start waits for the open transaction of this process on the server");
+    }
+    Ok(())
 }
 
 /// The end of the server's log.

@@ -9,6 +9,7 @@
 //! checkpoints the temporary slot is the only one.
 
 use super::catalog::{Relation, SourceTable};
+use super::facts::Facts;
 use super::publication::{self, TemporaryPublication};
 use super::release::{Details, SlotReleaser, drop_unused_shared, reservation};
 use super::replication::Stream;
@@ -16,6 +17,7 @@ use super::server::{Client, Server};
 use super::slot::{self, Slot, log_end};
 use super::snapshot::{self, Scan};
 use super::target::TableName;
+use super::timeline;
 use super::wire::Wire;
 use super::writers::{WriterGuard, check_publishable};
 use super::{BOUNDED_MODE, PUBLICATION_NAME, SLOT_NAME, STARTUP_MODE, TABLE_NAME};
@@ -56,6 +58,8 @@ struct Handover {
     /// The connection that keeps the snapshot alive.
     exporter: Option<Wire>,
     publication: Option<TemporaryPublication>,
+    /// The facts from before the snapshot.
+    facts: Option<Facts>,
 }
 
 impl PostgresSource {
@@ -194,8 +198,9 @@ impl PostgresSource {
             let server = self.table.server.clone();
             self.handover().publication = Some(TemporaryPublication { server, name: relation.publication.clone() });
         }
-        relation.check_published(client, &self.table.layout)?;
+        self.handover().facts = Some(Facts::adopt(client, relation, &self.table.layout)?);
         let (from, snapshot) = if let Some(mut wire) = wire {
+            slot::warn_of_open_transactions(client)?;
             if owned {
                 slot.ensure(&mut wire)?;
             }
@@ -227,6 +232,9 @@ impl PostgresSource {
                 return self.publish_again(client, stream, split, context);
             }
         }
+        if accept_gap && let Some(facts) = cdc::facts(split) {
+            self.accept_changed_facts(client, &stream, &facts, split, context)?;
+        }
         let slot = Slot { client, name: &stream.slot };
         match slot.check(Cursor::of(split)?.offset) {
             Err(error) if accept_gap && stream.owned && error.kind() == ErrorKind::Invalid => {
@@ -237,6 +245,38 @@ impl PostgresSource {
             }
             checked => checked,
         }
+    }
+
+    /// Removes the `facts` of `split` if they no longer hold, so that it adopts the present ones.
+    fn accept_changed_facts(
+        &self,
+        client: &Client,
+        stream: &Stream,
+        facts: &Facts,
+        split: &mut SplitStart,
+        context: &Context,
+    ) -> Result<()> {
+        let mut relation = stream.describe(client, &self.table)?;
+        let mut cursor = Cursor::of(split)?;
+        let mut wire = relation.connect_replication(&stream.reader)?;
+        let error = if let Some(fork) = timeline::fork_before(&mut wire, facts.timeline, cursor.offset)? {
+            cursor = Cursor::at(fork);
+            timeline::forked(fork)
+        } else {
+            match facts.check(client, &relation, &self.table.layout) {
+                Err(error) if error.kind() == ErrorKind::Invalid => error,
+                checked => return checked.map(drop),
+            }
+        };
+        if stream.owned && self.startup != Startup::Committed && facts.is_publication_replaced(client, &relation)? {
+            // the server cannot decode changes from a time without the publication
+            let slot = Slot { client, name: &stream.slot };
+            slot.await_free(Some(&stream.reader), context.clock.as_ref())?;
+            slot.remove()?;
+        }
+        warn!(%error, "goes on after a gap");
+        split.set_cursor(&cursor.to_string());
+        Ok(())
     }
 
     /// Lets `split` go on from now, with a new publication in place of a dropped one.
@@ -266,11 +306,14 @@ impl PostgresSource {
             return FeedSplit::open(split, &place, layout, context, move |feed| scan.read(&table.layout, feed));
         }
         let stream = (split.name != END).then(|| Stream::of(split)).transpose()?;
-        let Handover { exporter, publication } = std::mem::take(&mut *self.handover());
-        FeedSplit::open(split, &place, layout, context, move |feed| {
+        let Handover { exporter, publication, facts } = std::mem::take(&mut *self.handover());
+        let mut split = split.clone();
+        facts.iter().try_for_each(|facts| cdc::set_facts(&mut split, facts))?;
+        let facts = cdc::facts(&split);
+        FeedSplit::open(&split, &place, layout, context, move |feed| {
             let _dropped_at_the_end = publication;
             match stream {
-                Some(stream) => stream.read(&table, exporter, feed),
+                Some(stream) => stream.read(&table, exporter, facts, feed),
                 None => feed.end(|_| ()),
             }
         })
@@ -293,6 +336,10 @@ impl Source for PostgresSource {
 
     fn gives(&self) -> Gives {
         self.table.layout.gives()
+    }
+
+    fn skips_earlier_rows(&self) -> bool {
+        matches!(self.startup, Startup::Latest | Startup::Committed)
     }
 
     fn phase(&self, split: &str) -> Phase {

@@ -106,7 +106,8 @@ impl Wire {
         wire.send(|out| frontend::startup_message(parameters, out))?;
         wire.authenticate(config, end_point)?;
         wire.results::<0>()?;
-        wire.run(SETTINGS)?;
+        // before PostgreSQL 14.2 a connection for replication takes one statement at a time
+        SETTINGS.split("; ").try_for_each(|statement| wire.run(statement))?;
         let [read_only] = wire.query("SHOW transaction_read_only")?;
         match (config.get_target_session_attrs(), read_only.as_str()) {
             (TargetSessionAttrs::ReadWrite, "on") | (TargetSessionAttrs::ReadOnly, "off") => {

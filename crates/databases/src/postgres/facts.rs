@@ -1,0 +1,182 @@
+//! What the rows that were read assume of the server's catalog. The log has no DDL, so the catalog is compared with these facts.
+//!
+//! They are kept with the cursor, so a change is also found if it is made while the pipeline is stopped, or is undone again.
+
+use super::catalog::{Published, Relation, TREE};
+use super::server::Client;
+use crate::cdc::{Layout, START_OVER, check_digits, unlogged};
+use highwater_core::error::{Error, Result};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio_postgres::types::Type;
+use tracing::warn;
+
+/// The columns `$2` of table `$1`, with the values of their enums, also of those in domains and arrays.
+const COLUMNS: &str = "\
+WITH RECURSIVE used(attnum, type) AS (SELECT attnum, atttypid FROM pg_attribute WHERE attrelid = $1 AND attname::text = ANY ($2) \
+  UNION SELECT u.attnum, greatest(t.typbasetype, t.typelem) FROM used u JOIN pg_type t ON t.oid = u.type) \
+SELECT a.attname::text, a.attnum, a.atttypid, a.atttypmod, e.oid, e.enumlabel::text \
+FROM used u JOIN pg_attribute a ON a.attrelid = $1 AND a.attnum = u.attnum LEFT JOIN pg_enum e ON e.enumtypid = u.type ORDER BY e.oid";
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Facts {
+    publication: Published,
+    /// The columns that are read, by name.
+    columns: BTreeMap<String, Column>,
+    partitions: Digest,
+    /// The [flaws](Relation::flaws) that the table had when these facts were adopted.
+    tolerated: BTreeSet<String>,
+    /// The timeline of the cursor; none if it is not known, as on a standby.
+    pub timeline: Option<u32>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Column {
+    /// `attnum`, which a new column of the same name does not get.
+    number: i16,
+    type_oid: u32,
+    digits: Option<i32>,
+    labels: Option<Digest>,
+}
+
+/// Rows of the catalog in the order of their oids, each with a text.
+type Entries = Vec<(u32, String)>;
+
+/// The highest oid and a hash of some [`Entries`]. Those that are created later have higher oids.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct Digest(u32, String);
+
+impl Digest {
+    fn of(entries: &[(u32, String)]) -> Self {
+        let mut hasher = blake3::Hasher::new();
+        for (oid, text) in entries {
+            hasher.update(format!("{oid} {text}\0").as_bytes());
+        }
+        Digest(entries.last().map_or(0, |(oid, _)| *oid), hasher.finalize().to_hex()[..12].to_owned())
+    }
+
+    /// True if `entries` are the same, but for later ones.
+    fn is_kept_in(&self, entries: &Entries) -> bool {
+        *self == Digest::of(&entries[..entries.partition_point(|(oid, _)| *oid <= self.0)])
+    }
+}
+
+impl Facts {
+    /// The facts as they are now. Flaws only get a warning: a first start has refused them before, and an older pipeline must go on.
+    pub(super) fn adopt(client: &Client, relation: &Relation, layout: &Layout) -> Result<Self> {
+        let mut tolerated = BTreeSet::new();
+        for (name, error) in relation.flaws(client, layout)? {
+            warn!(table = relation.name, "{error}: {}", error.advice().unwrap_or_default());
+            tolerated.insert(name.to_owned());
+        }
+        Ok(Facts {
+            columns: columns(client, relation)?.into_iter().map(|(name, (column, _))| (name, column)).collect(),
+            partitions: Digest::of(&partitions(client, relation)?),
+            publication: relation.check_published(client, layout)?,
+            tolerated,
+            timeline: None,
+        })
+    }
+
+    /// The facts as they are now, unless changes were lost or rows have changed since these.
+    pub(super) fn check(&self, client: &Client, relation: &Relation, layout: &Layout) -> Result<Self> {
+        relation.check_not_replaced(client)?;
+        let columns = self.check_columns(client, relation, layout);
+        let partitions = partitions(client, relation)?;
+        // after the other queries: it explains them if the table was dropped
+        let publication = relation.check_published(client, layout)?;
+        let columns = columns?;
+        if !publication.continues(&self.publication) {
+            let name = &relation.publication;
+            return Err(Error::invalid(format!(
+                "publication \"{name}\" was altered or has lacked the table, so it may have left changes out"
+            ))
+            .help(format!("{START_OVER}, or go on without them by --accept-gap")));
+        }
+        if !layout.ignores_truncate && !self.partitions.is_kept_in(&partitions) {
+            return Err(Error::invalid(
+                "a partition was dropped or detached, or an older table attached, and the log does not say which rows it has",
+            )
+            .help(format!("{START_OVER}, or keep the rows as they were read with 'scan.truncate' = 'ignore'")));
+        }
+        if let Some((_, error)) =
+            relation.flaws(client, layout)?.into_iter().find(|(name, _)| !self.tolerated.contains(*name))
+        {
+            return Err(error);
+        }
+        Ok(Facts { publication, partitions: Digest::of(&partitions), ..columns })
+    }
+
+    /// As [`Facts::check`], for the columns alone.
+    pub(super) fn check_columns(&self, client: &Client, relation: &Relation, layout: &Layout) -> Result<Self> {
+        let mut found = columns(client, relation)?;
+        let mut columns = BTreeMap::new();
+        for (index, (name, _)) in relation.columns.iter().enumerate() {
+            let (now, labels) = found.remove(name).ok_or_else(|| layout.missing(index))?;
+            match self.columns.get(name) {
+                Some(before) if before.number != now.number => {
+                    return Err(unlogged(&format!("another column has taken the name \"{name}\"")));
+                }
+                Some(before) if layout.retracts => {
+                    check_digits(name, before.digits, now.digits)?;
+                    let is_renamed = before.labels.as_ref().is_some_and(|before| !before.is_kept_in(&labels));
+                    if is_renamed && before.type_oid == now.type_oid {
+                        return Err(unlogged(&format!("a value of the enum of column \"{name}\" was renamed")));
+                    }
+                }
+                _ => {}
+            }
+            columns.insert(name.clone(), now);
+        }
+        Ok(Facts { columns, ..self.clone() })
+    }
+
+    pub(super) fn has_enums(&self) -> bool {
+        self.columns.values().any(|column| column.labels.is_some())
+    }
+
+    /// True if the publication was dropped and created again.
+    pub(super) fn is_publication_replaced(&self, client: &Client, relation: &Relation) -> Result<bool> {
+        let query = "SELECT FROM pg_publication WHERE pubname::text = $1 AND oid <> $2";
+        Ok(!client.query(query, &[&relation.publication, &self.publication.oid])?.is_empty())
+    }
+}
+
+/// The columns that are read, with the values of their enums.
+fn columns(client: &Client, relation: &Relation) -> Result<BTreeMap<String, (Column, Entries)>> {
+    let mut columns = BTreeMap::new();
+    for row in client.query(COLUMNS, &[&relation.oid, &relation.column_names()])? {
+        let column =
+            Column { number: row.get(1), type_oid: row.get(2), digits: digits(row.get(2), row.get(3)), labels: None };
+        let (_, labels) = columns.entry(row.get(0)).or_insert((column, Entries::new()));
+        labels.extend(row.get::<_, Option<u32>>(4).map(|oid| (oid, row.get(5))));
+    }
+    for (column, labels) in columns.values_mut() {
+        column.labels = (!labels.is_empty()).then(|| Digest::of(labels));
+    }
+    Ok(columns)
+}
+
+/// The digits of fractions that a type of numbers or times keeps.
+fn digits(type_oid: u32, modifier: i32) -> Option<i32> {
+    Some(match Type::from_oid(type_oid)? {
+        Type::DATE => -1,
+        Type::INT2 | Type::INT4 | Type::INT8 => 0,
+        Type::FLOAT4 => 6,
+        Type::FLOAT8 => 15,
+        Type::NUMERIC if modifier < 0 => i32::MAX,
+        // the scale is a signed number of 11 bits
+        Type::NUMERIC => (modifier - 4) << 21 >> 21,
+        Type::TIME | Type::TIMETZ | Type::TIMESTAMP | Type::TIMESTAMPTZ if modifier < 0 => 6,
+        Type::TIME | Type::TIMETZ | Type::TIMESTAMP | Type::TIMESTAMPTZ => modifier,
+        _ => return None,
+    })
+}
+
+fn partitions(client: &Client, relation: &Relation) -> Result<Entries> {
+    if relation.kind != "p" {
+        return Ok(Entries::new());
+    }
+    let rows = client.query(&format!("SELECT c.oid FROM {TREE} AND c.relkind <> 'p' ORDER BY 1"), &[&relation.oid])?;
+    Ok(rows.iter().map(|row| (row.get(0), String::new())).collect())
+}
