@@ -1,12 +1,13 @@
 //! MySQL's change stream against a real server, started by `tools/mysql.sh`. Tests take turns, because some kill it or purge its log.
 
-use super::sources::{Changes, Program, folder_with, refused, source};
+use super::sources::{Changes, Program, folder_with, refused, source, wait_for};
 use super::webhooks::json_lines;
 use highwater::connector::Source;
 use highwater::error::Result;
-use mysql::Conn;
 use mysql::prelude::Queryable;
+use mysql::{Conn, LocalInfileHandler};
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -47,6 +48,7 @@ impl Server {
 
     fn sql(&self, statements: &str) {
         let mut conn = self.connect();
+        conn.set_local_infile_handler(Some(LocalInfileHandler::new(|_, file| file.write_all(b"9\n"))));
         conn.query_drop("SET sql_mode = '', time_zone = '+02:00', cte_max_recursion_depth = 1000000").unwrap();
         statements.split("; ").for_each(|statement| conn.query_drop(statement).expect(statement));
     }
@@ -151,20 +153,32 @@ fn transactions_are_read_once_through_checkpoints_new_files_and_a_crash_of_the_s
 #[ignore = "slow, needs MySQL"]
 fn changes_without_rows_are_followed_or_refused() {
     let server = Server::turn();
-    server.sql("CREATE DATABASE other; CREATE TABLE other.t (id int)");
+    server.sql("CREATE DATABASE other; CREATE TABLE other.t (id int); SET GLOBAL local_infile = ON");
     for (statements, expected) in [
         ("/* all */ truncate `shop`.`t`", "was truncated"),
         ("DROP TABLE t", "was dropped"),
-        ("ALTER TABLE t DROP v; DELETE FROM t", "no column \"v\""),
+        ("ALTER TABLE t DROP v, ADD v text", "column \"v\" was dropped or renamed"),
+        ("ALTER TABLE shop.t CHANGE COLUMN `v` w text", "column \"v\" was dropped or renamed"),
+        ("ALTER TABLE t DROP PRIMARY KEY, ADD PRIMARY KEY (id, v(9))", "only a part of the table's key (id, V)"),
+        ("SET binlog_format = STATEMENT; WITH w AS (SELECT 1) UPDATE other.t o, t SET v = ''", "binlog_format"),
+        ("SET binlog_format = STATEMENT; LOAD DATA LOCAL INFILE 'ids' INTO TABLE t (id)", "binlog_format"),
+        (
+            "CREATE TRIGGER copies AFTER INSERT ON sums FOR EACH ROW DELETE FROM t; SET binlog_format = STATEMENT; INSERT sums VALUES (1)",
+            "a trigger of shop.sums",
+        ),
         ("SET binlog_format = STATEMENT; DELETE FROM t", "binlog_format"),
         ("SET binlog_row_image = MINIMAL; DELETE FROM t", "binlog_row_image"),
         ("XA START 'x'; DELETE FROM t; XA END 'x'; XA PREPARE 'x'; XA ROLLBACK 'x'", "XA transaction"),
     ] {
-        server.sql("DROP TABLE IF EXISTS t; CREATE TABLE t (id int PRIMARY KEY, v text)");
+        server.sql(
+            "DROP TABLE IF EXISTS t, sums; CREATE TABLE t (id int PRIMARY KEY, v text); CREATE TABLE sums (n int)",
+        );
         let mut changes = Changes::begin(server.table("t", KEYED, "")).unwrap();
         server.sql(
             "INSERT INTO t VALUES (1, 'a'); INSERT INTO other.t VALUES (9); TRUNCATE other.t; \
-             ALTER TABLE t ADD new int FIRST; UPDATE t SET id = 2",
+             CREATE TABLE T (id int); DROP TABLE T; SET binlog_format = STATEMENT; REPLACE INTO sums SELECT count(*) FROM t; \
+             DELETE FROM sums WHERE n IN (SELECT id FROM t); SET binlog_format = ROW; \
+             ALTER TABLE t ADD new int FIRST, CHANGE v V text; UPDATE t SET id = 2",
         );
         assert_eq!(changes.next(2).unwrap(), ["NULL | {id: 1, v: a}", "{id: 1, v: NULL} | {id: 2, v: a}"]);
         server.sql(statements);
@@ -174,6 +188,53 @@ fn changes_without_rows_are_followed_or_refused() {
     let begun = Changes::begin(server.table("t", KEYED, ""));
     server.sql("SET GLOBAL binlog_row_metadata = FULL");
     refused(begun, "SET PERSIST binlog_row_metadata = 'FULL'");
+}
+
+#[test]
+#[ignore = "slow, needs MySQL"]
+fn a_definition_that_changes_while_the_pipeline_is_stopped_is_followed_or_refused() {
+    let server = Server::turn();
+    server.sql("CREATE TABLE moved (id int PRIMARY KEY, v decimal(5, 2)); CREATE TABLE wide (id int, v int, PRIMARY KEY (id, v))");
+    refused(Changes::begin(server.table("wide", KEYED, "")), "declare PRIMARY KEY (id, v)");
+    let mut changes = Changes::begin(server.table("moved", KEYED, "")).unwrap();
+    server.sql("INSERT INTO moved VALUES (1, 1)");
+    changes.next(1).unwrap();
+    let start = changes.checkpoint();
+    server.sql("INSERT INTO moved VALUES (2, 2); ALTER TABLE moved ADD n int, ADD b boolean NOT NULL DEFAULT true");
+    let source = || server.table("moved", &format!("n INT, b BOOLEAN, {KEYED}"), "");
+    let added = ["NULL | {n: NULL, b: true, id: 2, v: 2.00}"];
+    assert_eq!(Changes::resume(source(), &start, false).unwrap().next(1).unwrap(), added);
+    server.sql("ALTER TABLE moved MODIFY v decimal(5, 1); INSERT INTO moved (id) VALUES (3)");
+    refused(Changes::resume(source(), &start, false).unwrap().next(2), "column \"v\" has got a type with fewer digits");
+    server.sql("ALTER TABLE moved DROP v, ADD v int; INSERT INTO moved (id) VALUES (4)");
+    assert_eq!(Changes::resume(source(), &start, true).unwrap().next(3).unwrap().len(), 3);
+}
+
+#[test]
+#[ignore = "slow, needs MySQL"]
+fn a_table_with_a_key_is_read_without_a_lock_and_without_losing_a_commit() {
+    let server = Server::turn();
+    let server = &*server;
+    server.sql("CREATE TABLE busy (id int PRIMARY KEY, v text)");
+    let mut writer = server.connect();
+    writer.query_drop("BEGIN; INSERT INTO busy VALUES (2, 'open')").unwrap();
+    let log_end = || server.connect().query_first::<mysql::Row, _>("SHOW BINARY LOG STATUS").unwrap().unwrap();
+    let before = log_end();
+    // the server then waits between logging a transaction and committing it
+    server.sql("SET GLOBAL binlog_group_commit_sync_delay = 1000000");
+    let changes = std::thread::scope(|scope| {
+        scope.spawn(|| server.sql("INSERT INTO busy VALUES (1, 'logged')"));
+        wait_for(|| (log_end() != before).then_some(()));
+        Changes::begin(server.table("busy", KEYED, ""))
+    });
+    server.sql("SET GLOBAL binlog_group_commit_sync_delay = 0");
+    let mut changes = changes.unwrap();
+    assert_eq!(changes.snapshot, ["NULL | {id: 1, v: logged}"]);
+    writer.query_drop("COMMIT").unwrap();
+    assert_eq!(changes.next(1).unwrap(), ["NULL | {id: 2, v: open}"]);
+
+    // the cursor leaves the last transaction, which a server with GTIDs would not send
+    wait_for(|| changes.split.poll(1).ok().and(changes.split.cursor()).filter(|cursor| cursor.contains("+0")));
 }
 
 #[test]

@@ -7,6 +7,10 @@ mod binlog;
 #[cfg(feature = "mysql")]
 mod catalog;
 #[cfg(feature = "mysql")]
+mod commits;
+#[cfg(feature = "mysql")]
+mod facts;
+#[cfg(feature = "mysql")]
 mod server;
 #[cfg(feature = "mysql")]
 pub mod source;

@@ -6,17 +6,19 @@
 //! The cursor is the place of a transaction's Gtid event, which servers without GTIDs write, too.
 
 use super::catalog::{FILE_START, LogFiles, Relation, SourceTable, file_number, offset};
+use super::facts::Facts;
 use super::server::{error_of, query};
-use super::statement::{Effect, effect};
+use super::statement::{Effect, Statement, Target};
 use super::values::{self, LoggedColumn, undecodable};
-use crate::cdc::{Feed, Layout, START_OVER, TableNames};
-use highwater_core::error::{Error, Result};
+use crate::cdc::{Feed, START_OVER, unlogged};
+use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Micros;
 use highwater_format::declared::same_name;
-use mysql::BinlogRequest;
 use mysql::binlog::EventType;
-use mysql::binlog::events::{Event, EventData, QueryEvent, RotateEvent, RowsEventData, TableMapEvent};
+use mysql::binlog::events::{Event, EventData, RotateEvent, RowsEventData, TableMapEvent};
+use mysql::consts::ColumnType;
 use mysql::prelude::Queryable;
+use mysql::{BinlogRequest, Conn, Value};
 use std::collections::HashMap;
 use std::time::Duration;
 use tracing::warn;
@@ -30,18 +32,29 @@ const MONITOR_EVERY: Duration = Duration::from_secs(5);
 /// Types of events: Gtid, anonymous, and with a tag, which not every version of the library knows.
 const GTIDS: [u8; 3] = [33, 34, 42];
 
-/// Reads the log of `server` over one connection, until the split is dropped.
-pub(super) fn session(table: &SourceTable, server: &str, feed: &mut Feed) -> Result<()> {
-    let (mut monitor, mut conn) = (table.server.connect()?, table.server.connect()?);
+/// Reads the log of `server` over one connection, until the split is dropped. `facts` are those of the cursor.
+pub(super) fn session(table: &SourceTable, server: &str, facts: &mut Option<Facts>, feed: &mut Feed) -> Result<()> {
+    let (monitor, mut conn) = (table.server.connect()?, table.server.connect()?);
     let (log, start) = (LogFiles::list(&mut conn)?, feed.cursor().offset);
     let ((file, position), backlog_end) = (log.find(server, start)?, log.end()?);
     let collations =
         query::<(u16, String)>(&mut conn, "SELECT id, character_set_name FROM information_schema.collations", ())?;
+    let relation = Relation::describe(&mut conn, table)?;
+    relation.check_not_filtered(&mut conn)?;
+    let facts = match facts {
+        Some(facts) => facts,
+        none => none.insert(Facts::adopt(&mut conn, &relation, &table.layout, 0)?),
+    };
+    feed.set_facts(facts);
     let mut decoder = Decoder {
-        relation: Relation::describe(&mut conn, table)?,
-        layout: &table.layout,
+        monitor,
+        table,
+        relation,
+        facts,
+        is_case_sensitive: query::<u8>(&mut conn, "SELECT @@lower_case_table_names", ())? == [0],
         charsets: collations.into_iter().collect(),
         mapped: None,
+        triggering: None,
         in_xa: false,
     };
     conn.query_drop(HEARTBEATS).map_err(error_of)?;
@@ -54,14 +67,17 @@ pub(super) fn session(table: &SourceTable, server: &str, feed: &mut Feed) -> Res
         let event =
             events.next().ok_or_else(|| Error::unavailable("the server is shutting down"))?.map_err(error_of)?;
         let is_heartbeat = event.header().event_type() == Ok(EventType::HEARTBEAT_EVENT);
-        if !is_heartbeat {
+        if is_heartbeat {
+            // All is sent, so the last transaction is complete. A server that gets GTIDs meanwhile would refuse to send it again.
+            place.position.into_iter().for_each(|end| feed.advance(offset(place.file, end)));
+        } else {
             place.on_event(&event, feed)?;
             decoder.on_event(&event, feed)?;
         }
         feed.set_caught_up(is_heartbeat || feed.cursor().offset >= backlog_end);
         feed.flush_if_due(|_| ())?;
         if feed.clock.monotonic() >= monitor_due {
-            feed.set_lag_bytes(LogFiles::list(&mut monitor)?.bytes_after(feed.acknowledged().max(start)));
+            feed.set_lag_bytes(LogFiles::list(&mut decoder.monitor)?.bytes_after(feed.acknowledged().max(start)));
             monitor_due = feed.clock.monotonic() + MONITOR_EVERY;
         }
     }
@@ -101,13 +117,26 @@ impl Place {
     }
 }
 
+/// Where changes have the value of a column that is read.
+enum Column {
+    Logged(LoggedColumn),
+    /// Nowhere: it was added later, and older rows have this value.
+    Added(Value),
+}
+
 /// Turns events into records.
 struct Decoder<'a> {
+    /// An ordinary connection.
+    monitor: Conn,
+    table: &'a SourceTable,
     relation: Relation,
-    layout: &'a Layout,
+    facts: &'a mut Facts,
+    is_case_sensitive: bool,
     charsets: HashMap<u16, String>,
-    /// The table's last description, and the columns in it that are read.
-    mapped: Option<(TableMapEvent<'static>, Vec<LoggedColumn>)>,
+    /// The table's last description, and the columns that are read.
+    mapped: Option<(TableMapEvent<'static>, Vec<Column>)>,
+    /// Database and name of the tables whose triggers write this one; None if they have to be looked up.
+    triggering: Option<Vec<(String, String)>>,
     /// True in an XA transaction, whose rows are logged before it is known whether it commits.
     in_xa: bool,
 }
@@ -119,12 +148,16 @@ impl Decoder<'_> {
             return Ok(());
         }
         match event.read_data().map_err(undecodable)? {
-            Some(EventData::TableMapEvent(map)) => self.on_map(map.into_owned()),
+            Some(EventData::TableMapEvent(map)) => self.on_map(map.into_owned(), event.fde().split_version()),
             Some(EventData::RowsEvent(rows)) => {
                 self.on_rows(&rows, Micros::from(event.header().timestamp()) * 1_000_000, feed)
             }
             Some(EventData::QueryEvent(statement)) if statement.query_raw() != b"BEGIN" => {
-                self.on_statement(&statement)
+                self.in_xa |= statement.query_raw().starts_with(b"XA START");
+                self.on_statement(&Statement::parse(&statement.query(), &statement.schema()), feed)
+            }
+            Some(EventData::ExecuteLoadQueryEvent(load)) => {
+                self.on_statement(&Statement::parse(&load.query(), &load.schema()), feed)
             }
             Some(EventData::TransactionPayloadEvent(payload)) => {
                 // compressed events have no checksums
@@ -147,27 +180,34 @@ impl Decoder<'_> {
     }
 
     /// Finds the columns by their names, so that other columns may be added or dropped.
-    fn on_map(&mut self, map: TableMapEvent<'static>) -> Result<()> {
+    fn on_map(&mut self, map: TableMapEvent<'static>, version: (u8, u8, u8)) -> Result<()> {
         if map.database_name() != self.relation.names.database || map.table_name() != self.relation.names.table {
             // a server that restarts gives ids again
             self.mapped.take_if(|(known, _)| known.table_id() == map.table_id());
         } else if self.mapped.as_ref().is_none_or(|(known, _)| *known != map) {
-            let mut all = LoggedColumn::all(&map).map_err(undecodable)?;
+            let mut all = LoggedColumn::all(&map, version).map_err(undecodable)?;
             if all.is_empty() {
                 return Err(logged_without("binlog_row_metadata = 'FULL'"));
             }
-            let columns = self.relation.columns.iter().enumerate().map(|(column, (name, ..))| {
-                let place = all.iter().position(|logged| same_name(&logged.name, name));
-                place.map(|place| all.swap_remove(place)).ok_or_else(|| self.layout.missing(column))
-            });
-            self.mapped = Some((map, columns.collect::<Result<_>>()?));
+            let names: Vec<String> = all.iter().map(|logged| logged.name.clone()).collect();
+            let mut columns = Vec::new();
+            for (column, (name, ..)) in self.relation.columns.iter().enumerate() {
+                columns.push(match all.iter().position(|logged| same_name(&logged.name, name)) {
+                    Some(place) => Column::Logged(all.swap_remove(place)),
+                    None => {
+                        let value = self.relation.value_before_added(&mut self.monitor, &names, name)?;
+                        Column::Added(value.ok_or_else(|| self.table.layout.missing(column))?)
+                    }
+                });
+            }
+            self.mapped = Some((map, columns));
         }
         Ok(())
     }
 
     fn on_rows(&self, rows: &RowsEventData, time: Micros, feed: &mut Feed) -> Result<()> {
         let Some((map, columns)) = &self.mapped else { return Ok(()) };
-        if map.table_id() != rows.table_id() || (!self.layout.retracts && rows.columns_before_image().is_some()) {
+        if map.table_id() != rows.table_id() || (!self.table.layout.retracts && rows.columns_before_image().is_some()) {
             return Ok(());
         }
         if self.in_xa {
@@ -180,13 +220,19 @@ impl Decoder<'_> {
                 return Err(logged_without("binlog_row_image = 'FULL'"));
             }
             feed.push(|out| {
-                self.layout.write(
+                self.table.layout.write(
                     out,
                     (&self.relation.names, time),
                     (before.as_ref(), after.as_ref()),
                     |out, row, column| {
-                        let (remote, local) = (&columns[column], self.layout.schema.field(column).data_type());
-                        remote.value(row, &self.charsets).map(|value| values::write(out, &value, remote.kind, local))
+                        let local = self.table.layout.schema.field(column).data_type();
+                        match &columns[column] {
+                            Column::Logged(remote) => {
+                                values::write(out, &remote.value(row, &self.charsets)?, remote.kind, local)
+                            }
+                            Column::Added(value) => values::write(out, value, ColumnType::MYSQL_TYPE_STRING, local),
+                        }
+                        Ok(())
                     },
                 )
             })?;
@@ -194,23 +240,64 @@ impl Decoder<'_> {
         Ok(())
     }
 
-    fn on_statement(&mut self, statement: &QueryEvent) -> Result<()> {
-        self.in_xa |= statement.query_raw().starts_with(b"XA START");
-        let TableNames { database, table: name, .. } = &self.relation.names;
-        match effect(&statement.query(), &statement.schema(), database, name) {
-            Some(Effect::Truncates) => self.layout.on_truncate(),
+    fn on_statement(&mut self, statement: &Statement, feed: &mut Feed) -> Result<()> {
+        match statement.effect(self.target()) {
+            Some(Effect::Truncates) => self.table.layout.on_truncate(),
             Some(Effect::Drops) => Err(Error::invalid("the table was dropped").help(START_OVER)),
             Some(Effect::Writes) => Err(logged_without("binlog_format = 'ROW'")),
             // tools for online schema changes swap in a copy with the same rows
             Some(Effect::Renames) => {
-                warn!(
-                    table = name,
-                    "the table was renamed: from now on changes are read from whichever table has this name"
-                );
+                let table = &self.relation.names.table;
+                warn!(table, "the table was renamed: from now on changes are read from whichever table has this name");
+                self.check_definition(feed)
+            }
+            Some(Effect::Alters(removed)) => {
+                let is_read = |column: &&String| self.relation.columns.iter().any(|(name, ..)| same_name(name, column));
+                match removed.iter().find(is_read).filter(|_| feed.cursor().offset >= self.facts.accepted_until) {
+                    Some(column) => Err(unlogged(&format!("column \"{column}\" was dropped or renamed"))),
+                    None => self.check_definition(feed),
+                }
+            }
+            None if statement.is_write() => self.check_triggers(statement),
+            None => {
+                self.triggering.take_if(|_| statement.is_about_triggers());
                 Ok(())
             }
-            None => Ok(()),
         }
+    }
+
+    fn target(&self) -> Target<'_> {
+        let names = &self.relation.names;
+        Target { database: &names.database, table: &names.table, is_case_sensitive: self.is_case_sensitive }
+    }
+
+    /// Compares the table as it is now with the facts.
+    fn check_definition(&mut self, feed: &mut Feed) -> Result<()> {
+        match Relation::describe(&mut self.monitor, self.table) {
+            // in the middle of a migration; the log will tell of a table or a column that stays away
+            Err(error) if error.kind() == ErrorKind::Invalid => {}
+            relation => self.facts.check(&mut self.monitor, &relation?, &self.table.layout)?,
+        }
+        feed.set_facts(self.facts);
+        Ok(())
+    }
+
+    /// Fails if `statement` writes a table whose triggers write this one. The log has nothing of what they do.
+    fn check_triggers(&mut self, statement: &Statement) -> Result<()> {
+        if self.triggering.is_none() {
+            let all =
+                "SELECT event_object_schema, event_object_table, action_statement FROM information_schema.triggers";
+            let all = query::<(String, String, String)>(&mut self.monitor, all, ())?.into_iter();
+            let writing =
+                all.filter(|(database, _, body)| Statement::parse(body, database).writes_anywhere(self.target()));
+            self.triggering = Some(writing.map(|(database, table, _)| (database, table)).collect());
+        }
+        for (database, table) in self.triggering.iter().flatten() {
+            if statement.effect(Target { database, table, ..self.target() }).is_some() {
+                return Err(logged_without("binlog_format = 'ROW'").within(format!("a trigger of {database}.{table}")));
+            }
+        }
+        Ok(())
     }
 }
 

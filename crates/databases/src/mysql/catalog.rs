@@ -1,10 +1,10 @@
 //! A table and the binary log as the server describes them, and the checks that changes can be followed.
 
 use super::server::{Server, query};
-use crate::cdc::{Layout, START_OVER, TableNames};
-use highwater_core::error::{Error, Result};
+use crate::cdc::{Layout, START_OVER, TableNames, UniqueKey, check_key};
+use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_format::declared::{DeclaredField, same_name};
-use mysql::{Conn, Row};
+use mysql::{Conn, Row, Value};
 use std::collections::BTreeMap;
 use tracing::warn;
 
@@ -70,8 +70,10 @@ impl Relation {
     }
 
     /// Fails if the log would lack something that is read.
-    pub(super) fn check_logged(&self, conn: &mut Conn) -> Result<()> {
+    pub(super) fn check_logged(&self, conn: &mut Conn, layout: &Layout) -> Result<()> {
         check_settings(conn)?;
+        self.check_not_filtered(conn)?;
+        self.check_key(conn, layout)?;
         if self.engine.as_deref() != Some("InnoDB") {
             return Err(Error::invalid(
                 "only an InnoDB table has a snapshot that is consistent with a position in the binary log",
@@ -95,6 +97,82 @@ impl Relation {
             warn!(table = self.names.table, key, "changes that this foreign key cascades are not in the binary log");
         }
         Ok(())
+    }
+
+    /// Fails if the server leaves the table's changes out of its log.
+    pub(super) fn check_not_filtered(&self, conn: &mut Conn) -> Result<()> {
+        let database = &self.names.database;
+        if let Some(status) = show(conn, ["BINARY LOG STATUS", "MASTER STATUS"])?.pop() {
+            let list = |column: &str| status.get_opt::<String, _>(column).and_then(Result::ok).unwrap_or_default();
+            let has_database = |list: &str| list.split(',').any(|name| same_name(name, database));
+            let (only, ignored) = (list("Binlog_Do_DB"), list("Binlog_Ignore_DB"));
+            let is_logged = if only.is_empty() { !has_database(&ignored) } else { has_database(&only) };
+            if !is_logged {
+                return Err(Error::invalid(format!("the server does not log changes of database {database}")).help(
+                    "start it with a binlog-do-db that has the database, or without a binlog-ignore-db that has it",
+                ));
+            }
+        }
+        let logs_replicated = query::<(String, String)>(conn, "SHOW GLOBAL VARIABLES LIKE 'log\\_%\\_updates'", ())?;
+        if logs_replicated.iter().any(|(_, value)| value == "OFF")
+            && !show(conn, ["REPLICA STATUS", "SLAVE STATUS"])?.is_empty()
+        {
+            return Err(Error::invalid("the server is a replica that does not log the changes of its source")
+                .help("start it with log_replica_updates = ON, or read from its source"));
+        }
+        Ok(())
+    }
+
+    /// Fails if the table's unique keys contradict the declared one.
+    pub(super) fn check_key(&self, conn: &mut Conn, layout: &Layout) -> Result<()> {
+        if !layout.has_key {
+            return Ok(());
+        }
+        let parts = format!(
+            "SELECT index_name, column_name FROM information_schema.statistics WHERE {OF_TABLE} AND non_unique = 0 \
+             ORDER BY index_name <> 'PRIMARY', index_name, seq_in_index"
+        );
+        let parts: Vec<(String, Option<String>)> = query(conn, &parts, (&self.names.table,))?;
+        // a part without a column is an expression
+        let keys = parts
+            .chunk_by(|one, other| one.0 == other.0)
+            .filter_map(|parts| parts.iter().map(|part| part.1.clone()).collect());
+        let unique: Vec<UniqueKey> = keys.map(|columns| UniqueKey { columns, is_deferrable: false }).collect();
+        let declared: Vec<&str> = layout.identity.iter().map(|column| self.columns[*column].0.as_str()).collect();
+        check_key(&declared, &unique)
+    }
+
+    /// The value that `column` has in changes which have only the columns `logged`, because it was added after them. None if it may be
+    /// one of these under a new name, or if its default is not a constant.
+    pub(super) fn value_before_added(&self, conn: &mut Conn, logged: &[String], column: &str) -> Result<Option<Value>> {
+        let columns = format!(
+            "SELECT column_name, data_type, column_default, is_nullable = 'YES', extra FROM information_schema.columns WHERE {OF_TABLE}"
+        );
+        let columns: Vec<(String, String, Option<String>, bool, String)> = query(conn, &columns, (&self.names.table,))?;
+        let find = |wanted: &str| columns.iter().find(|(name, ..)| same_name(name, wanted));
+        let Some((_, kind, default, is_nullable, extra)) = find(column) else { return Ok(None) };
+        if !extra.is_empty() || logged.iter().any(|name| find(name).is_none()) {
+            return Ok(None);
+        }
+        Ok(match (kind.as_str(), default) {
+            (_, None) => is_nullable.then_some(Value::NULL),
+            (integer, Some(default)) if integer.ends_with("int") => default.parse().ok().map(Value::Int),
+            ("decimal" | "float" | "double" | "char" | "varchar" | "enum" | "set" | "date", Some(default)) => {
+                Some(default.into())
+            }
+            _ => None,
+        })
+    }
+}
+
+/// The rows of a SHOW, which has the first of these names in newer servers.
+fn show(conn: &mut Conn, [name, older]: [&str; 2]) -> Result<Vec<Row>> {
+    match query(conn, &format!("SHOW {name}"), ()) {
+        // the error of a missing privilege has advice, that of an unknown statement has none
+        Err(error) if error.kind() == ErrorKind::Invalid && error.advice().is_none() => {
+            query(conn, &format!("SHOW {older}"), ())
+        }
+        rows => rows,
     }
 }
 

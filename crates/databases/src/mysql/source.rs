@@ -1,9 +1,11 @@
 //! A table that is read: a snapshot, then the changes that were committed after it.
 //!
-//! The table is locked against writers for the moment in which the snapshot begins and the end of the log is noted. Connections cannot
-//! share a snapshot, so it is one split.
+//! With a key, the end of the log is noted before the snapshot begins. Changes that are in both do no harm, since the newest row of each
+//! key counts. Without one, the table is locked against writers for that moment. Connections cannot share a snapshot, so it is one split.
 
 use super::catalog::{LogFiles, Relation, SourceTable, quoted};
+use super::commits::await_commits;
+use super::facts::Facts;
 use super::server::{Server, error_of};
 use super::{STARTUP_MODE, TABLE_NAME, binlog, values};
 use crate::cdc::{self, CHANGES, Cursor, END, Feed, FeedSplit, Layout, SNAPSHOT, field};
@@ -54,26 +56,30 @@ impl MysqlSource {
     }
 
     /// The lock ends with `conn`.
-    fn list(&self, mut conn: Conn) -> Result<Vec<String>> {
+    fn list(&self, mut conn: Conn, context: &Context) -> Result<Vec<String>> {
         let relation = Relation::describe(&mut conn, &self.table)?;
         if !self.follows {
             return Ok(vec![SNAPSHOT.to_owned(), END.to_owned()]);
         }
-        relation.check_logged(&mut conn)?;
-        let mut names = Vec::new();
-        if self.copies {
-            let mut reader = self.table.server.connect()?;
-            reader
-                .query_drop("SET max_execution_time = 0, transaction_isolation = 'REPEATABLE-READ'")
-                .map_err(error_of)?;
+        relation.check_logged(&mut conn, &self.table.layout)?;
+        if !self.copies {
+            let log = LogFiles::list(&mut conn)?;
+            return Ok(vec![changes_from(&log, log.end()?)]);
+        }
+        let mut reader = self.table.server.connect()?;
+        reader.query_drop("SET max_execution_time = 0, transaction_isolation = 'REPEATABLE-READ'").map_err(error_of)?;
+        // the server grants the lock only in a moment without writers
+        let locks = !self.table.layout.has_key;
+        if locks {
             conn.query_drop(format!("LOCK TABLES {} READ", quoted(&relation.names.table))).map_err(error_of)?;
-            reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY").map_err(error_of)?;
-            *self.snapshot() = Some(reader);
-            names.push(SNAPSHOT.to_owned());
         }
         let log = LogFiles::list(&mut conn)?;
-        names.push(changes_from(&log, log.end()?));
-        Ok(names)
+        if !locks {
+            await_commits(&mut conn, &log, context.clock.as_ref())?;
+        }
+        reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY").map_err(error_of)?;
+        *self.snapshot() = Some(reader);
+        Ok(vec![SNAPSHOT.to_owned(), changes_from(&log, log.end()?)])
     }
 
     fn open_split(&self, split: &SplitStart, context: &Context) -> Result<Box<dyn Split>> {
@@ -87,7 +93,9 @@ impl MysqlSource {
             END => FeedSplit::open(split, &place, layout, context, |feed| feed.end(|_| ())),
             _ => {
                 let server: String = field(split, "server")?;
-                let read = move |feed: &mut Feed| feed.reconnecting(|feed| binlog::session(&table, &server, feed));
+                let mut facts = cdc::facts(split);
+                let read =
+                    move |feed: &mut Feed| feed.reconnecting(|feed| binlog::session(&table, &server, &mut facts, feed));
                 FeedSplit::open(split, &place, layout, context, read)
             }
         }
@@ -145,6 +153,10 @@ impl Source for MysqlSource {
         self.table.layout.gives()
     }
 
+    fn skips_earlier_rows(&self) -> bool {
+        !self.copies
+    }
+
     fn phase(&self, split: &str) -> Phase {
         cdc::phase(split)
     }
@@ -159,12 +171,20 @@ impl Source for MysqlSource {
     }
 
     fn splits(&self, context: &Context) -> Result<Vec<String>> {
-        self.connected(context, |conn| self.list(conn))
+        self.connected(context, |conn| self.list(conn, context))
     }
 
     fn resume(&self, mut splits: Vec<SplitStart>, accept_gap: bool, context: &Context) -> Result<Vec<SplitStart>> {
         for split in splits.iter_mut().filter(|split| split.name.starts_with(CHANGES)) {
-            self.connected(context, |mut conn| resume_changes(&LogFiles::list(&mut conn)?, split, accept_gap))?;
+            self.connected(context, |mut conn| {
+                let log = LogFiles::list(&mut conn)?;
+                resume_changes(&log, split, accept_gap)?;
+                if accept_gap {
+                    let relation = Relation::describe(&mut conn, &self.table)?;
+                    cdc::set_facts(split, &Facts::adopt(&mut conn, &relation, &self.table.layout, log.end()?)?)?;
+                }
+                Ok(())
+            })?;
         }
         Ok(splits)
     }

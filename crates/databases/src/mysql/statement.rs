@@ -1,48 +1,167 @@
-//! Finds out what a statement in the binary log does to the table that is read.
+//! Finds out what a statement in the binary log does to a table.
 
 use highwater_format::declared::same_name;
 use sqlparser::dialect::MySqlDialect;
 use sqlparser::keywords::Keyword::{self, *};
 use sqlparser::tokenizer::{Token, Tokenizer};
+use std::ops::Range;
 
 /// A change that the log has no rows of.
+#[derive(Debug, PartialEq)]
 pub(super) enum Effect {
     Truncates,
     Drops,
     Renames,
     Writes,
+    /// With the columns that are dropped or get another name.
+    Alters(Vec<String>),
 }
 
-/// The effect on `database`.`table` of `statement`, which ran in database `current`.
-pub(super) fn effect(statement: &str, current: &str, database: &str, table: &str) -> Option<Effect> {
-    let mut tokens = Vec::new();
-    // the tokens before an error have the verb and the table
-    let _ = Tokenizer::new(&MySqlDialect {}, statement).tokenize_with_location_into_buf(&mut tokens);
-    let tokens: Vec<Token> =
-        tokens.into_iter().map(|token| token.token).filter(|token| !matches!(token, Token::Whitespace(_))).collect();
-    let is = |token: &Token, name: &str| match token {
-        Token::Word(word) => same_name(&word.value, name),
-        Token::DoubleQuotedString(text) => same_name(text, name),
-        _ => false,
-    };
-    let names_table = |at: usize| {
-        let in_database = match &tokens[..at] {
-            [.., qualifier, Token::Period] => is(qualifier, database),
-            _ => same_name(current, database),
-        };
-        is(&tokens[at], table) && in_database && tokens.get(at + 1) != Some(&Token::Period)
-    };
-    let keyword = |token: &Token| if let Token::Word(word) = token { word.keyword } else { NoKeyword };
-    let keywords: Vec<Keyword> = tokens.iter().map(keyword).collect();
-    let empties = keywords.windows(2).any(|pair| matches!(pair, [TRUNCATE | DROP | EXCHANGE, PARTITION]));
-    match keywords[..] {
-        [DROP, DATABASE | SCHEMA, ..] if tokens[2..].iter().any(|token| is(token, database)) => Some(Effect::Drops),
-        _ if !(0..tokens.len()).any(names_table) => None,
-        [TRUNCATE, ..] => Some(Effect::Truncates),
-        [ALTER, TABLE, ..] if empties => Some(Effect::Truncates),
-        [DROP, TABLE, ..] => Some(Effect::Drops),
-        [RENAME, TABLE, ..] => Some(Effect::Renames),
-        [INSERT | UPDATE | DELETE | REPLACE | WITH, ..] => Some(Effect::Writes),
-        _ => None,
+/// A table that statements may name.
+#[derive(Clone, Copy)]
+pub(super) struct Target<'a> {
+    pub database: &'a str,
+    pub table: &'a str,
+    /// True if the server tells names apart by the case of their letters.
+    pub is_case_sensitive: bool,
+}
+
+/// The words of a statement, without those of its subqueries.
+pub(super) struct Statement<'a> {
+    tokens: Vec<Token>,
+    keywords: Vec<Keyword>,
+    /// The database in which it ran.
+    current: &'a str,
+}
+
+impl<'a> Statement<'a> {
+    pub(super) fn parse(text: &str, current: &'a str) -> Self {
+        let mut all = Vec::new();
+        // the tokens before an error have the verb and the table
+        let _ = Tokenizer::new(&MySqlDialect {}, text).tokenize_with_location_into_buf(&mut all);
+        let mut all =
+            all.into_iter().map(|token| token.token).filter(|token| !matches!(token, Token::Whitespace(_))).peekable();
+        let mut tokens = Vec::new();
+        // the open parentheses of a subquery
+        let mut depth = 0;
+        while let Some(token) = all.next() {
+            match token {
+                Token::LParen if depth > 0 || all.peek().is_some_and(|next| matches!(keyword(next), SELECT | WITH)) => {
+                    depth += 1
+                }
+                Token::RParen if depth > 0 => depth -= 1,
+                _ if depth > 0 => {}
+                token => tokens.push(token),
+            }
+        }
+        Statement { keywords: tokens.iter().map(keyword).collect(), tokens, current }
     }
+
+    /// True if it inserts, updates or deletes rows.
+    pub(super) fn is_write(&self) -> bool {
+        matches!(self.keywords[..], [INSERT | REPLACE | LOAD | UPDATE | DELETE | WITH, ..])
+    }
+
+    pub(super) fn is_about_triggers(&self) -> bool {
+        self.keywords.contains(&TRIGGER)
+    }
+
+    pub(super) fn effect(&self, target: Target) -> Option<Effect> {
+        let names_it = self.names_any(0..self.tokens.len(), target);
+        match self.keywords[..] {
+            [DROP, DATABASE | SCHEMA, ..] => {
+                (2..self.tokens.len()).any(|at| self.is(at, target.database, target)).then_some(Effect::Drops)
+            }
+            _ if !names_it => None,
+            [TRUNCATE, ..] => Some(Effect::Truncates),
+            [DROP, TABLE | TABLES, ..] => Some(Effect::Drops),
+            [RENAME, TABLE | TABLES, ..] => Some(Effect::Renames),
+            [ALTER, TABLE, ..] => self.effect_of_alter(target),
+            [WITH, ..] => self.writes(self.find(0, &[UPDATE, DELETE]), target).then_some(Effect::Writes),
+            _ => self.writes(0, target).then_some(Effect::Writes),
+        }
+    }
+
+    /// True if one of the statements in this body of a trigger writes `target`.
+    pub(super) fn writes_anywhere(&self, target: Target) -> bool {
+        (0..self.tokens.len()).any(|verb| self.writes(verb, target))
+    }
+
+    /// True if the statement that begins at `verb` writes `target`. All tables that an UPDATE or a DELETE joins count.
+    fn writes(&self, verb: usize, target: Target) -> bool {
+        match self.keywords.get(verb) {
+            Some(INSERT | REPLACE) => {
+                let is_modifier =
+                    |word: &&Keyword| matches!(word, LOW_PRIORITY | DELAYED | HIGH_PRIORITY | IGNORE | INTO);
+                self.names_at(verb + 1 + self.keywords[verb + 1..].iter().take_while(is_modifier).count(), target)
+            }
+            Some(LOAD) => self.names_at(self.find(verb, &[TABLE]) + 1, target),
+            Some(UPDATE) => self.names_any(verb..self.find(verb, &[SET]), target),
+            Some(DELETE) => self.names_any(verb..self.find(verb, &[WHERE]), target),
+            _ => false,
+        }
+    }
+
+    fn effect_of_alter(&self, target: Target) -> Option<Effect> {
+        let is_altered = self.names_at(2, target);
+        let mut removed = Vec::new();
+        for at in 3..self.tokens.len() {
+            let column = at + 1 + usize::from(self.keywords.get(at + 1) == Some(&COLUMN));
+            match self.keywords[at..] {
+                [EXCHANGE, PARTITION, ..] => return Some(Effect::Truncates),
+                [TRUNCATE | DROP, PARTITION, ..] if is_altered => return Some(Effect::Truncates),
+                [DROP | RENAME, INDEX | KEY | PRIMARY | FOREIGN | CHECK | CONSTRAINT | DEFAULT, ..] => {}
+                [CHANGE, ..]
+                    if self.word(column).zip(self.word(column + 1)).is_some_and(|(old, new)| same_name(old, new)) => {}
+                [DROP | CHANGE, ..] | [RENAME, COLUMN, ..] => removed.extend(self.word(column).map(str::to_owned)),
+                [RENAME, next, ..]
+                    if is_altered || self.names_at(at + 1 + usize::from(matches!(next, TO | AS)), target) =>
+                {
+                    return Some(Effect::Renames);
+                }
+                _ => {}
+            }
+        }
+        is_altered.then_some(Effect::Alters(removed))
+    }
+
+    /// The place of the first of `wanted` from `start` on, or else the end of the statement.
+    fn find(&self, start: usize, wanted: &[Keyword]) -> usize {
+        let is_found = |at: &usize| wanted.contains(&self.keywords[*at]) || self.tokens[*at] == Token::SemiColon;
+        (start..self.tokens.len()).find(is_found).unwrap_or(self.tokens.len())
+    }
+
+    fn word(&self, at: usize) -> Option<&str> {
+        match self.tokens.get(at)? {
+            Token::Word(word) => Some(&word.value),
+            Token::DoubleQuotedString(text) => Some(text),
+            _ => None,
+        }
+    }
+
+    fn is(&self, at: usize, name: &str, target: Target) -> bool {
+        self.word(at).is_some_and(|word| target.is_same(word, name))
+    }
+
+    /// True if the name that begins at `at` is that of `target`.
+    fn names_at(&self, at: usize, target: Target) -> bool {
+        if self.tokens.get(at + 1) == Some(&Token::Period) {
+            return self.is(at, target.database, target) && self.is(at + 2, target.table, target);
+        }
+        self.is(at, target.table, target) && target.is_same(self.current, target.database)
+    }
+
+    fn names_any(&self, mut places: Range<usize>, target: Target) -> bool {
+        places.any(|at| !self.tokens[..at].ends_with(&[Token::Period]) && self.names_at(at, target))
+    }
+}
+
+impl Target<'_> {
+    fn is_same(&self, one: &str, other: &str) -> bool {
+        one == other || (!self.is_case_sensitive && same_name(one, other))
+    }
+}
+
+fn keyword(token: &Token) -> Keyword {
+    if let Token::Word(word) = token { word.keyword } else { NoKeyword }
 }

@@ -10,13 +10,15 @@ use mysql::binlog::events::{OptionalMetaExtractor, OptionalMetadataField, TableM
 use mysql::binlog::jsonb::{JsonContainer, JsonDom, JsonNumber, JsonScalar};
 use mysql::binlog::row::BinlogRow;
 use mysql::binlog::value::BinlogValue;
-use mysql::consts::ColumnFlags;
 use mysql::consts::ColumnType::{self, *};
 use std::collections::{HashMap, VecDeque};
 use std::io;
 
 /// Bytes 0x80 to 0x9f of MySQL's latin1, which is Windows-1252.
 const LATIN1: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
+
+/// The first version whose log says of a YEAR whether it is unsigned.
+const YEAR_HAS_SIGN: (u8, u8, u8) = (8, 0, 22);
 
 /// Writes a value from a query result, of a column of type `remote`.
 pub(super) fn write(out: &mut Vec<u8>, value: &Value, remote: ColumnType, local: &DataType) {
@@ -61,11 +63,14 @@ pub(super) struct LoggedColumn {
     labels: Vec<Vec<u8>>,
     /// The length of a BINARY(n).
     width: usize,
+    /// The library has these two as well, but its lists of the types that have them fit only some versions of the server.
+    is_unsigned: bool,
+    collation: Option<u16>,
 }
 
 impl LoggedColumn {
-    /// All columns of `map`; none if it has no names.
-    pub(super) fn all(map: &TableMapEvent) -> io::Result<Vec<LoggedColumn>> {
+    /// All columns of `map`, which a server of `version` has written; none if it has no names.
+    pub(super) fn all(map: &TableMapEvent, version: (u8, u8, u8)) -> io::Result<Vec<LoggedColumn>> {
         let (mut enums, mut sets) = (VecDeque::new(), VecDeque::new());
         for field in map.iter_optional_meta() {
             match field? {
@@ -83,6 +88,9 @@ impl LoggedColumn {
             }
         }
         let (metadata, mut columns) = (OptionalMetaExtractor::new(map.iter_optional_meta())?, Vec::new());
+        let mut signs = metadata.iter_signedness();
+        let mut collations = metadata.iter_charset();
+        let mut label_collations = metadata.iter_enum_and_set_charset();
         for (place, name) in metadata.iter_column_name().enumerate() {
             let kind = map.get_column_type(place).map_err(io::Error::other)?.unwrap_or(MYSQL_TYPE_NULL);
             let labels = match kind {
@@ -92,7 +100,22 @@ impl LoggedColumn {
             };
             let width =
                 map.get_column_metadata(place).and_then(|bytes| bytes.get(1)).map_or(0, |width| (*width).into());
-            columns.push(LoggedColumn { name: name?.name().into_owned(), kind, place, labels, width });
+            let has_sign = kind.is_numeric_type() && (kind != MYSQL_TYPE_YEAR || version >= YEAR_HAS_SIGN);
+            let is_unsigned = has_sign && signs.next() == Some(true);
+            let collation = match kind {
+                MYSQL_TYPE_ENUM | MYSQL_TYPE_SET => label_collations.next().transpose()?,
+                _ if kind.is_character_type() || kind == MYSQL_TYPE_VECTOR => collations.next().transpose()?,
+                _ => None,
+            };
+            columns.push(LoggedColumn {
+                name: name?.name().into_owned(),
+                kind,
+                place,
+                labels,
+                width,
+                is_unsigned,
+                collation,
+            });
         }
         Ok(columns)
     }
@@ -107,13 +130,14 @@ impl LoggedColumn {
                     .help("no session may set binlog_row_value_options"));
             }
         };
-        let column = &row.columns_ref()[self.place];
-        let charset = charsets.get(&column.character_set()).map_or("binary", String::as_str);
+        let charset = self.collation.and_then(|collation| charsets.get(&collation)).map_or("binary", String::as_str);
         let bytes = match (self.kind, value) {
-            // the library does not extend the sign of 24 bits
-            (MYSQL_TYPE_INT24, Value::Int(number)) if !column.flags().contains(ColumnFlags::UNSIGNED_FLAG) => {
-                return Ok(Value::Int(number << 40 >> 40));
-            }
+            (MYSQL_TYPE_TINY, Value::Int(bits)) => return Ok(self.integer(bits, 8)),
+            (MYSQL_TYPE_SHORT, Value::Int(bits)) => return Ok(self.integer(bits, 16)),
+            (MYSQL_TYPE_INT24, Value::Int(bits)) => return Ok(self.integer(bits, 24)),
+            (MYSQL_TYPE_LONG, Value::Int(bits)) => return Ok(self.integer(bits, 32)),
+            (MYSQL_TYPE_LONGLONG, Value::Int(bits)) => return Ok(self.integer(bits, 64)),
+            (MYSQL_TYPE_LONGLONG, Value::UInt(bits)) => return Ok(self.integer(bits.cast_signed(), 64)),
             (MYSQL_TYPE_YEAR, Value::Bytes(year)) if year == b"1900" => return Ok(Value::Int(0)),
             (MYSQL_TYPE_TIMESTAMP2, Value::Bytes(seconds)) => {
                 return Ok(parse_timestamp(&seconds).unwrap_or(Value::NULL));
@@ -138,6 +162,16 @@ impl LoggedColumn {
             _ if UNCONVERTED.contains(&charset) => Ok(Value::Bytes(bytes)),
             _ => Err(unknown_charset(&self.name, charset)),
         }
+    }
+
+    /// The number in the lowest `width` of `bits`.
+    fn integer(&self, bits: i64, width: u32) -> Value {
+        let unused = 64 - width;
+        if !self.is_unsigned {
+            return Value::Int(bits << unused >> unused);
+        }
+        let number = bits.cast_unsigned() << unused >> unused;
+        i64::try_from(number).map_or(Value::UInt(number), Value::Int)
     }
 }
 
