@@ -45,7 +45,7 @@ fn a_table_whose_rows_would_be_lost_is_refused_but_an_older_pipeline_goes_on() {
 }
 
 #[test]
-#[ignore = "needs PostgreSQL"]
+#[ignore = "slow, needs PostgreSQL"]
 fn a_change_that_the_log_lacks_ends_the_pipeline_until_it_is_accepted() {
     const ENUM: &str = "CREATE TYPE e AS ENUM ('1'); CREATE DOMAIN d AS e; CREATE TABLE t (id int PRIMARY KEY, v d)";
     const PARTED: &str = "CREATE TABLE t (id int PRIMARY KEY, v text) PARTITION BY LIST (id); \
@@ -187,9 +187,9 @@ fn a_lock_on_another_table_of_the_publication_holds_no_changes_up() {
 fn a_promoted_standby_has_the_slot_and_changes_that_it_lacks_are_noticed() {
     let primary = Server::start();
     primary.sql("ALTER SYSTEM SET autovacuum = off");
-    primary.sql(&format!("SELECT pg_reload_conf(); {PLAIN}"));
+    primary.sql(&format!("SELECT pg_reload_conf(); {PLAIN}; CREATE PUBLICATION p FOR TABLE t"));
     let standby = primary.start_standby();
-    let mut changes = Changes::begin(table(&primary.url, KEYED, "")).unwrap();
+    let mut changes = Changes::begin(table(&primary.url, KEYED, NAMED)).unwrap();
     // a standby copies no slot that is behind its own transactions, so nothing is written before
     let end = primary.sql("SELECT pg_current_wal_flush_lsn()");
     wait_for(|| (standby.sql(&format!("SELECT pg_last_wal_replay_lsn() >= '{end}'")) == "t").then_some(()));
@@ -201,10 +201,10 @@ fn a_promoted_standby_has_the_slot_and_changes_that_it_lacks_are_noticed() {
     wait_for(|| (standby.sql("SELECT count(*) FROM t") == "2").then_some(()));
     standby.sql("SELECT pg_promote()");
     standby.sql("INSERT INTO t VALUES (3, 'c'); CREATE TABLE filler AS SELECT generate_series(1, 50000)");
-    let resume = |start, accept_gap| Changes::resume(table(&standby.url, KEYED, ""), start, accept_gap).unwrap();
+    let resume = |start, accept_gap| Changes::resume(table(&standby.url, KEYED, NAMED), start, accept_gap).unwrap();
     assert_eq!(resume(&start, false).next(2).unwrap(), ["NULL | {id: 2, v: b}", "NULL | {id: 3, v: c}"]);
 
-    let mut changes = Changes::resume(table(&primary.url, KEYED, ""), &start, false).unwrap();
+    let mut changes = Changes::resume(table(&primary.url, KEYED, NAMED), &start, false).unwrap();
     primary.sql("INSERT INTO t VALUES (4, 'lost')");
     changes.next(2).unwrap();
     let ahead = changes.checkpoint();
