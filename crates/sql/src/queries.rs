@@ -23,6 +23,7 @@ use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder};
 use datafusion_expr::planner::{ContextProvider, RelationPlanner};
 use datafusion_sql::planner::{ParserOptions, PlannerContext, SqlToRel};
 use highwater_core::error::{Error, Result, nearest};
+use highwater_plan::Revision;
 use highwater_plan::expr::from_datafusion;
 use sqlparser::ast;
 use sqlparser::tokenizer::{Location, Span};
@@ -32,16 +33,19 @@ use syntax_passes::{cast_labels, row_wildcards};
 
 /// A catalog with all functions, also the hidden ones that passes write, and without tables.
 pub(crate) fn new_catalog() -> Catalog {
-    let relations: Vec<Arc<dyn RelationPlanner>> = vec![
-        Arc::new(MatchRecognize { sorts_columns: true }),
-        Arc::new(MatchRecognize { sorts_columns: false }),
+    Catalog::new(relation_planners, |name| {
+        temporal::mark(name).or_else(|| row_wildcards::function(name)).or_else(|| cast_labels::function(name))
+    })
+}
+
+/// The planners of the items in FROM.
+fn relation_planners(revision: Revision) -> Vec<Arc<dyn RelationPlanner>> {
+    vec![
+        Arc::new(MatchRecognize { sorts_columns: revision >= Revision::Third }),
         Arc::new(HintFunction),
         Arc::new(UnnestFunction),
         Arc::new(WindowFunctions),
-    ];
-    Catalog::new(relations, |name| {
-        temporal::mark(name).or_else(|| row_wildcards::function(name)).or_else(|| cast_labels::function(name))
-    })
+    ]
 }
 
 /// Plans the queries of a text with the names that `catalog` knows.

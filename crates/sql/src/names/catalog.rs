@@ -37,7 +37,11 @@ pub(crate) struct Catalog {
     windows: BTreeMap<String, Arc<WindowUDF>>,
     higher_order: BTreeMap<String, Arc<HigherOrderUDF>>,
     expr_planners: Vec<Arc<dyn ExprPlanner>>,
+    /// `operator_planner`, then those that `planners_of` gives for the revision.
     relation_planners: Vec<Arc<dyn RelationPlanner>>,
+    /// Plans calls of the embedding program's operators.
+    operator_planner: Option<Arc<dyn RelationPlanner>>,
+    planners_of: fn(Revision) -> Vec<Arc<dyn RelationPlanner>>,
     /// Finds functions that only rewritten syntax calls.
     marks: fn(&str) -> Option<Arc<ScalarUDF>>,
     options: ConfigOptions,
@@ -98,6 +102,12 @@ impl Catalog {
     pub fn follow(&mut self, settings: &Settings) {
         self.revision = settings.revision();
         self.failures_are_null = settings.expression_errors == ExpressionErrors::Null;
+        self.choose_relation_planners();
+    }
+
+    fn choose_relation_planners(&mut self) {
+        self.relation_planners =
+            self.operator_planner.iter().cloned().chain((self.planners_of)(self.revision)).collect();
     }
 
     /// Sets whether a number with a point is a DECIMAL, as it is by default, or a DOUBLE.
@@ -107,8 +117,11 @@ impl Catalog {
 
     /// A catalog with all functions and without tables.
     ///
-    /// `relations` plan the items of FROM; the first one only from revision 3 on. `marks` finds the functions that only rewritten syntax calls.
-    pub fn new(relations: Vec<Arc<dyn RelationPlanner>>, marks: fn(&str) -> Option<Arc<ScalarUDF>>) -> Self {
+    /// `planners_of` gives the planners of the items in FROM. `marks` finds the functions that only rewritten syntax calls.
+    pub fn new(
+        planners_of: fn(Revision) -> Vec<Arc<dyn RelationPlanner>>,
+        marks: fn(&str) -> Option<Arc<ScalarUDF>>,
+    ) -> Self {
         let mut options = ConfigOptions::default();
         options.sql_parser.map_string_types_to_utf8view = false;
         options.sql_parser.collect_spans = true;
@@ -137,7 +150,9 @@ impl Catalog {
                 Arc::new(datafusion_functions_aggregate::planner::AggregateFunctionPlanner),
                 Arc::new(datafusion_functions_window::planner::WindowFunctionPlanner),
             ],
-            relation_planners: relations,
+            relation_planners: planners_of(Revision::default()),
+            operator_planner: None,
+            planners_of,
             marks,
             options,
             dialect: Dialect::default(),
@@ -258,7 +273,8 @@ impl Catalog {
         functions.iter().for_each(|function| self.add_function(function));
         aggregates.iter().for_each(|function| self.add_aggregate(function));
         if !operators.is_empty() {
-            self.relation_planners.insert(1, Arc::new(CustomFunctions(operators.to_vec())));
+            self.operator_planner = Some(Arc::new(CustomFunctions(operators.to_vec())));
+            self.choose_relation_planners();
         }
     }
 
@@ -341,7 +357,7 @@ impl ContextProvider for Catalog {
     }
 
     fn get_relation_planners(&self) -> &[Arc<dyn RelationPlanner>] {
-        &self.relation_planners[usize::from(self.revision < Revision::Third)..]
+        &self.relation_planners
     }
 
     fn get_type_planner(&self) -> Option<Arc<dyn TypePlanner>> {

@@ -62,7 +62,11 @@ pub(super) fn plan_with_repairs(
     plan: &dyn Fn(Query) -> Result<LogicalPlan>,
 ) -> Result<LogicalPlan> {
     // `*` after USING or NATURAL becomes a wildcard for each table. In each attempt: only a plan has the columns that NATURAL merges.
+    let has_using = using_joins::has_joins_by_names(query);
     let plan = &|mut query: Query| {
+        if !has_using {
+            return plan(query);
+        }
         using_joins::qualify_merged_columns(&mut query, false);
         using_joins::expand_wildcards(&mut query);
         let planned = plan(query.clone())?;

@@ -1,6 +1,6 @@
 //! Aliases for the relations in FROM whose columns DataFusion cannot tell from those of another.
 
-use super::using_joins::by_names;
+use super::using_joins::{by_names, name_of};
 use crate::text::dialect::normal;
 use crate::text::walk::walk_mut;
 use sqlparser::ast::{
@@ -28,17 +28,6 @@ pub(super) fn name_joined_queries(query: &mut Query) -> bool {
     named.0 > 0
 }
 
-/// The alias of `relation`, and the name that it has without one.
-fn names_of(relation: &mut TableFactor) -> Option<(&mut Option<TableAlias>, Option<&Ident>)> {
-    match relation {
-        TableFactor::Table { alias, name, .. } => Some((alias, name.0.last().and_then(|part| part.as_ident()))),
-        TableFactor::Derived { alias, .. }
-        | TableFactor::TableFunction { alias, .. }
-        | TableFactor::MatchRecognize { alias, .. } => Some((alias, None)),
-        _ => None,
-    }
-}
-
 fn alias_of(name: Ident) -> TableAlias {
     TableAlias { explicit: true, name, columns: Vec::new(), at: None }
 }
@@ -50,9 +39,7 @@ impl VisitorMut for Names {
     type Break = ();
 
     fn pre_visit_table_factor(&mut self, relation: &mut TableFactor) -> ControlFlow<()> {
-        if let Some((alias, name)) = names_of(relation) {
-            self.0.extend(alias.as_ref().map(|alias| &alias.name).or(name).map(normal));
-        }
+        self.0.extend(name_of(relation).map(normal));
         ControlFlow::Continue(())
     }
 }
@@ -72,9 +59,13 @@ impl VisitorMut for Renaming {
     type Break = ();
 
     fn pre_visit_table_factor(&mut self, relation: &mut TableFactor) -> ControlFlow<()> {
-        if let Some((alias, name)) = names_of(relation) {
-            *alias = alias.take().or_else(|| name.filter(|name| self.0.contains(&name.value)).cloned().map(alias_of));
-            alias.iter_mut().for_each(|alias| self.rename(&mut alias.name));
+        if let Some(name) = name_of(relation).filter(|name| self.0.contains(&name.value)).cloned()
+            && let TableFactor::Table { alias, .. }
+            | TableFactor::Derived { alias, .. }
+            | TableFactor::TableFunction { alias, .. }
+            | TableFactor::MatchRecognize { alias, .. } = relation
+        {
+            self.rename(&mut alias.get_or_insert_with(|| alias_of(name)).name);
         }
         ControlFlow::Continue(())
     }

@@ -4,13 +4,13 @@
 //! joins of three tables and in WHERE, where a subquery then reads the column of the query around it.
 
 use crate::text::dialect::normal;
-use crate::text::walk::walk_mut;
+use crate::text::walk::{walk, walk_mut};
 use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_common::{Result, plan_datafusion_err};
 use datafusion_expr::logical_plan::LogicalPlan;
 use sqlparser::ast::{
     ExcludeSelectItem, Expr, Ident, Join, JoinConstraint, JoinOperator, ObjectName, Query, Select, SelectItem,
-    SelectItemQualifiedWildcardKind, TableFactor, VisitorMut, WildcardAdditionalOptions,
+    SelectItemQualifiedWildcardKind, TableFactor, Visitor, VisitorMut, WildcardAdditionalOptions,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::repeat;
@@ -23,7 +23,28 @@ pub(super) fn by_names(join: &Join) -> Option<&JoinConstraint> {
     matches!(by, JoinConstraint::Using(_) | JoinConstraint::Natural).then_some(by)
 }
 
-fn name_of(relation: &TableFactor) -> Option<&Ident> {
+/// True if `query` has a join by USING or NATURAL.
+pub(super) fn has_joins_by_names(query: &Query) -> bool {
+    walk(query, &mut JoinsByNames).is_break()
+}
+
+/// Breaks at the first such join.
+struct JoinsByNames;
+
+impl Visitor for JoinsByNames {
+    type Break = ();
+
+    fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<()> {
+        if joins_by_names(select) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+}
+
+fn joins_by_names(select: &Select) -> bool {
+    select.from.iter().flat_map(|table| &table.joins).any(|join| by_names(join).is_some())
+}
+
+/// The name by which the columns of `relation` are qualified.
+pub(super) fn name_of(relation: &TableFactor) -> Option<&Ident> {
     match relation {
         TableFactor::Table { alias: None, name, .. } => name.0.last()?.as_ident(),
         TableFactor::Table { alias, .. }
@@ -113,7 +134,7 @@ impl VisitorMut for Expansion {
     type Break = ();
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
-        if select.from.iter().flat_map(|table| &table.joins).all(|join| by_names(join).is_none()) {
+        if !joins_by_names(select) {
             return ControlFlow::Continue(());
         }
         for at in (0..select.projection.len()).rev() {
