@@ -1,16 +1,19 @@
-//! Computes the divisions and the casts of texts in a view or a subquery after the joins that may exclude their rows.
+//! Computes the divisions and the casts of texts in a view or a subquery after the joins that may exclude their rows, and inside the CASE
+//! or FILTER that reads them.
 //!
 //! Their operands pass the join instead. Other expressions that can fail, such as sums and most functions, stay where they are: few rows make
 //! them fail, and their operands are often larger than their results.
 
 use super::guards::{equates_tables, reads_other_query};
 use crate::names::fallible::{can_fail, operation_can_fail};
+use crate::names::windows::{WINDOW_COLUMNS, WindowAssign};
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
-use datafusion_common::{Column, DFSchema, JoinType, Result};
+use datafusion_common::{Column, DFSchema, JoinType, Result, ScalarValue};
 use datafusion_expr::expr::{Exists, InSubquery};
-use datafusion_expr::logical_plan::{Filter, Join, LogicalPlan, Projection, SubqueryAlias};
+use datafusion_expr::expr_rewriter::NamePreserver;
+use datafusion_expr::logical_plan::{Extension, Filter, Join, LogicalPlan, Projection, SubqueryAlias, Union};
 use datafusion_expr::utils::split_conjunction;
-use datafusion_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator};
+use datafusion_expr::{BinaryExpr, Case, Cast, Expr, ExprSchemable, Operator, UserDefinedLogicalNodeCore, lit};
 use highwater_plan::expr::tree::Tree;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -26,13 +29,15 @@ pub(super) fn defer_failing_columns(plan: LogicalPlan) -> Result<LogicalPlan> {
             LogicalPlan::Filter(filter) => {
                 matches!(*filter.input, LogicalPlan::Join(_)) || reads_other_query(&filter.predicate)
             }
+            LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) => {
+                return Ok(deferral.defer_to_guards(&node)?.map_or(Transformed::no(node), Transformed::yes));
+            }
             other => matches!(other, LogicalPlan::Join(_)),
         };
-        let Some(Deferred { rows, values }) = (if joins { deferral.defer(&node)? } else { None }) else {
+        let Some(deferred) = (if joins { deferral.defer(&node)? } else { None }) else {
             return Ok(Transformed::no(node));
         };
-        let values = values.into_iter().zip(node.schema().columns()).map(|(value, column)| named(value, column));
-        Ok(Transformed::yes(LogicalPlan::Projection(Projection::try_new(values.collect(), rows)?)))
+        deferred.into_plan(node.schema()).map(Transformed::yes)
     });
     deferred.map(|deferred| deferred.data)
 }
@@ -56,12 +61,52 @@ impl Deferred {
         self.values.iter().any(|value| !matches!(value, Expr::Column(_))).then_some(self)
     }
 
+    /// The plan in one piece again, with the columns `schema`.
+    fn into_plan(self, schema: &DFSchema) -> Result<LogicalPlan> {
+        let values = self.values.into_iter().zip(schema.columns()).map(|(value, column)| named(value, column));
+        Projection::try_new(values.collect(), self.rows).map(LogicalPlan::Projection)
+    }
+
     /// Rewrites `expr`, which reads the plan's columns `schema`, to read `rows`.
     fn substitute(&self, expr: &Expr, schema: &DFSchema) -> Result<Expr> {
         let substituted = expr.clone().transform_up(|part| {
             let index = part.try_as_col().and_then(|column| schema.maybe_index_of_column(column));
             let value = index.map(|index| &self.values[index]).filter(|value| !matches!(value, Expr::Column(_)));
             Ok(value.cloned().map_or(Transformed::no(part), Transformed::yes))
+        });
+        substituted.map(|substituted| substituted.data)
+    }
+
+    /// As [`Deferred::substitute`], for the correlated conditions of each IN and EXISTS in `condition`.
+    fn substitute_correlated(&self, condition: &Expr, schema: &DFSchema) -> Result<Expr> {
+        let correlate = |part: Expr| {
+            let Expr::Column(column) = part else { return Ok(Transformed::no(part)) };
+            let field = Arc::clone(self.rows.schema().qualified_field_from_column(&column)?.1);
+            Ok(Transformed::yes(Expr::OuterReferenceColumn(field, column)))
+        };
+        let substitute = |part: Expr| match &part {
+            Expr::OuterReferenceColumn(_, column)
+                if let Some(index) = schema.maybe_index_of_column(column)
+                    && !matches!(self.values[index], Expr::Column(_)) =>
+            {
+                self.values[index].clone().transform_up(correlate)
+            }
+            _ => Ok(Transformed::no(part)),
+        };
+        let substituted = condition.clone().transform_up(|mut part| {
+            let (Expr::Exists(Exists { subquery, .. }) | Expr::InSubquery(InSubquery { subquery, .. })) = &mut part
+            else {
+                return Ok(Transformed::no(part));
+            };
+            let query = subquery.subquery.as_ref().clone().transform_up(|node| match node {
+                LogicalPlan::Filter(_) => node.map_expressions(|condition| condition.transform_up(substitute)),
+                other => Ok(Transformed::no(other)),
+            })?;
+            if query.transformed {
+                subquery.outer_ref_columns = query.data.all_out_ref_exprs();
+                subquery.subquery = Arc::new(query.data);
+            }
+            Ok(Transformed::new_transformed(part, query.transformed))
         });
         substituted.map(|substituted| substituted.data)
     }
@@ -87,11 +132,53 @@ struct Deferral {
 }
 
 impl Deferral {
+    /// The column for another operand.
+    fn next_operand(&mut self) -> Column {
+        self.operands += 1;
+        Column::from_name(format!("operand {}", self.operands))
+    }
+
+    /// `node` with the deferred columns that it reads only under conditions computed there. None if it has none.
+    fn defer_to_guards(&mut self, node: &LogicalPlan) -> Result<Option<LogicalPlan>> {
+        let exprs = node.expressions();
+        let mut guarded = guarded_columns(&exprs)?;
+        if guarded.is_empty() || exprs.iter().any(Expr::contains_outer) {
+            return Ok(None);
+        }
+        let schema = node.inputs()[0].schema();
+        let operands = self.operands;
+        let Some(input) = self.defer(node.inputs()[0])? else { return Ok(None) };
+        let correlated =
+            exprs.iter().map(|expr| input.substitute_correlated(expr, schema)).collect::<Result<Vec<_>>>()?;
+        for expr in &correlated {
+            guarded = &guarded - &read_by_subqueries(expr)?;
+        }
+        let Some(input) = input.compute(schema, &|column, _| !guarded.contains(column))?.if_any() else {
+            // the names of operands are part of the identity of state
+            self.operands = operands;
+            return Ok(None);
+        };
+        let names = NamePreserver::new(node);
+        let substitute = |(written, expr)| Ok(names.save(written).restore(input.substitute(expr, schema)?));
+        let substituted = exprs.iter().zip(&correlated).map(substitute);
+        let rows = node.with_new_exprs(substituted.collect::<Result<_>>()?, vec![input.rows.as_ref().clone()])?;
+        if !matches!(node, LogicalPlan::Window(_)) {
+            return Ok(Some(rows));
+        }
+        let results = node.schema().columns().into_iter().skip(input.values.len()).map(Expr::Column);
+        let values = input.values.into_iter().chain(results).collect();
+        Deferred { rows: Arc::new(rows), values }.into_plan(node.schema()).map(Some)
+    }
+
     /// Splits `plan`. None if it has no column to defer.
     fn defer(&mut self, plan: &LogicalPlan) -> Result<Option<Deferred>> {
         match plan {
             LogicalPlan::Projection(projection) => self.defer_projection(projection),
             LogicalPlan::Join(join) => self.defer_join(join),
+            LogicalPlan::Union(union) => self.defer_union(union),
+            LogicalPlan::Extension(Extension { node }) if let Some(assign) = node.as_any().downcast_ref() => {
+                self.defer_windows(assign)
+            }
             LogicalPlan::SubqueryAlias(alias) => {
                 let Some(Deferred { rows, values }) = self.defer(&alias.input)? else { return Ok(None) };
                 let aliased = SubqueryAlias::try_new(Arc::clone(&rows), alias.alias.clone())?;
@@ -107,9 +194,10 @@ impl Deferral {
             // DataFusion's decorrelation cannot pull up a predicate over a deferred expression
             LogicalPlan::Filter(filter) if !filter.predicate.contains_outer() => {
                 let Some(input) = self.defer(&filter.input)? else { return Ok(None) };
-                let correlated = read_by_subqueries(&filter.predicate)?;
+                let predicate = input.substitute_correlated(&filter.predicate, plan.schema())?;
+                let correlated = read_by_subqueries(&predicate)?;
                 let input = input.compute(plan.schema(), &|column, _| correlated.contains(column))?;
-                let filter = Filter::try_new(input.substitute(&filter.predicate, plan.schema())?, input.rows)?;
+                let filter = Filter::try_new(input.substitute(&predicate, plan.schema())?, input.rows)?;
                 Ok(Deferred { rows: Arc::new(LogicalPlan::Filter(filter)), values: input.values }.if_any())
             }
             _ => Ok(None),
@@ -142,15 +230,81 @@ impl Deferral {
                 if can_fail(&part, schema) || !part.any_column_refs() {
                     return Ok(Transformed::no(part));
                 }
-                self.operands += 1;
-                let name = format!("operand {}", self.operands);
-                exprs.push(part.alias(&name));
-                Ok(Transformed::yes(Expr::Column(Column::from_name(name))))
+                let operand = self.next_operand();
+                exprs.push(part.alias(&operand.name));
+                Ok(Transformed::yes(Expr::Column(operand)))
             });
             *value = over_operands?.data;
         }
         let rows = Arc::new(LogicalPlan::Projection(Projection::try_new(exprs, Arc::clone(&input.rows))?));
         Ok(Some(Deferred { rows, values }))
+    }
+
+    fn defer_windows(&mut self, assign: &WindowAssign) -> Result<Option<Deferred>> {
+        let schema = assign.input.schema();
+        if assign.late.is_some() || assign.kept.len() < schema.fields().len() {
+            return Ok(None);
+        }
+        let Some(input) = self.defer(&assign.input)? else { return Ok(None) };
+        let needed = |column: &Column, _: &Expr| *column == assign.time || assign.windows.partition().contains(column);
+        let Deferred { rows, mut values } = input.compute(schema, &needed)?;
+        let windows = UserDefinedLogicalNodeCore::with_exprs_and_inputs(
+            assign,
+            UserDefinedLogicalNodeCore::expressions(assign),
+            vec![Arc::unwrap_or_clone(rows)],
+        )?;
+        let rows = Arc::new(LogicalPlan::Extension(Extension { node: Arc::new(windows) }));
+        values.extend(WINDOW_COLUMNS.map(|name| Expr::Column(Column::from_name(name))));
+        Ok(Deferred { rows, values }.if_any())
+    }
+
+    /// Each part gets columns for its operands, which are NULL in the others. One more column has the number of a row's part.
+    fn defer_union(&mut self, union: &Union) -> Result<Option<Deferred>> {
+        let parts = union.inputs.iter().map(|part| self.defer(part)).collect::<Result<Vec<_>>>()?;
+        if parts.iter().all(Option::is_none) {
+            return Ok(None);
+        }
+        let parts = parts.into_iter().zip(&union.inputs);
+        let parts: Vec<Deferred> = parts.map(|(part, plan)| part.unwrap_or_else(|| Deferred::whole(plan))).collect();
+        let number = self.next_operand();
+        let mut exprs: Vec<Vec<Expr>> = (0_i32..).zip(&parts).map(|(n, _)| vec![lit(n).alias(&number.name)]).collect();
+        let mut values = Vec::new();
+        for (index, column) in union.schema.columns().into_iter().enumerate() {
+            if parts.iter().all(|part| matches!(part.values[index], Expr::Column(_))) {
+                for (exprs, part) in exprs.iter_mut().zip(&parts) {
+                    exprs.push(named(part.values[index].clone(), column.clone()));
+                }
+                values.push(Expr::Column(column));
+                continue;
+            }
+            let mut cases = Vec::new();
+            for (n, part) in (0_i32..).zip(&parts) {
+                let value = part.values[index].clone().transform_up(|own| {
+                    let Expr::Column(_) = own else { return Ok(Transformed::no(own)) };
+                    let null = lit(ScalarValue::try_from(own.get_type(part.rows.schema())?)?);
+                    let operand = self.next_operand();
+                    for (other, exprs) in (0_i32..).zip(&mut exprs) {
+                        exprs.push(if other == n { own.clone() } else { null.clone() }.alias(&operand.name));
+                    }
+                    Ok(Transformed::yes(Expr::Column(operand)))
+                })?;
+                cases.push((Box::new(lit(n)), Box::new(value.data)));
+            }
+            values.push(Expr::Case(Case::new(Some(Box::new(Expr::Column(number.clone()))), cases, None)));
+        }
+        if values.iter().any(|value| count_nodes(value) > NODES_MAX) {
+            return Ok(None);
+        }
+        let project = |(exprs, part): (Vec<Expr>, Deferred)| {
+            Ok(Arc::new(LogicalPlan::Projection(Projection::try_new(exprs, part.rows)?)))
+        };
+        let inputs: Vec<Arc<LogicalPlan>> = exprs.into_iter().zip(parts).map(project).collect::<Result<_>>()?;
+        let fields = inputs[0].schema().iter().enumerate().map(|(index, (relation, field))| {
+            let nullable = inputs.iter().any(|input| input.schema().field(index).is_nullable());
+            (relation.cloned(), Arc::new(field.as_ref().clone().with_nullable(nullable)))
+        });
+        let schema = Arc::new(DFSchema::new_with_metadata(fields.collect(), union.schema.metadata().clone())?);
+        Ok(Some(Deferred { rows: Arc::new(LogicalPlan::Union(Union { inputs, schema })), values }))
     }
 
     fn defer_join(&mut self, join: &Join) -> Result<Option<Deferred>> {
@@ -209,9 +363,32 @@ fn is_strict(value: &Expr) -> bool {
         Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
             op.returns_null_on_null() && (is_strict(left) || is_strict(right))
         }
+        Expr::Case(Case { expr: Some(compared), else_expr: None, .. }) => is_strict(compared),
         Expr::ScalarFunction(call) => call.func.inner().is_strict() && call.args.iter().any(is_strict),
         _ => false,
     }
+}
+
+/// The columns that `exprs` read only inside of CASE, AND, OR, `coalesce` and the like, or of calls with a FILTER.
+fn guarded_columns(exprs: &[Expr]) -> Result<HashSet<Column>> {
+    let mut guarded = HashSet::new();
+    let mut others = HashSet::new();
+    for expr in exprs {
+        expr.apply(|part| {
+            let is_guard = match part {
+                Expr::AggregateFunction(call) => call.params.filter.is_some(),
+                Expr::WindowFunction(call) => call.params.filter.is_some(),
+                other => other.short_circuits(),
+            };
+            if is_guard || matches!(part, Expr::Column(_) | Expr::GroupingSet(_)) {
+                let columns = if is_guard { &mut guarded } else { &mut others };
+                columns.extend(part.column_refs().into_iter().cloned().chain(read_by_subqueries(part)?));
+                return Ok(TreeNodeRecursion::Jump);
+            }
+            Ok(TreeNodeRecursion::Continue)
+        })?;
+    }
+    Ok(&guarded - &others)
 }
 
 /// The columns around `condition` that its subqueries read.
