@@ -3,6 +3,8 @@
 //! The choice follows from the definition and the checkpoint alone, so all processes of a run make the same one, and nothing is stored
 //! about it.
 
+mod unbounded;
+
 use highwater_checkpoint::decide::{Verdict, match_steps};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::store::Store;
@@ -10,6 +12,7 @@ use highwater_core::error::Result;
 use highwater_plan::{Connectors, Plan};
 use highwater_runtime::{StartFrom, checkpoint_to_restore};
 use highwater_sql::{self as sql, Text, graph};
+use unbounded::unbounded_plans;
 
 /// The revisions before the newest one, the newest first.
 const EARLIER: [&str; 2] = ["2", "1"];
@@ -23,28 +26,39 @@ const EARLIER: [&str; 2] = ["2", "1"];
 /// and any error that a connector returns.
 pub fn plan(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<Plan> {
     let newest = sql::plan(text, overrides, connectors);
-    fit_to_state(newest, &StartFrom::Latest, || earlier_sql_plans(text, overrides, connectors))
+    fit_to_state(newest, &StartFrom::Latest, |newest| earlier_sql_plans(newest, text, overrides, connectors))
 }
 
-/// The plans that earlier releases made of an SQL text, the newest first.
-pub(crate) fn earlier_sql_plans(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Vec<Plan> {
+/// The plans that earlier releases made of an SQL text, the newest first; then those that it had while tables of its `newest` plan did not end.
+pub(crate) fn earlier_sql_plans(
+    newest: Option<&Plan>,
+    text: Text,
+    overrides: &[(String, String)],
+    connectors: &dyn Connectors,
+) -> Vec<Plan> {
     let at = |revision| if sql::sets_revision(text) { overrides.to_vec() } else { with_revision(revision, overrides) };
     let with_doubles = sql::has_decimals(text).then(|| sql::plan_with_doubles(text, &at("1"), connectors));
+    let replan = |connectors: &dyn Connectors| sql::plan(text, overrides, connectors).ok();
     EARLIER
         .map(|revision| sql::plan(text, &at(revision), connectors))
         .into_iter()
         .chain(with_doubles)
         .flatten()
+        .chain(newest.into_iter().flat_map(|newest| unbounded_plans(newest, connectors, &replan)))
         .collect()
 }
 
-/// The plans that earlier releases made of an operator graph, the newest first.
+/// As [`earlier_sql_plans`], for an operator graph.
 pub(crate) fn earlier_graph_plans(
+    newest: Option<&Plan>,
     text: Text,
     overrides: &[(String, String)],
     connectors: &dyn Connectors,
 ) -> Vec<Plan> {
-    EARLIER.iter().flat_map(|revision| graph::plan(text, &with_revision(revision, overrides), connectors)).collect()
+    let replan = |connectors: &dyn Connectors| graph::plan(text, overrides, connectors).ok();
+    let revised =
+        EARLIER.iter().flat_map(|revision| graph::plan(text, &with_revision(revision, overrides), connectors));
+    revised.chain(newest.into_iter().flat_map(|newest| unbounded_plans(newest, connectors, &replan))).collect()
 }
 
 /// A revision that `overrides` ask for wins, as it comes later.
@@ -61,17 +75,18 @@ fn with_revision(revision: &str, overrides: &[(String, String)]) -> Vec<(String,
 pub(crate) fn fit_to_state(
     newest: Result<Plan>,
     from: &StartFrom,
-    earlier: impl FnOnce() -> Vec<Plan>,
+    earlier: impl FnOnce(Option<&Plan>) -> Vec<Plan>,
 ) -> Result<Plan> {
-    let fits =
-        |plan: &Plan| checkpoint_of(plan, from).is_some_and(|checkpoint| misfit(plan, &checkpoint) == (0, false));
+    let fits = |plan: &Plan| {
+        checkpoint_of(plan, from).is_some_and(|checkpoint| misfit(plan, &checkpoint) == Misfit::default())
+    };
     match newest {
         Ok(newest) => Ok(best_fit(newest, from, earlier)),
-        Err(error) => earlier().into_iter().find(fits).ok_or(error),
+        Err(error) => earlier(None).into_iter().find(fits).ok_or(error),
     }
 }
 
-fn best_fit(newest: Plan, from: &StartFrom, earlier: impl FnOnce() -> Vec<Plan>) -> Plan {
+fn best_fit(newest: Plan, from: &StartFrom, earlier: impl FnOnce(Option<&Plan>) -> Vec<Plan>) -> Plan {
     let settings = &newest.settings;
     if settings.checkpoint_store.is_none() {
         return newest;
@@ -79,7 +94,8 @@ fn best_fit(newest: Plan, from: &StartFrom, earlier: impl FnOnce() -> Vec<Plan>)
     let is_allowed = |plan: &Plan| settings.plan_revision.is_none_or(|asked| asked == plan.settings.revision());
     let stored = |plan: &Plan| plan.identities().iter().map(|identity| identity.stored()).collect::<Vec<_>>();
     let own = stored(&newest);
-    let earlier: Vec<Plan> = earlier().into_iter().filter(|plan| is_allowed(plan) && stored(plan) != own).collect();
+    let earlier: Vec<Plan> =
+        earlier(Some(&newest)).into_iter().filter(|plan| is_allowed(plan) && stored(plan) != own).collect();
     // most definitions have the same state in all revisions, and are planned without a request to the store
     if earlier.is_empty() {
         return newest;
@@ -98,9 +114,27 @@ fn checkpoint_of(plan: &Plan, from: &StartFrom) -> Option<Manifest> {
     checkpoint_to_restore(&store, from).ok()?
 }
 
-/// The number of states in `checkpoint` that `plan` would drop, and whether any of its steps would begin without state.
-fn misfit(plan: &Plan, checkpoint: &Manifest) -> (usize, bool) {
-    let matches = match_steps(&checkpoint.steps, &plan.identities());
+/// The ways in which a plan does not fit a checkpoint, the worst first.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Misfit {
+    dropped_states: usize,
+    /// True if it would retract other values than were emitted.
+    alters_results: bool,
+    /// True if one of its steps would begin without state.
+    has_new_steps: bool,
+}
+
+fn misfit(plan: &Plan, checkpoint: &Manifest) -> Misfit {
+    let identities = plan.identities();
+    let matches = match_steps(&checkpoint.steps, &identities);
     let count = |verdicts: &[Verdict]| matches.iter().filter(|step| verdicts.contains(&step.verdict)).count();
-    (count(&[Verdict::Dropped, Verdict::Changed]), count(&[Verdict::New]) > 0)
+    let alters_results = identities.iter().zip(&matches).any(|(identity, matched)| {
+        let stored = checkpoint.steps.iter().find(|state| matched.takes.as_ref() == Some(&state.name));
+        stored.is_some_and(|stored| identity.alters_results(&stored.identity))
+    });
+    Misfit {
+        dropped_states: count(&[Verdict::Dropped, Verdict::Changed]),
+        alters_results,
+        has_new_steps: count(&[Verdict::New]) > 0,
+    }
 }

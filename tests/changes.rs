@@ -652,3 +652,18 @@ fn what_an_epoch_leaves_does_not_depend_on_the_order_of_its_changes() {
         }
     });
 }
+
+#[test]
+fn both_zeros_are_one_primary_key() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let changes = [r#"{"op":"c","after":{"k":0.0,"n":1}}"#, r#"{"op":"c","after":{"k":-0.0,"n":2}}"#];
+    fs::write(file.path(), changes.join("\n")).unwrap();
+    let text = format!(
+        "CREATE TABLE t (k DOUBLE, n BIGINT, PRIMARY KEY (k) NOT ENFORCED)
+         WITH ('connector' = 'file', 'path' = '{}', 'format' = 'debezium-json');
+         CREATE TABLE out (n BIGINT) WITH ('connector' = 'memory');
+         INSERT INTO out SELECT n FROM t;",
+        file.path().display()
+    );
+    assert_eq!(left(&run(&text, Shape::Threads(3))), ["2"]);
+}

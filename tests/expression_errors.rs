@@ -87,6 +87,11 @@ fn a_failing_operation_on_operands_that_are_not_null_is_null() {
     let lines = ["1,,1", "2,7,0", "3,n/a,2"].map(String::from);
     for (query, expected) in [
         ("SELECT id, 10 * count(*) / count(s) FROM t GROUP BY id", &["1 NULL", "2 10", "3 10"][..]),
+        (
+            "SELECT id, coalesce(coalesce(id, 0) * 4611686018427387904 - 4611686018427387904, -1) FROM t",
+            &["1 0", "2 -1", "3 -1"],
+        ),
+        ("SELECT 0, CAST(count(*) * 100 AS TINYINT) FROM t", &["0 NULL"]),
         ("SELECT id, coalesce(10 % coalesce(y, 0), -1) FROM t", &["1 0", "2 -1", "3 0"]),
         (
             "SELECT n, count(*) FROM (SELECT CAST(coalesce(s, '7') AS BIGINT) AS n FROM t) GROUP BY n",
@@ -95,6 +100,17 @@ fn a_failing_operation_on_operands_that_are_not_null_is_null() {
     ] {
         assert_eq!(answer(&lines, "null", "", query, Shape::Threads(2)).unwrap()[0], expected, "{query}");
     }
+}
+
+#[test]
+fn null_for_failures_hides_no_limit_and_no_key_from_the_planner() {
+    let text = "SET 'expression_errors' = 'null';
+        CREATE TABLE t (id BIGINT NOT NULL, y INT NOT NULL) WITH ('connector' = 'datagen');
+        CREATE TABLE keyed (y SMALLINT, n BIGINT, PRIMARY KEY (y) NOT ENFORCED) WITH ('connector' = 'blackhole');
+        SELECT * FROM (SELECT id, CAST(row_number() OVER (PARTITION BY y ORDER BY id) AS INT) AS n FROM t) WHERE n <= 3;
+        INSERT INTO keyed SELECT y, count(*) FROM t GROUP BY y;";
+    let explained = plan(text, &Builtin::default()).explain_text();
+    assert!(explained.contains("first 3 rows by y") && !explained.contains("keep rows"), "{explained}");
 }
 
 #[test]
@@ -125,6 +141,66 @@ fn bad_records_are_dead_letters_and_count_nowhere() {
             assert!(bad.iter().all(|line| letters.iter().any(|letter| letter.contains(line))), "{letters:?}");
         }
     });
+}
+
+#[test]
+fn rows_that_fail_behind_state_are_dead_letters() {
+    let lines = ["1,8,2", "2,6,0", "3,9,3"].map(String::from);
+    let changing = "(SELECT id, max(s) AS s, min(y) AS y FROM t GROUP BY id)";
+    for (query, expected) in [
+        (format!("SELECT id, E FROM {changing}"), &["1 4", "3 3"][..]),
+        (format!("SELECT count(*), sum(E) FROM {changing}"), &["2 7"]),
+        (format!("SELECT id % 2, bit_or(E) FROM {changing} GROUP BY id % 2"), &["1 7"]),
+        ("SELECT id, sum(E) OVER (ORDER BY ts) FROM t".to_owned(), &["1 4", "3 7"]),
+        ("SELECT id, sum(E) OVER (ORDER BY ts) FROM t EMIT ON WINDOW CLOSE".to_owned(), &["1 4", "3 7"]),
+    ] {
+        let run = |options, shape| answer(&lines, "bad_record", options, &with(&query, FAILING), shape);
+        for shape in SHAPES {
+            let [rows, letters] = run(", 'on_error' = 'dead_letter(letters)'", shape).unwrap();
+            assert_eq!(rows, expected, "{query}");
+            let letters: Vec<String> = letters.iter().map(|letter| letter.replace(['"', '\\'], "")).collect();
+            assert!(matches!(&letters[..], [one] if one.contains(":6,") && one.contains("} step ")), "{letters:?}");
+        }
+        assert_eq!(run(", 'on_error' = 'skip'", SHAPES[0]).unwrap()[0], expected, "{query}");
+        assert_eq!(run("", SHAPES[0]).unwrap_err().kind(), ErrorKind::Data, "{query}");
+    }
+}
+
+#[test]
+fn no_setting_hides_a_conflict_of_keys() {
+    let query = "SELECT id, y FROM t; CREATE TABLE keyed (y INT, PRIMARY KEY (y) NOT ENFORCED) WITH ('connector' = 'blackhole');
+                 INSERT INTO keyed SELECT y FROM t ON CONFLICT DO ERROR";
+    for errors in ["null", "bad_record"] {
+        let run = answer(&["1,a,1".into(), "2,b,1".into()], errors, ", 'on_error' = 'skip'", query, SHAPES[0]);
+        assert!(run.unwrap_err().to_string().contains("have the PRIMARY KEY (1)"), "{errors}");
+    }
+}
+
+#[test]
+fn a_sum_is_null_while_it_is_out_of_range() {
+    let lines = [format!("1,{},1", i64::MAX), "2,1,1".to_owned(), "3,-2,1".to_owned()];
+    let (most, less) = (format!("1 {}", i64::MAX), format!("3 {}", i64::MAX - 1));
+    for (query, expected) in [
+        ("SELECT id / 3, sum(E) FROM t GROUP BY id / 3", vec!["0 NULL", "1 -2"]),
+        ("SELECT 3, sum(E) FROM t; SET 'tick' = '1 row'", vec![&less]),
+        ("SELECT 3, sum(n) FROM (SELECT max(E) AS n FROM t GROUP BY id); SET 'tick' = '1 row'", vec![&less]),
+        ("SELECT 0, sum(DISTINCT E) FROM t WHERE id < 3 EMIT FINAL", vec!["0 NULL"]),
+        ("SELECT 0, sum(CAST(y * 1000000000 AS INT)) FROM t; SET 'dialect' = 'flink'", vec!["0 NULL"]),
+        ("SELECT id, sum(E) OVER (ORDER BY ts) FROM t", vec![&most, "2 NULL", &less]),
+        (
+            "SELECT id, sum(E) OVER (ORDER BY ts ROWS BETWEEN CURRENT ROW AND 1 FOLLOWING) FROM t",
+            vec!["1 NULL", "2 -1", "3 -2"],
+        ),
+        (
+            "SELECT * FROM t MATCH_RECOGNIZE (ORDER BY ts MEASURES last(p.id) AS a, sum(E) AS b PATTERN (p{2}) DEFINE p AS true)",
+            vec!["2 NULL", "3 -1"],
+        ),
+    ] {
+        let run = |errors| answer(&lines, errors, "", &with(query, "CAST(s AS BIGINT)"), Shape::Threads(2));
+        assert_eq!(run("null").unwrap()[0], expected, "{query}");
+        let error = format!("{:?}", run("fail").unwrap_err());
+        assert!(error.contains("sum(") && error.contains("'expression_errors' to 'null'"), "{error}");
+    }
 }
 
 #[test]

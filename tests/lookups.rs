@@ -2,7 +2,7 @@
 //! two processes of two; the table takes fewer epochs than the stream, or more.
 
 use crate::row;
-use crate::support::pipeline::{Row, SECOND, SHAPES, Table, assert_same, expected, for_seeds, run_with, sorted};
+use crate::support::pipeline::{Row, SECOND, SHAPES, Table, assert_same, expected, for_seeds, plan, run_with, sorted};
 use highwater::connector::builtin::Builtin;
 use highwater::connector::memory::MemorySink;
 use rand::Rng;
@@ -181,4 +181,14 @@ fn windows_behind_a_lookup_do_not_close_before_the_table_has_ended() {
         let text = format!("{tables} {count} FROM {before} {by} LATE INTO late;");
         check_late(rng, &t, &u, &text, rows, late, late_rows);
     });
+}
+
+#[test]
+fn a_key_with_floats_is_looked_up_normalized() {
+    let text = "CREATE TABLE t (x DOUBLE) WITH ('connector' = 'datagen');
+                CREATE TABLE u (x DOUBLE, n INT, PRIMARY KEY (x) NOT ENFORCED)
+                WITH ('connector' = 'postgres', 'url' = 'postgres://db.example.com/shop', 'table-name' = 'u');
+                SELECT t.x, n FROM t JOIN u FOR SYSTEM_TIME AS OF PROCTIME() ON u.x = t.x;";
+    let explained = plan(text, &Builtin::default()).explain_text();
+    assert!(explained.contains("look up u by normalized(x)"), "{explained}");
 }

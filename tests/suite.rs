@@ -7,6 +7,7 @@ mod alignment;
 mod arrival;
 mod avro_schemas;
 mod bad_records;
+mod changed_definitions;
 mod changes;
 mod checkpoint;
 mod csv_records;

@@ -17,6 +17,7 @@ mod over;
 mod running;
 #[doc(hidden)]
 pub mod tree;
+mod wide_sums;
 
 pub use aggregate::{Accumulate, AggregateFunction};
 pub use exact::of_frame;
@@ -61,6 +62,8 @@ pub const WITHOUT_EXPONENT: &str = "without_exponent";
 pub const NULLABLE: &str = "nullable";
 /// Functions that are part of the operation around them. A call prints as its argument, so it is no part of a step's identity.
 pub const UNSHOWN: [&str; 4] = [NAN_HIGH, NAN_LOW, WITHOUT_EXPONENT, NULLABLE];
+/// The name of the function that fails for the second row of a key, for `ON CONFLICT DO ERROR`.
+pub const IS_ONLY_ROW: &str = "is_only_row";
 
 /// A compiled expression: it computes one column from a batch, with a value for each row.
 #[derive(Debug, Clone)]
@@ -90,7 +93,7 @@ impl Expr {
     /// The column that this expression copies, possibly cast to a type in which different values stay different: between texts, and from
     /// integers to texts or integers of any width. A number that does not fit makes the cast fail, so it cannot equal another one.
     pub fn as_distinct(&self, schema: &Schema) -> Option<usize> {
-        let Some(cast) = failures::bare(&self.0).downcast_ref::<datafusion_physical_expr::expressions::CastExpr>()
+        let Some(cast) = failures::operation(&self.0).downcast_ref::<datafusion_physical_expr::expressions::CastExpr>()
         else {
             return self.as_column();
         };
@@ -99,6 +102,11 @@ impl Expr {
         let (from, to) = (cast.expr().data_type(schema).ok()?, cast.cast_type());
         let whole = from.is_integer() && (to.is_integer() || text(to));
         (from == *to || whole || (text(&from) && text(to))).then_some(column)
+    }
+
+    /// True unless this expression is a column or a literal.
+    pub(crate) fn computes(&self) -> bool {
+        !self.0.children().is_empty()
     }
 
     /// The column of which this expression is the [normalised](NORMALIZED) form.
@@ -363,6 +371,8 @@ pub struct AggregateCall {
     arguments: Vec<Expr>,
     /// A text that messages and plans show instead of the call.
     label: Option<Arc<str>>,
+    /// True for a sum that is NULL while it is out of range.
+    overflow_is_null: bool,
 }
 
 impl AggregateCall {
@@ -370,12 +380,17 @@ impl AggregateCall {
     pub fn new(function: Arc<AggregateFunctionExpr>, filter: Option<Expr>) -> Self {
         let order_by = function.order_bys().iter().map(|sort| Expr(Arc::clone(&sort.expr)));
         let arguments = function.expressions().into_iter().map(Expr::new).chain(order_by).collect();
-        AggregateCall { function, filter, arguments, label: None }
+        AggregateCall { function, filter, arguments, label: None, overflow_is_null: false }
     }
 
     /// Sets the text that is shown instead of the call.
     pub fn with_label(self, label: &str) -> Self {
         AggregateCall { label: Some(label.into()), ..self }
+    }
+
+    /// Sets whether a sum is NULL while it is out of range, rather than an error. Its state then has more digits than its result.
+    pub fn with_null_for_overflow(&self, is_null: bool) -> Self {
+        AggregateCall { overflow_is_null: is_null && wide_sums::can_overflow(&self.function), ..self.clone() }
     }
 
     /// Changes how the call is shown: each column `n` is replaced by the expression `value(n, name)`. The call still computes the same.
@@ -394,13 +409,13 @@ impl AggregateCall {
 
     /// Fails if the filter or an argument does for a row of `batch`.
     pub fn try_arguments(&self, batch: &Batch) -> Result<()> {
-        let rows = self.filter.as_ref().map(|filter| filter.filter(batch)).transpose()?;
-        self.arguments.iter().try_for_each(|argument| argument.evaluate(rows.as_ref().unwrap_or(batch)).map(drop))
+        failures::try_arguments(&self.arguments, self.filter.as_ref(), batch)
     }
 
     /// The columns of a partial result, as it is sent and stored, in order. Names need not be unique.
     pub fn state_fields(&self) -> Result<Vec<FieldRef>> {
         let fields = self.function.state_fields().map_err(from_datafusion)?;
+        let fields = if self.overflow_is_null { wide_sums::state_fields(fields) } else { fields };
         // DataFusion's names repeat those of the tables in the query: `sum(orders.price)[count]`.
         let named = |field: FieldRef| {
             let name = match field.name().rfind('[') {
@@ -452,6 +467,9 @@ impl AggregateCall {
 
     fn accumulator(&self) -> Result<Box<dyn GroupsAccumulator>> {
         let function = Arc::clone(&self.function);
+        if self.overflow_is_null {
+            return wide_sums::accumulator(&function).map_err(from_datafusion);
+        }
         if let Some(exact) = exact::accumulator(&function).map_err(from_datafusion)? {
             return Ok(exact);
         }

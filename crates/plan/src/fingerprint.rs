@@ -216,7 +216,8 @@ pub(crate) fn aggregation(half: &str, spec: &Aggregation, out: &mut impl Write) 
     spec.keys.iter().try_for_each(|(key, field)| writeln!(out, "  key {key:#} {}", field.data_type()))?;
     for call in spec.calls.iter() {
         writeln!(out, "  call {call:#} {}", call.field().data_type())?;
-        for state in call.state_fields().map_err(|_| fmt::Error)? {
+        // a sum restores its state in either width
+        for state in call.with_null_for_overflow(false).state_fields().map_err(|_| fmt::Error)? {
             writeln!(out, "    state {}", state.data_type())?;
         }
     }

@@ -12,10 +12,11 @@
 //! No digest contains the index of a column in the rows of its table: that depends on which other columns other queries read.
 
 mod first_release;
+mod unguarded;
 
-use crate::expr::Expr;
+use crate::expr::{Expr, OverCall};
 use crate::fingerprint::{action, aggregation, fields, zone};
-use crate::{Action, Aggregation, Grouping, JoinScope, Plan, Step, StepId, Transform};
+use crate::{Action, Aggregation, Grouping, JoinScope, Plan, Revision, Step, StepId, Transform, upstream};
 use arrow::datatypes::FieldRef;
 use first_release::FirstReleaseState;
 use highwater_core::error::Result;
@@ -23,12 +24,13 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::sync::Arc;
+use unguarded::any_unguarded;
 
 /// Prefixes of the names of steps that retain rows. The name of the step that they read follows.
 const NAME_PREFIXES: [&str; 2] = ["keep ", "wait with "];
 
-/// Number of guards in a step of which each choice is tried as the new ones.
-const GUARDS_MAX: u32 = 6;
+/// Marks the rows from which [inexact](OverCall::is_inexact) window functions were computed by the rules of revision 3.
+const EXACT_FRAMES: &str = "for exact frames";
 
 /// Description of a step's state, to be compared with those in a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,11 +39,18 @@ pub struct Identity {
     pub step: StepId,
     /// Name of the step in the plan.
     pub name: String,
-    /// The names that it would have if it read its table directly, or without guards in its keys.
-    other_names: Vec<String>,
+    /// The name that it would have if it read its table directly.
+    direct_name: Option<String>,
+    /// The digest of the state.
     state: String,
-    /// Earlier forms of the state, which the step converts when it restores them. There is no way back.
-    former_states: Vec<String>,
+    /// The text that was hashed for it, without its form.
+    description: String,
+    /// The forms in which the step can restore its state.
+    forms: &'static [&'static str],
+    /// Description of the columns of all tables that the plan reads.
+    read_columns: Arc<str>,
+    /// True if results are computed again from this state whose values depend on its form.
+    feeds_inexact_calls: bool,
     rows: String,
     /// Columns of a state that is restored column by column; empty for others.
     columns: Vec<StateColumn>,
@@ -60,6 +69,10 @@ impl Plan {
     /// The identities of the steps that have state, in order.
     pub fn identities(&self) -> Vec<Identity> {
         let rows = self.rows_of_steps();
+        let mut read_columns = String::new();
+        self.sources().for_each(|(_, source)| written(fields(&source.source.schema(), &mut read_columns)));
+        let read_columns: Arc<str> = read_columns.into();
+        let inexact = self.inputs_of_inexact_calls();
         let kept = self.steps.iter().enumerate().filter(|(_, step)| has_state(&step.action));
         let identity = |(id, step): (StepId, &Step)| {
             let column = |field: &FieldRef| StateColumn {
@@ -76,20 +89,18 @@ impl Plan {
                 Some(_) => FirstReleaseState::Same,
                 None => self.first_release_state(id, step).expect(known),
             };
-            let text = self.state_of(step).expect(known);
-            let mut states: Vec<String> =
-                self.forms_of(step).iter().map(|form| digest(&format!("{text}{form}"))).collect();
-            let state = states.pop().expect("a state has a form");
-            let (mut other_names, unguarded): (Vec<String>, Vec<String>) =
-                self.unguarded_states(step).expect(known).into_iter().unzip();
-            other_names.extend(self.direct_name(step));
-            states.extend(unguarded);
+            let description = self.state_of(step).expect(known);
+            let feeds_inexact_calls = inexact.contains(&id);
+            let forms = self.forms_of(step, feeds_inexact_calls);
             Identity {
                 step: id,
                 name: step.name.clone(),
-                other_names,
-                state,
-                former_states: states,
+                direct_name: self.direct_name(step),
+                state: digest(&format!("{description}{}", forms.last().expect("a state has a form"))),
+                description,
+                forms,
+                read_columns: Arc::clone(&read_columns),
+                feeds_inexact_calls,
                 rows: rows[id].digest()[..16].to_owned(),
                 columns,
                 first_release,
@@ -99,8 +110,12 @@ impl Plan {
     }
 
     /// The forms in which `step` can restore its state. It stores the last one.
-    fn forms_of(&self, step: &Step) -> &'static [&'static str] {
+    fn forms_of(&self, step: &Step, feeds_inexact_calls: bool) -> &'static [&'static str] {
         match &step.action {
+            Action::CollectionInput(_) if feeds_inexact_calls && self.settings.revision() >= Revision::Third => {
+                &["", EXACT_FRAMES]
+            }
+            Action::CollectionInput(_) => &[EXACT_FRAMES, ""],
             // the first revision ignores a time to live here, so it must not look like a fit when one is added to a later one
             Action::OverTime(over) if over.keeps_totals(step.row_ttl().is_some()) => {
                 match self.settings.revision().is_first() {
@@ -112,32 +127,15 @@ impl Plan {
         }
     }
 
-    /// Names and digests of the state of `step` before some of its `TRY_CAST` and `NULLIF` were added. Without them a row ended the run where it
-    /// gives NULL now, so the rows in that state count the same.
-    fn unguarded_states(&self, step: &Step) -> Result<Vec<(String, String)>> {
-        let mut found = Vec::new();
-        for removed in 1..1_u32 << GUARDS_MAX {
-            let mut before = step.clone();
-            let mut guards = 0;
-            let mut is_new = || {
-                guards += 1;
-                removed >> ((guards - 1) % GUARDS_MAX) & 1 == 1
-            };
-            before.rewrite_expressions(|expr| expr.without_guards(&mut is_new))?;
-            if removed >> guards.min(GUARDS_MAX) != 0 {
-                break;
-            }
-            // a computed key is called by its text
-            let name = match (&step.action, &before.action) {
-                (Action::Aggregate(now), Action::Aggregate(then)) => (now.keys.iter().zip(&then.keys))
-                    .fold(step.name.clone(), |name, (now, then)| name.replace(&now.0.to_string(), &then.0.to_string())),
-                _ => step.name.clone(),
-            };
-            found.push((name.clone(), digest(&self.state_of(&before)?)));
-            before.rewrite_expressions(Expr::with_narrow_divisors)?;
-            found.push((name, digest(&self.state_of(&before)?)));
-        }
-        Ok(found)
+    /// The steps from whose rows [inexact](OverCall::is_inexact) window functions are computed again after a restore.
+    fn inputs_of_inexact_calls(&self) -> BTreeSet<StepId> {
+        let is_inexact = |id: &StepId| {
+            let action = &self.steps[*id].action;
+            action.over_collections() && action.window_functions().iter().any(OverCall::is_inexact)
+        };
+        let before =
+            |id: StepId| upstream(&self.steps, id, |step| if has_state(&step.action) { &[] } else { &step.inputs });
+        (0..self.steps.len()).filter(is_inexact).flat_map(before).collect()
     }
 
     /// Description of the state of `step`, as text to be hashed.
@@ -158,6 +156,11 @@ impl Plan {
             Action::Upsert { key, .. } => {
                 for column in key.iter().map(|column| step.schema.field(*column)) {
                     written(writeln!(text, "  newest by {:?} {}", column.name(), column.data_type()));
+                }
+                if let Action::Source(source) = &self.steps[step.inputs[0].from].action
+                    && key.iter().any(|column| source.columns[*column].as_normalized().is_some())
+                {
+                    text.push_str("  normalized\n");
                 }
             }
             // other steps, and the watermarks that this one follows because of them, do not affect its identity
@@ -303,9 +306,12 @@ impl Identity {
         Identity {
             step: 0,
             name: name.to_owned(),
-            other_names: Vec::new(),
+            direct_name: None,
             state: state.to_owned(),
-            former_states: Vec::new(),
+            description: String::new(),
+            forms: &[],
+            read_columns: "".into(),
+            feeds_inexact_calls: false,
             rows: rows.to_owned(),
             columns: Vec::new(),
             first_release: FirstReleaseState::Same,
@@ -354,16 +360,29 @@ impl Identity {
         let find_stored = |column: &StateColumn| stored.iter().find(|(name, _)| *name == column.name);
         let same =
             |column: &StateColumn| find_stored(column).is_none_or(|(_, data_type)| *data_type == column.data_type);
-        let is_known =
-            state.is_some_and(|state| state == self.state || self.former_states.iter().any(|former| former == state));
-        let takes = is_known && self.columns.iter().all(same);
+        let takes = state.is_some_and(|state| self.can_restore(state)) && self.columns.iter().all(same);
         takes.then(|| self.columns.iter().filter(|column| find_stored(column).is_none()).collect())
+    }
+
+    /// True if `state` is the digest of this state in one of its forms, perhaps before expressions were guarded.
+    fn can_restore(&self, state: &str) -> bool {
+        let matches = |text: &str| self.forms.iter().any(|form| digest(&format!("{text}{form}")) == state);
+        state == self.state
+            || matches(&self.description)
+            || any_unguarded(&self.description, &self.read_columns, matches)
+    }
+
+    /// True if results that were emitted from the state stored with `identity` may now be computed otherwise. Their retractions would
+    /// not match them.
+    pub fn alters_results(&self, identity: &str) -> bool {
+        self.feeds_inexact_calls && !identity.starts_with(&self.state)
     }
 
     /// True if a step that was called `name` may be this one, judging by names alone.
     pub fn may_be(&self, name: &str) -> bool {
         let name = without_suffix(name);
-        self.other_names.iter().chain([&self.name]).any(|own| without_suffix(own) == name)
+        let is_name = |own: &str| without_suffix(own) == name;
+        self.direct_name.iter().chain([&self.name]).any(|own| is_name(own)) || any_unguarded(&self.name, "", is_name)
     }
 
     /// True if both this step and the one called `name` retain rows: such steps are named after the one that they read.

@@ -94,10 +94,10 @@ pub fn is_declared_key(steps: &[Step], id: StepId, columns: &[usize]) -> bool {
     }
 }
 
-/// The input columns that `stages` pass on unchanged as one of `columns`.
+/// The input columns that `stages` pass on, unchanged or normalised, as one of `columns`.
 fn copied_from(stages: &[Stage], columns: &[usize]) -> Vec<usize> {
     let before = |column: usize, stage: &Stage| match &stage.transform {
-        Transform::Project(values) => values.get(column)?.as_column(),
+        Transform::Project(values) => values.get(column).and_then(|value| value.as_column().or(value.as_normalized())),
         Transform::Unnest { column: list, numbered }
             if *list == column || (*numbered && column + 1 == stage.schema.fields().len()) =>
         {
@@ -159,7 +159,9 @@ fn unique_keys(steps: &[Step], id: StepId) -> Vec<Key> {
                 match &stage.transform {
                     Transform::Filter(_) => {}
                     Transform::Project(columns) => {
-                        let copies = |column: &Expr, from| column.as_distinct(rows) == Some(from);
+                        // steps that make a key unique have normalised it
+                        let copies =
+                            |column: &Expr, from| column.as_distinct(rows).or(column.as_normalized()) == Some(from);
                         let place = |from: usize| columns.iter().position(|column| copies(column, from));
                         let moved = |key: Key| key.into_iter().map(|column| column.and_then(place)).collect();
                         keys = keys.into_iter().map(moved).collect();

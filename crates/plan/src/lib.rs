@@ -10,6 +10,7 @@ mod expiry;
 mod explain;
 pub mod expr;
 mod expressions;
+mod failing_rows;
 mod fingerprint;
 mod identity;
 mod join;
@@ -124,7 +125,8 @@ pub enum ExpressionErrors {
     Fail,
     /// The value of the operation that fails is NULL.
     Null,
-    /// Up to the first step with state, the row's record is a [bad](BadRecords) one of its table. After that the run ends.
+    /// Up to the first step with state, the row's record is a [bad](BadRecords) one of its table. After that the row itself is: see
+    /// [`Plan::source_of_failing_rows`].
     BadRecord,
 }
 
@@ -327,7 +329,7 @@ pub enum Action {
     NetChanges(NetChangesStep),
     /// The rows of all inputs.
     Union,
-    /// Dead letters: the records that its input, a source, leaves out, as rows of
+    /// Dead letters: the records that its input, a source, leaves out, and the rows that fail behind it, as rows of
     /// [`DEAD_LETTER`](highwater_connector::bad::DEAD_LETTER).
     DeadLetters,
     /// Writes a table.
@@ -656,6 +658,18 @@ impl Aggregation {
             fields.extend(call.state_fields()?);
         }
         Ok(Arc::new(Schema::new(fields)))
+    }
+
+    /// A copy whose calls are [`AggregateCall::with_null_for_overflow`].
+    pub(crate) fn with_null_for_overflow(&self, is_null: bool) -> Self {
+        let calls = self.calls.iter().map(|call| call.with_null_for_overflow(is_null)).collect();
+        Aggregation { calls, ..self.clone() }
+    }
+
+    /// Fails if a key, an argument or a filter does for one of the input `rows`.
+    pub(crate) fn try_expressions(&self, rows: &Batch) -> Result<()> {
+        self.evaluate_keys(rows)?;
+        self.calls.iter().try_for_each(|call| call.try_arguments(rows))
     }
 
     /// Evaluates the key expressions for input rows.

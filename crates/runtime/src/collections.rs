@@ -81,10 +81,13 @@ impl Split {
     }
 }
 
+/// The step whose rows are arranged, their reader if it cannot share them, and their key and order.
+type ArrangementKey = (StepId, Option<StepId>, Route, Nulls, Vec<SortColumn>);
+
 /// The arrangements of one dataflow, shared by its steps.
 #[derive(Default)]
 pub struct Collections<'scope> {
-    arranged: HashMap<(StepId, Route, Nulls, Vec<SortColumn>), Indexed<'scope, Epoch>>,
+    arranged: HashMap<ArrangementKey, Indexed<'scope, Epoch>>,
 }
 
 impl<'scope> Collections<'scope> {
@@ -113,7 +116,9 @@ impl<'scope> Collections<'scope> {
         let nullable = keys.iter().any(|key| values.field(*key).is_nullable());
         let nulls = if nullable { nulls } else { Nulls::Equal };
         let by = if keys.is_empty() { Route::Single } else { Route::Key(keys.to_vec()) };
-        let known = (input.from, by, nulls, order.to_vec());
+        // a step that leaves out failing rows reads other rows than its neighbours
+        let has_own_rows = local.plan.source_of_failing_rows(id).is_some();
+        let known = (input.from, has_own_rows.then_some(id), by, nulls, order.to_vec());
         if let Some(arranged) = self.arranged.get(&known) {
             return Ok(arranged.clone());
         }

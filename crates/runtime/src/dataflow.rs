@@ -32,6 +32,7 @@ use crate::sink::{sink, takes_insertions_only};
 use crate::source::{Reports, source};
 use crate::spill::operator_state::OperatorState;
 use crate::steps::async_lookup::async_lookup;
+use crate::steps::failing_rows::screen;
 use crate::steps::stateful::{StepInput, stateful};
 use crate::steps::{Pact, Rows, Site, of_an_epoch, routed, router, stateless, until_the_end};
 use crate::views::serve::{ViewInput, serve};
@@ -60,10 +61,12 @@ const ROUND_BYTES: u64 = 16 << 20;
 /// Builds all operators of `local`'s plan in `scope`, with the state of the checkpoint from which the run begins.
 pub fn build(scope: Scope<'_, Epoch>, local: &Local) -> Result<()> {
     let mut dataflow = Dataflow::new(scope, local)?;
-    // sinks come last, as one that is written exactly once follows the reports of all sources
-    let (sinks, others): (Vec<StepId>, Vec<StepId>) =
-        (0..local.plan.steps.len()).partition(|id| matches!(local.plan.steps[*id].action, Action::Sink(_)));
-    for id in others.into_iter().chain(sinks) {
+    let plan = &local.plan;
+    // dead letters come from later steps, too; a sink that is written exactly once follows the reports of all sources
+    let mut order: Vec<StepId> = (0..plan.steps.len()).collect();
+    order
+        .sort_by_cached_key(|id| (matches!(plan.steps[*id].action, Action::Sink(_)), plan.is_behind_dead_letters(*id)));
+    for id in order {
         dataflow.outputs[id] = dataflow.step(id)?;
     }
     dataflow.finish()
@@ -83,7 +86,10 @@ struct Dataflow<'scope, 'a> {
     /// The output of each step so far; `None` for sinks, views and steps inside a recursion.
     outputs: Vec<Option<Rows<'scope>>>,
     reports: BTreeMap<StepId, Stream<'scope, Epoch, Reports>>,
-    dead_letters: BTreeMap<StepId, Rows<'scope>>,
+    /// For each source: its own dead letters, and those of the steps behind it.
+    dead_letters: BTreeMap<StepId, Vec<Rows<'scope>>>,
+    /// The inputs of the steps that leave out rows for which an expression fails, without these rows.
+    screened: BTreeMap<StepId, Rows<'scope>>,
     collections: Collections<'scope>,
     step_deltas: Vec<Stream<'scope, Epoch, Vec<StepDelta>>>,
     /// Streams without rows, whose frontiers tell how far at-least-once sinks have written, and exactly-once sinks staged.
@@ -112,6 +118,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             outputs: vec![None; local.plan.steps.len()],
             reports: BTreeMap::new(),
             dead_letters: BTreeMap::new(),
+            screened: BTreeMap::new(),
             collections: Collections::default(),
             step_deltas: Vec::new(),
             written: Vec::new(),
@@ -126,6 +133,14 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
     fn step(&mut self, id: StepId) -> Result<Option<Rows<'scope>>> {
         let plan = self.plan;
         let step = &plan.steps[id];
+        if let Some(source) = plan.source_of_failing_rows(id) {
+            let screened = screen(self.input(id, 0), self.site(id), source);
+            self.dead_letters.entry(source).or_default().push(screened.dead_letters);
+            if matches!(step.action, Action::Transform(_)) {
+                return Ok(Some(screened.rows));
+            }
+            self.screened.insert(id, screened.rows);
+        }
         Ok(match &step.action {
             // steps inside a recursion are built by the step that ends it
             _ if plan.is_in_recursion(id) => None,
@@ -134,7 +149,9 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
                 Some(recurse(self.scope, id, outer.collect(), self.local)?)
             }
             Action::Source(definition) => Some(self.source(id, definition)),
-            Action::DeadLetters => self.dead_letters.remove(&step.inputs[0].from),
+            Action::DeadLetters => {
+                self.dead_letters.remove(&step.inputs[0].from).map(|all| self.scope.concatenate(all))
+            }
             Action::Transform(stages) => {
                 let updating = plan.steps[step.inputs[0].from].emit == Emit::Updating;
                 Some(stateless(self.input(id, 0), self.site(id), Transforms::new(stages, updating)))
@@ -164,6 +181,9 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
 
     /// The rows of input `n` of step `id`.
     fn input(&self, id: StepId, n: usize) -> Rows<'scope> {
+        if let Some(rows) = self.screened.get(&id) {
+            return rows.clone();
+        }
         let (from, first) = (self.plan.steps[id].inputs[n].from, self.local.first_epoch());
         // after a restart, collections output all their rows again at times before the first epoch; earlier runs have passed these on
         match first > 0 && self.plan.is_recomputed(from) && !self.plan.gets_replay(id) {
@@ -190,7 +210,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let snapshots = Rc::clone(&self.local.snapshots);
         let reports = broadcast(streams.reports, &self.local.workers);
         self.reports.insert(id, observed(reports, move |report| snapshots.on_report(report)));
-        self.dead_letters.insert(id, streams.dead_letters);
+        self.dead_letters.insert(id, vec![streams.dead_letters]);
         streams.rows
     }
 

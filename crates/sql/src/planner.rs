@@ -12,6 +12,7 @@ mod custom;
 pub(crate) mod dead_letters;
 mod distinct;
 mod emit;
+mod empty_result;
 mod expression_errors;
 mod extremes;
 mod flink_windows;

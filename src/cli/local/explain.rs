@@ -93,10 +93,16 @@ impl Definition {
         let text = sql::Text { name: &name, sql: &text };
         let (plan, named) = if graph::is_graph(&name) {
             let newest = graph::plan(text, &self.set, connectors).map_err(all);
-            (fit_to_state(newest, from, || earlier_graph_plans(text, &self.set, connectors))?, graph::is_named(text))
+            (
+                fit_to_state(newest, from, |newest| earlier_graph_plans(newest, text, &self.set, connectors))?,
+                graph::is_named(text),
+            )
         } else {
             let newest = sql::plan(text, &self.set, connectors);
-            (fit_to_state(newest, from, || earlier_sql_plans(text, &self.set, connectors))?, sql::is_named(text))
+            (
+                fit_to_state(newest, from, |newest| earlier_sql_plans(newest, text, &self.set, connectors))?,
+                sql::is_named(text),
+            )
         };
         let named = named || self.set.iter().any(|(setting, _)| sql::names_pipeline(setting));
         Ok(Planned { plan, origin: self.origin(named) })

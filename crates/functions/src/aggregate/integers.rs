@@ -147,8 +147,11 @@ impl Finish {
             _ if self.mean => i64::try_from(sum / i128::from(count)).ok(),
             _ => {
                 let sum = i64::try_from(sum).ok().filter(|sum| (least..=greatest).contains(sum));
-                let narrow =
-                    || exec_datafusion_err!("the sum is out of range for its type: use the sum of CAST(… AS BIGINT)");
+                let narrow = || {
+                    exec_datafusion_err!(
+                        "the sum is out of range for its type: use the sum of CAST(… AS BIGINT), or SET 'expression_errors' to 'null'"
+                    )
+                };
                 Some(sum.ok_or_else(narrow)?)
             }
         })

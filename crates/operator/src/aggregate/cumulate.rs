@@ -5,7 +5,7 @@
 //! results. Lateness and the order of windows are those of [`Aggregate`](super::windowed::Aggregate). A delta has the partial results that
 //! came since the last delta, each under its first window.
 
-use super::grouped_accumulators::{Drained, GroupedAccumulators};
+use super::grouped_accumulators::{Drained, GroupedAccumulators, restored_partials};
 use super::panes::Span;
 use super::windowed::{
     self, Bounds, RESULT_ROWS, accumulators_of, cut_partials, keys_and_states, output_columns, partials_of,
@@ -178,7 +178,7 @@ impl MultiInputOperator for CumulateAggregate {
                 windowed::TABLE => (windowed::TABLE, &mut self.copies),
                 _ => (TABLE, &mut self.panes),
             };
-            for (window, rows) in cut_partials(&self.spec, table.into_rows(name, &schema)?)? {
+            for (window, rows) in cut_partials(&self.spec, restored_partials(table, name, &schema)?)? {
                 let last = window.end.saturating_sub(1);
                 if window != (Span { start: self.windows.last_of(last).start, end: self.windows.pane_of(last).end }) {
                     return Err(Error::corrupt("the saved state has a window that is not one of this CUMULATE"));

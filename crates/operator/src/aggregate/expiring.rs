@@ -6,7 +6,7 @@
 //!
 //! State: a partial result for each key and pane. A delta has the newest ones of those that changed; the watermark tells which have expired.
 
-use super::grouped_accumulators::{Drained, GroupedAccumulators};
+use super::grouped_accumulators::{Drained, GroupedAccumulators, restored_partials};
 use super::panes::{Span, event_times};
 use super::updating::are_empty;
 use super::windowed::{Bounds, output_columns, partials_of, push_sliced, rows_in_partials};
@@ -272,7 +272,7 @@ impl Operator for ExpiringAggregate {
 
     fn restore(&mut self, saved: Delta) -> Result<()> {
         for table in saved {
-            self.store(&table.into_rows(TABLE, &self.partials)?)?;
+            self.store(&restored_partials(table, TABLE, &self.partials)?)?;
         }
         // restored rows are in a delta already
         self.rows.take_changes();

@@ -4,8 +4,11 @@
 //! come out in the order in which their keys first came.
 
 use arrow::array::ArrayRef;
-use highwater_core::batch::Batch;
-use highwater_core::error::Result;
+use arrow::compute::{CastOptions, cast_with_options};
+use arrow::datatypes::{DataType, Schema, SchemaRef};
+use highwater_core::batch::{Batch, batch_of, type_name};
+use highwater_core::error::{Error, Result};
+use highwater_core::state::Table;
 use highwater_plan::Aggregation;
 use highwater_plan::expr::{Accumulators, Groups};
 use std::sync::Arc;
@@ -101,4 +104,24 @@ pub struct Drained {
     pub keys: Vec<ArrayRef>,
     /// The results or the accumulator states, in columns.
     pub values: Vec<ArrayRef>,
+}
+
+/// As [`Table::into_rows`], for partial results. The width of their sums depends on `expression_errors`, which may have changed.
+pub(super) fn restored_partials(table: Table, name: &str, schema: &SchemaRef) -> Result<Batch> {
+    let (stored, mut columns, count) = table.rows.clone().into_parts();
+    let mut fields = stored.fields().to_vec();
+    let is_sum = |of: &DataType| of.is_integer() || of.is_decimal();
+    for ((column, field), wanted) in columns.iter_mut().zip(&mut fields).zip(schema.fields()) {
+        let (from, to) = (column.data_type(), wanted.data_type());
+        if from != to && is_sum(from) && is_sum(to) {
+            let out_of_range = |_| {
+                Error::invalid(format!("a stored sum is out of range for {}", type_name(to)))
+                    .help("SET 'expression_errors' to 'null' again")
+            };
+            *column = cast_with_options(column, to, &CastOptions { safe: false, ..CastOptions::default() })
+                .map_err(out_of_range)?;
+            *field = Arc::clone(wanted);
+        }
+    }
+    Table { rows: batch_of(Arc::new(Schema::new(fields)), columns, count)?, ..table }.into_rows(name, schema)
 }

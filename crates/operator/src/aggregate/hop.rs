@@ -7,7 +7,7 @@
 mod two_stacks;
 
 use super::cumulate::{Partials, TABLE, drain};
-use super::grouped_accumulators::{Drained, GroupedAccumulators};
+use super::grouped_accumulators::{Drained, GroupedAccumulators, restored_partials};
 use super::panes::Span;
 use super::windowed::{
     self, Bounds, RESULT_ROWS, accumulators_of, cut_partials, keys_and_states, output_columns, partials_of,
@@ -226,7 +226,7 @@ impl MultiInputOperator for HopAggregate {
         for table in saved {
             let has_copies = table.name == windowed::TABLE;
             let name = if has_copies { windowed::TABLE } else { TABLE };
-            for (span, rows) in cut_partials(&self.spec, table.into_rows(name, &schema)?)? {
+            for (span, rows) in cut_partials(&self.spec, restored_partials(table, name, &schema)?)? {
                 let accumulators = if has_copies {
                     accumulators_of(&mut self.copies, span, &self.spec)?
                 } else {

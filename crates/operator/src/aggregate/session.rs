@@ -10,7 +10,7 @@ pub mod assign;
 mod fragments;
 pub mod open;
 
-use super::grouped_accumulators::Drained;
+use super::grouped_accumulators::{Drained, restored_partials};
 use super::panes::{Span, event_times};
 use super::windowed::{Bounds, Feed, output_columns, push_sliced, rows_in_partials};
 use crate::rows::segments::Segments;
@@ -283,7 +283,7 @@ pub(crate) fn restore_sessions(
     keys: usize,
 ) -> Result<()> {
     for table in saved {
-        let rows = table.into_rows(TABLE, schema)?;
+        let rows = restored_partials(table, TABLE, schema)?;
         let (starts, ends) = (event_times(rows.column(0))?, event_times(rows.column(1))?);
         let columns = &rows.columns()[2..];
         let mut numbers = Vec::new();

@@ -6,7 +6,7 @@
 //! epoch writes those of the keys that changed in it. A delta has the newest partial results of each key that changed since the last delta;
 //! they replace earlier ones. Keys that have lost all their rows are left out of snapshots, and of memory once they are half of all keys.
 
-use super::grouped_accumulators::{Drained, GroupedAccumulators};
+use super::grouped_accumulators::{Drained, GroupedAccumulators, restored_partials};
 use super::windowed::{Bounds, Feed, output_columns, push_sliced};
 use crate::forgetting::ChangeOrder;
 use crate::rows::segments::Segments;
@@ -16,8 +16,8 @@ use arrow::compute::{concat, concat_batches, take};
 use arrow::datatypes::{Decimal128Type, Int64Type, SchemaRef};
 use arrow::row::{RowConverter, SortField};
 use highwater_core::batch::changes::{negated, weights, with_unit_weights};
-use highwater_core::batch::with_weight;
-use highwater_core::batch::{Batch, batch_of, bytes_of, from_arrow, take_rows};
+use highwater_core::batch::{Batch, batch_of, bytes_of, from_arrow, take_rows, with_types};
+use highwater_core::batch::{WEIGHT, with_weight};
 use highwater_core::error::Result;
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Watermark};
@@ -51,6 +51,8 @@ pub struct UpdatingAggregate {
     forgets: Option<ChangeOrder>,
     /// The changes of the open epoch, if they may be such retractions.
     arrived: Vec<Batch>,
+    /// True if it emits a result at the end of an input that had no rows.
+    emits_empty_result: bool,
 }
 
 impl UpdatingAggregate {
@@ -67,6 +69,7 @@ impl UpdatingAggregate {
             gone: 0,
             forgets: None,
             arrived: Vec::new(),
+            emits_empty_result: false,
             spec,
         })
     }
@@ -75,6 +78,14 @@ impl UpdatingAggregate {
     /// retractions, and a result that stays the same is emitted again, so that later steps do not forget it.
     pub fn with_forgetting(self, forgets: Option<ChangeOrder>) -> Self {
         UpdatingAggregate { forgets, ..self }
+    }
+
+    /// Gives an aggregate of changes without keys its result also if all of them have cancelled out before it, if this is the `only`
+    /// worker whose operator does so.
+    pub fn with_empty_result(self, only: bool) -> Self {
+        let reads_changes = self.spec.input.index_of(WEIGHT).is_ok();
+        let always_has_result = self.spec.keys.is_empty() && self.spec.present.is_none();
+        UpdatingAggregate { emits_empty_result: only && reads_changes && always_has_result, ..self }
     }
 
     /// For each of `groups` groups with these `results`: true if it has rows.
@@ -176,7 +187,13 @@ impl Operator for UpdatingAggregate {
         }
     }
 
-    fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
+    fn on_epoch(&mut self, _: Epoch, mark: Watermark, out: &mut Output) -> Result<()> {
+        if self.emits_empty_result && mark == Watermark::END && self.keys.is_empty() && self.changes.is_empty() {
+            // all its calls are weighted sums
+            let schema = self.spec.partial_schema()?;
+            let zeros = vec![Arc::new(Int64Array::from(vec![0])) as ArrayRef; schema.fields().len()];
+            self.changes.merge(&[], &with_types(&zeros, &schema)?, 1)?;
+        }
         if self.changes.is_empty() {
             return Ok(());
         }
@@ -249,7 +266,7 @@ impl Operator for UpdatingAggregate {
     fn restore(&mut self, saved: Delta) -> Result<()> {
         let schema = self.spec.partial_schema()?;
         for table in saved {
-            let rows = table.into_rows(TABLE, &schema)?;
+            let rows = restored_partials(table, TABLE, &schema)?;
             let (keys, states) = rows.columns().split_at(self.spec.keys.len());
             let mut numbers = Vec::new();
             self.keys.intern(keys, rows.num_rows(), &mut numbers)?;

@@ -8,7 +8,7 @@
 //!
 //! [`PreAggregate`]: super::pre_aggregate::PreAggregate
 
-use super::grouped_accumulators::{Drained, GroupedAccumulators};
+use super::grouped_accumulators::{Drained, GroupedAccumulators, restored_partials};
 use super::panes::{Span, cut_by_pane, cut_by_span, event_times};
 use super::window_state::WindowState;
 use arrow::array::{ArrayRef, AsArray, TimestampMicrosecondArray};
@@ -263,7 +263,7 @@ impl Operator for Aggregate {
         let first = if self.spec.windowed() { 2 } else { 0 };
         let places: Vec<usize> = (first..schema.fields().len()).collect();
         for table in saved {
-            for (span, partials) in cut_partials(&self.spec, table.into_rows(TABLE, &schema)?)? {
+            for (span, partials) in cut_partials(&self.spec, restored_partials(table, TABLE, &schema)?)? {
                 let partials = partials.project(&places).map_err(from_arrow)?;
                 window_state(&mut self.open, span, &self.spec, self.tracked)?.queue_restored(&partials);
             }

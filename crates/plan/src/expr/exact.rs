@@ -12,6 +12,7 @@ use arrow::datatypes::{
 };
 use datafusion_common::{DataFusionError, Result, ScalarValue, exec_err};
 use datafusion_expr::{Accumulator, EmitTo, GroupsAccumulator};
+use datafusion_physical_expr::GroupsAccumulatorAdapter;
 use datafusion_physical_expr::aggregate::AggregateFunctionExpr;
 use highwater_core::batch::type_name;
 use highwater_core::error::Error;
@@ -23,15 +24,24 @@ use std::sync::Arc;
 pub(super) fn accumulator(call: &AggregateFunctionExpr) -> Result<Option<Box<dyn GroupsAccumulator>>> {
     let field = call.field();
     let data_type = field.data_type();
+    let sums: Option<fn(&DataType) -> Box<dyn GroupsAccumulator>> = match (call.fun().name(), data_type) {
+        ("sum", DataType::Int64) => Some(sums_of::<Int64Type>),
+        ("sum", DataType::UInt64) => Some(sums_of::<UInt64Type>),
+        ("sum", DataType::Decimal128(..)) => Some(sums_of::<Decimal128Type>),
+        _ => None,
+    };
+    if let Some(sums) = sums {
+        let of = data_type.clone();
+        return Ok(Some(if call.is_distinct() { distinct_sums(call, move || sums(&of)) } else { sums(&of) }));
+    }
     if call.is_distinct() && !matches!(call.fun().name(), "min" | "max") {
         return Ok(None);
     }
     Ok(Some(match (call.fun().name(), data_type) {
-        ("sum", DataType::Int64) => Box::new(Values::<Int64Type, Total>::new(data_type)),
-        ("sum", DataType::UInt64) => Box::new(Values::<UInt64Type, Total>::new(data_type)),
-        ("sum", DataType::Decimal128(..)) => Box::new(Values::<Decimal128Type, Total>::new(data_type)),
         ("avg", DataType::Decimal128(..)) => {
-            Box::new(Means { inner: call.create_groups_accumulator()?, data_type: data_type.clone() })
+            let data_type = data_type.clone();
+            let finish: Finish = Box::new(move |state| mean(state, &data_type));
+            Box::new(FromStates { inner: call.create_groups_accumulator()?, finish })
         }
         ("min", DataType::Float32) => Box::new(Values::<Float32Type, Least>::new(data_type)),
         ("min", DataType::Float64) => Box::new(Values::<Float64Type, Least>::new(data_type)),
@@ -39,6 +49,11 @@ pub(super) fn accumulator(call: &AggregateFunctionExpr) -> Result<Option<Box<dyn
         ("max", DataType::Float64) => Box::new(Values::<Float64Type, Greatest>::new(data_type)),
         _ => return Ok(None),
     }))
+}
+
+/// Sums of values of `data_type`, in that type.
+pub(super) fn sums_of<T: ArrowPrimitiveType>(data_type: &DataType) -> Box<dyn GroupsAccumulator> {
+    Box::new(Values::<T, Total>::new(data_type))
 }
 
 /// A function that combines two values into one.
@@ -169,16 +184,41 @@ pub(super) fn overflow_error(what: &str, data_type: &DataType) -> DataFusionErro
         DataType::Decimal128(..) => "aggregate CAST(… AS DOUBLE), which has a larger range, but fewer exact digits",
         _ => "aggregate CAST(… AS DECIMAL(38, 0)), which has more digits",
     };
-    DataFusionError::External(Box::new(error.help(help)))
+    let or_null = if what == "sum" { "; or SET 'expression_errors' to 'null', which keeps the state" } else { "" };
+    DataFusionError::External(Box::new(error.help(format!("{help}{or_null}"))))
 }
 
-/// Averages of decimals, computed from the counts and sums of DataFusion's accumulator.
-struct Means {
+/// Sums of the distinct values that DataFusion's accumulator for `call` collects. `make` makes the accumulator that adds them up.
+pub(super) fn distinct_sums(
+    call: &AggregateFunctionExpr,
+    make: impl Fn() -> Box<dyn GroupsAccumulator> + Send + Sync + 'static,
+) -> Box<dyn GroupsAccumulator> {
+    let finish = move |state: &[ArrayRef]| {
+        let mut sums = make();
+        // without groups there are no columns
+        let Some(lists) = state.first().map(|lists| lists.as_list::<i32>()) else { return sums.evaluate(EmitTo::All) };
+        for (group, values) in lists.iter().enumerate() {
+            let values = values.unwrap_or_else(|| lists.values().slice(0, 0));
+            let groups = vec![group; values.len()];
+            sums.update_batch(&[values], &groups, None, lists.len())?;
+        }
+        sums.evaluate(EmitTo::All)
+    };
+    let call = call.clone();
+    let inner = Box::new(GroupsAccumulatorAdapter::new(move || call.create_accumulator()));
+    Box::new(FromStates { inner, finish: Box::new(finish) })
+}
+
+/// Makes the results of all groups of their states.
+type Finish = Box<dyn Fn(&[ArrayRef]) -> Result<ArrayRef> + Send + Sync>;
+
+/// An accumulator with the states of another one, and results of its own.
+struct FromStates {
     inner: Box<dyn GroupsAccumulator>,
-    data_type: DataType,
+    finish: Finish,
 }
 
-impl GroupsAccumulator for Means {
+impl GroupsAccumulator for FromStates {
     fn update_batch(
         &mut self,
         values: &[ArrayRef],
@@ -190,7 +230,8 @@ impl GroupsAccumulator for Means {
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
-        mean(&self.inner.state(emit_to)?, &self.data_type)
+        let state = self.inner.state(emit_to)?;
+        (self.finish)(&state)
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
@@ -321,7 +362,7 @@ impl Accumulator for SumOfFrame {
     }
 }
 
-/// As [`Means`], for one frame.
+/// An average of decimals in one frame, computed from the count and the sum of DataFusion's accumulator.
 #[derive(Debug)]
 struct MeanOfFrame {
     inner: Box<dyn Accumulator>,

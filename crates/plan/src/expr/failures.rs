@@ -6,14 +6,14 @@ use super::decimal::Division;
 use super::guards::{COALESCE, TRUE_OR_FAILING};
 use super::negation::Negation;
 use super::tree::Tree;
-use super::{Expr, NORMALIZED, UNSHOWN, deep, from_datafusion, literal_text};
+use super::{Expr, IS_ONLY_ROW, NORMALIZED, NULLABLE, UNSHOWN, deep, from_datafusion, literal_text};
 use arrow::array::new_null_array;
 use arrow::compute::concat;
 use arrow::datatypes::{DataType, FieldRef, Schema};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DataFusionError, ScalarValue};
-use datafusion_expr::{ColumnarValue, Operator};
-use datafusion_physical_expr::expressions::{BinaryExpr, CastExpr, LikeExpr, Literal, TryCastExpr};
+use datafusion_expr::ColumnarValue;
+use datafusion_physical_expr::expressions::{BinaryExpr, CastExpr, LikeExpr};
 use datafusion_physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use highwater_core::batch::Batch;
 use highwater_core::error::{ErrorKind, Result};
@@ -85,46 +85,19 @@ impl Expr {
         Ok(Expr(if wrapped.transformed { deep::stack_safe(wrapped.data) } else { wrapped.data }))
     }
 
-    /// This expression as it was before it was guarded. `is_new` is asked for each `TRY_CAST` and each `NULLIF` with a constant.
-    pub(crate) fn without_guards(&self, mut is_new: impl FnMut() -> bool) -> Result<Expr> {
-        let remove = |part: Physical| {
-            let cast = part.downcast_ref::<TryCastExpr>();
-            let cast =
-                cast.map(|cast| Arc::new(CastExpr::new(Arc::clone(cast.expr()), cast.cast_type().clone(), None)) as _);
-            let nullif = part.downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == "nullif");
-            let operand = nullif.filter(|call| call.args().last().is_some_and(|last| last.is::<Literal>()));
-            let unguarded = cast.or_else(|| operand.map(|call| Arc::clone(&call.args()[0])));
-            Ok(unguarded.filter(|_| is_new()).map_or(Transformed::no(part), Transformed::yes))
-        };
-        let removed = deep::with_stack(&self.0, || Arc::clone(&self.0).transform_up(remove));
-        removed.map(|removed| Expr(removed.data)).map_err(from_datafusion)
-    }
-
-    /// This expression without the casts that come of `NULLIF(y, 0)`, which is a BIGINT where `y` is an INT.
-    pub(crate) fn with_narrow_divisors(&self) -> Result<Expr> {
-        let cast = |value: Physical, to: DataType| Arc::new(CastExpr::new(value, to, None)) as Physical;
-        let operand_of = |part: &Physical, to: &DataType| {
-            part.downcast_ref::<CastExpr>().filter(|cast| cast.cast_type() == to).map(|cast| Arc::clone(cast.expr()))
-        };
-        let narrowed = |part: &Physical| {
-            if let Some(wide) = operand_of(part, &DataType::Decimal128(20, 0)) {
-                return Some(cast(operand_of(&wide, &DataType::Int64)?, DataType::Decimal128(10, 0)));
-            }
-            let remainder = || part.downcast_ref::<BinaryExpr>().filter(|binary| *binary.op() == Operator::Modulo);
-            let binary = part.downcast_ref::<Division>().map(|division| &division.0).or_else(remainder)?;
-            let [left, right] = [binary.left(), binary.right()].map(|side| operand_of(side, &DataType::Int64));
-            Some(cast(Arc::new(BinaryExpr::new(left?, *binary.op(), right?)), DataType::Int64))
-        };
-        let narrow = |part: Physical| Ok(narrowed(&part).map_or(Transformed::no(part), Transformed::yes));
-        let narrow = deep::with_stack(&self.0, || Arc::clone(&self.0).transform_up(narrow));
-        narrow.map(|narrow| Expr(narrow.data)).map_err(from_datafusion)
+    /// True if this is the condition of `ON CONFLICT DO ERROR`, whose failure no setting hides.
+    pub(crate) fn is_conflict_check(&self) -> bool {
+        self.0.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| call.name() == IS_ONLY_ROW)
     }
 }
 
 /// True for an operation that may fail by itself.
 fn may_fail(part: &Physical) -> bool {
     if let Some(call) = part.downcast_ref::<ScalarFunctionExpr>() {
-        return ![COALESCE, TRUE_OR_FAILING, NORMALIZED].iter().chain(&UNSHOWN).any(|name| call.name() == *name);
+        return ![COALESCE, TRUE_OR_FAILING, NORMALIZED, IS_ONLY_ROW]
+            .iter()
+            .chain(&UNSHOWN)
+            .any(|name| call.name() == *name);
     }
     part.downcast_ref::<BinaryExpr>().is_some_and(|binary| !binary.op().is_logic_operator())
         || part.is::<CastExpr>()
@@ -136,6 +109,18 @@ fn may_fail(part: &Physical) -> bool {
 /// The operation that `part` makes NULL if it fails; otherwise `part`.
 pub(super) fn bare(part: &Physical) -> &Physical {
     part.downcast_ref::<NullIfFailing>().map_or(part, |wrapper| &wrapper.0[0])
+}
+
+/// As [`bare`], also without a call of [`NULLABLE`] around the operation.
+pub(super) fn operation(part: &Physical) -> &Physical {
+    let call = part.downcast_ref::<ScalarFunctionExpr>().filter(|call| call.name() == NULLABLE);
+    bare(call.map_or(part, |call| &call.args()[0]))
+}
+
+/// Fails if `filter` does for a row of `batch`, or one of `arguments` for a row that passes it.
+pub(super) fn try_arguments(arguments: &[Expr], filter: Option<&Expr>, batch: &Batch) -> Result<()> {
+    let rows = filter.map(|filter| filter.filter(batch)).transpose()?;
+    arguments.iter().try_for_each(|argument| argument.evaluate(rows.as_ref().unwrap_or(batch)).map(drop))
 }
 
 /// An operation, and NULL for the rows for which it fails.

@@ -32,6 +32,8 @@ pub struct FrameCall {
     pub result: DataType,
     /// The call as messages show it.
     pub text: Arc<str>,
+    /// True if a sum that is out of range is NULL, rather than an error.
+    pub overflow_is_null: bool,
 }
 
 /// The function of a [`FrameCall`].
@@ -151,6 +153,7 @@ impl FrameCall {
             default: None,
             result: DataType::UInt64,
             text: "row_number()".into(),
+            overflow_is_null: false,
         }
     }
 
@@ -231,6 +234,10 @@ impl FrameCall {
             let result =
                 |(sum, count): (&f64, &i64)| (*count > 0).then(|| if is_mean { sum / *count as f64 } else { *sum });
             return Ok(Arc::new(sums.values().iter().zip(counts).map(result).collect::<Float64Array>()));
+        }
+        if self.overflow_is_null && !is_mean {
+            let sums = arrow::compute::cast(&totals.values, &self.result).map_err(from_arrow)?;
+            return nullif(&sums, &totals.counts_where(|count| count == 0)).map_err(from_arrow);
         }
         let overflow = || from_datafusion(overflow_error(if is_mean { "mean" } else { "sum" }, &self.result));
         let truncates = is_mean && self.result.is_integer();

@@ -1,6 +1,6 @@
 //! Window functions after OVER, evaluated over all rows of one partition at once.
 
-use super::{Frame, FrameCall, from_datafusion};
+use super::{Expr, Frame, FrameCall, failures, from_datafusion};
 use arrow::array::ArrayRef;
 use arrow::datatypes::FieldRef;
 use datafusion_physical_expr::window::WindowExpr;
@@ -17,6 +17,9 @@ pub struct OverCall {
     text: Arc<str>,
     incremental: Option<FrameCall>,
     bounded_frame: Option<BoundedFrame>,
+    arguments: Vec<Expr>,
+    filter: Option<Expr>,
+    is_inexact: bool,
 }
 
 /// The rows around the current one that decide the result of a function.
@@ -31,7 +34,40 @@ pub struct BoundedFrame {
 impl OverCall {
     /// Wraps a window function of DataFusion's planner. `text` must describe it completely.
     pub fn new(function: Arc<dyn WindowExpr>, text: &str) -> Self {
-        OverCall { function, text: text.into(), incremental: None, bounded_frame: None }
+        OverCall {
+            function,
+            text: text.into(),
+            incremental: None,
+            bounded_frame: None,
+            arguments: Vec::new(),
+            filter: None,
+            is_inexact: false,
+        }
+    }
+
+    /// The call with the arguments and the FILTER that its function evaluates.
+    pub fn with_arguments(self, arguments: Vec<Expr>, filter: Option<Expr>) -> Self {
+        OverCall { arguments, filter, ..self }
+    }
+
+    /// True if an argument or the filter is more than a column or a literal.
+    pub(crate) fn computes_arguments(&self) -> bool {
+        self.arguments.iter().chain(&self.filter).any(Expr::computes)
+    }
+
+    /// Fails if the filter or an argument does for a row of `batch`.
+    pub(crate) fn try_arguments(&self, batch: &Batch) -> Result<()> {
+        failures::try_arguments(&self.arguments, self.filter.as_ref(), batch)
+    }
+
+    /// Sets [`OverCall::is_inexact`].
+    pub fn with_inexact(self, is_inexact: bool) -> Self {
+        OverCall { is_inexact, ..self }
+    }
+
+    /// True if revisions before the third may give other results, as they let values that have left a frame leave traces.
+    pub fn is_inexact(&self) -> bool {
+        self.is_inexact
     }
 
     /// The call with a form that gives the same results incrementally, if it has one.

@@ -57,8 +57,9 @@ impl RunningAccumulators {
     /// The partial results of all groups, as [`Accumulators::states`](super::Accumulators::states) has them. There must be a group.
     pub fn into_states(self) -> Result<Vec<ArrayRef>> {
         let mut states = Vec::new();
-        for (running, _) in self.inner {
-            states.extend(running.into_states().map_err(from_datafusion)?);
+        for (call, (running, _)) in self.calls.iter().zip(self.inner) {
+            let of_call = running.into_states();
+            states.extend(of_call.map_err(|error| from_datafusion(error).within(format!("aggregate {call}")))?);
         }
         Ok(states)
     }

@@ -49,11 +49,12 @@ impl Plan {
             Action::Aggregate(spec) => {
                 let read = read_by(spec)?;
                 let open = |place: usize| OPEN + read.iter().position(|other| *other == place).unwrap_or_default();
+                let partials = spec.with_null_for_overflow(false).partial_schema()?;
                 let spec = moved(spec, &open)?;
                 let text = |(output, schema): (Vec<OutputColumn>, SchemaRef)| {
                     let mut text = String::new();
                     written(aggregation("results", &Aggregation { output, ..spec.clone() }, &mut text));
-                    self.columns_around(&Step { schema, ..step.clone() }, &mut text);
+                    [&schema, &partials].into_iter().for_each(|columns| written(fields(columns, &mut text)));
                     Template::of(&text, read.len())
                 };
                 let own = (spec.output.clone(), Arc::clone(&step.schema));

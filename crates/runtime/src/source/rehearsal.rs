@@ -76,9 +76,8 @@ impl Rehearsal {
                 vec![added(rows, &with_weight(&step.schema))?]
             }
             Action::Union => vec![rows.clone()],
-            Action::PreAggregate(spec) => {
-                spec.evaluate_keys(rows)?;
-                spec.calls.iter().try_for_each(|call| call.try_arguments(rows))?;
+            Action::PreAggregate(_) => {
+                step.action.try_arguments(rows)?;
                 Vec::new()
             }
             Action::Sink(sink) if !is_updating => {

@@ -81,7 +81,11 @@ impl Codec {
         let mut operator = self.scheme.operator()?;
         operator.restore(self.decode(records)?.into_iter().collect())?;
         operator.restored(Watermark::NONE)?;
-        self.encode(&operator.snapshot()?)
+        let snapshot = operator.snapshot()?;
+        // the operator may have converted the columns of an earlier definition, which this table cannot hold
+        let types = |schema: &SchemaRef| schema.fields().iter().map(|of| of.data_type().clone()).collect::<Vec<_>>();
+        let fits = snapshot.iter().all(|table| types(table.rows.schema_ref()) == types(&self.header.schema));
+        if fits { self.encode(&snapshot) } else { Ok(records.clone()) }
     }
 }
 

@@ -9,7 +9,7 @@ use datafusion_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator, ScalarUDF
 use highwater_functions::Rowwise;
 use highwater_functions::cast::narrowing::{always_fits, integer_digits};
 use highwater_plan::expr::tree::Tree;
-use highwater_plan::expr::{ScalarFunction as UserFunction, TRUE_OR_FAILING};
+use highwater_plan::expr::{NULLABLE, ScalarFunction as UserFunction, TRUE_OR_FAILING};
 use std::sync::{Arc, LazyLock};
 
 /// Functions that have a result for all arguments. A function that is missing here only loses some rewrites.
@@ -88,6 +88,22 @@ pub(crate) fn lenient(condition: Expr) -> Expr {
 pub(crate) fn lenient_condition(expr: &Expr) -> Option<&Expr> {
     match expr {
         Expr::ScalarFunction(call) if call.func == *LENIENT => call.args.first(),
+        _ => None,
+    }
+}
+
+static AS_NULLABLE: LazyLock<Arc<ScalarUDF>> =
+    LazyLock::new(|| Rowwise::identity(NULLABLE).strict().partial().planned());
+
+/// `operation` with a result that is nullable, even if its operands are not.
+pub(crate) fn nullable(operation: Expr) -> Expr {
+    AS_NULLABLE.call(vec![operation])
+}
+
+/// The operation of which `expr` is the [`nullable`] form.
+pub(crate) fn nullable_operation(expr: &Expr) -> Option<&Expr> {
+    match expr {
+        Expr::ScalarFunction(call) if call.func == *AS_NULLABLE => call.args.first(),
         _ => None,
     }
 }

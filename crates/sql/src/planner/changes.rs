@@ -5,9 +5,12 @@ use super::stream::{Role, Stream};
 use super::windows::assign_windows;
 use crate::names::tables::{ColumnDef, TableDef};
 use arrow::datatypes::{Schema, SchemaRef};
-use highwater_connector::{self as connector, Gives, Sink};
+use highwater_connector::{self as connector, Changes, Gives, Sink};
 use highwater_core::error::{Error, Result};
-use highwater_plan::{Action, Emit, Input, Route, Step, StepId, WindowBounds, net_changes_for};
+use highwater_plan::{
+    Action, ChangeMode, Emit, ExpressionErrors, Input, NetChangesStep, Route, Step, StepId, WindowBounds,
+    net_changes_for,
+};
 use std::sync::Arc;
 
 /// The columns of the PRIMARY KEY of `table`.
@@ -121,7 +124,14 @@ impl Planner<'_> {
         sink: &dyn Sink,
         table: &connector::Table,
     ) -> Result<bool> {
-        let Some(spec) = net_changes_for(&self.steps, stream.base, sink, &table.primary_key) else {
+        // a key whose new row is left out as a bad record has to be deleted
+        let may_lose_rows = self.settings.expression_errors == ExpressionErrors::BadRecord
+            && stream.emit == Emit::Updating
+            && sink.changes() == Changes::Keyed
+            && !table.primary_key.is_empty();
+        let of_lost =
+            may_lose_rows.then(|| NetChangesStep { key: table.primary_key.clone(), mode: ChangeMode::Newest });
+        let Some(spec) = net_changes_for(&self.steps, stream.base, sink, &table.primary_key).or(of_lost) else {
             return Ok(false);
         };
         let input = Input { from: stream.base, route: Route::Key(spec.key.clone()) };

@@ -63,8 +63,10 @@ impl Planner<'_> {
         }
         self.expire_before_projection(&mut seed)?;
         self.project_to(&mut seed, &fields)?;
-        self.materialize(&mut seed)?;
         let all: Vec<usize> = (0..fields.len()).collect();
+        let compared = if query.is_distinct { all.as_slice() } else { &[] };
+        self.replace_by_keys(&mut seed, compared)?;
+        self.materialize(&mut seed)?;
         let from = self.collection_edge(&seed, &all, "WITH RECURSIVE")?.from;
         // a column may be NULL in a later round though not in the first
         let rows = Arc::new(Schema::new(
@@ -94,6 +96,7 @@ impl Planner<'_> {
         self.rounds.pop();
         let mut body = body?;
         self.project_to(&mut body, rows.fields())?;
+        self.replace_by_keys(&mut body, compared)?;
         self.materialize(&mut body)?;
         if !is_in_recursion(&self.steps, body.base) {
             return Err(Error::invalid(format!(
@@ -267,6 +270,7 @@ impl Planner<'_> {
             Some(linear) if !is_in_recursion(&self.steps, stream.base) => {
                 self.linear_aggregate(stream, aggregate, linear)
             }
+            _ if self.needs_empty_result(&stream, aggregate) => self.with_empty_result(stream, aggregate),
             _ => self.group_aggregate(stream, aggregate),
         }
     }
@@ -347,7 +351,7 @@ impl Planner<'_> {
     }
 
     /// An aggregate over a changelog that is computed from all rows of a key.
-    fn group_aggregate(&mut self, mut stream: Stream, aggregate: &Aggregate) -> Result<Stream> {
+    pub(super) fn group_aggregate(&mut self, mut stream: Stream, aggregate: &Aggregate) -> Result<Stream> {
         let schema = aggregate.input.schema();
         stream.compact();
         let values: Vec<&Logical> = aggregate.group_expr.iter().collect();

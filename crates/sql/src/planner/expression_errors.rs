@@ -1,7 +1,6 @@
 //! Gives the setting `expression_errors` its effect on the finished steps. Before that the planner has to recognise expressions.
 
 use super::Planner;
-use highwater_plan::expr::Expr;
 use highwater_plan::{Action, ExpressionErrors, Step};
 
 impl Planner<'_> {
@@ -11,7 +10,7 @@ impl Planner<'_> {
         match self.settings.expression_errors {
             ExpressionErrors::Null => {
                 for step in &mut self.steps {
-                    step.rewrite_expressions(Expr::with_null_for_failures).expect("an operand keeps its type");
+                    step.make_failures_null().expect("an operand keeps its type");
                 }
             }
             ExpressionErrors::BadRecord if !self.steps.iter().any(is_tolerant) => self.warnings.push(

@@ -60,7 +60,16 @@ pub(super) fn incremental(
         Some(_) => return None,
     };
     let result = compiled.field().ok()?.data_type().clone();
-    Some(FrameCall { function, frame: frame?, argument, filter, default, result, text: compiled.to_string().into() })
+    Some(FrameCall {
+        function,
+        frame: frame?,
+        argument,
+        filter,
+        default,
+        result,
+        text: compiled.to_string().into(),
+        overflow_is_null: false,
+    })
 }
 
 /// The frame of `call`, if that is bounded and the result depends on nothing else. Arguments are as for [`incremental`].

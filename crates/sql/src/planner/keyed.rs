@@ -17,7 +17,7 @@ use datafusion_expr::{Expr as Logical, lit};
 use datafusion_functions::expr_fn::concat_ws;
 use highwater_connector::{self as connector, Changes};
 use highwater_core::error::{Error, Result};
-use highwater_plan::expr::{ScalarFunction, from_datafusion};
+use highwater_plan::expr::{IS_ONLY_ROW, ScalarFunction, from_datafusion};
 use highwater_plan::{
     Action, CollectionInputStep, Emit, Input, KeyFit, ReduceStep, Reduction, Route, SortColumn, Stage, StepId,
     Transform, is_fully_recomputed, keeps_order, key_fit, upstream,
@@ -35,6 +35,10 @@ impl Planner<'_> {
         on_conflict: Option<OnConflict>,
     ) -> Result<bool> {
         let key = &table.primary_key;
+        if changes != Changes::AppendOnly || on_conflict.is_some() {
+            self.replace_by_keys(stream, key)?;
+            self.materialize(stream)?;
+        }
         let is_keyed = !key.is_empty() && matches!(changes, Changes::Upsert | Changes::Keyed | Changes::Paired);
         if on_conflict.is_none() && (!is_keyed || self.settings.revision().is_first()) {
             return Ok(false);
@@ -170,7 +174,7 @@ fn refuse_second_rows(stream: &mut Stream, table: &connector::Table) -> Result<(
         Err(Error::data(format!("two rows for table \"{name}\" have the PRIMARY KEY ({key})"))
             .help("write ON CONFLICT DO DEDUPLICATE to keep the last of them, or DO NOTHING to keep the first"))
     };
-    let check = ScalarFunction::new("is_only_row", [DataType::UInt64, DataType::Utf8], DataType::Boolean, check);
+    let check = ScalarFunction::new(IS_ONLY_ROW, [DataType::UInt64, DataType::Utf8], DataType::Boolean, check);
     let numbered =
         stream.rows.fields().iter().enumerate().map(|(n, field)| Field::clone(field).with_name(n.to_string()));
     let numbered = DFSchema::try_from(Schema::new(numbered.collect::<Vec<_>>())).map_err(from_datafusion)?;

@@ -41,11 +41,14 @@ impl Planner<'_> {
     /// Adds a branch for the late rows of `stream`, whose windows are pending.
     pub(super) fn branch_off(&mut self, stream: &mut Stream, assign: &WindowAssign, late: &LateInto) -> Result<()> {
         stream.compact();
-        self.materialize(stream)?;
-        stream.exclusive = false;
-        let Some(PendingWindows { time, windows, local }) = stream.pending.clone() else {
+        let Some(PendingWindows { time, mut windows, local }) = stream.pending.clone() else {
             return Err(Error::internal("late rows without windows"));
         };
+        if let Pending::Sessions { partition: Some(keys), .. } = &mut windows {
+            *keys = self.add_keys(stream, keys)?;
+        }
+        self.materialize(stream)?;
+        stream.exclusive = false;
         let (lateness, route, reason) = match windows {
             Pending::Fixed(windows) => {
                 (Lateness::Windows { time, windows }, Route::Forward, "all its windows have closed")

@@ -127,7 +127,7 @@ impl Planner<'_> {
         let values = key_values(&mut pairs, join, &right, &results, name, outside.lookup.key())?;
         rest.extend(pairs.into_iter().map(|(_, part)| part));
         rest.extend(kept);
-        let keys = left.with_values(&values.iter().collect::<Vec<_>>(), join.left.schema())?;
+        let keys = self.with_keys(&mut left, &values.iter().collect::<Vec<_>>(), join.left.schema())?;
         let streams = [left, results];
         let plans: [&LogicalPlan; 2] = [&join.left, &right];
         let condition = conjunction(rest).map(|rest| condition(&rest, &streams, &plans)).transpose()?;

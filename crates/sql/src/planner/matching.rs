@@ -41,19 +41,22 @@ impl Planner<'_> {
             ))
             .help("ORDER BY the column that WATERMARK FOR names, as the table or MATCH_ROWTIME() gives it"));
         }
+        let keys = self.add_keys(&mut stream, &spec.keys)?;
+        let sorted = self.add_keys(&mut stream, &spec.order.iter().map(|sort| sort.column).collect::<Vec<_>>())?;
         self.materialize(&mut stream)?;
         let mut name = format!("match {spec}");
         if !spec.keys.is_empty() {
             let keys: Vec<&str> = spec.keys.iter().map(|key| columns[*key].name().as_str()).collect();
             name.push_str(&format!(" by {}", keys.join(", ")));
         }
-        let input = Input { from: stream.base, route: spec.route() };
         let by_time = SortColumn { column: spec.time, descending: false, nulls_first: false };
         let by_arrival = self.with_ties_broken(plan, &stream, &[by_time], Some(Ties::FirstArrival)).split_off(1);
         // in Flink a match is shorter than WITHIN
         let within = spec.within.map(|within| within - Micros::from(self.follows_flink()));
-        let mut matching = Matching { within, ..with_hidden_columns(spec, &stream.rows, columns.len())? };
+        let mut matching = Matching { within, keys, ..with_hidden_columns(spec, &stream.rows, columns.len())? };
+        matching.order.iter_mut().zip(sorted).for_each(|(sort, column)| sort.column = column);
         matching.order.extend(by_arrival);
+        let input = Input { from: stream.base, route: matching.route() };
         let mut fields = node.schema.fields().to_vec();
         let width = fields.len();
         if self.window_options.carry != Carry::Nothing {

@@ -2,7 +2,7 @@
 
 use super::frames::incremental;
 use super::positions::Ties;
-use super::sliding::sliding_function;
+use super::sliding::{is_inexact, sliding_function, sum_or_null};
 use super::stream::{Place, Stream};
 use super::{Planner, windows};
 use crate::names::compile::compile;
@@ -15,7 +15,7 @@ use datafusion_expr::{Expr as Logical, WindowFrame, WindowFrameBound, WindowFram
 use datafusion_physical_expr::PhysicalSortExpr;
 use datafusion_physical_plan::windows::create_window_expr;
 use highwater_core::error::{Error, Result};
-use highwater_plan::expr::{OverCall, from_datafusion};
+use highwater_plan::expr::{FrameCall, OverCall, from_datafusion};
 use highwater_plan::{Emit, ExpressionErrors, Past, ReduceStep, Reduction, Revision, SortColumn};
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -94,7 +94,12 @@ impl Planner<'_> {
                 if let Some(past) = self.past_of(&stream, &order, &calls, &compiled) {
                     return self.over_time(stream, name, (keys, order, compiled), past, &fields);
                 }
-                Reduction::Over { order, calls: compiled }
+                // results are computed again after a restore, and must be those that an earlier release has emitted
+                let is_earlier = self.settings.revision() < Revision::Third;
+                let as_emitted = |call: OverCall| {
+                    if is_earlier && call.is_inexact() { call.with_incremental(None) } else { call }
+                };
+                Reduction::Over { order, calls: compiled.into_iter().map(as_emitted).collect() }
             }
         };
         let rows = Arc::new(Schema::new(fields));
@@ -329,8 +334,14 @@ fn compile_over(
         params.window_frame
     );
     let arguments: Vec<_> = args.iter().map(|arg| arg.as_argument(filter.as_ref())).collect();
+    let overflow_is_null = errors == ExpressionErrors::Null && call.fun.name() == "sum" && !params.distinct;
+    let function = if overflow_is_null {
+        sum_or_null(call, &arguments, rows, revision)
+    } else {
+        sliding_function(call, &arguments, rows, revision)
+    };
     let function = create_window_expr(
-        &sliding_function(call, &arguments, rows, revision).map_err(from_datafusion)?,
+        &function.map_err(from_datafusion)?,
         text.clone(),
         &arguments,
         &[],
@@ -342,13 +353,16 @@ fn compile_over(
         filter.as_ref().map(|filter| filter.as_filter()),
     )
     .map_err(from_datafusion)?;
-    let compiled = OverCall::new(function, &text);
+    let compiled = OverCall::new(function, &text).with_arguments(args.clone(), filter.clone());
+    let is_inexact = is_inexact(call, compiled.field()?.data_type(), bound);
+    let compiled = compiled.with_inexact(is_inexact);
     // a source refuses rows without event time
     let has_no_nulls = stream.emit == Emit::Append && stream.is_ordered_by_event_time(order);
     let order: Vec<SortColumn> = (order.iter().enumerate())
         .map(|(place, sort)| SortColumn { nulls_first: sort.nulls_first && !(place == 0 && has_no_nulls), ..*sort })
         .collect();
     let incremental = incremental(call, &compiled, (&args, filter), rows, &order);
+    let incremental = incremental.map(|call| FrameCall { overflow_is_null, ..call });
     let bounded_frame = super::frames::bounded_frame(call, &compiled, rows, &order);
     Ok(compiled.with_incremental(incremental).with_bounded_frame(bounded_frame))
 }

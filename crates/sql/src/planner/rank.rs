@@ -5,6 +5,7 @@ use super::over::{each_once, sort_columns};
 use super::positions::{Carry, Ties};
 use super::stream::{Place, PositionOf, Role, Stream};
 use super::{Planner, bare, windows};
+use crate::names::fallible::nullable_operation;
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_common::ScalarValue;
 use datafusion_expr::expr::WindowFunction;
@@ -164,7 +165,7 @@ fn numbers(plan: &LogicalPlan, column: usize) -> bool {
 pub(super) fn bound(keep: &Logical, plan: &LogicalPlan) -> (Option<usize>, Option<Logical>) {
     let is_number = |expr: &Logical| {
         let mut expr = expr;
-        while let Logical::Cast(cast) = expr {
+        while let Logical::Cast(cast) = nullable_operation(expr).unwrap_or(expr) {
             expr = &cast.expr;
         }
         let column = bare(expr).and_then(|column| plan.schema().maybe_index_of_column(column));
@@ -201,8 +202,7 @@ fn whole(expr: &Logical) -> Option<i128> {
     let Logical::Literal(value, _) = expr else { return None };
     match value {
         ScalarValue::Decimal128(Some(value), _, 0) => Some(*value),
-        ScalarValue::UInt64(Some(value)) => Some(i128::from(*value)),
-        ScalarValue::Int64(Some(value)) => Some(i128::from(*value)),
+        other if other.data_type().is_integer() => other.to_string().parse().ok(),
         _ => None,
     }
 }

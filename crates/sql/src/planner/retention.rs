@@ -184,10 +184,7 @@ impl Planner<'_> {
         let field = Arc::new(Field::new(EXPIRY_COLUMN, event_time_type(), false));
         for stream in &mut streams {
             assign_windows(self, stream)?;
-            let mut builder = ProjectBuilder::default();
-            for (row, field) in stream.rows.fields().iter().enumerate() {
-                builder.add(Expr::column(field.name(), row), Arc::clone(field), stream.roles[row]);
-            }
+            let mut builder = ProjectBuilder::of_all(stream);
             let column = builder.add(expiry_time(stream, least)?, Arc::clone(&field), Role::None);
             builder.apply(stream);
             stream.columns.push(Place::Row(column));

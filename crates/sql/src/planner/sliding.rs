@@ -1,13 +1,14 @@
 //! Aggregates that are computed anew for each frame: those whose accumulators cannot retract rows exactly, and lists of distinct values,
-//! whose accumulators lose their order.
+//! whose accumulators lose their order. And sums that are NULL for a frame in which they are out of range.
 
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::compute::{concat, filter};
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{DataType, SchemaRef};
 use arrow::row::{RowConverter, SortField};
-use datafusion_common::{Result, ScalarValue};
+use datafusion_common::{DFSchema, Result, ScalarValue};
 use datafusion_expr::expr::{NullTreatment, WindowFunction};
-use datafusion_expr::{Accumulator, Volatility, WindowFunctionDefinition, create_udaf};
+use datafusion_expr::function::AccumulatorArgs;
+use datafusion_expr::{Accumulator, Expr as Logical, ExprSchemable, Volatility, WindowFunctionDefinition, create_udaf};
 use datafusion_physical_expr::PhysicalExpr;
 use datafusion_physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
 use highwater_plan::Revision;
@@ -40,20 +41,91 @@ pub(super) fn sliding_function(
     if !is_recomputed && aggregate.create_sliding_accumulator().is_ok() {
         return Ok(call.fun.clone());
     }
-    let types = arguments.iter().map(|argument| argument.data_type(rows)).collect::<Result<_>>()?;
+    with_accumulator(aggregate, rows, move |aggregate| {
+        Ok(Box::new(Frame { aggregate: Arc::clone(aggregate), drops_duplicates, arguments: Vec::new() }))
+    })
+}
+
+/// As [`sliding_function`], for a `sum` that is NULL while it is out of range.
+pub(super) fn sum_or_null(
+    call: &WindowFunction,
+    arguments: &[Arc<dyn PhysicalExpr>],
+    rows: &SchemaRef,
+    revision: Revision,
+) -> Result<WindowFunctionDefinition> {
+    let WindowFunctionDefinition::AggregateUDF(function) = &call.fun else { return Ok(call.fun.clone()) };
+    let sum = AggregateExprBuilder::new(Arc::clone(function), arguments.to_vec());
+    let sum = sum.schema(Arc::clone(rows)).alias(function.name()).build()?;
+    if sum.field().data_type().is_floating() {
+        return sliding_function(call, arguments, rows, revision);
+    }
+    with_accumulator(sum, rows, |sum| {
+        let null = ScalarValue::try_from(sum.field().data_type())?;
+        Ok(Box::new(SumOrNull { sum: sum.create_sliding_accumulator()?, null }))
+    })
+}
+
+/// True if `call`, over `schema`, is an aggregate whose `result` for a frame depends on how the frame is computed.
+pub(super) fn is_inexact(call: &WindowFunction, result: &DataType, schema: &DFSchema) -> bool {
+    let of_integers = matches!(call.params.args.as_slice(), [Logical::Cast(cast)]
+        if cast.expr.get_type(schema).is_ok_and(|of| of.is_integer()));
+    match call.fun.name() {
+        "bit_xor" => true,
+        "avg" | "sum" if of_integers => false,
+        _ => matches!(call.fun, WindowFunctionDefinition::AggregateUDF(_)) && result.is_floating(),
+    }
+}
+
+/// A function with the name and the types of `aggregate`, over `rows`, whose accumulators `make` makes.
+fn with_accumulator(
+    aggregate: AggregateFunctionExpr,
+    rows: &SchemaRef,
+    make: impl Fn(&Arc<AggregateFunctionExpr>) -> Result<Box<dyn Accumulator>> + Send + Sync + 'static,
+) -> Result<WindowFunctionDefinition> {
+    let types = aggregate.expressions().iter().map(|argument| argument.data_type(rows)).collect::<Result<_>>()?;
     let returns = Arc::new(aggregate.field().data_type().clone());
+    let name = aggregate.fun().name().to_owned();
     let aggregate = Arc::new(aggregate);
-    let recomputed = create_udaf(
-        function.name(),
-        types,
-        returns,
-        Volatility::Immutable,
-        Arc::new(move |_| {
-            Ok(Box::new(Frame { aggregate: Arc::clone(&aggregate), drops_duplicates, arguments: Vec::new() }))
-        }),
-        Arc::new(Vec::new()),
-    );
-    Ok(WindowFunctionDefinition::AggregateUDF(Arc::new(recomputed)))
+    let make = Arc::new(move |_: AccumulatorArgs<'_>| make(&aggregate));
+    let function = create_udaf(&name, types, returns, Volatility::Immutable, make, Arc::new(Vec::new()));
+    Ok(WindowFunctionDefinition::AggregateUDF(Arc::new(function)))
+}
+
+/// The sum of a frame, whose accumulator fails only to give a result that is out of range.
+#[derive(Debug)]
+struct SumOrNull {
+    sum: Box<dyn Accumulator>,
+    null: ScalarValue,
+}
+
+impl Accumulator for SumOrNull {
+    fn update_batch(&mut self, added: &[ArrayRef]) -> Result<()> {
+        self.sum.update_batch(added)
+    }
+
+    fn retract_batch(&mut self, removed: &[ArrayRef]) -> Result<()> {
+        self.sum.retract_batch(removed)
+    }
+
+    fn supports_retract_batch(&self) -> bool {
+        true
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        Ok(self.sum.evaluate().unwrap_or_else(|_| self.null.clone()))
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        self.sum.state()
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        self.sum.merge_batch(states)
+    }
+
+    fn size(&self) -> usize {
+        self.sum.size()
+    }
 }
 
 /// The rows of a frame. They leave it in the order in which they came.

@@ -71,7 +71,11 @@ impl Planner<'_> {
             physical.dedup();
             source = self.connectors.source(definition, &physical)?;
         }
-        let (columns, places) = read_columns(table, &needed, &source.schema(), gives)?;
+        let (mut columns, places) = read_columns(table, &needed, &source.schema(), gives)?;
+        for &column in key.iter().filter(|_| gives.newest(&key)) {
+            let value = &mut columns[places[column].expect("the key of newest rows is always read")];
+            *value = self.compiled_key(value, table.schema.field(column))?.unwrap_or_else(|| value.clone());
+        }
         let fields = places.iter().zip(table.schema.fields()).filter(|(place, _)| place.is_some());
         let place = with_places.then(|| Arc::new(Field::new(PLACE_COLUMN, DataType::Utf8, false)));
         let positions = self.demands.of_readers(&table.name) != Carry::Nothing;

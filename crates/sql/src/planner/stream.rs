@@ -287,10 +287,7 @@ impl Stream {
     /// Adds a column for each of `values` that is none yet, and returns the index of each in the rows. No windows may be pending.
     pub(super) fn with_values(&mut self, values: &[&Logical], schema: &DFSchema) -> Result<Vec<usize>> {
         let bound = self.bind(schema)?;
-        let mut builder = ProjectBuilder::default();
-        for (row, field) in self.rows.fields().iter().enumerate() {
-            builder.add(Expr::column(field.name(), row), Arc::clone(field), self.roles[row]);
-        }
+        let mut builder = ProjectBuilder::of_all(self);
         let mut places = Vec::with_capacity(values.len());
         for value in values {
             places.push(match self.column_place(value, schema) {
@@ -382,6 +379,13 @@ pub(super) struct ProjectBuilder {
 }
 
 impl ProjectBuilder {
+    /// A stage that copies all columns of the rows.
+    pub fn of_all(stream: &Stream) -> Self {
+        let fields = stream.rows.fields().to_vec();
+        let exprs = fields.iter().enumerate().map(|(row, field)| Expr::column(field.name(), row)).collect();
+        ProjectBuilder { exprs, fields, roles: stream.roles.clone() }
+    }
+
     pub fn add(&mut self, expr: Expr, field: FieldRef, role: Role) -> usize {
         self.exprs.push(expr);
         self.fields.push(field);

@@ -10,7 +10,7 @@ use super::rank::{bound, numbering, place_of};
 use super::stream::{Bound, Place, ProjectBuilder, Role, Stream};
 use super::windows::assign_windows;
 use super::{Planner, bare};
-use crate::names::fallible::{can_fail, lenient};
+use crate::names::fallible::{can_fail, lenient, nullable_operation};
 use crate::names::flink_casts;
 use crate::names::operands::wrapped_operand;
 use crate::names::tables::TableRead;
@@ -436,7 +436,10 @@ fn time_of(stream: &Stream, named: Option<(&Logical, &LogicalPlan)>) -> Option<u
 pub(super) fn without_casts(expr: &Logical) -> &Logical {
     match expr {
         Logical::Cast(cast) => without_casts(&cast.expr),
-        other => flink_casts::operand(other).or(wrapped_operand(other)).map_or(other, without_casts),
+        other => flink_casts::operand(other)
+            .or(wrapped_operand(other))
+            .or(nullable_operation(other))
+            .map_or(other, without_casts),
     }
 }
 

@@ -139,7 +139,10 @@ pub(super) fn assign_windows(planner: &mut Planner, stream: &mut Stream) -> Resu
     if stream.pending.is_some() {
         stream.compact();
     }
-    let Some(pending) = stream.pending.take() else { return Ok(()) };
+    let Some(mut pending) = stream.pending.take() else { return Ok(()) };
+    if let Pending::Sessions { partition: Some(keys), .. } = &mut pending.windows {
+        *keys = planner.add_keys(stream, keys)?;
+    }
     let time = pending.time;
     let width = stream.rows.fields().len();
     let bound = |name: &str| Arc::new(Field::new(name, event_time_type(), false));

@@ -40,7 +40,7 @@ pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
         if catalog.casts_as_flink() { simplifier::map_expressions(plan, flink_casts::rewrite_casts)? } else { plan };
     // A DECIMAL beside a DOUBLE is cast to DOUBLE. Before `coerce_types`, which would make both DECIMAL.
     let plan = doubles::cast_decimals_to_double(plan)?;
-    // Divisions and casts that are NULL where they fail become nullable. In this half, so that a view's columns say so.
+    // Operations that are NULL where they fail become nullable. In this half, so that a view's columns say so.
     let plan = if catalog.failures_are_null { nullable_failures::make_failures_nullable(plan)? } else { plan };
     // A cast between ROWs with different field names matches them by position.
     let plan = row_casts::cast_rows_by_position(plan, catalog)?;
@@ -66,6 +66,8 @@ pub(super) fn optimize_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
     let settings = optimizer::OptimizerSettings::new(options, catalog.revision);
     // Implicit casts become explicit. First: the next passes read the types of operands.
     let plan = optimizer::coerce_types(plan, options)?;
+    // These casts, and those to the sink's columns, become nullable if they are NULL where they fail.
+    let plan = if catalog.failures_are_null { nullable_failures::make_failures_nullable(plan)? } else { plan };
     // Conversions between instants and local times use the session's time zone. Before constants are folded in UTC.
     let plan = time_zone::localize_times(plan, options)?;
     // Each call of random() and the like becomes a column. Before any pass that copies or moves expressions.
@@ -84,7 +86,7 @@ pub(super) fn optimize_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
     let plan = limited_queries::replace_correlated_limits(plan)?;
     // Scalar subqueries in aggregates, OVER, ORDER BY and ON become columns of the input, where the rules find them.
     let plan = subqueries::lift_scalar_subqueries(plan)?;
-    // Divisions in views move above the joins that read them. Before the passes that guard conditions, which may now have them.
+    // Divisions in views move above the joins, and into the conditional expressions, that read them. Before the passes that guard conditions, which may now have them.
     let plan = if catalog.revision < Revision::Third { plan } else { deferred_columns::defer_failing_columns(plan)? };
     // The left side of an IN, and correlated conditions, fail only for the rows that reach them. Before the next pass makes them keys.
     let plan = if catalog.revision.is_first() { plan } else { guards::guard_searched_values(plan)? };

@@ -1,0 +1,131 @@
+//! Leaves out the rows for which an expression fails behind a step with state, and makes dead letters of them.
+//!
+//! Whether a row fails follows from its values, so its retraction is left out as well, and so is its replay after a restart. Neither makes
+//! another dead letter.
+
+use super::{RowOutput, Rows, Site, epoch_of};
+use crate::dataflow::exchange::Packet;
+use highwater_connector::bad::{Origin, Refused, dead_letters};
+use highwater_core::batch::changes::{negated, weights};
+use highwater_core::batch::{Batch, WEIGHT};
+use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_format::json::objects_of;
+use highwater_operator::transform::Transforms;
+use highwater_plan::operator::{Operator, Output};
+use highwater_plan::{Action, Emit, Position, StepId};
+use timely::dataflow::channels::pact::Pipeline;
+use timely::dataflow::operators::generic::OutputBuilder;
+use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
+
+/// The outputs of [`screen`].
+pub(crate) struct Screened<'scope> {
+    /// The output of the step if it is a transform; else its input without the rows that fail.
+    pub rows: Rows<'scope>,
+    pub dead_letters: Rows<'scope>,
+}
+
+/// Evaluates the expressions of the step at `site` over its `input`. Rows that fail count as bad records of `source`.
+pub(crate) fn screen(input: Rows<'_>, site: Site, source: StepId) -> Screened<'_> {
+    let mut builder = OperatorBuilder::new(site.name(), input.scope());
+    let mut batches = builder.new_input(input, Pipeline);
+    builder.set_notify_for(0, timely::progress::operate::FrontierInterest::Never);
+    let (passed, rows) = builder.new_output();
+    let (letters, dead_letters) = builder.new_output();
+    let mut outputs: [RowOutput; 2] = [OutputBuilder::from(passed), OutputBuilder::from(letters)];
+    let mut screen = Screen::new(site.clone(), source);
+    builder.build(move |_| {
+        move |_| {
+            let _busy = site.busy();
+            batches.for_each(|capability, packet| {
+                let epoch = epoch_of(&capability);
+                let is_replay = epoch < site.local.first_epoch();
+                let Some(results) = site.attempt(|| screen.split(packet.take(&site.input)?, is_replay)) else { return };
+                for (port, (output, batches)) in outputs.iter_mut().zip(results).enumerate() {
+                    let capability = capability.delayed(&epoch, port);
+                    let mut output = output.activate();
+                    let mut session = output.session_with_builder(&capability);
+                    batches.into_iter().for_each(|batch| session.give_container(&mut Packet::Rows(batch)));
+                }
+            });
+        }
+    });
+    Screened { rows, dead_letters }
+}
+
+struct Screen {
+    site: Site,
+    source: StepId,
+    is_updating: bool,
+    /// The stages of the step, if it is a transform.
+    transforms: Option<Transforms>,
+}
+
+impl Screen {
+    fn new(site: Site, source: StepId) -> Self {
+        let steps = &site.local.plan.steps;
+        let is_updating = steps[steps[site.id].inputs[0].from].emit == Emit::Updating;
+        let transforms = match &steps[site.id].action {
+            Action::Transform(stages) => Some(Transforms::new(stages, is_updating)),
+            _ => None,
+        };
+        Screen { site, source, is_updating, transforms }
+    }
+
+    /// The results of the rows of `batch` that do not fail, in order, and the dead letters of the others.
+    fn split(&mut self, batch: Batch, is_replay: bool) -> Result<[Vec<Batch>; 2]> {
+        let count = batch.num_rows();
+        let mut passed = Vec::new();
+        let mut refused = Vec::new();
+        let mut open = vec![batch];
+        while let Some(rows) = open.pop() {
+            let half = rows.num_rows() / 2;
+            match self.evaluate(&rows) {
+                Ok(results) => passed.extend(results),
+                Err(error) if error.kind() != ErrorKind::Data || rows.num_rows() == 0 => return Err(error),
+                Err(_) if half > 0 => open.extend([rows.slice(half, rows.num_rows() - half), rows.slice(0, half)]),
+                Err(error) if self.is_updating && weights(&rows)[0] < 0 => {
+                    // a sum cannot retract the least integer, although it has taken it
+                    if self.evaluate(&negated(&rows)?).is_ok() {
+                        return Err(error);
+                    }
+                }
+                Err(_) if is_replay => {}
+                Err(error) => refused.push(self.refuse(&rows, &error)),
+            }
+        }
+        if self.transforms.is_some() {
+            self.site.counters.count_input(count);
+            self.site.counters.count_output(passed.iter().map(Batch::num_rows).sum());
+        }
+        let local = &self.site.local;
+        local.counters(self.source).count_read(0, refused.len());
+        let letters = match &local.plan.steps[self.source].action {
+            Action::Source(source) if source.bad.dead_letters && !refused.is_empty() => {
+                vec![dead_letters(&source.table, &refused)?]
+            }
+            _ => Vec::new(),
+        };
+        Ok([passed, letters])
+    }
+
+    fn evaluate(&mut self, rows: &Batch) -> Result<Vec<Batch>> {
+        let mut out = Output::default();
+        if let Some(transforms) = &mut self.transforms {
+            transforms.on_batch(rows.clone(), &mut out)?;
+        } else {
+            self.site.local.plan.steps[self.site.id].action.try_arguments(rows)?;
+            out.push(rows.clone());
+        }
+        Ok(out.drain().collect())
+    }
+
+    /// The bad record for `row`: its values as a JSON object, if JSON can hold them.
+    fn refuse(&self, row: &Batch, error: &Error) -> Refused {
+        let position = Position::field();
+        let is_shown = |column: &usize| ![WEIGHT, position.name()].contains(&&**row.schema_ref().field(*column).name());
+        let values = row.project(&(0..row.num_columns()).filter(is_shown).collect::<Vec<_>>()).ok();
+        let record = values.and_then(|values| objects_of(&values).ok()?.pop()).map(String::into_bytes);
+        let origin = Origin { place: format!("step \"{}\"", self.site.name()), ..Origin::default() };
+        Refused { record, reason: error.to_string(), origin }
+    }
+}
