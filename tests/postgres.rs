@@ -2,6 +2,8 @@
 
 #[path = "postgres/changes.rs"]
 mod changes;
+#[path = "postgres/constraints.rs"]
+mod constraints;
 #[path = "support/contract.rs"]
 mod contract;
 #[path = "postgres/leftovers.rs"]

@@ -37,6 +37,7 @@ const MOVED: &[(&str, &str)] = &[
     ("::connector::kafka", "_kafka"),
     ("::connector::mysql", "_databases::mysql"),
     ("::connector::postgres", "_databases::postgres"),
+    ("::connector::postgres::publish", "_databases::database::publish"),
     ("::connector::redis", "_databases::redis"),
     ("::connector::storage", "_files::storage"),
     ("::format", "_format"),

@@ -85,6 +85,8 @@ BIGINT | varint | 128 | 128
 STRING | varint | "-123456789012345678901234567890123456789012" | -123456789012345678901234567890123456789012
 DECIMAL(20, 3) | decimal | "-0.129" | -0.129
 STRING | decimal | "1.50" | 1.50
+DOUBLE | decimal | 0.1 | 0.1
+BIGINT | double | 9007199254740992 | 9007199254740992
 FLOAT | float | 0.1 | 0.1
 DOUBLE | double | -1e300 | -1e300
 STRING | text | "é'😀" | 'é''😀'
@@ -210,7 +212,7 @@ fn tables_and_values_that_do_not_fit_are_named() {
         ("strict", "other STRING", "there is no column 'other'"),
         ("strict", "txt INT", "column 'txt': it is declared as INT, but is text in Cassandra"),
         ("strict", "u STRING", "id = '2': column 'u': 'x' is no uuid"),
-        ("strict", "n INT", "id = '2': column 'n': a value does not fit"),
+        ("strict", "n INT", "id = '2': column 'n': 300 does not fit tinyint"),
         ("strict", "l ARRAY<INT>", "id = '2': column 'l': a Cassandra collection cannot hold NULL"),
         ("counts", "n BIGINT", "a counter cannot be written"),
         ("clustered", "txt STRING", "the primary key in Cassandra is (txt, id)"),

@@ -80,6 +80,13 @@ fn every_type_is_read_as_what_it_is() {
         ("text", "a \"b\" \\ ü", DataType::Utf8, "a \"b\" \\ ü"),
         ("uuid", "A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11", DataType::Utf8, "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"),
         ("jsonb", "{\"b\": 1}", DataType::Utf8, "{\"b\": 1}"),
+        ("inet", "192.0.2.1", DataType::Utf8, "192.0.2.1"),
+        ("date", "2020-03-04", DataType::Utf8, "2020-03-04"),
+        ("interval", "1 day", DataType::Utf8, "1 day"),
+        ("boolean", "t", DataType::Utf8, "true"),
+        ("char(3)", "a", DataType::Utf8, "a"),
+        ("double precision", "0.30000000000000004", DataType::Float64, "0.30000000000000004"),
+        ("real[]", "{NaN}", DataType::new_list(DataType::Float32, true), "[NaN]"),
         ("numeric", "1.50", DataType::Utf8, "1.50"),
         ("bytea", "\\x00ff", DataType::Binary, "00ff"),
         ("date", "2026-12-20", DataType::Date32, "2026-12-20"),
@@ -101,7 +108,9 @@ fn every_type_is_read_as_what_it_is() {
     ));
     let mut here = vec![("id", DataType::Int64)];
     here.extend(names.iter().zip(&columns).map(|(name, column)| (name.as_str(), column.2.clone())));
-    let found = ask(lookup(&server.url, &name, &here, &[0], &[]).as_ref(), numbers(&[1, 2])).unwrap();
+    let odd = "options=-cDateStyle%3DSQL,DMY%20-cIntervalStyle%3Diso_8601%20-cextra_float_digits%3D0%20-cbytea_output%3Descape";
+    let found =
+        ask(lookup(&format!("{}?{odd}", server.url), &name, &here, &[0], &[]).as_ref(), numbers(&[1, 2])).unwrap();
     let expected: Vec<&str> = columns.iter().map(|column| column.3).collect();
     assert_eq!(found[0], [format!("1|{}", expected.join("|"))]);
     assert_eq!(found[1], [format!("2{}", "|NULL".repeat(columns.len()))]);
@@ -110,6 +119,26 @@ fn every_type_is_read_as_what_it_is() {
     let error = ask(whole.as_ref(), numbers(&[2, 1])).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Data);
     assert!(said(&error).contains("row with id = 1: ") && said(&error).contains("12345678.125"), "{}", said(&error));
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_text_that_the_key_column_cannot_hold_has_no_row() {
+    let server = Server::shared();
+    let (name, id) = (unique("sessions"), "00000000-0000-0000-0000-000000000001");
+    server.sql(&format!(
+        "CREATE TABLE {name} (id uuid PRIMARY KEY, n integer); INSERT INTO {name} VALUES ('{id}', 0); \
+         CREATE VIEW failing_{name} AS SELECT id, 1 / n AS n FROM {name}"
+    ));
+    let find = |name: &str| {
+        let keys: ArrayRef = Arc::new(StringArray::from(vec!["anonymous", id, "\0"]));
+        ask(
+            lookup(&server.url, name, &[("id", DataType::Utf8), ("n", DataType::Int32)], &[0], &[]).as_ref(),
+            vec![keys],
+        )
+    };
+    assert_eq!(find(&name).unwrap(), [vec![], vec![format!("{id}|0")], vec![]]);
+    assert!(said(&find(&format!("failing_{name}")).unwrap_err()).contains("division by zero"));
 }
 
 #[test]

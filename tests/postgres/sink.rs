@@ -4,10 +4,10 @@ use super::server::unique;
 use super::*;
 use arrow::array::{
     ArrayRef, BinaryArray, BooleanArray, Date32Array, Decimal128Array, Float32Array, Float64Array, Int8Array,
-    Int16Array, Int32Array, Int64Array, ListArray, StringArray, StructArray, Time64MicrosecondArray,
-    TimestampMicrosecondArray, UInt64Array,
+    Int16Array, Int32Array, Int64Array, ListArray, ListBuilder, StringArray, StringBuilder, StructArray,
+    Time64MicrosecondArray, TimestampMicrosecondArray, UInt64Array,
 };
-use arrow::datatypes::Int64Type;
+use arrow::datatypes::{Float64Type, Int64Type};
 use highwater::batch::Batch;
 use highwater::connector::{Changes, Shard};
 use highwater::error::ErrorKind;
@@ -47,6 +47,8 @@ fn every_type_arrives_as_what_it_is() {
     let server = Server::shared();
     let numbers = ListArray::from_iter_primitive::<Int64Type, _, _>([Some(vec![Some(1), None, Some(-3)]), None]);
     let numbers: ArrayRef = Arc::new(numbers);
+    let not_finite = [Some([Some(f64::NAN), Some(f64::NEG_INFINITY)]), None];
+    let not_finite = ListArray::from_iter_primitive::<Float64Type, _, _>(not_finite);
     let fields = vec![Field::new("city", DataType::Utf8, true)].into();
     let cities = vec![texts([Some("Köln \"am\" Rhein"), None])];
     let row: ArrayRef = Arc::new(StructArray::new(fields, cities, Some(vec![true, false].into())));
@@ -60,6 +62,16 @@ fn every_type_arrives_as_what_it_is() {
         ("bigint", Arc::new(Int64Array::from(vec![Some(i64::MIN), None])), "-9223372036854775808"),
         ("numeric", Arc::new(Int32Array::from(vec![Some(5), None])), "5"),
         ("numeric", Arc::new(UInt64Array::from(vec![Some(u64::MAX), None])), "18446744073709551615"),
+        ("numeric", Arc::new(Float64Array::from(vec![Some(0.1 + 0.2), None])), "0.30000000000000004"),
+        ("numeric(30, 20)", Arc::new(Float64Array::from(vec![Some(123.456), None])), "123.45600000000000000000"),
+        ("double precision", Arc::new(Int64Array::from(vec![Some(1 << 53), None])), "9.007199254740992e+15"),
+        (
+            "integer",
+            Arc::new(Decimal128Array::from(vec![Some(500), None]).with_precision_and_scale(5, 2).unwrap()),
+            "5",
+        ),
+        ("varchar(2)", Arc::new(Int64Array::from(vec![Some(-7), None])), "-7"),
+        ("double precision[]", Arc::new(not_finite), "{NaN,-Infinity}"),
         ("real", Arc::new(Float32Array::from(vec![Some(0.1), None])), "0.1"),
         ("double precision", Arc::new(Float64Array::from(vec![Some(f64::NEG_INFINITY), None])), "-Infinity"),
         (
@@ -164,18 +176,12 @@ fn a_table_that_does_not_fit_is_refused_before_there_are_rows() {
     let host = server.url.strip_prefix("postgres://postgres@").unwrap();
     check(&whole, &[0], &[("table-name", "ordres")], &format!("table ordres at {host}: there is no such table"));
     check(&[("idd", DataType::Int64)], &[], &[], "there is no column \"idd\" / did you mean \"id\"?");
-    check(
-        &[("price", DataType::Float64), needed.clone()],
-        &[],
-        &[],
-        "column \"price\" is numeric in PostgreSQL, but is declared as DOUBLE",
-    );
-    let price = ("price", DataType::Decimal128(10, 3));
+    let price = ("price", DataType::Date32);
     check(
         &[price, needed.clone()],
         &[],
         &[],
-        "column \"price\" has scale 2 in PostgreSQL, but is declared with scale 3",
+        "column \"price\" is numeric(10,2) in PostgreSQL, but is declared as DATE",
     );
     check(&[("twice", DataType::Int64), needed.clone()], &[], &[], "column \"twice\" is GENERATED in PostgreSQL");
     check(&[id], &[], &[], "column \"needed\" is NOT NULL in PostgreSQL, and this table does not write it");
@@ -224,7 +230,7 @@ fn values_that_do_not_fit_are_refused_with_their_row() {
         "",
         Some(""),
         uuid,
-        "row with id = 1099511627776: column \"id\": 1099511627776 is out of range for integer",
+        "row with id = 1099511627776: column \"id\": 1099511627776 does not fit integer",
     );
     check(
         2,
@@ -238,6 +244,60 @@ fn values_that_do_not_fit_are_refused_with_their_row() {
     check(2, "", Some(""), "x", "row with id = 2: invalid input syntax for type uuid: \"x\"");
     check(13, "", Some(""), uuid, "row with id = 13: new row for relation");
     assert_eq!(server.sql(&format!("SELECT count(*) FROM {name}")), "0", "a transaction is written whole");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn no_value_is_cut_or_rounded_to_fit() {
+    let server = Server::shared();
+    let name = unique("exact");
+    server.sql(&format!(
+        "CREATE DOMAIN short_{name} AS varchar(3); CREATE DOMAIN nested_{name} AS short_{name}; CREATE TABLE {name} \
+         (nested nested_{name}, list nested_{name}[], price numeric(5, 2), wide float8, small smallint[], bits bit(2))"
+    ));
+    let words = |word: &str| -> ArrayRef {
+        let mut list = ListBuilder::new(StringBuilder::new());
+        list.append_value([Some("a"), Some(word)]);
+        Arc::new(list.finish())
+    };
+    let decimal = Decimal128Array::from(vec![1_125]).with_precision_and_scale(5, 3).unwrap();
+    let numbers = ListArray::from_iter_primitive::<Int64Type, _, _>([Some([Some(1), Some(40_000)])]);
+    for (column, values, expected) in [
+        ("nested", texts([Some("abcd")]), "column \"nested\": the text has 4 characters"),
+        ("list", words("abcd"), "column \"list\": the text has 4 characters"),
+        ("list", texts([Some("{abcd}")]), "value too long"),
+        ("price", Arc::new(decimal), "column \"price\": 1.125 does not fit numeric(5,2)"),
+        ("price", Arc::new(Float64Array::from(vec![0.125])), "0.125 does not fit numeric(5,2)"),
+        ("price", Arc::new(Int64Array::from(vec![1000])), "1000 does not fit numeric(5,2)"),
+        ("wide", Arc::new(Int64Array::from(vec![(1 << 53) + 1])), "9007199254740993 does not fit double precision"),
+        ("small", Arc::new(numbers), "40000 does not fit smallint[]"),
+        ("bits", texts([Some("101")]), "does not match type bit(2)"),
+    ] {
+        let error = write(&server.url, &name, &[], vec![(column, values)]).unwrap_err();
+        assert!(said(&error).contains(expected), "{}\ninstead of {expected}", said(&error));
+    }
+    write(&server.url, &name, &[], vec![("nested", texts([Some("abc")])), ("list", words("abc"))]).unwrap();
+    assert_eq!(server.sql(&format!("SELECT nested, list FROM {name}")), "abc|{a,abc}");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn an_identity_key_is_written_in_the_schema_that_a_jdbc_url_names() {
+    let server = Server::shared();
+    let schema = unique("app");
+    server.sql(&format!(
+        "CREATE SCHEMA {schema}; CREATE TABLE {schema}.t (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, v text UNIQUE)"
+    ));
+    let url = format!(
+        "jdbc:{}?currentSchema=other,%20{schema}&reWriteBatchedInserts=true&stringtype=unspecified",
+        server.url
+    );
+    let row = |text| vec![("id", Arc::new(Int64Array::from(vec![7])) as ArrayRef), ("v", texts([Some(text)]))];
+    for text in ["a", "b"] {
+        write(&url, "t", &[0], row(text)).unwrap();
+    }
+    assert_eq!(server.sql(&format!("TABLE {schema}.t")), "7|b");
+    assert!(said(&write(&url, "t", &[1], row("b")).unwrap_err()).contains("column \"id\" is GENERATED"));
 }
 
 #[test]

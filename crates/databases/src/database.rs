@@ -1,11 +1,19 @@
-//! The parts that connectors of databases share: credentials, TLS, the wait at the start, and lookups of many keys at once.
+//! The parts that connectors of databases share: credentials, TLS, the wait at the start, the conversion of values, lookups of many keys
+//! at once, and the sink of databases with transactions.
 #![cfg_attr(
     not(all(feature = "cassandra", feature = "mysql", feature = "postgres", feature = "redis")),
     allow(dead_code)
 )]
 
+pub(crate) mod connection;
+pub(crate) mod convert;
 pub(crate) mod lookup;
+pub(crate) mod mapping;
+mod publish;
+pub(crate) mod sink;
+pub(crate) mod sql_lookup;
 pub(crate) mod tls;
+mod write;
 
 use highwater_connector::{OptionSpec, Options, Preset, Takes};
 use highwater_core::error::{ErrorKind, Result};

@@ -15,15 +15,17 @@
 #[cfg(feature = "postgres")]
 mod catalog;
 #[cfg(feature = "postgres")]
+mod jdbc;
+#[cfg(feature = "postgres")]
 pub mod lookup;
+#[cfg(feature = "postgres")]
+mod marker;
 #[cfg(feature = "postgres")]
 mod parameters;
 #[cfg(feature = "postgres")]
 mod pgoutput;
 #[cfg(feature = "postgres")]
 mod publication;
-#[cfg(feature = "postgres")]
-mod publish;
 #[cfg(feature = "postgres")]
 mod release;
 #[cfg(feature = "postgres")]
@@ -44,8 +46,6 @@ mod target;
 mod values;
 #[cfg(feature = "postgres")]
 mod wire;
-#[cfg(feature = "postgres")]
-mod write;
 #[cfg(feature = "postgres")]
 mod writers;
 
@@ -207,7 +207,7 @@ pub fn source(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Source>> {
 /// The sink that `table` describes.
 #[cfg(feature = "postgres")]
 pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
-    Ok(Arc::new(sink::PostgresSink::new(table)?))
+    Ok(Arc::new(sink::new(table)?))
 }
 
 /// Rejects `table`: this build lacks the cargo feature `postgres`.

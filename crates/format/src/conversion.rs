@@ -331,7 +331,7 @@ fn mismatch(from: &Field, to: &Field, path: &str, direction: Direction) -> Error
 }
 
 /// The beginning of a value, for messages.
-pub(crate) fn display_value(column: &ArrayRef, row: usize) -> String {
+pub fn display_value(column: &ArrayRef, row: usize) -> String {
     let text = ArrayFormatter::try_new(column, &FormatOptions::new()).and_then(|own| own.value(row).try_to_string());
     // a time that is in no calendar has only its number
     let text = text.or_else(|_| scalar::ticks(column).map(|counts| counts.value(row).to_string()));

@@ -1,18 +1,20 @@
 //! Reads serialized values of a CQL type into a column of Arrow.
 
 use super::wire::{
-    Cell, convert, fixed, format_duration, intermediate, malformed, members, mismatch, take, take_cell, take_int,
+    Cell, exact, fixed, format_duration, intermediate, malformed, members, mismatch, take, take_cell, take_int,
     take_vint,
 };
+use crate::database::convert::for_reading;
 use arrow::array::{
-    Array, ArrayRef, BinaryArray, BooleanArray, Float32Array, Float64Array, Int8Array, Int16Array, Int32Array,
-    Int64Array, ListArray, MapArray, StringArray, StructArray,
+    Array, ArrayRef, BinaryArray, BooleanArray, Date32Array, Float32Array, Float64Array, Int8Array, Int16Array,
+    Int32Array, Int64Array, ListArray, MapArray, StringArray, StructArray, Time64NanosecondArray,
+    TimestampMillisecondArray,
 };
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::datatypes::{DataType, FieldRef, Fields};
 use bigdecimal::BigDecimal;
 use bigdecimal::num_bigint::BigInt;
-use highwater_core::batch::from_arrow;
+use highwater_core::batch::{from_arrow, type_name};
 use highwater_core::error::{Error, Result};
 use highwater_format::out_of_range;
 use scylla::frame::response::result::{CollectionType, ColumnType, NativeType};
@@ -31,7 +33,8 @@ pub(super) fn decode(cells: &[Cell], cql_type: &ColumnType, arrow_type: &DataTyp
     use CollectionType::{List, Map, Set};
     match (arrow_type, cql_type) {
         (_, ColumnType::Native(native)) if intermediate(arrow_type, native).is_some() => {
-            let column = convert(&scalars(cells, native)?, arrow_type)?;
+            let stored = scalars(cells, native)?;
+            let column = exact(&stored, for_reading(&stored, arrow_type)?, &type_name(arrow_type))?;
             out_of_range(&column).map_or(Ok(column), |reason| Err(Error::data(reason)))
         }
         (DataType::List(field), ColumnType::Collection { typ: List(element) | Set(element), .. }) => {
@@ -69,9 +72,9 @@ fn scalars(cells: &[Cell], cql_type: &NativeType) -> Result<ArrayRef> {
         NativeType::BigInt | NativeType::Counter => each::<Int64Array, _>(cells, long),
         NativeType::Float => each::<Float32Array, _>(cells, |bytes| fixed(bytes).map(f32::from_be_bytes)),
         NativeType::Double => each::<Float64Array, _>(cells, |bytes| fixed(bytes).map(f64::from_be_bytes)),
-        NativeType::Date => each::<Int32Array, _>(cells, |bytes| Ok(i32::from_be_bytes(fixed(bytes)?) ^ i32::MIN)),
-        NativeType::Time => each::<Int64Array, _>(cells, |bytes| Ok(long(bytes)? / 1000)),
-        NativeType::Timestamp => each::<Int64Array, _>(cells, |bytes| Ok(long(bytes)?.saturating_mul(1000))),
+        NativeType::Date => each::<Date32Array, _>(cells, |bytes| Ok(i32::from_be_bytes(fixed(bytes)?) ^ i32::MIN)),
+        NativeType::Time => each::<Time64NanosecondArray, _>(cells, long),
+        NativeType::Timestamp => each::<TimestampMillisecondArray, _>(cells, long),
         NativeType::Blob | NativeType::Text | NativeType::Ascii => Ok(Arc::new(BinaryArray::from(cells.to_vec()))),
         _ => each::<StringArray, _>(cells, |bytes| text(bytes, cql_type)),
     }

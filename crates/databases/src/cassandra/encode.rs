@@ -1,11 +1,15 @@
 //! Serializes a column of Arrow as values of a CQL type.
 
-use super::wire::{cell, convert, cql_name, intermediate, members, mismatch, parse_duration, put_cell, put_vint};
+use super::wire::{cell, cql_name, exact, intermediate, members, mismatch, parse_duration, put_cell, put_vint};
+use crate::database::convert::for_writing;
 use arrow::array::{
     Array, ArrayRef, ArrowPrimitiveType, AsArray, BinaryArray, BinaryBuilder, StructArray, UInt32Array,
 };
 use arrow::compute::{is_null, nullif, take};
-use arrow::datatypes::{DataType, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type};
+use arrow::datatypes::{
+    DataType, Date32Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, Time64NanosecondType,
+    TimestampMillisecondType,
+};
 use bigdecimal::BigDecimal;
 use bigdecimal::num_bigint::BigInt;
 use highwater_core::batch::from_arrow;
@@ -14,6 +18,9 @@ use scylla::frame::response::result::{CollectionType, ColumnType, NativeType};
 use std::net::IpAddr;
 use uuid::Uuid;
 
+/// The digits of a second that a `timestamp` has. Further ones are dropped.
+const TIMESTAMP_DIGITS: u8 = 3;
+
 /// The serialized values of `column`.
 ///
 /// # Errors
@@ -21,10 +28,10 @@ use uuid::Uuid;
 pub(super) fn encode(column: &ArrayRef, cql_type: &ColumnType) -> Result<BinaryArray> {
     use CollectionType::{List, Map, Set};
     match (column.data_type(), cql_type) {
-        (arrow_type, ColumnType::Native(native)) => scalars(
-            &convert(column, &intermediate(arrow_type, native).ok_or_else(|| mismatch(arrow_type, cql_type))?)?,
-            native,
-        ),
+        (arrow_type, ColumnType::Native(native)) => {
+            let to = intermediate(arrow_type, native).ok_or_else(|| mismatch(arrow_type, cql_type))?;
+            scalars(&exact(column, for_writing(column, &to, Some(TIMESTAMP_DIGITS))?, &cql_name(cql_type))?, native)
+        }
         (DataType::List(_), ColumnType::Collection { typ: List(element) | Set(element), .. }) => {
             let list = column.as_list::<i32>();
             collections(column, list.offsets(), &[(list.values(), element)])
@@ -50,9 +57,9 @@ fn scalars(column: &ArrayRef, cql_type: &NativeType) -> Result<BinaryArray> {
         NativeType::Float => numbers::<Float32Type, _>(column, f32::to_be_bytes),
         NativeType::Double => numbers::<Float64Type, _>(column, f64::to_be_bytes),
         // days are unsigned, with 1970 in the middle
-        NativeType::Date => numbers::<Int32Type, _>(column, |days| (days ^ i32::MIN).to_be_bytes()),
-        NativeType::Time => numbers::<Int64Type, _>(column, |micros| micros.saturating_mul(1000).to_be_bytes()),
-        NativeType::Timestamp => numbers::<Int64Type, _>(column, |micros| micros.div_euclid(1000).to_be_bytes()),
+        NativeType::Date => numbers::<Date32Type, _>(column, |days| (days ^ i32::MIN).to_be_bytes()),
+        NativeType::Time => numbers::<Time64NanosecondType, _>(column, i64::to_be_bytes),
+        NativeType::Timestamp => numbers::<TimestampMillisecondType, _>(column, i64::to_be_bytes),
         NativeType::Blob => column.as_binary::<i32>().clone(),
         NativeType::Text => column.as_string::<i32>().clone().into(),
         NativeType::Counter => {

@@ -1,6 +1,7 @@
 //! The parts of CQL's binary protocol that both directions need: cells, variable-length integers, durations, names of types.
 
-use arrow::array::{Array, BinaryArray};
+use crate::database::convert::misfits;
+use arrow::array::{Array, ArrayRef, BinaryArray};
 use arrow::datatypes::{DataType, Fields, TimeUnit};
 use highwater_core::batch::type_name;
 use highwater_core::error::{Error, Result};
@@ -134,17 +135,18 @@ pub(super) fn format_duration(mut bytes: &[u8]) -> Result<String> {
 pub(super) fn intermediate(arrow_type: &DataType, cql_type: &NativeType) -> Option<DataType> {
     use NativeType as Cql;
     Some(match (cql_type, arrow_type) {
-        (Cql::TinyInt, _) if arrow_type.is_integer() => DataType::Int8,
-        (Cql::SmallInt, _) if arrow_type.is_integer() => DataType::Int16,
-        (Cql::Int, _) if arrow_type.is_integer() => DataType::Int32,
-        (Cql::BigInt | Cql::Counter, _) if arrow_type.is_integer() => DataType::Int64,
-        (Cql::Varint | Cql::Decimal, _) if arrow_type.is_integer() => DataType::Utf8,
-        (Cql::Varint, DataType::Decimal128(_, 0)) | (Cql::Decimal, DataType::Decimal128(..)) => DataType::Utf8,
-        (Cql::Float, _) if arrow_type.is_floating() => DataType::Float32,
-        (Cql::Double, _) if arrow_type.is_floating() => DataType::Float64,
-        (Cql::Time, DataType::Time64(TimeUnit::Microsecond)) => DataType::Int64,
-        (Cql::Timestamp, DataType::Timestamp(TimeUnit::Microsecond, _)) => DataType::Int64,
-        (Cql::Date, DataType::Date32) => DataType::Int32,
+        (Cql::TinyInt, _) if arrow_type.is_numeric() => DataType::Int8,
+        (Cql::SmallInt, _) if arrow_type.is_numeric() => DataType::Int16,
+        (Cql::Int, _) if arrow_type.is_numeric() => DataType::Int32,
+        (Cql::BigInt | Cql::Counter, _) if arrow_type.is_numeric() => DataType::Int64,
+        (Cql::Float, _) if arrow_type.is_integer() || arrow_type.is_floating() => DataType::Float32,
+        (Cql::Double, _) if arrow_type.is_integer() || arrow_type.is_floating() => DataType::Float64,
+        (Cql::Varint, _) if arrow_type.is_integer() => DataType::Utf8,
+        (Cql::Varint, DataType::Decimal128(_, 0)) => DataType::Utf8,
+        (Cql::Decimal, _) if arrow_type.is_numeric() => DataType::Utf8,
+        (Cql::Time, DataType::Time64(_)) => DataType::Time64(TimeUnit::Nanosecond),
+        (Cql::Timestamp, DataType::Timestamp(..)) => DataType::Timestamp(TimeUnit::Millisecond, None),
+        (Cql::Date, DataType::Date32) => DataType::Date32,
         (Cql::Boolean, DataType::Boolean) | (Cql::Blob, DataType::Binary) => arrow_type.clone(),
         (Cql::Text | Cql::Ascii | Cql::Uuid | Cql::Timeuuid | Cql::Inet, DataType::Utf8) => DataType::Utf8,
         (Cql::Duration | Cql::Varint | Cql::Decimal, DataType::Utf8) => DataType::Utf8,
@@ -203,9 +205,8 @@ pub(super) fn cql_name(cql_type: &ColumnType) -> String {
     }
 }
 
-/// Casts `column`. A value that does not fit is an error, never NULL.
-pub(super) fn convert(column: &dyn Array, to: &DataType) -> Result<arrow::array::ArrayRef> {
-    let options = arrow::compute::CastOptions { safe: false, ..Default::default() };
-    arrow::compute::cast_with_options(column, to, &options)
-        .map_err(|error| Error::data(format!("a value does not fit: {error}")))
+/// Returns `converted`, which was made of `values`. A value that did not fit the type called `type_name` is an error, never NULL.
+pub(super) fn exact(values: &ArrayRef, converted: ArrayRef, type_name: &str) -> Result<ArrayRef> {
+    let misfit = misfits(values, &converted, type_name).next();
+    misfit.map_or(Ok(converted), |(_, reason)| Err(Error::data(reason)))
 }

@@ -1,15 +1,15 @@
-//! The values of a column as one parameter: an array in PostgreSQL's binary format.
+//! The values of a column as one parameter: an array in PostgreSQL's binary format, and the SQL that takes it apart.
 
-use arrow::array::{Array, ArrayRef, AsArray, BinaryArray};
-use arrow::compute::cast;
+use super::target::quoted;
+use crate::database::convert::{for_writing, json_texts};
+use crate::database::mapping::{Mapping, Storage};
+use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{
-    DataType, Date32Type, Field, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, Schema,
+    DataType, Date32Type, Field, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type,
     Time64MicrosecondType, TimestampMicrosecondType, UInt8Type, UInt16Type, UInt32Type,
 };
 use bytes::{BufMut, BytesMut};
-use highwater_core::batch::{batch_of, from_arrow};
 use highwater_core::error::Result;
-use highwater_format::Format;
 use std::sync::Arc;
 use tokio_postgres::types::{IsNull, Kind, ToSql, Type, to_sql_checked};
 
@@ -17,11 +17,48 @@ use tokio_postgres::types::{IsNull, Kind, ToSql, Type, to_sql_checked};
 const DAYS: i32 = 10_957;
 const MICROS: i64 = 946_684_800_000_000;
 
-/// The name of the only field in the JSON objects that stand for nested values.
-pub(super) const NESTED: &str = "v";
+/// `unnest($1::bigint[], …) AS r(c0, …)` for `columns` of the table. If it is `numbered`, `r.n` counts its rows from 1.
+pub(super) fn unnest(mapping: &Mapping, columns: &[usize], numbered: bool) -> String {
+    let array = |(place, column): (usize, &usize)| {
+        format!("${}::{}", place + 1, array_type(mapping.schema.field(*column).data_type()))
+    };
+    let arrays = columns.iter().enumerate().map(array).collect::<Vec<_>>().join(", ");
+    let names = columns.iter().map(|column| format!("c{column}")).collect::<Vec<_>>().join(", ");
+    if numbered {
+        format!("unnest({arrays}) WITH ORDINALITY AS r({names}, n)")
+    } else {
+        format!("unnest({arrays}) AS r({names})")
+    }
+}
+
+/// The value of `column` in a row of [`unnest`], in the server's type. That has neither a length nor a domain, to which a cast would cut.
+pub(super) fn converted(mapping: &Mapping, column: usize) -> String {
+    let (remote, value) = (&mapping.columns[column], format!("r.c{column}"));
+    let to = &remote.base;
+    match (mapping.schema.field(column).data_type(), &remote.storage) {
+        (DataType::List(_), Storage::Array(_)) => {
+            format!(
+                "CASE WHEN {value} IS NOT NULL THEN ARRAY(SELECT json_array_elements_text({value}::json))::{to} END"
+            )
+        }
+        // a direct cast would keep only 15 digits
+        (DataType::Float32 | DataType::Float64, _) if to == "numeric" => format!("{value}::text::numeric"),
+        (DataType::Decimal128(..) | DataType::UInt64, _) => format!("{value}::numeric::{to}"),
+        _ => format!("{value}::{to}"),
+    }
+}
+
+/// The condition that row `t` has the key in a row of [`unnest`].
+pub(super) fn equals(mapping: &Mapping) -> String {
+    let same = |column: &usize| {
+        let remote = &mapping.columns[*column];
+        format!("t.{}::{} = {}", quoted(&remote.name), remote.base, converted(mapping, *column))
+    };
+    mapping.key.iter().map(same).collect::<Vec<_>>().join(" AND ")
+}
 
 /// The type of the array that has the values of a column of `data_type`, after [`Values::new`].
-pub(super) fn array_type(data_type: &DataType) -> &'static str {
+fn array_type(data_type: &DataType) -> &'static str {
     match data_type {
         DataType::Boolean => "boolean[]",
         DataType::Int8 | DataType::Int16 | DataType::UInt8 => "smallint[]",
@@ -43,18 +80,11 @@ pub(super) fn array_type(data_type: &DataType) -> &'static str {
 pub(super) struct Values(ArrayRef);
 
 impl Values {
-    /// The values of `column`. Numbers that PostgreSQL has no binary array of become text, nested values JSON objects with
-    /// the field [`NESTED`].
+    /// The values of `column`. Numbers that PostgreSQL has no binary array of become text, nested values JSON.
     pub(super) fn new(column: &ArrayRef) -> Result<Self> {
         Ok(Values(match column.data_type() {
-            DataType::Decimal128(..) | DataType::UInt64 => cast(column, &DataType::Utf8).map_err(from_arrow)?,
-            nested if nested.is_nested() => {
-                let schema = Arc::new(Schema::new(vec![Field::new(NESTED, nested.clone(), true)]));
-                let rows = batch_of(Arc::clone(&schema), vec![Arc::clone(column)], column.len())?;
-                let objects = Format::named("json")?.encoder(&schema)?.encode(&rows)?;
-                let object = |row| column.is_valid(row).then(|| objects.value(row));
-                Arc::new((0..column.len()).map(object).collect::<BinaryArray>())
-            }
+            DataType::Decimal128(..) | DataType::UInt64 => for_writing(column, &DataType::Utf8, None)?,
+            nested if nested.is_nested() => Arc::new(json_texts(column, &Field::new("v", nested.clone(), true))?),
             _ => Arc::clone(column),
         }))
     }

@@ -1,5 +1,6 @@
 //! Connections to a server: its address, encryption, time limits, and what its errors mean for the caller.
 
+use super::jdbc::JdbcParameters;
 use super::{PASSWORD, URL, USERNAME};
 use crate::database::tls::{Mode, Tls, read_pem, unusable_pem};
 use form_urlencoded::{Serializer, parse};
@@ -28,6 +29,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Idle time after which a connection is probed: firewalls drop connections that are idle between two checkpoints.
 pub(super) const KEEPALIVE: Duration = Duration::from_secs(30);
+
+/// The texts of values must not depend on the settings of role or database. Times without a zone are in UTC.
+pub(super) const TEXT_SETTINGS: &str = "\
+SET TimeZone TO 'UTC'; SET DateStyle TO 'ISO'; SET IntervalStyle TO 'postgres'; SET bytea_output TO 'hex'; SET extra_float_digits TO 3";
 
 /// Connection settings of a database. References to secrets are resolved for each connection.
 #[derive(Debug, Clone)]
@@ -103,13 +108,14 @@ impl Address {
         if !bare.starts_with("postgres://") && !bare.starts_with("postgresql://") {
             let error = Error::invalid("it is not a PostgreSQL URL");
             return Err(error.help(match bare.len() < url.len() {
-                true => "other databases can be filled from a topic, by Kafka Connect",
+                true => "PostgreSQL, MySQL and MariaDB are supported; other databases can be filled from a topic, by Kafka Connect",
                 false => "write 'postgres://host:5432/database'",
             }));
         }
         let (base, query) = bare.split_once('?').unwrap_or((bare, ""));
         let (mut mode, mut authority, mut certificate, mut key) = (None, None, None, None);
         let mut others = Vec::new();
+        let mut jdbc = JdbcParameters::default();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let Some((name, value)) = parse(pair.as_bytes()).next() else { continue };
             match &*name {
@@ -117,14 +123,21 @@ impl Address {
                 "sslrootcert" => authority = Some(value.into_owned()),
                 "sslcert" => certificate = Some(value.into_owned()),
                 "sslkey" => key = Some(value.into_owned()),
-                _ => others.push(pair),
+                _ if jdbc.read(&name, &value)? => {}
+                _ => others.push(pair.to_owned()),
             }
         }
+        others.extend(jdbc.target_session_attrs.map(|kind| format!("target_session_attrs={kind}")));
         let text = format!("{base}?{}", others.join("&"));
         let mut config: Config = text.trim_end_matches('?').parse().map_err(|error| {
             let error = Error::invalid(reason(&error));
             error.help("write 'postgres://host:5432/database', and parameters of libpq behind a ?")
         })?;
+        if let Some(path) = &jdbc.search_path {
+            let path = path.replace('\\', "\\\\").replace(' ', "\\ ");
+            config.options(format!("{} -c search_path={path}", config.get_options().unwrap_or_default()));
+        }
+        let mode = mode.or(jdbc.sslmode().map(str::to_owned));
         // libpq's `allow` differs from `prefer` only in what it tries first
         let mode =
             mode.filter(|name| name != "allow").map(|name| Mode::parse("sslmode", &name, Mode::LIBPQ)).transpose()?;
@@ -138,7 +151,7 @@ impl Address {
         }
         config.keepalives_idle(KEEPALIVE).tcp_user_timeout(KEEPALIVE);
         if config.get_application_name().is_none() {
-            config.application_name("highwater");
+            config.application_name(jdbc.application_name.as_deref().unwrap_or("highwater"));
         }
         Ok(Address { config, tls: Tls { mode, authorities: authority, identity: certificate.zip(key) } })
     }
@@ -219,11 +232,11 @@ impl Client {
         // a connection error is returned by the pending call
         runtime.spawn(async move { drop(connection.await) });
         let client = Client { client, runtime, place, timeout: RESPONSE_TIMEOUT };
-        // times without a zone are in UTC, and what is acknowledged must outlive a crash of the server
-        client.run(
-            "SET TimeZone TO 'UTC'; \
-             SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'",
-        )?;
+        // what is acknowledged must outlive a crash of the server
+        client.run(&format!(
+            "{TEXT_SETTINGS}; \
+             SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'"
+        ))?;
         Ok(client)
     }
 
@@ -364,6 +377,9 @@ mod tests {
         check("postgres://db/shop", "db:5432/shop prefer");
         check("jdbc:postgresql://db:5433/shop?sslmode=verify-full&connect_timeout=3", "db:5433/shop verify-full");
         check("postgres://ann@a:1,b:2/shop?target_session_attrs=read-write", "a:1,b:2/shop prefer");
+        check("jdbc:postgresql://db/shop?ssl=true&reWriteBatchedInserts=true", "db:5432/shop verify-full");
+        check("jdbc:postgresql://db/shop?ssl=true&sslmode=require&targetServerType=primary", "db:5432/shop require");
+        check("jdbc:postgresql://db/shop?sslfactory=my.Own", "error: sslfactory=my.Own is not supported");
         check("jdbc:mysql://db/shop", "error: it is not a PostgreSQL URL");
         check("postgres://db/shop?sslmode=on", "error: there is no sslmode 'on'");
         check("postgres://db/shop?sslcert=a.pem", "error: sslcert and sslkey belong together: one of them is missing");

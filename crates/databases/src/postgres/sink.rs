@@ -1,149 +1,143 @@
-//! Writes rows to a table, either as they come, or exactly once: then they are kept with their checkpoint, and
-//! published after its commit.
-//!
-//! Rows that are written as they come leave on a dedicated thread, an epoch or more in a transaction. If it is not
-//! known whether a transaction was committed, it is repeated.
+//! The statements that write a table: `DELETE … USING unnest(…)` and `INSERT … SELECT … FROM unnest(…) ON CONFLICT … DO UPDATE`.
 
-use super::publish::TablePublisher;
-use super::server::Server;
-use super::target::{TableName, Target};
-use super::write::{RowWriter, SinkTable};
+use super::marker::ProgressTable;
+use super::parameters::{Values, converted, equals, unnest};
+use super::server::{Client, Server, has_code};
+use super::target::{SinkTarget, TableName, quoted};
 use super::{PROGRESS_TABLE, TABLE_NAME};
-use arrow::array::{AsArray, BooleanArray, Int64Array};
-use arrow::compute::filter_record_batch;
-use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
-use highwater_connector::background::BackgroundShard;
-use highwater_connector::chunks::write_all;
-use highwater_connector::{Changes, Context, Publisher, Shard, ShardName, Sink, Stager, Staging, Table};
-use highwater_core::batch::WEIGHT;
-use highwater_core::batch::{Batch, batch_of, from_arrow};
-use highwater_core::error::Result;
+use crate::database::connection::{Change, Claim, Connection, PROGRESS, Violation};
+use crate::database::mapping::Mapping;
+use crate::database::sink::TableSink;
+use highwater_connector::{ShardName, Table};
+use highwater_core::batch::Batch;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Epoch;
 use std::sync::Arc;
+use tokio_postgres::Statement;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::ToSql;
 
-/// A table that is written.
-pub(super) struct PostgresSink {
-    table: Arc<SinkTable>,
-    /// The columns of the staged records: the table's, and with a PRIMARY KEY the weight.
-    records: SchemaRef,
-    progress: Option<TableName>,
-}
-
-impl PostgresSink {
-    /// The sink that `table` describes. The server is not contacted yet.
-    pub(super) fn new(table: &Table) -> Result<Self> {
-        let options = &table.options;
-        let server = Server::read(options)?;
-        let name = TableName::read(options, &TABLE_NAME)?;
-        let progress = options.text(&PROGRESS_TABLE).map(|_| TableName::read(options, &PROGRESS_TABLE)).transpose()?;
-        // a deletion has the old row, regardless of the columns' nullability
-        let nullable = |field: &Arc<Field>| field.as_ref().clone().with_nullable(true);
-        let mut fields: Vec<Field> = table.schema.fields().iter().map(nullable).collect();
-        if !table.primary_key.is_empty() {
-            fields.push(Field::new(WEIGHT, DataType::Int64, false));
-        }
-        let (schema, key) = (Arc::clone(&table.schema), table.primary_key.clone());
-        Ok(PostgresSink {
-            table: Arc::new(SinkTable { server, name, schema, key }),
-            records: Arc::new(Schema::new(fields)),
-            progress,
-        })
-    }
-
-    /// Connects at the start of a pipeline, and checks the table.
-    fn connect(&self, context: &Context) -> Result<RowWriter> {
-        let client = self.table.server.connect_at_start(&self.table.name.display(), context.clock.as_ref())?;
-        RowWriter::new(client, &self.table)
-    }
-}
-
-impl Sink for PostgresSink {
-    fn single(&self) -> bool {
-        false
-    }
-
-    fn changes(&self) -> Changes {
-        match self.table.key.is_empty() {
-            true => Changes::AppendOnly,
-            false => Changes::Keyed,
-        }
-    }
-
-    fn open(&self, _shard: usize, _shards: usize, context: &Context) -> Result<Box<dyn Shard>> {
-        let writer = self.connect(context)?;
-        let stager = TableStager { records: Arc::clone(&self.records), target: Arc::clone(&writer.target) };
-        let (table, mut idle) = (Arc::clone(&self.table), Some(writer));
-        // after an error the next attempt has a new connection
-        let attempt = move |rows: &[Batch]| {
-            let writer = match idle.take() {
-                Some(writer) => writer,
-                None => RowWriter::new(table.server.connect(&table.name.display())?, &table)?,
-            };
-            write_now(&writer, rows).map_err(|error| error.within(writer.client.place()))?;
-            idle = Some(writer);
-            Ok(())
+/// The sink that `table` describes. The server is not contacted yet.
+pub(super) fn new(table: &Table) -> Result<TableSink> {
+    let options = &table.options;
+    let server = Server::read(options)?;
+    let name = TableName::read(options, &TABLE_NAME)?;
+    let progress = options.text(&PROGRESS_TABLE).map(|_| TableName::read(options, &PROGRESS_TABLE)).transpose()?;
+    let (schema, key) = (Arc::clone(&table.schema), table.primary_key.clone());
+    let connect = move || {
+        let client = server.connect(&name.display())?;
+        let prepared = || {
+            let target = SinkTarget::describe(&client, &name, &schema, &key)?;
+            let upsert = client.prepare(&upsert(&target))?;
+            let delete = (!key.is_empty()).then(|| client.prepare(&deletion(&target))).transpose()?;
+            Ok((target, upsert, delete))
         };
-        Ok(Box::new(BackgroundShard::start("postgres", Box::new(stager), Box::new(attempt), &context.clock)?))
-    }
-
-    fn staging(&self) -> Option<&dyn Staging> {
-        Some(self)
-    }
+        let (target, upsert, delete) = prepared().map_err(|error: Error| error.within(client.place()))?;
+        let progress = ProgressTable(progress.clone().unwrap_or_else(|| target.name.sibling(PROGRESS)));
+        Ok(Box::new(TableConnection { client, target, progress, upsert, delete }) as Box<dyn Connection>)
+    };
+    Ok(TableSink::new("postgres", table, Arc::new(connect)))
 }
 
-impl Staging for PostgresSink {
-    fn how(&self) -> &'static str {
-        "transactions"
-    }
-
-    fn records(&self) -> SchemaRef {
-        Arc::clone(&self.records)
-    }
-
-    fn stager(&self, _shard: usize, _shards: usize, context: &Context) -> Result<Box<dyn Stager>> {
-        Ok(Box::new(TableStager { records: Arc::clone(&self.records), target: self.connect(context)?.target }))
-    }
-
-    fn publisher(&self, shard: &ShardName, context: &Context) -> Result<Box<dyn Publisher>> {
-        Ok(Box::new(TablePublisher::new(&self.table, self.progress.as_ref(), shard, &context.clock)?))
-    }
+struct TableConnection {
+    client: Client,
+    target: SinkTarget,
+    progress: ProgressTable,
+    upsert: Statement,
+    /// None if rows are only added.
+    delete: Option<Statement>,
 }
 
-/// Turns rows into records, and refuses those that the table can never accept.
-struct TableStager {
-    records: SchemaRef,
-    target: Arc<Target>,
-}
+impl Connection for TableConnection {
+    fn place(&self) -> &str {
+        self.client.place()
+    }
 
-impl Stager for TableStager {
-    fn stage(&mut self, rows: Batch) -> Result<Batch> {
-        let count = rows.num_rows();
-        let mut columns = rows.columns().to_vec();
-        // without deletions there is no weight
-        if columns.len() < self.records.fields().len() {
-            columns.push(Arc::new(Int64Array::from(vec![1; count])));
+    fn mapping(&self) -> &Arc<Mapping> {
+        &self.target.mapping
+    }
+
+    fn can_reinsert(&self) -> bool {
+        self.target.can_reinsert
+    }
+
+    fn begin(&mut self) -> Result<()> {
+        self.client.run("BEGIN ISOLATION LEVEL READ COMMITTED")
+    }
+
+    fn run(&mut self, statement: &str) -> Result<()> {
+        self.client.run(statement)
+    }
+
+    fn apply(&mut self, change: Change, rows: &Batch) -> Result<()> {
+        let mapping = &self.target.mapping;
+        let (statement, columns) = match &self.delete {
+            Some(delete) if change != Change::Upsert => (delete, mapping.key.clone()),
+            _ => (&self.upsert, (0..mapping.columns.len()).collect()),
+        };
+        let values = columns.iter().map(|column| Values::new(rows.column(*column))).collect::<Result<Vec<_>>>()?;
+        let values: Vec<&(dyn ToSql + Sync)> = values.iter().map(|values| values as _).collect();
+        self.client.execute(statement, &values).map(drop)
+    }
+
+    fn violation(&self, error: &Error) -> Option<Violation> {
+        let is_any = |codes: [SqlState; 2]| codes.iter().any(|code| has_code(error, code));
+        if is_any([SqlState::UNIQUE_VIOLATION, SqlState::EXCLUSION_VIOLATION]) {
+            return Some(Violation::Unique);
         }
-        let records = batch_of(Arc::clone(&self.records), columns, count)?;
-        // a deletion needs only the key
-        self.target.check(&insertions(&records)?)?;
-        Ok(records)
+        is_any([SqlState::FOREIGN_KEY_VIOLATION, SqlState::RESTRICT_VIOLATION]).then_some(Violation::ForeignKey)
+    }
+
+    fn create_progress_table(&mut self) -> Result<String> {
+        let name = self.progress.0.display();
+        self.progress.create(&self.client).map_err(|error| error.within(&name))?;
+        Ok(name)
+    }
+
+    fn claim(&mut self, shard: &ShardName) -> Result<Option<Claim>> {
+        self.progress.claim(&self.client, shard)
+    }
+
+    fn end_predecessor(&mut self, shard: &ShardName) -> Result<bool> {
+        self.progress.end_predecessor(&self.client, shard)
+    }
+
+    fn reclaim(&mut self, shard: &ShardName, owner: i64) -> Result<()> {
+        self.progress.reclaim(&self.client, shard, owner)
+    }
+
+    fn set_marker(&mut self, shard: &ShardName, owner: i64, checkpoint: Option<Epoch>) -> Result<bool> {
+        self.progress.set(&self.client, shard, owner, checkpoint)
     }
 }
 
-/// The records that are no deletions.
-fn insertions(records: &Batch) -> Result<Batch> {
-    let weights = records.column_by_name(WEIGHT).map(|weights| weights.as_primitive::<Int64Type>());
-    match weights.filter(|weights| weights.values().iter().any(|weight| *weight < 0)) {
-        None => Ok(records.clone()),
-        Some(weights) => {
-            let kept = weights.values().iter().map(|weight| *weight > 0).collect::<Vec<_>>();
-            filter_record_batch(records, &BooleanArray::from(kept)).map_err(from_arrow)
-        }
+fn upsert(target: &SinkTarget) -> String {
+    let mapping = &target.mapping;
+    let columns: Vec<usize> = (0..mapping.columns.len()).collect();
+    let name = |column: &usize| quoted(&mapping.columns[*column].name);
+    let value = |column: &usize| converted(mapping, *column);
+    let list = |of: &dyn Fn(&usize) -> String, columns: &[usize]| columns.iter().map(of).collect::<Vec<_>>().join(", ");
+    let mut text = format!(
+        "INSERT INTO {} ({}){} SELECT {} FROM {}",
+        target.name.sql(),
+        list(&name, &columns),
+        if target.writes_identity { " OVERRIDING SYSTEM VALUE" } else { "" },
+        list(&value, &columns),
+        unnest(mapping, &columns, false)
+    );
+    if !mapping.key.is_empty() {
+        let others: Vec<usize> = columns.into_iter().filter(|column| !mapping.key.contains(column)).collect();
+        let replaced = |column: &usize| format!("{0} = excluded.{0}", name(column));
+        text.push_str(&match others.is_empty() {
+            true => format!(" ON CONFLICT ({}) DO NOTHING", list(&name, &mapping.key)),
+            false => format!(" ON CONFLICT ({}) DO UPDATE SET {}", list(&name, &mapping.key), list(&replaced, &others)),
+        });
     }
+    text
 }
 
-/// Writes `rows` in one transaction.
-fn write_now(writer: &RowWriter, rows: &[Batch]) -> Result<()> {
-    writer.client.run("BEGIN ISOLATION LEVEL READ COMMITTED")?;
-    write_all(rows, |collected, refused| writer.write(collected, refused))?;
-    writer.client.run("COMMIT")
+fn deletion(target: &SinkTarget) -> String {
+    let mapping = &target.mapping;
+    let keys = unnest(mapping, &mapping.key, false);
+    format!("DELETE FROM {} AS t USING {keys} WHERE {}", target.name.sql(), equals(mapping))
 }

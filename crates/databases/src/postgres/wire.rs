@@ -1,7 +1,7 @@
 //! A blocking connection that speaks PostgreSQL's protocol itself, for replication, which tokio-postgres does not have, and for
 //! snapshots, whose values must have the same text as those of changes.
 
-use super::server::{Address, CONNECT_TIMEOUT, KEEPALIVE, TLS_HELP, server_error};
+use super::server::{Address, CONNECT_TIMEOUT, KEEPALIVE, TEXT_SETTINGS, TLS_HELP, server_error};
 use bytes::{Buf, BytesMut};
 use highwater_connector::certificates::is_about_certificate;
 use highwater_core::error::{Error, Result};
@@ -26,10 +26,9 @@ const READ_BYTES: usize = 128 << 10;
 /// Pause after a read that found little. The server sends each change by itself, and waking up for each costs more than decoding it.
 const COALESCE_DELAY: Duration = Duration::from_millis(1);
 
-/// The texts of values must not depend on the settings of role or database, and a snapshot may take long.
+/// A snapshot may take long.
 const SETTINGS: &str = "\
-SET TimeZone TO 'UTC'; SET DateStyle TO 'ISO'; SET IntervalStyle TO 'postgres'; SET bytea_output TO 'hex'; \
-SET extra_float_digits TO 3; SET lock_timeout TO '50s'; SELECT set_config(name, '0', false) FROM pg_settings WHERE name IN \
+SET lock_timeout TO '50s'; SELECT set_config(name, '0', false) FROM pg_settings WHERE name IN \
 ('statement_timeout', 'transaction_timeout', 'idle_in_transaction_session_timeout', 'idle_session_timeout')";
 
 /// The hash of the server's certificate, to which SCRAM binds the password; none without TLS.
@@ -106,7 +105,7 @@ impl Wire {
         wire.send(|out| frontend::startup_message(parameters, out))?;
         wire.authenticate(config, end_point)?;
         wire.results::<0>()?;
-        wire.run(SETTINGS)?;
+        wire.run(&format!("{TEXT_SETTINGS}; {SETTINGS}"))?;
         let [read_only] = wire.query("SHOW transaction_read_only")?;
         match (config.get_target_session_attrs(), read_only.as_str()) {
             (TargetSessionAttrs::ReadWrite, "on") | (TargetSessionAttrs::ReadOnly, "off") => {

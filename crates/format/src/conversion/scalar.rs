@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// Converts a column of scalars to one type.
 #[derive(Debug)]
-pub(crate) struct ScalarConversion {
+pub struct ScalarConversion {
     to: DataType,
     method: Method,
 }
@@ -38,7 +38,7 @@ enum Method {
 
 impl ScalarConversion {
     /// The conversion from a schema's field to a column. None if the types are of different kinds.
-    pub(crate) fn for_reading(from: &Field, to: &DataType) -> Option<Self> {
+    pub fn for_reading(from: &Field, to: &DataType) -> Option<Self> {
         use DataType as T;
         let method = match (from.data_type(), to) {
             (from, to) if from == to => Method::Cast,
@@ -65,7 +65,7 @@ impl ScalarConversion {
     }
 
     /// The conversion from a column to a schema's field, wherever there is a cast. A time is declared with `precision` digits of a second.
-    pub(crate) fn for_writing(from: &DataType, to: &DataType, precision: Option<u8>) -> Option<Self> {
+    pub fn for_writing(from: &DataType, to: &DataType, precision: Option<u8>) -> Option<Self> {
         use DataType as T;
         let is_time = |kind: &DataType| tick_ns(kind).is_some();
         let method = match (from, to) {
@@ -94,7 +94,7 @@ impl ScalarConversion {
     }
 
     /// Converts `column`, with NULL for each value that does not fit.
-    pub(crate) fn apply(&self, column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+    pub fn apply(&self, column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
         let to = &self.to;
         match self.method {
             Method::Cast if column.data_type() == to => Ok(Arc::clone(column)),
