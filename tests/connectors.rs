@@ -12,6 +12,9 @@ mod idempotent;
 #[cfg(feature = "mysql")]
 #[path = "connectors/mysql_changes.rs"]
 mod mysql_changes;
+#[cfg(feature = "mysql")]
+#[path = "connectors/mysql_tables.rs"]
+mod mysql_tables;
 #[cfg(feature = "redis")]
 #[path = "connectors/redis.rs"]
 mod redis;

@@ -30,6 +30,8 @@ fn translates_connector_and_format_names() {
         "connector=jdbc, url=u, driver=d, lookup.cache=NONE, lookup.max-retries=3",
         "connector=postgres, lookup.retries=3, url=u, +lookup.cache.max-rows=0, +scan.bounded.mode=latest-offset",
     );
+    check("connector=jdbc, url=jdbc:mariadb:u", "connector=mysql, url=jdbc:mariadb:u, +scan.startup.mode=snapshot");
+    check("connector=jdbc, url=u, driver=com.mysql.jdbc.Driver", "connector=mysql, url=u, +scan.startup.mode=snapshot");
     check(
         "connector=kafka, value.format=avro-confluent, value.avro-confluent.url=http://r",
         "connector=kafka, value.format=avro, value.schema.registry.url=http://r, \

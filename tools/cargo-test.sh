@@ -46,6 +46,7 @@ remedy() {
     Redis) has redis-cli redis-check-rdb || echo "$install redis-tools" ;;
     S3) has micromamba python3 curl openssl || echo "$install python3 curl openssl, and put micromamba on PATH" ;;
     MySQL) has micromamba || [[ $(mysqld --version 2>/dev/null) == *MySQL* ]] || echo "put MySQL's mysqld or micromamba on PATH" ;;
+    MariaDB) PATH=$PATH:/usr/sbin has mariadbd || echo "$install mariadb-server-core" ;;
     Azurite) has node npm python3 || echo "$install npm python3" ;;
     Python) python3 -c 'import ensurepip' 2>/dev/null || echo "$install python3-venv" ;;
     'network namespaces') can_make_namespaces 2>/dev/null || echo "$install iproute2, and run as root with CAP_SYS_ADMIN and CAP_NET_ADMIN" ;;

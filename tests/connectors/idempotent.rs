@@ -1,6 +1,7 @@
 //! The publishers' contract for sinks without a marker: repeated, killed and frozen, they leave each key with its newest row.
 //!
 //! A folder stands in for the checkpoint store: it has the staged records of each epoch, and a note of those that are published.
+//! Sinks with a marker are held to their contract by the same means.
 //! A publisher that dies is this program again, with [`child`] as its only test.
 
 use super::contract::{self, Shard};
@@ -88,7 +89,8 @@ fn publish_stored(publisher: &mut dyn Publisher, folder: &Path, epoch: Epoch) ->
 
 fn publish_missing(options: &str, folder: &Path, last: Epoch) -> Result<()> {
     let mut publisher = publisher(options)?;
-    let first = (1..).find(|epoch| !folder.join(format!("{epoch}.published")).exists()).unwrap();
+    let unnoted = || (1..).find(|epoch| !folder.join(format!("{epoch}.published")).exists()).unwrap();
+    let first = publisher.published().map_or_else(unnoted, |published| published + 1);
     (first..=last).try_for_each(|epoch| publish_stored(publisher.as_mut(), folder, epoch))
 }
 
@@ -99,9 +101,36 @@ struct Job<'a> {
     seed: u64,
     sink: Arc<dyn Sink>,
     stager: RefCell<Box<dyn Stager>>,
+    /// The places where its publishers can die.
+    places: [&'static str; 4],
+    /// Begins a transaction in the table of the markers, if there is one.
+    leave_open: RefCell<Option<Box<dyn FnMut()>>>,
 }
 
-impl Job<'_> {
+impl<'a> Job<'a> {
+    fn new(options: &'a str, read: &'a dyn Fn() -> Rows, folder: &'a Path, places: [&'static str; 4]) -> Self {
+        let seed = std::env::var("SEED").map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
+        println!("SEED={seed}");
+        let stager = stager(options, &context()).into();
+        Job { options, read, folder, seed, sink: sink(options), stager, places, leave_open: RefCell::default() }
+    }
+
+    /// Kills publishers, and wakes frozen ones after their successors. Returns the last epoch.
+    fn survives_deaths_and_freezes(&self) -> Epoch {
+        let mut last = contract::deaths_lose_and_double_nothing(self, 3, &mut StdRng::seed_from_u64(self.seed));
+        for place in self.places {
+            assert_eq!(self.spawn(last + 4, &format!("{place}@2:kill")).wait().signal(), Some(9), "{place}");
+            let mut frozen = self.spawn(last + 8, &format!("{place}@2:pause"));
+            frozen.wait_until_frozen();
+            last += 11;
+            self.publish_to(last).unwrap();
+            frozen.signal(Signal::SIGCONT);
+            assert!(frozen.wait().success(), "{place}");
+            self.check(last);
+        }
+        last
+    }
+
     /// The batches of an epoch: none to three, in turn. Keys come back within a few epochs, then never again.
     fn changes(&self, epoch: Epoch) -> Vec<Vec<Change>> {
         let mut random = StdRng::seed_from_u64(self.seed ^ epoch);
@@ -152,14 +181,14 @@ impl Shard for Job<'_> {
     }
 
     fn publish_or_die(&self, last: Epoch, random: &mut StdRng) -> bool {
-        let fail = format!("{}@{}:kill", PLACES[random.random_range(0..PLACES.len())], random.random_range(1..4));
+        let fail = format!("{}@{}:kill", self.places[random.random_range(0..4)], random.random_range(1..4));
         let status = self.spawn(last, &fail).wait();
         assert!(status.success() || status.signal() == Some(9), "{fail}: {status}");
         !status.success()
     }
 
     fn leave_open(&self) {
-        unreachable!("there is no marker that a transaction could hide")
+        self.leave_open.borrow_mut().as_mut().expect("there is no marker that a transaction could hide")();
     }
 
     fn check(&self, last: Epoch) {
@@ -181,27 +210,34 @@ impl Shard for Job<'_> {
 fn child() {
     let (Ok(options), Ok(last)) = (std::env::var("CHILD_OPTIONS"), std::env::var("CHILD_LAST")) else { return };
     if let Err(error) = publish_missing(&options, Path::new("."), last.parse().unwrap()) {
-        assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+        assert!(matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Fenced), "{error}");
     }
 }
 
 /// Holds the table with these options to the contract. `read` asks the server for its rows. Returns the number of changes.
 pub fn keeps_the_contract(options: &str, read: &dyn Fn() -> Rows) -> usize {
-    let seed = std::env::var("SEED").map_or_else(|_| rand::random(), |seed| seed.parse().unwrap());
-    println!("SEED={seed}");
-    let (folder, stager) = (tempfile::tempdir().unwrap(), stager(options, &context()).into());
-    let job = Job { options, read, folder: folder.path(), seed, sink: sink(options), stager };
+    let folder = tempfile::tempdir().unwrap();
+    let job = Job::new(options, read, folder.path(), PLACES);
     contract::checkpoints_that_are_published_again_change_nothing(&job);
-    let mut last = contract::deaths_lose_and_double_nothing(&job, 3, &mut StdRng::seed_from_u64(seed));
-    for place in PLACES {
-        assert_eq!(job.spawn(last + 4, &format!("{place}@2:kill")).wait().signal(), Some(9), "{place}");
-        let mut frozen = job.spawn(last + 8, &format!("{place}@2:pause"));
-        frozen.wait_until_frozen();
-        last += 11;
-        job.publish_to(last).unwrap();
-        frozen.signal(Signal::SIGCONT);
-        assert!(frozen.wait().success(), "{place}");
-        job.check(last);
-    }
-    (1..=last).map(|epoch| job.rows(epoch)).sum()
+    (1..=job.survives_deaths_and_freezes()).map(|epoch| job.rows(epoch)).sum()
+}
+
+/// The same for a sink with a marker. `create` makes a table of that name and returns its options; `read` asks for a table's rows.
+#[cfg(feature = "mysql")]
+pub fn keeps_the_contract_with_a_marker(
+    create: &dyn Fn(&str) -> String,
+    read: &dyn Fn(&str) -> Rows,
+    leave_open: Box<dyn FnMut()>,
+) {
+    let places = ["publish.begun", "publish.mid", "publish.flushed", "publish.committed"];
+    let with_table = |name: &str, test: &mut dyn FnMut(&Job)| {
+        test(&Job::new(&create(name), &|| read(name), tempfile::tempdir().unwrap().path(), places));
+    };
+    with_table("reopened", &mut |job| contract::what_is_published_is_known_when_it_is_opened_again(job));
+    with_table("killed", &mut |job| assert!(job.survives_deaths_and_freezes() > 0));
+    let mut leave_open = Some(leave_open);
+    with_table("hidden", &mut |job| {
+        job.leave_open.replace(leave_open.take());
+        contract::an_open_transaction_of_another_hides_no_marker(job);
+    });
 }

@@ -46,6 +46,9 @@ const CONNECTORS: &[Name] = &[
     ("postgres-cdc", "postgres", &[("scan.startup.mode", "initial")]),
 ];
 
+/// Flink's `jdbc` for a table of MySQL or MariaDB.
+const JDBC_MYSQL: Name = ("jdbc", "mysql", &[("scan.startup.mode", "snapshot")]);
+
 /// Names of Flink's formats. The record's name is that of the schemas that Flink has registered.
 const FORMATS: &[Name] =
     &[("avro-confluent", "avro", OF_FLINK), ("debezium-avro-confluent", "debezium-avro", OF_FLINK)];
@@ -127,7 +130,7 @@ const OPTIONS: &[(&str, Rule)] = &[
     // delta
     ("table-path", Renamed("path")),
     // jdbc
-    ("driver", Ignored("the connector speaks PostgreSQL's own protocol")),
+    ("driver", Ignored("the connector speaks the database's own protocol")),
     ("connection.max-retry-timeout", Ignored(ALWAYS_RETRIED)),
     ("sink.max-retries", Ignored(ALWAYS_RETRIED)),
     ("lookup.cache", Defaults("lookup.cache.max-rows", &[("NONE", "0"), ("PARTIAL", "10000")])),
@@ -252,7 +255,8 @@ pub fn translated(mut given: BTreeMap<String, OptionText>, dialect: bool, specs:
         "default".clone_into(&mut partitioner.text);
         result.notes.push("option 'sink.partitioner' is 'default': as in Flink, records with a key go by it".into());
     }
-    if let Some((_, name, same)) = CONNECTORS.iter().find(|(name, ..)| *name == flink_name && !is_native(name)) {
+    let mut names = is_for_mysql(&given).then_some(&JDBC_MYSQL).into_iter().chain(CONNECTORS);
+    if let Some((_, name, same)) = names.find(|(name, ..)| *name == flink_name && !is_native(name)) {
         given.entry(CONNECTOR.name.to_owned()).and_modify(|connector| connector.text = (*name).to_owned());
         result.notes.push(format!("connector '{flink_name}' is '{name}'{}", with(same)));
         result.preset(same);
@@ -429,6 +433,14 @@ fn translate_path(path: &mut OptionText) {
     let local = path.text.strip_prefix("file://").or_else(|| path.text.strip_prefix("file:")).unwrap_or(&path.text);
     let directory = if local.ends_with('/') || local == "-" || local.contains(['*', '?', '[']) { "" } else { "/" };
     path.text = format!("{local}{directory}");
+}
+
+/// True if `url` is one of MySQL or MariaDB. If it is a reference to a secret, `driver` tells.
+fn is_for_mysql(given: &BTreeMap<String, OptionText>) -> bool {
+    let begins = |name: &str, prefixes: [&str; 2]| {
+        given.get(name).is_some_and(|option| prefixes.iter().any(|prefix| option.text.starts_with(prefix)))
+    };
+    begins("url", ["jdbc:mysql:", "jdbc:mariadb:"]) || begins("driver", ["com.mysql.", "org.mariadb."])
 }
 
 /// Flink CDC has an option for each part of `url` and `table-name`.

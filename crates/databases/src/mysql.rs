@@ -1,5 +1,8 @@
-//! `mysql`: a table of MySQL as a snapshot, followed by its changes from the binary log.
+//! `mysql`: tables of MySQL. Those of MariaDB are written and looked up, too.
 //!
+//! As a sink, a table is written in transactions with a marker, as [one of PostgreSQL](crate::postgres) is.
+//!
+//! As a source, a table is a snapshot, followed by its changes from the binary log.
 //! The server keeps its log for a time and not for a reader, so nothing is reserved or confirmed there.
 
 #[cfg(feature = "mysql")]
@@ -7,16 +10,34 @@ mod binlog;
 #[cfg(feature = "mysql")]
 mod catalog;
 #[cfg(feature = "mysql")]
+mod jdbc;
+#[cfg(feature = "mysql")]
+mod lookup;
+#[cfg(feature = "mysql")]
+mod marker;
+#[cfg(feature = "mysql")]
+mod parameters;
+#[cfg(feature = "mysql")]
 mod server;
+#[cfg(feature = "mysql")]
+mod session;
+#[cfg(feature = "mysql")]
+mod sink;
 #[cfg(feature = "mysql")]
 pub mod source;
 #[cfg(feature = "mysql")]
 mod statement;
 #[cfg(feature = "mysql")]
+mod target;
+#[cfg(feature = "mysql")]
 mod values;
 
+use crate::postgres::LOOKUP_KEY;
 use crate::scan::{CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, TABLE, TRUNCATE};
-use highwater_connector::{Connector, ConnectorSpec, OptionSpec, Preset, Source, Table, Takes};
+use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
+use highwater_connector::{
+    Connector, ConnectorSpec, Lookup, OptionSpec, Preset, Sink, SinkInput, Source, Table, Takes,
+};
 use highwater_core::error::Result;
 use std::sync::Arc;
 
@@ -25,7 +46,7 @@ pub const URL: OptionSpec = OptionSpec::both(
     "url",
     Takes::Secret,
     Preset::Required,
-    "the address of the database: `mysql://host:3306/database`; behind `?` may stand `ssl-mode` and `ssl-ca`",
+    "the address of the database: `mysql://host:3306/database`, or as JDBC has it; behind `?` may stand `ssl-mode` and `ssl-ca`",
 );
 
 /// `table-name`: the table in the database.
@@ -52,9 +73,28 @@ pub const STARTUP_MODE: OptionSpec = OptionSpec::reading(
     "the table's rows and then its changes, the rows alone, or changes from now on",
 );
 
+/// `sink.progress-table`: the table that has the markers.
+pub const PROGRESS_TABLE: OptionSpec =
+    OptionSpec { preset: Preset::None("`highwater_progress`"), ..crate::postgres::PROGRESS_TABLE };
+
 /// The options of the connector.
-pub const OPTIONS: &[&OptionSpec] =
-    &[&URL, &TABLE_NAME, &USERNAME, &PASSWORD, &STARTUP_MODE, &CHANGES, &TRUNCATE, &HEARTBEAT];
+pub const OPTIONS: &[&OptionSpec] = &[
+    &URL,
+    &TABLE_NAME,
+    &USERNAME,
+    &PASSWORD,
+    &STARTUP_MODE,
+    &CHANGES,
+    &TRUNCATE,
+    &HEARTBEAT,
+    &PROGRESS_TABLE,
+    &LOOKUP_KEY,
+    &CACHE_ROWS,
+    &CACHE_TTL,
+    &PARALLELISM,
+    &TIMEOUT,
+    &RETRIES,
+];
 
 /// The connector `mysql`.
 pub struct MysqlConnector;
@@ -63,14 +103,31 @@ impl Connector for MysqlConnector {
     fn spec(&self) -> ConnectorSpec {
         ConnectorSpec {
             reads: true,
+            writes: true,
+            answers: true,
             metadata: &[COMMIT_TIME, DATABASE, TABLE],
             options: OPTIONS,
-            ..ConnectorSpec::new("mysql", "Tables of MySQL, with their changes")
+            ..ConnectorSpec::new("mysql", "Tables of MySQL and MariaDB")
         }
     }
 
     fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
         source(table, columns)
+    }
+
+    fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
+        sink(table)
+    }
+
+    fn lookup(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
+        lookup(table, columns)
+    }
+
+    /// A joined table has always followed its changes, so it takes an option `lookup.…`, or Flink's `jdbc`, which presets a snapshot.
+    fn is_lookup(&self, table: &Table, joined: bool) -> bool {
+        let options = &table.options;
+        let is_asked_for = OPTIONS.iter().any(|option| option.name.starts_with("lookup.") && options.is_given(*option));
+        joined && !options.is_given(&STARTUP_MODE) && (is_asked_for || options.text(&STARTUP_MODE) == Some("snapshot"))
     }
 }
 
@@ -83,5 +140,29 @@ pub fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
 /// Rejects `table`: this build lacks the cargo feature `mysql`.
 #[cfg(not(feature = "mysql"))]
 pub fn source(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Source>> {
+    Err(highwater_connector::not_built(&table.options, "mysql"))
+}
+
+/// The sink that `table` describes.
+#[cfg(feature = "mysql")]
+pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
+    Ok(Arc::new(sink::new(table)?))
+}
+
+/// Rejects `table`: this build lacks the cargo feature `mysql`.
+#[cfg(not(feature = "mysql"))]
+pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
+    Err(highwater_connector::not_built(&table.options, "mysql"))
+}
+
+/// The lookup that `table` describes. Its rows have `columns` and the key columns.
+#[cfg(feature = "mysql")]
+pub fn lookup(table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {
+    lookup::new(table, columns)
+}
+
+/// Rejects `table`: this build lacks the cargo feature `mysql`.
+#[cfg(not(feature = "mysql"))]
+pub fn lookup(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Lookup>> {
     Err(highwater_connector::not_built(&table.options, "mysql"))
 }

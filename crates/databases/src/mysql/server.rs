@@ -1,5 +1,6 @@
 //! Connections to a server: its address, encryption, time limits, and what its errors mean for the caller.
 
+use super::jdbc::{JdbcParameters, ssl_mode};
 use super::{PASSWORD, URL, USERNAME};
 use crate::cdc::START_OVER;
 use crate::database::tls::{Mode, Tls, read_pem};
@@ -15,7 +16,7 @@ use std::time::Duration;
 /// Maximum time for a connection, and that a server may be unavailable when a pipeline starts.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a response from the server.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The largest event that a server sends.
 const PACKET_BYTES_MAX: usize = 1 << 30;
@@ -63,6 +64,11 @@ impl Server {
     }
 
     pub(super) fn connect(&self) -> Result<Conn> {
+        self.connect_with_timeout(RESPONSE_TIMEOUT)
+    }
+
+    /// Connects. The server may stay silent for `timeout`.
+    pub(super) fn connect_with_timeout(&self, timeout: Duration) -> Result<Conn> {
         let Address { options, tls } = self.address()?;
         let mode = tls.mode.unwrap_or(if tls.authorities.is_some() { Mode::VerifyCa } else { Mode::Prefer });
         let tls = ssl_options(mode, tls.authorities)?;
@@ -72,8 +78,8 @@ impl Server {
             .pass(password.as_deref().or(options.get_pass()))
             .prefer_socket(false)
             .tcp_connect_timeout(Some(CONNECT_TIMEOUT))
-            .read_timeout(Some(RESPONSE_TIMEOUT))
-            .write_timeout(Some(RESPONSE_TIMEOUT))
+            .read_timeout(Some(timeout))
+            .write_timeout(Some(timeout))
             .max_allowed_packet(Some(PACKET_BYTES_MAX))
             .init(vec![SETTINGS]);
         match Conn::new(builder.clone().ssl_opts(tls)) {
@@ -93,23 +99,29 @@ impl Address {
     fn parse(url: &str) -> Result<Self> {
         let url = url.strip_prefix("jdbc:").unwrap_or(url);
         let (base, query) = url.split_once('?').unwrap_or((url, ""));
-        let options = Opts::from_url(base).ok().filter(|options| options.get_db_name().is_some());
+        let mariadb = base.strip_prefix("mariadb:").map(|rest| format!("mysql:{rest}"));
+        let options =
+            Opts::from_url(mariadb.as_deref().unwrap_or(base)).ok().filter(|options| options.get_db_name().is_some());
         let options = options.ok_or_else(|| {
             Error::invalid("it is not the URL of a MySQL database").help("write 'mysql://host:3306/database'")
         })?;
         let mut tls = Tls::default();
+        let mut jdbc = JdbcParameters::default();
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
             match &*name {
-                "ssl-mode" | "sslMode" => tls.mode = Some(Mode::parse("ssl-mode", &value.to_uppercase(), Mode::MYSQL)?),
-                "ssl-ca" => tls.authorities = Some(value.into_owned()),
+                "ssl-mode" | "sslMode" => tls.mode = Some(ssl_mode(&value)?),
+                "ssl-ca" | "serverSslCert" => tls.authorities = Some(value.into_owned()),
+                _ if jdbc.read(&name, &value)? => {}
                 _ => {
-                    return Err(
-                        Error::invalid(format!("there is no parameter '{name}'")).help("there are ssl-mode and ssl-ca")
-                    );
+                    return Err(Error::invalid(format!("there is no parameter '{name}'"))
+                        .help("there are ssl-mode, ssl-ca, and those of JDBC that docs/mysql.md names"));
                 }
             }
         }
-        Ok(Address { options, tls })
+        tls.mode = tls.mode.or(jdbc.mode(mariadb.is_some()));
+        let user = jdbc.user.or(options.get_user().map(str::to_owned));
+        let password = jdbc.password.or(options.get_pass().map(str::to_owned));
+        Ok(Address { options: OptsBuilder::from_opts(options).user(user).pass(password).into(), tls })
     }
 }
 
