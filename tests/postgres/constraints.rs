@@ -44,7 +44,7 @@ impl Target {
     }
 
     fn shard(&self, shard: usize) -> Box<dyn Publisher> {
-        let name = ShardName { pipeline: "test".into(), incarnation: "0".into(), table: self.name.clone(), shard };
+        let name = ShardName { pipeline: self.name.clone(), incarnation: "0".into(), table: "t".into(), shard };
         self.sink.staging().unwrap().publisher(&name, &self.context).unwrap()
     }
 
@@ -107,6 +107,21 @@ fn shards_make_way_for_each_other() {
     assert_eq!(target.publish(&mut first, 4, &[(1, 7)]).unwrap(), Some(2));
     assert_eq!(target.publish(&mut first, 5, &[(1, 8)]).unwrap(), Some(5));
     assert_eq!(target.rows(), "1|8 2|7 3|3");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_row_waits_for_as_long_as_a_slower_shard_catches_up() {
+    let target = Target::new("v bigint UNIQUE", &[0]);
+    let (mut fast, mut slow) = (target.shard(0), target.shard(1));
+    target.publish(&mut slow, 1, &[(2, 2)]).unwrap();
+    target.publish(&mut fast, 9, &[(1, 2)]).unwrap();
+    for epoch in 2..=9 {
+        target.context.clock.sleep(Duration::from_secs(15));
+        target.publish(&mut slow, epoch, &[(2, if epoch < 9 { 2 } else { 3 })]).unwrap();
+        target.publish(&mut fast, epoch + 10, &[]).unwrap();
+    }
+    assert_eq!(target.rows(), "1|2 2|3");
 }
 
 #[test]

@@ -40,6 +40,8 @@ pub trait Connection: Send {
     fn reclaim(&mut self, shard: &ShardName, owner: i64) -> Result<()>;
     /// Locks the marker and sets its checkpoint. False if it has another `owner`.
     fn set_marker(&mut self, shard: &ShardName, owner: i64, checkpoint: Option<Epoch>) -> Result<bool>;
+    /// The sum of the checkpoints of the pipeline's other markers, each counted up to `limit`. It grows while one of them catches up.
+    fn progress_of_others(&mut self, shard: &ShardName, limit: Epoch) -> Result<i64>;
 }
 
 /// Opens a connection, and checks the table.

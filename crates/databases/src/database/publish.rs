@@ -48,6 +48,8 @@ pub(super) struct TablePublisher {
     published: Option<Epoch>,
     /// The later checkpoints with records that were written, but for blocked rows.
     incomplete: Vec<Epoch>,
+    /// The first checkpoint with a blocked row, and the other shards' progress towards it, when they were last looked at.
+    others: Option<(Epoch, i64)>,
     /// True after a failure: it is unknown what was published. Also true while records are being published.
     is_poisoned: bool,
     refusals: Refusals,
@@ -78,6 +80,7 @@ impl TablePublisher {
             owner,
             published: checkpoint,
             incomplete: Vec::new(),
+            others: None,
             is_poisoned: false,
             refusals: Refusals::default(),
             clock: Arc::clone(&context.clock),
@@ -157,8 +160,19 @@ impl TablePublisher {
         if self.writer.connection.set_marker(&self.shard, self.owner, checkpoint)? { Ok(()) } else { Err(fenced()) }
     }
 
+    /// Blocked rows go on waiting while a slower shard or sink is catching up with their checkpoint.
+    fn watch_others(&mut self) -> Result<()> {
+        let Some(epoch) = self.writer.first_blocked() else { return Ok(()) };
+        let progress = self.writer.connection.progress_of_others(&self.shard, epoch)?;
+        if self.others.replace((epoch, progress)).is_some_and(|before| before.0 == epoch && before.1 < progress) {
+            self.writer.restart_wait();
+        }
+        Ok(())
+    }
+
     /// Commits the transaction that has set the marker to `marked`.
     fn commit(&mut self, marked: Option<Epoch>) -> Result<()> {
+        self.watch_others()?;
         self.writer.settle()?;
         let refused = std::mem::take(&mut self.writer.refused);
         if let Some(first) = refused.iter().map(|(epoch, _)| *epoch).min() {

@@ -82,12 +82,21 @@ pub(super) struct RowWriter {
     /// False if blocked rows are refused without waiting for other writers.
     pub(super) waits: bool,
     blocked: Vec<Records>,
+    /// The time before which waiting does not count.
+    waits_since: Duration,
     context: Context,
 }
 
 impl RowWriter {
     pub(super) fn new(connection: Box<dyn Connection>, context: &Context) -> Self {
-        RowWriter { connection, refused: Vec::new(), waits: true, blocked: Vec::new(), context: context.clone() }
+        RowWriter {
+            connection,
+            refused: Vec::new(),
+            waits: true,
+            blocked: Vec::new(),
+            waits_since: Duration::ZERO,
+            context: context.clone(),
+        }
     }
 
     /// Writes `collected` records of checkpoint `epoch`. With a key, a last column says which are deleted: those of weight -1.
@@ -121,6 +130,11 @@ impl RowWriter {
             .iter()
             .flat_map(|records| &records.origins)
             .any(|origin| origin.violation == Some(Violation::Unique))
+    }
+
+    /// Lets the blocked rows wait anew.
+    pub(super) fn restart_wait(&mut self) {
+        self.waits_since = self.context.clock.monotonic();
     }
 
     /// Gives other writers time to make way for the blocked rows.
@@ -193,9 +207,11 @@ impl RowWriter {
         }
         self.break_cycles()?;
         self.blocked.iter_mut().flat_map(|records| &mut records.origins).for_each(|origin| origin.attempts += 1);
-        let (now, waits) = (self.context.clock.monotonic(), self.waits);
+        let (waits, waits_since) = (self.waits, self.waits_since);
+        let now = self.context.clock.monotonic();
+        let waited = |origin: &Origin| now - origin.since.max(waits_since);
         let is_overdue =
-            |origin: &Origin| !waits || (origin.attempts >= ATTEMPTS_MIN && now - origin.since >= BLOCKED_TIMEOUT);
+            |origin: &Origin| !waits || (origin.attempts >= ATTEMPTS_MIN && waited(origin) >= BLOCKED_TIMEOUT);
         self.take_blocked(is_overdue)?.map_or(Ok(()), |records| self.apply(&records, false))
     }
 

@@ -75,6 +75,15 @@ impl ProgressTable {
         }
     }
 
+    pub(super) fn of_others(&self, session: &mut Session, shard: &ShardName, limit: Epoch) -> Result<i64> {
+        let sum = format!(
+            "SELECT CAST(coalesce(sum(least(coalesce(checkpoint, 0), ?)), 0) AS SIGNED) FROM {} \
+             WHERE pipeline = ? AND incarnation = ? AND NOT (sink = ? AND shard = ?)",
+            quoted(&self.0)
+        );
+        Ok(session.query(&sum, with_shard([limit.into()], shard))?.pop().unwrap_or(0))
+    }
+
     pub(super) fn reclaim(&self, session: &mut Session, shard: &ShardName, owner: i64) -> Result<()> {
         let backend = name_connection(session)?;
         let note = format!("UPDATE {} SET backend = ? WHERE owner = ? AND {OF_SHARD}", quoted(&self.0));

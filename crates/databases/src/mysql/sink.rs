@@ -236,4 +236,8 @@ impl Connection for TableConnection {
     fn set_marker(&mut self, shard: &ShardName, owner: i64, checkpoint: Option<Epoch>) -> Result<bool> {
         self.progress.set(&mut self.session, shard, owner, checkpoint)
     }
+
+    fn progress_of_others(&mut self, shard: &ShardName, limit: Epoch) -> Result<i64> {
+        self.progress.of_others(&mut self.session, shard, limit)
+    }
 }

@@ -72,6 +72,15 @@ impl ProgressTable {
         Ok(!ended.is_empty())
     }
 
+    pub(super) fn of_others(&self, client: &Client, shard: &ShardName, limit: Epoch) -> Result<i64> {
+        let sum = format!(
+            "SELECT coalesce(sum(least(coalesce(checkpoint, 0), $5)), 0)::bigint FROM {} \
+             WHERE pipeline = $1 AND incarnation = $2 AND NOT (sink = $3 AND shard = $4)",
+            self.0.sql()
+        );
+        Ok(query(client, &sum, shard, &[&limit.cast_signed()])?.first().map_or(0, |row| row.get(0)))
+    }
+
     pub(super) fn reclaim(&self, client: &Client, shard: &ShardName, owner: i64) -> Result<()> {
         let note = format!("UPDATE {} SET backend = pg_backend_pid() WHERE {OF_SHARD} AND owner = $5", self.0.sql());
         query(client, &note, shard, &[&owner]).map(drop)

@@ -109,6 +109,10 @@ impl Connection for TableConnection {
     fn set_marker(&mut self, shard: &ShardName, owner: i64, checkpoint: Option<Epoch>) -> Result<bool> {
         self.progress.set(&self.client, shard, owner, checkpoint)
     }
+
+    fn progress_of_others(&mut self, shard: &ShardName, limit: Epoch) -> Result<i64> {
+        self.progress.of_others(&self.client, shard, limit)
+    }
 }
 
 fn upsert(target: &SinkTarget) -> String {
