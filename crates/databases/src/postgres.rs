@@ -19,15 +19,17 @@ mod facts;
 #[cfg(feature = "postgres")]
 mod history;
 #[cfg(feature = "postgres")]
+mod jdbc;
+#[cfg(feature = "postgres")]
 pub mod lookup;
+#[cfg(feature = "postgres")]
+mod marker;
 #[cfg(feature = "postgres")]
 mod parameters;
 #[cfg(feature = "postgres")]
 mod pgoutput;
 #[cfg(feature = "postgres")]
 mod publication;
-#[cfg(feature = "postgres")]
-mod publish;
 #[cfg(feature = "postgres")]
 mod release;
 #[cfg(feature = "postgres")]
@@ -50,8 +52,6 @@ mod timeline;
 mod values;
 #[cfg(feature = "postgres")]
 mod wire;
-#[cfg(feature = "postgres")]
-mod write;
 #[cfg(feature = "postgres")]
 mod writers;
 
@@ -213,7 +213,7 @@ pub fn source(table: &Table, _columns: &[usize]) -> Result<Arc<dyn Source>> {
 /// The sink that `table` describes.
 #[cfg(feature = "postgres")]
 pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
-    Ok(Arc::new(sink::PostgresSink::new(table)?))
+    Ok(Arc::new(sink::new(table)?))
 }
 
 /// Rejects `table`: this build lacks the cargo feature `postgres`.
