@@ -204,6 +204,14 @@ fn a_sum_is_null_while_it_is_out_of_range() {
 }
 
 #[test]
+fn a_retraction_that_a_sum_cannot_negate_is_never_left_out() {
+    let lines = [format!("1,{},1", i64::MIN), "1,5,1".to_owned()];
+    let query = "SELECT 0, sum(n) FROM (SELECT max(CAST(s AS BIGINT)) AS n FROM t GROUP BY id); SET 'tick' = '1 row'";
+    let error = format!("{:?}", answer(&lines, "null", "", query, Shape::Threads(2)).unwrap_err());
+    assert!(error.contains(&i64::MIN.to_string()), "{error}");
+}
+
+#[test]
 fn the_error_names_the_place_and_the_values() {
     let mut lines: Vec<String> = (0..20_000).map(|id| format!("{id},7,1")).collect();
     lines[12_344] = "12344,9,0".to_owned();

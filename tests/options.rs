@@ -78,7 +78,7 @@ fn table(specs: &[&OptionSpec], two_sides: bool) -> String {
         };
         let side = match spec.side {
             Side::Read if two_sides => "to read: ",
-            Side::Written if two_sides => "to write: ",
+            Side::Written if two_sides && !spec.about.starts_with("to write") => "to write: ",
             _ => "",
         };
         text.push_str(&format!("| `{}` | {takes} | {preset} | {side}{} |\n", spec.name, spec.about));

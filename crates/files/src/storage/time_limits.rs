@@ -19,9 +19,13 @@ pub(super) struct TimeLimits;
 
 impl HttpConnector for TimeLimits {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let small = ReqwestConnector::default().connect(&options.clone().with_read_timeout(SILENCE_MAX))?;
-        Ok(HttpClient::new(Clients { small, large: ReqwestConnector::default().connect(options)? }))
+        connect(options, SILENCE_MAX)
     }
+}
+
+fn connect(options: &ClientOptions, silence_max: Duration) -> object_store::Result<HttpClient> {
+    let small = ReqwestConnector::default().connect(&options.clone().with_read_timeout(silence_max))?;
+    Ok(HttpClient::new(Clients { small, large: ReqwestConnector::default().connect(options)? }))
 }
 
 #[derive(Debug)]
@@ -37,5 +41,27 @@ impl HttpService for Clients {
         let is_copy = request.headers().keys().any(|name| name.as_str().ends_with("-copy-source"));
         let is_large = is_copy || request.method() == "POST" || request.body().content_length() > SMALL_BYTES;
         if is_large { &self.large } else { &self.small }.execute(request).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use object_store::client::{HttpErrorKind, HttpRequestBody};
+    use std::net::TcpListener;
+
+    #[test]
+    fn only_a_small_request_is_given_up_early() {
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let runtime = highwater_core::tasks::local_runtime().unwrap();
+        let options = ClientOptions::new().with_allow_http(true).with_timeout(Duration::from_secs(3600));
+        let client = connect(&options, Duration::from_millis(20)).unwrap();
+        let send = |bytes: usize, wait: Duration| {
+            let mut request = HttpRequest::new(HttpRequestBody::from(vec![0; bytes]));
+            *request.uri_mut() = format!("http://{}/", silent.local_addr().unwrap()).parse().unwrap();
+            runtime.block_on(async { tokio::time::timeout(wait, client.execute(request)).await })
+        };
+        assert_eq!(send(1, Duration::from_secs(60)).unwrap().unwrap_err().kind(), HttpErrorKind::Timeout);
+        assert!(send(SMALL_BYTES + 1, Duration::from_millis(300)).is_err());
     }
 }

@@ -106,10 +106,9 @@ impl Filler {
         let mut refused = Vec::new();
         let mut number = 0;
         for (batch, PartialRows { rows, omissions }) in epoch.iter().enumerate() {
-            let weights = weights(rows);
             let mut omissions = omissions.iter().peekable();
             let mut skip_until = 0;
-            for row in 0..rows.num_rows() {
+            for (row, weight) in weights(rows).iter().enumerate() {
                 let key = key_of((batch, row));
                 if let Some(omission) = omissions.next_if(|omission| omission.first == row) {
                     match self.find_values(rows, omission, newest.get(key).copied()) {
@@ -130,7 +129,7 @@ impl Filler {
                     continue;
                 }
                 accepted[batch].push(row);
-                if weights[row] > 0 {
+                if *weight > 0 {
                     newest.insert(key, (batch, row));
                 } else {
                     newest.remove(key);

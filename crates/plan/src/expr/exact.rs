@@ -24,7 +24,7 @@ use std::sync::Arc;
 pub(super) fn accumulator(call: &AggregateFunctionExpr) -> Result<Option<Box<dyn GroupsAccumulator>>> {
     let field = call.field();
     let data_type = field.data_type();
-    let sums: Option<fn(&DataType) -> Box<dyn GroupsAccumulator>> = match (call.fun().name(), data_type) {
+    let sums: Option<fn(&DataType) -> _> = match (call.fun().name(), data_type) {
         ("sum", DataType::Int64) => Some(sums_of::<Int64Type>),
         ("sum", DataType::UInt64) => Some(sums_of::<UInt64Type>),
         ("sum", DataType::Decimal128(..)) => Some(sums_of::<Decimal128Type>),

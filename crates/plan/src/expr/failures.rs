@@ -13,9 +13,10 @@ use arrow::datatypes::{DataType, FieldRef, Schema};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DataFusionError, ScalarValue};
 use datafusion_expr::ColumnarValue;
-use datafusion_physical_expr::expressions::{BinaryExpr, CastExpr, LikeExpr};
+use datafusion_physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, LikeExpr};
+use datafusion_physical_expr::utils::collect_columns;
 use datafusion_physical_expr::{PhysicalExpr, ScalarFunctionExpr};
-use highwater_core::batch::Batch;
+use highwater_core::batch::{Batch, WEIGHT};
 use highwater_core::error::{ErrorKind, Result};
 use std::fmt;
 use std::sync::Arc;
@@ -77,6 +78,9 @@ impl Expr {
     /// This expression with NULL for the value of each operation that fails for a row. It prints the same.
     pub fn with_null_for_failures(&self) -> Result<Expr> {
         let wrap = |part: Physical| {
+            if let Some(signed) = with_failing_retraction(&part)? {
+                return Ok(Transformed::yes(signed));
+            }
             let is_fallible = may_fail(&part);
             let part = if is_fallible { Arc::new(NullIfFailing([part])) } else { part };
             Ok(Transformed::new_transformed(part, is_fallible))
@@ -89,6 +93,17 @@ impl Expr {
     pub(crate) fn is_conflict_check(&self) -> bool {
         self.0.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| call.name() == IS_ONLY_ROW)
     }
+}
+
+/// If `part` is the value that a sum of changes adds, `part` with a negation that still fails. As NULL, the retraction of the least integer
+/// would leave it in the sum.
+fn with_failing_retraction(part: &Physical) -> Result<Option<Physical>, DataFusionError> {
+    let Some(case) = part.downcast_ref::<CaseExpr>() else { return Ok(None) };
+    let ([(condition, value)], Some(otherwise)) = (case.when_then_expr(), case.else_expr()) else { return Ok(None) };
+    if !bare(otherwise).is::<Negation>() || !collect_columns(condition).iter().any(|column| column.name() == WEIGHT) {
+        return Ok(None);
+    }
+    Arc::clone(part).with_new_children([condition, value, bare(otherwise)].map(Arc::clone).into()).map(Some)
 }
 
 /// True for an operation that may fail by itself.
