@@ -15,6 +15,7 @@ mod nullable_failures;
 mod optimizer;
 mod quantified;
 pub(crate) mod row_casts;
+mod single_rows;
 mod subqueries;
 mod volatile_calls;
 
@@ -42,6 +43,8 @@ pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
     let plan = doubles::cast_decimals_to_double(plan)?;
     // Operations that are NULL where they fail become nullable. In this half, so that a view's columns say so.
     let plan = if catalog.failures_are_null { nullable_failures::make_failures_nullable(plan)? } else { plan };
+    // Scalar subqueries that may have no row become nullable, for the same reason.
+    let plan = if catalog.revision < Revision::Third { plan } else { single_rows::make_missing_rows_nullable(plan)? };
     // A cast between ROWs with different field names matches them by position.
     let plan = row_casts::cast_rows_by_position(plan, catalog)?;
     // Joins that `mark_temporal_joins` has marked become nodes that the optimiser pushes no filter through.
@@ -80,6 +83,8 @@ pub(super) fn optimize_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
     let plan = if catalog.revision.is_first() { plan } else { coalesce::keep_nested_calls(plan)? };
     // INTERSECT ALL and EXCEPT ALL become nodes. Before subqueries and rules add joins that look like theirs.
     let plan = multiset::build_multisets(plan)?;
+    // IN, EXISTS, ANY and ALL over a correlated aggregate without GROUP BY become comparisons with scalar subqueries.
+    let plan = if catalog.revision < Revision::Third { plan } else { single_rows::compare_with_single_rows(plan)? };
     // `= ANY`, `> ALL` and the like become IN and other subqueries, which the next three passes take further.
     let plan = quantified::rewrite_quantifiers(plan)?;
     // The LIMIT of a correlated subquery becomes a filter on row numbers, so that the subquery can become a join.

@@ -1,0 +1,166 @@
+//! Subqueries that have one row where the optimiser's join would find none, and scalar subqueries that may have none.
+//!
+//! An aggregate without GROUP BY has a row for each outer row, also where no row of its input matches. The optimiser supplies that row
+//! only for scalar subqueries, so `IN`, `EXISTS`, `ANY` and `ALL` over such an aggregate become comparisons with scalar subqueries.
+
+use crate::names::fallible::{nullable, nullable_operation};
+use crate::names::simplifier::changed;
+use datafusion_common::tree_node::Transformed;
+use datafusion_common::{DFSchema, Result};
+use datafusion_expr::expr::{Exists, InSubquery, SetComparison, SetQuantifier};
+use datafusion_expr::logical_plan::{
+    Distinct, FetchType, Filter, LogicalPlan, LogicalPlanBuilder, Projection, SkipType, Subquery, SubqueryAlias,
+};
+use datafusion_expr::{Expr, Operator, binary_expr, lit, when};
+use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use std::sync::Arc;
+
+/// A query that is an aggregate without GROUP BY, with projections and filters above it.
+struct SingleRow<'a> {
+    aggregate: &'a LogicalPlan,
+    /// The query's columns, as expressions over those of `aggregate`.
+    values: Vec<Expr>,
+    /// HAVING and the other filters, likewise.
+    conditions: Vec<Expr>,
+}
+
+impl<'a> SingleRow<'a> {
+    fn of(plan: &'a LogicalPlan) -> Result<Option<Self>> {
+        let input = match plan {
+            LogicalPlan::Aggregate(aggregate) if aggregate.group_expr.is_empty() => {
+                let values = plan.schema().columns().into_iter().map(Expr::Column).collect();
+                return Ok(Some(SingleRow { aggregate: plan, values, conditions: Vec::new() }));
+            }
+            LogicalPlan::Sort(sort) if sort.fetch != Some(0) => &sort.input,
+            LogicalPlan::Limit(limit) => match (limit.get_skip_type()?, limit.get_fetch_type()?) {
+                (SkipType::Literal(0), FetchType::Literal(None | Some(1..))) => &limit.input,
+                _ => return Ok(None),
+            },
+            LogicalPlan::Distinct(Distinct::All(input))
+            | LogicalPlan::SubqueryAlias(SubqueryAlias { input, .. })
+            | LogicalPlan::Projection(Projection { input, .. })
+            | LogicalPlan::Filter(Filter { input, .. }) => input,
+            _ => return Ok(None),
+        };
+        let Some(mut row) = Self::of(input)? else { return Ok(None) };
+        let over_aggregate = |expr: &Expr| {
+            let replace = |part: Expr| match &part {
+                Expr::Column(column) => {
+                    Ok(Transformed::yes(row.values[input.schema().index_of_column(column)?].clone()))
+                }
+                _ => Ok(Transformed::no(part)),
+            };
+            expr.clone().unalias().transform_up(replace).map(|replaced| replaced.data)
+        };
+        match plan {
+            LogicalPlan::Projection(projection) => {
+                row.values = projection.expr.iter().map(over_aggregate).collect::<Result<_>>()?;
+            }
+            LogicalPlan::Filter(filter) => row.conditions.push(over_aggregate(&filter.predicate)?),
+            _ => {}
+        }
+        Ok(Some(row))
+    }
+
+    /// True if the aggregate is correlated, and no subquery above it is.
+    fn can_be_lifted(&self) -> bool {
+        let is_correlated = |part: &Expr| {
+            let subquery = if let Expr::ScalarSubquery(subquery) = part { Some(subquery) } else { rows_of(part) };
+            Ok(subquery.is_some_and(|subquery| !subquery.outer_ref_columns.is_empty()))
+        };
+        !self.aggregate.all_out_ref_exprs().is_empty()
+            && !self.values.iter().chain(&self.conditions).any(|expr| expr.exists(is_correlated).unwrap_or(true))
+    }
+
+    /// `expr` for the query around `subquery`, whose columns are `outer`: each aggregate in it becomes a scalar subquery.
+    fn lift(&self, expr: &Expr, subquery: &Subquery, outer: &DFSchema) -> Result<Expr> {
+        let lifted = expr.clone().transform_up(|part| match part {
+            Expr::Column(_) => {
+                let plan = LogicalPlanBuilder::from(self.aggregate.clone()).project([part])?.build()?;
+                let outer_ref_columns = plan.all_out_ref_exprs();
+                Ok(Transformed::yes(Expr::ScalarSubquery(Subquery {
+                    outer_ref_columns,
+                    ..subquery.with_plan(Arc::new(plan))
+                })))
+            }
+            Expr::OuterReferenceColumn(_, column) if outer.has_column(&column) => {
+                Ok(Transformed::yes(Expr::Column(column)))
+            }
+            part => Ok(Transformed::no(part)),
+        });
+        Ok(lifted?.data)
+    }
+}
+
+/// Replaces `IN`, `EXISTS`, `ANY` and `ALL` over correlated aggregates without GROUP BY. Types must be coerced.
+pub(super) fn compare_with_single_rows(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let compare = |expr: Expr, outer: &DFSchema| {
+        expr.transform_up(|part| {
+            Ok(comparison_for(&part, outer)?.map_or_else(|| Transformed::no(part), Transformed::yes))
+        })
+    };
+    let has_subquery = |expr: &Expr| expr.exists(|part| Ok(rows_of(part).is_some())).unwrap_or_default();
+    let rewrite = |node: LogicalPlan| match node.expressions().iter().any(has_subquery) {
+        true => changed(node, compare),
+        false => Ok(Transformed::no(node)),
+    };
+    Ok(rewrite_plan(plan, rewrite)?.data)
+}
+
+/// The subquery whose rows `expr` tests.
+fn rows_of(expr: &Expr) -> Option<&Subquery> {
+    match expr {
+        Expr::Exists(Exists { subquery, .. })
+        | Expr::InSubquery(InSubquery { subquery, .. })
+        | Expr::SetComparison(SetComparison { subquery, .. }) => Some(subquery),
+        _ => None,
+    }
+}
+
+fn comparison_for(expr: &Expr, outer: &DFSchema) -> Result<Option<Expr>> {
+    let Some(subquery) = rows_of(expr) else { return Ok(None) };
+    let Some(row) = SingleRow::of(&subquery.subquery)?.filter(SingleRow::can_be_lifted) else { return Ok(None) };
+    let lift = |expr: &Expr| row.lift(expr, subquery, outer);
+    let (with_row, without_row) = match (expr, &row.values[..]) {
+        (Expr::Exists(exists), _) => (lit(!exists.negated), exists.negated),
+        (Expr::InSubquery(InSubquery { expr, negated, .. }), [value]) => {
+            (binary_expr(*expr.clone(), if *negated { Operator::NotEq } else { Operator::Eq }, lift(value)?), *negated)
+        }
+        (Expr::SetComparison(SetComparison { expr, op, quantifier, .. }), [value]) => {
+            (binary_expr(*expr.clone(), *op, lift(value)?), *quantifier == SetQuantifier::All)
+        }
+        _ => return Ok(None),
+    };
+    // nested, so that a filter guards what is computed after it
+    let guard = |result: Expr, condition: &Expr| when(lift(condition)?, result).otherwise(lit(without_row));
+    row.conditions.iter().rev().try_fold(with_row, guard).map(Some)
+}
+
+/// Makes scalar subqueries nullable that may have no row. DataFusion types them as their column, and folds `IS NULL` and `coalesce` by that.
+pub(super) fn make_missing_rows_nullable(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let wrap = |expr: Expr, _: &DFSchema| {
+        expr.transform_up(|part| {
+            if let Some(wrapped) = nullable_operation(&part).filter(|inner| nullable_operation(inner).is_some()) {
+                // a view's plan has it wrapped already
+                return Ok(Transformed::yes(wrapped.clone()));
+            }
+            Ok(if is_wrongly_not_null(&part)? { Transformed::yes(nullable(part)) } else { Transformed::no(part) })
+        })
+    };
+    let mut is_changed = false;
+    let rewrite = |node: LogicalPlan| {
+        is_changed |= node.expressions().iter().any(|expr| expr.exists(is_wrongly_not_null).unwrap_or_default());
+        if is_changed {
+            changed(node, wrap)?.map_data(LogicalPlan::recompute_schema)
+        } else {
+            Ok(Transformed::no(node))
+        }
+    };
+    Ok(rewrite_plan(plan, rewrite)?.data)
+}
+
+fn is_wrongly_not_null(expr: &Expr) -> Result<bool> {
+    let Expr::ScalarSubquery(Subquery { subquery, .. }) = expr else { return Ok(false) };
+    let is_not_null = subquery.schema().fields().first().is_some_and(|field| !field.is_nullable());
+    Ok(is_not_null && SingleRow::of(subquery)?.is_none_or(|row| !row.conditions.is_empty()))
+}
