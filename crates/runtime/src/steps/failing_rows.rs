@@ -5,14 +5,16 @@
 
 use super::{RowOutput, Rows, Site, epoch_of};
 use crate::dataflow::exchange::Packet;
+use arrow::datatypes::{Field, Schema};
 use highwater_connector::bad::{Origin, Refused, dead_letters};
 use highwater_core::batch::changes::{negated, weights};
-use highwater_core::batch::{Batch, WEIGHT};
+use highwater_core::batch::{Batch, WEIGHT, batch_of};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_format::json::objects_of;
 use highwater_operator::transform::Transforms;
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{Action, Emit, Position, StepId};
+use std::sync::Arc;
 use timely::dataflow::channels::pact::Pipeline;
 use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
@@ -124,8 +126,26 @@ impl Screen {
         let position = Position::field();
         let is_shown = |column: &usize| ![WEIGHT, position.name()].contains(&&**row.schema_ref().field(*column).name());
         let values = row.project(&(0..row.num_columns()).filter(is_shown).collect::<Vec<_>>()).ok();
-        let record = values.and_then(|values| objects_of(&values).ok()?.pop()).map(String::into_bytes);
+        let record = values
+            .and_then(|values| objects_of(&with_distinct_names(&values).ok()?).ok()?.pop())
+            .map(String::into_bytes);
         let origin = Origin { place: format!("step \"{}\"", self.site.name()), ..Origin::default() };
         Refused { record, reason: error.to_string(), origin }
     }
+}
+
+/// `rows` with `_2`, `_3` and so on after a name that an earlier column has, as the sides of a join may.
+fn with_distinct_names(rows: &Batch) -> Result<Batch> {
+    let mut fields: Vec<Field> = Vec::new();
+    for field in rows.schema_ref().fields() {
+        let mut name = field.name().clone();
+        for number in 2.. {
+            if fields.iter().all(|earlier| *earlier.name() != name) {
+                break;
+            }
+            name = format!("{}_{number}", field.name());
+        }
+        fields.push(field.as_ref().clone().with_name(name));
+    }
+    batch_of(Arc::new(Schema::new(fields)), rows.columns().to_vec(), rows.num_rows())
 }
