@@ -120,6 +120,38 @@ fn large_values_that_updates_keep_come_from_the_kept_rows() {
     }
 }
 
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_large_value_that_was_not_read_before_does_not_become_null() {
+    let url = database(
+        "unread",
+        "CREATE TABLE t (id int PRIMARY KEY, views int, body text); ALTER TABLE t ALTER body SET STORAGE EXTERNAL; \
+         CREATE TABLE copy (LIKE t INCLUDING ALL); INSERT INTO t VALUES (1, 0, repeat('x', 4000))",
+    );
+    let pipeline = |body: &str| {
+        let table = |name: &str| {
+            format!(
+                "CREATE TABLE {name} (id INT, views INT, body STRING, PRIMARY KEY (id) NOT ENFORCED)
+                 WITH ('connector' = 'postgres', 'url' = '{url}', 'table-name' = '{name}');"
+            )
+        };
+        format!(
+            "SET 'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '1 epochs'; {} {} INSERT INTO copy SELECT id, views, {body} FROM t;",
+            table("t"),
+            table("copy")
+        )
+    };
+    let folder = folder_with(&pipeline("'none'"));
+    let mut run = Program::run(folder.path(), "", None);
+    run.until(|_| sql(&url, "TABLE copy") == "1|0|none");
+    run.stop();
+    std::fs::write(folder.path().join("pipeline.sql"), pipeline("body")).unwrap();
+    sql(&url, "UPDATE t SET views = 1");
+    let mut run = Program::run(folder.path(), "", None);
+    assert!(!run.wait().success());
+    assert!(run.log().contains("which the kept row lacks"), "{}", run.log());
+}
+
 const EVENTS: &str = "\
 CREATE TABLE events (at timestamp); CREATE TABLE minutes (starts timestamp, events bigint); CREATE PUBLICATION events FOR TABLE events";
 

@@ -146,6 +146,25 @@ fn a_row_that_stays_blocked_is_refused_and_other_columns_are_kept() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
+fn a_swap_deletes_no_row_that_a_foreign_key_to_a_partition_would_follow() {
+    let target = Target::new("v bigint", &[0]);
+    let name = &target.name;
+    Server::shared().sql(&format!(
+        "DROP TABLE {name}; CREATE TABLE {name} (id bigint PRIMARY KEY, v bigint) PARTITION BY RANGE (id); \
+         CREATE TABLE {name}_all PARTITION OF {name} (UNIQUE (v)) DEFAULT; INSERT INTO {name} VALUES (1, 1), (2, 2); \
+         CREATE TABLE {name}_notes (id bigint REFERENCES {name}_all ON DELETE CASCADE); INSERT INTO {name}_notes VALUES (1), (2)"
+    ));
+    let mut shard = target.shard(0);
+    let error = (1..100).find_map(|epoch| {
+        target.context.clock.sleep(Duration::from_secs(10));
+        target.publish(&mut shard, epoch, &[(1, 2), (2, 1)]).err()
+    });
+    assert!(error.is_some_and(|error| said(&error).contains("duplicate key")));
+    assert_eq!(Server::shared().sql(&format!("SELECT count(*) FROM {name}_notes")), "2");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
 fn sinks_wait_for_the_rows_that_foreign_keys_need() {
     let parents = Target::new("v bigint", &[0]);
     let reference = format!("v bigint REFERENCES {}", parents.name);

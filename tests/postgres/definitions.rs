@@ -75,6 +75,12 @@ fn a_change_that_the_log_lacks_ends_the_pipeline_until_it_is_accepted() {
         ),
         (PARTED, "CREATE TABLE two PARTITION OF t FOR VALUES IN (8)", "DROP TABLE two", "a partition was dropped"),
         (
+            PARTED,
+            "VACUUM (FULL, FREEZE) pg_inherits",
+            "ALTER TABLE t DETACH PARTITION one; INSERT INTO one VALUES (7); ALTER TABLE t ATTACH PARTITION one FOR VALUES IN (7)",
+            "a partition was dropped",
+        ),
+        (
             PLAIN,
             "ALTER PUBLICATION p SET TABLE t",
             "ALTER PUBLICATION p DROP TABLE t; ALTER PUBLICATION p ADD TABLE t",

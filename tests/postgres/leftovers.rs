@@ -106,6 +106,10 @@ fn what_the_user_has_named_or_a_password_protects_stays_and_is_named_with_its_st
     for record in fs::read_dir(folder.join("store/p/reservations")).unwrap() {
         assert!(!fs::read_to_string(record.unwrap().path()).unwrap().contains("sesame"));
     }
+    let respelled = run(folder, &[&t.replace("127.0.0.1", "localhost"), &u.replace("127.0.0.1", "localhost"), &named]);
+    assert!(!respelled.contains("is not dropped"), "{respelled}");
+    assert_eq!(sql(&url, SLOTS).lines().count(), 3);
+    run(folder, &[&t, &u, &named]);
     // the password of `t` serves for the slot of `u`
     assert!(run(folder, &[&t]).contains("run on its server: SELECT pg_drop_replication_slot('highwater_mine');"));
     assert_eq!(sql(&url, SLOTS).lines().count(), 2);

@@ -2,7 +2,7 @@
 
 use super::server::unique;
 use super::*;
-use arrow::array::{ArrayRef, Int64Array, StringArray};
+use arrow::array::{ArrayRef, Float64Array, Int64Array, StringArray};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use highwater::batch::Batch;
 use highwater::connector::Lookup;
@@ -119,6 +119,16 @@ fn every_type_is_read_as_what_it_is() {
     let error = ask(whole.as_ref(), numbers(&[2, 1])).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Data);
     assert!(said(&error).contains("row with id = 1: ") && said(&error).contains("12345678.125"), "{}", said(&error));
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_double_finds_only_the_real_that_it_equals() {
+    let (server, name) = (Server::shared(), unique("reals"));
+    server.sql(&format!("CREATE TABLE {name} (id real PRIMARY KEY); INSERT INTO {name} VALUES (0.5)"));
+    let reals = lookup(&server.url, &name, &[("id", DataType::Float64)], &[0], &[]);
+    let keys: ArrayRef = Arc::new(Float64Array::from(vec![0.5, 0.500_000_001]));
+    assert_eq!(ask(reals.as_ref(), vec![keys]).unwrap(), [vec!["0.5"], vec![]]);
 }
 
 #[test]

@@ -261,6 +261,7 @@ fn no_value_is_cut_or_rounded_to_fit() {
         Arc::new(list.finish())
     };
     let decimal = Decimal128Array::from(vec![1_125]).with_precision_and_scale(5, 3).unwrap();
+    let whole = Decimal128Array::from(vec![((1 << 53) + 1) * 100]).with_precision_and_scale(20, 2).unwrap();
     let numbers = ListArray::from_iter_primitive::<Int64Type, _, _>([Some([Some(1), Some(40_000)])]);
     for (column, values, expected) in [
         ("nested", texts([Some("abcd")]), "column \"nested\": the text has 4 characters"),
@@ -270,6 +271,7 @@ fn no_value_is_cut_or_rounded_to_fit() {
         ("price", Arc::new(Float64Array::from(vec![0.125])), "0.125 does not fit numeric(5,2)"),
         ("price", Arc::new(Int64Array::from(vec![1000])), "1000 does not fit numeric(5,2)"),
         ("wide", Arc::new(Int64Array::from(vec![(1 << 53) + 1])), "9007199254740993 does not fit double precision"),
+        ("wide", Arc::new(whole), "9007199254740993.00 does not fit double precision"),
         ("small", Arc::new(numbers), "40000 does not fit smallint[]"),
         ("bits", texts([Some("101")]), "does not match type bit(2)"),
     ] {

@@ -65,6 +65,10 @@ pub trait Source: Send + Sync {
     fn skips_earlier_rows(&self) -> bool {
         self.wrapped().is_some_and(Source::skips_earlier_rows)
     }
+    /// True if a value that an update [omits](highwater_format::change::OMITTED) is never NULL, so that a kept row with NULL there lacks it.
+    fn omits_no_nulls(&self) -> bool {
+        self.wrapped().is_some_and(Source::omits_no_nulls)
+    }
     /// The order of the rows. It decides when they move the watermark, and whether splits are read side by side.
     fn row_order(&self) -> RowOrder {
         self.wrapped().map_or(RowOrder::WithinSplits, Source::row_order)

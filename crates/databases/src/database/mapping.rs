@@ -227,8 +227,17 @@ impl Mapping {
     pub fn possible_keys(&self, keys: &Batch) -> Result<Vec<ArrayRef>> {
         let possible = |(index, values): (&usize, &ArrayRef)| {
             let mut is_misfit = vec![false; values.len()];
-            for (row, _) in self.columns[*index].storage.misfits(values, "")? {
+            let storage = &self.columns[*index].storage;
+            for (row, _) in storage.misfits(values, "")? {
                 is_misfit[row] = true;
+            }
+            // a sink rounds a DOUBLE to the nearest float, but as a key it equals none
+            if let (Storage::Scalar(DataType::Float32), Some(numbers)) =
+                (storage, values.as_primitive_opt::<Float64Type>())
+            {
+                for (is_misfit, number) in is_misfit.iter_mut().zip(numbers.values()) {
+                    *is_misfit |= !number.is_nan() && f64::from(*number as f32) != *number;
+                }
             }
             nullif(values, &BooleanArray::from(is_misfit)).map_err(from_arrow)
         };

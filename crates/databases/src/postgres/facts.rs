@@ -173,10 +173,13 @@ fn digits(type_oid: u32, modifier: i32) -> Option<i32> {
     })
 }
 
+/// The partitions below the table, each with the transaction that attached it: one that is detached and attached again keeps its oid.
 fn partitions(client: &Client, relation: &Relation) -> Result<Entries> {
     if relation.kind != "p" {
         return Ok(Entries::new());
     }
-    let rows = client.query(&format!("SELECT c.oid FROM {TREE} AND c.relkind <> 'p' ORDER BY 1"), &[&relation.oid])?;
-    Ok(rows.iter().map(|row| (row.get(0), String::new())).collect())
+    let attached = "(SELECT max(h.xmin::text) FROM pg_inherits h WHERE h.inhrelid = c.oid)";
+    let rows =
+        client.query(&format!("SELECT c.oid, {attached} FROM {TREE} AND c.oid <> $1 ORDER BY 1"), &[&relation.oid])?;
+    Ok(rows.iter().map(|row| (row.get(0), row.get::<_, Option<String>>(1).unwrap_or_default())).collect())
 }

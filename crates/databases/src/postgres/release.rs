@@ -90,6 +90,13 @@ fn has_address(reservation: &Reservation, server: &Server) -> Result<bool> {
     Ok(reservation.connector == CONNECTOR && reservation.details.get(LOCATION) == Some(&server.address()?.location()))
 }
 
+/// True if `server` is the database of `reservation` under another host name, so that its password serves.
+fn has_alias(reservation: &Reservation, server: &Server) -> Result<bool> {
+    let location = reservation.details.get(LOCATION).filter(|_| reservation.connector == CONNECTOR);
+    let Some(location) = location else { return Ok(false) };
+    Ok(Server::at_location(location, None)?.address()?.resolves_like(&server.address()?))
+}
+
 impl Releaser for SlotReleaser {
     fn recognize(&self, splits: &[SplitStart]) -> Option<Reservation> {
         splits.iter().find_map(|split| {
@@ -111,7 +118,7 @@ impl Releaser for SlotReleaser {
 
     fn identify_server(&self, reservation: &Reservation) -> Result<Option<String>> {
         let server = match self.server_for(reservation)? {
-            Some(server) if has_address(reservation, &server)? => server,
+            Some(server) if has_address(reservation, &server)? || has_alias(reservation, &server)? => server,
             _ => return Ok(None),
         };
         // copies of a server have its system identifier, but not the microsecond of its start

@@ -12,6 +12,7 @@ use highwater_core::time::Clock;
 use native_tls::{Certificate, Identity, TlsConnector};
 use postgres_native_tls::MakeTlsConnector;
 use std::future::Future;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
@@ -193,6 +194,19 @@ impl Address {
         let query = Serializer::new(String::new()).extend_pairs(hosts.chain(ports).chain(database)).finish();
         // libpq does not take + for a space
         format!("postgres://?{}", query.replace('+', "%20"))
+    }
+
+    /// True if both addresses name the same database and one host each, and these resolve to a common socket.
+    pub(super) fn resolves_like(&self, other: &Address) -> bool {
+        let sockets = |config: &Config| -> Vec<SocketAddr> {
+            let [Host::Tcp(name)] = config.get_hosts() else { return Vec::new() };
+            let port = config.get_ports().first().copied().unwrap_or(5432);
+            (name.as_str(), port).to_socket_addrs().map(Iterator::collect).unwrap_or_default()
+        };
+        self.config.get_dbname() == other.config.get_dbname() && {
+            let own = sockets(&self.config);
+            sockets(&other.config).iter().any(|socket| own.contains(socket))
+        }
     }
 
     /// Hosts and database, for messages.

@@ -71,7 +71,7 @@ impl Slot<'_> {
     /// Fails unless the slot has all changes from `offset` on.
     pub(super) fn check(&self, offset: u64) -> Result<()> {
         let what = match self.state()? {
-            None => "is gone, as after a failover".to_owned(),
+            None => "is gone, as after a failover or a change of 'url'".to_owned(),
             Some(state) if state.invalidated => "was invalidated, as by max_slot_wal_keep_size".to_owned(),
             Some(state) if state.confirmed > offset => {
                 format!("was moved to {} by a later checkpoint or another reader", PgLsn::from(state.confirmed))
@@ -81,9 +81,9 @@ impl Slot<'_> {
             }
             Some(_) => return Ok(()),
         };
-        Err(self
-            .error(&format!("{what}: the changes from {} on are lost", PgLsn::from(offset)))
-            .help(format!("{START_OVER}, or go on without them by --accept-gap")))
+        Err(self.error(&format!("{what}: the changes from {} on are lost", PgLsn::from(offset))).help(format!(
+            "{START_OVER}, read the table again by --reprocess beginning, or go on without them by --accept-gap"
+        )))
     }
 
     /// Creates the slot unless it can be read already. Returns the LSN from which it can be read.

@@ -342,6 +342,10 @@ impl Source for PostgresSource {
         matches!(self.startup, Startup::Latest | Startup::Committed)
     }
 
+    fn omits_no_nulls(&self) -> bool {
+        true
+    }
+
     fn phase(&self, split: &str) -> Phase {
         cdc::phase(split)
     }

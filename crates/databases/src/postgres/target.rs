@@ -102,10 +102,12 @@ SELECT wanted FROM unnest($2::text[]) AS wanted WHERE NOT CASE wanted \
   WHEN 'DELETE' THEN has_table_privilege(to_regclass($1), wanted) \
   ELSE has_any_column_privilege(to_regclass($1), wanted) END";
 
-/// True if a foreign key refers to the table, or it has a trigger for deletions.
+/// True if the table, a partition or a child is referred to by a foreign key, or has a trigger or a rule for deletions.
 const NOTICES_DELETIONS: &str = "\
-SELECT EXISTS (SELECT FROM pg_constraint WHERE confrelid = to_regclass($1)) \
-  OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid = to_regclass($1) AND tgtype & 8 <> 0)";
+WITH RECURSIVE tree(oid) AS (SELECT to_regclass($1)::oid UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = tree.oid) \
+SELECT EXISTS (SELECT FROM pg_constraint WHERE confrelid IN (TABLE tree)) \
+  OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid IN (TABLE tree) AND tgtype & 8 <> 0) \
+  OR EXISTS (SELECT FROM pg_rewrite WHERE ev_class IN (TABLE tree) AND ev_type = '4')";
 
 /// A table as defined on the server.
 struct Described {

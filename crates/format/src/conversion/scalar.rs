@@ -7,7 +7,7 @@ use super::UUID;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, StringArray, make_array};
 use arrow::compute::kernels::cmp::distinct;
 use arrow::compute::{can_cast_types, cast, nullif};
-use arrow::datatypes::{DataType, Field, Float32Type, Float64Type, Int64Type, TimeUnit};
+use arrow::datatypes::{DataType, Decimal128Type, Field, Float32Type, Float64Type, Int64Type, TimeUnit};
 use arrow::error::ArrowError;
 use std::sync::Arc;
 
@@ -26,6 +26,8 @@ enum Method {
     Reversible,
     /// From floating-point numbers without a fraction.
     Whole,
+    /// From DECIMAL to a floating-point number: a whole number must be exact.
+    NearestFraction,
     /// To FLOAT, within its range.
     Float,
     /// Between units of time: a count is cut to a multiple of `step`, divided by `divisor` without a rest, and multiplied by `factor`.
@@ -83,6 +85,7 @@ impl ScalarConversion {
             (T::Float64, T::Float32) => Method::Float,
             _ if from.is_floating() && (to.is_integer() || is_time(to)) => Method::Whole,
             _ if from.is_integer() && to.is_floating() => Method::Reversible,
+            (T::Decimal128(..), T::Float32 | T::Float64) => Method::NearestFraction,
             _ if from.is_decimal() && (to.is_integer() || to.is_decimal()) => Method::Reversible,
             _ if from.is_numeric() && *to == T::Boolean => Method::Reversible,
             _ => Method::Cast,
@@ -112,6 +115,16 @@ impl ScalarConversion {
                     &cast(column, to)?,
                     &BooleanArray::from_unary(numbers.as_primitive::<Float64Type>(), has_fraction),
                 )
+            }
+            Method::NearestFraction => {
+                let decimals = column.as_primitive::<Decimal128Type>();
+                let unit = 10_i128.pow(decimals.scale().try_into().unwrap_or_default());
+                let digits = if *to == DataType::Float32 { f32::MANTISSA_DIGITS } else { f64::MANTISSA_DIGITS };
+                let is_rounded = |value: i128| {
+                    let whole = (value / unit).unsigned_abs();
+                    value % unit == 0 && whole.leading_zeros() + whole.trailing_zeros() + digits < u128::BITS
+                };
+                nullif(&cast(column, to)?, &BooleanArray::from_unary(decimals, is_rounded))
             }
             Method::Float => {
                 let narrow = |number: f64| Some(number as f32).filter(|float| float.is_finite() == number.is_finite());

@@ -59,6 +59,8 @@ pub struct Filler {
     inputs: Vec<Vec<usize>>,
     /// The computed columns whose inputs are all columns of the step, as expressions over these.
     recomputed: Vec<(usize, Expr)>,
+    /// The columns that are copies of the source's, if its omitted values are never NULL.
+    never_null: Vec<usize>,
     /// True if rows count that are replaced within their epoch.
     every: bool,
 }
@@ -79,7 +81,18 @@ impl Filler {
             inputs.push(read);
         }
         let key = step.key.clone();
-        Ok(Filler { schema: with_weight(schema), read: step.source.schema(), key, inputs, recomputed, every })
+        let is_copy = |place: &usize| step.columns[*place].as_column().is_some();
+        let never_null =
+            (0..step.columns.len()).filter(|place| step.source.omits_no_nulls() && is_copy(place)).collect();
+        Ok(Filler {
+            schema: with_weight(schema),
+            read: step.source.schema(),
+            key,
+            inputs,
+            recomputed,
+            never_null,
+            every,
+        })
     }
 
     /// The key columns of the rows that the omissions of `epoch` replace.
@@ -111,12 +124,12 @@ impl Filler {
             for (row, weight) in weights(rows).iter().enumerate() {
                 let key = key_of((batch, row));
                 if let Some(omission) = omissions.next_if(|omission| omission.first == row) {
-                    match self.find_values(rows, omission, newest.get(key).copied()) {
-                        Ok((old, columns)) => {
-                            for column in columns {
-                                let origin = origins.get(&(old, column)).copied().unwrap_or(old);
-                                origins.insert(((batch, omission.row), column), origin);
-                            }
+                    let origin_of = |old: Place, column: usize| origins.get(&(old, column)).copied().unwrap_or(old);
+                    match self.find_values(&batches, rows, omission, newest.get(key).copied(), origin_of) {
+                        Ok(values) => {
+                            origins.extend(
+                                values.into_iter().map(|(column, origin)| (((batch, omission.row), column), origin)),
+                            );
                         }
                         Err(error) => {
                             refused.push((number, error));
@@ -154,8 +167,15 @@ impl Filler {
         batches.iter().map(encode).collect::<Result<_, _>>().map_err(from_arrow)
     }
 
-    /// The row from which `omission` of `rows` takes values, which is `old` if its key has one, and the columns that it takes.
-    fn find_values(&self, rows: &Batch, omission: &Omission, old: Option<Place>) -> Result<(Place, Vec<usize>)> {
+    /// The columns that `omission` of `rows` takes from `old`, the row of its key, each with the row in `batches` that has the value.
+    fn find_values(
+        &self,
+        batches: &[&Batch],
+        rows: &Batch,
+        omission: &Omission,
+        old: Option<Place>,
+        origin_of: impl Fn(Place, usize) -> Place,
+    ) -> Result<Vec<(usize, Place)>> {
         let refuse = |column: usize, reason: &str| {
             let value = |key: &usize| {
                 let value = array_value_to_string(rows.column(*key), omission.first).unwrap_or_default();
@@ -184,9 +204,17 @@ impl Filler {
                     "compute that column in a view, or let the database log whole rows (REPLICA IDENTITY FULL)",
                 ));
             }
-            columns.push(column);
+            let (batch, row) = origin_of(old, column);
+            if self.never_null.contains(&column) && batches[batch].column(column).is_null(row) {
+                return Err(refuse(
+                    *omitted,
+                    "which the kept row lacks, as after a query has begun to read that column",
+                )
+                .help("take a new snapshot by --reprocess beginning, or skip such changes by 'on_error'"));
+            }
+            columns.push((column, (batch, row)));
         }
-        Ok((old, columns))
+        Ok(columns)
     }
 
     /// The `rows` of batch `batch`, with the values that `origins` has for them.
