@@ -6,6 +6,9 @@
 //! Writing completes a row group when it has `parquet.row-group.bytes`. The default compression is zstd at its first level: the files are
 //! about a third smaller than with snappy, and every current reader knows it.
 
+mod page_header;
+mod watched_file;
+
 use crate::column_mapping::{ColumnMapping, Missing, refuse_types, renamed};
 use crate::conversion::{UUID, with_metadata};
 use crate::objects::{Failure, FileStream, ReadAt, ReadRows, WriteFile, guarded, too_few};
@@ -24,9 +27,11 @@ use arrow::datatypes::{DataType, Field, FieldRef, Fields, IntervalUnit, Schema, 
 use bytes::Bytes;
 use highwater_core::batch::{BATCH_ROWS, Batch};
 use highwater_core::error::{Error, Result};
+use page_header::CheckedHeader;
 use std::io::{self, BufReader};
 use std::ops::Range;
 use std::sync::Arc;
+use watched_file::WatchedFile;
 
 /// Number of bytes that are read ahead in a column chunk.
 const READ_AHEAD_BYTES: usize = 64 << 10;
@@ -67,7 +72,8 @@ impl Footer {
     /// Reads the footer of `file`.
     pub fn read(file: &Arc<dyn ReadAt>) -> Result<Footer> {
         let options = || ArrowReaderOptions::new().with_skip_arrow_metadata(true);
-        let mut metadata = guarded(|| ArrowReaderMetadata::load(&Chunks(Arc::clone(file)), options()))?;
+        let chunks = Chunks { file: Arc::clone(file), chunk_bytes: None };
+        let mut metadata = guarded(|| ArrowReaderMetadata::load(&chunks, options()))?;
         if let Some(repaired) = with_row_count(metadata.metadata()) {
             metadata = guarded(|| ArrowReaderMetadata::try_new(Arc::new(repaired), options()))?;
         }
@@ -151,7 +157,7 @@ fn with_row_count(metadata: &ParquetMetaData) -> Option<ParquetMetaData> {
 
 /// Reads some row groups of a file.
 pub struct ParquetReader {
-    file: Chunks,
+    file: Arc<WatchedFile>,
     footer: Footer,
     fit: ColumnMapping,
     columns: ProjectionMask,
@@ -179,7 +185,8 @@ impl ParquetReader {
         }
         let fit = ColumnMapping::new(&footer.columns, table, missing)?;
         let columns = ProjectionMask::roots(footer.metadata.parquet_schema(), fit.reads().iter().copied());
-        Ok(ParquetReader { file: Chunks(file), footer, fit, columns, groups, open: None, group: 0, before: 0, read: 0 })
+        let file = WatchedFile::new(file);
+        Ok(ParquetReader { file, footer, fit, columns, groups, open: None, group: 0, before: 0, read: 0 })
     }
 
     fn rows_of(&self, group: usize) -> u64 {
@@ -190,11 +197,13 @@ impl ParquetReader {
     fn open_next(&mut self, skip: u64) -> Result<bool> {
         let Some(group) = self.groups.next() else { return Ok(false) };
         (self.group, self.before, self.read) = (group, skip, skip);
-        let builder =
-            ParquetRecordBatchReaderBuilder::new_with_metadata(self.file.clone(), self.footer.metadata.clone())
-                .with_projection(self.columns.clone())
-                .with_row_groups(vec![group])
-                .with_batch_size(BATCH_ROWS);
+        let columns = self.footer.metadata.metadata().row_group(group).columns();
+        let chunk_bytes = columns.iter().map(|chunk| chunk.uncompressed_size().max(0) as u64).max();
+        let chunks = Chunks { file: self.file.clone(), chunk_bytes };
+        let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(chunks, self.footer.metadata.clone())
+            .with_projection(self.columns.clone())
+            .with_row_groups(vec![group])
+            .with_batch_size(BATCH_ROWS);
         let builder = match skip {
             0 => builder,
             rows => builder.with_offset(rows as usize),
@@ -236,7 +245,7 @@ impl ReadRows for ParquetReader {
             };
             let group = format!("row group {}", self.group);
             let next = guarded(|| open.next().transpose().map_err(ParquetError::from));
-            let Some(rows) = next.map_err(|error| error.within(group.clone()))? else {
+            let Some(rows) = next.map_err(|error| self.file.failure().unwrap_or(error).within(group.clone()))? else {
                 let promised = self.rows_of(self.group);
                 if self.read != promised {
                     let wrong = format!("it ends after {} of {promised} rows", self.read);
@@ -314,28 +323,32 @@ fn write_error(error: ParquetError) -> Error {
 }
 
 /// A file with the traits that the library's reader needs.
-#[derive(Clone)]
-struct Chunks(Arc<dyn ReadAt>);
+struct Chunks {
+    file: Arc<dyn ReadAt>,
+    /// The largest uncompressed size of the column chunks that are read; `None` while the footer is read.
+    chunk_bytes: Option<u64>,
+}
 
 impl Length for Chunks {
     fn len(&self) -> u64 {
-        self.0.size()
+        self.file.size()
     }
 }
 
 impl ChunkReader for Chunks {
-    type T = BufReader<FileStream>;
+    type T = CheckedHeader;
 
     fn get_read(&self, start: u64) -> ::parquet::errors::Result<Self::T> {
-        Ok(BufReader::with_capacity(READ_AHEAD_BYTES, FileStream::at(Arc::clone(&self.0), start)))
+        let bytes = BufReader::with_capacity(READ_AHEAD_BYTES, FileStream::at(Arc::clone(&self.file), start));
+        Ok(CheckedHeader::new(bytes, self.chunk_bytes))
     }
 
     fn get_bytes(&self, start: u64, length: usize) -> ::parquet::errors::Result<Bytes> {
-        if start.checked_add(length as u64).is_none_or(|end| end > self.0.size()) {
+        if start.checked_add(length as u64).is_none_or(|end| end > self.file.size()) {
             return Err(ParquetError::EOF(format!("it points to {length} bytes at {start}, beyond its end")));
         }
         let mut bytes = vec![0; length];
-        self.0.read_exact_at(&mut bytes, start)?;
+        self.file.read_exact_at(&mut bytes, start)?;
         Ok(bytes.into())
     }
 }
@@ -388,11 +401,15 @@ mod tests {
     }
 
     fn read(file: Vec<u8>, table: Schema) -> Batch {
+        try_read(file, table).unwrap()
+    }
+
+    fn try_read(file: Vec<u8>, table: Schema) -> Result<Batch> {
         let file: Arc<dyn ReadAt> = Arc::new(InMemory(file));
         let footer = Footer::read(&file).unwrap();
         let groups = 0..footer.group_bytes().len();
         let mut reader = ParquetReader::new(file, footer, groups, &Arc::new(table), Missing::Refused).unwrap();
-        reader.next().unwrap().unwrap()
+        reader.next().map(Option::unwrap)
     }
 
     #[test]
@@ -432,6 +449,49 @@ mod tests {
         let table = Schema::new(vec![Field::new("price", DataType::Decimal128(10, 2), true)]);
         let found = read(writer.into_inner().unwrap(), table);
         assert_eq!(found.column(0).as_primitive::<Decimal128Type>().values(), &[1100, -1, 0]);
+    }
+
+    #[test]
+    fn sizes_in_a_page_header_are_checked_before_they_are_allocated() {
+        let rows = Batch::try_from_iter([("n", Arc::new(Int64Array::from(vec![7])) as ArrayRef)]).unwrap();
+        let properties = WriterProperties::builder().set_compression(Codec::SNAPPY).build();
+        let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), Some(properties)).unwrap();
+        writer.write(&rows).unwrap();
+        let file = writer.into_inner().unwrap();
+        // the header of the dictionary page: 8 bytes, 10 when compressed, with 1 value
+        assert_eq!(file[4..13], [0x15, 4, 0x15, 16, 0x15, 20, 0x4c, 0x15, 2]);
+        for (at, expected) in [(7, "a page claims 2147483647 bytes"), (12, "of 8 bytes claims 2147483647 values")] {
+            let mut file = file.clone();
+            file.splice(at..=at, [0xfe, 0xff, 0xff, 0xff, 0x0f]);
+            let error = try_read(file, rows.schema().as_ref().clone()).unwrap_err().to_string();
+            assert!(error.contains("it is corrupt") && error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_file_whose_pages_cannot_be_read_is_not_called_corrupt() {
+        struct LostPages(InMemory);
+        impl ReadAt for LostPages {
+            fn size(&self) -> u64 {
+                self.0.size()
+            }
+
+            fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+                match offset {
+                    ..=4 => Err(io::Error::other("the disk is gone")),
+                    _ => self.0.read_exact_at(buffer, offset),
+                }
+            }
+        }
+        let rows = Batch::try_from_iter([("n", Arc::new(Int64Array::from(vec![7])) as ArrayRef)]).unwrap();
+        let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), None).unwrap();
+        writer.write(&rows).unwrap();
+        let file: Arc<dyn ReadAt> = Arc::new(LostPages(InMemory(writer.into_inner().unwrap())));
+        let footer = Footer::read(&file).unwrap();
+        let error =
+            ParquetReader::new(file, footer, 0..1, &rows.schema(), Missing::Refused).unwrap().next().unwrap_err();
+        assert!(error.to_string().ends_with("cannot read it: the disk is gone"), "{error}");
+        assert_eq!(error.kind(), highwater_core::error::ErrorKind::Unavailable);
     }
 
     #[test]
