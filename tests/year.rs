@@ -202,7 +202,9 @@ impl Outside {
     /// The sizes of all that could grow.
     fn measure(&self, run: &Run) -> Vec<(&'static str, usize)> {
         let objects = self.store.list("").unwrap();
-        let manifest = newest_manifest(&self.store).unwrap();
+        let mut manifest = newest_manifest(&self.store).unwrap();
+        // Deltas are counted with the store. Their share of one manifest depends on when the last fold ended, and so on the machine's load.
+        manifest.state.retain(|object| object.base);
         let metrics = run.running.metrics().exposition().unwrap();
         let samples = || metrics.lines().filter(|line| !line.starts_with('#'));
         let state = samples().filter(|line| {
@@ -215,8 +217,8 @@ impl Outside {
             ("bytes of state", state.map(value).sum()),
             ("objects in the store", objects.len()),
             ("bytes in the store", objects.iter().map(|object| object.bytes as usize).sum()),
-            ("bytes of the manifest", serde_json::to_vec(&manifest).unwrap().len()),
-            ("bytes that the manifest names", manifest.objects().map(|object| object.bytes as usize).sum()),
+            ("bytes of the manifest without deltas", serde_json::to_vec(&manifest).unwrap().len()),
+            ("bytes that it names", manifest.objects().map(|object| object.bytes as usize).sum()),
             ("records of the log", Log::read(&self.store).unwrap().records().len()),
             ("writes of a checkpoint", self.requests.creates.swap(0, Relaxed) / checkpoints),
             ("series", samples().count()),
