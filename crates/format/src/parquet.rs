@@ -6,6 +6,7 @@
 //! Writing completes a row group when it has `parquet.row-group.bytes`. The default compression is zstd at its first level: the files are
 //! about a third smaller than with snappy, and every current reader knows it.
 
+mod footer_counts;
 mod page_header;
 mod watched_file;
 
@@ -349,6 +350,11 @@ impl ChunkReader for Chunks {
         }
         let mut bytes = vec![0; length];
         self.file.read_exact_at(&mut bytes, start)?;
+        if self.chunk_bytes.is_none()
+            && let Some(flaw) = footer_counts::flaw(&bytes)
+        {
+            return Err(ParquetError::General(flaw));
+        }
         Ok(bytes.into())
     }
 }
@@ -400,13 +406,21 @@ mod tests {
         }
     }
 
+    fn one_number(codec: Codec) -> (SchemaRef, Vec<u8>) {
+        let rows = Batch::try_from_iter([("n", Arc::new(Int64Array::from(vec![7])) as ArrayRef)]).unwrap();
+        let properties = WriterProperties::builder().set_compression(codec).build();
+        let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), Some(properties)).unwrap();
+        writer.write(&rows).unwrap();
+        (rows.schema(), writer.into_inner().unwrap())
+    }
+
     fn read(file: Vec<u8>, table: Schema) -> Batch {
         try_read(file, table).unwrap()
     }
 
     fn try_read(file: Vec<u8>, table: Schema) -> Result<Batch> {
         let file: Arc<dyn ReadAt> = Arc::new(InMemory(file));
-        let footer = Footer::read(&file).unwrap();
+        let footer = Footer::read(&file)?;
         let groups = 0..footer.group_bytes().len();
         let mut reader = ParquetReader::new(file, footer, groups, &Arc::new(table), Missing::Refused).unwrap();
         reader.next().map(Option::unwrap)
@@ -453,17 +467,31 @@ mod tests {
 
     #[test]
     fn sizes_in_a_page_header_are_checked_before_they_are_allocated() {
-        let rows = Batch::try_from_iter([("n", Arc::new(Int64Array::from(vec![7])) as ArrayRef)]).unwrap();
-        let properties = WriterProperties::builder().set_compression(Codec::SNAPPY).build();
-        let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), Some(properties)).unwrap();
-        writer.write(&rows).unwrap();
-        let file = writer.into_inner().unwrap();
+        let (schema, file) = one_number(Codec::SNAPPY);
         // the header of the dictionary page: 8 bytes, 10 when compressed, with 1 value
         assert_eq!(file[4..13], [0x15, 4, 0x15, 16, 0x15, 20, 0x4c, 0x15, 2]);
         for (at, expected) in [(7, "a page claims 2147483647 bytes"), (12, "of 8 bytes claims 2147483647 values")] {
             let mut file = file.clone();
             file.splice(at..=at, [0xfe, 0xff, 0xff, 0xff, 0x0f]);
-            let error = try_read(file, rows.schema().as_ref().clone()).unwrap_err().to_string();
+            let error = try_read(file, schema.as_ref().clone()).unwrap_err().to_string();
+            assert!(error.contains("it is corrupt") && error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn counts_in_a_footer_are_checked_before_they_are_allocated() {
+        let (schema, file) = one_number(Codec::UNCOMPRESSED);
+        let (pages, length) = file[..file.len() - 4].split_last_chunk().unwrap();
+        let (pages, footer) = pages.split_at(pages.len() - u32::from_le_bytes(*length) as usize);
+        for (before, count, expected) in [
+            (&b"arrow_schema\x15"[..], &[0xfe, 0xff, 0xff, 0xff, 0x0f][..], "claims 2147483647 fields in a group"),
+            // the number of rows, 1, and the field after it
+            (&[0x16, 2, 0x19], &[0xfc, 0xff, 0xff, 0xff, 0xff, 0x07], "claims 2147483647 row groups"),
+        ] {
+            let at = footer.windows(before.len()).position(|bytes| bytes == before).unwrap() + before.len();
+            let footer = [&footer[..at], count, &footer[at + 1..]].concat();
+            let file = [pages, &footer, &(footer.len() as u32).to_le_bytes(), b"PAR1"].concat();
+            let error = try_read(file, schema.as_ref().clone()).unwrap_err().to_string();
             assert!(error.contains("it is corrupt") && error.contains(expected), "{error}");
         }
     }
@@ -483,13 +511,10 @@ mod tests {
                 }
             }
         }
-        let rows = Batch::try_from_iter([("n", Arc::new(Int64Array::from(vec![7])) as ArrayRef)]).unwrap();
-        let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), None).unwrap();
-        writer.write(&rows).unwrap();
-        let file: Arc<dyn ReadAt> = Arc::new(LostPages(InMemory(writer.into_inner().unwrap())));
+        let (schema, file) = one_number(Codec::UNCOMPRESSED);
+        let file: Arc<dyn ReadAt> = Arc::new(LostPages(InMemory(file)));
         let footer = Footer::read(&file).unwrap();
-        let error =
-            ParquetReader::new(file, footer, 0..1, &rows.schema(), Missing::Refused).unwrap().next().unwrap_err();
+        let error = ParquetReader::new(file, footer, 0..1, &schema, Missing::Refused).unwrap().next().unwrap_err();
         assert!(error.to_string().ends_with("cannot read it: the disk is gone"), "{error}");
         assert_eq!(error.kind(), highwater_core::error::ErrorKind::Unavailable);
     }
