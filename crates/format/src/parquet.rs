@@ -6,8 +6,8 @@
 //! Writing completes a row group when it has `parquet.row-group.bytes`. The default compression is zstd at its first level: the files are
 //! about a third smaller than with snappy, and every current reader knows it.
 
-mod footer_counts;
-mod page_header;
+mod sizes;
+mod thrift;
 mod watched_file;
 
 use crate::column_mapping::{ColumnMapping, Missing, refuse_types, renamed};
@@ -28,7 +28,7 @@ use arrow::datatypes::{DataType, Field, FieldRef, Fields, IntervalUnit, Schema, 
 use bytes::Bytes;
 use highwater_core::batch::{BATCH_ROWS, Batch};
 use highwater_core::error::{Error, Result};
-use page_header::CheckedHeader;
+use sizes::{CheckedHeader, footer_flaw};
 use std::io::{self, BufReader};
 use std::ops::Range;
 use std::sync::Arc;
@@ -351,7 +351,7 @@ impl ChunkReader for Chunks {
         let mut bytes = vec![0; length];
         self.file.read_exact_at(&mut bytes, start)?;
         if self.chunk_bytes.is_none()
-            && let Some(flaw) = footer_counts::flaw(&bytes)
+            && let Some(flaw) = footer_flaw(&bytes)
         {
             return Err(ParquetError::General(flaw));
         }
@@ -470,9 +470,16 @@ mod tests {
         let (schema, file) = one_number(Codec::SNAPPY);
         // the header of the dictionary page: 8 bytes, 10 when compressed, with 1 value
         assert_eq!(file[4..13], [0x15, 4, 0x15, 16, 0x15, 20, 0x4c, 0x15, 2]);
-        for (at, expected) in [(7, "a page claims 2147483647 bytes"), (12, "of 8 bytes claims 2147483647 values")] {
+        let greatest = &[0xfe, 0xff, 0xff, 0xff, 0x0f][..];
+        for (at, bytes, expected) in [
+            (7, greatest, "a page claims 2147483647 bytes"),
+            (12, greatest, "of 8 bytes claims 2147483647 values"),
+            // unknown fields, with lists of DOUBLE
+            (10, &[0xf9, 0xf7, 0xff, 0xff, 0xff, 0xff, 0x07], "a list of 2147483647 items"),
+            (10, &[0xf9, 0xf7, 0xff, 0x7f], "has no end"),
+        ] {
             let mut file = file.clone();
-            file.splice(at..=at, [0xfe, 0xff, 0xff, 0xff, 0x0f]);
+            file.splice(at..=at, bytes.iter().copied());
             let error = try_read(file, schema.as_ref().clone()).unwrap_err().to_string();
             assert!(error.contains("it is corrupt") && error.contains(expected), "{error}");
         }
@@ -483,16 +490,16 @@ mod tests {
         let (schema, file) = one_number(Codec::UNCOMPRESSED);
         let (pages, length) = file[..file.len() - 4].split_last_chunk().unwrap();
         let (pages, footer) = pages.split_at(pages.len() - u32::from_le_bytes(*length) as usize);
-        for (before, count, expected) in [
-            (&b"arrow_schema\x15"[..], &[0xfe, 0xff, 0xff, 0xff, 0x0f][..], "claims 2147483647 fields in a group"),
+        for (before, count) in [
+            (&b"arrow_schema\x15"[..], &[0xfe, 0xff, 0xff, 0xff, 0x0f][..]),
             // the number of rows, 1, and the field after it
-            (&[0x16, 2, 0x19], &[0xfc, 0xff, 0xff, 0xff, 0xff, 0x07], "claims 2147483647 row groups"),
+            (&[0x16, 2, 0x19], &[0xfc, 0xff, 0xff, 0xff, 0xff, 0x07]),
         ] {
             let at = footer.windows(before.len()).position(|bytes| bytes == before).unwrap() + before.len();
             let footer = [&footer[..at], count, &footer[at + 1..]].concat();
             let file = [pages, &footer, &(footer.len() as u32).to_le_bytes(), b"PAR1"].concat();
             let error = try_read(file, schema.as_ref().clone()).unwrap_err().to_string();
-            assert!(error.contains("it is corrupt") && error.contains(expected), "{error}");
+            assert!(error.contains("it is corrupt") && error.contains("a list of 2147483647 items"), "{error}");
         }
     }
 

@@ -1,0 +1,86 @@
+//! Checks of the sizes in footers and in the headers of pages. The library allocates and loops as these say before it reads on, so one
+//! wrong byte would take all memory. Bytes that the checks cannot follow are left to the library.
+
+use super::thrift::Thrift;
+use crate::objects::FileStream;
+use std::io::{self, BufRead, BufReader, Read};
+
+/// A page of this size is accepted whatever the footer says: some writers record too small a size for a column chunk.
+const PAGE_BYTES_ACCEPTED: u64 = 64 << 20;
+
+/// Headers have no lists today. One of this length is left to future versions of the format.
+const HEADER_LIST_MAX: u64 = 1 << 16;
+
+/// Fields of `FileMetaData` and of `SchemaElement`.
+const SCHEMA: i64 = 2;
+const CHILDREN: i64 = 5;
+
+/// Fields of `PageHeader` and of `DictionaryPageHeader`.
+const PAGE_BYTES: i64 = 2;
+const DICTIONARY: i64 = 7;
+const VALUES: i64 = 1;
+
+/// The bytes of a file from the header of a page on. The first read checks the header.
+pub(super) struct CheckedHeader {
+    bytes: BufReader<FileStream>,
+    /// The largest uncompressed size of a column chunk that the page may belong to; `None` if there is nothing to check.
+    chunk_bytes: Option<u64>,
+}
+
+impl CheckedHeader {
+    pub(super) fn new(bytes: BufReader<FileStream>, chunk_bytes: Option<u64>) -> Self {
+        CheckedHeader { bytes, chunk_bytes }
+    }
+}
+
+impl Read for CheckedHeader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if let Some(chunk_bytes) = self.chunk_bytes.take()
+            && let Some(flaw) = header_flaw(self.bytes.fill_buf()?, chunk_bytes)
+        {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, flaw));
+        }
+        // the footer follows each page, and the library would go on skipping at the end of the file
+        match self.bytes.read(buffer)? {
+            0 if !buffer.is_empty() => Err(io::Error::new(io::ErrorKind::InvalidData, "a page's header has no end")),
+            length => Ok(length),
+        }
+    }
+}
+
+/// What is impossible about the page's header at the start of `bytes`.
+fn header_flaw(bytes: &[u8], chunk_bytes: u64) -> Option<String> {
+    let (mut header, mut page_bytes, mut values) = (Thrift::new(bytes), 0, 0);
+    header.fields(|header, id, kind| match id {
+        PAGE_BYTES => header.integer().map(|size| page_bytes = size.unsigned_abs()),
+        DICTIONARY => note_greatest(header, VALUES, &mut values),
+        _ => header.skip(kind),
+    });
+    if page_bytes > chunk_bytes.max(PAGE_BYTES_ACCEPTED) {
+        return Some(format!("a page claims {page_bytes} bytes, and its column chunk has at most {chunk_bytes}"));
+    }
+    // a value takes a bit at least, unless it is the only one
+    if values > page_bytes.saturating_mul(8).saturating_add(1) {
+        return Some(format!("a dictionary page of {page_bytes} bytes claims {values} values"));
+    }
+    (header.longest > HEADER_LIST_MAX).then(|| format!("a page's header claims a list of {} items", header.longest))
+}
+
+/// What is impossible about the footer `bytes`.
+pub(super) fn footer_flaw(bytes: &[u8]) -> Option<String> {
+    let (mut footer, mut children) = (Thrift::new(bytes), 0);
+    footer.fields(|footer, id, kind| match id {
+        SCHEMA => (0..footer.list()?.0).try_for_each(|_| note_greatest(footer, CHILDREN, &mut children)),
+        _ => footer.skip(kind),
+    });
+    let (size, count) = (bytes.len() as u64, footer.longest.max(children));
+    (count > size).then(|| format!("its footer of {size} bytes claims a list of {count} items"))
+}
+
+/// Reads a structure, and raises `greatest` to the magnitude of its field `wanted`.
+fn note_greatest(message: &mut Thrift, wanted: i64, greatest: &mut u64) -> Option<()> {
+    message.fields(|message, id, kind| match id == wanted {
+        true => message.integer().map(|value| *greatest = value.unsigned_abs().max(*greatest)),
+        false => message.skip(kind),
+    })
+}

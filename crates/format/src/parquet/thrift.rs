@@ -1,0 +1,99 @@
+//! Walks over a message in Thrift's compact protocol, without allocating.
+
+/// No structure of Parquet is nested this deeply.
+const DEPTH_MAX: usize = 32;
+
+/// The types of values. A field has its boolean in its type.
+const TRUE: u8 = 1;
+const FALSE: u8 = 2;
+const BYTE: u8 = 3;
+const I16: u8 = 4;
+const I64: u8 = 6;
+const DOUBLE: u8 = 7;
+const BINARY: u8 = 8;
+const LIST: u8 = 9;
+const SET: u8 = 10;
+const MAP: u8 = 11;
+const STRUCT: u8 = 12;
+const UUID: u8 = 13;
+
+/// The unread bytes of a message. Each method returns `None` if they are not what it reads.
+pub(super) struct Thrift<'a> {
+    rest: &'a [u8],
+    /// The greatest length that a list or a map has claimed so far.
+    pub(super) longest: u64,
+}
+
+impl<'a> Thrift<'a> {
+    pub(super) fn new(message: &'a [u8]) -> Self {
+        Thrift { rest: message, longest: 0 }
+    }
+
+    /// Calls `read` with the id and the type of each field of a structure.
+    pub(super) fn fields(&mut self, mut read: impl FnMut(&mut Self, i64, u8) -> Option<()>) -> Option<()> {
+        let mut id = 0_i64;
+        loop {
+            let header = self.byte()?;
+            id = match (header >> 4, header & 15) {
+                (_, 0) => return Some(()),
+                (0, _) => self.integer()?,
+                (step, _) => id.checked_add(step.into())?,
+            };
+            read(self, id, header & 15)?;
+        }
+    }
+
+    /// The length of a list, and the type of its elements.
+    pub(super) fn list(&mut self) -> Option<(u64, u8)> {
+        let header = self.byte()?;
+        let length = if header >> 4 == 15 { self.varint()? } else { u64::from(header >> 4) };
+        self.longest = self.longest.max(length);
+        Some((length, header & 15))
+    }
+
+    /// Skips a field of type `kind`.
+    pub(super) fn skip(&mut self, kind: u8) -> Option<()> {
+        self.skip_field(kind, 0)
+    }
+
+    fn skip_field(&mut self, kind: u8, depth: usize) -> Option<()> {
+        if matches!(kind, TRUE | FALSE) { Some(()) } else { self.skip_value(kind, depth) }
+    }
+
+    fn skip_value(&mut self, kind: u8, depth: usize) -> Option<()> {
+        let length = match kind {
+            _ if depth > DEPTH_MAX => return None,
+            TRUE | FALSE | BYTE => 1,
+            I16..=I64 => return self.varint().map(drop),
+            DOUBLE => 8,
+            BINARY => usize::try_from(self.varint()?).ok()?,
+            UUID => 16,
+            LIST | SET => {
+                let (length, element) = self.list()?;
+                return (0..length).try_for_each(|_| self.skip_value(element, depth + 1));
+            }
+            // the format has none
+            MAP => {
+                self.longest = self.longest.max(self.varint()?);
+                return None;
+            }
+            STRUCT => return self.fields(|bytes, _, kind| bytes.skip_field(kind, depth + 1)),
+            _ => return None,
+        };
+        self.rest.split_off(..length).map(drop)
+    }
+
+    pub(super) fn integer(&mut self) -> Option<i64> {
+        self.varint().map(|zigzag| (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
+    }
+
+    fn varint(&mut self) -> Option<u64> {
+        let length = self.rest.iter().position(|digit| digit & 0x80 == 0)? + 1;
+        let digits = self.rest.split_off(..length)?;
+        Some(digits.iter().rev().fold(0, |value, digit| value << 7 | u64::from(digit & 0x7f)))
+    }
+
+    fn byte(&mut self) -> Option<u8> {
+        self.rest.split_off_first().copied()
+    }
+}
