@@ -203,7 +203,7 @@ impl Outside {
     fn measure(&self, run: &Run) -> Vec<(&'static str, usize)> {
         let objects = self.store.list("").unwrap();
         let mut manifest = newest_manifest(&self.store).unwrap();
-        // Deltas are counted with the store. Their share of one manifest depends on when the last fold ended, and so on the machine's load.
+        // The number of deltas awaiting compaction varies with the machine's load. The totals of the store still include them.
         manifest.state.retain(|object| object.base);
         let metrics = run.running.metrics().exposition().unwrap();
         let samples = || metrics.lines().filter(|line| !line.starts_with('#'));

@@ -326,7 +326,7 @@ fn write_error(error: ParquetError) -> Error {
 /// A file with the traits that the library's reader needs.
 struct Chunks {
     file: Arc<dyn ReadAt>,
-    /// The largest uncompressed size of the column chunks that are read; `None` while the footer is read.
+    /// Upper bound for a page: the uncompressed size of the row group's largest column chunk. `None` when reading the footer.
     chunk_bytes: Option<u64>,
 }
 

@@ -1,5 +1,5 @@
-//! Checks of the sizes in footers and in the headers of pages. The library allocates and loops as these say before it reads on, so one
-//! wrong byte would take all memory. Bytes that the checks cannot follow are left to the library.
+//! Bounds checks on the lengths in footers and page headers. The `parquet` crate trusts these lengths for allocations and loops, so one
+//! corrupt byte could exhaust memory or hang. Malformed Thrift is left for that crate to report.
 
 use super::thrift::Thrift;
 use crate::objects::FileStream;
@@ -8,19 +8,19 @@ use std::io::{self, BufRead, BufReader, Read};
 /// A page of this size is accepted whatever the footer says: some writers record too small a size for a column chunk.
 const PAGE_BYTES_ACCEPTED: u64 = 64 << 20;
 
-/// Headers have no lists today. One of this length is left to future versions of the format.
+/// Page headers have no lists today; the limit leaves room for future versions of the format.
 const HEADER_LIST_MAX: u64 = 1 << 16;
 
-/// Fields of `FileMetaData` and of `SchemaElement`.
+/// Field ids of `FileMetaData` and of `SchemaElement`.
 const SCHEMA: i64 = 2;
 const CHILDREN: i64 = 5;
 
-/// Fields of `PageHeader` and of `DictionaryPageHeader`.
+/// Field ids of `PageHeader` and of `DictionaryPageHeader`.
 const PAGE_BYTES: i64 = 2;
 const DICTIONARY: i64 = 7;
 const VALUES: i64 = 1;
 
-/// The bytes of a file from the header of a page on. The first read checks the header.
+/// A reader that starts at a page header, and validates it on the first read.
 pub(super) struct CheckedHeader {
     bytes: BufReader<FileStream>,
     /// The largest uncompressed size of a column chunk that the page may belong to; `None` if there is nothing to check.
@@ -40,7 +40,7 @@ impl Read for CheckedHeader {
         {
             return Err(io::Error::new(io::ErrorKind::InvalidData, flaw));
         }
-        // the footer follows each page, and the library would go on skipping at the end of the file
+        // no header ends at EOF, which the `parquet` crate ignores while it skips a list
         match self.bytes.read(buffer)? {
             0 if !buffer.is_empty() => Err(io::Error::new(io::ErrorKind::InvalidData, "a page's header has no end")),
             length => Ok(length),
@@ -48,7 +48,7 @@ impl Read for CheckedHeader {
     }
 }
 
-/// What is impossible about the page's header at the start of `bytes`.
+/// An error message if the page header at the start of `bytes` has a length out of bounds.
 fn header_flaw(bytes: &[u8], chunk_bytes: u64) -> Option<String> {
     let (mut header, mut page_bytes, mut values) = (Thrift::new(bytes), 0, 0);
     header.fields(|header, id, kind| match id {
@@ -66,7 +66,7 @@ fn header_flaw(bytes: &[u8], chunk_bytes: u64) -> Option<String> {
     (header.longest > HEADER_LIST_MAX).then(|| format!("a page's header claims a list of {} items", header.longest))
 }
 
-/// What is impossible about the footer `bytes`.
+/// An error message if the footer declares more list items or schema children than it has bytes.
 pub(super) fn footer_flaw(bytes: &[u8]) -> Option<String> {
     let (mut footer, mut children) = (Thrift::new(bytes), 0);
     footer.fields(|footer, id, kind| match id {
@@ -77,7 +77,7 @@ pub(super) fn footer_flaw(bytes: &[u8]) -> Option<String> {
     (count > size).then(|| format!("its footer of {size} bytes claims a list of {count} items"))
 }
 
-/// Reads a structure, and raises `greatest` to the magnitude of its field `wanted`.
+/// Reads a struct, and sets `greatest` to the absolute value of the integer field with id `wanted` if that is larger.
 fn note_greatest(message: &mut Thrift, wanted: i64, greatest: &mut u64) -> Option<()> {
     message.fields(|message, id, kind| match id == wanted {
         true => message.integer().map(|value| *greatest = value.unsigned_abs().max(*greatest)),

@@ -3,7 +3,7 @@
 /// No structure of Parquet is nested this deeply.
 const DEPTH_MAX: usize = 32;
 
-/// The types of values. A field has its boolean in its type.
+/// Type ids. A boolean field has no payload: its type id is its value.
 const TRUE: u8 = 1;
 const FALSE: u8 = 2;
 const BYTE: u8 = 3;
@@ -17,10 +17,10 @@ const MAP: u8 = 11;
 const STRUCT: u8 = 12;
 const UUID: u8 = 13;
 
-/// The unread bytes of a message. Each method returns `None` if they are not what it reads.
+/// A cursor over a message. Each method returns `None` on malformed or truncated input.
 pub(super) struct Thrift<'a> {
     rest: &'a [u8],
-    /// The greatest length that a list or a map has claimed so far.
+    /// The largest declared length of a list, set or map so far.
     pub(super) longest: u64,
 }
 
@@ -51,7 +51,7 @@ impl<'a> Thrift<'a> {
         Some((length, header & 15))
     }
 
-    /// Skips a field of type `kind`.
+    /// Skips the payload of a field whose type id is `kind`.
     pub(super) fn skip(&mut self, kind: u8) -> Option<()> {
         self.skip_field(kind, 0)
     }
@@ -72,7 +72,7 @@ impl<'a> Thrift<'a> {
                 let (length, element) = self.list()?;
                 return (0..length).try_for_each(|_| self.skip_value(element, depth + 1));
             }
-            // the format has none
+            // Parquet's metadata has no maps
             MAP => {
                 self.longest = self.longest.max(self.varint()?);
                 return None;

@@ -1,4 +1,4 @@
-//! Tells a file that cannot be read from one that is corrupt. Of an error in a page, the library passes on only the text.
+//! Distinguishes I/O errors from corruption: while it decodes pages, the `parquet` crate turns both into strings.
 
 use crate::objects::ReadAt;
 use highwater_core::error::Error;
@@ -16,7 +16,7 @@ impl WatchedFile {
         Arc::new(WatchedFile { file, failure: OnceLock::new() })
     }
 
-    /// The error of the failed read, if there was one.
+    /// The first I/O error, if there was one.
     pub(super) fn failure(&self) -> Option<Error> {
         self.failure.get().map(|cause| Error::unavailable(format!("cannot read it: {cause}")))
     }
