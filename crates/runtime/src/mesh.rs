@@ -39,7 +39,7 @@ use handshake::Credentials;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
 use highwater_core::tls::Tls;
-use peers::{Message, Watch};
+use peers::Watch;
 use socket::Socket;
 use std::fmt;
 use std::mem::ManuallyDrop;
@@ -240,7 +240,7 @@ impl Drop for Guard {
     fn drop(&mut self) {
         if let Some(failure) = self.watch.failure() {
             // without a reason the others would report the closed connection as the cause
-            self.watch.send_last(&Message::failure(&failure));
+            self.watch.send_failure(&failure);
         }
         self.watch.close();
     }

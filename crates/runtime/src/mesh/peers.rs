@@ -54,7 +54,7 @@ impl Peers {
         self.0.progress_channel.get_or_init(|| channel);
     }
 
-    /// The lost peer, if the failure is that a peer went away without giving a reason.
+    /// The lost peer, if the failure is that a peer went away without giving a reason, whichever process noticed it first.
     pub fn lost_peer(&self) -> Option<usize> {
         self.0.lock().lost_peer
     }
@@ -63,7 +63,7 @@ impl Peers {
     /// received it, or after one heartbeat. Only the first call has an effect.
     pub fn send_failure(&self, error: &Error) {
         self.0.fail(error.clone());
-        self.0.send_last(&Message::failure(error));
+        self.0.send_failure(error);
     }
 
     /// Asks all processes to stop the pipeline cleanly. Process 0 coordinates that.
@@ -113,6 +113,9 @@ pub enum Message {
         kind: String,
         text: String,
         help: Option<String>,
+        /// The process whose loss is the failure.
+        #[serde(default)]
+        lost_peer: Option<usize>,
     },
     Stop,
     #[serde(rename = "Goodbye")]
@@ -130,10 +133,10 @@ const KINDS: [(&str, ErrorKind); 5] = [
 ];
 
 impl Message {
-    pub(super) fn failure(error: &Error) -> Self {
+    fn failure(error: &Error, lost_peer: Option<usize>) -> Self {
         let cut = |text: &str| text.chars().take(TEXT_MAX).collect();
         let kind = KINDS.iter().find(|(_, kind)| *kind == error.kind()).map_or("internal", |(name, _)| name);
-        Message::Failure { kind: kind.into(), text: cut(&error.to_string()), help: error.advice().map(cut) }
+        Message::Failure { kind: kind.into(), text: cut(&error.to_string()), help: error.advice().map(cut), lost_peer }
     }
 }
 
@@ -334,13 +337,14 @@ impl Watch {
         (0..processes).for_each(|peer| self.send(peer, message));
     }
 
-    /// Sends a last message to all peers, once, and waits until they have received it, or for a heartbeat. Without the wait it
-    /// could be lost: if a process ends with unread bytes in a socket, its own last bytes may not arrive.
-    pub(super) fn send_last(&self, last: &Message) {
+    /// Sends `error` to all peers as the last message, once, and waits until they have received it, or for a heartbeat. Without
+    /// the wait it could be lost: if a process ends with unread bytes in a socket, its own last bytes may not arrive.
+    pub(super) fn send_failure(&self, error: &Error) {
         if std::mem::replace(&mut self.lock().last_sent, true) {
             return;
         }
-        self.broadcast(last);
+        let lost_peer = self.lock().lost_peer;
+        self.broadcast(&Message::failure(error, lost_peer));
         let controls: Vec<_> = self.lock().peers.iter().filter_map(|peer| peer.control.clone()).collect();
         for control in controls {
             shut(&control.lock().unwrap_or_else(PoisonError::into_inner), Shutdown::Write);
@@ -431,12 +435,16 @@ impl Watch {
             Message::Table(table) => self.update(|state| {
                 state.table = (peer == 0 && table.len() == state.peers.len()).then_some(table);
             }),
-            Message::Failure { kind, text, help } => {
+            Message::Failure { kind, text, help, lost_peer } => {
                 let kind = KINDS.iter().find(|(name, _)| *name == kind).map_or(ErrorKind::Internal, |(_, kind)| *kind);
                 let error = Error::new(kind, text).within(format!("{} stopped", self.name(peer)));
                 let error = help.into_iter().fold(error, Error::help);
                 // a peer's failure counts even after this process has ended cleanly: the run continues until all have
-                self.update(|state| !state.closed && self.failure.set(error).is_ok());
+                self.update(|state| {
+                    if !state.closed && self.failure.set(error).is_ok() {
+                        state.lost_peer = lost_peer.filter(|lost| *lost < state.peers.len());
+                    }
+                });
             }
             Message::Stop => self.update(|state| state.stop = true),
             Message::Finished { counters } => self.update(|state| {
@@ -533,9 +541,15 @@ mod tests {
 
     /// Two processes with a control connection between them.
     fn pair() -> [Arc<Watch>; 2] {
+        pair_among(2)
+    }
+
+    /// The first two of `processes`, with a control connection between them.
+    fn pair_among(processes: usize) -> [Arc<Watch>; 2] {
         let heartbeat = Duration::from_millis(100);
         let deadlines = Deadlines { heartbeat, ..Deadlines::default() };
-        let watches = [0, 1].map(|index| Watch::new(index, 2, deadlines.clone(), Arc::new(SystemClock::default())));
+        let watches =
+            [0, 1].map(|index| Watch::new(index, processes, deadlines.clone(), Arc::new(SystemClock::default())));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let dialed = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         watches[1].attach(0, Kind::Control, Socket::plain(dialed)).unwrap();
@@ -563,6 +577,19 @@ mod tests {
         Peers(one).send_failure(&Error::internal("x".repeat(10_000)));
         assert_eq!(failure(&zero), format!("process 1 stopped: {}", "x".repeat(TEXT_MAX)));
         assert_eq!(zero.failure().unwrap().kind(), ErrorKind::Internal);
+    }
+
+    #[test]
+    fn a_loss_that_another_process_noticed_first_names_the_lost_peer() {
+        let [zero, one] = pair_among(3);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let two = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        one.attach(2, Kind::Control, Socket::plain(listener.accept().unwrap().0)).unwrap();
+        drop(two);
+        assert_eq!(failure(&one), "process 2: closed the connection");
+        one.send_failure(&one.failure().unwrap());
+        assert_eq!(failure(&zero), "process 1 stopped: process 2: closed the connection");
+        assert_eq!(Peers(zero).lost_peer(), Some(2));
     }
 
     #[test]
