@@ -12,7 +12,7 @@ closing=()
 step() {
   local start=$SECONDS
   printf '\n== %s\n' "$*"
-  "$@" 2>&1 | tee "$log" || { printf '\nfailed: %s\n' "$*" >&2; exit 1; }
+  "$@" 2>&1 | tee "$log" || { repeat_failures; printf '\nfailed: %s\n' "$*" >&2; exit 1; }
   closing+=("ok  $* ($((SECONDS - start)) s)")
 }
 
@@ -26,6 +26,9 @@ all_tests() {
   cat "$side_log"
   return $status
 }
+
+# Logs are often cut to their end, so what the failed tests of a step printed comes once more.
+repeat_failures() { sed -n '/^---- .* stdout ----$/,/^failures:$/p' "$log" | cut -c1-1000 | tail -n 80; }
 
 step cargo fmt --all --check
 step tools/manifests.sh schemas
