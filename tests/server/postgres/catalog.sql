@@ -40,3 +40,5 @@ SELECT 'a' ~ '('
 SELECT 'open
 SELEC 1
 SHOW nothing
+SELECT conname FROM pg_constraint, pg_catalog.pg_partition_ancestors('orders') WHERE conrelid = relid;
+SELECT pg_catalog.pg_partition_ancestors('orders') UNION ALL VALUES ('orders'::pg_catalog.regclass);

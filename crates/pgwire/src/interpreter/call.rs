@@ -65,6 +65,10 @@ impl Scope<'_> {
                         .collect()
                 })
             }
+            // no table is a partition
+            ("pg_partition_ancestors", [table]) => {
+                self.coerce(table.clone(), Type::REGCLASS)?.map(Type::REGCLASS, |_| Vec::new().into())
+            }
             ("generate_series", [_, _] | [_, _, _]) => match self.unify(arguments.to_vec())? {
                 (data_type, bounds) if data_type.is_integer() => {
                     Expr::strict(data_type, bounds, |_, bounds| series(bounds))

@@ -193,6 +193,7 @@ impl Scope<'_> {
 
     fn function_table(&self, name: &str, arguments: Vec<Expr>, column: &str, numbered: bool) -> Result<Relation> {
         let (set, column) = match self.set(name, &arguments)? {
+            Some(set) if name == "pg_partition_ancestors" => (set, "relid"),
             Some(set) => (set, column),
             None if name == "pg_get_keywords" => (Expr::constant(Type::TEXT, KEYWORDS.split(' ').collect()), "word"),
             None => {
