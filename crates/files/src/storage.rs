@@ -9,6 +9,7 @@
 pub mod aws;
 pub mod budget;
 mod clients;
+mod customer_key;
 pub mod download;
 mod keys;
 mod location;
@@ -18,6 +19,8 @@ mod time_limits;
 pub use location::{Location, is_url};
 
 use bytes::Bytes;
+use clients::ClientSettings;
+use customer_key::CustomerKeyClients;
 use futures_util::StreamExt;
 use highwater_connector::refusals::{Refusal, is_write_conflict};
 use highwater_core::access;
@@ -48,6 +51,7 @@ const CONFLICT_RETRIES: u32 = 6;
 #[derive(Clone)]
 pub struct Storage {
     store: Arc<dyn ObjectStore>,
+    customer_key: Option<CustomerKeyClients>,
     /// The text before a key in a URL: `s3://bucket/`, or `/` for the local file system.
     origin: String,
     runtime: Handle,
@@ -83,8 +87,14 @@ impl Object {
 }
 
 impl Storage {
-    fn new(store: Arc<dyn ObjectStore>, origin: String) -> Result<Storage> {
-        Ok(Storage { store, origin, runtime: runtime()?, downloads: Arc::new(Semaphore::new(DOWNLOADS_MAX)) })
+    fn new(settings: &ClientSettings, origin: String) -> Result<Storage> {
+        Ok(Storage {
+            store: settings.client()?,
+            customer_key: settings.customer_key_clients()?,
+            origin,
+            runtime: runtime()?,
+            downloads: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
+        })
     }
 
     /// The URL of `key`, or its path if it is local.
@@ -165,7 +175,10 @@ impl Storage {
         if size <= UPLOAD_PART_BYTES {
             return self.wait("write", key, self.store.put(&path, read(content, size)?.into())).map(drop);
         }
-        let mut upload = self.wait("write", key, self.store.put_multipart(&path))?;
+        let mut upload = match &self.customer_key {
+            Some(clients) => self.wait("write", key, clients.start_upload(&path))?,
+            None => self.wait("write", key, self.store.put_multipart(&path))?,
+        };
         self.upload_parts(key, upload.as_mut(), content, size).inspect_err(|_| {
             // The first error is the one to report.
             let _ = self.wait("write", key, upload.abort());

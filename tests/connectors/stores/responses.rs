@@ -3,6 +3,7 @@
 use super::*;
 use crate::web::decoded;
 use axum::body::Bytes;
+use axum::extract::DefaultBodyLimit;
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use highwater::error::ErrorKind;
@@ -21,6 +22,8 @@ struct Fault {
 #[derive(Default)]
 struct Bucket {
     objects: BTreeMap<String, Bytes>,
+    /// The parts of the one multipart upload, joined.
+    uploaded: Vec<u8>,
     fault: Option<Fault>,
     /// Headers without which a write is denied, as by a bucket policy.
     policy: Vec<(&'static str, &'static str)>,
@@ -45,7 +48,9 @@ impl Bucket {
         std::thread::spawn(move || {
             tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
                 let listener = tokio::net::TcpListener::from_std(listener).unwrap();
-                axum::serve(listener, axum::Router::new().fallback(handler)).await.unwrap();
+                axum::serve(listener, axum::Router::new().fallback(handler).layer(DefaultBodyLimit::disable()))
+                    .await
+                    .unwrap();
             });
         });
         (bucket, table.with("s3.access-key", "key").with("s3.secret-key", "secret"))
@@ -66,6 +71,12 @@ impl Bucket {
         let header = |name: &str| headers.get(name).map(|value| value.to_str().unwrap());
         let key = decoded(uri.path().strip_prefix("/b/").unwrap_or_default());
         let tagged = [("etag", "\"1\""), ("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT")];
+        let query = uri.query().unwrap_or_default();
+        // as S3 does, the policy counts only those headers that are signed
+        let is_sent = |(name, value): &(&str, &str)| {
+            header(name) == Some(value) && header("authorization").is_some_and(|signature| signature.contains(name))
+        };
+        let is_allowed = self.policy.iter().all(is_sent);
         match (method.as_str(), self.objects.get(&key)) {
             ("GET", _) if key.is_empty() => self.list(&decoded(uri.query().unwrap())).into_response(),
             ("GET" | "HEAD", None) => error((404, "NoSuchKey")),
@@ -74,8 +85,15 @@ impl Bucket {
                 (StatusCode::PARTIAL_CONTENT, tagged, range, content.clone()).into_response()
             }
             ("GET" | "HEAD", Some(content)) => (tagged, content.clone()).into_response(),
-            ("PUT", _) if self.policy.iter().any(|(name, value)| header(name) != Some(value)) => {
-                error((403, "AccessDenied"))
+            ("PUT" | "POST", _) if !is_allowed && !query.starts_with("delete") => error((403, "AccessDenied")),
+            ("POST", _) if query.starts_with("uploads") => "<Result><UploadId>u</UploadId></Result>".into_response(),
+            ("PUT", _) if query.contains("uploadId") => {
+                self.uploaded.extend_from_slice(&body);
+                tagged.into_response()
+            }
+            ("POST", _) if query.contains("uploadId") => {
+                self.objects.insert(key, std::mem::take(&mut self.uploaded).into());
+                "<Result><ETag>1</ETag></Result>".into_response()
             }
             ("PUT", Some(_)) if header("if-none-match").is_some() => error((412, "PreconditionFailed")),
             ("PUT", _) => {
@@ -213,4 +231,28 @@ fn each_write_asks_for_the_encryption() {
     assert!(run_with_checkpoints(&table, &[]).contains("AWS_SERVER_SIDE_ENCRYPTION"));
     let variables = [("AWS_SERVER_SIDE_ENCRYPTION", "aws:kms"), ("AWS_SSE_KMS_KEY_ID", "alias/lake")];
     assert_eq!(run_with_checkpoints(&table, &variables), "");
+}
+
+#[test]
+fn each_request_of_a_multipart_upload_has_the_key_of_the_customer() {
+    let (bucket, table) = Bucket::start();
+    let key = "MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE=";
+    bucket.lock().unwrap().policy = vec![
+        ("x-amz-server-side-encryption-customer-algorithm", "AES256"),
+        ("x-amz-server-side-encryption-customer-key", key),
+        ("x-amz-server-side-encryption-customer-key-md5", "KYvwGXoFFJ42a2u2GDWhwQ=="),
+    ];
+    let folder = tempfile::tempdir().unwrap();
+    let line = format!("{}\n", "x".repeat(1 << 20));
+    std::fs::write(folder.path().join("lines.txt"), line.repeat(17)).unwrap();
+    let sql = format!(
+        "CREATE TABLE lines (line STRING) WITH ('connector' = 'file', 'path' = 'lines.txt', 'format' = 'raw', 'split.bytes' = '100000000');
+         CREATE TABLE copy (line STRING) WITH ('connector' = 'file', 'path' = 's3://b/t/copy.txt', 'format' = 'raw', 's3.endpoint' = '{}',
+           's3.access-key' = 'key', 's3.secret-key' = 'secret', 's3.sse.type' = 'sse-c', 's3.sse.customer-key' = '{key}');
+         INSERT INTO copy SELECT line FROM lines;",
+        table.0["s3.endpoint"]
+    );
+    let output = highwater("run", &sql, folder.path()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(bucket.lock().unwrap().objects["t/copy.txt"] == line.repeat(17));
 }

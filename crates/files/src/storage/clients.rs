@@ -4,6 +4,7 @@
 //! or is not made, unless the table enables that service. They never read the environment themselves: a variable that
 //! the access policy forbids counts as unset.
 
+use super::customer_key::{self, CustomerKeyClients};
 use super::keys::ListingEncoder;
 use super::options::*;
 use super::time_limits::TimeLimits;
@@ -13,7 +14,7 @@ use highwater_connector::refusals::Refusal;
 use highwater_connector::{OptionSpec, Options, Secret};
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
@@ -148,14 +149,24 @@ impl ClientSettings {
     pub fn client(&self) -> Result<Arc<dyn ObjectStore>> {
         match &self.service {
             Service::Local => Ok(Arc::new(LocalFileSystem::new().with_fsync(true))),
-            Service::S3 { bucket } => self.s3(bucket),
+            Service::S3 { bucket } => Ok(Arc::new(self.s3(bucket, self.http()?)?)),
             Service::Google { bucket } => self.google(bucket),
             Service::Azure { container, host } => self.azure(container, host.as_deref()),
             Service::Hdfs { url } => self.hdfs(url.as_deref()),
         }
     }
 
-    fn s3(&self, bucket: &str) -> Result<Arc<dyn ObjectStore>> {
+    /// Makes the clients for multipart uploads, if the store is S3 with a key of the customer.
+    pub fn customer_key_clients(&self) -> Result<Option<CustomerKeyClients>> {
+        let (Service::S3 { bucket }, Some(key)) = (&self.service, self.option(&S3_SSE_CUSTOMER_KEY)?) else {
+            return Ok(None);
+        };
+        let usual = self.s3(bucket, self.http()?)?;
+        let completing = self.s3(bucket, self.http()?.with_default_headers(customer_key::headers(&key)?))?;
+        Ok(Some(CustomerKeyClients { usual, completing }))
+    }
+
+    fn s3(&self, bucket: &str, http: ClientOptions) -> Result<AmazonS3> {
         let mut config = self.config(&S3)?;
         if self.option(&S3_PATH_STYLE)?.as_deref() == Some("false") {
             config.insert("virtual_hosted_style_request", "true".into());
@@ -171,15 +182,15 @@ impl ClientSettings {
             _ => None,
         };
         config.extend(encryption.map(|name| ("server_side_encryption", name.to_owned())));
-        let mut builder = AmazonS3Builder::new().with_bucket_name(bucket).with_client_options(self.http()?);
+        let mut builder = AmazonS3Builder::new().with_bucket_name(bucket).with_client_options(http);
         for (key, value) in config {
             builder = builder.with_config(key.parse().map_err(invalid)?, value);
         }
-        Ok(Arc::new(builder.with_http_connector(ListingEncoder).with_retry(retry()).build().map_err(invalid)?))
+        builder.with_http_connector(ListingEncoder).with_retry(retry()).build().map_err(invalid)
     }
 
     /// A client of S3 that is only asked for its credentials, which come from `source`.
-    pub fn for_credentials(source: CredentialSource, region: &str) -> Result<object_store::aws::AmazonS3> {
+    pub fn for_credentials(source: CredentialSource, region: &str) -> Result<AmazonS3> {
         let mode = if source == CredentialSource::Instance { "instance" } else { "keys" };
         let given = [(CREDENTIALS.name, mode), (S3_REGION.name, region)];
         let given = given.map(|(name, value)| (name.to_owned(), Secret::new(value))).into();

@@ -45,8 +45,8 @@ impl Location {
         if let Some(storage) = self.storage.get() {
             return Ok(storage.clone());
         }
-        let store = self.settings.client().map_err(|error| error.within(format!("\"{}{}\"", self.origin, self.key)))?;
-        let storage = Storage::new(store, self.origin.clone())?;
+        let storage = Storage::new(&self.settings, self.origin.clone())
+            .map_err(|error| error.within(format!("\"{}{}\"", self.origin, self.key)))?;
         Ok(self.storage.get_or_init(|| storage).clone())
     }
 }
