@@ -1,7 +1,7 @@
 //! Rows written by a given Avro schema, against the bytes that another library writes for the same values.
 
 use crate::support::pipeline::{Shape, run_with};
-use arrow::array::{Array, ArrayRef, RecordBatch, StructArray};
+use arrow::array::{Array, ArrayRef, BinaryArray, RecordBatch, StructArray};
 use arrow::buffer::NullBuffer;
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
@@ -106,4 +106,16 @@ fn a_change_is_converted_inside_its_envelope_and_follows_the_id_of_its_schema() 
     let format = Format::DebeziumAvro(debezium_avro::Settings { avro, ..Default::default() });
     // the id; no `before`; `after` with 3 ms; "c"; no `ts_ms`
     assert_eq!(encode(&format, &columns, &change), ["0000000102", "00", "0206", "0263", "00"].concat());
+}
+
+#[test]
+fn a_decimal_that_only_kafka_connect_names_is_read_as_a_number_or_as_its_bytes() {
+    let field = r#"{"name": "v", "type": {"type": "bytes", "connect.name": "org.apache.kafka.connect.data.Decimal",
+        "connect.parameters": {"scale": "2"}}}"#;
+    let record = BinaryArray::from_iter_values([[0x04, 0xff, 0x7e]]);
+    for (column, value) in [("v DECIMAL(10, 3)", "-1.3"), ("v BYTES", "X'ff7e'")] {
+        let (_, expected) = insert(column, value);
+        let mut decoder = Format::Avro(settings(field)).decoder(&expected.schema(), &[0]).unwrap();
+        assert_eq!(decoder.decode(&record).ok().unwrap().columns(), expected.columns(), "{column}");
+    }
 }

@@ -218,7 +218,7 @@ impl Outside {
             ("objects in the store", objects.len()),
             ("bytes in the store", objects.iter().map(|object| object.bytes as usize).sum()),
             ("bytes of the manifest without deltas", serde_json::to_vec(&manifest).unwrap().len()),
-            ("bytes that it names", manifest.objects().map(|object| object.bytes as usize).sum()),
+            ("bytes of its bases and outputs", manifest.objects().map(|object| object.bytes as usize).sum()),
             ("records of the log", Log::read(&self.store).unwrap().records().len()),
             ("writes of a checkpoint", self.requests.creates.swap(0, Relaxed) / checkpoints),
             ("series", samples().count()),

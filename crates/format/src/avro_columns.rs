@@ -226,6 +226,7 @@ impl Schemas {
                     T::Int32
                 }
             }
+            (Type::Decimal { is_logical: false, .. }, _) if *wanted == T::Binary => T::Binary,
             // the column's precision is checked; writers do not always keep to their own
             (_, T::Decimal128(_, scale)) if wanted.is_decimal() => T::Decimal128(38, scale),
             (_, T::Timestamp(Millisecond, zone)) if self.takes_micros => {

@@ -11,7 +11,7 @@ const PARTS_MAX: usize = 10_000;
 const DEPTH_MAX: usize = 32;
 
 /// The columns of the record, or the union of records, that `schema` describes in JSON. Recursive fields are left out, with a warning.
-/// With `by_connect_names`, the numbers that Kafka Connect names as times are times.
+/// With `by_connect_names`, the numbers that Kafka Connect names as times are times, and its decimals are decimals.
 ///
 /// # Errors
 /// If it describes no such thing.
@@ -79,6 +79,7 @@ impl Inference<'_> {
                     DataType::Int32
                 }
             }
+            Type::Decimal { is_logical: false, .. } if !self.by_connect_names => DataType::Binary,
             scalar => match scalar.arrow_type() {
                 DataType::Time32(_) => DataType::Time64(TimeUnit::Microsecond),
                 other => other,

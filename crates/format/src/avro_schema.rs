@@ -3,6 +3,7 @@
 //! Types refer to each other by index, so a record may contain itself. A logical type that does not suit its underlying type
 //! is ignored, as the specification demands.
 
+use crate::debezium::connect::DECIMAL;
 use crate::declared::same_name;
 use crate::time_types::Meaning;
 use arrow::datatypes::{DataType, IntervalUnit, TimeUnit};
@@ -38,6 +39,8 @@ pub(crate) enum Type {
         precision: u32,
         scale: u32,
         size: Option<usize>,
+        /// True if it is the logical type, and not only named a decimal by Kafka Connect. Then it is no column of bytes.
+        is_logical: bool,
     },
     /// A `uuid` in a `fixed` of 16 bytes.
     FixedUuid,
@@ -320,11 +323,26 @@ fn parse_bytes(name: &str, schema: &Value, size: Option<usize>) -> (Type, String
     let precision = number(&schema["precision"]);
     let scale = schema.get("scale").map_or(Some(0), number);
     match (schema["logicalType"].as_str(), size, precision.zip(scale)) {
-        (Some("decimal"), _, Some((precision, scale))) if precision > 0 && scale <= precision => {
-            (Type::Decimal { precision, scale, size }, format!("{name} (decimal({precision}, {scale}))"))
-        }
+        (Some("decimal"), _, Some((precision, scale))) if precision > 0 && scale <= precision => (
+            Type::Decimal { precision, scale, size, is_logical: true },
+            format!("{name} (decimal({precision}, {scale}))"),
+        ),
         (Some("uuid"), Some(16), _) => (Type::FixedUuid, format!("{name} (uuid)")),
         (Some("duration"), Some(12), _) => (Type::Duration, format!("{name} (duration)")),
-        _ => (Type::Bytes { size }, name.to_owned()),
+        _ => match connect_decimal(schema).filter(|_| size.is_none()) {
+            Some((precision, scale)) => (
+                Type::Decimal { precision, scale, size, is_logical: false },
+                format!("{name} ({DECIMAL}, scale {scale})"),
+            ),
+            None => (Type::Bytes { size }, name.to_owned()),
+        },
     }
+}
+
+/// The precision and scale of a type that only its `connect.name` makes a decimal.
+fn connect_decimal(schema: &Value) -> Option<(u32, u32)> {
+    const DIGITS_MAX: u32 = 38;
+    let parameter = |name: &str| schema["connect.parameters"][name].as_str()?.parse::<u32>().ok();
+    let scale = parameter("scale").filter(|scale| schema["connect.name"] == DECIMAL && *scale <= DIGITS_MAX)?;
+    Some((parameter("connect.decimal.precision").unwrap_or(DIGITS_MAX).clamp(scale.max(1), DIGITS_MAX), scale))
 }

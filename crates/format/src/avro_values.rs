@@ -244,6 +244,10 @@ fn match_scalar(column: &Column, kind: &Type) -> Option<(Encoding, Distance)> {
     let from = column.data_type;
     let is_text = from.is_string();
     let is_binary = matches!(from, T::Binary | T::LargeBinary | T::BinaryView | T::FixedSizeBinary(_));
+    let kind = match kind {
+        Type::Decimal { is_logical: false, .. } if is_binary => &Type::Bytes { size: None },
+        kind => kind,
+    };
     let (scalar, distance) = match (from, kind) {
         (T::Boolean, Type::Boolean) => (Scalar::Boolean, SAME),
         (_, Type::Integer { is_long, meaning, .. }) => (Scalar::Integer, integer_distance(from, *is_long, *meaning)?),

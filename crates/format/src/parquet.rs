@@ -28,7 +28,7 @@ use arrow::datatypes::{DataType, Field, FieldRef, Fields, IntervalUnit, Schema, 
 use bytes::Bytes;
 use highwater_core::batch::{BATCH_ROWS, Batch};
 use highwater_core::error::{Error, Result};
-use sizes::{CheckedHeader, footer_flaw};
+use sizes::{CheckedHeader, footer_error};
 use std::io::{self, BufReader};
 use std::ops::Range;
 use std::sync::Arc;
@@ -351,7 +351,7 @@ impl ChunkReader for Chunks {
         let mut bytes = vec![0; length];
         self.file.read_exact_at(&mut bytes, start)?;
         if self.chunk_bytes.is_none()
-            && let Some(flaw) = footer_flaw(&bytes)
+            && let Some(flaw) = footer_error(&bytes)
         {
             return Err(ParquetError::General(flaw));
         }

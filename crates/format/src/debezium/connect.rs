@@ -9,7 +9,7 @@ use arrow::datatypes::{DataType, Field};
 use serde_json::Value;
 use std::sync::Arc;
 
-const DECIMAL: &str = "org.apache.kafka.connect.data.Decimal";
+pub(crate) const DECIMAL: &str = "org.apache.kafka.connect.data.Decimal";
 const VARIABLE_SCALE_DECIMAL: &str = "io.debezium.data.VariableScaleDecimal";
 
 /// A type in a schema.

@@ -36,9 +36,9 @@ impl CheckedHeader {
 impl Read for CheckedHeader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if let Some(chunk_bytes) = self.chunk_bytes.take()
-            && let Some(flaw) = header_flaw(self.bytes.fill_buf()?, chunk_bytes)
+            && let Some(message) = header_error(self.bytes.fill_buf()?, chunk_bytes)
         {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, flaw));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         // no header ends at EOF, which the `parquet` crate ignores while it skips a list
         match self.bytes.read(buffer)? {
@@ -49,11 +49,11 @@ impl Read for CheckedHeader {
 }
 
 /// An error message if the page header at the start of `bytes` has a length out of bounds.
-fn header_flaw(bytes: &[u8], chunk_bytes: u64) -> Option<String> {
+fn header_error(bytes: &[u8], chunk_bytes: u64) -> Option<String> {
     let (mut header, mut page_bytes, mut values) = (Thrift::new(bytes), 0, 0);
     header.fields(|header, id, kind| match id {
         PAGE_BYTES => header.integer().map(|size| page_bytes = size.unsigned_abs()),
-        DICTIONARY => note_greatest(header, VALUES, &mut values),
+        DICTIONARY => track_max(header, VALUES, &mut values),
         _ => header.skip(kind),
     });
     if page_bytes > chunk_bytes.max(PAGE_BYTES_ACCEPTED) {
@@ -63,24 +63,25 @@ fn header_flaw(bytes: &[u8], chunk_bytes: u64) -> Option<String> {
     if values > page_bytes.saturating_mul(8).saturating_add(1) {
         return Some(format!("a dictionary page of {page_bytes} bytes claims {values} values"));
     }
-    (header.longest > HEADER_LIST_MAX).then(|| format!("a page's header claims a list of {} items", header.longest))
+    (header.max_length > HEADER_LIST_MAX)
+        .then(|| format!("a page's header claims a list of {} items", header.max_length))
 }
 
 /// An error message if the footer declares more list items or schema children than it has bytes.
-pub(super) fn footer_flaw(bytes: &[u8]) -> Option<String> {
+pub(super) fn footer_error(bytes: &[u8]) -> Option<String> {
     let (mut footer, mut children) = (Thrift::new(bytes), 0);
     footer.fields(|footer, id, kind| match id {
-        SCHEMA => (0..footer.list()?.0).try_for_each(|_| note_greatest(footer, CHILDREN, &mut children)),
+        SCHEMA => (0..footer.list()?.0).try_for_each(|_| track_max(footer, CHILDREN, &mut children)),
         _ => footer.skip(kind),
     });
-    let (size, count) = (bytes.len() as u64, footer.longest.max(children));
+    let (size, count) = (bytes.len() as u64, footer.max_length.max(children));
     (count > size).then(|| format!("its footer of {size} bytes claims a list of {count} items"))
 }
 
-/// Reads a struct, and sets `greatest` to the absolute value of the integer field with id `wanted` if that is larger.
-fn note_greatest(message: &mut Thrift, wanted: i64, greatest: &mut u64) -> Option<()> {
+/// Reads a struct, and sets `max` to the absolute value of the integer field with id `wanted` if that is larger.
+fn track_max(message: &mut Thrift, wanted: i64, max: &mut u64) -> Option<()> {
     message.fields(|message, id, kind| match id == wanted {
-        true => message.integer().map(|value| *greatest = value.unsigned_abs().max(*greatest)),
+        true => message.integer().map(|value| *max = value.unsigned_abs().max(*max)),
         false => message.skip(kind),
     })
 }

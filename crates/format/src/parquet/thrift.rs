@@ -21,12 +21,12 @@ const UUID: u8 = 13;
 pub(super) struct Thrift<'a> {
     rest: &'a [u8],
     /// The largest declared length of a list, set or map so far.
-    pub(super) longest: u64,
+    pub(super) max_length: u64,
 }
 
 impl<'a> Thrift<'a> {
     pub(super) fn new(message: &'a [u8]) -> Self {
-        Thrift { rest: message, longest: 0 }
+        Thrift { rest: message, max_length: 0 }
     }
 
     /// Calls `read` with the id and the type of each field of a structure.
@@ -47,7 +47,7 @@ impl<'a> Thrift<'a> {
     pub(super) fn list(&mut self) -> Option<(u64, u8)> {
         let header = self.byte()?;
         let length = if header >> 4 == 15 { self.varint()? } else { u64::from(header >> 4) };
-        self.longest = self.longest.max(length);
+        self.max_length = self.max_length.max(length);
         Some((length, header & 15))
     }
 
@@ -74,7 +74,7 @@ impl<'a> Thrift<'a> {
             }
             // Parquet's metadata has no maps
             MAP => {
-                self.longest = self.longest.max(self.varint()?);
+                self.max_length = self.max_length.max(self.varint()?);
                 return None;
             }
             STRUCT => return self.fields(|bytes, _, kind| bytes.skip_field(kind, depth + 1)),
