@@ -8,9 +8,10 @@
 use crate::column_mapping::ColumnMapping;
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
+use std::cell::Cell;
 use std::io::{self, Read};
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::panic::{self, AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Once};
 
 /// A file with random access.
 pub trait ReadAt: Send + Sync {
@@ -89,7 +90,21 @@ impl Read for FileStream {
 
 /// Calls a library, and turns its panics into errors: some corrupt files make it panic.
 pub(crate) fn guarded<T, E: Into<Failure>>(call: impl FnOnce() -> Result<T, E>) -> Result<T> {
-    match catch_unwind(AssertUnwindSafe(call)) {
+    thread_local!(static IS_GUARDED: Cell<bool> = const { Cell::new(false) });
+    // such a panic is reported as the error, and not as a bug of the program
+    static SILENCE: Once = Once::new();
+    SILENCE.call_once(|| {
+        let report = panic::take_hook();
+        panic::set_hook(Box::new(move |panic| {
+            if !IS_GUARDED.get() {
+                report(panic)
+            }
+        }));
+    });
+    let was_guarded = IS_GUARDED.replace(true);
+    let result = catch_unwind(AssertUnwindSafe(call));
+    IS_GUARDED.set(was_guarded);
+    match result {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(error.into().0),
         Err(panic) => {

@@ -6,6 +6,7 @@
 //! Writing completes a row group when it has `parquet.row-group.bytes`. The default compression is zstd at its first level: the files are
 //! about a third smaller than with snappy, and every current reader knows it.
 
+mod pages;
 mod sizes;
 mod thrift;
 mod watched_file;
@@ -13,11 +14,9 @@ mod watched_file;
 use crate::column_mapping::{ColumnMapping, Missing, refuse_types, renamed};
 use crate::conversion::{UUID, with_metadata};
 use crate::objects::{Failure, FileStream, ReadAt, ReadRows, WriteFile, guarded, too_few};
-use ::parquet::arrow::arrow_reader::{
-    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder,
-};
+use ::parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReader, RowSelector};
 use ::parquet::arrow::arrow_writer::ArrowWriterOptions;
-use ::parquet::arrow::{ArrowWriter, ProjectionMask};
+use ::parquet::arrow::{ArrowWriter, ProjectionMask, parquet_to_arrow_field_levels};
 use ::parquet::basic::{Compression as Codec, GzipLevel, LogicalType, Type as PhysicalType, ZstdLevel};
 use ::parquet::errors::ParquetError;
 use ::parquet::file::metadata::{FileMetaData, ParquetMetaData};
@@ -28,6 +27,7 @@ use arrow::datatypes::{DataType, Field, FieldRef, Fields, IntervalUnit, Schema, 
 use bytes::Bytes;
 use highwater_core::batch::{BATCH_ROWS, Batch};
 use highwater_core::error::{Error, Result};
+use pages::CheckedGroup;
 use sizes::{CheckedHeader, footer_error};
 use std::io::{self, BufReader};
 use std::ops::Range;
@@ -79,7 +79,6 @@ impl Footer {
             metadata = guarded(|| ArrowReaderMetadata::try_new(Arc::new(repaired), options()))?;
         }
         // Spark and Hive wrote times as INT96 for long. Arrow would read them in nanoseconds, which cannot hold years after 2262.
-        let is_int96 = |leaf: &ColumnDescPtr| leaf.physical_type() == PhysicalType::INT96;
         if metadata.parquet_schema().columns().iter().any(is_int96) {
             let in_micros = |field: Field| field.with_data_type(DataType::Timestamp(TimeUnit::Microsecond, None));
             let options = options().with_schema(Arc::new(Schema::new(change_leaves(&metadata, is_int96, in_micros))));
@@ -122,6 +121,10 @@ impl Footer {
         });
         Ok(ranges.collect())
     }
+}
+
+fn is_int96(leaf: &ColumnDescPtr) -> bool {
+    leaf.physical_type() == PhysicalType::INT96
 }
 
 /// The columns of a file, with `change` applied to each innermost field whose Parquet column `is_changed`.
@@ -201,15 +204,16 @@ impl ParquetReader {
         let columns = self.footer.metadata.metadata().row_group(group).columns();
         let chunk_bytes = columns.iter().map(|chunk| chunk.uncompressed_size().max(0) as u64).max();
         let chunks = Chunks { file: self.file.clone(), chunk_bytes };
-        let builder = ParquetRecordBatchReaderBuilder::new_with_metadata(chunks, self.footer.metadata.clone())
-            .with_projection(self.columns.clone())
-            .with_row_groups(vec![group])
-            .with_batch_size(BATCH_ROWS);
-        let builder = match skip {
-            0 => builder,
-            rows => builder.with_offset(rows as usize),
-        };
-        self.open = Some(guarded(|| builder.build()).map_err(|error| error.within(format!("row group {group}")))?);
+        let metadata = &self.footer.metadata;
+        let pages = CheckedGroup { file: Arc::new(chunks), metadata: metadata.metadata(), group };
+        let (rows, skip) = (self.rows_of(group) as usize, skip as usize);
+        let selection = (skip > 0).then(|| vec![RowSelector::skip(skip), RowSelector::select(rows - skip)].into());
+        let types = metadata.parquet_schema().columns().iter().any(is_int96).then(|| metadata.schema().fields());
+        let open = guarded(|| {
+            let levels = parquet_to_arrow_field_levels(metadata.parquet_schema(), self.columns.clone(), types)?;
+            ParquetRecordBatchReader::try_new_with_row_groups(&levels, &pages, BATCH_ROWS.min(rows), selection)
+        });
+        self.open = Some(open.map_err(|error| error.within(format!("row group {group}")))?);
         Ok(true)
     }
 }
@@ -351,9 +355,9 @@ impl ChunkReader for Chunks {
         let mut bytes = vec![0; length];
         self.file.read_exact_at(&mut bytes, start)?;
         if self.chunk_bytes.is_none()
-            && let Some(flaw) = footer_error(&bytes)
+            && let Some(message) = footer_error(&bytes)
         {
-            return Err(ParquetError::General(flaw));
+            return Err(ParquetError::General(message));
         }
         Ok(bytes.into())
     }
@@ -394,6 +398,36 @@ mod tests {
     use arrow::datatypes::{Decimal128Type, Int64Type, TimestampMicrosecondType};
 
     struct InMemory(Vec<u8>);
+
+    #[test]
+    fn counts_inside_a_page_are_checked_before_they_are_allocated() {
+        use ::parquet::basic::Encoding;
+        let texts = (0..300).map(|number| (number % 7 > 0).then(|| format!("{number}{}", "x".repeat(number % 11))));
+        let rows =
+            Batch::try_from_iter([("s", Arc::new(arrow::array::StringArray::from_iter(texts)) as ArrayRef)]).unwrap();
+        let read = |bytes: Vec<u8>| {
+            let file: Arc<dyn ReadAt> = Arc::new(InMemory(bytes));
+            let footer = Footer::read(&file)?;
+            ParquetReader::new(file, footer, 0..1, &rows.schema(), Missing::Null)?.next_stored()
+        };
+        for (encoding, runs) in [(Encoding::DELTA_LENGTH_BYTE_ARRAY, 1), (Encoding::DELTA_BYTE_ARRAY, 2)] {
+            let properties = WriterProperties::builder().set_dictionary_enabled(false).set_encoding(encoding).build();
+            let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), Some(properties)).unwrap();
+            writer.write(&rows).unwrap();
+            let bytes = writer.into_inner().unwrap();
+            assert_eq!(read(bytes.clone()).unwrap().unwrap().columns(), rows.columns());
+            // blocks of 128 in 4 miniblocks, and 257 values
+            let headers: Vec<usize> =
+                (0..bytes.len()).filter(|at| bytes[*at..].starts_with(&[0x80, 1, 4, 0x81, 2])).collect();
+            assert_eq!(headers.len(), runs);
+            for header in headers {
+                let mut corrupt = bytes.clone();
+                corrupt[header + 3..header + 8].copy_from_slice(&[0xfe, 0xff, 0xff, 0xff, 7]);
+                let error = read(corrupt).unwrap_err().to_string();
+                assert!(error.contains("claims 2147483646 lengths"), "{error}");
+            }
+        }
+    }
 
     impl ReadAt for InMemory {
         fn size(&self) -> u64 {

@@ -88,12 +88,17 @@ impl<'a> Thrift<'a> {
     }
 
     fn varint(&mut self) -> Option<u64> {
-        let length = self.rest.iter().position(|digit| digit & 0x80 == 0)? + 1;
-        let digits = self.rest.split_off(..length)?;
-        Some(digits.iter().rev().fold(0, |value, digit| value << 7 | u64::from(digit & 0x7f)))
+        varint(&mut self.rest)
     }
 
     fn byte(&mut self) -> Option<u8> {
         self.rest.split_off_first().copied()
     }
+}
+
+/// Takes a number of 7 bits a byte from the start of `bytes`.
+pub(super) fn varint(bytes: &mut &[u8]) -> Option<u64> {
+    let length = bytes.iter().position(|digit| digit & 0x80 == 0)? + 1;
+    let digits = bytes.split_off(..length)?;
+    Some(digits.iter().rev().fold(0, |value, digit| value << 7 | u64::from(digit & 0x7f)))
 }
