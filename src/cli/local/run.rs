@@ -176,7 +176,10 @@ pub fn run(arguments: Arguments, connectors: &dyn Connectors, extensions: &Exten
     let memory_limit = plan.settings.memory_limit.or_else(highwater_runtime::process::memory::container_limit);
     let plan = Plan { settings: Settings { memory_limit, ..plan.settings }, ..plan };
     signals.starting();
-    let running = runtime::start_with(plan, workers, environment)?;
+    let running = runtime::start_with(plan, workers, environment).map_err(|error| match &role {
+        ProcessRole::Parent(children) => children.explain_start(error),
+        _ => error,
+    })?;
     if let Some(listener) = listener {
         listener.serve(&running)?;
     }
@@ -357,7 +360,8 @@ fn join(
     let errors = live.then(relay).transpose()?;
     let children = spawn_with_errors(processes, coordinator, &secret, &own_arguments, &environment, errors.as_ref())?;
     let watched = children.clone();
-    let mesh = connect(secret, 0, processes, rendezvous.unless(move || watched.failure()))?;
+    let mesh = connect(secret, 0, processes, rendezvous.unless(move || watched.failure()))
+        .map_err(|error| children.explain_start(error))?;
     Ok((Workers::Mesh(mesh), ProcessRole::Parent(children)))
 }
 

@@ -5,7 +5,7 @@
 //! Signals are sent only to children that have not been reaped, so never to a process that was not started here.
 
 use crate::mesh::{Peers, SECRET_ENV, Secret};
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Error, ErrorKind, Result};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::collections::BTreeMap;
@@ -21,6 +21,8 @@ use std::time::Duration;
 const MEMBER_ENV: &str = "HIGHWATER_MESH_MEMBER";
 /// Interval at which children are polled.
 const POLL_PAUSE: Duration = Duration::from_millis(20);
+/// Time from the end of a child's connections until its exit status is expected.
+const EXIT_WAIT: Duration = Duration::from_secs(1);
 /// Time from the request to end until a child is killed.
 const GRACE: Duration = Duration::from_secs(3);
 
@@ -147,9 +149,21 @@ impl Children {
     /// `failure` itself.
     pub fn explain(&self, failure: Error, peers: &Peers) -> Error {
         let Some(process) = peers.lost_peer().filter(|process| *process > 0) else { return failure };
-        let status = self.0.poll(Duration::from_secs(1), |children| bad_end(&mut children[process - 1]));
+        let status = self.0.poll(EXIT_WAIT, |children| bad_end(&mut children[process - 1]));
         match status {
             Some(status) => ended_with(process, status).caused_by(failure),
+            None => failure,
+        }
+    }
+
+    /// As [`Children::explain`], for a `failure` of the start, when it is not known which process is lost.
+    pub fn explain_start(&self, failure: Error) -> Error {
+        let find = |children: &mut [Child]| {
+            let mut ends = (1..).zip(children).filter_map(|(process, child)| Some((process, bad_end(child)?)));
+            ends.find(|(_, status)| status.signal().is_some())
+        };
+        match (failure.kind() == ErrorKind::Unavailable).then(|| self.0.poll(EXIT_WAIT, find)).flatten() {
+            Some((process, status)) => ended_with(process, status).caused_by(failure),
             None => failure,
         }
     }
