@@ -42,3 +42,5 @@ SELEC 1
 SHOW nothing
 SELECT conname FROM pg_constraint, pg_catalog.pg_partition_ancestors('orders') WHERE conrelid = relid;
 SELECT pg_catalog.pg_partition_ancestors('orders') UNION ALL VALUES ('orders'::pg_catalog.regclass);
+SELECT concat_ws(', ', 'a', NULL, 2), concat_ws(NULL, 'a'), (SELECT count(*) FROM pg_db_role_setting WHERE setrole = 1);
+SELECT a.* FROM pg_available_extensions() a(name, default_version, comment) WHERE name = 'none';

@@ -104,6 +104,10 @@ impl Scope<'_> {
                 Ok(values.iter().filter(|value| !value.is_null()).max().cloned().into())
             }),
             ("concat", _) => apply(texts(), |values| strings::join(values, "")),
+            ("concat_ws", [_, _, ..]) => apply(texts(), |values| match values[0].is_null() {
+                true => Ok(Value::Null),
+                false => strings::join(&values[1..], values[0].text()),
+            }),
             ("format", _) => apply(texts(), strings::format),
             ("format_type", [id, modifier]) => apply(
                 (Type::TEXT, vec![self.coerce(id.clone(), Type::OID)?, self.coerce(modifier.clone(), Type::INT4)?]),

@@ -192,6 +192,12 @@ impl Scope<'_> {
     }
 
     fn function_table(&self, name: &str, arguments: Vec<Expr>, column: &str, numbered: bool) -> Result<Relation> {
+        if name == "pg_available_extensions" {
+            let columns = [("name", Type::NAME), ("default_version", Type::TEXT), ("comment", Type::TEXT)];
+            return Ok(Relation::new(columns.map(|(name, data_type)| Column::new(name, data_type)).into(), |_| {
+                Ok(Vec::new())
+            }));
+        }
         let (set, column) = match self.set(name, &arguments)? {
             Some(set) if name == "pg_partition_ancestors" => (set, "relid"),
             Some(set) => (set, column),
