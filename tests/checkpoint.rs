@@ -78,6 +78,7 @@ fn manifest(generation: u64, epoch: u64, state: Vec<ObjectRef>) -> Manifest {
             }],
         }],
         sinks: vec![SinkState { step: "out".into(), table: "counts".into(), shards: vec![None, Some(epoch)] }],
+        failing_rows: Default::default(),
         state,
         spilled: Vec::new(),
         outputs: Vec::new(),

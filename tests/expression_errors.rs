@@ -262,6 +262,94 @@ fn guarding_an_expression_keeps_the_state() {
     }
 }
 
+#[test]
+fn a_change_is_refused_if_retractions_would_not_match_the_rows_that_failed() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("t.csv");
+    let query = "SELECT 0, sum(E) FROM (SELECT id, max(s) AS s, max(y) AS y FROM t GROUP BY id)";
+    let start = |store: &Store, errors: &str, expression: &str| {
+        let tables = tables(&path, ", 'scan.follow' = 'true', 'on_error' = 'skip'");
+        let text =
+            format!("SET 'expression_errors' = '{errors}'; {tables} INSERT INTO out {};", with(query, expression));
+        Run::start(&text, 2, Some(store))
+    };
+    let read = |run: Run, content: &str, new_rows: usize| {
+        fs::write(&path, content).unwrap();
+        run.wait_for_input(new_rows);
+        run.running.control().stop();
+        run.running.wait().1.unwrap();
+    };
+    let refusal = |run: Run| run.error().to_string();
+
+    fs::write(&path, "").unwrap();
+    let store = Store::in_memory("left out");
+    read(start(&store, "bad_record", FAILING), "1,6,2\n2,8,0\n", 2);
+    // the count outlives a run in which no row fails
+    read(start(&store, "bad_record", FAILING), "1,6,2\n2,8,0\n3,1,1\n", 1);
+    for (errors, expression) in [("bad_record", GUARDED), ("null", FAILING), ("fail", FAILING)] {
+        assert!(refusal(start(&store, errors, expression)).contains("it has left out 1 as bad records"), "{errors}");
+    }
+    read(start(&store, "bad_record", FAILING), "1,6,2\n2,8,0\n3,1,1\n2,8,4\n", 1);
+    read(start(&store, "bad_record", GUARDED), "1,6,2\n2,8,0\n3,1,1\n2,8,4\n4,1,0\n", 1);
+
+    fs::write(&path, "").unwrap();
+    let store = Store::in_memory("made null");
+    read(start(&store, "null", FAILING), "1,6,0\n", 1);
+    read(start(&store, "fail", FAILING), "1,6,0\n2,1,1\n", 1);
+    assert!(refusal(start(&store, "bad_record", FAILING)).contains("have passed with NULL"));
+
+    fs::write(&path, "").unwrap();
+    let store = Store::in_memory("guarded");
+    read(start(&store, "bad_record", GUARDED), "1,6,0\n", 1);
+    assert!(refusal(start(&store, "bad_record", FAILING)).contains("have passed with NULL"));
+}
+
+#[test]
+fn so_is_a_change_directly_behind_a_source_of_changes() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("t.json");
+    fs::write(
+        &path,
+        "{\"op\": \"c\", \"after\": {\"s\": \"x\", \"y\": 1}}\n{\"op\": \"c\", \"after\": {\"s\": \"1\", \"y\": 1}}\n",
+    )
+    .unwrap();
+    for (first, second, expected) in [
+        (("bad_record", FAILING), ("null", FAILING), "it has left out 1"),
+        (("bad_record", FAILING), ("bad_record", GUARDED), "it has left out 1"),
+        (("null", FAILING), ("bad_record", FAILING), "have passed with NULL"),
+        (("fail", GUARDED), ("bad_record", FAILING), "have passed with NULL"),
+    ] {
+        let store = Store::in_memory("pipeline");
+        let start = |(errors, expression): (&str, &str)| {
+            let text = format!(
+                "SET 'expression_errors' = '{errors}'; CREATE TABLE out (a BIGINT) WITH ('connector' = 'memory');
+                 CREATE TABLE t (s STRING, y INT) WITH ('connector' = 'file', 'path' = '{}', 'format' = 'debezium-json', 'scan.follow' = 'true',
+                   'on_error' = 'skip');
+                 INSERT INTO out SELECT {expression} FROM t;",
+                path.display()
+            );
+            Run::start(&text, 1, Some(&store))
+        };
+        let run = start(first);
+        run.wait_for_input(1);
+        run.stop();
+        let error = start(second).error().to_string();
+        assert!(error.contains(expected), "{first:?} {second:?}: {error}");
+    }
+}
+
+#[test]
+fn errors_show_only_the_users_expression_and_advise_no_setting_that_is_set() {
+    let lines = ["1,6,0".to_owned()];
+    let error =
+        |errors, query| answer(&lines, errors, ", 'on_error' = 'skip'", &with(query, FAILING), SHAPES[0]).unwrap_err();
+    let of_sum =
+        error("fail", "SELECT 0, sum(E) FROM (SELECT id, max(s) AS s, max(y) AS y FROM t GROUP BY id)").to_string();
+    assert!(of_sum.contains("max(y) = 0") && !of_sum.contains("weight"), "{of_sum}");
+    let of_join = error("bad_record", FAR[2]);
+    assert!(of_join.advice().unwrap().contains("does not reach ON"), "{of_join:?}");
+}
+
 /// Planning must be deterministic: processes with different plans refuse each other, and a restore refuses the state.
 #[test]
 fn expressions_over_several_columns_are_planned_alike_each_time() {

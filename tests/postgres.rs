@@ -12,6 +12,8 @@ mod definitions;
 mod leftovers;
 #[path = "postgres/lookup.rs"]
 mod lookup;
+#[path = "postgres/mirror.rs"]
+mod mirror;
 #[path = "postgres/pipeline.rs"]
 mod pipeline;
 #[path = "postgres/publish.rs"]
@@ -24,6 +26,8 @@ mod sink;
 mod source;
 #[path = "support/sources.rs"]
 mod sources;
+#[path = "postgres/together.rs"]
+mod together;
 #[path = "postgres/writers.rs"]
 mod writers;
 

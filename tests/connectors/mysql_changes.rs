@@ -173,7 +173,7 @@ fn changes_without_rows_are_followed_or_refused() {
         server.sql(
             "DROP TABLE IF EXISTS t, sums; CREATE TABLE t (id int PRIMARY KEY, v text); CREATE TABLE sums (n int)",
         );
-        let mut changes = Changes::begin(server.table("t", KEYED, "")).unwrap();
+        let mut changes = Changes::begin(server.table("t", KEYED, ", 'scan.truncate' = 'fail'")).unwrap();
         server.sql(
             "INSERT INTO t VALUES (1, 'a'); INSERT INTO other.t VALUES (9); TRUNCATE other.t; \
              CREATE TABLE T (id int); DROP TABLE T; SET binlog_format = STATEMENT; REPLACE INTO sums SELECT count(*) FROM t; \
@@ -300,4 +300,83 @@ fn the_history_of_a_busy_table_sums_to_the_table_through_kills() {
             weights.values().all(|weight| *weight == 0)
         });
     }
+}
+
+#[test]
+#[ignore = "slow, needs MySQL"]
+fn tables_share_a_connection_and_no_checkpoint_has_a_part_of_a_transaction() {
+    let server = Server::turn();
+    let server = &*server;
+    server.sql(
+        "CREATE TABLE debits (id int PRIMARY KEY, x bigint); CREATE TABLE credits LIKE debits; CREATE TABLE balance LIKE debits; \
+         CREATE TABLE balances (x bigint); INSERT INTO debits VALUES (1, 1000), (2, 0); INSERT INTO credits VALUES (1, 0); \
+         CREATE TRIGGER first_balance AFTER INSERT ON balance FOR EACH ROW INSERT INTO balances VALUES (new.x); \
+         CREATE TRIGGER later_balance AFTER UPDATE ON balance FOR EACH ROW INSERT INTO balances VALUES (new.x)",
+    );
+    let pipeline = |version: u32| {
+        let table = |name: &str, more: &str| {
+            let columns = "id INT, x BIGINT, PRIMARY KEY (id) NOT ENFORCED";
+            format!(
+                "CREATE TABLE {name} ({columns}) WITH ('connector' = 'mysql', 'url' = '{}', 'table-name' = '{name}'{more});",
+                server.0
+            )
+        };
+        format!(
+            "SET 'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '1 epochs'; SET 'tick' = '30 ms'; {} {} {}
+             INSERT INTO balance SELECT 1, sum(x) FROM (SELECT x FROM debits UNION ALL SELECT x FROM credits);",
+            table("debits", &format!(", 'scan.snapshot.version' = '{version}'")),
+            table("credits", ""),
+            table("balance", "")
+        )
+    };
+    let numbers = |query: &str| server.connect().query::<i64, _>(query).unwrap();
+    let folder = folder_with(&pipeline(1));
+    std::thread::scope(|scope| {
+        let (_writing, ended) = channel::<()>();
+        scope.spawn(move || {
+            while ended.recv_timeout(Duration::from_millis(2)) == Err(RecvTimeoutError::Timeout) {
+                server.sql("BEGIN; UPDATE debits SET x = x - 1 WHERE id = 1; UPDATE credits SET x = x + 1; COMMIT");
+            }
+        });
+        for (version, workers, place) in
+            [(1, 2, "commit.recorded@9"), (2, 1, "commit.manifest@9"), (2, 3, "commit.recorded@9")]
+        {
+            std::fs::write(folder.path().join("pipeline.sql"), pipeline(version)).unwrap();
+            Program::run(folder.path(), &format!("--workers {workers}"), Some(&format!("{place}:kill"))).dies();
+        }
+    });
+    assert_eq!(numbers("SELECT DISTINCT x FROM balances"), [1000]);
+    let mut run = Program::run(folder.path(), "--workers 2", None);
+    server.sql("TRUNCATE debits; TRUNCATE credits; INSERT INTO debits VALUES (3, 7)");
+    run.until(|_| numbers("SELECT x FROM balance") == [7]);
+    run.until(|_| numbers("SELECT count(*) FROM information_schema.processlist WHERE command LIKE 'Binlog%'") == [1]);
+}
+
+#[test]
+#[ignore = "slow, needs MySQL"]
+fn a_mirror_creates_its_copies_and_follows_a_new_column() {
+    let server = Server::turn();
+    server.sql(
+        "CREATE DATABASE copies; CREATE TABLE mirrored_kinds (code varchar(9) PRIMARY KEY, big bigint unsigned, flag boolean, bits bit(10), year year, \
+         price decimal(50, 2), span time(3), at datetime(6), stamp timestamp(3) NULL, mood enum('a', 'b'), doc json, bytes blob, twice int AS (flag * 2)); \
+         INSERT INTO mirrored_kinds VALUES ('k', 18446744073709551615, 2, 513, 2026, 1e40, '-100:00:00.5', '2026-01-02 03:04:05.678901', \
+         '2026-01-02 03:04:05.05', 'b', '{\"a\": 1}', x'00ff', DEFAULT); CREATE TABLE mirrored_plain (id int PRIMARY KEY); INSERT INTO mirrored_plain VALUES (1)",
+    );
+    let side = |url: &str, name: &str| format!("('connector' = 'mysql', 'url' = '{url}', 'table-name' = '{name}')");
+    let (from, into) = (side(&server.0, "mirrored_*"), side(&server.0.replace("/shop", "/copies"), "{table}"));
+    let folder = folder_with(&format!("SET 'checkpoint_store' = 'store'; CREATE MIRROR m FROM {from} INTO {into};"));
+    let is_copied = |columns: &str, table: &str| {
+        let rows = |database: &str| {
+            let mut conn = server.connect();
+            conn.query_drop("SET time_zone = '+00:00'").unwrap();
+            conn.query::<String, _>(format!("SELECT concat_ws('|', {columns}) FROM {database}.{table} ORDER BY 1")).ok()
+        };
+        rows("shop") == rows("copies")
+    };
+    let kinds = "code, big, flag, bits + 0, year, price, span, at, CAST(stamp AS DATETIME(6)), mood, doc, hex(bytes)";
+    let mut run = Program::start(folder.path(), "run pipeline.sql --no-progress", None);
+    run.until(|_| is_copied(kinds, "mirrored_kinds") && is_copied("id", "mirrored_plain"));
+    server.sql("UPDATE mirrored_kinds SET code = 'l'; ALTER TABLE mirrored_plain ADD v int DEFAULT 7 FIRST; INSERT INTO mirrored_plain VALUES (8, 2)");
+    run.until(|_| is_copied(kinds, "mirrored_kinds") && is_copied("id, v", "mirrored_plain"));
+    run.stop();
 }

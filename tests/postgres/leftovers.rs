@@ -53,11 +53,11 @@ fn command(folder: &Path, arguments: &str) -> String {
     program.log()
 }
 
-/// The tables of the pipeline that have a slot, which must have its publication.
+/// The tables of the pipeline that have a publication. The first must have the slot that they share.
 fn reserved(url: &str) -> Vec<String> {
-    let slots = sql(url, SLOTS);
-    assert_eq!(sql(url, PUBLICATIONS), slots);
-    slots.lines().map(|slot| slot.split('_').nth(2).unwrap().to_owned()).collect()
+    let publications = sql(url, PUBLICATIONS);
+    assert_eq!(sql(url, SLOTS), publications.lines().next().unwrap_or_default());
+    publications.lines().map(|name| name.split('_').nth(2).unwrap().to_owned()).collect()
 }
 
 #[test]
@@ -108,11 +108,11 @@ fn what_the_user_has_named_or_a_password_protects_stays_and_is_named_with_its_st
     }
     let respelled = run(folder, &[&t.replace("127.0.0.1", "localhost"), &u.replace("127.0.0.1", "localhost"), &named]);
     assert!(!respelled.contains("is not dropped"), "{respelled}");
-    assert_eq!(sql(&url, SLOTS).lines().count(), 3);
+    assert_eq!([SLOTS, PUBLICATIONS].map(|query| sql(&url, query).lines().count()), [2, 3]);
     run(folder, &[&t, &u, &named]);
-    // the password of `t` serves for the slot of `u`
+    // the password of `t` serves for the publication of `u`
     assert!(run(folder, &[&t]).contains("run on its server: SELECT pg_drop_replication_slot('highwater_mine');"));
-    assert_eq!(sql(&url, SLOTS).lines().count(), 2);
+    assert_eq!([SLOTS, PUBLICATIONS].map(|query| sql(&url, query).lines().count()), [2, 2]);
 
     define(folder, &[GENERATED]);
     let said = command(folder, "state rm pipeline.sql --all");
@@ -130,7 +130,7 @@ fn a_shared_publication_goes_with_the_last_slot_and_a_slot_that_was_taken_over_s
     let table = source("id INT", &format!("'connector' = 'postgres', 'url' = '{url}', 'table-name' = 'u'")).unwrap();
     let releaser = table.releaser().unwrap();
     let release = |split: &SplitStart| {
-        let reservation = releaser.recognize(std::slice::from_ref(split)).unwrap();
+        let reservation = releaser.recognize(std::slice::from_ref(split)).remove(0);
         let Release::Done(removed) = releaser.release(&reservation, &[], &super::context()).unwrap() else { panic!() };
         removed.len()
     };

@@ -187,7 +187,7 @@ fn a_lost_slot_is_a_gap_that_a_person_has_to_accept() {
 fn changes_of_the_schema_are_followed_or_refused() {
     let server = server();
     server.sql("CREATE TABLE altered (old int, id int PRIMARY KEY, v text)");
-    let mut changes = Changes::begin(table(server, "altered", KEYED, "")).unwrap();
+    let mut changes = Changes::begin(table(server, "altered", KEYED, ", 'scan.truncate' = 'fail'")).unwrap();
     server.sql(
         "INSERT INTO altered VALUES (0, 1, 'a'); ALTER TABLE altered DROP old, ADD new int, ALTER id TYPE bigint; \
          INSERT INTO altered VALUES (2, 'b', 0); TRUNCATE altered",

@@ -8,7 +8,7 @@ use highwater_connector::SplitStart;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, Micros, Watermark};
 use serde::{Deserialize, Serialize};
-use std::collections::HashSet;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 /// Version of the format.
 pub const VERSION: u32 = 1;
@@ -42,8 +42,45 @@ pub struct Manifest {
     pub spilled: Vec<SpilledState>,
     /// Objects whose records are not all published; some may be in `state`, too.
     pub outputs: Vec<ObjectRef>,
+    /// What became of the changing rows for which an expression failed.
+    #[serde(default, skip_serializing_if = "FailingRows::is_empty")]
+    pub failing_rows: FailingRows,
     /// Time of the checkpoint, by the wall clock.
     pub created: Micros,
+}
+
+/// What became of the rows for which an expression failed, if they may still be retracted. Their retractions must fare alike.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailingRows {
+    /// The rows that steps have left out, by a digest of the step's expressions.
+    pub left_out: BTreeMap<String, LeftOutRows>,
+    /// True if some may have passed with NULL for a value.
+    pub made_null: bool,
+    /// The expressions whose TRY_CAST or NULLIF may have let some pass with NULL, in this or an earlier definition.
+    pub guarded: BTreeSet<String>,
+}
+
+/// The rows that a step has left out, and that have not been retracted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeftOutRows {
+    /// Name of the step.
+    pub step: String,
+    /// Their number; not 0.
+    pub count: i64,
+}
+
+impl FailingRows {
+    fn is_empty(&self) -> bool {
+        *self == FailingRows::default()
+    }
+
+    /// Adds `count` rows, or takes them away if it is negative, for the step called `step` whose expressions have `digest`.
+    pub fn add(&mut self, digest: &str, step: &str, count: i64) {
+        let count = count + self.left_out.remove(digest).map_or(0, |rows| rows.count);
+        if count != 0 {
+            self.left_out.insert(digest.to_owned(), LeftOutRows { step: step.to_owned(), count });
+        }
+    }
 }
 
 /// A step with a state or a watermark.

@@ -12,6 +12,7 @@
 
 pub mod aws;
 pub mod bad;
+pub mod catalog;
 pub mod certificates;
 pub mod flink;
 pub mod memory;
@@ -24,6 +25,7 @@ pub mod chunks;
 pub mod formats;
 pub mod idempotent;
 pub mod key_text;
+pub mod log;
 pub mod lookup_options;
 pub mod metadata;
 pub mod options;
@@ -128,6 +130,15 @@ pub trait Source: Send + Sync {
     fn phase(&self, split: &str) -> Phase {
         self.wrapped().map_or(Phase::Any, |source| source.phase(split))
     }
+    /// The transaction log that the source reads, if it has one. Epochs then end at commits: see [`Split::log_progress`].
+    fn log(&self) -> Option<log::Log<'_>> {
+        self.wrapped()?.log()
+    }
+    /// Lets the `tables` of this connector that have a [log](Source::log) share connections, snapshots and reservations. Called once in a run, on
+    /// worker 0, for the first of them. It may rename their splits, and list those of new tables in place of [`Source::reserve`].
+    fn read_together(&self, tables: &mut [log::LogTable], context: &Context) -> Result<()> {
+        self.wrapped().map_or(Ok(()), |source| source.read_together(tables, context))
+    }
     /// The source's guarantee in a pipeline with or without checkpoints, as a line for EXPLAIN.
     fn guarantee(&self, checkpoints: bool) -> Option<String> {
         self.wrapped()?.guarantee(checkpoints)
@@ -151,6 +162,11 @@ pub trait Source: Send + Sync {
     /// kept. Called on the thread of `discover`, at the start and after that has found splits.
     fn obsolete(&self, known: &[String], context: &Context) -> Result<Vec<usize>> {
         self.wrapped().map_or(Ok(Vec::new()), |source| source.obsolete(known, context))
+    }
+    /// True if a source with a key and a [log](Source::log) is to be read from a new snapshot, instead of going on with the restored `splits`.
+    /// Its splits are then listed as at a first start, and the keys that the snapshot lacks are deleted.
+    fn wants_new_snapshot(&self, splits: &[SplitStart]) -> bool {
+        self.wrapped().is_some_and(|source| source.wants_new_snapshot(splits))
     }
     /// Checks after a restart that each split can be resumed from its recorded position, and returns the splits to
     /// open. Called on worker 0 before anything is opened.
@@ -319,6 +335,14 @@ pub trait Split {
     /// it. Checkpoints keep it beside the position; see [`SplitStart::cursor`].
     fn cursor(&self) -> Option<String> {
         self.wrapped()?.cursor()
+    }
+    /// True if the table has lost all its rows after the last polled batch. Only for a source with a key and a [log](Source::log).
+    fn ends_with_truncation(&self) -> bool {
+        self.wrapped().is_some_and(Split::ends_with_truncation)
+    }
+    /// The progress in the [log](Source::log), if this split reads it.
+    fn log_progress(&self) -> Option<Arc<log::LogProgress>> {
+        self.wrapped()?.log_progress()
     }
     /// Called at the end of each epoch. The result is run once all rows polled so far are in a committed checkpoint or, in a
     /// pipeline without checkpoints, written by all sinks. It is dropped if the run fails before. None if neither position nor
@@ -788,6 +812,15 @@ pub trait Connector: Send + Sync {
     fn sample(&self, _options: &Options, _records: usize, _context: &Context) -> Result<Sample> {
         Ok(Sample::Nameless)
     }
+    /// The wanted tables of the database that `options` name, for `CREATE MIRROR`; none if the connector has no catalog.
+    fn catalog(
+        &self,
+        _options: &Options,
+        _is_wanted: catalog::TableFilter,
+        _context: &Context,
+    ) -> Result<Option<Vec<catalog::CatalogTable>>> {
+        Ok(None)
+    }
     /// Releases reservations that no [`Source::releaser`] of the pipeline reaches. It has no credentials.
     fn releaser(&self) -> Option<Arc<dyn Releaser>> {
         None
@@ -804,6 +837,8 @@ pub enum Sample {
     Records(Vec<Vec<u8>>),
     /// The beginnings of files in this format: JSON, or CSV with a header.
     Files(Vec<highwater_format::inference::SampledFile>, Box<highwater_format::Format>),
+    /// A table in the catalog of a database.
+    Table(catalog::CatalogTable),
     /// The records have no field names.
     Nameless,
 }

@@ -35,9 +35,9 @@ impl Reservation {
 
 /// Removes the reservations of one connector.
 pub trait Releaser: Debug + Send + Sync {
-    /// The reservation that the `splits` of a table use, as far as they tell; none if they are another connector's. Stores
-    /// of earlier versions have no other record of it.
-    fn recognize(&self, splits: &[SplitStart]) -> Option<Reservation>;
+    /// The reservations that the `splits` of a table use, as far as they tell; none if they are another connector's. Stores
+    /// of earlier versions have no other record of them.
+    fn recognize(&self, splits: &[SplitStart]) -> Vec<Reservation>;
     /// Removes `reservation`. `all` are the pipeline's reservations, with which it may share something. It may be repeated.
     ///
     /// # Errors

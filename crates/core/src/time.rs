@@ -117,6 +117,17 @@ pub struct Report {
     pub ended: bool,
     /// True if no further report will come in this run.
     pub last: bool,
+    /// Set if the source's table has lost rows in this epoch that its records do not name.
+    pub reset: Option<Reset>,
+}
+
+/// The event after which a table has only the rows that its source has given since. If an epoch has both, the greater one is the later.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Reset {
+    /// The beginning of a new snapshot, which is now complete.
+    Snapshot,
+    /// A TRUNCATE. The source itself deletes the rows that it has given before it in the same epoch.
+    Truncation,
 }
 
 /// Source of wall time and waiting time. The engine uses no other, so a test can control time.

@@ -1,7 +1,7 @@
 //! Change data capture: the parts that the sources of all databases share.
 //!
 //! ```text
-//! snapshot or log ─ a thread of the split ─▶ JSON records in a Feed ─ bounded queue ─▶ FeedSplit::poll ─▶ batches
+//! snapshot or log ─ a thread ─▶ JSON records in a Feed for each split ─ bounded queue ─▶ FeedSplit::poll ─▶ batches
 //! ```
 //! Rows pass through format `json`, so all types, `on_error` and dead letters work as for any other table. A split's
 //! position counts its records; its [`Cursor`] locates the next one in the database's log. Behind the cursor a checkpoint may have
@@ -9,11 +9,15 @@
 
 mod checks;
 mod feed;
+mod feeds;
 mod layout;
+mod split;
 
 pub(crate) use checks::{UniqueKey, check_digits, check_key, unlogged};
-pub(crate) use feed::{Feed, FeedSplit};
+pub(crate) use feed::Feed;
+pub(crate) use feeds::{Feeds, Gathering, Splits, fill};
 pub(crate) use layout::{Layout, TableNames, write_json, write_text};
+pub(crate) use split::FeedSplit;
 
 use highwater_connector::{Phase, SplitStart};
 use highwater_core::error::{Error, Result};
@@ -29,11 +33,41 @@ pub(crate) const CHANGES: &str = "changes";
 pub(crate) const END: &str = "end";
 
 /// Advice for a pipeline whose state no longer matches the table.
-pub(crate) const START_OVER: &str = "begin with a new snapshot after `highwater state rm FILE --all`";
+pub(crate) const START_OVER: &str =
+    "take a new snapshot by raising 'scan.snapshot.version' (without a PRIMARY KEY, by --reprocess beginning)";
 
 /// The phase of the split called `name`.
 pub(crate) fn phase(name: &str) -> Phase {
     if name.starts_with(SNAPSHOT) { Phase::Snapshot } else { Phase::AfterSnapshot }
+}
+
+/// What the snapshot before a split of changes was taken for. It is a part of the split's name.
+#[derive(Debug, Clone)]
+pub(crate) struct SnapshotId {
+    /// As option `scan.snapshot.version` had it.
+    pub version: u32,
+    /// A digest of the columns that it has, if new ones take a new snapshot.
+    pub columns: Option<String>,
+}
+
+impl SnapshotId {
+    pub fn of(split: &SplitStart) -> Self {
+        SnapshotId { version: field(split, "version").unwrap_or(1), columns: field(split, "columns").ok() }
+    }
+
+    /// True if this one asks for more than `taken`.
+    fn supersedes(&self, taken: &SnapshotId) -> bool {
+        self.version > taken.version || (self.columns.is_some() && self.columns != taken.columns)
+    }
+}
+
+impl fmt::Display for SnapshotId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.version > 1 {
+            write!(f, " version={}", self.version)?;
+        }
+        self.columns.iter().try_for_each(|columns| write!(f, " columns={columns}"))
+    }
 }
 
 /// The value of `key` in the name of `split`.
@@ -64,7 +98,7 @@ fn foreign(split: &SplitStart) -> Error {
         .help("give the table another name, so that it is read from its start")
 }
 
-/// A position in a database's log. Reading can begin only with a transaction, and a checkpoint may fall in the middle of one.
+/// A position in a database's log. Reading can begin only with a transaction, and a connection may break in the middle of one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Cursor {
     /// The offset at which to request the log.

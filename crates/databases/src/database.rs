@@ -7,6 +7,7 @@
 
 pub(crate) mod connection;
 pub(crate) mod convert;
+pub(crate) mod creation;
 pub(crate) mod lookup;
 pub(crate) mod mapping;
 mod publish;

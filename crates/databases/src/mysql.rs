@@ -12,6 +12,8 @@ mod catalog;
 #[cfg(feature = "mysql")]
 mod commits;
 #[cfg(feature = "mysql")]
+mod ddl;
+#[cfg(feature = "mysql")]
 mod facts;
 #[cfg(feature = "mysql")]
 mod jdbc;
@@ -37,11 +39,14 @@ mod target;
 mod values;
 
 use crate::postgres::LOOKUP_KEY;
-use crate::scan::{CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, TABLE, TRUNCATE};
+use crate::scan::{CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, SNAPSHOT_VERSION, TABLE, TRUNCATE};
+use highwater_connector::catalog::{ADDED_COLUMNS, AUTO_CREATE, CREATED_TYPE};
 use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
 use highwater_connector::{
     Connector, ConnectorSpec, Lookup, OptionSpec, Preset, Sink, SinkInput, Source, Table, Takes,
 };
+#[cfg(feature = "mysql")]
+use highwater_connector::{Context, Options, Sample, catalog::CatalogTable, catalog::TableFilter};
 use highwater_core::error::Result;
 use std::sync::Arc;
 
@@ -90,8 +95,12 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &STARTUP_MODE,
     &CHANGES,
     &TRUNCATE,
+    &SNAPSHOT_VERSION,
+    &ADDED_COLUMNS,
     &HEARTBEAT,
     &PROGRESS_TABLE,
+    &AUTO_CREATE,
+    &CREATED_TYPE,
     &LOOKUP_KEY,
     &CACHE_ROWS,
     &CACHE_TTL,
@@ -121,6 +130,21 @@ impl Connector for MysqlConnector {
 
     fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
         sink(table)
+    }
+
+    #[cfg(feature = "mysql")]
+    fn sample(&self, options: &Options, _: usize, context: &Context) -> Result<Sample> {
+        ddl::table(options, context).map(Sample::Table)
+    }
+
+    #[cfg(feature = "mysql")]
+    fn catalog(
+        &self,
+        options: &Options,
+        is_wanted: TableFilter,
+        context: &Context,
+    ) -> Result<Option<Vec<CatalogTable>>> {
+        ddl::tables(options, is_wanted, context).map(Some)
     }
 
     fn lookup(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {

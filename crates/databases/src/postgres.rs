@@ -15,6 +15,8 @@
 #[cfg(feature = "postgres")]
 mod catalog;
 #[cfg(feature = "postgres")]
+mod ddl;
+#[cfg(feature = "postgres")]
 mod facts;
 #[cfg(feature = "postgres")]
 mod history;
@@ -24,6 +26,8 @@ mod jdbc;
 pub mod lookup;
 #[cfg(feature = "postgres")]
 mod marker;
+#[cfg(feature = "postgres")]
+mod nesting;
 #[cfg(feature = "postgres")]
 mod parameters;
 #[cfg(feature = "postgres")]
@@ -45,6 +49,8 @@ mod snapshot;
 #[cfg(feature = "postgres")]
 pub mod source;
 #[cfg(feature = "postgres")]
+mod stream;
+#[cfg(feature = "postgres")]
 mod target;
 #[cfg(feature = "postgres")]
 mod timeline;
@@ -55,11 +61,14 @@ mod wire;
 #[cfg(feature = "postgres")]
 mod writers;
 
-use crate::scan::{CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, SCHEMA, TABLE, TRUNCATE};
+use crate::scan::{CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, SCHEMA, SNAPSHOT_VERSION, TABLE, TRUNCATE};
+use highwater_connector::catalog::{ADDED_COLUMNS, AUTO_CREATE, CREATED_TYPE};
 use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
 use highwater_connector::{
     Connector, ConnectorSpec, Lookup, OptionSpec, Preset, Sink, SinkInput, Source, Table, Takes,
 };
+#[cfg(feature = "postgres")]
+use highwater_connector::{Context, Options, Sample, catalog::CatalogTable, catalog::TableFilter};
 use highwater_core::error::Result;
 use std::sync::Arc;
 
@@ -128,14 +137,14 @@ pub const SLOT_NAME: OptionSpec = OptionSpec::reading(
     "slot.name",
     Takes::Text,
     Preset::None("`highwater_PIPELINE_TABLE_HASH`"),
-    "the replication slot, one for each table that is read; created if it is missing",
+    "a replication slot for this table alone, created if it is missing; tables without the option share the slot of one of them",
 );
 
 /// `publication.name`: the publication that has the table.
 pub const PUBLICATION_NAME: OptionSpec = OptionSpec::reading(
     "publication.name",
     Takes::Text,
-    Preset::None("one for the slot"),
+    Preset::None("one for the table"),
     "a publication that has the table; created if it is missing",
 );
 
@@ -149,10 +158,14 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &BOUNDED_MODE,
     &CHANGES,
     &TRUNCATE,
+    &SNAPSHOT_VERSION,
+    &ADDED_COLUMNS,
     &SLOT_NAME,
     &PUBLICATION_NAME,
     &HEARTBEAT,
     &PROGRESS_TABLE,
+    &AUTO_CREATE,
+    &CREATED_TYPE,
     &LOOKUP_KEY,
     &CACHE_ROWS,
     &CACHE_TTL,
@@ -182,6 +195,21 @@ impl Connector for PostgresConnector {
 
     fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
         sink(table)
+    }
+
+    #[cfg(feature = "postgres")]
+    fn sample(&self, options: &Options, _: usize, context: &Context) -> Result<Sample> {
+        ddl::table(options, context).map(Sample::Table)
+    }
+
+    #[cfg(feature = "postgres")]
+    fn catalog(
+        &self,
+        options: &Options,
+        is_wanted: TableFilter,
+        context: &Context,
+    ) -> Result<Option<Vec<CatalogTable>>> {
+        ddl::tables(options, is_wanted, context).map(Some)
     }
 
     fn lookup(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {

@@ -16,7 +16,15 @@ pub const TRUNCATE: OptionSpec = OptionSpec::reading(
     "scan.truncate",
     Takes::Choice(&["fail", "ignore"]),
     Preset::Is("fail"),
-    "whether a `TRUNCATE` ends the pipeline, or its rows stay in the results",
+    "whether a `TRUNCATE` ends the pipeline, or its rows stay in the results; unless it is given, a table with a `PRIMARY KEY` and a snapshot retracts them",
+);
+
+/// `scan.snapshot.version`: raising it takes a new snapshot.
+pub const SNAPSHOT_VERSION: OptionSpec = OptionSpec::reading(
+    "scan.snapshot.version",
+    Takes::Whole(1, u32::MAX as i128),
+    Preset::Is("1"),
+    "raise it to take a new snapshot of a table with a `PRIMARY KEY`; only its differences from the kept rows go on",
 );
 
 /// `heartbeat.interval`: how often the cursor of an idle table moves.

@@ -21,7 +21,7 @@ mod wide_sums;
 
 pub use aggregate::{Accumulate, AggregateFunction};
 pub use exact::of_frame;
-pub use failures::first_failure;
+pub use failures::{GUARD_ADVICE, first_failure};
 pub use frames::{Frame, FrameCall, FrameFunction, FrameStart, Totals};
 pub use function::ScalarFunction;
 pub use groups::Groups;

@@ -1,9 +1,29 @@
 //! Rows for which an expression fails behind a step with state, under [`ExpressionErrors::BadRecord`].
 
 use crate::expr::{Expr, OverCall};
-use crate::{Action, BadRecords, ExpressionErrors, Plan, Reduction, StepId, stateless_inputs, upstream};
+use crate::identity::unguarded::any_unguarded;
+use crate::{Action, BadRecords, Emit, ExpressionErrors, Plan, Reduction, StepId, stateless_inputs, upstream};
 use highwater_core::batch::Batch;
 use highwater_core::error::Result;
+use std::collections::BTreeSet;
+
+/// A step that leaves out failing rows which may be retracted later.
+#[derive(Debug)]
+pub struct LeavingOut {
+    /// The step.
+    pub step: StepId,
+    /// A digest of `expressions`.
+    pub digest: String,
+    /// The expressions that decide which rows.
+    expressions: BTreeSet<String>,
+}
+
+impl LeavingOut {
+    /// True if it would leave out rows that have passed the `guarded` expression with NULL, since it has that without a guard.
+    pub fn lacks_guard_of(&self, guarded: &str) -> bool {
+        any_unguarded(guarded, "", |unguarded| self.expressions.contains(unguarded))
+    }
+}
 
 impl Plan {
     /// The source as whose bad records step `id` leaves out the input rows for which an expression fails: the first one before it that has
@@ -23,6 +43,60 @@ impl Plan {
         first(|bad| bad.dead_letters).or_else(|| first(|bad| bad.on_bad.is_tolerant()))
     }
 
+    /// The steps that leave out failing rows which may be retracted later. A source does so for the steps that it tries.
+    pub fn steps_leaving_out_changes(&self) -> Vec<LeavingOut> {
+        let leaving_out = |id: StepId| {
+            let deciding: Vec<StepId> = match &self.steps[id].action {
+                Action::Source(source) if source.bad.on_bad.is_tolerant() && self.steps[id].emit == Emit::Updating => {
+                    self.computing_over_changes().filter(|step| self.is_tried_by(*step, id)).collect()
+                }
+                _ => Vec::from_iter(self.source_of_failing_rows(id).map(|_| id).filter(|id| self.reads_changes(*id))),
+            };
+            let expressions: BTreeSet<String> = deciding.iter().flat_map(|step| self.expressions_of(*step)).collect();
+            let digest = blake3::hash(Vec::from_iter(expressions.iter().cloned()).join("\n").as_bytes());
+            (!deciding.is_empty()).then(|| LeavingOut {
+                step: id,
+                digest: digest.to_hex()[..16].to_owned(),
+                expressions,
+            })
+        };
+        let steps = (0..self.steps.len()).filter(|_| self.settings.expression_errors == ExpressionErrors::BadRecord);
+        steps.filter_map(leaving_out).collect()
+    }
+
+    /// True if a row that may be retracted later can get NULL from the setting for an operation that fails.
+    pub fn makes_failing_changes_null(&self) -> bool {
+        self.settings.expression_errors == ExpressionErrors::Null && self.computing_over_changes().next().is_some()
+    }
+
+    /// The expressions over rows that may be retracted later which have TRY_CAST or NULLIF.
+    pub fn guards_over_changes(&self) -> BTreeSet<String> {
+        let expressions = self.computing_over_changes().flat_map(|step| self.expressions_of(step));
+        expressions.filter(|text| any_unguarded(text, "", |_| true)).collect()
+    }
+
+    fn computing_over_changes(&self) -> impl Iterator<Item = StepId> {
+        (0..self.steps.len()).filter(|id| self.computes(*id) && self.reads_changes(*id))
+    }
+
+    /// The texts of the expressions of step `id` that may fail.
+    fn expressions_of(&self, id: StepId) -> Vec<String> {
+        let mut action = self.steps[id].action.clone();
+        let mut texts: Vec<String> = action.window_functions().iter().map(OverCall::to_string).collect();
+        texts.extend(action.expressions_mut().into_iter().filter(|expr| expr.computes()).map(|expr| expr.to_string()));
+        texts
+    }
+
+    fn reads_changes(&self, id: StepId) -> bool {
+        self.steps[self.steps[id].inputs[0].from].emit == Emit::Updating
+    }
+
+    /// True if `source` tries the expressions of step `id` before it emits a row.
+    fn is_tried_by(&self, id: StepId, source: StepId) -> bool {
+        self.is_rehearsed(id)
+            && upstream(&self.steps, self.steps[id].inputs[0].from, stateless_inputs).any(|from| from == source)
+    }
+
     /// True if step `id` makes dead letters, or reads them.
     pub fn is_behind_dead_letters(&self, id: StepId) -> bool {
         upstream(&self.steps, id, |step| &step.inputs).any(|id| matches!(self.steps[id].action, Action::DeadLetters))
@@ -30,21 +104,28 @@ impl Plan {
 
     /// True if step `id` computes values from single input rows, and their sources have not tried that.
     fn may_fail_for_rows(&self, id: StepId) -> bool {
+        self.computes(id) && !self.is_rehearsed(id)
+    }
+
+    /// True if step `id` computes values from single input rows.
+    fn computes(&self, id: StepId) -> bool {
         let step = &self.steps[id];
-        let is_rehearsed = || {
-            upstream(&self.steps, step.inputs[0].from, stateless_inputs)
-                .all(|id| matches!(self.steps[id].action, Action::Source(_) | Action::Transform(_) | Action::Union))
-        };
         let has = |test: fn(&Expr) -> bool| step.action.clone().expressions_mut().into_iter().any(|expr| test(expr));
         match &step.action {
-            Action::Transform(_) | Action::PreAggregate(_) => {
-                has(Expr::computes) && !has(Expr::is_conflict_check) && !is_rehearsed()
-            }
+            Action::Transform(_) | Action::PreAggregate(_) => has(Expr::computes) && !has(Expr::is_conflict_check),
             Action::Reduce(_) | Action::OverTime(_) => {
                 has(Expr::computes) || step.action.window_functions().iter().any(OverCall::computes_arguments)
             }
             _ => false,
         }
+    }
+
+    /// True if all input rows of step `id` come from sources without state, and these can try its expressions.
+    fn is_rehearsed(&self, id: StepId) -> bool {
+        let step = &self.steps[id];
+        matches!(step.action, Action::Transform(_) | Action::PreAggregate(_))
+            && upstream(&self.steps, step.inputs[0].from, stateless_inputs)
+                .all(|id| matches!(self.steps[id].action, Action::Source(_) | Action::Transform(_) | Action::Union))
     }
 }
 

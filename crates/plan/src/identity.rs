@@ -12,7 +12,7 @@
 //! No digest contains the index of a column in the rows of its table: that depends on which other columns other queries read.
 
 mod first_release;
-mod unguarded;
+pub(crate) mod unguarded;
 
 use crate::expr::{Expr, OverCall};
 use crate::fingerprint::{action, aggregation, fields, zone};

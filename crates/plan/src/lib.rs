@@ -33,6 +33,7 @@ pub use collections::{
 pub use connectors::{Connectors, NoConnectors};
 pub use earliest::EarliestStep;
 pub use expiry::Expiry;
+pub use failing_rows::LeavingOut;
 pub use highwater_core::batch::{WEIGHT, event_time_type, type_name};
 pub use identity::Identity;
 pub use join::{AsOf, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, LookupStep, TimeBounds, WindowBounds};

@@ -254,6 +254,7 @@ fn work(worker: &mut timely::worker::Worker, shared: &ProcessContext, step: &imp
         backlogs: Rc::default(),
         lookup_room: Rc::default(),
         locators: Rc::default(),
+        left_out: Rc::default(),
         workers: workers.clone(),
         worker: worker.index(),
         checkpoints: None,
@@ -262,6 +263,7 @@ fn work(worker: &mut timely::worker::Worker, shared: &ProcessContext, step: &imp
         committed: Rc::default(),
         acknowledgements: Rc::default(),
         snapshots: Rc::default(),
+        logs: Rc::new(source::logs::Logs::new(plan)),
         last_read: Arc::clone(&last_read),
         ended: Rc::default(),
     };

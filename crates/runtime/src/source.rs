@@ -9,6 +9,7 @@ pub(crate) mod alignment;
 pub(crate) mod discovery;
 pub(crate) mod follow;
 pub(crate) mod leftovers;
+pub(crate) mod logs;
 pub(crate) mod omitted_values;
 mod poison_row;
 mod preview;
@@ -32,9 +33,10 @@ use highwater_connector::bad::{Refused, dead_letters};
 use highwater_connector::{Gives, Phase, Polled, RowOrder, Split, SplitStart};
 use highwater_core::batch::{BATCH_ROWS, Batch};
 use highwater_core::error::{Error, Result};
-use highwater_core::time::{Epoch, Micros, Report, SplitReport, Watermark};
+use highwater_core::time::{Epoch, Micros, Report, Reset, SplitReport, Watermark};
 use highwater_format::bad_records::OnBad;
 use highwater_plan::{ExpressionErrors, Interval, Position, SourceStep, StepId, Tick, WhenAllIdle};
+use logs::TurnEnd;
 use omitted_values::{HeldEpochs, Holder, Omissions};
 use preview::Previews;
 use recorded::ReplayCursor;
@@ -53,6 +55,7 @@ use timely::dataflow::operators::Capability;
 use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use timely::dataflow::{Scope, Stream};
+use timely::scheduling::Activator;
 
 /// Reports of epochs, each with the number of the worker that it is sent to.
 pub type Reports = Vec<(u64, Report)>;
@@ -125,9 +128,8 @@ pub fn source<'scope>(
     let clock = Arc::clone(&local.context.clock);
     let counters = local.counters(id);
     counters.set_next_epoch(Some(local.first_epoch()), clock.monotonic());
-    let alignment =
-        Alignment::new(&local.plan, id, scope.activator_for(builder.operator_info().address), &local.backlogs);
-    let reader = Rc::new(RefCell::new(Reader::new(id, step.clone(), local.clone(), alignment, index, peers)));
+    let activator = scope.activator_for(builder.operator_info().address);
+    let reader = Rc::new(RefCell::new(Reader::new(id, step.clone(), local.clone(), activator, index, peers)));
     let held_epochs = held_epochs.map(|epochs| HeldEpochs { epochs, reader: Rc::clone(&reader) });
     let known = Rc::downgrade(&reader);
     local
@@ -161,6 +163,16 @@ pub fn source<'scope>(
                                     continue;
                                 }
                                 rows.activate().session_with_builder(&held[0]).give_container(&mut Packet::Rows(batch));
+                            }
+                            Event::Truncation => {
+                                let deletions = holder.as_mut().map_or(Ok(Vec::new()), Holder::delete_earlier_rows);
+                                for batch in
+                                    deletions.map_err(|error| reader.local.control.fail(error)).unwrap_or_default()
+                                {
+                                    rows.activate()
+                                        .session_with_builder(&held[0])
+                                        .give_container(&mut Packet::Rows(batch));
+                                }
                             }
                             Event::DeadLetters(batch) => {
                                 dead_letters
@@ -201,6 +213,8 @@ pub fn source<'scope>(
 enum Event {
     Rows(Batch, Omissions),
     DeadLetters(Batch),
+    /// The table has lost all its rows.
+    Truncation,
     /// The report of a closed epoch, and the number of the epoch that is open from then on.
     Closed(Report, Epoch),
 }
@@ -232,6 +246,7 @@ struct Reader {
     /// The number of batches that were read.
     batches: u64,
     alignment: Alignment,
+    activator: Activator,
     /// Set if splits with event time are read one after the other only for their order of arrival.
     previews: Option<Previews>,
     order: RowOrder,
@@ -241,6 +256,8 @@ struct Reader {
     reached: Watermark,
     /// True once all workers have read the source's snapshot.
     snapshot_read: bool,
+    /// For the report of the open epoch.
+    reset: Option<Reset>,
     /// Time since which this worker has had no split; `None` while it has some.
     without_splits_since: Option<Duration>,
     epoch: Epoch,
@@ -259,6 +276,8 @@ struct Limits {
     in_flight_bytes: usize,
     rows_per_split: u64,
     rows_per_batch: usize,
+    /// True if the end of the epoch waits for this source to reach a commit, so that it must not wait for others.
+    is_awaited: bool,
 }
 
 impl Limits {
@@ -320,7 +339,7 @@ impl Split for EndedSplit {
 }
 
 impl Reader {
-    fn new(id: StepId, mut step: SourceStep, local: Local, alignment: Alignment, worker: usize, peers: usize) -> Self {
+    fn new(id: StepId, mut step: SourceStep, local: Local, activator: Activator, worker: usize, peers: usize) -> Self {
         let is_previewed = step.row_order() == RowOrder::AcrossSplits
             && step.source.row_order() == RowOrder::WithinSplits
             && step.time.is_some()
@@ -355,9 +374,11 @@ impl Reader {
             counters: local.counters(id),
             splits: None,
             batches: 0,
-            alignment,
+            alignment: Alignment::new(&local.plan, id, activator.clone(), &local.backlogs),
+            activator,
             previews,
             snapshot_read: false,
+            reset: None,
             without_splits_since: None,
             epoch: local.first_epoch(),
             wall: local.context.clock.wall(),
@@ -380,9 +401,12 @@ impl Reader {
                         self.wall = wall;
                     }
                     self.open(splits)?;
+                    let progress = self.splits.iter().flatten().find_map(|open| open.split.log_progress());
+                    self.local.logs.opened(self.id, self.activator.clone(), progress);
                 }
                 Order::SnapshotRead { source, watermark } if source as usize == self.id => {
                     self.snapshot_read = true;
+                    self.reset = self.local.takes_new_snapshot(&self.step.table).then_some(Reset::Snapshot);
                     for open in self.splits.iter_mut().flatten().filter(|open| open.phase == Phase::AfterSnapshot) {
                         open.watermark = open.watermark.max(watermark);
                     }
@@ -540,6 +564,9 @@ impl Reader {
         if half_full || self.in_flight_bytes >= budget {
             self.local.early_tick.request();
         }
+        // with twice the budget, every transaction that fits into the budget fits into the epoch
+        let is_awaited = self.local.logs.begin_turn(self.id, self.epoch);
+        let budget = if is_awaited { budget.saturating_mul(2) } else { budget };
         let room = self.local.lookup_room.least(&self.lookups);
         if self.in_flight_bytes >= budget || room == 0 {
             self.splits.iter_mut().flatten().for_each(|open| open.empty_since = None);
@@ -549,7 +576,8 @@ impl Reader {
         let turn_bytes = if room < BATCH_ROWS * ROOMY_BATCHES { room.min(1) } else { bytes_max };
         let before = self.in_flight_bytes;
         let rows_per_batch = rows_max.min(room.max(1));
-        let limits = Limits { in_flight_bytes: budget.min(before + turn_bytes), rows_per_split, rows_per_batch };
+        let limits =
+            Limits { in_flight_bytes: budget.min(before + turn_bytes), rows_per_split, rows_per_batch, is_awaited };
         let earlier = self.emitted.len();
         match self.order {
             RowOrder::AcrossSplits => self.read_in_sequence(&limits, outbox)?,
@@ -559,6 +587,14 @@ impl Reader {
             self.emitted.drain(..earlier);
         }
         self.set_behind(self.in_flight_bytes >= before + bytes_max);
+        if is_awaited {
+            let end = match self.in_flight.back() {
+                Some((epoch, bytes)) if *epoch == self.epoch && *bytes >= budget => TurnEnd::EpochFull,
+                _ if self.in_flight_bytes > before || before >= limits.in_flight_bytes => TurnEnd::Progressing,
+                _ => TurnEnd::Empty,
+            };
+            self.local.logs.end_turn(self.id, self.epoch, end, self.local.context.clock.monotonic());
+        }
         Ok(self.in_flight_bytes > before)
     }
 
@@ -625,7 +661,7 @@ impl Reader {
         }
         // epochs that end after a number of rows wait for the rows of every split
         let by_time = limits.rows_per_split == u64::MAX && self.step.time.is_some();
-        let limit = if by_time { self.alignment.limit() } else { Watermark::END };
+        let limit = if by_time && !limits.is_awaited { self.alignment.limit() } else { Watermark::END };
         while self.in_flight_bytes < limits.in_flight_bytes
             && let Some(turn) = queue.pop(limit)
             && let Some(open) = self.splits.as_mut().and_then(|splits| splits.get_mut(turn))
@@ -695,6 +731,10 @@ impl Reader {
             }
             rows => rows?,
         };
+        let left_out = self.row_builder.take_left_out();
+        if left_out != 0 && self.local.takes_checkpoints() {
+            self.local.left_out.add(self.epoch, self.id, left_out);
+        }
         // the split locates rows by their index in its own batch
         let place = |row| if rows.num_rows() == polled { open.split.place(row) } else { open.name.to_string() };
         self.sampler.take(self.epoch, &rows, refused, place);
@@ -714,6 +754,10 @@ impl Reader {
                 self.emitted.push(Emitted { rows: rows.clone(), first, last, refused });
             }
             outbox.push(Event::Rows(rows, omissions));
+        }
+        if open.split.ends_with_truncation() {
+            self.reset = Some(Reset::Truncation);
+            outbox.push(Event::Truncation);
         }
         Ok(records)
     }
@@ -821,6 +865,7 @@ impl Reader {
             checkpoint,
             ended,
             last,
+            reset: self.reset.take(),
         };
         self.show_watermark(&report);
         if checkpoint || !self.local.takes_checkpoints() {

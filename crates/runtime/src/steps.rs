@@ -11,6 +11,7 @@ pub(crate) mod async_lookup;
 pub(crate) mod epoch_buffer;
 pub(crate) mod failing_rows;
 pub(crate) mod poller;
+mod stale_keys;
 pub(crate) mod stateful;
 
 use crate::dataflow::exchange::{Packet, Router};
@@ -19,8 +20,9 @@ use crate::metrics::{Busy, StepCounters};
 use arrow::datatypes::SchemaRef;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Epoch, Watermark};
+use highwater_plan::expr::GUARD_ADVICE;
 use highwater_plan::operator::{Operator, Output};
-use highwater_plan::{Route, StepId};
+use highwater_plan::{ExpressionErrors, Route, StepId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use timely::container::NoopBuilder;
@@ -70,6 +72,14 @@ impl Site {
         let is_of_a_row = error.kind() == ErrorKind::Data;
         let place =
             self.local.locators.borrow().iter().filter(|_| is_of_a_row).find_map(|locate| locate(self.id, &error));
+        let has_bad_records = self.local.plan.settings.expression_errors == ExpressionErrors::BadRecord;
+        let error = match has_bad_records && error.advice() == Some(GUARD_ADVICE) {
+            true => error.help(
+                "'bad_record' needs a table with 'on_error', and does not reach ON, patterns and recursions: guard it with TRY_CAST or \
+                 NULLIF, or SET 'expression_errors' to 'null'",
+            ),
+            false => error,
+        };
         self.local.control.fail(place.into_iter().fold(error, Error::within));
     }
 

@@ -54,8 +54,8 @@ use highwater_plan::Connectors;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::{Plan, type_name};
 use names::compile;
-use session::Session;
 use session::steps::nothing_written;
+use session::{Session, mirrors};
 use sqlparser::ast::Spanned;
 use sqlparser::tokenizer::{Location, Span, Token, Tokenizer};
 use std::collections::BTreeMap;
@@ -122,12 +122,16 @@ fn planned(
 ) -> Result<Script> {
     let sql = include::expanded(text, connectors.folder())?;
     let text = Text { sql: &sql, ..text };
-    let statements = statements::parse(text);
+    let statements = mirrors::expand(text, statements::parse(text), connectors);
     let mut session = Session::new(text, &statements, connectors);
     session.catalog.read_numbers_exactly(exact_numbers);
     let mut wrong = session.set(&statements, overrides);
     let revision = session.catalog.revision;
-    let statements = if revision.is_first() { statements::parse_by(text, revision) } else { statements };
+    let statements = if revision.is_first() {
+        mirrors::expand(text, statements::parse_by(text, revision), connectors)
+    } else {
+        statements
+    };
     let mut inserts = Vec::new();
     let mut explains = Vec::new();
     // Number of the next SELECT without an INSERT: each prints to a table of its own.
@@ -145,7 +149,7 @@ fn planned(
         }
         let declared_name = statement.kind.declared_name();
         let outcome = match statement.kind {
-            Kind::Set { .. } => Ok(()),
+            Kind::Set { .. } | Kind::CreateMirror(_) => Ok(()),
             Kind::Ignored(note) => {
                 session.notes.push(note);
                 Ok(())

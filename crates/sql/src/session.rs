@@ -3,6 +3,7 @@
 pub(crate) mod casing;
 pub(crate) mod functions;
 pub(crate) mod inserts;
+pub(crate) mod mirrors;
 pub(crate) mod schema_inference;
 pub(crate) mod steps;
 pub(crate) mod tables;

@@ -8,6 +8,7 @@ pub(crate) mod calls;
 mod capitals;
 pub(crate) mod configuration;
 pub(crate) mod create_function;
+pub(crate) mod create_mirror;
 pub(crate) mod create_table;
 pub(crate) mod dialect;
 pub(crate) mod include;
@@ -29,6 +30,7 @@ pub(crate) mod walk;
 pub(crate) mod written;
 
 use create_function::{CreateFunction, catalog_key};
+use create_mirror::CreateMirror;
 use create_table::CreateTable;
 use dialect::normal;
 use highwater_connector::OptionText;
@@ -51,6 +53,8 @@ pub(crate) struct Statement {
 pub(crate) enum Kind {
     /// `CREATE TABLE`.
     CreateTable(Box<CreateTable>),
+    /// `CREATE MIRROR`, until it is [expanded](crate::session::mirrors).
+    CreateMirror(Box<CreateMirror>),
     /// `CREATE VIEW`.
     CreateView(CreateView),
     /// `CREATE FUNCTION`.
@@ -75,7 +79,7 @@ impl Kind {
             Kind::CreateView(view) => Some(normal(&view.name)),
             Kind::CreateFunction(function) => Some(catalog_key(&normal(&function.name))),
             Kind::Wrong(_, name) => name.clone(),
-            Kind::Insert(_) | Kind::Set { .. } | Kind::Ignored(_) | Kind::Explain(_) => None,
+            Kind::CreateMirror(_) | Kind::Insert(_) | Kind::Set { .. } | Kind::Ignored(_) | Kind::Explain(_) => None,
         }
     }
 }

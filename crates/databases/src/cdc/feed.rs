@@ -1,24 +1,21 @@
-//! A split whose records are fetched by a thread that may wait for the database.
+//! The records of one split on their way from a thread, which may wait for the database, to the worker.
 
 use super::{Cursor, Layout, facts_text};
-use arrow::array::{Array, BinaryArray};
+use arrow::array::BinaryArray;
 use arrow::buffer::OffsetBuffer;
-use crossbeam_channel::{Receiver, SendTimeoutError, Sender, TryRecvError, bounded};
-use highwater_connector::bad::{Origin, RecordDecoder, Refused};
-use highwater_connector::{Acknowledgement, Context, Polled, Split, SplitStart};
+use crossbeam_channel::{Receiver, SendTimeoutError, Sender, bounded};
+use highwater_connector::Context;
+use highwater_connector::log::{LogProgress, Offset};
 use highwater_core::batch::BATCH_ROWS;
-use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_core::fail;
-use highwater_core::time::{Backoff, Clock};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Clock;
 use highwater_format::RECORD_BYTES_MAX;
 use serde::Serialize;
 use std::mem::{replace, take};
-use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tracing::warn;
 
 /// Size and age at which a chunk is handed over, and the number of chunks that may wait.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -26,67 +23,113 @@ const LINGER: Duration = Duration::from_millis(20);
 const CHUNKS_MAX: usize = 4;
 
 /// Interval at which a blocked thread wakes up.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Pauses between attempts to reconnect.
-const BACKOFF: Backoff = Backoff { first: POLL_INTERVAL, longest: Duration::from_secs(5) };
+/// The record of a TRUNCATE: a change without an old and a new row.
+const NO_CHANGE: &[u8] = b"{}";
 
-/// Time that the thread gets at the end of a run to pass the last acknowledgement on.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Maximum number of bytes of a record in a message.
-const DISPLAY_MAX: usize = 200;
-
-const UNKNOWN: u64 = u64::MAX;
+pub(super) const UNKNOWN: u64 = u64::MAX;
 
 /// Records in order.
-struct Chunk {
-    records: BinaryArray,
+pub(super) struct Chunk {
+    pub records: BinaryArray,
     /// The cursor after each record.
-    cursors: Vec<Cursor>,
+    pub cursors: Vec<Cursor>,
+    /// The indexes of the records that stand for a TRUNCATE.
+    pub truncations: Vec<usize>,
     /// The cursor after the chunk, which may be behind changes of other tables.
-    end: Cursor,
+    pub end: Cursor,
     /// The facts from this chunk on, if they have changed.
-    facts: Option<String>,
+    pub facts: Option<String>,
 }
 
 /// None is the end of the split.
-type Message = Result<Option<Chunk>>;
+pub(super) type Message = Result<Option<Chunk>>;
 
-/// The work of a split's thread.
-type Fetch = Box<dyn FnOnce(&mut Feed) -> Result<()> + Send>;
-
-#[derive(Default)]
-struct Shared {
-    closed: AtomicBool,
-    caught_up: AtomicBool,
-    acknowledged: AtomicU64,
-    lag_bytes: AtomicU64,
+/// What the two sides of a feed know of each other.
+pub(super) struct Shared {
+    /// True once the split is dropped, and no more acknowledgements will come.
+    pub closed: AtomicBool,
+    pub caught_up: AtomicBool,
+    /// The offset before which the log is not needed any more; 0 before the first acknowledgement.
+    pub acknowledged: AtomicU64,
+    pub lag_bytes: AtomicU64,
+    pub progress: Arc<LogProgress>,
+    pub thread: OnceLock<Arc<Thread>>,
 }
 
-/// The thread's side of a [`FeedSplit`].
+/// A thread that fills feeds.
+pub(super) struct Thread {
+    /// The number of its splits that are not dropped. The last one waits for it.
+    pub open_splits: AtomicUsize,
+    /// Disconnects when it ends.
+    pub alive: Receiver<()>,
+}
+
+/// The thread's side of a [`FeedSplit`](super::FeedSplit).
 pub struct Feed {
     pub clock: Arc<dyn Clock>,
     place: String,
     sender: Sender<Message>,
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     heartbeat: Duration,
     /// The records of the next chunk.
     bytes: Vec<u8>,
     lengths: Vec<usize>,
     cursors: Vec<Cursor>,
+    truncations: Vec<usize>,
     cursor: Cursor,
     /// Records of the open transaction that are still to be skipped.
     to_skip: u64,
+    /// True if the open transaction lies before the cursor. Another table of the connection has asked for it.
+    is_in_old_transaction: bool,
     /// The end of the last chunk, and when it was sent.
     sent: (Cursor, Duration),
     facts: String,
     are_facts_sent: bool,
-    /// Disconnects when the thread ends.
-    _alive: Sender<()>,
+    has_ended: bool,
 }
 
 impl Feed {
+    /// A feed for the table at `place` that goes on at `cursor`, and the end of its queue.
+    pub(super) fn new(
+        place: &str,
+        cursor: Cursor,
+        facts: &str,
+        progress: LogProgress,
+        layout: &Layout,
+        context: &Context,
+    ) -> (Feed, Receiver<Message>) {
+        let (sender, receiver) = bounded(CHUNKS_MAX);
+        let shared = Shared {
+            closed: false.into(),
+            caught_up: false.into(),
+            acknowledged: 0.into(),
+            lag_bytes: UNKNOWN.into(),
+            progress: Arc::new(progress),
+            thread: OnceLock::new(),
+        };
+        let feed = Feed {
+            clock: Arc::clone(&context.clock),
+            place: place.to_owned(),
+            sender,
+            shared: Arc::new(shared),
+            heartbeat: layout.heartbeat,
+            bytes: Vec::new(),
+            lengths: Vec::new(),
+            cursors: Vec::new(),
+            truncations: Vec::new(),
+            cursor,
+            to_skip: 0,
+            is_in_old_transaction: false,
+            sent: (cursor, context.clock.monotonic()),
+            facts: facts.to_owned(),
+            are_facts_sent: true,
+            has_ended: false,
+        };
+        (feed, receiver)
+    }
+
     /// The position at which a new connection resumes.
     pub fn cursor(&self) -> Cursor {
         self.cursor
@@ -96,12 +139,21 @@ impl Feed {
     pub fn begin(&mut self, offset: u64) {
         self.advance(offset);
         self.to_skip = self.cursor.skip;
+        self.is_in_old_transaction = offset < self.cursor.offset;
+    }
+
+    /// True if all of the open transaction was read before, so that it must be ignored.
+    pub fn is_in_old_transaction(&self) -> bool {
+        self.is_in_old_transaction
     }
 
     /// Records that all transactions before `offset` are read.
     pub fn advance(&mut self, offset: u64) {
         if offset > self.cursor.offset {
             self.cursor = Cursor::at(offset);
+            if !self.has_records() {
+                self.shared.progress.fetched.raise(offset);
+            }
         }
     }
 
@@ -121,6 +173,17 @@ impl Feed {
         Ok(())
     }
 
+    /// Adds the record after which the table is empty.
+    pub fn push_truncation(&mut self) -> Result<()> {
+        let index = self.lengths.len();
+        self.push(|out| {
+            out.extend_from_slice(NO_CHANGE);
+            Ok(())
+        })?;
+        self.truncations.extend((self.lengths.len() > index).then_some(index));
+        Ok(())
+    }
+
     /// Lets checkpoints keep `facts` with the cursor, from the next chunk on.
     pub fn set_facts(&mut self, facts: &impl Serialize) {
         let facts = facts_text(facts);
@@ -130,10 +193,18 @@ impl Feed {
 
     /// Drops the records that are not handed over yet. The connection that has read them is of no more use.
     pub fn discard(&mut self) {
+        if let Some(first) = self.cursors.first() {
+            self.cursor = Cursor { skip: first.skip - 1, ..*first };
+        }
+        self.clear();
+    }
+
+    /// Drops the records that are not handed over yet, and stays behind them.
+    pub(super) fn clear(&mut self) {
         self.bytes.clear();
         self.lengths.clear();
         self.cursors.clear();
-        self.cursor = self.sent.0;
+        self.truncations.clear();
     }
 
     /// The time after which [`Feed::flush_if_due`] should be called again.
@@ -142,266 +213,88 @@ impl Feed {
     }
 
     /// True if the records are many or old enough to be handed over.
-    pub fn is_due(&self) -> bool {
+    pub fn is_due(&self, now: Duration) -> bool {
         // a cursor that moves causes a checkpoint, whose sinks may write to the same log
         let idle = self.lengths.is_empty() && self.sent.0.skip == 0;
-        let old = self.clock.monotonic() - self.sent.1 >= if idle { self.heartbeat } else { LINGER };
+        let old = now.saturating_sub(self.sent.1) >= if idle { self.heartbeat } else { LINGER };
         let full = self.bytes.len() >= CHUNK_BYTES || self.lengths.len() >= BATCH_ROWS;
         full || (old && self.cursor != self.sent.0) || !self.are_facts_sent
     }
 
-    pub fn flush_if_due(&mut self, waiting: impl FnMut(&Feed)) -> Result<()> {
-        if self.is_due() { self.flush(waiting) } else { Ok(()) }
+    pub fn flush_if_due(&mut self) -> Result<()> {
+        if self.is_due(self.clock.monotonic()) { self.flush(|| ()) } else { Ok(()) }
     }
 
     /// Hands the records over. While the queue is full, `waiting` is called periodically.
-    pub fn flush(&mut self, waiting: impl FnMut(&Feed)) -> Result<()> {
+    pub fn flush(&mut self, waiting: impl FnMut()) -> Result<()> {
         let offsets = OffsetBuffer::from_lengths(self.lengths.drain(..));
         let records = BinaryArray::new(offsets, take(&mut self.bytes).into(), None);
         let facts = (!replace(&mut self.are_facts_sent, true)).then(|| self.facts.clone());
-        let chunk = Chunk { records, cursors: take(&mut self.cursors), end: self.cursor, facts };
+        let chunk = Chunk {
+            records,
+            cursors: take(&mut self.cursors),
+            truncations: take(&mut self.truncations),
+            end: self.cursor,
+            facts,
+        };
         self.send(Ok(Some(chunk)), waiting)?;
+        self.shared.progress.fetched.raise(self.cursor.offset);
         self.sent = (self.cursor, self.clock.monotonic());
         Ok(())
     }
 
     /// Hands the last records over, and ends the split.
-    pub fn end(&mut self, mut waiting: impl FnMut(&Feed)) -> Result<()> {
+    pub fn end(&mut self, mut waiting: impl FnMut()) -> Result<()> {
         self.flush(&mut waiting)?;
-        self.send(Ok(None), waiting)
-    }
-
-    fn send(&self, mut message: Message, mut waiting: impl FnMut(&Feed)) -> Result<()> {
-        loop {
-            match self.sender.send_timeout(message, POLL_INTERVAL) {
-                Ok(()) => return Ok(()),
-                Err(SendTimeoutError::Timeout(unsent)) if !self.is_closed() => message = unsent,
-                Err(_) => return Err(Error::unavailable("the run has ended")),
-            }
-            waiting(self);
-        }
-    }
-
-    /// Runs `session` again, after growing pauses, while it fails because the server is unavailable.
-    pub fn reconnecting(&mut self, mut session: impl FnMut(&mut Feed) -> Result<()>) -> Result<()> {
-        let mut pause = BACKOFF.first;
-        while !self.is_closed() {
-            let before = self.cursor;
-            let error = match session(self) {
-                Err(error) if error.kind() == ErrorKind::Unavailable && !self.is_closed() => error,
-                other => return other,
-            };
-            self.set_caught_up(false);
-            self.flush(|_| ())?;
-            pause = if self.cursor == before { BACKOFF.after(pause) } else { BACKOFF.first };
-            warn!(source = self.place, error = error.message(), "changes cannot be read now; trying again");
-            self.clock.sleep(pause);
-        }
+        self.send(Ok(None), waiting)?;
+        self.has_ended = true;
+        self.shared.progress.fetched.raise(Offset::END);
         Ok(())
     }
 
-    /// True once the split is dropped, and no more acknowledgements will come.
+    /// Ends the run with `error`, once the split has given the records before it.
+    pub(super) fn fail(&mut self, error: Error) {
+        let error = if error.place() == Some(&self.place) { error } else { error.within(&self.place) };
+        // this fails only if the split was dropped
+        let _ = self.flush(|| ()).and_then(|()| self.send(Err(error), || ()));
+        // the open transaction will not be completed
+        self.shared.progress.is_backed_up.store(true, SeqCst);
+    }
+
+    fn send(&self, mut message: Message, mut waiting: impl FnMut()) -> Result<()> {
+        let is_backed_up = &self.shared.progress.is_backed_up;
+        while !self.is_closed() {
+            is_backed_up.store(self.sender.is_full(), SeqCst);
+            match self.sender.send_timeout(message, POLL_INTERVAL) {
+                Ok(()) => {
+                    is_backed_up.store(false, SeqCst);
+                    return Ok(());
+                }
+                Err(SendTimeoutError::Timeout(unsent)) => message = unsent,
+                Err(SendTimeoutError::Disconnected(_)) => break,
+            }
+            waiting();
+        }
+        Err(Error::unavailable("the run has ended"))
+    }
+
+    /// True once the split is dropped.
     pub fn is_closed(&self) -> bool {
         self.shared.closed.load(SeqCst)
     }
 
-    /// The offset before which the log is not needed any more; 0 before the first acknowledgement.
-    pub fn acknowledged(&self) -> u64 {
-        self.shared.acknowledged.load(SeqCst)
+    /// True while the split wants more records.
+    pub fn is_read(&self) -> bool {
+        !self.has_ended && !self.is_closed()
     }
 
-    pub fn set_caught_up(&self, caught_up: bool) {
-        self.shared.caught_up.store(caught_up, SeqCst);
-    }
-
-    pub fn set_lag_bytes(&self, bytes: u64) {
-        self.shared.lag_bytes.store(bytes, SeqCst);
-    }
-}
-
-/// Keeps the thread running. The split and its acknowledgements share it.
-struct Handle {
-    receiver: Receiver<Message>,
-    shared: Arc<Shared>,
-    alive: Receiver<()>,
-}
-
-impl Drop for Handle {
-    fn drop(&mut self) {
-        self.shared.closed.store(true, SeqCst);
-        // if the server does not respond in time, the next run acknowledges
-        let _ = self.alive.recv_timeout(CLOSE_TIMEOUT);
-    }
-}
-
-/// A split that decodes the records of a [`Feed`].
-pub struct FeedSplit {
-    /// The thread starts with the first poll. Declared before `handle`, whose drop waits for that of the feed.
-    unstarted: Option<(Feed, Fetch)>,
-    handle: Rc<Handle>,
     /// Table and server, for messages.
-    place: String,
-    decoder: RecordDecoder,
-    /// The chunk that is being read, and the index of its next record.
-    chunk: Option<(Chunk, usize)>,
-    /// The records of the last poll.
-    polled: BinaryArray,
-    position: u64,
-    /// None in a snapshot.
-    cursor: Option<Cursor>,
-    /// Empty if there are none.
-    facts: String,
-    /// The offset of the last acknowledgement.
-    last_ack_offset: u64,
-    ended: bool,
-}
-
-impl FeedSplit {
-    /// Opens the split `start` of the table at `place`, whose records `fetch` gets.
-    pub fn open(
-        start: &SplitStart,
-        place: &str,
-        layout: &Layout,
-        context: &Context,
-        fetch: impl FnOnce(&mut Feed) -> Result<()> + Send + 'static,
-    ) -> Result<Box<dyn Split>> {
-        if start.name.starts_with(super::SNAPSHOT) && start.position.is_some() {
-            return Err(Error::invalid("a partly read snapshot cannot be resumed")
-                .help(super::START_OVER)
-                .within(place));
-        }
-        let cursor = start.name.starts_with(super::CHANGES).then(|| Cursor::of(start)).transpose()?;
-        let facts = start.cursor().and_then(|text| text.split_once(' ')).map_or("", |(_, facts)| facts);
-        let ((sender, receiver), (_alive, alive)) = (bounded(CHUNKS_MAX), bounded(0));
-        let shared = Arc::new(Shared { lag_bytes: UNKNOWN.into(), ..Shared::default() });
-        let feed = Feed {
-            clock: Arc::clone(&context.clock),
-            place: place.to_owned(),
-            sender,
-            shared: Arc::clone(&shared),
-            heartbeat: layout.heartbeat,
-            bytes: Vec::new(),
-            lengths: Vec::new(),
-            cursors: Vec::new(),
-            cursor: cursor.unwrap_or_default(),
-            to_skip: 0,
-            sent: (cursor.unwrap_or_default(), context.clock.monotonic()),
-            facts: facts.to_owned(),
-            are_facts_sent: true,
-            _alive,
-        };
-        Ok(Box::new(FeedSplit {
-            unstarted: Some((feed, Box::new(fetch))),
-            handle: Rc::new(Handle { receiver, shared, alive }),
-            place: place.to_owned(),
-            decoder: layout.decoder()?,
-            chunk: None,
-            polled: BinaryArray::new_null(0),
-            position: start.position.unwrap_or_default(),
-            cursor,
-            facts: facts.to_owned(),
-            last_ack_offset: 0,
-            ended: false,
-        }))
+    pub fn place(&self) -> &str {
+        &self.place
     }
 
-    fn start(&mut self) -> Result<()> {
-        let Some((mut feed, fetch)) = self.unstarted.take() else { return Ok(()) };
-        let spawned = std::thread::Builder::new().name("database".into()).spawn(move || {
-            if let Err(error) = fetch(&mut feed) {
-                let error = if error.place() == Some(&feed.place) { error } else { error.within(&feed.place) };
-                // this fails only if the split was dropped
-                let _ = feed.flush(|_| ()).and_then(|()| feed.send(Err(error), |_| ()));
-            }
-        });
-        spawned.map(drop).map_err(|error| Error::unavailable("no thread is left to read the table").caused_by(error))
-    }
-
-    /// Moves up to `rows_max` records into `polled`. False if none are there.
-    fn take_records(&mut self, rows_max: usize) -> Result<bool> {
-        while !self.ended {
-            let Some((mut chunk, next)) = self.chunk.take() else {
-                self.chunk = match self.handle.receiver.try_recv() {
-                    Ok(message) => message?.map(|chunk| (chunk, 0)),
-                    Err(TryRecvError::Empty) => break,
-                    Err(TryRecvError::Disconnected) => {
-                        return Err(Error::internal("the thread that reads it has died").within(&self.place));
-                    }
-                };
-                self.ended = self.chunk.is_none();
-                continue;
-            };
-            fail::point("database.chunk")?;
-            if let Some(facts) = chunk.facts.take() {
-                self.facts = facts;
-            }
-            let count = rows_max.min(chunk.records.len() - next);
-            let more = next + count < chunk.records.len();
-            self.polled = chunk.records.slice(next, count);
-            self.position += count as u64;
-            self.cursor = self.cursor.and(Some(if more { chunk.cursors[next + count - 1] } else { chunk.end }));
-            self.chunk = more.then_some((chunk, next + count));
-            if count > 0 {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    /// Describes a record by its first values, as a database row has no number that users could search for.
-    fn place_of_record(&self, index: usize) -> String {
-        let record = self.polled.value(index);
-        let more = if record.len() > DISPLAY_MAX { "…" } else { "" };
-        format!("{}, row {}{more}", self.place, String::from_utf8_lossy(&record[..record.len().min(DISPLAY_MAX)]))
-    }
-}
-
-impl Split for FeedSplit {
-    fn poll(&mut self, rows_max: usize) -> Result<Polled> {
-        self.start()?;
-        if rows_max == 0 || !self.take_records(rows_max)? {
-            return Ok(if self.ended { Polled::Ended } else { Polled::Pending });
-        }
-        let rows = self.decoder.decode(self.polled.clone()).map_err(|bad| {
-            let error = Error::data(bad.reason).within(self.place_of_record(bad.index));
-            error.help("declare a type that takes the value, such as STRING, or set 'on_error'")
-        })?;
-        Ok(Polled::Rows { rows, bytes: self.polled.offsets().lengths().sum() })
-    }
-
-    fn position(&self) -> u64 {
-        self.position
-    }
-
-    fn cursor(&self) -> Option<String> {
-        self.cursor.map(|cursor| format!("{cursor} {}", self.facts).trim_end().to_owned())
-    }
-
-    fn acknowledgement(&mut self) -> Option<Acknowledgement> {
-        let offset = self.cursor.filter(|cursor| cursor.offset > self.last_ack_offset)?.offset;
-        self.last_ack_offset = offset;
-        let handle = Rc::clone(&self.handle);
-        Some(Box::new(move || handle.shared.acknowledged.store(offset, SeqCst)))
-    }
-
-    fn place(&self, row: usize) -> String {
-        self.place_of_record(self.decoder.record_map().record_of(row))
-    }
-
-    fn record(&self, row: usize) -> Option<Vec<u8>> {
-        self.decoder.record(self.decoder.record_map().record_of(row))
-    }
-
-    fn take_refused(&mut self) -> Vec<Refused> {
-        let bad = self.decoder.take_bad();
-        Refused::all(bad, |at| (self.decoder.record(at), Origin { place: self.place.clone(), ..Origin::default() }))
-    }
-
-    fn caught_up(&self) -> bool {
-        self.chunk.is_none() && self.handle.receiver.is_empty() && self.handle.shared.caught_up.load(SeqCst)
-    }
-
-    fn lag_bytes(&self) -> Option<u64> {
-        Some(self.handle.shared.lag_bytes.load(SeqCst)).filter(|bytes| *bytes != UNKNOWN)
+    /// True if there are records that are not handed over.
+    pub fn has_records(&self) -> bool {
+        !self.lengths.is_empty()
     }
 }

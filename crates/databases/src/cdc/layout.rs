@@ -1,17 +1,18 @@
 //! The columns and changes that are read of a table, and their form as JSON records: `{"before": {…}, "after": {…}}`, or the row
 //! alone if none is ever retracted.
 
-use super::START_OVER;
-use crate::scan::{CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, SCHEMA, TRUNCATE};
+use super::{Feed, START_OVER, SnapshotId};
+use crate::scan::{CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, SCHEMA, SNAPSHOT_VERSION, TRUNCATE};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use highwater_connector::bad::{OnError, RecordDecoder};
+use highwater_connector::catalog::ADDED_COLUMNS;
 use highwater_connector::metadata::differs_in_retractions;
-use highwater_connector::{Gives, Table};
+use highwater_connector::{Gives, SplitStart, Table};
 use highwater_core::batch::from_arrow;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Micros, format_micros};
 use highwater_format::bad_records::OnBad;
-use highwater_format::declared::DeclaredField;
+use highwater_format::declared::{DeclaredField, same_name};
 use highwater_format::{Format, change};
 use serde::de::IgnoredAny;
 use std::sync::Arc;
@@ -31,6 +32,12 @@ pub struct Layout {
     pub heartbeat: Duration,
     /// True if rows that are removed in bulk may stay in the results.
     pub ignores_truncate: bool,
+    /// True if a TRUNCATE retracts the kept rows.
+    follows_truncate: bool,
+    /// The snapshot that the options ask for.
+    pub snapshot: SnapshotId,
+    /// The names of all declared columns, if another one restarts the pipeline.
+    declared: Option<Vec<String>>,
     on_bad: OnBad,
     /// `"name":` for each column of `rows`.
     labels: Vec<String>,
@@ -47,11 +54,19 @@ pub struct TableNames {
 }
 
 impl Layout {
-    /// Reads the options of `table`, of which `columns` are needed. `follows` is false if only a snapshot is read.
-    pub fn new(table: &Table, columns: &[usize], follows: bool) -> Result<Self> {
+    /// Reads the options of `table`, of which `columns` are needed. It `copies` a snapshot, `follows` the log, or both.
+    pub fn new(table: &Table, columns: &[usize], copies: bool, follows: bool) -> Result<Self> {
         let options = &table.options;
         let retracts = options.choice(&CHANGES)? == "all" && follows;
         let key: &[usize] = if retracts { &table.primary_key } else { &[] };
+        let keeps_all_rows = copies && !key.is_empty();
+        if options.is_given(&SNAPSHOT_VERSION) && !keeps_all_rows {
+            let error =
+                options.wrong(&SNAPSHOT_VERSION, "this table keeps no rows that a new snapshot could be compared with");
+            return Err(error.help(
+                "that takes a PRIMARY KEY, a first snapshot and all kinds of changes; else use --reprocess beginning",
+            ));
+        }
         let mut wanted = [columns, key].concat();
         wanted.sort_unstable();
         wanted.dedup();
@@ -72,12 +87,21 @@ impl Layout {
         let schema = Arc::new(table.schema.project(&wanted).map_err(from_arrow)?);
         let rows = Arc::new(table.schema.project(&[wanted.as_slice(), &metadata].concat()).map_err(from_arrow)?);
         let label = |field: &Arc<Field>| format!("{}:", serde_json::Value::from(DeclaredField::of(field).name));
+        let follows_columns = options.choice(&ADDED_COLUMNS)? == "restart";
+        let names = |schema: &Schema| Vec::from_iter(schema.fields().iter().map(|field| DeclaredField::of(field).name));
+        let digest = blake3::hash(names(&schema).join("\0").as_bytes()).to_hex()[..12].to_owned();
         let layout = Layout {
             identity: (0..wanted.len()).filter(|place| key.is_empty() || key.contains(&wanted[*place])).collect(),
             has_key: !key.is_empty(),
             retracts,
             heartbeat: options.duration(&HEARTBEAT)?,
             ignores_truncate: options.choice(&TRUNCATE)? == "ignore" || !retracts,
+            follows_truncate: keeps_all_rows && !options.is_given(&TRUNCATE),
+            snapshot: SnapshotId {
+                version: options.whole(&SNAPSHOT_VERSION)?,
+                columns: (follows_columns && keeps_all_rows).then_some(digest),
+            },
+            declared: follows_columns.then(|| names(&table.schema)),
             on_bad: OnError::of(options)?.on_bad,
             labels: rows.fields().iter().map(label).collect(),
             metadata: metadata.iter().map(|column| table.metadata[column].spec.name).collect(),
@@ -161,11 +185,33 @@ impl Layout {
         out.extend_from_slice(format!(",\"{}\":{names}}}", change::OMITTED).as_bytes());
     }
 
-    /// Fails for a TRUNCATE of the table, unless it is to be ignored.
-    pub fn on_truncate(&self) -> Result<()> {
+    /// True if the options ask for a later snapshot than the one that the split of changes among `splits` follows.
+    pub fn wants_new_snapshot(&self, splits: &[SplitStart]) -> bool {
+        let mut changes = splits.iter().filter(|split| split.name.starts_with(super::CHANGES));
+        changes.any(|split| self.snapshot.supersedes(&SnapshotId::of(split)))
+    }
+
+    /// The reason for a restart, if the table has got a column that it is to follow. `stored` lists the table's columns.
+    pub fn added_column(&self, stored: impl FnOnce() -> Result<Vec<String>>) -> Result<Option<Error>> {
+        let Some(declared) = &self.declared else { return Ok(None) };
+        let added = stored()?.into_iter().find(|name| !declared.iter().any(|own| same_name(own, name)));
+        Ok(added.map(|name| {
+            Error::unavailable(format!("column \"{name}\" was added, so the pipeline restarts to read it")).help(
+                "a table that declares its columns has to declare this one, too, or leave 'scan.added-columns' out",
+            )
+        }))
+    }
+
+    /// Handles a TRUNCATE of the whole table.
+    pub fn on_truncate(&self, feed: &mut Feed) -> Result<()> {
+        if self.follows_truncate { feed.push_truncation() } else { self.on_rows_removed("the table") }
+    }
+
+    /// Fails because `what` was truncated, unless that is to be ignored.
+    pub fn on_rows_removed(&self, what: &str) -> Result<()> {
         match self.ignores_truncate {
             true => Ok(()),
-            false => Err(Error::invalid("the table was truncated, and the log does not say which rows it had")
+            false => Err(Error::invalid(format!("{what} was truncated, and the log does not say which rows it had"))
                 .help(format!("{START_OVER}, or keep these rows with 'scan.truncate' = 'ignore'"))),
         }
     }

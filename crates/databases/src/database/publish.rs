@@ -13,9 +13,11 @@
 
 use super::connection::{Claim, Connect, Connection, fenced};
 use super::write::RowWriter;
+use arrow::array::new_null_array;
+use arrow::datatypes::{FieldRef, SchemaRef};
 use highwater_connector::chunks::{Collected, Refusals};
 use highwater_connector::{Context, Publisher, RefusedRecords, ShardName};
-use highwater_core::batch::Batch;
+use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
 use highwater_core::time::{Clock, Epoch};
@@ -35,11 +37,36 @@ pub(super) struct Turns {
     lock: Mutex<()>,
 }
 
+/// The columns of staged records. Those that an earlier definition has staged may have others.
+pub(super) struct StagedColumns {
+    pub schema: SchemaRef,
+    /// True if another name is another column. Otherwise records with as many columns are taken for those of a table whose columns were renamed.
+    pub are_named: bool,
+}
+
+impl StagedColumns {
+    /// `records` with the present columns, of which new ones are NULL.
+    fn conform(&self, records: Batch) -> Result<Batch> {
+        let fields = self.schema.fields();
+        let has_same_names =
+            || fields.iter().zip(records.schema_ref().fields()).all(|(own, staged)| own.name() == staged.name());
+        if fields.len() == records.num_columns() && (!self.are_named || has_same_names()) {
+            return Ok(records);
+        }
+        let column = |field: &FieldRef| {
+            let staged = records.column_by_name(field.name()).cloned();
+            (field.name().clone(), staged.unwrap_or_else(|| new_null_array(field.data_type(), records.num_rows())))
+        };
+        Batch::try_from_iter(fields.iter().map(column)).map_err(from_arrow)
+    }
+}
+
 /// Publishes one shard.
 pub(super) struct TablePublisher {
     connector: &'static str,
     connect: Connect,
     turns: Arc<Turns>,
+    columns: StagedColumns,
     writer: RowWriter,
     shard: ShardName,
     /// Number of our claim.
@@ -62,6 +89,7 @@ impl TablePublisher {
         connector: &'static str,
         connect: &Connect,
         turns: &Arc<Turns>,
+        columns: StagedColumns,
         shard: &ShardName,
         context: &Context,
     ) -> Result<Self> {
@@ -75,6 +103,7 @@ impl TablePublisher {
             connector,
             connect: Arc::clone(connect),
             turns: Arc::clone(turns),
+            columns,
             writer: RowWriter::new(connection, context),
             shard: shard.clone(),
             owner,
@@ -106,7 +135,7 @@ impl TablePublisher {
         let mut collected = Collected::default();
         let (start, mut seen) = (self.clock.monotonic(), 0);
         for batch in records {
-            let batch = batch?;
+            let batch = self.columns.conform(batch?)?;
             if batch.num_rows() == 0 {
                 continue;
             }

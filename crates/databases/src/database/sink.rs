@@ -6,8 +6,9 @@
 
 use super::at_start;
 use super::connection::{Connect, Connection};
+use super::creation::Creation;
 use super::mapping::Mapping;
-use super::publish::{TablePublisher, Turns};
+use super::publish::{StagedColumns, TablePublisher, Turns};
 use super::write::RowWriter;
 use arrow::array::{AsArray, BooleanArray, Int64Array};
 use arrow::compute::filter_record_batch;
@@ -24,6 +25,8 @@ use std::sync::Arc;
 pub struct TableSink {
     connector: &'static str,
     connect: Connect,
+    /// Set if `connect` creates the table.
+    creation: Option<Arc<Creation>>,
     turns: Arc<Turns>,
     has_key: bool,
     /// The columns of the staged records: the table's, and with a PRIMARY KEY the weight.
@@ -32,7 +35,7 @@ pub struct TableSink {
 
 impl TableSink {
     /// The sink of `connector` for `table`. The server is not contacted yet.
-    pub fn new(connector: &'static str, table: &Table, connect: Connect) -> Self {
+    pub fn new(connector: &'static str, table: &Table, connect: Connect, creation: Option<Arc<Creation>>) -> Self {
         // a deletion has the old row, regardless of the columns' nullability
         let nullable = |field: &Arc<Field>| field.as_ref().clone().with_nullable(true);
         let mut fields: Vec<Field> = table.schema.fields().iter().map(nullable).collect();
@@ -40,7 +43,14 @@ impl TableSink {
         if has_key {
             fields.push(Field::new(WEIGHT, DataType::Int64, false));
         }
-        TableSink { connector, connect, turns: Arc::default(), has_key, records: Arc::new(Schema::new(fields)) }
+        TableSink {
+            connector,
+            connect,
+            creation,
+            turns: Arc::default(),
+            has_key,
+            records: Arc::new(Schema::new(fields)),
+        }
     }
 
     /// Connects at the start of a pipeline, and checks the table.
@@ -93,7 +103,10 @@ impl Staging for TableSink {
     }
 
     fn publisher(&self, shard: &ShardName, context: &Context) -> Result<Box<dyn Publisher>> {
-        Ok(Box::new(TablePublisher::new(self.connector, &self.connect, &self.turns, shard, context)?))
+        let columns = StagedColumns { schema: Arc::clone(&self.records), are_named: self.creation.is_some() };
+        let publisher = TablePublisher::new(self.connector, &self.connect, &self.turns, columns, shard, context)?;
+        self.creation.iter().try_for_each(|creation| creation.check_not_lost(publisher.published()))?;
+        Ok(Box::new(publisher))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Streams a table's changes from the binary log, as a replica does.
+//! Streams the changes of tables from the binary log, as a replica does.
 //!
 //! ```text
 //! (Rotate FormatDescription (Gtid (Query | TableMap | Rows | TransactionPayload | Xid)*)*)*
@@ -10,7 +10,7 @@ use super::facts::Facts;
 use super::server::{error_of, query};
 use super::statement::{Effect, Statement, Target};
 use super::values::{self, LoggedColumn, undecodable};
-use crate::cdc::{Feed, START_OVER, unlogged};
+use crate::cdc::{Feed, Feeds, START_OVER, unlogged};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Micros;
 use highwater_format::declared::same_name;
@@ -19,67 +19,145 @@ use mysql::binlog::events::{Event, EventData, RotateEvent, RowsEventData, TableM
 use mysql::consts::ColumnType;
 use mysql::prelude::Queryable;
 use mysql::{BinlogRequest, Conn, Value};
+use std::cell::RefCell;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tracing::warn;
 
 /// Reading blocks, so the server's heartbeats, every 0.1 s, trigger the flush of the last records.
 const HEARTBEATS: &str = "SET @master_heartbeat_period = 100000000, @source_heartbeat_period = 100000000";
 
-/// Interval at which the lag is looked up.
+/// The columns of a table that are not generated.
+const STORED_COLUMNS: &str = "\
+SELECT column_name FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name = ? AND generation_expression = ''";
+
+/// Interval at which the lag and new columns are looked for.
 const MONITOR_EVERY: Duration = Duration::from_secs(5);
 
 /// Types of events: Gtid, anonymous, and with a tag, which not every version of the library knows.
 const GTIDS: [u8; 3] = [33, 34, 42];
 
-/// Reads the log of `server` over one connection, until the split is dropped. `facts` are those of the cursor.
-pub(super) fn session(table: &SourceTable, server: &str, facts: &mut Option<Facts>, feed: &mut Feed) -> Result<()> {
-    let (monitor, mut conn) = (table.server.connect()?, table.server.connect()?);
-    let (log, start) = (LogFiles::list(&mut conn)?, feed.cursor().offset);
-    let ((file, position), backlog_end) = (log.find(server, start)?, log.end()?);
+/// A table whose changes are read.
+pub(super) struct Member {
+    pub table: Arc<SourceTable>,
+    /// The server in whose log its cursor is.
+    pub server: String,
+    /// Those of the cursor.
+    pub facts: Option<Facts>,
+}
+
+/// Reads until the splits are dropped.
+pub(super) fn read(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
+    feeds.reconnecting(|feeds| session(members, feeds))
+}
+
+/// Reads over one connection, from the least of the cursors. Tables ignore the transactions that they have had.
+fn session(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
+    let server = &members[0].table.server;
+    let (monitor, mut conn) = (RefCell::new(server.connect()?), server.connect()?);
+    let (log, start) = (LogFiles::list(&mut conn)?, feeds.offset());
+    let ((file, position), backlog_end) = (log.find(&members[0].server, start)?, log.end()?);
     let collations =
         query::<(u16, String)>(&mut conn, "SELECT id, character_set_name FROM information_schema.collations", ())?;
-    let relation = Relation::describe(&mut conn, table)?;
-    relation.check_not_filtered(&mut conn)?;
-    let facts = match facts {
-        Some(facts) => facts,
-        none => none.insert(Facts::adopt(&mut conn, &relation, &table.layout, 0)?),
-    };
-    feed.set_facts(facts);
-    let mut decoder = Decoder {
-        monitor,
-        table,
-        relation,
-        facts,
-        is_case_sensitive: query::<u8>(&mut conn, "SELECT @@lower_case_table_names", ())? == [0],
-        charsets: collations.into_iter().collect(),
-        mapped: None,
-        triggering: None,
-        in_xa: false,
-    };
+    let charsets = collations.into_iter().collect();
+    let is_case_sensitive = query::<u8>(&mut conn, "SELECT @@lower_case_table_names", ())? == [0];
+    let mut decoders = Vec::new();
+    for (member, feed) in members.iter_mut().zip(feeds.iter_mut()) {
+        let relation = member.describe(&mut conn).map_err(|error| error.within(feed.place()))?;
+        let facts = member.facts.as_mut().expect("a table that was described has facts");
+        feed.set_facts(facts);
+        decoders.push(Decoder {
+            monitor: &monitor,
+            table: &member.table,
+            relation,
+            facts,
+            is_case_sensitive,
+            charsets: &charsets,
+            mapped: None,
+            triggering: None,
+            in_xa: false,
+        });
+    }
     conn.query_drop(HEARTBEATS).map_err(error_of)?;
     // the server ends another connection with the same id
     let request = BinlogRequest::new(rand::random::<u32>() | 1 << 31).with_filename(file.as_bytes()).with_pos(position);
     let mut events = conn.get_binlog_stream(request).map_err(error_of)?;
     let mut place = Place { file: (start >> 32) as u32, position: Some(position), has_format: false };
-    let mut monitor_due = Duration::ZERO;
-    while !feed.is_closed() {
+    let (splits, mut monitor_due) = (feeds.splits.clone(), Duration::ZERO);
+    while !splits.are_closed() {
         let event =
             events.next().ok_or_else(|| Error::unavailable("the server is shutting down"))?.map_err(error_of)?;
-        let is_heartbeat = event.header().event_type() == Ok(EventType::HEARTBEAT_EVENT);
-        if is_heartbeat {
-            // All is sent, so the last transaction is complete. A server that gets GTIDs meanwhile would refuse to send it again.
-            place.position.into_iter().for_each(|end| feed.advance(offset(place.file, end)));
-        } else {
-            place.on_event(&event, feed)?;
-            decoder.on_event(&event, feed)?;
+        let kind = event.header().event_type();
+        let is_heartbeat = kind == Ok(EventType::HEARTBEAT_EVENT);
+        if !is_heartbeat {
+            place.on_event(&event, feeds)?;
+            decode(&event, &mut decoders, feeds)?;
         }
-        feed.set_caught_up(is_heartbeat || feed.cursor().offset >= backlog_end);
-        feed.flush_if_due(|_| ())?;
-        if feed.clock.monotonic() >= monitor_due {
-            feed.set_lag_bytes(LogFiles::list(&mut decoder.monitor)?.bytes_after(feed.acknowledged().max(start)));
-            monitor_due = feed.clock.monotonic() + MONITOR_EVERY;
+        // After a heartbeat all is sent, so the last transaction is complete. A server that gets GTIDs meanwhile would refuse to send it again.
+        let ends_transaction =
+            is_heartbeat || matches!(kind, Ok(EventType::XID_EVENT | EventType::TRANSACTION_PAYLOAD_EVENT));
+        if let Some(end) = place.position.filter(|_| ends_transaction) {
+            feeds.iter_mut().for_each(|feed| feed.advance(offset(place.file, end)));
         }
+        splits.set_caught_up(is_heartbeat || feeds.offset() >= backlog_end);
+        if feeds.is_due() {
+            feeds.flush(|| ());
+        }
+        if splits.clock.monotonic() >= monitor_due {
+            splits.set_lag_bytes(
+                LogFiles::list(&mut monitor.borrow_mut())?.bytes_after(splits.acknowledged().max(start)),
+            );
+            for (decoder, feed) in decoders.iter().zip(feeds.iter()) {
+                let stored = || query(&mut monitor.borrow_mut(), STORED_COLUMNS, (&decoder.table.name,));
+                if let Some(error) = decoder.table.layout.added_column(stored)? {
+                    return Err(splits.restart(error.within(feed.place())));
+                }
+            }
+            monitor_due = splits.clock.monotonic() + MONITOR_EVERY;
+        }
+    }
+    Ok(())
+}
+
+impl Member {
+    /// The table on the server. It adopts facts if it has none.
+    fn describe(&mut self, conn: &mut Conn) -> Result<Relation> {
+        let relation = Relation::describe(conn, &self.table)?;
+        relation.check_not_filtered(conn)?;
+        if self.facts.is_none() {
+            self.facts = Some(Facts::adopt(conn, &relation, &self.table.layout, 0)?);
+        }
+        Ok(relation)
+    }
+}
+
+/// Passes `event` to the `decoders`, which are in the order of their `feeds`.
+fn decode(event: &Event, decoders: &mut [Decoder], feeds: &mut Feeds) -> Result<()> {
+    if GTIDS.contains(&event.header().event_type_raw()) {
+        decoders.iter_mut().for_each(|decoder| decoder.in_xa = false);
+        return Ok(());
+    }
+    let data = match event.read_data().map_err(undecodable)? {
+        None => return Ok(()),
+        Some(EventData::TransactionPayloadEvent(payload)) => {
+            // compressed events have no checksums
+            let mut footer = event.fde().footer();
+            footer.set_checksum_enabled(false);
+            let format = event.fde().clone().with_footer(footer);
+            let mut events = payload.decompressed().map_err(undecodable)?;
+            while events.has_data_left().map_err(undecodable)? {
+                decode(&Event::read(&format, &mut events).map_err(undecodable)?, decoders, feeds)?;
+                if feeds.is_due() {
+                    feeds.flush(|| ());
+                }
+            }
+            return Ok(());
+        }
+        Some(data) => data,
+    };
+    for (decoder, feed) in decoders.iter_mut().zip(feeds.iter_mut()).filter(|(_, feed)| !feed.is_in_old_transaction()) {
+        decoder.on_event(event, &data, feed).map_err(|error| error.within(feed.place()))?;
     }
     Ok(())
 }
@@ -94,7 +172,7 @@ struct Place {
 }
 
 impl Place {
-    fn on_event(&mut self, event: &Event, feed: &mut Feed) -> Result<()> {
+    fn on_event(&mut self, event: &Event, feeds: &mut [Feed]) -> Result<()> {
         let header = event.header();
         match header.event_type() {
             Ok(EventType::FORMAT_DESCRIPTION_EVENT) => self.has_format = true,
@@ -104,12 +182,14 @@ impl Place {
                 self.file =
                     file_number(&rotate.name()).ok_or_else(|| Error::data("a file of the log has no number"))?;
                 self.position = Some(FILE_START);
-                feed.advance(offset(self.file, FILE_START));
+                feeds.iter_mut().for_each(|feed| feed.advance(offset(self.file, FILE_START)));
             }
             _ => {
                 self.position = self.position.filter(|before| *before <= header.log_pos()).map(|_| header.log_pos());
                 if let Some(end) = self.position.filter(|_| GTIDS.contains(&header.event_type_raw())) {
-                    feed.begin(offset(self.file, end.saturating_sub(header.event_size())));
+                    feeds
+                        .iter_mut()
+                        .for_each(|feed| feed.begin(offset(self.file, end.saturating_sub(header.event_size()))));
                 }
             }
         }
@@ -127,12 +207,12 @@ enum Column {
 /// Turns events into records.
 struct Decoder<'a> {
     /// An ordinary connection.
-    monitor: Conn,
+    monitor: &'a RefCell<Conn>,
     table: &'a SourceTable,
     relation: Relation,
     facts: &'a mut Facts,
     is_case_sensitive: bool,
-    charsets: HashMap<u16, String>,
+    charsets: &'a HashMap<u16, String>,
     /// The table's last description, and the columns that are read.
     mapped: Option<(TableMapEvent<'static>, Vec<Column>)>,
     /// Database and name of the tables whose triggers write this one; None if they have to be looked up.
@@ -142,36 +222,20 @@ struct Decoder<'a> {
 }
 
 impl Decoder<'_> {
-    fn on_event(&mut self, event: &Event, feed: &mut Feed) -> Result<()> {
-        if GTIDS.contains(&event.header().event_type_raw()) {
-            self.in_xa = false;
-            return Ok(());
-        }
-        match event.read_data().map_err(undecodable)? {
-            Some(EventData::TableMapEvent(map)) => self.on_map(map.into_owned(), event.fde().split_version()),
-            Some(EventData::RowsEvent(rows)) => {
-                self.on_rows(&rows, Micros::from(event.header().timestamp()) * 1_000_000, feed)
+    fn on_event(&mut self, event: &Event, data: &EventData, feed: &mut Feed) -> Result<()> {
+        match data {
+            EventData::TableMapEvent(map) => self.on_map(map, event.fde().split_version()),
+            EventData::RowsEvent(rows) => {
+                self.on_rows(rows, Micros::from(event.header().timestamp()) * 1_000_000, feed)
             }
-            Some(EventData::QueryEvent(statement)) if statement.query_raw() != b"BEGIN" => {
+            EventData::QueryEvent(statement) if statement.query_raw() != b"BEGIN" => {
                 self.in_xa |= statement.query_raw().starts_with(b"XA START");
                 self.on_statement(&Statement::parse(&statement.query(), &statement.schema()), feed)
             }
-            Some(EventData::ExecuteLoadQueryEvent(load)) => {
+            EventData::ExecuteLoadQueryEvent(load) => {
                 self.on_statement(&Statement::parse(&load.query(), &load.schema()), feed)
             }
-            Some(EventData::TransactionPayloadEvent(payload)) => {
-                // compressed events have no checksums
-                let mut footer = event.fde().footer();
-                footer.set_checksum_enabled(false);
-                let format = event.fde().clone().with_footer(footer);
-                let mut events = payload.decompressed().map_err(undecodable)?;
-                while events.has_data_left().map_err(undecodable)? {
-                    self.on_event(&Event::read(&format, &mut events).map_err(undecodable)?, feed)?;
-                    feed.flush_if_due(|_| ())?;
-                }
-                Ok(())
-            }
-            Some(EventData::IncidentEvent(_)) => {
+            EventData::IncidentEvent(_) => {
                 Err(Error::invalid("the binary log has an incident event: changes are missing from it")
                     .help(START_OVER))
             }
@@ -180,11 +244,12 @@ impl Decoder<'_> {
     }
 
     /// Finds the columns by their names, so that other columns may be added or dropped.
-    fn on_map(&mut self, map: TableMapEvent<'static>, version: (u8, u8, u8)) -> Result<()> {
+    fn on_map(&mut self, map: &TableMapEvent, version: (u8, u8, u8)) -> Result<()> {
         if map.database_name() != self.relation.names.database || map.table_name() != self.relation.names.table {
             // a server that restarts gives ids again
             self.mapped.take_if(|(known, _)| known.table_id() == map.table_id());
-        } else if self.mapped.as_ref().is_none_or(|(known, _)| *known != map) {
+        } else if self.mapped.as_ref().is_none_or(|(known, _)| known != map) {
+            let map = map.clone().into_owned();
             let mut all = LoggedColumn::all(&map, version).map_err(undecodable)?;
             if all.is_empty() {
                 return Err(logged_without("binlog_row_metadata = 'FULL'"));
@@ -195,7 +260,7 @@ impl Decoder<'_> {
                 columns.push(match all.iter().position(|logged| same_name(&logged.name, name)) {
                     Some(place) => Column::Logged(all.swap_remove(place)),
                     None => {
-                        let value = self.relation.value_before_added(&mut self.monitor, &names, name)?;
+                        let value = self.relation.value_before_added(&mut self.monitor.borrow_mut(), &names, name)?;
                         Column::Added(value.ok_or_else(|| self.table.layout.missing(column))?)
                     }
                 });
@@ -228,7 +293,7 @@ impl Decoder<'_> {
                         let local = self.table.layout.schema.field(column).data_type();
                         match &columns[column] {
                             Column::Logged(remote) => {
-                                values::write(out, &remote.value(row, &self.charsets)?, remote.kind, local)
+                                values::write(out, &remote.value(row, self.charsets)?, remote.kind, local)
                             }
                             Column::Added(value) => values::write(out, value, ColumnType::MYSQL_TYPE_STRING, local),
                         }
@@ -242,7 +307,8 @@ impl Decoder<'_> {
 
     fn on_statement(&mut self, statement: &Statement, feed: &mut Feed) -> Result<()> {
         match statement.effect(self.target()) {
-            Some(Effect::Truncates) => self.table.layout.on_truncate(),
+            Some(Effect::Truncates) => self.table.layout.on_truncate(feed),
+            Some(Effect::TruncatesPartition) => self.table.layout.on_rows_removed("a partition"),
             Some(Effect::Drops) => Err(Error::invalid("the table was dropped").help(START_OVER)),
             Some(Effect::Writes) => Err(logged_without("binlog_format = 'ROW'")),
             // tools for online schema changes swap in a copy with the same rows
@@ -273,10 +339,11 @@ impl Decoder<'_> {
 
     /// Compares the table as it is now with the facts.
     fn check_definition(&mut self, feed: &mut Feed) -> Result<()> {
-        match Relation::describe(&mut self.monitor, self.table) {
+        let mut monitor = self.monitor.borrow_mut();
+        match Relation::describe(&mut monitor, self.table) {
             // in the middle of a migration; the log will tell of a table or a column that stays away
             Err(error) if error.kind() == ErrorKind::Invalid => {}
-            relation => self.facts.check(&mut self.monitor, &relation?, &self.table.layout)?,
+            relation => self.facts.check(&mut monitor, &relation?, &self.table.layout)?,
         }
         feed.set_facts(self.facts);
         Ok(())
@@ -287,7 +354,7 @@ impl Decoder<'_> {
         if self.triggering.is_none() {
             let all =
                 "SELECT event_object_schema, event_object_table, action_statement FROM information_schema.triggers";
-            let all = query::<(String, String, String)>(&mut self.monitor, all, ())?.into_iter();
+            let all = query::<(String, String, String)>(&mut self.monitor.borrow_mut(), all, ())?.into_iter();
             let writing =
                 all.filter(|(database, _, body)| Statement::parse(body, database).writes_anywhere(self.target()));
             self.triggering = Some(writing.map(|(database, table, _)| (database, table)).collect());

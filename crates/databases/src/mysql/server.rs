@@ -26,6 +26,7 @@ const SETTINGS: &str = "\
 SET NAMES utf8mb4, time_zone = '+00:00', sql_mode = '', net_write_timeout = 86400, lock_wait_timeout = 10, autocommit = 1";
 
 /// Connection settings of a database. References to secrets are resolved for each connection.
+#[derive(PartialEq, Eq)]
 pub(super) struct Server {
     url: Secret,
     username: Option<String>,
@@ -61,6 +62,12 @@ impl Server {
         let options = self.address()?.options;
         let database = options.get_db_name().unwrap_or_default();
         Ok(format!("{}:{}/{database}", options.get_ip_or_hostname(), options.get_tcp_port()))
+    }
+
+    /// Host and port. All databases of a server have one log.
+    pub(super) fn endpoint(&self) -> Result<String> {
+        let options = self.address()?.options;
+        Ok(format!("{}:{}", options.get_ip_or_hostname(), options.get_tcp_port()))
     }
 
     pub(super) fn connect(&self) -> Result<Conn> {

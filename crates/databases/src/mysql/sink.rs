@@ -6,8 +6,9 @@ use super::parameters::parameters;
 use super::server::{RESPONSE_TIMEOUT, Server};
 use super::session::{SEVERAL_ROWS, Session, code};
 use super::target::SinkTarget;
-use super::{PROGRESS_TABLE, TABLE_NAME};
+use super::{PROGRESS_TABLE, TABLE_NAME, ddl};
 use crate::database::connection::{Change, Claim, Connection, PROGRESS, Violation};
+use crate::database::creation::Creation;
 use crate::database::mapping::{Column, Mapping};
 use crate::database::sink::TableSink;
 use arrow::datatypes::SchemaRef;
@@ -35,13 +36,16 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
     let name = options.required(&TABLE_NAME)?.to_owned();
     let progress = options.text(&PROGRESS_TABLE).unwrap_or(PROGRESS).to_owned();
     let (schema, key) = (Arc::clone(&table.schema), table.primary_key.clone());
+    let creation = Creation::of(table, ddl::type_of)?;
+    let missing = creation.clone();
     let connect = move || {
-        let session = Session::open(&server, &name, RESPONSE_TIMEOUT)?;
+        let mut session = Session::open(&server, &name, RESPONSE_TIMEOUT)?;
         let place = session.place.clone();
-        let connection = TableConnection::new(session, &name, &progress, &schema, &key);
+        let created = missing.iter().try_for_each(|creation| ddl::create(&mut session, &name, creation));
+        let connection = created.and_then(|()| TableConnection::new(session, &name, &progress, &schema, &key));
         Ok(Box::new(connection.map_err(|error| error.within(place))?) as Box<dyn Connection>)
     };
-    Ok(TableSink::new("mysql", table, Arc::new(connect)))
+    Ok(TableSink::new("mysql", table, Arc::new(connect), creation))
 }
 
 /// A statement for any number of rows.

@@ -3,13 +3,15 @@
 //! With a key, the end of the log is noted before the snapshot begins. Changes that are in both do no harm, since the newest row of each
 //! key counts. Without one, the table is locked against writers for that moment. Connections cannot share a snapshot, so it is one split.
 
+use super::binlog::Member;
 use super::catalog::{LogFiles, Relation, SourceTable, quoted};
 use super::commits::await_commits;
 use super::facts::Facts;
 use super::server::{Server, error_of};
 use super::{STARTUP_MODE, TABLE_NAME, binlog, values};
-use crate::cdc::{self, CHANGES, Cursor, END, Feed, FeedSplit, Layout, SNAPSHOT, field};
+use crate::cdc::{self, CHANGES, Cursor, END, Feed, FeedSplit, Gathering, Layout, SNAPSHOT, SnapshotId, field, fill};
 use arrow::datatypes::SchemaRef;
+use highwater_connector::log::{Log, LogTable};
 use highwater_connector::{Context, Gives, Phase, Source, Split, SplitStart, Table};
 use highwater_core::error::{Error, Result};
 use mysql::Conn;
@@ -25,6 +27,8 @@ pub(super) struct MysqlSource {
     follows: bool,
     /// The connection that has the snapshot, on its way to the first split. Worker 0 both lists the splits and opens that one.
     snapshot: Mutex<Option<Conn>>,
+    /// The tables that read the log over the same connection, on their way to the split of changes.
+    gathering: Mutex<Option<Arc<Gathering<Member>>>>,
 }
 
 impl MysqlSource {
@@ -32,13 +36,13 @@ impl MysqlSource {
         let options = &table.options;
         let mode = options.choice(&STARTUP_MODE)?;
         let (copies, follows) = (mode != "latest-offset", mode != "snapshot");
-        let (server, layout) = (Server::read(options)?, Layout::new(table, columns, follows)?);
+        let (server, layout) = (Server::read(options)?, Layout::new(table, columns, copies, follows)?);
         if layout.retracts && !layout.has_key {
             return Err(Error::invalid("a table whose updates and deletions are read needs a PRIMARY KEY")
                 .help("declare PRIMARY KEY (…) NOT ENFORCED, or read only new rows with 'scan.changes' = 'inserts'"));
         }
         let table = Arc::new(SourceTable { server, name: options.required(&TABLE_NAME)?.to_owned(), layout });
-        Ok(MysqlSource { table, copies, follows, snapshot: Mutex::default() })
+        Ok(MysqlSource { table, copies, follows, snapshot: Mutex::default(), gathering: Mutex::default() })
     }
 
     fn place(&self) -> Result<String> {
@@ -55,6 +59,10 @@ impl MysqlSource {
         self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn gathering(&self) -> MutexGuard<'_, Option<Arc<Gathering<Member>>>> {
+        self.gathering.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The lock ends with `conn`.
     fn list(&self, mut conn: Conn, context: &Context) -> Result<Vec<String>> {
         let relation = Relation::describe(&mut conn, &self.table)?;
@@ -64,7 +72,7 @@ impl MysqlSource {
         relation.check_logged(&mut conn, &self.table.layout)?;
         if !self.copies {
             let log = LogFiles::list(&mut conn)?;
-            return Ok(vec![changes_from(&log, log.end()?)]);
+            return Ok(vec![changes_from(&log, log.end()?, &self.table.layout.snapshot)]);
         }
         let mut reader = self.table.server.connect()?;
         reader.query_drop("SET max_execution_time = 0, transaction_isolation = 'REPEATABLE-READ'").map_err(error_of)?;
@@ -79,7 +87,12 @@ impl MysqlSource {
         }
         reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY").map_err(error_of)?;
         *self.snapshot() = Some(reader);
-        Ok(vec![SNAPSHOT.to_owned(), changes_from(&log, log.end()?)])
+        // the snapshot may have the effects of transactions up to here
+        let consistent = LogFiles::list(&mut conn)?.end()?;
+        Ok(vec![
+            SNAPSHOT.to_owned(),
+            format!("{} consistent={consistent}", changes_from(&log, log.end()?, &self.table.layout.snapshot)),
+        ])
     }
 
     fn open_split(&self, split: &SplitStart, context: &Context) -> Result<Box<dyn Split>> {
@@ -88,23 +101,23 @@ impl MysqlSource {
             SNAPSHOT => {
                 // without changes to follow, and in a replay, the table is read as it is now
                 let conn = self.snapshot().take().map_or_else(|| self.connected(context, Ok), Ok)?;
-                FeedSplit::open(split, &place, layout, context, move |feed| read_snapshot(conn, &table, feed))
+                FeedSplit::open(split, &place, layout, context, |feed| {
+                    fill(feed, move |feed| read_snapshot(conn, &table, feed))
+                })
             }
-            END => FeedSplit::open(split, &place, layout, context, |feed| feed.end(|_| ())),
+            END => FeedSplit::open(split, &place, layout, context, |feed| fill(feed, |feed| feed.end(|| ()))),
             _ => {
-                let server: String = field(split, "server")?;
-                let mut facts = cdc::facts(split);
-                let read =
-                    move |feed: &mut Feed| feed.reconnecting(|feed| binlog::session(&table, &server, &mut facts, feed));
-                FeedSplit::open(split, &place, layout, context, read)
+                let member = Member { table, server: field(split, "server")?, facts: cdc::facts(split) };
+                let gathering = self.gathering().take().unwrap_or_else(|| Gathering::of(1));
+                FeedSplit::open(split, &place, layout, context, move |feed| gathering.join(member, feed, binlog::read))
             }
         }
     }
 }
 
-/// The name of the split of changes.
-fn changes_from(log: &LogFiles, offset: u64) -> String {
-    format!("{CHANGES} server={} from={offset}", log.server)
+/// The name of the split of changes that follows `snapshot`.
+fn changes_from(log: &LogFiles, offset: u64, snapshot: &SnapshotId) -> String {
+    format!("{CHANGES} server={} from={offset}{snapshot}", log.server)
 }
 
 fn read_snapshot(mut conn: Conn, table: &SourceTable, feed: &mut Feed) -> Result<()> {
@@ -122,9 +135,9 @@ fn read_snapshot(mut conn: Conn, table: &SourceTable, feed: &mut Feed) -> Result
                 Ok(())
             })
         })?;
-        feed.flush_if_due(|_| ())?;
+        feed.flush_if_due()?;
     }
-    feed.end(|_| ())
+    feed.end(|| ())
 }
 
 fn resume_changes(log: &LogFiles, split: &mut SplitStart, accept_gap: bool) -> Result<()> {
@@ -132,7 +145,7 @@ fn resume_changes(log: &LogFiles, split: &mut SplitStart, accept_gap: bool) -> R
     match log.find(&server, offset) {
         Err(error) if accept_gap => {
             let purged = server == log.server && offset < log.start();
-            split.name = changes_from(log, if purged { log.start() } else { log.end()? });
+            split.name = changes_from(log, if purged { log.start() } else { log.end()? }, &SnapshotId::of(split));
             warn!(%error, "goes on after a gap");
             Ok(())
         }
@@ -161,6 +174,23 @@ impl Source for MysqlSource {
         cdc::phase(split)
     }
 
+    fn log(&self) -> Option<Log<'_>> {
+        let endpoint = self.table.server.endpoint().ok().filter(|_| self.follows)?;
+        Some(Log { name: format!("mysql {endpoint}"), source: self })
+    }
+
+    /// Tables with the same `url` and user read the log over one connection.
+    fn read_together(&self, tables: &mut [LogTable], _: &Context) -> Result<()> {
+        let open = tables.iter().filter(|table| table.splits.as_ref().is_none_or(|splits| !splits.is_empty()));
+        let mut left: Vec<&MysqlSource> = open.filter_map(|table| table.source.log()?.source.downcast_ref()).collect();
+        while let Some(first) = left.first().copied() {
+            let group: Vec<_> = left.extract_if(.., |source| source.table.server == first.table.server).collect();
+            let gathering = Gathering::of(group.len());
+            group.iter().for_each(|source| *source.gathering() = Some(Arc::clone(&gathering)));
+        }
+        Ok(())
+    }
+
     fn guarantee(&self, checkpoints: bool) -> Option<String> {
         let first = if self.copies { "a consistent snapshot, then " } else { "" };
         Some(match (self.follows, checkpoints) {
@@ -172,6 +202,10 @@ impl Source for MysqlSource {
 
     fn splits(&self, context: &Context) -> Result<Vec<String>> {
         self.connected(context, |conn| self.list(conn, context))
+    }
+
+    fn wants_new_snapshot(&self, splits: &[SplitStart]) -> bool {
+        self.table.layout.wants_new_snapshot(splits)
     }
 
     fn resume(&self, mut splits: Vec<SplitStart>, accept_gap: bool, context: &Context) -> Result<Vec<SplitStart>> {

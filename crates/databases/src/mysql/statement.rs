@@ -10,6 +10,8 @@ use std::ops::Range;
 #[derive(Debug, PartialEq)]
 pub(super) enum Effect {
     Truncates,
+    /// Removes or exchanges the rows of a partition.
+    TruncatesPartition,
     Drops,
     Renames,
     Writes,
@@ -108,8 +110,8 @@ impl<'a> Statement<'a> {
         for at in 3..self.tokens.len() {
             let column = at + 1 + usize::from(self.keywords.get(at + 1) == Some(&COLUMN));
             match self.keywords[at..] {
-                [EXCHANGE, PARTITION, ..] => return Some(Effect::Truncates),
-                [TRUNCATE | DROP, PARTITION, ..] if is_altered => return Some(Effect::Truncates),
+                [EXCHANGE, PARTITION, ..] => return Some(Effect::TruncatesPartition),
+                [TRUNCATE | DROP, PARTITION, ..] if is_altered => return Some(Effect::TruncatesPartition),
                 [DROP | RENAME, INDEX | KEY | PRIMARY | FOREIGN | CHECK | CONSTRAINT | DEFAULT, ..] => {}
                 [CHANGE, ..]
                     if self.word(column).zip(self.word(column + 1)).is_some_and(|(old, new)| same_name(old, new)) => {}

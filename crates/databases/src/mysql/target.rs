@@ -89,7 +89,7 @@ pub(super) fn for_lookup(session: &mut Session, table: &str, schema: &SchemaRef,
 }
 
 /// All columns of `table`. If the server `counts`, NULL for an AUTO_INCREMENT column stands for the next number.
-fn columns(session: &mut Session, table: &str, counts: bool) -> Result<Vec<Column>> {
+pub(super) fn columns(session: &mut Session, table: &str, counts: bool) -> Result<Vec<Column>> {
     let column = |(name, type_name, base, length, precision, scale, is_not_null, has_default, extra): ColumnRow| {
         let is_counter = extra.contains("auto_increment");
         Column {

@@ -74,7 +74,8 @@ pub(super) struct Decoder<'a> {
     relation: &'a Relation,
     layout: &'a Layout,
     columns: Vec<Column>,
-    pub in_transaction: bool,
+    /// Why the last description cannot be read, if it came in a transaction that is ignored.
+    unreadable: Option<Error>,
     /// Set when the table is described, which it is after most changes of its definition.
     pub is_altered: bool,
     /// The table of the last Relation message, unless it is this one. It is a partition if a change of this one follows.
@@ -92,12 +93,24 @@ impl<'a> Decoder<'a> {
             relation,
             layout,
             columns: Vec::new(),
-            in_transaction: false,
+            unreadable: None,
             is_altered: false,
             described: None,
             partitions: BTreeMap::new(),
             commit_time: 0,
         }
+    }
+
+    /// If the message begins or ends a transaction: the offset that the log has come to, and true for a beginning.
+    pub(super) fn boundary(mut fields: Fields) -> Result<Option<(u64, bool)>> {
+        Ok(match fields.u8()? {
+            b'B' => Some((fields.u64()?, true)),
+            b'C' => {
+                let (_flags, _commit, end) = (fields.u8()?, fields.u64()?, fields.u64()?);
+                Some((end, false))
+            }
+            _ => None,
+        })
     }
 
     pub(super) fn on_message(&mut self, mut fields: Fields, feed: &mut Feed) -> Result<()> {
@@ -107,23 +120,24 @@ impl<'a> Decoder<'a> {
                 // the LSN of the commit record: a connection that starts there gets this transaction first
                 feed.begin(fields.u64()?);
                 self.commit_time = fields.u64()?.cast_signed().saturating_add(EPOCH_MICROS);
-                self.in_transaction = true;
             }
             b'C' => {
                 let (_flags, _commit, end) = (fields.u8()?, fields.u64()?, fields.u64()?);
                 feed.advance(end);
-                self.in_transaction = false;
             }
-            b'T' => {
+            b'T' if !feed.is_in_old_transaction() => {
                 let (tables, _options) = (fields.u32()?, fields.u8()?);
                 for _ in 0..tables {
                     if fields.u32()? == self.relation.oid {
-                        self.layout.on_truncate()?;
+                        self.layout.on_truncate(feed)?;
                     }
                 }
             }
             b'R' => match (fields.u32()?, Description::parse(fields)?) {
-                (oid, table) if oid == self.relation.oid => self.on_relation(&table)?,
+                (oid, table) if oid == self.relation.oid => match self.on_relation(&table) {
+                    Err(error) if !feed.is_in_old_transaction() => return Err(error),
+                    described => self.unreadable = described.err(),
+                },
                 (oid, table) => self.described = Some((oid, self.as_partition(table))),
             },
             b'U' | b'D' if !self.layout.retracts => {}
@@ -132,7 +146,10 @@ impl<'a> Decoder<'a> {
                     self.partitions.insert(oid, partition);
                     self.partitions.retain(|_, partition| !partition.unlogged.is_empty());
                 }
-                feed.push(|out| self.write_change(kind != b'I', fields, out))?
+                if !feed.is_in_old_transaction() {
+                    self.unreadable.take().map_or(Ok(()), Err)?;
+                    feed.push(|out| self.write_change(kind != b'I', fields, out))?;
+                }
             }
             _ => {}
         }

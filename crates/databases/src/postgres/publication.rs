@@ -1,7 +1,7 @@
 //! Publications, which tell the server whose changes to send.
 //!
-//! Unless the table names one, each slot has a publication of its own, which is dropped with the slot. A comment on the
-//! publication names that slot, and is the proof that Highwater has made it.
+//! Unless the table names one, each table has a publication of its own, which is dropped when it leaves the pipeline. A comment on the
+//! publication names the table's [own slot](super::stream::Stream::slot), and is the proof that Highwater has made it.
 //!
 //! The *shared* publication of a table, `highwater_TABLE_OID`, serves any number of slots. The table's owner creates it
 //! for roles that may not. Earlier versions created it themselves, so it counts as Highwater's if the role owns it.
@@ -26,8 +26,11 @@ pub(super) const IS_SHARED: &str = "\
 (p.pubname ~ ('^highwater_[a-z0-9_]*_' || $1::oid || '(_inserts)?$') AND pg_get_userbyid(p.pubowner) = current_user \
   AND NOT p.puballtables AND NOT EXISTS (SELECT FROM pg_publication_rel o WHERE o.prpubid = p.oid AND o.prrelid <> $1::oid))";
 
-/// True if `p` is the publication of a temporary slot.
-const IS_TEMPORARY: &str = "p.pubname ~ '^highwater_temporary_[0-9a-f]{16}$'";
+/// True if `p` is a publication of a temporary slot. Those of further tables have a number behind the name of the slot.
+const IS_TEMPORARY: &str = "p.pubname ~ '^highwater_temporary_[0-9a-f]{16}(_[0-9]+)?$'";
+
+/// The length of the name of a temporary slot.
+const TEMPORARY_LENGTH: usize = "highwater_temporary_".len() + 16;
 
 /// The name of the publication of `slot`. A slot that the user has `named` may have a namesake among the user's publications.
 pub(super) fn name_for_slot(slot: &str, named: bool) -> String {
@@ -144,8 +147,8 @@ pub(super) fn drop_abandoned(client: &Client) -> Result<()> {
     let query = format!(
         "SELECT p.pubname::text FROM pg_publication p WHERE {IS_TEMPORARY} AND {COMMENT} = $1 || p.pubname::text \
          AND pg_has_role(p.pubowner, 'USAGE') AND NOT pg_is_in_recovery() \
-         AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = p.pubname) \
-         AND NOT EXISTS (SELECT FROM pg_stat_activity WHERE application_name = p.pubname::text)"
+         AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name::text = left(p.pubname::text, {TEMPORARY_LENGTH})) \
+         AND NOT EXISTS (SELECT FROM pg_stat_activity WHERE application_name = left(p.pubname::text, {TEMPORARY_LENGTH}))"
     );
     for row in client.query(&query, &[&MADE_FOR])? {
         let publication: &str = row.get(0);

@@ -8,12 +8,13 @@
 //! | the shared publication, while a slot may depend on it | the server does not know which slot reads which publication |
 
 use super::publication::{self, COMMENT, IS_SHARED, MADE_FOR, drop_statement};
-use super::replication::Stream;
 use super::server::{Address, Client, Server};
 use super::slot::Slot;
+use super::stream::Stream;
 use crate::cdc::Cursor;
 use highwater_connector::{Context, Release, Releaser, Reservation, SplitStart};
 use highwater_core::error::{Error, Result};
+use highwater_core::time::Clock;
 use std::collections::BTreeMap;
 use tracing::{info, warn};
 
@@ -55,6 +56,12 @@ pub(super) fn reservation(slot: &str, facts: &Details, split: Option<&SplitStart
     Reservation { connector: CONNECTOR.to_owned(), name: slot.to_owned(), description, command, details, splits }
 }
 
+/// The reservations of the `split` of changes: of the table's own slot, and of the one that it shares.
+pub(super) fn reservations_of(stream: &Stream, facts: &Details, split: &SplitStart) -> Vec<Reservation> {
+    let slots = [&stream.slot].into_iter().chain(stream.shared.iter().filter(|shared| **shared != stream.slot));
+    slots.map(|slot| reservation(slot, facts, Some(split))).collect()
+}
+
 /// The oid of the table, if `split` may read a shared publication that an earlier version has made.
 fn shared_table(split: &SplitStart) -> Option<u32> {
     Stream::of(split).ok().filter(|stream| stream.publication.is_none()).map(|stream| stream.oid)
@@ -80,8 +87,9 @@ impl SlotReleaser {
         let Some(server) = self.server_for(reservation)? else { return Ok(None) };
         let client = server.connect("the database")?;
         // the address may be unknown, or written in another way
-        let is_there =
-            has_address(reservation, &server)? || Slot { client: &client, name: &reservation.name }.exists()?;
+        let is_there = has_address(reservation, &server)?
+            || Slot { client: &client, name: &reservation.name }.exists()?
+            || publication::find_for_slot(&client, &reservation.name)?.is_some();
         Ok(is_there.then_some(client))
     }
 }
@@ -98,12 +106,12 @@ fn has_alias(reservation: &Reservation, server: &Server) -> Result<bool> {
 }
 
 impl Releaser for SlotReleaser {
-    fn recognize(&self, splits: &[SplitStart]) -> Option<Reservation> {
-        splits.iter().find_map(|split| {
+    fn recognize(&self, splits: &[SplitStart]) -> Vec<Reservation> {
+        let found = splits.iter().find_map(|split| {
             let stream = Stream::of(split).ok().filter(|stream| stream.owned)?;
-            let details = Details { is_slot_named: stream.slot != stream.reader, ..Details::default() };
-            Some(reservation(&stream.slot, &details, Some(split)))
-        })
+            Some(reservations_of(&stream, &Details { is_slot_named: stream.is_named(), ..Details::default() }, split))
+        });
+        found.unwrap_or_default()
     }
 
     fn release(&self, reservation: &Reservation, all: &[Reservation], context: &Context) -> Result<Release> {
@@ -194,4 +202,29 @@ fn find_unused_shared(client: &Client, oid: u32, all: &[Reservation]) -> Result<
         );
     }
     Ok(Vec::new())
+}
+
+/// Drops what the `streams` of a shared slot need no longer once a checkpoint has them: their own slots, and the publication of the table
+/// whose slot it is if that has left. A failure is a warning, and the next connection tries again.
+pub(super) fn drop_replaced(client: &Client, streams: &[&Stream], clock: &dyn Clock) {
+    let Some(shared) = &streams[0].shared else { return };
+    let drop_all = || -> Result<()> {
+        for stream in streams.iter().filter(|stream| stream.slot != *shared) {
+            let slot = Slot { client, name: &stream.slot };
+            if slot.exists()? {
+                slot.await_free(Some(&stream.reader), clock)?;
+                slot.remove()?;
+                info!(slot = stream.slot, shared, "dropped: its table now shares a slot");
+            }
+        }
+        let has_left = streams.iter().all(|stream| stream.slot != *shared);
+        if let Some(publication) = publication::find_for_slot(client, shared)?.filter(|_| has_left) {
+            client.run(&drop_statement(&publication))?;
+            info!(publication, "dropped: its table has left the pipeline");
+        }
+        Ok(())
+    };
+    if let Err(error) = drop_all() {
+        warn!(%error, shared, "a slot or publication that the shared slot replaces cannot be dropped now");
+    }
 }

@@ -1,18 +1,26 @@
-//! Streams a table's changes from a slot, and confirms the slot as checkpoints are committed.
+//! Streams the changes of the tables of one slot, and confirms the slot as checkpoints are committed.
+//!
+//! Each table has a cursor of its own. A connection begins at the least of them, and tables ignore the transactions that they have had.
 
-use super::catalog::{Relation, SourceTable, replaced};
+use super::catalog::{Relation, SourceTable};
+use super::ddl;
 use super::facts::Facts;
+use super::nesting::check_not_nested;
 use super::pgoutput::{Decoder, EPOCH_MICROS};
+use super::publication::TemporaryPublication;
+use super::release::drop_replaced;
 use super::server::Client;
 use super::slot::{Slot, log_end};
+use super::stream::Stream;
 use super::target::quoted;
 use super::timeline;
 use super::wire::{Fields, Wire, timeout_error};
 use super::writers::WriterGuard;
-use crate::cdc::{CHANGES, Feed, field};
-use highwater_connector::SplitStart;
+use crate::cdc::{Feed, Feeds, Splits};
 use highwater_core::access;
 use highwater_core::error::{Error, ErrorKind, Result};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio_postgres::types::PgLsn;
 
@@ -28,159 +36,183 @@ const GUARD_EVERY: Duration = Duration::from_secs(1);
 /// Maximum time without a message, though each status update asks for one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The split of changes, as its name describes it.
-pub(super) struct Stream {
-    pub slot: String,
-    /// The `application_name` of the connections that read the slot for this pipeline.
-    pub reader: String,
-    /// The publication that was chosen because the table names none. Without it, the shared one is read.
-    pub publication: Option<String>,
-    pub oid: u32,
-    pub from: u64,
-    /// Transactions that commit here or later are not read.
-    pub until: Option<u64>,
-    /// True if the pipeline has checkpoints, so that the slot moves with them.
-    pub owned: bool,
+/// A table whose changes are read.
+pub(super) struct Member {
+    pub table: Arc<SourceTable>,
+    pub stream: Stream,
+    /// Those of the cursor.
+    pub facts: Option<Facts>,
+    /// The connection that has exported the snapshot, in the run that took it.
+    pub exporter: Option<Wire>,
+    /// Dropped on the server when the reading ends.
+    pub _publication: Option<TemporaryPublication>,
 }
 
-impl Stream {
-    pub(super) fn of(split: &SplitStart) -> Result<Self> {
-        let slot: String = field(split, "slot")?;
-        Ok(Stream {
-            reader: field(split, "reader").unwrap_or_else(|_| slot.clone()),
-            slot,
-            publication: field(split, "publication").ok(),
-            oid: field(split, "table")?,
-            from: field(split, "from")?,
-            until: field(split, "until").ok(),
-            owned: field(split, "owned")?,
-        })
-    }
+/// Why a connection is left without an error.
+#[derive(PartialEq, Eq)]
+enum Leave {
+    Done,
+    /// The log has come to where a table begins whose publication the connection has not asked for.
+    ToSubscribe,
+}
 
-    pub(super) fn name(&self) -> String {
-        let Stream { slot, reader, publication, oid, from, until, owned } = self;
-        let mut name = format!("{CHANGES} slot={slot} table={oid} owned={owned} from={from}");
-        name.extend(until.map(|until| format!(" until={until}")));
-        name.extend((reader != slot).then(|| format!(" reader={reader}")));
-        name.extend(publication.as_ref().map(|publication| format!(" publication={publication}")));
-        name
-    }
-
-    /// The table on the server, with the publication of this stream.
-    pub(super) fn describe(&self, client: &Client, table: &SourceTable) -> Result<Relation> {
-        let mut relation = Relation::describe(client, table)?;
-        if relation.oid != self.oid {
-            return Err(replaced());
-        }
-        if let (None, Some(publication)) = (&table.publication, &self.publication) {
-            relation.publication.clone_from(publication);
-        }
-        Ok(relation)
-    }
-
-    /// True if the slot lives only as long as the connection that has created it.
-    fn is_temporary(&self) -> bool {
-        !self.owned && self.slot == self.reader
-    }
-
-    /// Reads until the split is dropped. `exporter` is the connection that has exported the snapshot, in the run that took it.
-    /// `facts` are those of the cursor.
-    pub(super) fn read(
-        &self,
-        table: &SourceTable,
-        exporter: Option<Wire>,
-        mut facts: Option<Facts>,
-        feed: &mut Feed,
-    ) -> Result<()> {
-        if let Some(wire) = exporter.filter(|_| self.is_temporary()) {
-            return self.session(table, Some(wire), &mut false, &mut facts, feed).map_err(|error| match error.kind() {
-                ErrorKind::Unavailable => error.help("SET 'checkpoint_store' for a slot that outlives its connection"),
-                _ => error,
-            });
-        }
-        let mut takes_over = true;
-        feed.reconnecting(|feed| self.session(table, None, &mut takes_over, &mut facts, feed))
-    }
-
-    /// Reads over one connection. Only the first one `takes_over`, or a fenced generation would take the slot back from its successor.
-    fn session(
-        &self,
-        table: &SourceTable,
-        wire: Option<Wire>,
-        takes_over: &mut bool,
-        facts: &mut Option<Facts>,
-        feed: &mut Feed,
-    ) -> Result<()> {
-        let client = table.server.connect(&table.name.display())?;
-        let mut relation = self.describe(&client, table)?;
-        let mut guard = (!access::is_read_only()).then(WriterGuard::new);
-        if let Some(guard) = &mut guard {
-            guard.check(&client, &relation, table)?.map_or(Ok(()), Err)?;
-        }
-        let facts = facts.insert(match &*facts {
-            Some(facts) => facts.check(&client, &relation, &table.layout)?,
-            None => Facts::adopt(&client, &relation, &table.layout)?,
+/// Reads until the splits are dropped.
+pub(super) fn read(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
+    let exporter = members.iter_mut().filter_map(|member| member.exporter.take()).last();
+    if let Some(wire) = exporter.filter(|_| members[0].stream.is_temporary()) {
+        return connect(members, Some(wire), &mut false, feeds).map(drop).map_err(|error| match error.kind() {
+            ErrorKind::Unavailable if error.advice().is_none() => {
+                error.help("SET 'checkpoint_store' for a slot that outlives its connection")
+            }
+            _ => error,
         });
-        let (slot, offset) = (Slot { client: &client, name: &self.slot }, feed.cursor().offset);
-        slot.check(offset)?;
-        if *takes_over {
-            slot.await_free(Some(&self.reader), feed.clock.as_ref())?;
-        }
-        let mut wire = wire.map_or_else(|| relation.connect_replication(&self.reader), Ok)?;
-        if let Some(fork) = timeline::fork_before(&mut wire, facts.timeline, offset)? {
+    }
+    let mut takes_over = true;
+    feeds.reconnecting(|feeds| {
+        while connect(members, None, &mut takes_over, feeds)? == Leave::ToSubscribe {}
+        Ok(())
+    })
+}
+
+/// Reads over one connection. Only the first one `takes_over`, or a fenced generation would take the slot back from its successor.
+fn connect(members: &mut [Member], wire: Option<Wire>, takes_over: &mut bool, feeds: &mut Feeds) -> Result<Leave> {
+    let client = members[0].table.server.connect(&members[0].table.name.display())?;
+    let described = members.iter_mut().zip(feeds.iter());
+    let described =
+        described.map(|(member, feed)| member.describe(&client).map_err(|error| error.within(feed.place())));
+    let (mut relations, guards): (Vec<Relation>, Vec<Option<WriterGuard>>) = described.collect::<Result<_>>()?;
+    let first = &members[0].stream;
+    let (name, application) = (first.read_slot().to_owned(), first.application().to_owned());
+    let (slot, offset) = (Slot { client: &client, name: &name }, feeds.offset());
+    let (is_owned, is_named) = (first.owned, first.is_named());
+    let is_confirmed = is_owned || first.is_temporary();
+    slot.check(offset)?;
+    if *takes_over {
+        slot.await_free(Some(&application), feeds.splits.clock.as_ref())?;
+    }
+    let mut wire = wire.map_or_else(|| relations[0].connect_replication(&application), Ok)?;
+    let timeline = timeline::of_primary(&mut wire)?;
+    let mut tables = Vec::new();
+    for (((member, relation), guard), feed) in members.iter_mut().zip(&relations).zip(guards).zip(feeds.iter_mut()) {
+        let Member { table, stream, facts, .. } = member;
+        let facts = facts.as_mut().expect("a table that was described has facts");
+        if let Some(fork) = timeline::fork_before(&mut wire, facts.timeline, feed.cursor().offset)? {
             return Err(timeline::forked(fork));
         }
-        facts.timeline = timeline::of_primary(&mut wire)?;
+        facts.timeline = timeline;
         feed.set_facts(facts);
-        // earlier versions have created slots without it
-        if *takes_over && self.owned && self.slot == self.reader {
-            slot.enable_failover(&mut wire)?;
-        }
-        wire.run(&format!(
-            "START_REPLICATION SLOT {} LOGICAL {} (proto_version '1', publication_names '{}')",
-            quoted(&self.slot),
-            PgLsn::from(offset),
-            quoted(&relation.publication).replace('\'', "''"),
-        ))?;
-        *takes_over = false;
-        // from now on no other connection can move the slot
-        slot.check(offset)?;
-        let mut session = Session {
-            stream: self,
-            table,
-            relation: &relation,
-            client: &client,
-            wire,
-            decoder: Decoder::new(&client, &relation, &table.layout),
-            facts,
-            guard,
-            confirmed: 0,
-            status_due: Duration::ZERO,
-            monitor_due: Duration::ZERO,
-            guard_due: feed.clock.monotonic() + GUARD_EVERY,
-        };
-        let result = session.read(feed);
-        if feed.is_closed() {
-            return session.send_status(feed);
-        }
-        if result.is_err() && session.check_records(feed).is_err() {
+        // the server cannot decode the log from a time without the publication
+        let is_subscribed = stream.from <= offset;
+        let (decoder, place) = (Decoder::new(&client, relation, &table.layout), feed.place().to_owned());
+        tables.push(Table { definition: table, stream, relation, decoder, facts, guard, place, is_subscribed });
+    }
+    // earlier versions have created slots without it
+    if *takes_over && is_owned && !is_named {
+        slot.enable_failover(&mut wire)?;
+    }
+    let subscribed = tables.iter().filter(|table| table.is_subscribed);
+    let publications: BTreeSet<String> = subscribed.map(|table| quoted(&table.relation.publication)).collect();
+    wire.run(&format!(
+        "START_REPLICATION SLOT {} LOGICAL {} (proto_version '1', publication_names '{}')",
+        quoted(&name),
+        PgLsn::from(offset),
+        Vec::from_iter(publications).join(",").replace('\'', "''"),
+    ))?;
+    *takes_over = false;
+    // from now on no other connection can move the slot
+    slot.check(offset)?;
+    let mut session = Session {
+        slot: &slot,
+        wire,
+        tables,
+        splits: feeds.splits.clone(),
+        is_owned,
+        is_confirmed,
+        received: offset,
+        in_transaction: false,
+        confirmed: 0,
+        status_due: Duration::ZERO,
+        monitor_due: Duration::ZERO,
+        guard_due: feeds.splits.clock.monotonic() + GUARD_EVERY,
+    };
+    let result = session.read(feeds);
+    if feeds.splits.are_closed() {
+        return session.send_status().map(|()| Leave::Done);
+    }
+    for (table, feed) in session.tables.iter_mut().zip(feeds.iter_mut()).filter(|_| result.is_err()) {
+        if table.check_records(&client, feed).is_err() {
             feed.discard();
         }
-        result
+    }
+    drop(session);
+    if matches!(result, Ok(Leave::ToSubscribe)) {
+        // if the slot stays in use, the next connection says so
+        let _ = slot.await_free(None, feeds.splits.clock.as_ref());
+    }
+    result
+}
+
+impl Member {
+    /// The table on the server, unless the facts no longer hold, and its guard. A preview has none, since it changes nothing.
+    fn describe(&mut self, client: &Client) -> Result<(Relation, Option<WriterGuard>)> {
+        let relation = self.stream.describe(client, &self.table)?;
+        let mut guard = (!access::is_read_only()).then(WriterGuard::new);
+        if let Some(guard) = &mut guard {
+            guard.check(client, &relation, &self.table)?.map_or(Ok(()), Err)?;
+        }
+        self.facts = Some(match &self.facts {
+            Some(facts) => facts.check(client, &relation, &self.table.layout)?,
+            None => Facts::adopt(client, &relation, &self.table.layout)?,
+        });
+        Ok((relation, guard))
     }
 }
 
-/// A connection on which replication has started, and an ordinary one beside it.
-struct Session<'a> {
+/// A [`Member`] during one connection.
+struct Table<'a> {
+    definition: &'a SourceTable,
     stream: &'a Stream,
-    table: &'a SourceTable,
     relation: &'a Relation,
-    client: &'a Client,
-    wire: Wire,
     decoder: Decoder<'a>,
     facts: &'a mut Facts,
-    /// None in a preview, which changes nothing.
     guard: Option<WriterGuard>,
+    /// Table and server, for messages.
+    place: String,
+    /// True if the connection has asked for its publication.
+    is_subscribed: bool,
+}
+
+impl Table<'_> {
+    /// Fails if the table's definition has changed in a way that makes the records wrong which are about to be handed over.
+    fn check_records(&mut self, client: &Client, feed: &mut Feed) -> Result<()> {
+        let (layout, within) = (&self.definition.layout, |error: Error| error.within(&self.place));
+        if self.decoder.is_altered {
+            *self.facts = self.facts.check(client, self.relation, layout).map_err(within)?;
+            self.decoder.is_altered = false;
+        } else if layout.retracts && self.facts.has_enums() && feed.has_records() {
+            // the stream does not show that a value was renamed
+            *self.facts = self.facts.check_columns(client, self.relation, layout).map_err(within)?;
+        }
+        feed.set_facts(self.facts);
+        Ok(())
+    }
+}
+
+/// A connection on which replication has started.
+struct Session<'a> {
+    /// With an ordinary connection.
+    slot: &'a Slot<'a>,
+    wire: Wire,
+    /// In the order of their feeds.
+    tables: Vec<Table<'a>>,
+    splits: Splits,
+    /// See [`Stream::owned`].
+    is_owned: bool,
+    /// True if acknowledgements move the slot.
+    is_confirmed: bool,
+    /// All transactions before this offset have come.
+    received: u64,
+    in_transaction: bool,
     /// The last acknowledgement that this connection has passed on.
     confirmed: u64,
     status_due: Duration,
@@ -189,112 +221,141 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    fn read(&mut self, feed: &mut Feed) -> Result<()> {
-        let (backlog_end, mut idle) = (log_end(self.client)?, Duration::ZERO);
-        while !feed.is_closed() {
-            if self.stream.until.is_some_and(|until| feed.cursor().offset >= until) {
-                return self.end(feed);
+    fn read(&mut self, feeds: &mut Feeds) -> Result<Leave> {
+        let (backlog_end, mut idle) = (log_end(self.slot.client)?, Duration::ZERO);
+        let waiting = self.tables.iter().filter(|table| !table.is_subscribed);
+        let next_subscription = waiting.map(|table| table.stream.from).min();
+        let is_bounded = self.tables.iter().any(|table| table.stream.until.is_some());
+        while !self.splits.are_closed() {
+            if next_subscription.is_some_and(|from| self.received >= from) {
+                return self.flush(feeds).map(|()| Leave::ToSubscribe);
             }
-            match self.wire.next(feed.poll_timeout())? {
+            // a connection that confirms checkpoints stays for the last one
+            if is_bounded && self.end_bounded(feeds)? && !self.is_owned {
+                break;
+            }
+            let timeout = feeds.poll_timeout();
+            match self.wire.next(timeout)? {
                 Some((b'd', body)) => {
                     idle = Duration::ZERO;
-                    self.on_data(Fields(&body), feed)?;
+                    self.on_data(Fields(&body), feeds)?;
                 }
                 Some((b'c' | b'C', _)) => return Err(Error::unavailable("the server is shutting down")),
                 Some(_) => {}
                 None if idle > IDLE_TIMEOUT => return Err(timeout_error(IDLE_TIMEOUT)),
-                None => idle += feed.poll_timeout(),
+                None => idle += timeout,
             }
-            feed.set_caught_up(!self.decoder.in_transaction && feed.cursor().offset >= backlog_end);
-            if feed.is_due() {
-                self.check_records(feed)?;
-                // an error while the queue is full comes again in the next line
-                feed.flush(|feed| drop(self.keep_alive(feed)))?;
+            self.splits.set_caught_up(!self.in_transaction && self.received >= backlog_end);
+            if feeds.is_due() {
+                self.flush(feeds)?;
             }
-            self.keep_alive(feed)?;
+            self.keep_alive()?;
         }
+        Ok(Leave::Done)
+    }
+
+    fn flush(&mut self, feeds: &mut Feeds) -> Result<()> {
+        let now = self.splits.clock.monotonic();
+        for (table, feed) in self.tables.iter_mut().zip(feeds.iter_mut()) {
+            if feed.has_records() || feed.is_due(now) {
+                table.check_records(self.slot.client, feed)?;
+            }
+        }
+        // an error while a queue is full comes again in the caller's next line
+        feeds.flush(|| drop(self.keep_alive()));
         Ok(())
     }
 
-    /// Fails if the table's definition has changed in a way that makes the records wrong which are about to be handed over.
-    fn check_records(&mut self, feed: &mut Feed) -> Result<()> {
-        let layout = &self.table.layout;
-        if self.decoder.is_altered {
-            *self.facts = self.facts.check(self.client, self.relation, layout)?;
-            self.decoder.is_altered = false;
-        } else if layout.retracts && self.facts.has_enums() {
-            // the stream does not show that a value was renamed
-            *self.facts = self.facts.check_columns(self.client, self.relation, layout)?;
-        }
-        feed.set_facts(self.facts);
-        Ok(())
-    }
-
-    fn on_data(&mut self, mut fields: Fields, feed: &mut Feed) -> Result<()> {
+    fn on_data(&mut self, mut fields: Fields, feeds: &mut Feeds) -> Result<()> {
+        let subscribed = self.tables.iter_mut().zip(feeds.iter_mut());
+        let mut subscribed = subscribed.filter(|(table, feed)| table.is_subscribed && feed.is_read());
         match fields.u8()? {
             b'w' => {
                 let (_start, _end, _time) = (fields.u64()?, fields.u64()?, fields.u64()?);
-                self.decoder.on_message(fields, feed)
+                if let Some((offset, begins)) = Decoder::boundary(Fields(fields.0))? {
+                    (self.received, self.in_transaction) = (offset.max(self.received), begins);
+                }
+                subscribed.try_for_each(|(table, feed)| {
+                    table.decoder.on_message(Fields(fields.0), feed).map_err(|error| error.within(&table.place))
+                })
             }
             b'k' => {
                 let (decoded, _time, wants_reply) = (fields.u64()?, fields.u64()?, fields.u8()? == 1);
-                if !self.decoder.in_transaction {
-                    feed.advance(decoded);
+                if !self.in_transaction {
+                    self.received = decoded.max(self.received);
+                    subscribed.for_each(|(_, feed)| feed.advance(decoded));
                 }
-                if wants_reply { self.send_status(feed) } else { Ok(()) }
+                if wants_reply { self.send_status() } else { Ok(()) }
             }
             _ => Ok(()),
         }
     }
 
-    /// Ends a bounded split, and stays connected to confirm its last checkpoint.
-    fn end(&mut self, feed: &mut Feed) -> Result<()> {
-        self.check_records(feed)?;
-        feed.end(|feed| drop(self.keep_alive(feed)))?;
-        while self.stream.owned && !feed.is_closed() {
-            self.wire.next(feed.poll_timeout())?;
-            self.keep_alive(feed)?;
+    /// Ends the bounded splits that have come to their ends. True if no split wants more.
+    fn end_bounded(&mut self, feeds: &mut Feeds) -> Result<bool> {
+        for index in 0..feeds.len() {
+            let until = self.tables[index].stream.until;
+            if feeds[index].is_read() && until.is_some_and(|until| feeds[index].cursor().offset >= until) {
+                self.tables[index].check_records(self.slot.client, &mut feeds[index])?;
+                self.flush(feeds)?;
+                feeds[index].end(|| drop(self.keep_alive()))?;
+            }
         }
-        Ok(())
+        Ok(!feeds.iter().any(Feed::is_read))
     }
 
     /// Does the periodic work that is due.
-    fn keep_alive(&mut self, feed: &Feed) -> Result<()> {
-        let now = feed.clock.monotonic();
-        if now >= self.status_due || feed.acknowledged() > self.confirmed {
-            self.send_status(feed)?;
+    fn keep_alive(&mut self) -> Result<()> {
+        let (now, client) = (self.splits.clock.monotonic(), self.slot.client);
+        if now >= self.status_due || self.splits.acknowledged() > self.confirmed {
+            self.send_status()?;
             self.status_due = now + STATUS_EVERY;
         }
-        if let Some(guard) = self.guard.as_mut().filter(|_| now >= self.guard_due) {
+        if now >= self.guard_due {
             self.guard_due = now + GUARD_EVERY;
-            if let Some(dropped) = guard.check(self.client, self.relation, self.table)? {
-                // a caller that ignores this error finds the publication missing in its next call
-                self.monitor_due = Duration::ZERO;
-                return Err(dropped);
+            for table in &mut self.tables {
+                let Some(guard) = &mut table.guard else { continue };
+                if let Some(dropped) = guard.check(client, table.relation, table.definition)? {
+                    // a caller that ignores this error finds the publication missing in its next call
+                    self.monitor_due = Duration::ZERO;
+                    return Err(dropped.within(&table.place));
+                }
             }
         }
         if now >= self.monitor_due {
-            if let Some(confirmed) = (Slot { client: self.client, name: &self.stream.slot }).confirmed()? {
-                feed.set_lag_bytes(log_end(self.client)?.saturating_sub(confirmed));
+            if let Some(confirmed) = self.slot.confirmed()? {
+                self.splits.set_lag_bytes(log_end(client)?.saturating_sub(confirmed));
             }
-            *self.facts = self.facts.check(self.client, self.relation, &self.table.layout)?;
-            self.monitor_due = now + MONITOR_EVERY;
+            for table in &mut self.tables {
+                let checked = table.facts.check(client, table.relation, &table.definition.layout);
+                *table.facts = checked.map_err(|error| error.within(&table.place))?;
+                if let Some(error) =
+                    table.definition.layout.added_column(|| ddl::column_names(client, &table.relation.name))?
+                {
+                    return Err(self.splits.restart(error.within(&table.place)));
+                }
+            }
+            check_not_nested(client, &Vec::from_iter(self.tables.iter().map(|table| table.relation)))?;
+            self.monitor_due = self.splits.clock.monotonic() + MONITOR_EVERY;
         }
         Ok(())
     }
 
-    fn send_status(&mut self, feed: &Feed) -> Result<()> {
-        let acknowledged = feed.acknowledged();
-        let moves = acknowledged > self.confirmed && (self.stream.owned || self.stream.is_temporary());
+    fn send_status(&mut self) -> Result<()> {
+        let acknowledged = self.splits.acknowledged();
         // A server that shuts down waits until all it has sent is flushed or, if that LSN is 0, received. So the
         // flushed LSN is sent only when it moves.
-        let flushed = if moves { acknowledged } else { 0 };
+        let flushed = if acknowledged > self.confirmed && self.is_confirmed { acknowledged } else { 0 };
         let mut status = vec![b'r'];
-        status.extend([feed.cursor().offset, flushed, flushed].into_iter().flat_map(u64::to_be_bytes));
-        status.extend((feed.clock.wall() - EPOCH_MICROS).to_be_bytes());
+        status.extend([self.received, flushed, flushed].into_iter().flat_map(u64::to_be_bytes));
+        status.extend((self.splits.clock.wall() - EPOCH_MICROS).to_be_bytes());
         // asks for a reply, which tells how far the log is decoded
         status.push(1);
-        self.confirmed = acknowledged;
-        self.wire.send_data(&status)
+        self.wire.send_data(&status)?;
+        if std::mem::replace(&mut self.confirmed, acknowledged) == 0 && acknowledged > 0 && self.is_owned {
+            let streams = Vec::from_iter(self.tables.iter().map(|table| table.stream));
+            drop_replaced(self.slot.client, &streams, self.splits.clock.as_ref());
+        }
+        Ok(())
     }
 }

@@ -36,7 +36,7 @@ pub(super) const TEXT_SETTINGS: &str = "\
 SET TimeZone TO 'UTC'; SET DateStyle TO 'ISO'; SET IntervalStyle TO 'postgres'; SET bytea_output TO 'hex'; SET extra_float_digits TO 3";
 
 /// Connection settings of a database. References to secrets are resolved for each connection.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Server {
     url: Secret,
     username: Option<String>,

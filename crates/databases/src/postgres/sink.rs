@@ -4,8 +4,9 @@ use super::marker::ProgressTable;
 use super::parameters::{Values, converted, equals, unnest};
 use super::server::{Client, Server, has_code};
 use super::target::{SinkTarget, TableName, quoted};
-use super::{PROGRESS_TABLE, TABLE_NAME};
+use super::{PROGRESS_TABLE, TABLE_NAME, ddl};
 use crate::database::connection::{Change, Claim, Connection, PROGRESS, Violation};
+use crate::database::creation::Creation;
 use crate::database::mapping::Mapping;
 use crate::database::sink::TableSink;
 use highwater_connector::{ShardName, Table};
@@ -24,9 +25,12 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
     let name = TableName::read(options, &TABLE_NAME)?;
     let progress = options.text(&PROGRESS_TABLE).map(|_| TableName::read(options, &PROGRESS_TABLE)).transpose()?;
     let (schema, key) = (Arc::clone(&table.schema), table.primary_key.clone());
+    let creation = Creation::of(table, ddl::type_of)?;
+    let missing = creation.clone();
     let connect = move || {
         let client = server.connect(&name.display())?;
         let prepared = || {
+            missing.iter().try_for_each(|creation| ddl::create(&client, &name, creation))?;
             let target = SinkTarget::describe(&client, &name, &schema, &key)?;
             let upsert = client.prepare(&upsert(&target))?;
             let delete = (!key.is_empty()).then(|| client.prepare(&deletion(&target))).transpose()?;
@@ -36,7 +40,7 @@ pub(super) fn new(table: &Table) -> Result<TableSink> {
         let progress = ProgressTable(progress.clone().unwrap_or_else(|| target.name.sibling(PROGRESS)));
         Ok(Box::new(TableConnection { client, target, progress, upsert, delete }) as Box<dyn Connection>)
     };
-    Ok(TableSink::new("postgres", table, Arc::new(connect)))
+    Ok(TableSink::new("postgres", table, Arc::new(connect), creation))
 }
 
 struct TableConnection {

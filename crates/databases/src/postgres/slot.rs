@@ -81,9 +81,9 @@ impl Slot<'_> {
             }
             Some(_) => return Ok(()),
         };
-        Err(self.error(&format!("{what}: the changes from {} on are lost", PgLsn::from(offset))).help(format!(
-            "{START_OVER}, read the table again by --reprocess beginning, or go on without them by --accept-gap"
-        )))
+        Err(self
+            .error(&format!("{what}: the changes from {} on are lost", PgLsn::from(offset)))
+            .help(format!("{START_OVER}, or go on without them by --accept-gap")))
     }
 
     /// Creates the slot unless it can be read already. Returns the LSN from which it can be read.
@@ -126,7 +126,9 @@ impl Slot<'_> {
                 let error = self.error(&format!("is in use by process {pid} ({application})"));
                 return Err(match is_own {
                     true => Error::unavailable(error.message()),
-                    false => error.help("stop that reader; each table of each pipeline needs a 'slot.name' of its own"),
+                    false => {
+                        error.help("stop that reader; each table that names its slot needs a 'slot.name' of its own")
+                    }
                 });
             }
             if is_own {
@@ -136,6 +138,11 @@ impl Slot<'_> {
         }
         Ok(())
     }
+}
+
+/// A new name for a slot that lives as long as its connection.
+pub(super) fn temporary_name() -> String {
+    format!("highwater_temporary_{:016x}", rand::random::<u64>())
 }
 
 /// Creates a slot of this `kind`. Returns its LSN, and the name of the snapshot at that LSN if one is exported.

@@ -4,6 +4,7 @@ use super::catalog::Relation;
 use super::target::quoted;
 use super::wire::{Fields, Wire, malformed, timeout_error};
 use crate::cdc::{Feed, Layout, SNAPSHOT, field};
+use crossbeam_channel::{Receiver, SendTimeoutError, Sender, bounded};
 use highwater_connector::SplitStart;
 use highwater_core::error::{Error, Result};
 use postgres_protocol::escape::escape_literal;
@@ -12,6 +13,9 @@ use std::time::Duration;
 /// Each split has a connection, so there are few, and none for a handful of pages.
 const SPLITS_MAX: u64 = 8;
 const PAGES_MIN: u64 = 16;
+
+/// The number of splits that a worker scans at once. Many tables would otherwise take all connections of the server.
+const SCANS_MAX: usize = 2;
 
 /// Maximum time between two rows. A view may take long for its first one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -26,6 +30,36 @@ pub(super) fn splits(id: &str, pages: u64, workers: usize) -> impl Iterator<Item
         _ => format!(" {key}={}", pages * number / count),
     };
     (0..count).map(move |number| format!("{SNAPSHOT} id={id}{}{}", bound("from", number), bound("to", number + 1)))
+}
+
+/// The right to be one of the [`SCANS_MAX`] scans of a worker: a place in a bounded channel.
+pub(super) struct ScanPermit {
+    places: (Sender<()>, Receiver<()>),
+    is_held: bool,
+}
+
+impl ScanPermit {
+    /// A permit of the calling worker, which is not held yet.
+    pub(super) fn of_this_worker() -> Self {
+        thread_local!(static PLACES: (Sender<()>, Receiver<()>) = bounded(SCANS_MAX));
+        ScanPermit { places: PLACES.with(Clone::clone), is_held: false }
+    }
+
+    /// Waits for a place. False if the split of `feed` is dropped before.
+    pub(super) fn acquire(&mut self, feed: &Feed) -> bool {
+        while !self.is_held && !feed.is_closed() {
+            self.is_held = self.places.0.send_timeout((), feed.poll_timeout()) != Err(SendTimeoutError::Timeout(()));
+        }
+        self.is_held
+    }
+}
+
+impl Drop for ScanPermit {
+    fn drop(&mut self) {
+        if self.is_held {
+            self.places.1.try_recv().unwrap_or_default();
+        }
+    }
 }
 
 /// A transaction in which a split is read.
@@ -78,12 +112,12 @@ impl Scan {
                         })
                     })?;
                 }
-                Some((b'Z', _)) => return feed.end(|_| ()),
+                Some((b'Z', _)) => return feed.end(|| ()),
                 Some(_) => {}
                 None if idle > IDLE_TIMEOUT => return Err(timeout_error(IDLE_TIMEOUT)),
                 None => idle += feed.poll_timeout(),
             }
-            feed.flush_if_due(|_| ())?;
+            feed.flush_if_due()?;
         }
         Ok(())
     }

@@ -6,30 +6,33 @@
 //!                        └─▶ the split of changes, from that place on
 //! ```
 //! The snapshot has a slot of its own so that a run which follows a killed one takes a new snapshot without dropping anything. Without
-//! checkpoints the temporary slot is the only one.
+//! checkpoints the temporary slot is the only one. The tables of a database [share both](shared_slot).
+
+mod gaps;
+mod shared_slot;
 
 use super::catalog::{Relation, SourceTable};
 use super::facts::Facts;
 use super::publication::{self, TemporaryPublication};
-use super::release::{Details, SlotReleaser, drop_unused_shared, reservation};
-use super::replication::Stream;
+use super::release::{Details, SlotReleaser, drop_unused_shared, reservation, reservations_of};
+use super::replication::{self, Member};
 use super::server::{Client, Server};
 use super::slot::{self, Slot, log_end};
-use super::snapshot::{self, Scan};
+use super::snapshot::{self, Scan, ScanPermit};
+use super::stream::Stream;
 use super::target::TableName;
-use super::timeline;
 use super::wire::Wire;
 use super::writers::{WriterGuard, check_publishable};
 use super::{BOUNDED_MODE, PUBLICATION_NAME, SLOT_NAME, STARTUP_MODE, TABLE_NAME};
-use crate::cdc::{self, CHANGES, Cursor, END, FeedSplit, Layout, SNAPSHOT};
+use crate::cdc::{self, CHANGES, END, FeedSplit, Gathering, Layout, SNAPSHOT, fill};
 use arrow::datatypes::SchemaRef;
+use highwater_connector::log::{Log, LogTable};
 use highwater_connector::{Context, Gives, Owner, Phase, Releaser, Reservation, Source, Split, SplitStart, Table};
 use highwater_core::access;
-use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::error::{Error, Result};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tracing::warn;
 
 /// See [`STARTUP_MODE`].
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,6 +48,7 @@ pub(super) struct PostgresSource {
     table: Arc<SourceTable>,
     startup: Startup,
     bounded: bool,
+    /// As option `slot.name` gives it.
     slot: Option<String>,
     /// On its way to the first split. Worker 0 both lists the splits and opens that one.
     handover: Mutex<Handover>,
@@ -60,6 +64,15 @@ struct Handover {
     publication: Option<TemporaryPublication>,
     /// The facts from before the snapshot.
     facts: Option<Facts>,
+    /// The tables of the same slot; none if there are no others.
+    gathering: Option<Arc<Gathering<Member>>>,
+}
+
+/// A table that was not read before, with its owner if the run will be resumed.
+struct NewTable<'a> {
+    source: &'a PostgresSource,
+    owner: Option<&'a Owner>,
+    relation: Relation,
 }
 
 impl PostgresSource {
@@ -85,7 +98,12 @@ impl PostgresSource {
             server: Server::read(options)?,
             name: TableName::read(options, &TABLE_NAME)?,
             publication: options.text(&PUBLICATION_NAME).map(str::to_owned),
-            layout: Layout::new(table, columns, startup != Startup::Snapshot)?,
+            layout: Layout::new(
+                table,
+                columns,
+                matches!(startup, Startup::Initial | Startup::Snapshot),
+                startup != Startup::Snapshot,
+            )?,
         });
         let bounded = bounded || startup == Startup::Snapshot;
         Ok(PostgresSource { table, startup, bounded, slot, handover: Mutex::default(), replays: false.into() })
@@ -101,6 +119,21 @@ impl PostgresSource {
         self.handover.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Lets the split of changes be read with the others of `gathering`, or alone.
+    fn read_with(&self, gathering: Option<Arc<Gathering<Member>>>) {
+        self.handover().gathering = gathering;
+    }
+
+    /// Drops what a failed start has left for the splits.
+    fn forget_start(&self) {
+        *self.handover() = Handover::default();
+    }
+
+    /// Table and server, for messages.
+    fn place(&self) -> Result<String> {
+        Ok(format!("{} at {}", self.table.name.display(), self.table.server.address()?.display()))
+    }
+
     fn list(&self, client: &Client, owner: Option<&Owner>, context: &Context) -> Result<Vec<String>> {
         let mut relation = Relation::describe(client, &self.table)?;
         // a preview may not create a publication, and a new one would not cover the changes that wait in a slot
@@ -111,20 +144,18 @@ impl PostgresSource {
         let previews = access::is_read_only()
             && self.startup == Startup::Initial
             && !publication::exists(client, &relation.publication)?;
-        let (first, snapshot) = if self.startup == Startup::Snapshot || previews {
-            let mut wire = relation.connect()?;
-            let [id] = wire.query(&format!("{}; SELECT pg_export_snapshot()", snapshot::BEGIN))?;
-            self.handover().exporter = Some(wire);
-            (END.to_owned(), Some(id))
-        } else {
-            let (stream, id) = self.begin_stream(client, &mut relation, owner, context)?;
-            (stream.name(), id)
-        };
-        let mut names = vec![first];
-        if let Some(id) = snapshot {
-            names.extend(snapshot::splits(&id, relation.pages(client)?, context.workers));
+        if self.startup != Startup::Snapshot && !previews {
+            return Ok(
+                begin_streams(client, &mut [NewTable { source: self, owner, relation }], None, context)?.concat()
+            );
         }
-        Ok(names)
+        let mut wire = relation.connect()?;
+        let [id] = wire.query(&format!("{}; SELECT pg_export_snapshot()", snapshot::BEGIN))?;
+        self.handover().exporter = Some(wire);
+        Ok([END.to_owned()]
+            .into_iter()
+            .chain(snapshot::splits(&id, relation.pages(client)?, context.workers))
+            .collect())
     }
 
     /// Lets `relation` use a publication that exists, unless the table names one.
@@ -169,155 +200,130 @@ impl PostgresSource {
         self.table.publication.is_none().then(|| relation.publication.clone())
     }
 
-    /// Creates the publication and the slots. Returns the split of changes, and the name of the snapshot if one comes before them.
-    fn begin_stream(
-        &self,
-        client: &Client,
-        relation: &mut Relation,
-        owner: Option<&Owner>,
-        context: &Context,
-    ) -> Result<(Stream, Option<String>)> {
-        let temporary = format!("highwater_temporary_{:016x}", rand::random::<u64>());
-        let (reader, owned) = (owner.map_or_else(|| temporary.clone(), reader_of), owner.is_some());
-        let name = self.slot.clone().filter(|_| owned || self.startup == Startup::Committed).unwrap_or(reader.clone());
-        let slot = Slot { client, name: &name };
-        if !owned {
-            // shows other runs that the publication is not abandoned, until its slot exists
-            client.run(&format!("SET application_name TO {temporary}"))?;
-        } else if self.startup != Startup::Committed {
-            slot.await_free(Some(&reader), context.clock.as_ref())?;
+    /// The split of changes of a new table, without its place in the log. `temporary` names the slot of a run that will not be resumed.
+    fn new_stream(&self, relation: &Relation, owner: Option<&Owner>, temporary: String) -> Stream {
+        let (reader, owned) = (owner.map_or(temporary, reader_of), owner.is_some());
+        let slot = self.slot.clone().filter(|_| owned || self.startup == Startup::Committed).unwrap_or(reader.clone());
+        Stream {
+            slot,
+            shared: None,
+            reader,
+            publication: None,
+            oid: relation.oid,
+            from: 0,
+            until: None,
+            owned,
+            snapshot: self.table.layout.snapshot.clone(),
         }
-        // before the table is published, so that a role without REPLICATION leaves nothing behind
-        let wire = (self.startup != Startup::Committed).then(|| relation.connect_replication(&reader)).transpose()?;
-        let read_shared = owned && slot.exists()? && publication::find_for_slot(client, &name)?.is_none();
-        let has_own_publication = self.publish(client, relation, &name, &reader)?;
+    }
+
+    /// Publishes a new table, and adopts its facts.
+    fn prepare(&self, client: &Client, relation: &mut Relation, stream: &mut Stream, context: &Context) -> Result<()> {
+        let slot = Slot { client, name: &stream.slot };
+        if stream.owned && self.startup != Startup::Committed {
+            slot.await_free(Some(&stream.reader), context.clock.as_ref())?;
+        }
+        let read_shared = stream.owned && slot.exists()? && publication::find_for_slot(client, &stream.slot)?.is_none();
+        let has_own_publication = self.publish(client, relation, &stream.slot, &stream.reader)?;
         if has_own_publication && read_shared {
             drop_unused_shared(client, relation.oid)?;
         }
-        if has_own_publication && !owned {
+        if has_own_publication && !stream.owned {
             let server = self.table.server.clone();
             self.handover().publication = Some(TemporaryPublication { server, name: relation.publication.clone() });
         }
         self.handover().facts = Some(Facts::adopt(client, relation, &self.table.layout)?);
-        let (from, snapshot) = if let Some(mut wire) = wire {
-            slot::warn_of_open_transactions(client)?;
-            if owned {
-                slot.ensure(&mut wire)?;
-            }
-            let (from, id) = slot::create(&mut wire, &temporary, "TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT")?;
-            self.handover().exporter = Some(wire);
-            (from, (self.startup == Startup::Initial).then_some(id))
-        } else {
-            let missing = Error::invalid(format!("replication slot \"{name}\" is missing or invalidated")).help(
-                "'committed-offset' reads a slot that exists; the other values of 'scan.startup.mode' create one",
-            );
-            (slot.confirmed()?.ok_or(missing)?, None)
-        };
-        let until = self.bounded.then(|| log_end(client)).transpose()?;
-        let publication = self.chosen_publication(relation);
-        Ok((Stream { slot: name, reader, publication, oid: relation.oid, from, until, owned }, snapshot))
-    }
-
-    fn resume_stream(
-        &self,
-        client: &Client,
-        split: &mut SplitStart,
-        accept_gap: bool,
-        context: &Context,
-    ) -> Result<()> {
-        let stream = Stream::of(split)?;
-        if accept_gap && stream.owned && self.startup != Startup::Committed && self.table.publication.is_none() {
-            let relation = stream.describe(client, &self.table)?;
-            if !publication::exists(client, &relation.publication)? {
-                return self.publish_again(client, stream, split, context);
-            }
-        }
-        if accept_gap && let Some(facts) = cdc::facts(split) {
-            self.accept_changed_facts(client, &stream, &facts, split, context)?;
-        }
-        let slot = Slot { client, name: &stream.slot };
-        match slot.check(Cursor::of(split)?.offset) {
-            Err(error) if accept_gap && stream.owned && error.kind() == ErrorKind::Invalid => {
-                let mut wire = Relation::describe(client, &self.table)?.connect_replication(&stream.reader)?;
-                split.set_cursor(&Cursor::at(slot.ensure(&mut wire)?).to_string());
-                warn!(%error, "goes on after a gap");
-                Ok(())
-            }
-            checked => checked,
-        }
-    }
-
-    /// Removes the `facts` of `split` if they no longer hold, so that it adopts the present ones.
-    fn accept_changed_facts(
-        &self,
-        client: &Client,
-        stream: &Stream,
-        facts: &Facts,
-        split: &mut SplitStart,
-        context: &Context,
-    ) -> Result<()> {
-        let mut relation = stream.describe(client, &self.table)?;
-        let mut cursor = Cursor::of(split)?;
-        let mut wire = relation.connect_replication(&stream.reader)?;
-        let error = if let Some(fork) = timeline::fork_before(&mut wire, facts.timeline, cursor.offset)? {
-            cursor = Cursor::at(fork);
-            timeline::forked(fork)
-        } else {
-            match facts.check(client, &relation, &self.table.layout) {
-                Err(error) if error.kind() == ErrorKind::Invalid => error,
-                checked => return checked.map(drop),
-            }
-        };
-        if stream.owned && self.startup != Startup::Committed && facts.is_publication_replaced(client, &relation)? {
-            // the server cannot decode changes from a time without the publication
-            let slot = Slot { client, name: &stream.slot };
-            slot.await_free(Some(&stream.reader), context.clock.as_ref())?;
-            slot.remove()?;
-        }
-        warn!(%error, "goes on after a gap");
-        split.set_cursor(&cursor.to_string());
-        Ok(())
-    }
-
-    /// Lets `split` go on from now, with a new publication in place of a dropped one.
-    fn publish_again(&self, client: &Client, stream: Stream, split: &mut SplitStart, context: &Context) -> Result<()> {
-        let slot = Slot { client, name: &stream.slot };
-        slot.await_free(Some(&stream.reader), context.clock.as_ref())?;
-        // The slot's changes from before cannot be decoded with a new publication. It goes first, so that a run that dies
-        // here finds the gap again.
-        slot.remove()?;
-        let mut relation = Relation::describe(client, &self.table)?;
-        self.publish(client, &mut relation, &stream.slot, &stream.reader)?;
-        let from = slot.ensure(&mut relation.connect_replication(&stream.reader)?)?;
-        warn!(table = relation.name, "goes on after a gap: the publication was dropped");
-        split.name = Stream { publication: self.chosen_publication(&relation), from, ..stream }.name();
-        split.set_cursor(&Cursor::at(from).to_string());
+        stream.publication = self.chosen_publication(relation);
         Ok(())
     }
 
     fn open_split(&self, split: &SplitStart, context: &Context) -> Result<Box<dyn Split>> {
-        let (table, layout) = (Arc::clone(&self.table), &self.table.layout);
-        let place = format!("{} at {}", table.name.display(), table.server.address()?.display());
+        let (table, layout, place) = (Arc::clone(&self.table), &self.table.layout, self.place()?);
         if split.name.starts_with(SNAPSHOT) {
             let (imported, follow) = (!self.replays.load(Relaxed), self.startup != Startup::Snapshot);
-            let scan = self.connected(context, |client| {
-                Scan::open(Relation::describe(client, &table)?, split, imported, follow)
-            })?;
-            return FeedSplit::open(split, &place, layout, context, move |feed| scan.read(&table.layout, feed));
+            let (start, mut permit) = (split.clone(), ScanPermit::of_this_worker());
+            let scan = move |feed: &mut cdc::Feed| {
+                if !permit.acquire(feed) {
+                    return Ok(());
+                }
+                let client = table.server.connect_at_start(&table.name.display(), feed.clock.as_ref())?;
+                let relation = Relation::describe(&client, &table)?;
+                drop(client);
+                Scan::open(relation, &start, imported, follow)?.read(&table.layout, feed)
+            };
+            return FeedSplit::open(split, &place, layout, context, |feed| fill(feed, scan));
         }
-        let stream = (split.name != END).then(|| Stream::of(split)).transpose()?;
-        let Handover { exporter, publication, facts } = std::mem::take(&mut *self.handover());
+        let Handover { exporter, publication, facts, gathering } = std::mem::take(&mut *self.handover());
+        if split.name == END {
+            // the snapshot lives until this split is polled, which is after its end
+            let end = move |feed| fill(feed, move |feed| feed.end(|| ()).map(|()| drop(exporter)));
+            return FeedSplit::open(split, &place, layout, context, end);
+        }
         let mut split = split.clone();
         facts.iter().try_for_each(|facts| cdc::set_facts(&mut split, facts))?;
-        let facts = cdc::facts(&split);
-        FeedSplit::open(&split, &place, layout, context, move |feed| {
-            let _dropped_at_the_end = publication;
-            match stream {
-                Some(stream) => stream.read(&table, exporter, facts, feed),
-                None => feed.end(|_| ()),
-            }
-        })
+        let member = Member {
+            table,
+            stream: Stream::of(&split)?,
+            facts: cdc::facts(&split),
+            exporter,
+            _publication: publication,
+        };
+        let gathering = gathering.unwrap_or_else(|| Gathering::of(1));
+        FeedSplit::open(&split, &place, layout, context, move |feed| gathering.join(member, feed, replication::read))
     }
+}
+
+/// Creates the publications of `tables`, their slot unless they join the `running` one, and one snapshot. Returns the splits of each table.
+fn begin_streams(
+    client: &Client,
+    tables: &mut [NewTable],
+    running: Option<&str>,
+    context: &Context,
+) -> Result<Vec<Vec<String>>> {
+    let temporary = slot::temporary_name();
+    let new_stream = |(number, table): (usize, &NewTable)| {
+        let name = if number == 0 { temporary.clone() } else { format!("{temporary}_{number}") };
+        table.source.new_stream(&table.relation, table.owner, name)
+    };
+    let mut streams: Vec<Stream> = tables.iter().enumerate().map(new_stream).collect();
+    let shared = running.map(str::to_owned).or((tables.len() > 1).then(|| streams[0].slot.clone()));
+    streams.iter_mut().for_each(|stream| stream.shared.clone_from(&shared));
+    let (first, is_owned) = (tables[0].source, streams[0].owned);
+    if !is_owned {
+        // shows other runs that the publications are not abandoned, until their slot exists
+        client.run(&format!("SET application_name TO {temporary}"))?;
+    }
+    // before a table is published, so that a role without REPLICATION leaves nothing behind
+    let creates_slots = first.startup != Startup::Committed;
+    let wire = creates_slots.then(|| tables[0].relation.connect_replication(streams[0].application())).transpose()?;
+    for (table, stream) in tables.iter_mut().zip(&mut streams) {
+        let prepared = table.source.prepare(client, &mut table.relation, stream, context);
+        let place = table.source.place()?;
+        prepared.map_err(|error| if shared.is_some() { error.within(place) } else { error })?;
+    }
+    let slot = Slot { client, name: streams[0].read_slot() };
+    let (from, id) = if let Some(mut wire) = wire {
+        slot::warn_of_open_transactions(client)?;
+        if is_owned && running.is_none() {
+            slot.ensure(&mut wire)?;
+        }
+        let created = slot::create(&mut wire, &temporary, "TEMPORARY LOGICAL pgoutput EXPORT_SNAPSHOT")?;
+        first.handover().exporter = Some(wire);
+        created
+    } else {
+        let missing = Error::invalid(format!("replication slot \"{}\" is missing or invalidated", slot.name))
+            .help("'committed-offset' reads a slot that exists; the other values of 'scan.startup.mode' create one");
+        (slot.confirmed()?.ok_or(missing)?, String::new())
+    };
+    let until = first.bounded.then(|| log_end(client)).transpose()?;
+    let splits_of = |(table, stream): (&NewTable, Stream)| {
+        let mut names = vec![Stream { from, until, ..stream }.name()];
+        if table.source.startup == Startup::Initial {
+            names.extend(snapshot::splits(&id, table.relation.pages(client)?, context.workers));
+        }
+        Ok(names)
+    };
+    tables.iter().zip(streams).map(splits_of).collect()
 }
 
 /// The application name of the connections of `owner`, and the default name of its slot.
@@ -350,6 +356,15 @@ impl Source for PostgresSource {
         cdc::phase(split)
     }
 
+    fn log(&self) -> Option<Log<'_>> {
+        let address = self.table.server.address().ok().filter(|_| self.startup != Startup::Snapshot)?;
+        Some(Log { name: format!("postgres {}", address.display()), source: self })
+    }
+
+    fn read_together(&self, tables: &mut [LogTable], context: &Context) -> Result<()> {
+        shared_slot::read_together(tables, context)
+    }
+
     fn guarantee(&self, checkpoints: bool) -> Option<String> {
         let slot = match (self.startup, checkpoints) {
             (Startup::Snapshot, _) => return Some("one consistent snapshot".to_owned()),
@@ -363,7 +378,7 @@ impl Source for PostgresSource {
 
     fn splits(&self, context: &Context) -> Result<Vec<String>> {
         let listed = self.connected(context, |client| self.list(client, None, context));
-        listed.inspect_err(|_| *self.handover() = Handover::default())
+        listed.inspect_err(|_| self.forget_start())
     }
 
     fn reserve(&self, owner: &Owner, context: &Context) -> Result<Vec<String>> {
@@ -385,21 +400,31 @@ impl Source for PostgresSource {
 
     fn reservations(&self, owner: &Owner, splits: &[SplitStart]) -> Result<Vec<Reservation>> {
         let saved = splits.iter().find(|split| Stream::of(split).is_ok());
-        let (slot, reader) = match saved.map(Stream::of).transpose()? {
-            Some(stream) => (stream.slot, stream.reader),
-            None if self.startup == Startup::Snapshot || !splits.is_empty() => return Ok(Vec::new()),
-            None => (self.slot.clone().unwrap_or_else(|| reader_of(owner)), reader_of(owner)),
+        let details = |is_named: bool| -> Result<Details> {
+            Ok(Details {
+                address: Some(self.table.server.address()?),
+                is_slot_named: is_named || self.startup == Startup::Committed,
+                is_publication_named: self.table.publication.is_some(),
+            })
         };
-        let details = Details {
-            address: Some(self.table.server.address()?),
-            is_slot_named: slot != reader || self.startup == Startup::Committed,
-            is_publication_named: self.table.publication.is_some(),
-        };
-        Ok(vec![reservation(&slot, &details, saved)])
+        match saved {
+            Some(split) => {
+                Stream::of(split).and_then(|stream| Ok(reservations_of(&stream, &details(stream.is_named())?, split)))
+            }
+            None if self.startup == Startup::Snapshot || !splits.is_empty() => Ok(Vec::new()),
+            None => {
+                let slot = self.slot.clone().unwrap_or_else(|| reader_of(owner));
+                Ok(vec![reservation(&slot, &details(slot != reader_of(owner))?, None)])
+            }
+        }
     }
 
     fn releaser(&self) -> Option<Arc<dyn Releaser>> {
         Some(Arc::new(SlotReleaser { server: Some(self.table.server.clone()) }))
+    }
+
+    fn wants_new_snapshot(&self, splits: &[SplitStart]) -> bool {
+        self.table.layout.wants_new_snapshot(splits)
     }
 
     fn resume(&self, mut splits: Vec<SplitStart>, accept_gap: bool, context: &Context) -> Result<Vec<SplitStart>> {

@@ -45,6 +45,24 @@ impl TableName {
         }
     }
 
+    pub(super) fn of(schema: &str, table: &str) -> Self {
+        TableName(vec![schema.to_owned(), table.to_owned()])
+    }
+
+    pub(super) fn schema(&self) -> Option<&str> {
+        self.0.first().filter(|_| self.0.len() > 1).map(String::as_str)
+    }
+
+    pub(super) fn table(&self) -> &str {
+        &self.0[self.0.len() - 1]
+    }
+
+    /// The name as option `table-name` has it.
+    pub(super) fn option_value(&self) -> String {
+        let is_plain = |part: &String| !part.contains(['.', '"']) && part.trim() == part;
+        if self.0.iter().all(is_plain) { self.0.join(".") } else { self.sql() }
+    }
+
     /// The name, quoted for SQL.
     pub(super) fn sql(&self) -> String {
         self.0.iter().map(|part| quoted(part)).collect::<Vec<_>>().join(".")
@@ -110,15 +128,15 @@ SELECT EXISTS (SELECT FROM pg_constraint WHERE confrelid IN (TABLE tree)) \
   OR EXISTS (SELECT FROM pg_rewrite WHERE ev_class IN (TABLE tree) AND ev_type = '4')";
 
 /// A table as defined on the server.
-struct Described {
+pub(super) struct Described {
     /// Schema and name.
-    name: TableName,
-    columns: Vec<Column>,
+    pub name: TableName,
+    pub columns: Vec<Column>,
     /// The columns that are `GENERATED ALWAYS AS IDENTITY`.
     identities: Vec<String>,
 }
 
-fn describe(client: &Client, name: &TableName) -> Result<Described> {
+pub(super) fn describe(client: &Client, name: &TableName) -> Result<Described> {
     let rows = client.query(COLUMNS, &[&name.sql()])?;
     let Some(first) = rows.first() else { return Err(table_not_found(client, name)) };
     let column = |row: &Row| Column {

@@ -27,7 +27,8 @@ use std::sync::Arc;
 
 /// Names of the tables in a delta.
 const DELETED: &str = "gone";
-const ROWS: &str = "rows";
+#[doc(hidden)]
+pub const ROWS: &str = "rows";
 #[doc(hidden)]
 pub const UNTRACKED: &str = "untracked";
 

@@ -17,7 +17,7 @@ use datafusion_physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Like
 use datafusion_physical_expr::utils::collect_columns;
 use datafusion_physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use highwater_core::batch::{Batch, WEIGHT};
-use highwater_core::error::{ErrorKind, Result};
+use highwater_core::error::{Error, ErrorKind, Result};
 use std::fmt;
 use std::sync::Arc;
 
@@ -26,6 +26,9 @@ type Physical = Arc<dyn PhysicalExpr>;
 /// Limits for the values in a message: their number, and the characters of each.
 const VALUES_MAX: usize = 8;
 const CHARACTERS_MAX: usize = 60;
+
+/// The advice of an error that a row has caused in an expression.
+pub const GUARD_ADVICE: &str = "guard it with TRY_CAST or NULLIF, or SET 'expression_errors' to 'null' or 'bad_record'";
 
 /// The first row of `batch` for which `attempt` fails, with its error. `attempt` is known to fail for the whole batch; `None` if it
 /// does not for a single row.
@@ -48,6 +51,11 @@ impl Expr {
     ) -> Result<T> {
         evaluation(batch).map_err(|error| {
             let first = first_failure(batch, |rows| evaluation(rows).map(drop));
+            if let Some(error) =
+                first.as_ref().and_then(|(row, _)| failure_without_weight(&self.0, &batch.slice(*row, 1)))
+            {
+                return error;
+            }
             let Some((values, error)) = first.and_then(|(row, error)| Some((self.values_in(batch, row)?, error)))
             else {
                 return self.failure(error);
@@ -56,7 +64,7 @@ impl Expr {
             if error.kind() != ErrorKind::Data || error.advice().is_some() {
                 return error;
             }
-            error.help("guard it with TRY_CAST or NULLIF, or SET 'expression_errors' to 'null' or 'bad_record'")
+            error.help(GUARD_ADVICE)
         })
     }
 
@@ -100,10 +108,23 @@ impl Expr {
 fn with_failing_retraction(part: &Physical) -> Result<Option<Physical>, DataFusionError> {
     let Some(case) = part.downcast_ref::<CaseExpr>() else { return Ok(None) };
     let ([(condition, value)], Some(otherwise)) = (case.when_then_expr(), case.else_expr()) else { return Ok(None) };
-    if !bare(otherwise).is::<Negation>() || !collect_columns(condition).iter().any(|column| column.name() == WEIGHT) {
+    if !bare(otherwise).is::<Negation>() || !reads_weight(condition) {
         return Ok(None);
     }
     Arc::clone(part).with_new_children([condition, value, bare(otherwise)].map(Arc::clone).into()).map(Some)
+}
+
+fn reads_weight(part: &Physical) -> bool {
+    collect_columns(part).iter().any(|column| column.name() == WEIGHT)
+}
+
+/// Aggregates of changes wrap the user's expressions in ones that read the weight. If `part` is such a wrapper: the error of the user's for `row`.
+fn failure_without_weight(part: &Physical, row: &Batch) -> Option<Error> {
+    let failure = |operand: &Physical| match reads_weight(operand) {
+        true => failure_without_weight(operand, row),
+        false => Expr(Arc::clone(operand)).evaluate(row).err(),
+    };
+    reads_weight(part).then(|| part.children().into_iter().find_map(failure)).flatten()
 }
 
 /// True for an operation that may fail by itself.

@@ -14,7 +14,7 @@ type Edit = (Range<usize>, String);
 
 /// True if `is_wanted` accepts a form of `text` with fewer guards. The lines of `read_columns` describe columns that no guard has made
 /// nullable. Forms with few edits are tried first.
-pub(super) fn any_unguarded(text: &str, read_columns: &str, is_wanted: impl Fn(&str) -> bool) -> bool {
+pub(crate) fn any_unguarded(text: &str, read_columns: &str, is_wanted: impl Fn(&str) -> bool) -> bool {
     let mut seen = HashSet::from([text.to_owned()]);
     let mut open = VecDeque::from([text.to_owned()]);
     while let Some(text) = open.pop_front().filter(|_| seen.len() < ATTEMPTS_MAX) {

@@ -10,6 +10,7 @@
 
 use super::restore_point::{Checkpoints, Maintenance, SplitNames};
 use super::sweeper::Sweeper;
+use super::upgrade::continued_failing_rows;
 use super::writer::{Ack, Acks};
 use crate::dataflow::local::Local;
 use crate::epochs::watermarks::Watermarks;
@@ -23,7 +24,7 @@ use crate::steps::poller::Poller;
 use highwater_checkpoint::decide::{expired, superseded};
 use highwater_checkpoint::log::{Binding, Log, Record, SourceBinding};
 use highwater_checkpoint::manifest::{
-    Manifest, ManifestRef, SinkState, SourceState, SplitState, StepState, VERSION, VERSION_WITH_RUNS,
+    FailingRows, Manifest, ManifestRef, SinkState, SourceState, SplitState, StepState, VERSION, VERSION_WITH_RUNS,
 };
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
 use highwater_checkpoint::spilled::SpilledState;
@@ -322,6 +323,9 @@ struct ManifestBuilder {
     state: Vec<ObjectRef>,
     spilled: Vec<SpilledState>,
     outputs: Vec<ObjectRef>,
+    failing_rows: FailingRows,
+    /// For each step that leaves out changes: the digest of its expressions, and its name.
+    leaving_out: BTreeMap<StepId, (String, String)>,
     watermarks: Watermarks,
     bindings: Vec<Binding>,
     workers: u32,
@@ -352,6 +356,12 @@ impl ManifestBuilder {
             state: beginning.state(),
             spilled: beginning.spilled().to_vec(),
             outputs: beginning.outputs(),
+            failing_rows: continued_failing_rows(beginning.manifest.as_ref(), plan),
+            leaving_out: plan
+                .steps_leaving_out_changes()
+                .into_iter()
+                .map(|step| (step.step, (step.digest, plan.steps[step.step].name.clone())))
+                .collect(),
             watermarks: Watermarks::new(&sources, workers, 0),
             bindings: Vec::new(),
             workers: workers as u32,
@@ -384,6 +394,11 @@ impl ManifestBuilder {
             for (step, mark) in ack.marks {
                 if let Some((_, state)) = self.steps.iter_mut().find(|(id, _)| *id == step) {
                     state.watermark = mark;
+                }
+            }
+            for (step, weight) in ack.left_out {
+                if let Some((digest, name)) = self.leaving_out.get(&step) {
+                    self.failing_rows.add(digest, name, weight);
                 }
             }
             self.sinks.extend(ack.published.into_iter().map(|(step, shard, epoch)| ((step, shard), epoch)));
@@ -458,7 +473,11 @@ impl ManifestBuilder {
                 binding.splits.push(split.clone());
             }
             for (number, cursor) in &report.cursors {
-                splits.entry(*number).and_modify(|known| known.start.set_cursor(cursor));
+                splits.entry(*number).and_modify(|known| {
+                    // a restored split may have been renamed at the start
+                    known.start.name = self.names.name(report.source, *number);
+                    known.start.set_cursor(cursor);
+                });
             }
         }
         let wall = reports.iter().map(|report| report.wall).max().unwrap_or_default();
@@ -527,6 +546,7 @@ impl ManifestBuilder {
             state: self.state.clone(),
             spilled: self.spilled.clone(),
             outputs: self.outputs.clone(),
+            failing_rows: self.failing_rows.clone(),
             created: wall,
         }
     }

@@ -38,6 +38,8 @@ pub struct Beginning {
     pub skip_refused: bool,
     /// See [`StartFrom::Input`](crate::StartFrom::Input).
     pub rewind: Option<Rewind>,
+    /// The tables that [take a new snapshot](highwater_connector::Source::wants_new_snapshot). Their positions are removed from the checkpoint.
+    pub new_snapshots: BTreeSet<String>,
 }
 
 impl Beginning {
@@ -60,6 +62,7 @@ impl Beginning {
             skips,
             skip_refused: false,
             rewind: None,
+            new_snapshots: BTreeSet::new(),
         }
     }
 

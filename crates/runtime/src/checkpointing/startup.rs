@@ -194,7 +194,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         info!(generation, from = %rewind, "reads its input again, with empty state");
     }
     let mut first = log.last_epoch().map_or(0, |epoch| epoch + 1);
-    let (mut manifest, mut states) = (None, BTreeMap::new());
+    let (mut manifest, mut states, mut new_snapshots) = (None, BTreeMap::new(), BTreeSet::new());
     if let Some(found) = find(store, &log, &start_options.from).map_err(within)? {
         let mut found = found.import(store, generation)?;
         first = first.max(found.epoch + 1);
@@ -215,6 +215,11 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
             let (open, ended): (Vec<SplitState>, Vec<SplitState>) =
                 saved.splits.drain(..).partition(|split| split.watermark != Watermark::END);
             let starts: Vec<SplitStart> = open.iter().map(|split| split.start.clone()).collect();
+            if source.source.wants_new_snapshot(&starts) {
+                info!(table = source.table, "takes a new snapshot, and passes on how it differs from the kept rows");
+                new_snapshots.insert(source.table.clone());
+                continue;
+            }
             let starts = source
                 .source
                 .resume(starts, start_options.accept_gap, context)
@@ -223,6 +228,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
             saved.splits.extend(ended);
             saved.splits.sort_by_key(|split| split.number);
         }
+        found.sources.retain(|saved| !new_snapshots.contains(&saved.table));
         info!(generation, epoch = found.epoch, "goes on from a checkpoint");
         if plan.settings.revision().is_first() {
             warn!(
@@ -239,7 +245,18 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
     }
     fail::point("begin.recovered")?;
     let (skips, skip_refused) = (skips(&log), start_options.skip_refused);
-    Ok(Beginning { generation, incarnation, first, manifest, states, finished: false, skips, skip_refused, rewind })
+    Ok(Beginning {
+        generation,
+        incarnation,
+        first,
+        manifest,
+        states,
+        finished: false,
+        skips,
+        skip_refused,
+        rewind,
+        new_snapshots,
+    })
 }
 
 /// Sets the start time of `starter` and the number of takeovers in a row that led to it. A run may take over from one
@@ -292,6 +309,7 @@ fn end(
     let (first, manifest) = (manifest.epoch + 1, Some(manifest));
     let (states, skips, skip_refused) = (BTreeMap::new(), Vec::new(), start_options.skip_refused);
     Ok(Beginning {
+        new_snapshots: BTreeSet::new(),
         generation,
         incarnation,
         first,

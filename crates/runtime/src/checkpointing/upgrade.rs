@@ -1,12 +1,12 @@
 //! A changed plan over an old checkpoint: which state it keeps, and which would be lost.
 
 use highwater_checkpoint::decide::{Match, Verdict, match_steps};
-use highwater_checkpoint::manifest::Manifest;
+use highwater_checkpoint::manifest::{FailingRows, Manifest};
 use highwater_checkpoint::object::SectionKind;
 use highwater_connector::Delivery;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
-use highwater_plan::Plan;
+use highwater_plan::{LeavingOut, Plan};
 use std::collections::BTreeSet;
 use tracing::{info, warn};
 
@@ -20,6 +20,8 @@ pub struct Comparison {
     null_columns: Vec<(String, String)>,
     /// True if some state is dropped because its rows lack a NOT NULL column.
     lacks_columns: bool,
+    /// The entries of `dropped` about failing rows whose retractions would not match them.
+    unmatched_retractions: Vec<String>,
     is_same_plan: bool,
     epoch: Epoch,
 }
@@ -54,8 +56,18 @@ impl Comparison {
         dropped.extend(
             unpublished(manifest, plan).into_iter().map(|step| format!("step \"{step}\" (records not yet published)")),
         );
+        let unmatched_retractions = unmatched_retractions(&manifest.failing_rows, plan);
+        dropped.extend_from_slice(&unmatched_retractions);
         let is_same_plan = manifest.fingerprint == blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();
-        Comparison { matches, dropped, null_columns, lacks_columns, is_same_plan, epoch: manifest.epoch }
+        Comparison {
+            matches,
+            dropped,
+            null_columns,
+            lacks_columns,
+            unmatched_retractions,
+            is_same_plan,
+            epoch: manifest.epoch,
+        }
     }
 
     /// Refuses a plan that would lose state.
@@ -64,6 +76,14 @@ impl Comparison {
             return Ok(());
         }
         let (epoch, dropped) = (self.epoch, self.dropped.join(", "));
+        if self.unmatched_retractions == self.dropped {
+            let error = format!(
+                "the definition has changed since checkpoint {epoch}: retractions would not match the rows that they retract in {dropped}"
+            );
+            return Err(Error::invalid(error).help(
+                "change the definition back, or read the input again with --reprocess; --allow-dropped-state accepts wrong results",
+            ));
+        }
         let error =
             format!("the definition has changed since checkpoint {epoch}: the state of {dropped} would be dropped");
         Err(Error::invalid(error).help(match self.lacks_columns {
@@ -89,7 +109,43 @@ impl Comparison {
         if !drop_state {
             self.expect_nothing_dropped()?;
         }
+        for step in &self.unmatched_retractions {
+            warn!("results may be wrong from now on: retractions will not match the rows that they retract in {step}");
+        }
         Ok(self.matches)
+    }
+}
+
+/// Describes the steps in which `plan` would treat the retraction of a failing row otherwise than the row was treated.
+fn unmatched_retractions(stored: &FailingRows, plan: &Plan) -> Vec<String> {
+    let leaving_out = plan.steps_leaving_out_changes();
+    let left_out = stored.left_out.iter().filter(|(old, _)| leaving_out.iter().all(|new| new.digest != **old));
+    let left_out =
+        left_out.map(|(_, rows)| format!("step \"{}\" (it has left out {} as bad records)", rows.step, rows.count));
+    let guards = plan.guards_over_changes();
+    let has_lost_guard =
+        |step: &LeavingOut| stored.guarded.difference(&guards).any(|guarded| step.lacks_guard_of(guarded));
+    let made_null = leaving_out.iter().filter(|step| stored.made_null || has_lost_guard(step)).map(|new| {
+        format!(
+            "step \"{}\" (its failing rows have passed with NULL, and would now be left out)",
+            plan.steps[new.step].name
+        )
+    });
+    left_out.chain(made_null).collect()
+}
+
+/// The failing rows with which `plan` begins, once it is accepted over `manifest`.
+pub(crate) fn continued_failing_rows(manifest: Option<&Manifest>, plan: &Plan) -> FailingRows {
+    let FailingRows { mut left_out, made_null, mut guarded } =
+        manifest.map(|old| old.failing_rows.clone()).unwrap_or_default();
+    let leaving_out = plan.steps_leaving_out_changes();
+    left_out.retain(|old, _| leaving_out.iter().any(|new| new.digest == *old));
+    guarded.retain(|old| !leaving_out.iter().any(|new| new.lacks_guard_of(old)));
+    guarded.extend(plan.guards_over_changes());
+    FailingRows {
+        left_out,
+        made_null: plan.makes_failing_changes_null() || (made_null && leaving_out.is_empty()),
+        guarded,
     }
 }
 

@@ -53,6 +53,8 @@ pub struct Ack {
     pub marks: Vec<(StepId, Watermark)>,
     /// For each of its shards, with the sink's step: the last checkpoint whose records are all published.
     pub published: Vec<(StepId, u32, Option<Epoch>)>,
+    /// The summed weights of the changes that its steps have left out since the last checkpoint.
+    pub left_out: Vec<(StepId, i64)>,
 }
 
 /// Acknowledgements, each with the number of the worker that it is sent to.
@@ -208,6 +210,7 @@ pub fn writer<'scope>(
                         spilled,
                         marks,
                         published,
+                        left_out: local.left_out.take_until(epoch),
                     };
                     output.activate().session_with_builder(&capability).give((0, ack));
                 }

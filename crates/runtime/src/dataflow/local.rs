@@ -6,10 +6,12 @@ use crate::process::control::RunControl;
 use crate::replay::Replay;
 use crate::source::acknowledgements::Acknowledgements;
 use crate::source::alignment::Backlogs;
+use crate::source::logs::Logs;
 use crate::source::snapshots::Snapshots;
 use crate::source::suspect::LastRead;
 use crate::spill::budget::Budget;
 use crate::steps::async_lookup::pacing::LookupRoom;
+use crate::steps::failing_rows::LeftOutChanges;
 use crate::views::ViewStore;
 use highwater_connector::Context;
 use highwater_core::error::Error;
@@ -50,6 +52,8 @@ pub struct Local {
     pub lookup_room: Rc<LookupRoom>,
     /// For each source of this worker, a search for the record that has caused an error.
     pub locators: Rc<RefCell<Vec<Locator>>>,
+    /// The changes that steps of this worker have left out since its last checkpoint.
+    pub left_out: Rc<LeftOutChanges>,
     /// The workers of this process.
     pub workers: Range<usize>,
     /// The number of this worker.
@@ -66,6 +70,8 @@ pub struct Local {
     pub acknowledgements: Rc<Acknowledgements>,
     /// The snapshots that sources are reading; on worker 0 only.
     pub snapshots: Rc<Snapshots>,
+    /// The transaction logs that sources are reading; in use on worker 0 only.
+    pub logs: Rc<Logs>,
     /// The rows that this worker read last, if there are checkpoints. If it panics they are the suspects.
     pub last_read: LastRead,
     /// True once all input has ended; stays false after a request to stop.
@@ -118,6 +124,11 @@ impl Local {
     /// The first epoch of the run.
     pub fn first_epoch(&self) -> Epoch {
         self.checkpoints.as_ref().map_or(0, |checkpoints| checkpoints.beginning.first)
+    }
+
+    /// True if this run reads a snapshot of `table`, which an earlier run has read.
+    pub fn takes_new_snapshot(&self, table: &str) -> bool {
+        self.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.beginning.new_snapshots.contains(table))
     }
 
     /// True if checkpoints are taken.

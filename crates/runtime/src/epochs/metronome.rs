@@ -2,15 +2,16 @@
 //!
 //! Its orders travel inside the dataflow, so workers need not compare their clocks. While too many epochs are open, or a source is behind,
 //! it delays the next tick: under load epochs grow, and the cost of a row falls. It ticks early when sources would otherwise use up
-//! their budget and wait for the end of the epoch.
+//! their budget and wait for the end of the epoch. A tick waits for the next commit in the [logs](crate::source::logs) of databases.
 
 use crate::checkpointing::restore_point::SplitNames;
 use crate::dataflow::local::Local;
 use crate::source::discovery::{Discovery, Found, added_during_stop};
-use crate::source::reservations::reserve_splits;
+use crate::source::logs::Cut;
+use crate::source::reservations::{reserve_splits, start_logs};
 use crate::steps::poller::Poller;
 use highwater_checkpoint::manifest::SplitState;
-use highwater_connector::{RowOrder, SplitStart};
+use highwater_connector::{Phase, RowOrder, SplitStart};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, Micros, Rewind, Watermark};
 use highwater_plan::{Interval, SourceStep, StepId, Tick};
@@ -95,6 +96,9 @@ const EARLY: u32 = 4;
 const GROWTH: u32 = 4;
 const TICKS_MAX: u32 = 10;
 
+/// Interval at which a tick that waits for a commit looks for a stall. The sources wake it when they are there.
+const CUT_POLL: Duration = Duration::from_millis(10);
+
 /// Builds the metronome's operator.
 pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'scope, Epoch, Orders> {
     let mut builder = OperatorBuilder::new("metronome".into(), scope);
@@ -103,6 +107,7 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
     let mut poller = Poller::new(scope, builder.operator_info().address);
     let (index, peers) = (scope.index(), scope.peers() as u64);
     local.early_tick.wakes(scope.activator_for(builder.operator_info().address));
+    local.logs.wakes(scope.activator_for(builder.operator_info().address));
     let local = local.clone();
     builder.build(move |mut capabilities| {
         // a replay takes the ends of its epochs from the log
@@ -113,6 +118,7 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
         let mut checkpoint_schedule = CheckpointSchedule::new(&local);
         let mut open: VecDeque<(Epoch, Duration)> = VecDeque::new();
         let mut latency = Duration::ZERO;
+        let mut stop_condition = StopCondition::default();
         move |_| {
             let Some(now) = capability.as_mut() else { return };
             if *now.time() < local.first_epoch() {
@@ -154,7 +160,7 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
                 open.pop_front();
                 poller.found();
             }
-            if local.control.stopping() && !(local.takes_checkpoints() && local.snapshots.delay_stop()) {
+            if local.control.stopping() && stop_condition.is_met(*now.time(), &local) {
                 let drain = local.control.draining();
                 send(&mut output, now, (0..peers).map(|worker| (worker, Order::Stop { drain })).collect());
                 capability = None;
@@ -177,9 +183,12 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
                     Some((_, since)) => GROWTH * latency.max(local.context.clock.monotonic().saturating_sub(*since)),
                     None => GROWTH * latency,
                 };
-                if (elapsed >= grown.clamp(every, every.saturating_mul(TICKS_MAX)) || full) && open.len() < open_max {
-                    let epoch = *now.time();
-                    let checkpoint = checkpoint_schedule.ends_with_checkpoint(epoch, &local);
+                let epoch = *now.time();
+                let is_due = elapsed >= grown.clamp(every, every.saturating_mul(TICKS_MAX)) || full;
+                let cut = ((is_due || local.logs.is_cutting(epoch)) && open.len() < open_max)
+                    .then(|| local.logs.cut(epoch, &local.snapshots, local.context.clock.monotonic()));
+                if let Some(cut @ (Cut::AtCommit | Cut::InTransaction)) = cut {
+                    let checkpoint = cut == Cut::AtCommit && checkpoint_schedule.ends_with_checkpoint(epoch, &local);
                     // processing time goes on where the machine's clock is set back
                     wall = wall.max(local.context.clock.wall());
                     let close = Order::Close { epoch, checkpoint, wall };
@@ -194,7 +203,10 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
                     poller.found();
                     local.metrics.epochs_opened.store(epoch + 2, Relaxed);
                 }
-                until_tick = (last + every).saturating_sub(local.context.clock.monotonic());
+                until_tick = match cut {
+                    Some(Cut::NotYet) => CUT_POLL,
+                    _ => (last + every).saturating_sub(local.context.clock.monotonic()),
+                };
             }
             match open.is_empty() {
                 // a source that may read no further wakes it
@@ -204,6 +216,28 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
         }
     });
     orders
+}
+
+/// Decides when a run that was asked to stop may do so. Its last checkpoint must have no part of a snapshot or of a transaction.
+#[derive(Default)]
+struct StopCondition {
+    has_warned: bool,
+}
+
+impl StopCondition {
+    fn is_met(&mut self, epoch: Epoch, local: &Local) -> bool {
+        if local.takes_checkpoints() && local.snapshots.delay_stop() {
+            return false;
+        }
+        let cut = local.logs.cut(epoch, &local.snapshots, local.context.clock.monotonic());
+        let is_delayed = cut == Cut::InTransaction && local.takes_checkpoints();
+        if is_delayed && !std::mem::replace(&mut self.has_warned, true) {
+            tracing::warn!(
+                "the pipeline stops once it has read up to a commit of its database; if it is killed, the next run goes on from the last checkpoint"
+            );
+        }
+        cut != Cut::NotYet && !is_delayed
+    }
 }
 
 /// Decides which epochs end with a checkpoint.
@@ -264,23 +298,30 @@ impl SplitAssigner {
         let names = local.checkpoints.as_ref().map(|checkpoints| checkpoints.names.clone());
         let assigner = SplitAssigner { peers, names, wall: local.context.clock.wall() };
         let (mut known, mut orders) = (BTreeMap::new(), Vec::new());
+        let mut of_logs = start_logs(local)?;
         for (id, source) in local.plan.sources() {
+            let mut started = of_logs.remove(&id).map(Vec::into_iter);
             let before = local.checkpoints.as_ref().and_then(|checkpoints| checkpoints.beginning.splits(&source.table));
             let new = match before {
                 Some(before) => added_during_stop(source, before, &local.context),
-                None => first_splits(source, local),
+                None => first_splits(source, started.take().map(|all| all.map(|split| split.name).collect()), local),
             };
             let new = new.map_err(|error| error.within(format!("table \"{}\"", source.table)))?;
             let restored = |split: &SplitState| AssignedSplit {
                 number: split.number,
-                start: split.start.clone(),
+                start: started
+                    .as_mut()
+                    .filter(|_| split.watermark != Watermark::END)
+                    .and_then(Iterator::next)
+                    .unwrap_or_else(|| split.start.clone()),
                 watermark: split.watermark,
             };
             let mut splits: Vec<AssignedSplit> = before.unwrap_or_default().iter().map(restored).collect();
             let next = splits.last().map_or(0, |last| last.number + 1);
             splits.extend((next..).zip(new).map(AssignedSplit::whole));
             let open = splits.iter().filter(|split| split.watermark != Watermark::END);
-            local.snapshots.watch(id, open.map(|split| (split.number, source.source.phase(split.start.id()))));
+            let phases = open.map(|split| (split.number, source.source.phase(split.start.id())));
+            local.snapshots.watch(id, local.logs.number_of(id), phases);
             if local.snapshots.pending() && matches!(local.plan.settings.tick, Tick::Rows(_)) {
                 let error = Error::invalid("a database cannot be read when 'tick' is a number of rows");
                 return Err(error.help("SET 'tick' to a duration").within(format!("table \"{}\"", source.table)));
@@ -308,7 +349,11 @@ impl SplitAssigner {
         let mut shares: Vec<Vec<AssignedSplit>> = vec![Vec::new(); self.peers as usize];
         for split in splits {
             self.names.iter().for_each(|names| names.note(source, split.number, &split.start.name));
-            shares[worker_of(source, step.row_order(), split.number, self.peers as usize)].push(split);
+            let worker = match step.source.phase(split.start.id()) {
+                Phase::AfterSnapshot if step.source.log().is_some() => 0,
+                _ => worker_of(source, step.row_order(), split.number, self.peers as usize),
+            };
+            shares[worker].push(split);
         }
         let (source, wall) = (source as u32, self.wall);
         let order = |(worker, splits): (usize, _)| (worker as u64, Order::Read { source, splits, wall });
@@ -316,8 +361,8 @@ impl SplitAssigner {
     }
 }
 
-/// The splits of a source that has no position in a checkpoint.
-fn first_splits(step: &SourceStep, local: &Local) -> Result<Vec<String>> {
+/// The splits of a source that has no position in a checkpoint. They may have been `listed` with those of other tables.
+fn first_splits(step: &SourceStep, listed: Option<Vec<String>>, local: &Local) -> Result<Vec<String>> {
     if let Some(rewind) = local.checkpoints.as_ref().and_then(|checkpoints| checkpoints.beginning.rewind) {
         match step.source.rewound_splits(rewind, &local.context)? {
             Some(splits) => return Ok(splits),
@@ -327,5 +372,5 @@ fn first_splits(step: &SourceStep, local: &Local) -> Result<Vec<String>> {
             }
         }
     }
-    reserve_splits(step, local)
+    listed.map_or_else(|| reserve_splits(step, local), Ok)
 }

@@ -169,6 +169,7 @@ mod tests {
         let splits = splits.iter().enumerate().map(split).collect();
         let when_all_idle = Watermark::NONE;
         Report {
+            reset: None,
             cursors: Vec::new(),
             source: 7,
             worker,

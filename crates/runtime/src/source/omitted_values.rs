@@ -13,10 +13,11 @@ use crate::dataflow::exchange::Packet;
 use crate::dataflow::operators::edge_schema;
 use crate::spill::operator_state::OperatorState;
 use crate::steps::{RowOutput, Rows, Site, epoch_of, least, router};
-use arrow::array::{ArrayRef, AsArray, UInt32Array};
+use arrow::array::{ArrayRef, AsArray, BooleanArray, UInt32Array};
+use arrow::compute::filter_record_batch;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, UInt32Type};
 use highwater_connector::bad::{Refused, dead_letters};
-use highwater_core::batch::changes::added;
+use highwater_core::batch::changes::{added, negated, weights};
 use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
@@ -49,6 +50,8 @@ type PartialEpochs = Vec<Rc<PartialEpoch>>;
 /// The source's side: it holds batches back from the epoch's first omission on.
 pub(super) struct Holder {
     open: PartialEpoch,
+    /// The number of the open epoch's batches that are before its last truncation.
+    truncated: usize,
     output: OutputBuilder<Epoch, CapacityContainerBuilder<PartialEpochs>>,
 }
 
@@ -58,7 +61,7 @@ impl Holder {
         builder: &mut OperatorBuilder<'scope, Epoch>,
     ) -> (Self, Stream<'scope, Epoch, PartialEpochs>) {
         let (output, stream) = builder.new_output_connection([]);
-        (Holder { open: PartialEpoch::default(), output: OutputBuilder::from(output) }, stream)
+        (Holder { open: PartialEpoch::default(), truncated: 0, output: OutputBuilder::from(output) }, stream)
     }
 
     /// Notes a batch of the open epoch. True if it is held back.
@@ -69,8 +72,21 @@ impl Holder {
         !self.open.records.is_empty()
     }
 
+    /// Adds deletions of the rows of the open epoch, because the table is truncated. Returns those that are not held back.
+    pub(super) fn delete_earlier_rows(&mut self) -> Result<Vec<Batch>> {
+        let deletions_of = |PartialRows { rows, .. }: &PartialRows| {
+            let is_added: BooleanArray = weights(rows).iter().map(|weight| Some(*weight > 0)).collect();
+            negated(&filter_record_batch(rows, &is_added).map_err(from_arrow)?)
+        };
+        let mut deletions = self.open.batches[self.truncated..].iter().map(deletions_of).collect::<Result<Vec<_>>>()?;
+        deletions.retain(|rows| rows.num_rows() > 0 && !self.hold(rows, Omissions::new()));
+        self.truncated = self.open.batches.len();
+        Ok(deletions)
+    }
+
     /// Ends the epoch of `capability`.
     pub(super) fn close(&mut self, capability: &Capability<Epoch>) {
+        self.truncated = 0;
         let epoch = std::mem::take(&mut self.open);
         if !epoch.records.is_empty() {
             self.output.activate().session_with_builder(capability).give(Rc::new(epoch));

@@ -332,6 +332,7 @@ impl Reader {
             checkpoint: false,
             ended: ends && splits.iter().all(|split| split.watermark == Watermark::END),
             last,
+            reset: self.reset.take(),
             cursors: Vec::new(),
             splits,
         };

@@ -12,18 +12,55 @@ use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::reservations::Reserved;
 use highwater_checkpoint::savepoint::is_automatic;
 use highwater_checkpoint::store::Store;
+use highwater_connector::log::LogTable;
 use highwater_connector::{Context, Owner, Releaser, Reservation, SplitStart};
 use highwater_core::error::{Error, Result};
-use highwater_core::time::SystemClock;
-use highwater_plan::{Plan, SourceStep};
+use highwater_core::time::{SystemClock, Watermark};
+use highwater_plan::{Plan, SourceStep, StepId};
+use std::any::TypeId;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Lists the splits of a source that no checkpoint has. It reserves nothing for a run that will not be resumed.
 pub fn reserve_splits(step: &SourceStep, local: &Local) -> Result<Vec<String>> {
-    match local.checkpoints.as_ref().filter(|checkpoints| checkpoints.maintenance.follow) {
-        Some(checkpoints) => step.source.reserve(&owner(&local.plan, &checkpoints.store, step), &local.context),
+    match owner_in_run(step, local) {
+        Some(owner) => step.source.reserve(&owner, &local.context),
         None => step.source.splits(&local.context),
     }
+}
+
+/// Lets each connector start its tables with a log [together](highwater_connector::Source::read_together). Returns their splits that have not
+/// ended, but for new tables that are left to [`reserve_splits`].
+pub fn start_logs(local: &Local) -> Result<BTreeMap<StepId, Vec<SplitStart>>> {
+    let mut by_connector: BTreeMap<TypeId, (Vec<StepId>, Vec<LogTable>)> = BTreeMap::new();
+    for (id, step) in local.plan.sources() {
+        let Some(log) = step.source.log() else { continue };
+        let restored = local.checkpoints.as_ref().and_then(|checkpoints| checkpoints.beginning.splits(&step.table));
+        let splits = restored.map(|splits| {
+            splits.iter().filter(|split| split.watermark != Watermark::END).map(|split| split.start.clone()).collect()
+        });
+        let (ids, tables) = by_connector.entry(log.source.type_id()).or_default();
+        ids.push(id);
+        tables.push(LogTable {
+            name: &step.table,
+            source: step.source.as_ref(),
+            owner: owner_in_run(step, local),
+            splits,
+        });
+    }
+    let mut started = BTreeMap::new();
+    for (ids, mut tables) in by_connector.into_values() {
+        let first = tables[0].source;
+        first.read_together(&mut tables, &local.context)?;
+        started.extend(ids.into_iter().zip(tables).filter_map(|(id, table)| Some((id, table.splits?))));
+    }
+    Ok(started)
+}
+
+/// The owner of what `step` reserves; none in a run that will not be resumed.
+fn owner_in_run(step: &SourceStep, local: &Local) -> Option<Owner> {
+    let checkpoints = local.checkpoints.as_ref().filter(|checkpoints| checkpoints.maintenance.follow)?;
+    Some(owner(&local.plan, &checkpoints.store, step))
 }
 
 /// Records the reservations of a run that begins, and returns those that it does not use. `from_latest` is true if
@@ -145,8 +182,8 @@ fn recognize(manifest: Option<&Manifest>, releasers: &[Arc<dyn Releaser>]) -> Ve
     let mut found = Vec::new();
     for saved in manifest.iter().flat_map(|manifest| &manifest.sources) {
         let splits: Vec<SplitStart> = saved.splits.iter().map(|split| split.start.clone()).collect();
-        let reservation = releasers.iter().find_map(|releaser| releaser.recognize(&splits));
-        found.extend(reservation.map(|reservation| Reserved {
+        let reservations = releasers.iter().map(|releaser| releaser.recognize(&splits)).find(|all| !all.is_empty());
+        found.extend(reservations.into_iter().flatten().map(|reservation| Reserved {
             table: saved.table.clone(),
             reservation,
             savepoint: None,

@@ -11,6 +11,7 @@ use arrow::compute::{concat_batches, filter_record_batch, max};
 use arrow::datatypes::{Field, FieldRef, Int64Type, Schema, SchemaRef};
 use highwater_connector::bad::Refused;
 use highwater_connector::{Gives, Split};
+use highwater_core::batch::changes::weights;
 use highwater_core::batch::with_weight;
 use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows};
 use highwater_core::error::{Error, Result};
@@ -19,6 +20,7 @@ use highwater_format::change::{omitted_columns, to_weighted_rows};
 use highwater_operator::aggregate::panes::{event_times, timestamps};
 use highwater_operator::changes::omitted_values::Omission;
 use highwater_plan::{Position, SourceStep};
+use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -37,6 +39,8 @@ pub struct RowBuilder {
     reads_clock: bool,
     /// Set if a row is also bad when an expression of a later step fails for it.
     rehearsal: Option<Rehearsal>,
+    /// The summed weights of the changes that an expression has failed for, since the last call of [`RowBuilder::take_left_out`].
+    left_out: Cell<i64>,
 }
 
 /// The rows of a split, with their positions if the step gives them.
@@ -56,7 +60,20 @@ impl RowBuilder {
         let mut read = Vec::new();
         step.columns.iter().for_each(|column| column.collect_columns(&mut read));
         let reads_clock = read.contains(&opened.fields().len());
-        RowBuilder { step: step.clone(), schema, opened: with_weight(&Arc::new(opened)), gives, reads_clock, rehearsal }
+        RowBuilder {
+            step: step.clone(),
+            schema,
+            opened: with_weight(&Arc::new(opened)),
+            gives,
+            reads_clock,
+            rehearsal,
+            left_out: Cell::new(0),
+        }
+    }
+
+    /// The number of changes that were left out since the last call, less their retractions.
+    pub fn take_left_out(&self) -> i64 {
+        self.left_out.take()
     }
 
     /// The rows of `polled`, the last batch of `split`, whose first row has the position `first`. `wall` is the wall clock at the
@@ -98,6 +115,9 @@ impl RowBuilder {
                 (concat_batches(&self.schema, &parts).map_err(from_arrow)?, Some(kept))
             }
         };
+        if self.gives == Gives::Changes && self.rehearsal.is_some() {
+            self.left_out.update(|sum| sum + bad.iter().map(|(row, _)| weights(&polled.rows)[*row]).sum::<i64>());
+        }
         let polled_row = |row: usize| kept.as_ref().map_or(row, |kept| kept[row]);
         let mut wrong_time = self.wrong_time(&rows, wall)?;
         wrong_time.retain(|(row, _)| !self.omits_time(&omissions, polled_row(*row)));

@@ -23,6 +23,8 @@ pub struct Snapshots {
 }
 
 struct Snapshot {
+    /// The [number](super::logs::Logs::number_of) of the log that follows it.
+    log: Option<usize>,
     /// The splits that have not ended.
     open: BTreeSet<u32>,
     /// The highest watermark of the splits that have ended.
@@ -31,10 +33,10 @@ struct Snapshot {
 
 impl Snapshots {
     /// Begins to track `source`, if any of its numbered `splits` has a phase.
-    pub fn watch(&self, source: StepId, splits: impl Iterator<Item = (u32, Phase)>) {
+    pub fn watch(&self, source: StepId, log: Option<usize>, splits: impl Iterator<Item = (u32, Phase)>) {
         let mut by_source = self.by_source.borrow_mut();
         for (number, phase) in splits.filter(|(_, phase)| *phase != Phase::Any) {
-            let new = Snapshot { open: BTreeSet::new(), watermark: Watermark::NONE };
+            let new = Snapshot { log, open: BTreeSet::new(), watermark: Watermark::NONE };
             by_source.entry(source as u32).or_insert(new).open.extend((phase == Phase::Snapshot).then_some(number));
         }
     }
@@ -49,16 +51,25 @@ impl Snapshots {
         }
     }
 
-    /// Removes the snapshots that are read to their ends. Returns source and watermark of each.
+    /// Removes the snapshots that are read to their ends, those of one log together. Returns source and watermark of each.
     pub fn take_read(&self) -> Vec<(u32, Watermark)> {
         let mut by_source = self.by_source.borrow_mut();
-        let read = by_source.extract_if(.., |_, snapshot| snapshot.open.is_empty());
+        let unread = by_source.values().filter(|snapshot| !snapshot.open.is_empty());
+        let waiting_logs: BTreeSet<usize> = unread.filter_map(|snapshot| snapshot.log).collect();
+        let read = by_source.extract_if(.., |_, snapshot| {
+            snapshot.open.is_empty() && snapshot.log.is_none_or(|log| !waiting_logs.contains(&log))
+        });
         read.map(|(source, snapshot)| (source, snapshot.watermark)).collect()
     }
 
     /// True while no checkpoint may be taken.
     pub fn pending(&self) -> bool {
         !self.by_source.borrow().is_empty()
+    }
+
+    /// True until the splits that follow the snapshot of `source` may be read.
+    pub fn is_pending(&self, source: StepId) -> bool {
+        self.by_source.borrow().contains_key(&(source as u32))
     }
 
     /// True if a stop, which ends with a checkpoint, has to wait. Warns of it once.

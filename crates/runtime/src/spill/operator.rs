@@ -116,6 +116,11 @@ impl SpilledOperator {
         operator.replay_restored(out)
     }
 
+    /// The state of the tokens in `range`, with the columns that the operator has now.
+    pub fn snapshot_of(&self, range: TokenRange) -> Result<Delta> {
+        self.restored_from(&self.scan(range)?)?.snapshot()
+    }
+
     fn trees(&self) -> impl Iterator<Item = &Tree> {
         self.tables.iter().map(|table| &table.tree).chain([&self.timers.tree])
     }

@@ -31,6 +31,9 @@ const PAUSE_FACTOR: u32 = 500;
 const RETURN_FACTOR: u64 = 8;
 const RETURN_BYTES_MAX: u64 = 256 << 20;
 
+/// Size on disk of a [part](OperatorState::part) of the state.
+const PART_BYTES: u64 = 16 << 20;
+
 /// A step's operator, wherever its state is.
 pub struct OperatorState {
     /// The columns of each input, weights included.
@@ -150,6 +153,24 @@ impl OperatorState {
                 Ok(round + 1 < rounds)
             }
             _ => self.operator().replay_restored(out).map(|()| false),
+        }
+    }
+
+    /// The number of [parts](OperatorState::part) in which the whole state can be read.
+    pub fn parts(&self) -> u64 {
+        match &self.place {
+            Place::Memory(_) => 1,
+            Place::Disk(disk) => disk.operator.disk_bytes().div_ceil(PART_BYTES).max(1),
+        }
+    }
+
+    /// Part number `part` of `parts` of the state, as it was at the end of the last complete epoch.
+    pub fn part(&mut self, part: u64, parts: u64) -> Result<Delta> {
+        match &mut self.place {
+            Place::Memory(operator) => operator.snapshot(),
+            Place::Disk(disk) => {
+                disk.operator.snapshot_of(TokenRange::of_groups(&self.local.groups()).part(part, parts))
+            }
         }
     }
 

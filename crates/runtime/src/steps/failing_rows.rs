@@ -1,7 +1,7 @@
 //! Leaves out the rows for which an expression fails behind a step with state, and makes dead letters of them.
 //!
 //! Whether a row fails follows from its values, so its retraction is left out as well, and so is its replay after a restart. Neither makes
-//! another dead letter.
+//! another dead letter. Checkpoints count the rows that wait for their retraction, because a changed definition might let that pass.
 
 use super::{RowOutput, Rows, Site, epoch_of};
 use crate::dataflow::exchange::Packet;
@@ -10,10 +10,13 @@ use highwater_connector::bad::{Origin, Refused, dead_letters};
 use highwater_core::batch::changes::{negated, weights};
 use highwater_core::batch::{Batch, WEIGHT, batch_of};
 use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::time::Epoch;
 use highwater_format::json::objects_of;
 use highwater_operator::transform::Transforms;
 use highwater_plan::operator::{Operator, Output};
 use highwater_plan::{Action, Emit, Position, StepId};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use timely::dataflow::channels::pact::Pipeline;
 use timely::dataflow::operators::generic::OutputBuilder;
@@ -24,6 +27,22 @@ pub(crate) struct Screened<'scope> {
     /// The output of the step if it is a transform; else its input without the rows that fail.
     pub rows: Rows<'scope>,
     pub dead_letters: Rows<'scope>,
+}
+
+/// The summed weights of the changes that were left out, by epoch and step.
+#[derive(Default)]
+pub struct LeftOutChanges(RefCell<BTreeMap<(Epoch, StepId), i64>>);
+
+impl LeftOutChanges {
+    pub(crate) fn add(&self, epoch: Epoch, step: StepId, weight: i64) {
+        *self.0.borrow_mut().entry((epoch, step)).or_default() += weight;
+    }
+
+    /// Removes the sums up to epoch `last`, and returns them with their steps.
+    pub(crate) fn take_until(&self, last: Epoch) -> Vec<(StepId, i64)> {
+        let mut sums = self.0.borrow_mut();
+        sums.extract_if(..=(last, StepId::MAX), |_, _| true).map(|((_, step), weight)| (step, weight)).collect()
+    }
 }
 
 /// Evaluates the expressions of the step at `site` over its `input`. Rows that fail count as bad records of `source`.
@@ -40,8 +59,7 @@ pub(crate) fn screen(input: Rows<'_>, site: Site, source: StepId) -> Screened<'_
             let _busy = site.busy();
             batches.for_each(|capability, packet| {
                 let epoch = epoch_of(&capability);
-                let is_replay = epoch < site.local.first_epoch();
-                let Some(results) = site.attempt(|| screen.split(packet.take(&site.input)?, is_replay)) else { return };
+                let Some(results) = site.attempt(|| screen.split(packet.take(&site.input)?, epoch)) else { return };
                 for (port, (output, batches)) in outputs.iter_mut().zip(results).enumerate() {
                     let capability = capability.delayed(&epoch, port);
                     let mut output = output.activate();
@@ -74,7 +92,8 @@ impl Screen {
     }
 
     /// The results of the rows of `batch` that do not fail, in order, and the dead letters of the others.
-    fn split(&mut self, batch: Batch, is_replay: bool) -> Result<[Vec<Batch>; 2]> {
+    fn split(&mut self, batch: Batch, epoch: Epoch) -> Result<[Vec<Batch>; 2]> {
+        let is_replay = epoch < self.site.local.first_epoch();
         let count = batch.num_rows();
         let mut passed = Vec::new();
         let mut refused = Vec::new();
@@ -90,9 +109,13 @@ impl Screen {
                     if self.evaluate(&negated(&rows)?).is_ok() {
                         return Err(error);
                     }
+                    self.count_left_out(&rows, epoch);
                 }
                 Err(_) if is_replay => {}
-                Err(error) => refused.push(self.refuse(&rows, &error)),
+                Err(error) => {
+                    self.count_left_out(&rows, epoch);
+                    refused.push(self.refuse(&rows, &error));
+                }
             }
         }
         if self.transforms.is_some() {
@@ -108,6 +131,13 @@ impl Screen {
             _ => Vec::new(),
         };
         Ok([passed, letters])
+    }
+
+    fn count_left_out(&self, row: &Batch, epoch: Epoch) {
+        let local = &self.site.local;
+        if self.is_updating && local.takes_checkpoints() && epoch >= local.first_epoch() {
+            local.left_out.add(epoch, self.site.id, weights(row)[0]);
+        }
     }
 
     fn evaluate(&mut self, rows: &Batch) -> Result<Vec<Batch>> {

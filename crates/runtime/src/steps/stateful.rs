@@ -2,6 +2,7 @@
 //! then its watermark. Input of later epochs waits in a stash.
 
 use super::poller::Poller;
+use super::stale_keys::StaleKeys;
 use super::{RowOutput, Rows, Site, epoch_of, least, send};
 use crate::checkpointing::step_checkpoint::{StepCheckpointer, StepDelta};
 use crate::dataflow::exchange::Packet;
@@ -96,6 +97,7 @@ pub fn stateful<'scope>(
         // true while the stash's first epoch is complete and the operator has more results of it
         let mut has_more = false;
         let mut mark = Watermark::NONE;
+        let mut stale_keys = StaleKeys::of(&site);
         move |frontiers| {
             let _busy = site.busy();
             let mut state = state.borrow_mut();
@@ -143,11 +145,22 @@ pub fn stateful<'scope>(
                     for (port, mut packet) in stashed.packets.drain(..) {
                         let rows = packet.take_selected(&inputs[port].1)?;
                         site.counters.count_input(rows.num_rows());
-                        operator.on_selected(port, rows, &mut out)?;
+                        match &mut stale_keys {
+                            Some(stale_keys) => operator.on_batch(
+                                port,
+                                rows.into_batch().inspect(|rows| stale_keys.on_batch(rows))?,
+                                &mut out,
+                            )?,
+                            None => operator.on_selected(port, rows, &mut out)?,
+                        }
                         checkpointer
                             .as_ref()
                             .map_or(Ok(()), |checkpointer| checkpointer.write_part_early(epoch, operator))?;
                     }
+                    if let Some(stale_keys) = stale_keys.as_mut().filter(|_| complete && !has_more) {
+                        stale_keys.on_epoch(&stashed.reports, &mut state)?;
+                    }
+                    let operator = state.operator();
                     if complete && !has_more {
                         mark = watermarks.complete(stashed.reports.drain(..));
                         operator.on_clock(watermarks.processing_time());

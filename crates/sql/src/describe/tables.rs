@@ -1,7 +1,7 @@
 //! Descriptions of the tables and views that a text declares.
 
 use super::declaration::declaration;
-use crate::session::Session;
+use crate::session::{Session, mirrors};
 use crate::text::create_table::{ColumnKind, CreateTable};
 use crate::text::dialect::normal;
 use crate::text::place::Text;
@@ -88,7 +88,7 @@ pub fn relations(text: Text, connectors: &dyn Connectors) -> Result<Vec<Relation
 fn declared(text: Text, connectors: &dyn Connectors) -> Result<Vec<Relation>> {
     let sql = include::expanded(text, connectors.folder())?;
     let text = Text { sql: &sql, ..text };
-    let statements = statements::parse(text);
+    let statements = mirrors::expand(text, statements::parse(text), connectors);
     let mut session = Session::new(text, &statements, connectors);
     // the dialect decides functions and types; a wrong setting does not keep tables from being described
     session.set(&statements, &[]);
@@ -97,7 +97,7 @@ fn declared(text: Text, connectors: &dyn Connectors) -> Result<Vec<Relation>> {
     let mut inserts = 0;
     for statement in statements {
         match statement.kind {
-            Kind::Set { .. } | Kind::Ignored(_) | Kind::Explain(_) => {}
+            Kind::Set { .. } | Kind::Ignored(_) | Kind::Explain(_) | Kind::CreateMirror(_) => {}
             Kind::Wrong(error, _) => return Err(error),
             Kind::CreateTable(mut table) => {
                 session.infer_columns(&mut table, connectors)?;

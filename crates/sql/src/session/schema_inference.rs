@@ -1,6 +1,6 @@
 //! Infers the schema of a table that declares no columns: `CREATE TABLE orders WITH ('connector' = 'file', …)`.
 //!
-//! Files of Parquet and Avro have a schema, files of CSV a header, and topics may have their schema in a registry. The fields of JSON are
+//! Tables of databases are in a catalog, with their keys. Files of Parquet and Avro have a schema, files of CSV a header, and topics may have their schema in a registry. The fields of JSON are
 //! sampled from the first records of a file, or the newest of a topic. The definition is then planned as if it had these columns, so the
 //! plan still follows from its text and the connectors' answers.
 
@@ -21,6 +21,7 @@ use crate::text::settings::Dialect;
 use crate::text::tokens::rewrite;
 use crate::text::written::{loose_name, written_name};
 use arrow::datatypes::FieldRef;
+use highwater_connector::catalog::CatalogTable;
 use highwater_connector::flink::translated;
 use highwater_connector::{CONNECTOR, Context, Options, Sample};
 use highwater_core::error::{Error, Result};
@@ -71,10 +72,10 @@ impl Session<'_> {
             return Ok(());
         }
         let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
-        let found = match options.text(&CONNECTOR).and_then(|name| connectors.find(name)) {
-            Some(connector) => connector
-                .sample(&options, RECORDS, &context)
-                .and_then(|sample| self.columns_of_sample(sample, &options, &normal(&table.name))),
+        let connector = options.text(&CONNECTOR).and_then(|name| connectors.find(name));
+        let found = match connector.map(|connector| connector.sample(&options, RECORDS, &context)) {
+            Some(Ok(Sample::Table(described))) => return self.declare_from_catalog(table, &described),
+            Some(sample) => sample.and_then(|sample| self.columns_of_sample(sample, &options, &normal(&table.name))),
             None => Ok(None),
         };
         let (name, at) = (normal(&table.name), table.name.span.start);
@@ -108,6 +109,23 @@ impl Session<'_> {
         table.columns_inferred = true;
         self.notes.push(format!(
             "table \"{name}\": its columns are inferred from its current records; `highwater tables … --format sql` prints them"
+        ));
+        Ok(())
+    }
+
+    /// Gives `table` the columns of `described`, and its key unless it declares one.
+    fn declare_from_catalog(&mut self, table: &mut CreateTable, described: &CatalogTable) -> Result<()> {
+        let columns = described.columns.iter().map(|column| (column.name.clone(), column_type(&column.data_type)));
+        self.declare(table, columns.collect(), false)?;
+        if let Some(key) = catalog_elements(described).1.filter(|_| table.primary_key.is_empty()) {
+            let invalid_key = || Error::internal(format!("{key} cannot be declared"));
+            let mut parser = parser().try_with_sql(&key).map_err(|_| invalid_key())?;
+            parse_element(self.text, &mut parser, table).map_err(|_| invalid_key())?;
+        }
+        table.columns_inferred = true;
+        self.notes.push(format!(
+            "table \"{}\": its columns are those that the database has now; `highwater tables … --format sql` prints them",
+            normal(&table.name)
         ));
         Ok(())
     }
@@ -165,9 +183,7 @@ impl Session<'_> {
             if computed.iter().any(|column| normal(&column.name).eq_ignore_ascii_case(name)) {
                 continue;
             }
-            let twice = all.iter().filter(|(other, _)| other.eq_ignore_ascii_case(name)).count() > 1;
-            let name = if twice { written_name(name) } else { loose_name(name) };
-            let element = format!("{name} {data_type}");
+            let element = format!("{} {data_type}", name_among(name, all.iter().map(|(other, _)| other)));
             let invalid_column = || Error::internal(format!("the column {element} cannot be declared"));
             let mut tokens =
                 Tokenizer::new(&DIALECT, &element).tokenize_with_location().map_err(|_| invalid_column())?;
@@ -183,6 +199,20 @@ impl Session<'_> {
         table.columns.extend(computed);
         Ok(())
     }
+}
+
+/// `name` as it is declared among `all` columns: in quotes if another differs from it only in case.
+fn name_among<'a>(name: &str, all: impl Iterator<Item = &'a String>) -> String {
+    if all.filter(|other| other.eq_ignore_ascii_case(name)).count() > 1 { written_name(name) } else { loose_name(name) }
+}
+
+/// The columns of `table` and its key, as CREATE TABLE declares them.
+pub(super) fn catalog_elements(table: &CatalogTable) -> (Vec<String>, Option<String>) {
+    let name = |name: &String| name_among(name, table.columns.iter().map(|column| &column.name));
+    let columns =
+        table.columns.iter().map(|column| format!("{} {}", name(&column.name), column_type(&column.data_type)));
+    let key: Vec<String> = table.key.iter().map(name).collect();
+    (columns.collect(), (!key.is_empty()).then(|| format!("PRIMARY KEY ({}) NOT ENFORCED", key.join(", "))))
 }
 
 /// Quotes the fields of a ROW in `tokens` whose names differ only in case. Without quotes they would be one name.
@@ -212,6 +242,6 @@ fn columns_of_schema(sample: Sample, revision: Revision) -> Result<Option<Column
     Ok(match sample {
         Sample::Columns(schema) => Some(arrow_columns(&schema, loose_name)),
         Sample::Avro(schema) => Some(record_columns(&schema, revision, loose_name)?),
-        Sample::Records(_) | Sample::Files(..) | Sample::Nameless => None,
+        Sample::Records(_) | Sample::Files(..) | Sample::Table(_) | Sample::Nameless => None,
     })
 }

@@ -5,6 +5,7 @@
 //! places.
 
 use super::create_function::{catalog_key, parse_create_function};
+use super::create_mirror::parse_create_mirror;
 use super::create_table::{CreateTable, like, parse_create_table};
 use super::dialect::{DIALECT, normal};
 use super::namespace::Namespaces;
@@ -248,6 +249,16 @@ fn declared_name(tokens: &[TokenWithSpan]) -> Option<String> {
     Some(if function { catalog_key(&name) } else { name })
 }
 
+/// Parses the statement `sql`, which stands for a part of `text`. All its errors point to `span`.
+pub(crate) fn parse_generated(text: Text, sql: &str, span: Span) -> Result<Statement> {
+    let tokens =
+        Tokenizer::new(&DIALECT, sql).tokenize().map_err(|error| Error::internal(format!("{sql}: {error}")))?;
+    parse_statement(
+        text,
+        tokens.into_iter().map(|token| TokenWithSpan { token, span }).filter(significant_tokens()).collect(),
+    )
+}
+
 fn parse_statement(text: Text, tokens: Vec<TokenWithSpan>) -> Result<Statement> {
     let with_bare_rows = || read_statement(text, bare_values::with_parentheses(&tokens)?).ok();
     read_statement(text, tokens.clone()).or_else(|error| with_bare_rows().ok_or(error)).map_err(|error| {
@@ -357,6 +368,10 @@ fn parse_create(text: Text, parser: &mut Parser, ending: TrailingClauses) -> Res
         }
         return Ok(Kind::CreateTable(Box::new(CreateTable { ending, ..table })));
     }
+    if parse_word(parser, "MIRROR") {
+        refuse_trailing_clauses(text, &ending, "CREATE MIRROR")?;
+        return Ok(Kind::CreateMirror(Box::new(parse_create_mirror(text, parser)?)));
+    }
     let materialized = parser.parse_keyword(Keyword::MATERIALIZED);
     if materialized {
         refuse_trailing_clauses(text, &ending, "CREATE MATERIALIZED VIEW")?;
@@ -386,7 +401,7 @@ fn parse_create(text: Text, parser: &mut Parser, ending: TrailingClauses) -> Res
     }
     let found = parser.peek_token();
     let error = Error::invalid(format!("CREATE {found} is not supported"))
-        .help("the supported forms are CREATE TABLE, CREATE VIEW, CREATE MATERIALIZED VIEW and CREATE FUNCTION");
+        .help("the supported forms are CREATE TABLE, CREATE VIEW, CREATE MATERIALIZED VIEW, CREATE FUNCTION and CREATE MIRROR");
     Err(Failure::Located(text.error_at(error, found.span.start)))
 }
 

@@ -7,6 +7,7 @@ mod as_json;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use highwater_builtin::Builtin;
+use highwater_connector::log::LogTable;
 use highwater_connector::{
     Acknowledgement, Context, Follower, OptionText, Options, Owner, Polled, Releaser, Reservation, Sink, SinkInput,
     Source, Split, SplitStart, Table,
@@ -167,6 +168,10 @@ impl Source for Paced {
 
     fn reserve(&self, _: &Owner, context: &Context) -> Result<Vec<String>> {
         self.source.splits(context)
+    }
+
+    fn read_together(&self, _: &mut [LogTable], _: &Context) -> Result<()> {
+        Ok(())
     }
 
     fn release(&self, _: &Owner, _: &[SplitStart], _: &Context) -> Result<Vec<String>> {

@@ -1,0 +1,57 @@
+//! Tables as the catalog of a database describes them, for tables that declare no columns and for `CREATE MIRROR`.
+
+use crate::{OptionSpec, Preset, Takes};
+use arrow::datatypes::DataType;
+
+/// `scan.added-columns`: the treatment of a column that the table does not declare.
+pub const ADDED_COLUMNS: OptionSpec = OptionSpec::reading(
+    "scan.added-columns",
+    Takes::Choice(&["ignore", "restart"]),
+    Preset::Is("ignore"),
+    "with `restart`, as in a mirror, a column that is added there restarts the pipeline, which then reads it and takes a new snapshot; for tables that declare no columns",
+);
+
+/// `sink.auto-create`: whether a missing table is created.
+pub const AUTO_CREATE: OptionSpec = OptionSpec::writing(
+    "sink.auto-create",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether the table is created if it is missing, and gets the columns that it lacks",
+);
+
+/// `sink.auto-create.type.COLUMN`: the type of a created column.
+pub const CREATED_TYPE: OptionSpec = OptionSpec::writing(
+    "sink.auto-create.type.*",
+    Takes::Text,
+    Preset::None("the nearest to the declared one"),
+    "the type with which this column is created, such as `uuid` or `varchar(40)`",
+);
+
+/// Chooses tables by their names. A table may have several, such as one with its schema and one without.
+pub type TableFilter<'a> = &'a dyn Fn(&[&str]) -> bool;
+
+/// A table of a database.
+#[derive(Debug, Clone)]
+pub struct CatalogTable {
+    /// Its schema; in a system without schemas, its database.
+    pub schema: String,
+    /// Its name in that schema.
+    pub name: String,
+    /// The value of option `table-name` that names it.
+    pub option_value: String,
+    /// Its columns, without generated ones.
+    pub columns: Vec<CatalogColumn>,
+    /// The columns of its primary key; none if it has no such key.
+    pub key: Vec<String>,
+}
+
+/// A column of a [`CatalogTable`].
+#[derive(Debug, Clone)]
+pub struct CatalogColumn {
+    /// Its name.
+    pub name: String,
+    /// The type that holds its values.
+    pub data_type: DataType,
+    /// Its type in the database's own words, if every database of that kind has it: a value for [`CREATED_TYPE`].
+    pub native_type: Option<String>,
+}

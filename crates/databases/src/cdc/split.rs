@@ -1,0 +1,221 @@
+//! A split that decodes the records of a [`Feed`].
+
+use super::feed::{Chunk, Feed, Message, Shared, UNKNOWN};
+use super::{Cursor, Layout, field};
+use arrow::array::BinaryArray;
+use crossbeam_channel::{Receiver, TryRecvError};
+use highwater_connector::bad::{Origin, RecordDecoder, Refused};
+use highwater_connector::log::{LogProgress, Offset};
+use highwater_connector::{Acknowledgement, Context, Polled, Split, SplitStart};
+use highwater_core::error::{Error, Result};
+use highwater_core::fail;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+/// Time that the thread gets at the end of a run to pass the last acknowledgement on.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maximum number of bytes of a record in a message.
+const DISPLAY_MAX: usize = 200;
+
+/// Hands a feed to the thread that fills it.
+type Start = Box<dyn FnOnce(Feed) -> Result<()>>;
+
+/// Keeps the thread running. The split and its acknowledgements share it.
+struct Handle {
+    receiver: Receiver<Message>,
+    shared: Arc<Shared>,
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.shared.closed.store(true, SeqCst);
+        if let Some(thread) = self.shared.thread.get().filter(|thread| thread.open_splits.fetch_sub(1, SeqCst) == 1) {
+            // if the server does not respond in time, the next run acknowledges
+            let _ = thread.alive.recv_timeout(CLOSE_TIMEOUT);
+        }
+    }
+}
+
+/// The worker's side of a [`Feed`].
+pub struct FeedSplit {
+    /// The feed is handed over by the first poll.
+    unstarted: Option<(Feed, Start)>,
+    handle: Rc<Handle>,
+    /// Table and server, for messages.
+    place: String,
+    decoder: RecordDecoder,
+    /// The chunk that is being read, and the index of its next record.
+    chunk: Option<(Chunk, usize)>,
+    /// The records of the last poll.
+    polled: BinaryArray,
+    /// True if the last of them stands for a TRUNCATE.
+    ends_with_truncation: bool,
+    position: u64,
+    /// None in a snapshot.
+    cursor: Option<Cursor>,
+    /// Empty if there are none.
+    facts: String,
+    /// The offset of the last acknowledgement.
+    last_ack_offset: u64,
+    ended: bool,
+}
+
+impl FeedSplit {
+    /// Opens the split `start` of the table at `place`. Its first poll passes its feed to `begin`.
+    pub fn open(
+        start: &SplitStart,
+        place: &str,
+        layout: &Layout,
+        context: &Context,
+        begin: impl FnOnce(Feed) -> Result<()> + 'static,
+    ) -> Result<Box<dyn Split>> {
+        if start.name.starts_with(super::SNAPSHOT) && start.position.is_some() {
+            return Err(Error::invalid("a partly read snapshot cannot be resumed")
+                .help(super::START_OVER)
+                .within(place));
+        }
+        let cursor = start.name.starts_with(super::CHANGES).then(|| Cursor::of(start)).transpose()?;
+        let facts = start.cursor().and_then(|text| text.split_once(' ')).map_or("", |(_, facts)| facts);
+        let at = cursor.unwrap_or_default();
+        let snapshot_end = field(start, "consistent").or_else(|_| field(start, "from")).unwrap_or(0);
+        let begun = if at.skip > 0 { (at.offset + 1).max(snapshot_end) } else { snapshot_end };
+        let (feed, receiver) = Feed::new(place, at, facts, LogProgress::new(at.offset, begun), layout, context);
+        Ok(Box::new(FeedSplit {
+            handle: Rc::new(Handle { receiver, shared: Arc::clone(&feed.shared) }),
+            unstarted: Some((feed, Box::new(begin))),
+            place: place.to_owned(),
+            decoder: layout.decoder()?,
+            chunk: None,
+            polled: BinaryArray::new_null(0),
+            ends_with_truncation: false,
+            position: start.position.unwrap_or_default(),
+            cursor,
+            facts: facts.to_owned(),
+            last_ack_offset: 0,
+            ended: false,
+        }))
+    }
+
+    /// Moves up to `rows_max` records into `polled`. False if none are there before the limit.
+    fn take_records(&mut self, rows_max: usize) -> Result<bool> {
+        let progress = &self.handle.shared.progress;
+        while !self.ended {
+            let Some((mut chunk, next)) = self.chunk.take() else {
+                // read before the queue is found empty, since its records are queued first
+                let fetched = progress.fetched.get();
+                self.chunk = match self.handle.receiver.try_recv() {
+                    Ok(message) => message?.map(|chunk| (chunk, 0)),
+                    Err(TryRecvError::Empty) => {
+                        progress.finished.raise(fetched);
+                        return Ok(false);
+                    }
+                    Err(TryRecvError::Disconnected) => {
+                        return Err(Error::internal("the thread that reads it has died").within(&self.place));
+                    }
+                };
+                self.ended = self.chunk.is_none();
+                continue;
+            };
+            let limit = progress.limit.get();
+            let end = next + rows_max.min(chunk.cursors[next..].partition_point(|cursor| cursor.offset < limit));
+            let truncation = chunk.truncations.iter().copied().find(|index| (next..end).contains(index));
+            let end = truncation.map_or(end, |index| index + 1);
+            self.ends_with_truncation = truncation.is_some();
+            let (last, following) = (chunk.cursors[next..end].last().copied(), chunk.cursors.get(end).copied());
+            progress.finished.raise(following.unwrap_or(chunk.end).offset);
+            let cursor = match (last, following) {
+                (None, Some(_)) => {
+                    self.chunk = Some((chunk, next));
+                    return Ok(false);
+                }
+                (Some(last), Some(following)) if last.offset == following.offset => last,
+                (Some(_), Some(following)) => Cursor::at(following.offset),
+                (_, None) => chunk.end,
+            };
+            fail::point("database.chunk")?;
+            if let Some(facts) = chunk.facts.take() {
+                self.facts = facts;
+            }
+            self.polled = chunk.records.slice(next, end - next);
+            self.position += (end - next) as u64;
+            self.cursor = self.cursor.and(Some(cursor));
+            self.chunk = following.map(|_| (chunk, end));
+            if let Some(last) = last {
+                progress.begun.raise(last.offset + 1);
+                return Ok(true);
+            }
+        }
+        progress.finished.raise(Offset::END);
+        Ok(false)
+    }
+
+    /// Describes a record by its first values, as a database row has no number that users could search for.
+    fn place_of_record(&self, index: usize) -> String {
+        let record = self.polled.value(index);
+        let more = if record.len() > DISPLAY_MAX { "…" } else { "" };
+        format!("{}, row {}{more}", self.place, String::from_utf8_lossy(&record[..record.len().min(DISPLAY_MAX)]))
+    }
+}
+
+impl Split for FeedSplit {
+    fn poll(&mut self, rows_max: usize) -> Result<Polled> {
+        if let Some((feed, begin)) = self.unstarted.take() {
+            begin(feed)?;
+        }
+        if rows_max == 0 || !self.take_records(rows_max)? {
+            return Ok(if self.ended { Polled::Ended } else { Polled::Pending });
+        }
+        let rows = self.decoder.decode(self.polled.clone()).map_err(|bad| {
+            let error = Error::data(bad.reason).within(self.place_of_record(bad.index));
+            error.help("declare a type that takes the value, such as STRING, or set 'on_error'")
+        })?;
+        Ok(Polled::Rows { rows, bytes: self.polled.offsets().lengths().sum() })
+    }
+
+    fn position(&self) -> u64 {
+        self.position
+    }
+
+    fn cursor(&self) -> Option<String> {
+        self.cursor.map(|cursor| format!("{cursor} {}", self.facts).trim_end().to_owned())
+    }
+
+    fn ends_with_truncation(&self) -> bool {
+        self.ends_with_truncation
+    }
+
+    fn log_progress(&self) -> Option<Arc<LogProgress>> {
+        self.cursor.map(|_| Arc::clone(&self.handle.shared.progress))
+    }
+
+    fn acknowledgement(&mut self) -> Option<Acknowledgement> {
+        let offset = self.cursor.filter(|cursor| cursor.offset > self.last_ack_offset)?.offset;
+        self.last_ack_offset = offset;
+        let handle = Rc::clone(&self.handle);
+        Some(Box::new(move || handle.shared.acknowledged.store(offset, SeqCst)))
+    }
+
+    fn place(&self, row: usize) -> String {
+        self.place_of_record(self.decoder.record_map().record_of(row))
+    }
+
+    fn record(&self, row: usize) -> Option<Vec<u8>> {
+        self.decoder.record(self.decoder.record_map().record_of(row))
+    }
+
+    fn take_refused(&mut self) -> Vec<Refused> {
+        let bad = self.decoder.take_bad();
+        Refused::all(bad, |at| (self.decoder.record(at), Origin { place: self.place.clone(), ..Origin::default() }))
+    }
+
+    fn caught_up(&self) -> bool {
+        self.chunk.is_none() && self.handle.receiver.is_empty() && self.handle.shared.caught_up.load(SeqCst)
+    }
+
+    fn lag_bytes(&self) -> Option<u64> {
+        Some(self.handle.shared.lag_bytes.load(SeqCst)).filter(|bytes| *bytes != UNKNOWN)
+    }
+}

@@ -1,0 +1,104 @@
+//! The table that a sink creates if it is missing: option `sink.auto-create`.
+
+use arrow::datatypes::{DataType, FieldRef};
+use highwater_connector::Table;
+use highwater_connector::catalog::{AUTO_CREATE, CREATED_TYPE};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Epoch;
+use highwater_format::declared::{DeclaredField, same_name};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The definition of a table in the types of one database.
+pub struct Creation {
+    /// Name and type of each column.
+    columns: Vec<(String, String)>,
+    key: Vec<String>,
+    /// True from the creation until a publisher has started.
+    is_new: AtomicBool,
+}
+
+/// True if `name` can stand in a statement as a type.
+pub fn is_plain_type(name: &str) -> bool {
+    let (mut depth, is_plain) = (0, |letter: char| letter.is_ascii_alphanumeric() || " _[]".contains(letter));
+    let is_allowed = |letter: char| {
+        depth += i32::from(letter == '(') - i32::from(letter == ')');
+        depth >= 0 && (is_plain(letter) || "()".contains(letter) || (letter == ',' && depth > 0))
+    };
+    !name.is_empty() && name.chars().all(is_allowed) && depth == 0
+}
+
+impl Creation {
+    /// None unless `table` asks for it. `type_of` gives the database's type for a column, which is part of the key or not.
+    pub fn of(table: &Table, type_of: fn(&DataType, bool) -> String) -> Result<Option<Arc<Self>>> {
+        let options = &table.options;
+        if !options.flag(&AUTO_CREATE)? {
+            return Ok(None);
+        }
+        let name_of = |field: &FieldRef| DeclaredField::of(field).name;
+        let mut given: BTreeMap<&str, &str> =
+            options.each(&CREATED_TYPE).map(|(column, option)| (column, &*option.text)).collect();
+        if let Some((column, _)) = given.iter().find(|(_, name)| !is_plain_type(name)) {
+            return Err(options.wrong(CREATED_TYPE.of(column), "a type has only letters, digits, blanks and brackets"));
+        }
+        let column = |(index, field): (usize, &FieldRef)| {
+            let name = name_of(field);
+            let given = given.remove(name.as_str()).map(str::to_owned);
+            (name, given.unwrap_or_else(|| type_of(field.data_type(), table.primary_key.contains(&index))))
+        };
+        let columns = table.schema.fields().iter().enumerate().map(column).collect();
+        if let Some(column) = given.keys().next() {
+            return Err(
+                options.name_error(CREATED_TYPE.of(column), Error::invalid(format!("there is no column '{column}'")))
+            );
+        }
+        let key = table.primary_key.iter().map(|column| name_of(&table.schema.fields()[*column])).collect();
+        Ok(Some(Arc::new(Creation { columns, key, is_new: false.into() })))
+    }
+
+    /// The columns and the key in parentheses, for CREATE TABLE.
+    pub fn elements(&self, quoted: fn(&str) -> String) -> String {
+        let columns = self.columns.iter().map(|(name, kind)| format!("{} {kind}", quoted(name)));
+        let key: Vec<String> = self.key.iter().map(|name| quoted(name)).collect();
+        let key = (!key.is_empty()).then(|| format!("PRIMARY KEY ({})", key.join(", ")));
+        format!("({})", columns.chain(key).collect::<Vec<_>>().join(", "))
+    }
+
+    /// The definitions of the columns that are not among the `existing` ones.
+    pub fn missing(&self, existing: &[String], quoted: fn(&str) -> String) -> Vec<String> {
+        let missing = self.columns.iter().filter(|(name, _)| !existing.iter().any(|other| same_name(other, name)));
+        missing.map(|(name, kind)| format!("{} {kind}", quoted(name))).collect()
+    }
+
+    /// Records that the table was created just now.
+    pub fn note_created(&self) {
+        self.is_new.store(true, Ordering::SeqCst);
+    }
+
+    /// Fails if the table was created just now, although its marker says that a checkpoint is `published`.
+    pub(super) fn check_not_lost(&self, published: Option<Epoch>) -> Result<()> {
+        if self.is_new.swap(false, Ordering::SeqCst) && published.is_some() {
+            return Err(Error::invalid(
+                "the table was missing, so it is created anew, without the rows that were written to it",
+            )
+            .help("fill it by --reprocess beginning; any other start goes on without these rows"));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_type_cannot_end_its_column_or_its_statement() {
+        for plain in ["uuid", "numeric(10, 2)[]", "int unsigned"] {
+            assert!(is_plain_type(plain), "{plain}");
+        }
+        for other in ["", "int, b int", "int); DROP TABLE t", "int) (", "enum('a')", "int -- x"] {
+            assert!(!is_plain_type(other), "{other}");
+        }
+    }
+}

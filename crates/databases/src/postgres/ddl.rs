@@ -1,0 +1,152 @@
+//! Definitions of tables in both directions: those of the server in Highwater's types, and a sink's table in the server's.
+
+use super::TABLE_NAME;
+use super::server::{Client, Server};
+use super::target::{TableName, describe, quoted};
+use crate::database::creation::{Creation, is_plain_type};
+use crate::database::mapping::{Column, Storage};
+use arrow::datatypes::{DataType, TimeUnit};
+use highwater_connector::catalog::{CatalogColumn, CatalogTable, TableFilter};
+use highwater_connector::{Context, Options};
+use highwater_core::error::Result;
+use tracing::info;
+
+/// Schema and name of the tables that have rows of their own, and whether the search path finds them. A partition counts as its parent.
+const TABLES: &str = "\
+SELECT n.nspname::text, c.relname::text, pg_table_is_visible(c.oid) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence <> 't' AND n.nspname NOT IN ('pg_catalog', 'information_schema') \
+ORDER BY 1, 2";
+
+/// The columns of the primary key of table `$1`, or else those of the index that is its replica identity.
+const KEY: &str = "\
+SELECT a.attname::text FROM (SELECT * FROM pg_index WHERE indrelid = to_regclass($1) AND indimmediate AND (indisprimary OR indisreplident) \
+  ORDER BY NOT indisreplident LIMIT 1) i CROSS JOIN generate_series(0, i.indnkeyatts - 1) AS place \
+JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = i.indkey[place] ORDER BY place";
+
+/// The columns of table `$1` that are not generated, whether every server has their type, and their declared dimensions.
+const COLUMNS: &str = "\
+SELECT attname::text, atttypid < 16384, attndims::int FROM pg_attribute \
+WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum";
+
+/// The table that `options` name.
+pub(super) fn table(options: &Options, context: &Context) -> Result<CatalogTable> {
+    let name = TableName::read(options, &TABLE_NAME)?;
+    let client = Server::read(options)?.connect_at_start(&name.display(), context.clock.as_ref())?;
+    read_table(&client, &name).map_err(|error| error.within(client.place()))
+}
+
+/// The wanted tables of the database that `options` name.
+pub(super) fn tables(options: &Options, is_wanted: TableFilter, context: &Context) -> Result<Vec<CatalogTable>> {
+    let client = Server::read(options)?.connect_at_start("the database", context.clock.as_ref())?;
+    let mut tables = Vec::new();
+    for row in client.query(TABLES, &[])? {
+        let (schema, name, is_visible): (&str, &str, bool) = (row.get(0), row.get(1), row.get(2));
+        if is_wanted(&[&format!("{schema}.{name}"), name][..1 + usize::from(is_visible)]) {
+            tables
+                .push(read_table(&client, &TableName::of(schema, name)).map_err(|error| error.within(client.place()))?);
+        }
+    }
+    Ok(tables)
+}
+
+/// The names of the columns of table `name` that are not generated; none if there is no such table.
+pub(super) fn column_names(client: &Client, name: &str) -> Result<Vec<String>> {
+    Ok(client.query(COLUMNS, &[&name])?.iter().map(|row| row.get(0)).collect())
+}
+
+fn read_table(client: &Client, name: &TableName) -> Result<CatalogTable> {
+    let described = describe(client, name)?;
+    let text = described.name.sql();
+    let column = |row: &tokio_postgres::Row| {
+        let column = described.columns.iter().find(|column| column.name == row.get::<_, &str>(0))?;
+        let data_type = if row.get::<_, i32>(2) > 1 { DataType::Utf8 } else { type_for(&column.storage, &column.base) };
+        Some(CatalogColumn { name: column.name.clone(), data_type, native_type: native_type(column, row.get(1)) })
+    };
+    Ok(CatalogTable {
+        schema: described.name.schema().unwrap_or_default().to_owned(),
+        name: described.name.table().to_owned(),
+        option_value: described.name.option_value(),
+        columns: client.query(COLUMNS, &[&text])?.iter().filter_map(column).collect(),
+        key: client.query(KEY, &[&text])?.iter().map(|row| row.get(0)).collect(),
+    })
+}
+
+fn native_type(column: &Column, is_built_in: bool) -> Option<String> {
+    Some(column.type_name.clone()).filter(|name| is_built_in && is_plain_type(name))
+}
+
+/// The type that holds all values of the server's type `base`. Numbers of any size are exact only as text.
+fn type_for(storage: &Storage, base: &str) -> DataType {
+    match storage {
+        Storage::Scalar(DataType::Timestamp(..)) if base.starts_with("timestamp with time zone") => {
+            DataType::Timestamp(TimeUnit::Microsecond, Some("+00:00".into()))
+        }
+        Storage::Scalar(DataType::Decimal128(_, ..0) | DataType::Decimal256(..)) => DataType::Utf8,
+        Storage::Scalar(data_type) => data_type.clone(),
+        // the elements of other arrays have no text of their own here, or another separator
+        Storage::Array(element) if matches!(**element, Storage::Scalar(_) | Storage::Text(_)) && base != "bytea[]" => {
+            DataType::new_list(type_for(element, base), true)
+        }
+        Storage::Array(_) | Storage::Numeric | Storage::Text(_) | Storage::Json | Storage::Other => DataType::Utf8,
+    }
+}
+
+/// The server's type for a column of `data_type`.
+pub(super) fn type_of(data_type: &DataType, _is_key: bool) -> String {
+    use DataType as T;
+    match data_type {
+        T::Boolean => "boolean".into(),
+        T::Int8 | T::Int16 | T::UInt8 => "smallint".into(),
+        T::Int32 | T::UInt16 => "integer".into(),
+        T::Int64 | T::UInt32 => "bigint".into(),
+        T::UInt64 => "numeric(20)".into(),
+        T::Decimal128(precision, scale) => format!("numeric({precision}, {scale})"),
+        T::Float32 => "real".into(),
+        T::Float64 => "double precision".into(),
+        T::Binary => "bytea".into(),
+        T::Date32 => "date".into(),
+        T::Time32(_) | T::Time64(_) => "time".into(),
+        T::Timestamp(_, None) => "timestamp".into(),
+        T::Timestamp(_, Some(_)) => "timestamptz".into(),
+        T::List(item) if !item.data_type().is_nested() && *item.data_type() != T::Binary => {
+            type_of(item.data_type(), false) + "[]"
+        }
+        nested if nested.is_nested() => "jsonb".into(),
+        _ => "text".into(),
+    }
+}
+
+/// Creates table `name` with its schema, or adds the columns that it lacks.
+pub(super) fn create(client: &Client, name: &TableName, creation: &Creation) -> Result<()> {
+    let table = name.sql();
+    let existing: Vec<String> = match client.query("SELECT WHERE to_regclass($1) IS NOT NULL", &[&table])?.is_empty() {
+        true => Vec::new(),
+        false => describe(client, name)?.columns.into_iter().map(|column| column.name).collect(),
+    };
+    let missing = creation.missing(&existing, quoted);
+    if missing.is_empty() {
+        return Ok(());
+    }
+    // one transaction; without the lock, IF NOT EXISTS fails for workers that come at the same moment
+    let mut statements = vec!["SELECT pg_advisory_xact_lock(hashtext('highwater: create a table'))".to_owned()];
+    if existing.is_empty() {
+        // a role may lack the right to create schemas, also one that exists
+        if let Some(schema) = name.schema().map(quoted)
+            && client.query("SELECT WHERE to_regnamespace($1) IS NOT NULL", &[&schema])?.is_empty()
+        {
+            statements.push(format!("CREATE SCHEMA IF NOT EXISTS {schema}"));
+        }
+        statements.push(format!("CREATE TABLE IF NOT EXISTS {table} {}", creation.elements(quoted)));
+    } else {
+        statements
+            .extend(missing.iter().map(|column| format!("ALTER TABLE {table} ADD COLUMN IF NOT EXISTS {column}")));
+    }
+    client.run(&statements.join("; "))?;
+    if existing.is_empty() {
+        creation.note_created();
+        info!(table, "created");
+    } else {
+        info!(table, columns = missing.join(", "), "added");
+    }
+    Ok(())
+}

@@ -1,0 +1,112 @@
+//! Checks at a restart that a table's changes can be read on, and goes on after a gap if that is accepted.
+
+use super::{PostgresSource, Startup};
+use crate::cdc::{self, Cursor};
+use crate::postgres::catalog::Relation;
+use crate::postgres::facts::Facts;
+use crate::postgres::server::Client;
+use crate::postgres::slot::{self, Slot};
+use crate::postgres::stream::Stream;
+use crate::postgres::wire::Wire;
+use crate::postgres::{publication, timeline};
+use highwater_connector::{Context, SplitStart};
+use highwater_core::error::{ErrorKind, Result};
+use tracing::warn;
+
+impl PostgresSource {
+    pub(super) fn resume_stream(
+        &self,
+        client: &Client,
+        split: &mut SplitStart,
+        accept_gap: bool,
+        context: &Context,
+    ) -> Result<()> {
+        let stream = Stream::of(split)?;
+        if accept_gap && stream.owned && self.startup != Startup::Committed && self.table.publication.is_none() {
+            let relation = stream.describe(client, &self.table)?;
+            if !publication::exists(client, &relation.publication)? {
+                return self.publish_again(client, stream, split, context);
+            }
+        }
+        if accept_gap && let Some(facts) = cdc::facts(split) {
+            self.accept_changed_facts(client, &stream, &facts, split, context)?;
+        }
+        let slot = Slot { client, name: stream.read_slot() };
+        match slot.check(Cursor::of(split)?.offset) {
+            Err(error) if accept_gap && stream.owned && error.kind() == ErrorKind::Invalid => {
+                let mut wire = Relation::describe(client, &self.table)?.connect_replication(stream.application())?;
+                split.set_cursor(&Cursor::at(slot.ensure(&mut wire)?).to_string());
+                warn!(%error, "goes on after a gap");
+                Ok(())
+            }
+            checked => checked,
+        }
+    }
+
+    /// Removes the `facts` of `split` if they no longer hold, so that it adopts the present ones.
+    fn accept_changed_facts(
+        &self,
+        client: &Client,
+        stream: &Stream,
+        facts: &Facts,
+        split: &mut SplitStart,
+        context: &Context,
+    ) -> Result<()> {
+        let mut relation = stream.describe(client, &self.table)?;
+        let mut cursor = Cursor::of(split)?;
+        let mut wire = relation.connect_replication(stream.application())?;
+        let error = if let Some(fork) = timeline::fork_before(&mut wire, facts.timeline, cursor.offset)? {
+            cursor = Cursor::at(fork);
+            timeline::forked(fork)
+        } else {
+            match facts.check(client, &relation, &self.table.layout) {
+                Err(error) if error.kind() == ErrorKind::Invalid => error,
+                checked => return checked.map(drop),
+            }
+        };
+        if stream.owned && self.startup != Startup::Committed && facts.is_publication_replaced(client, &relation)? {
+            remove_unless_shared(client, stream, context)?;
+            let from = start_of_publication(client, stream, &mut wire)?;
+            split.name = Stream { from, ..stream.clone() }.name();
+            cursor = Cursor::at(from);
+        }
+        warn!(%error, "goes on after a gap");
+        split.set_cursor(&cursor.to_string());
+        Ok(())
+    }
+
+    /// Lets `split` go on from now, with a new publication in place of a dropped one.
+    fn publish_again(&self, client: &Client, stream: Stream, split: &mut SplitStart, context: &Context) -> Result<()> {
+        // first, so that a run that dies here finds the gap again
+        remove_unless_shared(client, &stream, context)?;
+        let mut relation = Relation::describe(client, &self.table)?;
+        self.publish(client, &mut relation, &stream.slot, &stream.reader)?;
+        let from = start_of_publication(client, &stream, &mut relation.connect_replication(stream.application())?)?;
+        warn!(table = relation.name, "goes on after a gap: the publication was dropped");
+        split.name = Stream { publication: self.chosen_publication(&relation), from, ..stream }.name();
+        split.set_cursor(&Cursor::at(from).to_string());
+        Ok(())
+    }
+}
+
+/// Drops the slot of a table that gets a new publication, with which the slot's changes cannot be decoded. Other tables may still need them.
+fn remove_unless_shared(client: &Client, stream: &Stream, context: &Context) -> Result<()> {
+    if stream.shared.is_none() {
+        let slot = Slot { client, name: &stream.slot };
+        slot.await_free(Some(&stream.reader), context.clock.as_ref())?;
+        slot.remove()?;
+    }
+    Ok(())
+}
+
+/// The offset from which the slot of `stream` can be read with a new publication. A missing slot is created.
+fn start_of_publication(client: &Client, stream: &Stream, wire: &mut Wire) -> Result<u64> {
+    let from = Slot { client, name: stream.read_slot() }.ensure(wire)?;
+    if stream.shared.is_none() {
+        return Ok(from);
+    }
+    // a new slot waits for the transactions that have begun without the publication
+    let name = slot::temporary_name();
+    let (from, _) = slot::create(wire, &name, "TEMPORARY LOGICAL pgoutput NOEXPORT_SNAPSHOT")?;
+    wire.run(&format!("DROP_REPLICATION_SLOT {name}")).map(|()| from)
+}

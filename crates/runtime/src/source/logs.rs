@@ -1,0 +1,213 @@
+//! Lets epochs end at commits, in all tables of a database at the same one (ADR 31). The splits that read logs are on worker 0, with the metronome.
+//!
+//! ```text
+//! between ticks   a split reads only transactions that all tables of its log have fetched
+//! at a tick       the *target* is the end of the latest transaction that one has begun; all read up to it, then the epoch ends
+//! ```
+//! So a tick waits for the database only in a transaction that is too large for the queue of a split.
+
+use super::snapshots::Snapshots;
+use highwater_connector::log::{LogProgress, Offset};
+use highwater_core::time::Epoch;
+use highwater_plan::{Plan, StepId};
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+use timely::scheduling::Activator;
+
+/// Time without progress after which a tick no longer waits for a log, so that the other sources go on.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Where the open epoch would end now. Greater is worse.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Cut {
+    /// At a commit of every log.
+    AtCommit,
+    /// Inside a transaction whose end the epoch cannot wait for. It must not end with a checkpoint.
+    InTransaction,
+    /// Splits are on their way to a commit.
+    NotYet,
+}
+
+/// The result of a source's turn.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TurnEnd {
+    /// It has read rows, or waits for room that later steps are about to make.
+    Progressing,
+    /// It has found no rows.
+    Empty,
+    /// The open epoch can take no more of its rows.
+    EpochFull,
+}
+
+/// The logs that the sources of a plan read.
+pub struct Logs {
+    logs: Vec<RefCell<Log>>,
+    /// For each source with a log, the index of that.
+    index: BTreeMap<StepId, usize>,
+    metronome: OnceCell<Activator>,
+}
+
+#[derive(Default)]
+struct Log {
+    tables: BTreeMap<StepId, Table>,
+    target: Option<Target>,
+}
+
+#[derive(Default)]
+struct Table {
+    /// The source operator; none until it has opened its splits.
+    operator: Option<Activator>,
+    /// None if this worker has no split that reads the log.
+    progress: Option<Arc<LogProgress>>,
+    /// The last epoch that could take no more of its rows.
+    full_epoch: Option<Epoch>,
+}
+
+/// The offset at which the tables of a log stop.
+struct Target {
+    offset: u64,
+    /// The epoch that is to end there, or the last one that has tried.
+    epoch: Epoch,
+    /// True once `epoch` was found to end there.
+    is_reached: bool,
+    /// The least finished offset of the tables, and when they last made progress.
+    finished: u64,
+    moved_at: Duration,
+}
+
+impl Logs {
+    /// Groups the sources of `plan` by their logs.
+    pub fn new(plan: &Plan) -> Self {
+        let mut by_name: BTreeMap<String, Log> = BTreeMap::new();
+        for (id, step) in plan.sources() {
+            if let Some(log) = step.source.log() {
+                by_name.entry(log.name).or_default().tables.insert(id, Table::default());
+            }
+        }
+        let index = by_name.values().enumerate().flat_map(|(index, log)| log.tables.keys().map(move |id| (*id, index)));
+        let index = index.collect();
+        Logs { logs: by_name.into_values().map(RefCell::new).collect(), index, metronome: OnceCell::new() }
+    }
+
+    /// Sets the operator that is woken when a [`Cut::NotYet`] may be over.
+    pub fn wakes(&self, metronome: Activator) {
+        // a worker has one metronome
+        let _ = self.metronome.set(metronome);
+    }
+
+    /// A number that is the same for the sources that read one log; none if `source` reads none.
+    pub fn number_of(&self, source: StepId) -> Option<usize> {
+        self.index.get(&source).copied()
+    }
+
+    fn log_of(&self, source: StepId) -> Option<&RefCell<Log>> {
+        self.number_of(source).map(|index| &self.logs[index])
+    }
+
+    /// Records that the `operator` of `source` has opened its splits.
+    pub fn opened(&self, source: StepId, operator: Activator, progress: Option<Arc<LogProgress>>) {
+        if let Some(log) = self.log_of(source) {
+            log.borrow_mut().tables.insert(source, Table { operator: Some(operator), progress, full_epoch: None });
+        }
+    }
+
+    /// Limits what `source` reads in its next turn, which is in `epoch`. True if the epoch's end waits for the source.
+    pub fn begin_turn(&self, source: StepId, epoch: Epoch) -> bool {
+        let Some(log) = self.log_of(source).map(RefCell::borrow) else { return false };
+        let Some(own) = &log.tables[&source].progress else { return false };
+        let target = log.target.as_ref().filter(|target| !target.is_reached || epoch <= target.epoch);
+        own.limit.set(match target {
+            // the order to end an earlier epoch is on its way
+            Some(target) if epoch < target.epoch => 0,
+            Some(target) => target.offset,
+            None if !log.is_open() => 0,
+            None => log
+                .least(|progress| &progress.fetched)
+                .saturating_add(own.is_backed_up.load(SeqCst).into())
+                .max(log.begun()),
+        });
+        target.is_some_and(|target| !target.is_reached && epoch == target.epoch)
+    }
+
+    /// Records how a turn of `source` has ended for which `epoch` waits.
+    pub fn end_turn(&self, source: StepId, epoch: Epoch, end: TurnEnd, now: Duration) {
+        let Some(mut log) = self.log_of(source).map(RefCell::borrow_mut) else { return };
+        match end {
+            TurnEnd::Progressing => log.target.iter_mut().for_each(|target| target.moved_at = now),
+            TurnEnd::EpochFull => log.tables.entry(source).or_default().full_epoch = Some(epoch),
+            TurnEnd::Empty => {}
+        }
+        if log.state(now) != Cut::NotYet {
+            self.metronome.get().into_iter().for_each(Activator::activate);
+        }
+    }
+
+    /// True if [`Logs::cut`] has been called for `epoch`, and has stopped a log.
+    pub fn is_cutting(&self, epoch: Epoch) -> bool {
+        self.logs.iter().any(|log| log.borrow().target.as_ref().is_some_and(|target| target.epoch == epoch))
+    }
+
+    /// Stops the logs at their next commits, and tells whether `epoch` can end. Those whose `snapshots` are being read have not begun.
+    pub fn cut(&self, epoch: Epoch, snapshots: &Snapshots, now: Duration) -> Cut {
+        let begun = self.logs.iter().filter(|log| !log.borrow().tables.keys().any(|id| snapshots.is_pending(*id)));
+        begun.map(|log| log.borrow_mut().cut(epoch, now)).max().unwrap_or(Cut::AtCommit)
+    }
+}
+
+impl Log {
+    fn is_open(&self) -> bool {
+        self.tables.values().all(|table| table.operator.is_some())
+    }
+
+    fn progress(&self) -> impl Iterator<Item = &LogProgress> {
+        self.tables.values().filter_map(|table| table.progress.as_deref())
+    }
+
+    fn least(&self, offset: fn(&LogProgress) -> &Offset) -> u64 {
+        self.progress().map(|progress| offset(progress).get()).min().unwrap_or(Offset::END)
+    }
+
+    /// The first offset of which no table knows anything.
+    fn begun(&self) -> u64 {
+        self.progress().map(|progress| progress.begun.get()).max().unwrap_or(0)
+    }
+
+    fn cut(&mut self, epoch: Epoch, now: Duration) -> Cut {
+        if !self.is_open() {
+            return Cut::NotYet;
+        }
+        let is_first_call = self.target.as_ref().is_none_or(|target| target.epoch != epoch);
+        if is_first_call {
+            // a target that was missed stays, or tables that run ahead could keep it out of reach
+            let missed = self.target.take().filter(|target| !target.is_reached);
+            let new = Target { offset: self.begun(), epoch, is_reached: false, finished: 0, moved_at: now };
+            self.target = Some(Target { epoch, ..missed.unwrap_or(new) });
+        }
+        let cut = self.state(now);
+        if is_first_call && cut != Cut::AtCommit {
+            self.tables.values().flat_map(|table| &table.operator).for_each(Activator::activate);
+        }
+        self.target.iter_mut().for_each(|target| target.is_reached = cut == Cut::AtCommit);
+        cut
+    }
+
+    /// Compares the tables with the target.
+    fn state(&mut self, now: Duration) -> Cut {
+        let finished = self.least(|progress| &progress.finished);
+        let Some(target) = self.target.as_mut().filter(|target| finished < target.offset) else { return Cut::AtCommit };
+        if finished > target.finished {
+            (target.finished, target.moved_at) = (finished, now);
+        }
+        let is_stuck = |table: &Table| {
+            table.full_epoch == Some(target.epoch)
+                && table.progress.as_ref().is_some_and(|progress| progress.finished.get() < target.offset)
+        };
+        match self.tables.values().any(is_stuck) || now.saturating_sub(target.moved_at) >= STALL_TIMEOUT {
+            true => Cut::InTransaction,
+            false => Cut::NotYet,
+        }
+    }
+}
