@@ -8,7 +8,7 @@ mod unbounded;
 use highwater_checkpoint::decide::{Verdict, match_steps};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::store::Store;
-use highwater_core::error::Result;
+use highwater_core::error::{ErrorKind, Result};
 use highwater_plan::{Connectors, Plan};
 use highwater_runtime::{StartFrom, checkpoint_to_restore};
 use highwater_sql::{self as sql, Text, graph};
@@ -82,6 +82,8 @@ pub(crate) fn fit_to_state(
     };
     match newest {
         Ok(newest) => Ok(best_fit(newest, from, earlier)),
+        // each other plan would wait for the same system
+        Err(error) if error.kind() == ErrorKind::Unavailable => Err(error),
         Err(error) => earlier(None).into_iter().find(fits).ok_or(error),
     }
 }

@@ -362,6 +362,7 @@ fn a_mirror_creates_its_copies_and_follows_a_new_column() {
          INSERT INTO mirrored_kinds VALUES ('k', 18446744073709551615, 2, 513, 2026, 1e40, '-100:00:00.5', '2026-01-02 03:04:05.678901', \
          '2026-01-02 03:04:05.05', 'b', '{\"a\": 1}', x'00ff', DEFAULT); CREATE TABLE mirrored_plain (id int PRIMARY KEY); INSERT INTO mirrored_plain VALUES (1)",
     );
+    server.sql("CREATE TABLE mirrored_blanks (k varchar(9) COLLATE utf8mb4_0900_bin PRIMARY KEY, v tinytext CHARACTER SET latin1)");
     let side = |url: &str, name: &str| format!("('connector' = 'mysql', 'url' = '{url}', 'table-name' = '{name}')");
     let (from, into) = (side(&server.0, "mirrored_*"), side(&server.0.replace("/shop", "/copies"), "{table}"));
     let folder = folder_with(&format!("SET 'checkpoint_store' = 'store'; CREATE MIRROR m FROM {from} INTO {into};"));
@@ -373,10 +374,23 @@ fn a_mirror_creates_its_copies_and_follows_a_new_column() {
         };
         rows("shop") == rows("copies")
     };
-    let kinds = "code, big, flag, bits + 0, year, price, span, at, CAST(stamp AS DATETIME(6)), mood, doc, hex(bytes)";
+    let kinds = "code, big, flag, bits + 0, year, price, CAST(span AS TIME(6)), at, CAST(stamp AS DATETIME(6)), mood, doc, hex(bytes)";
     let mut run = Program::start(folder.path(), "run pipeline.sql --no-progress", None);
     run.until(|_| is_copied(kinds, "mirrored_kinds") && is_copied("id", "mirrored_plain"));
+    server.sql("INSERT INTO mirrored_blanks VALUES ('a ', repeat('é', 200)); DELETE FROM mirrored_blanks WHERE k = 'a'; INSERT INTO mirrored_blanks VALUES ('a', '')");
+    run.until(|_| is_copied("hex(k), char_length(v)", "mirrored_blanks"));
     server.sql("UPDATE mirrored_kinds SET code = 'l'; ALTER TABLE mirrored_plain ADD v int DEFAULT 7 FIRST; INSERT INTO mirrored_plain VALUES (8, 2)");
     run.until(|_| is_copied(kinds, "mirrored_kinds") && is_copied("id, v", "mirrored_plain"));
     run.stop();
+}
+
+#[test]
+#[ignore = "slow, needs MySQL"]
+fn a_snapshot_waits_for_a_prepared_transaction() {
+    let server = Server::turn();
+    server.sql("CREATE TABLE prepared (id int PRIMARY KEY, v text); XA START 'p'; INSERT INTO prepared VALUES (1, 'a'); XA END 'p'; XA PREPARE 'p'");
+    let begun = Changes::begin(server.table("prepared", KEYED, ""));
+    server.sql("XA COMMIT 'p'");
+    refused(begun, "is prepared, and a snapshot would miss its rows");
+    assert_eq!(Changes::begin(server.table("prepared", KEYED, "")).unwrap().snapshot, ["NULL | {id: 1, v: a}"]);
 }

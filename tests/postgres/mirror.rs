@@ -14,7 +14,8 @@ INSERT INTO kinds VALUES (gen_random_uuid(), 1e-60, 1.5, 1e44, 'é', 'a', '{"a,b
   'a b', '1 mon 2 s', '2026-01-02 03:04:05.678901', now(), '1969-12-31', '23:59:59.999999', '\x00ff', true, 0.1, 'low', 2026);
 INSERT INTO kinds (id) VALUES (gen_random_uuid());
 CREATE TABLE "Odd Name" ("select" int, "a b" text, PRIMARY KEY ("a b", "select")) PARTITION BY HASH ("select");
-CREATE TABLE part PARTITION OF "Odd Name" FOR VALUES WITH (MODULUS 1, REMAINDER 0); INSERT INTO "Odd Name" VALUES (1, 'x');"#;
+CREATE TABLE part PARTITION OF "Odd Name" FOR VALUES WITH (MODULUS 1, REMAINDER 0); INSERT INTO "Odd Name" VALUES (1, 'x');
+CREATE TABLE "a.""b" (id int PRIMARY KEY, at timestamp(0)); INSERT INTO "a.""b" VALUES (1, now());"#;
 
 /// The pipeline of docs/mirror.md.
 fn documented(from: &str, into: &str) -> String {
@@ -56,7 +57,7 @@ fn five_lines_mirror_a_schema_and_follow_its_changes() {
 
     sql(
         &from,
-        "UPDATE kinds SET price = 2; DELETE FROM t1 WHERE id = 1; TRUNCATE t2; UPDATE \"Odd Name\" SET \"select\" = 2",
+        "ALTER TABLE \"a.\"\"b\" ALTER at TYPE timestamp(3); UPDATE \"a.\"\"b\" SET at = at + '0.789 s'; UPDATE kinds SET price = 2; DELETE FROM t1 WHERE id = 1; TRUNCATE t2; UPDATE \"Odd Name\" SET \"select\" = 2",
     );
     run.until(|_| is_mirrored(&from, &into));
     sql(
@@ -95,13 +96,17 @@ fn staged_rows_outlive_a_new_column_and_a_lost_copy_is_noticed() {
 fn a_mirror_that_cannot_work_is_refused_and_a_table_has_the_columns_of_the_catalog() {
     let url = database(
         "unmirrored",
-        "CREATE TABLE a (id int PRIMARY KEY, v text); CREATE TABLE b (LIKE a INCLUDING ALL); CREATE TABLE log (line text)",
+        "CREATE TABLE a (id int PRIMARY KEY, v text); CREATE TABLE b (LIKE a INCLUDING ALL); CREATE TABLE log (line text); \
+         CREATE SCHEMA odd CREATE TABLE generated (n int, id int GENERATED ALWAYS AS (n) STORED PRIMARY KEY) CREATE TABLE a_b (id int PRIMARY KEY); \
+         CREATE SCHEMA odd_a CREATE TABLE b (id int PRIMARY KEY)",
     );
     let side = |name: &str| format!("('connector' = 'postgres', 'url' = '{url}', 'table-name' = '{name}')");
     for (from, into, expected) in [
         ("*", "copy.{table}", "without a primary key cannot be applied: public.log"),
         ("*; !log", "copy.all", "public.a and public.b would have the same copy"),
         ("a*", "a_{table}", "the copy a_a is one of the tables that the mirror reads"),
+        ("odd.generated", "copy.{table}", "odd.generated has no columns or a generated key"),
+        ("odd.a_b; odd_a.b", "{schema}.c{table}", "would both be read as m_from_odd_a_b"),
         ("nothing.*", "copy.{table}", "no table matches 'nothing.*'"),
     ] {
         let folder = folder_with(&format!("CREATE MIRROR m FROM {} INTO {};", side(from), side(into)));
@@ -118,4 +123,28 @@ fn a_mirror_that_cannot_work_is_refused_and_a_table_has_the_columns_of_the_catal
     run.until(|_| sql(&url, "TABLE b") == "1|X");
     sql(&url, "UPDATE a SET id = 2");
     run.until(|_| sql(&url, "TABLE b") == "2|X");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_mirror_changes_no_value() {
+    let (from, into) = (
+        database(
+            "exact",
+            "CREATE TABLE t (id int PRIMARY KEY, price numeric(6, 2), until timestamp, grid int[]); \
+             INSERT INTO t VALUES (1, 1.25, 'infinity', '[0:1]={1,2}'), (2, 2, '0044-03-15 BC', '{{1},{2}}')",
+        ),
+        database("exact_copy", "SELECT"),
+    );
+    let as_texts = documented(&from, &into).replace("'public.*'", "'public.*', 'text-columns' = 't.until; gr*'");
+    let folder = folder_with(&as_texts.replacen("'postgres',", "'postgres-cdc',", 1));
+    let mut run = Program::run(folder.path(), "--no-restart", None);
+    run.until(|_| is_mirrored(&from, &into));
+    assert_eq!(sql(&into, "SELECT grid FROM shop.t WHERE id = 1"), "[0:1]={1,2}");
+    sql(&from, "ALTER TABLE t ALTER price TYPE numeric(8, 4); UPDATE t SET price = 1.2345");
+    assert!(!run.wait().success() && run.log().contains("more digits than are read"), "{}", run.log());
+    assert_eq!(sql(&into, "SELECT price FROM shop.t WHERE id = 1"), "1.25");
+
+    let folder = folder_with(&as_texts.replace("shop.{table}", &format!("{}{{table}}", "x".repeat(63))));
+    assert!(refusal(folder.path(), "run pipeline.sql --no-restart").contains("would cut the name"));
 }

@@ -326,3 +326,64 @@ fn options_that_cannot_have_their_effect_are_refused() {
     }
     assert_eq!(sql(&url, SLOTS), "0");
 }
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_new_snapshot_changes_the_time_of_no_row_but_those_that_differ() {
+    let url = accounts("timed");
+    sql(&url, "CREATE TABLE stamped (id int PRIMARY KEY, x bigint, at timestamptz)");
+    let folder = folder_with("");
+    let folder = folder.path();
+    let define_with = |version: usize| {
+        let source = table(&url, "a", &format!(", 'scan.snapshot.version' = '{version}'"));
+        let (source, sink) = (
+            source.replace("x BIGINT", "x BIGINT, op_ts TIMESTAMP_LTZ(3) METADATA VIRTUAL"),
+            table(&url, "stamped", ""),
+        );
+        define(
+            folder,
+            &format!(
+                "{source} {} INSERT INTO stamped SELECT * FROM a;",
+                sink.replace("x BIGINT", "x BIGINT, at TIMESTAMP_LTZ(3)")
+            ),
+        );
+    };
+    let timed =
+        |condition: &str| sql(&url, &format!("SELECT id, at FROM stamped WHERE at > '2000-01-01' AND {condition}"));
+    define_with(1);
+    let mut run = Program::run(folder, "", None);
+    run.until(|_| sql(&url, "SELECT count(*) FROM stamped") == "100");
+    sql(&url, "UPDATE a SET x = 1 WHERE id = 1");
+    run.until(|_| !timed("x = 1").is_empty());
+    run.stop();
+    let before = timed("true");
+    sql(&url, "UPDATE a SET x = 2 WHERE id = 2");
+    // the publication is mended, too
+    sql(
+        &url,
+        &format!(
+            "ALTER PUBLICATION {} SET (publish = 'insert, update')",
+            sql(&url, "SELECT pubname FROM pg_publication")
+        ),
+    );
+    define_with(2);
+    Program::run(folder, "--workers 2", None).until(|_| !timed("x = 2").is_empty());
+    assert_eq!(timed("id <> 2"), before);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_publication_that_all_tables_name_is_created_for_all_and_an_owner_gets_all_statements_at_once() {
+    let url = accounts("published_together");
+    let folder = folder_with("");
+    let copies = |more: &str| ["a", "b", "c"].map(|name| copy(&url, name, more)).concat();
+    sql(&url, "CREATE ROLE mere_reader LOGIN REPLICATION; GRANT SELECT ON a, b, c TO mere_reader");
+    define(folder.path(), &copies(", 'username' = 'mere_reader'"));
+    let mut run = Program::run(folder.path(), "", None);
+    assert!(!run.wait().success() && run.log().matches("CREATE PUBLICATION").count() == 3, "{}", run.log());
+    define(folder.path(), &copies(", 'publication.name' = 'all_three'"));
+    let mut run = Program::run(folder.path(), "", None);
+    run.until(|_| are_copied(&url, &["a", "b", "c"]));
+    sql(&url, "UPDATE a SET x = 1; UPDATE c SET x = 3");
+    run.until(|_| are_copied(&url, &["a", "b", "c"]));
+}

@@ -27,8 +27,8 @@ pub const CREATED_TYPE: OptionSpec = OptionSpec::writing(
     "the type with which this column is created, such as `uuid` or `varchar(40)`",
 );
 
-/// Chooses tables by their names. A table may have several, such as one with its schema and one without.
-pub type TableFilter<'a> = &'a dyn Fn(&[&str]) -> bool;
+/// Chooses tables by their schema, their name, and whether that name alone finds them.
+pub type TableFilter<'a> = &'a dyn Fn(&str, &str, bool) -> bool;
 
 /// A table of a database.
 #[derive(Debug, Clone)]

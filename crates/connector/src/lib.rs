@@ -168,6 +168,10 @@ pub trait Source: Send + Sync {
     fn wants_new_snapshot(&self, splits: &[SplitStart]) -> bool {
         self.wrapped().is_some_and(|source| source.wants_new_snapshot(splits))
     }
+    /// The columns of [`Source::schema`] that tell when a row was changed. A row of a new snapshot that differs in nothing else is unchanged.
+    fn change_time_columns(&self) -> Vec<usize> {
+        self.wrapped().map_or_else(Vec::new, Source::change_time_columns)
+    }
     /// Checks after a restart that each split can be resumed from its recorded position, and returns the splits to
     /// open. Called on worker 0 before anything is opened.
     ///
@@ -820,6 +824,10 @@ pub trait Connector: Send + Sync {
         _context: &Context,
     ) -> Result<Option<Vec<catalog::CatalogTable>>> {
         Ok(None)
+    }
+    /// `name` as a part of option `table-name`, outside quotes.
+    fn quoted_name(&self, name: &str) -> String {
+        name.to_owned()
     }
     /// Releases reservations that no [`Source::releaser`] of the pipeline reaches. It has no credentials.
     fn releaser(&self) -> Option<Arc<dyn Releaser>> {

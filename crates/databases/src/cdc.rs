@@ -11,16 +11,19 @@ mod checks;
 mod feed;
 mod feeds;
 mod layout;
+mod scans;
 mod split;
 
 pub(crate) use checks::{UniqueKey, check_digits, check_key, unlogged};
 pub(crate) use feed::Feed;
 pub(crate) use feeds::{Feeds, Gathering, Splits, fill};
 pub(crate) use layout::{Layout, TableNames, write_json, write_text};
+pub(crate) use scans::scan_in_turn;
 pub(crate) use split::FeedSplit;
 
 use highwater_connector::{Phase, SplitStart};
 use highwater_core::error::{Error, Result};
+use highwater_core::time::Micros;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt;
@@ -33,8 +36,7 @@ pub(crate) const CHANGES: &str = "changes";
 pub(crate) const END: &str = "end";
 
 /// Advice for a pipeline whose state no longer matches the table.
-pub(crate) const START_OVER: &str =
-    "take a new snapshot by raising 'scan.snapshot.version' (without a PRIMARY KEY, by --reprocess beginning)";
+pub(crate) const START_OVER: &str = "take a new snapshot by raising 'scan.snapshot.version' (a table without a PRIMARY KEY or a first snapshot needs --reprocess beginning)";
 
 /// The phase of the split called `name`.
 pub(crate) fn phase(name: &str) -> Phase {
@@ -53,6 +55,12 @@ pub(crate) struct SnapshotId {
 impl SnapshotId {
     pub fn of(split: &SplitStart) -> Self {
         SnapshotId { version: field(split, "version").unwrap_or(1), columns: field(split, "columns").ok() }
+    }
+
+    /// The word in the name of a split of this snapshot that gives the `op_ts` of its rows. Those of a first snapshot are older than every
+    /// change. What a later one finds has happened until `now`, by the server's clock.
+    pub fn time_field(&self, now: impl FnOnce() -> Result<Micros>) -> Result<String> {
+        Ok(if self.version > 1 { format!(" time={}", now()?) } else { String::new() })
     }
 
     /// True if this one asks for more than `taken`.

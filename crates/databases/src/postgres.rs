@@ -203,6 +203,10 @@ impl Connector for PostgresConnector {
     }
 
     #[cfg(feature = "postgres")]
+    fn quoted_name(&self, name: &str) -> String {
+        if name.contains(['.', '"']) || name.trim() != name { target::quoted(name) } else { name.to_owned() }
+    }
+
     fn catalog(
         &self,
         options: &Options,

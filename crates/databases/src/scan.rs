@@ -40,7 +40,7 @@ pub const COMMIT_TIME: MetadataSpec = MetadataSpec {
     name: "op_ts",
     data_type: || DataType::Timestamp(TimeUnit::Microsecond, Some("+00:00".into())),
     writable: false,
-    about: "when the change was made; 1970-01-01 for a row of the snapshot",
+    about: "when the change was made; 1970-01-01 for a row of the first snapshot, and its own time for what a new one finds",
 };
 pub const DATABASE: MetadataSpec = MetadataSpec {
     name: "database_name",

@@ -3,7 +3,7 @@
 
 use super::{Feed, START_OVER, SnapshotId};
 use crate::scan::{CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, SCHEMA, SNAPSHOT_VERSION, TRUNCATE};
-use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use highwater_connector::bad::{OnError, RecordDecoder};
 use highwater_connector::catalog::ADDED_COLUMNS;
 use highwater_connector::metadata::differs_in_retractions;
@@ -113,6 +113,12 @@ impl Layout {
         Ok(layout)
     }
 
+    /// The columns of `rows` that have the time of a change.
+    pub fn time_columns(&self) -> Vec<usize> {
+        let metadata = (self.schema.fields().len()..).zip(&self.metadata);
+        metadata.filter(|(_, name)| **name == COMMIT_TIME.name).map(|(column, _)| column).collect()
+    }
+
     pub fn gives(&self) -> Gives {
         if self.retracts { Gives::Changes } else { Gives::Rows }
     }
@@ -129,7 +135,7 @@ impl Layout {
         Ok(RecordDecoder::new(Format::named("json")?.decoder(&schema, &all)?, self.on_bad))
     }
 
-    /// Writes the record of a change of the table with `names`, made at `time`, which is 0 in a snapshot. `value` writes one column of a
+    /// Writes the record of a change of the table with `names`, made at `time`, which is 0 in a first snapshot. `value` writes one column of a
     /// row.
     pub fn write<R: ?Sized>(
         &self,
@@ -196,10 +202,21 @@ impl Layout {
         let Some(declared) = &self.declared else { return Ok(None) };
         let added = stored()?.into_iter().find(|name| !declared.iter().any(|own| same_name(own, name)));
         Ok(added.map(|name| {
-            Error::unavailable(format!("column \"{name}\" was added, so the pipeline restarts to read it")).help(
-                "a table that declares its columns has to declare this one, too, or leave 'scan.added-columns' out",
-            )
+            Error::unavailable(format!("column \"{name}\" was added, so the pipeline restarts to read it"))
+                .help("a mirror goes on by itself; a table that declares its columns has to declare this one, too")
         }))
+    }
+
+    /// Fails if the table follows the catalog, and its column `name` now has more `digits` of fractions than at the start, which would be rounded.
+    pub fn check_scale(&self, name: &str, digits: Option<i32>) -> Result<()> {
+        let field = self.schema.fields().iter().find(|field| same_name(&DeclaredField::of(field).name, name));
+        match field.filter(|_| self.declared.is_some()).map(|field| field.data_type()) {
+            Some(DataType::Decimal128(_, scale)) if digits.is_none_or(|digits| digits > i32::from(*scale)) => {
+                Err(Error::invalid(format!("column \"{name}\" has got a type with more digits than are read"))
+                    .help("the next start reads the new type; docs/mirror.md says how a copy gets it"))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Handles a TRUNCATE of the whole table.

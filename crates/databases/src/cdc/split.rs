@@ -80,7 +80,7 @@ impl FeedSplit {
         let cursor = start.name.starts_with(super::CHANGES).then(|| Cursor::of(start)).transpose()?;
         let facts = start.cursor().and_then(|text| text.split_once(' ')).map_or("", |(_, facts)| facts);
         let at = cursor.unwrap_or_default();
-        let snapshot_end = field(start, "consistent").or_else(|_| field(start, "from")).unwrap_or(0);
+        let snapshot_end = field(start, "from").unwrap_or(0);
         let begun = if at.skip > 0 { (at.offset + 1).max(snapshot_end) } else { snapshot_end };
         let (feed, receiver) = Feed::new(place, at, facts, LogProgress::new(at.offset, begun), layout, context);
         Ok(Box::new(FeedSplit {

@@ -30,8 +30,8 @@ pub fn is_plain_type(name: &str) -> bool {
 }
 
 impl Creation {
-    /// None unless `table` asks for it. `type_of` gives the database's type for a column, which is part of the key or not.
-    pub fn of(table: &Table, type_of: fn(&DataType, bool) -> String) -> Result<Option<Arc<Self>>> {
+    /// None unless `table` asks for it. `type_of` gives the database's type for a column; for one of the key it gets their number, else 0.
+    pub fn of(table: &Table, type_of: fn(&DataType, usize) -> String) -> Result<Option<Arc<Self>>> {
         let options = &table.options;
         if !options.flag(&AUTO_CREATE)? {
             return Ok(None);
@@ -45,7 +45,8 @@ impl Creation {
         let column = |(index, field): (usize, &FieldRef)| {
             let name = name_of(field);
             let given = given.remove(name.as_str()).map(str::to_owned);
-            (name, given.unwrap_or_else(|| type_of(field.data_type(), table.primary_key.contains(&index))))
+            let key_columns = if table.primary_key.contains(&index) { table.primary_key.len() } else { 0 };
+            (name, given.unwrap_or_else(|| type_of(field.data_type(), key_columns)))
         };
         let columns = table.schema.fields().iter().enumerate().map(column).collect();
         if let Some(column) = given.keys().next() {
@@ -55,6 +56,11 @@ impl Creation {
         }
         let key = table.primary_key.iter().map(|column| name_of(&table.schema.fields()[*column])).collect();
         Ok(Some(Arc::new(Creation { columns, key, is_new: false.into() })))
+    }
+
+    /// The names of the columns.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.columns.iter().map(|(name, _)| name.as_str())
     }
 
     /// The columns and the key in parentheses, for CREATE TABLE.
@@ -82,7 +88,7 @@ impl Creation {
             return Err(Error::invalid(
                 "the table was missing, so it is created anew, without the rows that were written to it",
             )
-            .help("fill it by --reprocess beginning; any other start goes on without these rows"));
+            .help("fill it, and any other that was missing, by --reprocess beginning; any other start goes on without these rows"));
         }
         Ok(())
     }

@@ -5,14 +5,19 @@
 //! them is an earlier one once as many have been logged after that end.
 
 use super::catalog::LogFiles;
-use super::server::query;
+use super::server::{error_of, query};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
+use mysql::prelude::Queryable;
 use mysql::{Conn, Row};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const PREPARED_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The codes of errors for a missing privilege; XA RECOVER reports it as a failure of the resource manager, too.
+const ACCESS_DENIED: [u16; 2] = [1227, 1401];
 
 /// Waits until all transactions in `log` are committed.
 pub(super) fn await_commits(conn: &mut Conn, log: &LogFiles, clock: &dyn Clock) -> Result<()> {
@@ -37,6 +42,28 @@ pub(super) fn await_commits(conn: &mut Conn, log: &LogFiles, clock: &dyn Clock) 
             later += usize::from(is_ordered && kind.contains("Gtid"));
             position = event.get_opt("End_log_pos").and_then(Result::ok).unwrap_or(position);
         }
+    }
+    Ok(())
+}
+
+/// Waits until the XA transactions that are prepared now have ended: their rows are logged already, and are not visible yet. A user without
+/// the privilege XA_RECOVER_ADMIN sees none.
+pub(super) fn await_prepared(conn: &mut Conn, clock: &dyn Clock) -> Result<()> {
+    let mut prepared = || match conn.query::<(i64, u32, u32, String), _>("XA RECOVER CONVERT XID") {
+        Err(mysql::Error::MySqlError(refusal)) if ACCESS_DENIED.contains(&refusal.code) => Ok(Vec::new()),
+        listed => listed.map_err(error_of),
+    };
+    let (start, mut waiting) = (clock.monotonic(), prepared()?);
+    while let Some((.., id)) = waiting.first() {
+        if clock.monotonic() - start > PREPARED_TIMEOUT {
+            return Err(Error::unavailable(format!(
+                "XA transaction {id} is prepared, and a snapshot would miss its rows"
+            ))
+            .help("commit it or roll it back"));
+        }
+        clock.sleep(POLL_INTERVAL);
+        let still = prepared()?;
+        waiting.retain(|transaction| still.contains(transaction));
     }
     Ok(())
 }

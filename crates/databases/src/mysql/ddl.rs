@@ -12,6 +12,7 @@ use arrow::datatypes::{DataType, TimeUnit};
 use highwater_connector::catalog::{CatalogColumn, CatalogTable, TableFilter};
 use highwater_connector::{Context, Options};
 use highwater_core::error::Result;
+use std::collections::BTreeMap;
 use tracing::info;
 
 const TABLES: &str = "SELECT table_schema, table_name FROM information_schema.tables WHERE table_schema = DATABASE() AND table_type = 'BASE TABLE' ORDER BY 2";
@@ -19,6 +20,17 @@ const TABLES: &str = "SELECT table_schema, table_name FROM information_schema.ta
 const KEY: &str = "\
 SELECT column_name FROM information_schema.statistics WHERE table_schema = DATABASE() AND table_name = ? AND index_name = 'PRIMARY' \
 ORDER BY seq_in_index";
+
+/// The columns of a table whose texts have another character set than those of a created table.
+const CHARACTER_SETS: &str = "\
+SELECT column_name, character_set_name FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name = ? \
+AND character_set_name <> 'utf8mb4'";
+
+/// The collation that tells all texts apart, also by blanks at their end, as MySQL or MariaDB calls it.
+const EXACT_COLLATION: &str = "SELECT collation_name FROM information_schema.collations WHERE collation_name IN ('utf8mb4_0900_bin', 'utf8mb4_nopad_bin') ORDER BY 1 DESC";
+
+/// The characters that the columns of a key have together: 3072 bytes.
+const KEY_CHARACTERS: usize = 768;
 
 /// The code of the error that a column exists already.
 const DUPLICATE_COLUMN: u16 = 1060;
@@ -39,19 +51,27 @@ pub(super) fn table(options: &Options, context: &Context) -> Result<CatalogTable
 pub(super) fn tables(options: &Options, is_wanted: TableFilter, context: &Context) -> Result<Vec<CatalogTable>> {
     let mut session = connect(options, options.required(&TABLE_NAME)?, context)?;
     let mut all: Vec<(String, String)> = session.query(TABLES, ())?;
-    all.retain(|(database, name)| is_wanted(&[&format!("{database}.{name}"), name]));
+    all.retain(|(database, name)| is_wanted(database, name, true));
     all.into_iter().map(|(database, name)| read_table(&mut session, database, name)).collect()
 }
 
 fn read_table(session: &mut Session, database: String, name: String) -> Result<CatalogTable> {
     let key: Vec<String> = session.query(KEY, (&name,))?;
+    let character_sets = BTreeMap::<String, String>::from_iter(session.query(CHARACTER_SETS, (&name,))?);
     let column = |column: Column| {
         // a key on a TEXT or BLOB has a prefix, which the copy would lack
         let has_prefix = key.contains(&column.name) && (column.base.ends_with("text") || column.base.ends_with("blob"));
         let is_portable = is_plain_type(&column.type_name) && !has_prefix && column.base != "timestamp";
+        let native_type = match (column.base.as_str(), character_sets.get(&column.name)) {
+            // the copy would round a time if the column here gets more digits
+            ("time" | "datetime", _) => format!("{}(6)", column.base),
+            // lengths are limited in bytes. A key keeps the collation of the created table.
+            (_, Some(set)) if !key.contains(&column.name) => format!("{} character set {set}", column.type_name),
+            _ => column.type_name.clone(),
+        };
         CatalogColumn {
             data_type: type_for(&column),
-            native_type: is_portable.then_some(column.type_name),
+            native_type: is_portable.then_some(native_type),
             name: column.name,
         }
     };
@@ -78,8 +98,9 @@ fn type_for(column: &Column) -> DataType {
 }
 
 /// The server's type for a column of `data_type`. A key must have a length.
-pub(super) fn type_of(data_type: &DataType, is_key: bool) -> String {
+pub(super) fn type_of(data_type: &DataType, key_columns: usize) -> String {
     use DataType as T;
+    let is_key = key_columns > 0;
     match data_type {
         T::Decimal128(precision, scale) => return format!("decimal({precision}, {scale})"),
         T::Boolean => "boolean",
@@ -96,7 +117,7 @@ pub(super) fn type_of(data_type: &DataType, is_key: bool) -> String {
         T::Time32(_) | T::Time64(_) => "time(6)",
         T::Timestamp(..) => "datetime(6)",
         nested if nested.is_nested() => "json",
-        _ if is_key => "varchar(255)",
+        _ if is_key => return format!("varchar({})", (KEY_CHARACTERS / key_columns).min(255)),
         _ => "longtext",
     }
     .into()
@@ -107,8 +128,9 @@ pub(super) fn create(session: &mut Session, table: &str, creation: &Creation) ->
     let names = "SELECT column_name FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name = ?";
     let existing: Vec<String> = session.query(names, (table,))?;
     if existing.is_empty() {
-        // keys that differ only in case or accents are different keys
-        let options = "ENGINE = InnoDB CHARACTER SET utf8mb4 COLLATE utf8mb4_bin";
+        let exact: Vec<String> = session.query(EXACT_COLLATION, ())?;
+        let collation = exact.first().map_or("utf8mb4_bin", String::as_str);
+        let options = format!("ENGINE = InnoDB CHARACTER SET utf8mb4 COLLATE {collation}");
         session.run(&format!(
             "CREATE TABLE IF NOT EXISTS {} {} {options}",
             quoted(table),

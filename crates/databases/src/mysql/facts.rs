@@ -38,6 +38,7 @@ impl Facts {
         for (column, now) in digits.iter().filter(|_| layout.retracts) {
             check_digits(column, self.digits.get(column).copied(), Some(*now))?;
         }
+        digits.iter().try_for_each(|(column, now)| layout.check_scale(column, Some(*now)))?;
         if self.is_key_checked {
             relation.check_key(conn, layout)?;
         }

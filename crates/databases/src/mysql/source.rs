@@ -1,22 +1,25 @@
 //! A table that is read: a snapshot, then the changes that were committed after it.
 //!
 //! With a key, the end of the log is noted before the snapshot begins. Changes that are in both do no harm, since the newest row of each
-//! key counts. Without one, the table is locked against writers for that moment. Connections cannot share a snapshot, so it is one split.
+//! key counts. Without one, the table is locked against writers for that moment, and its connection is kept until it is read. Connections cannot share a snapshot, so it is one split.
 
 use super::binlog::Member;
 use super::catalog::{LogFiles, Relation, SourceTable, quoted};
-use super::commits::await_commits;
+use super::commits::{await_commits, await_prepared};
 use super::facts::Facts;
-use super::server::{Server, error_of};
+use super::server::{Server, error_of, query};
 use super::{STARTUP_MODE, TABLE_NAME, binlog, values};
-use crate::cdc::{self, CHANGES, Cursor, END, Feed, FeedSplit, Gathering, Layout, SNAPSHOT, SnapshotId, field, fill};
+use crate::cdc::{
+    self, CHANGES, Cursor, END, Feed, FeedSplit, Gathering, Layout, SNAPSHOT, SnapshotId, field, fill, scan_in_turn,
+};
 use arrow::datatypes::SchemaRef;
-use highwater_connector::log::{Log, LogTable};
+use highwater_connector::log::{Log, LogProgress, LogTable};
 use highwater_connector::{Context, Gives, Phase, Source, Split, SplitStart, Table};
 use highwater_core::error::{Error, Result};
+use highwater_core::time::Micros;
 use mysql::Conn;
 use mysql::prelude::Queryable;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tracing::warn;
 
 /// A table that is read.
@@ -25,7 +28,7 @@ pub(super) struct MysqlSource {
     /// Whether a snapshot is read, and whether changes are.
     copies: bool,
     follows: bool,
-    /// The connection that has the snapshot, on its way to the first split. Worker 0 both lists the splits and opens that one.
+    /// The connection that has the snapshot of a locked table, on its way to the first split. Worker 0 both lists the splits and opens that one.
     snapshot: Mutex<Option<Conn>>,
     /// The tables that read the log over the same connection, on their way to the split of changes.
     gathering: Mutex<Option<Arc<Gathering<Member>>>>,
@@ -74,45 +77,67 @@ impl MysqlSource {
             let log = LogFiles::list(&mut conn)?;
             return Ok(vec![changes_from(&log, log.end()?, &self.table.layout.snapshot)]);
         }
-        let mut reader = self.table.server.connect()?;
-        reader.query_drop("SET max_execution_time = 0, transaction_isolation = 'REPEATABLE-READ'").map_err(error_of)?;
-        // the server grants the lock only in a moment without writers
-        let locks = !self.table.layout.has_key;
-        if locks {
-            conn.query_drop(format!("LOCK TABLES {} READ", quoted(&relation.names.table))).map_err(error_of)?;
-        }
-        let log = LogFiles::list(&mut conn)?;
-        if !locks {
+        let layout = &self.table.layout;
+        let now = || Ok(query::<Micros>(&mut conn, "SELECT unix_timestamp() * 1000000", ())?.pop().unwrap_or_default());
+        let snapshot = format!("{SNAPSHOT}{}", layout.snapshot.time_field(now)?);
+        let log = if layout.has_key {
+            let log = LogFiles::list(&mut conn)?;
             await_commits(&mut conn, &log, context.clock.as_ref())?;
-        }
-        reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY").map_err(error_of)?;
-        *self.snapshot() = Some(reader);
-        // the snapshot may have the effects of transactions up to here
-        let consistent = LogFiles::list(&mut conn)?.end()?;
-        Ok(vec![
-            SNAPSHOT.to_owned(),
-            format!("{} consistent={consistent}", changes_from(&log, log.end()?, &self.table.layout.snapshot)),
-        ])
+            await_prepared(&mut conn, context.clock.as_ref())?;
+            log
+        } else {
+            let mut reader = self.table.server.connect()?;
+            // the server grants the lock only in a moment without writers
+            conn.query_drop(format!("LOCK TABLES {} READ", quoted(&relation.names.table))).map_err(error_of)?;
+            begin_snapshot(&mut reader)?;
+            *self.snapshot() = Some(reader);
+            LogFiles::list(&mut conn)?
+        };
+        Ok(vec![snapshot, changes_from(&log, log.end()?, &layout.snapshot)])
     }
 
-    fn open_split(&self, split: &SplitStart, context: &Context) -> Result<Box<dyn Split>> {
+    /// `changes` gets the progress of the split of changes, which is opened together with the snapshot.
+    fn open_split(
+        &self,
+        split: &SplitStart,
+        changes: &Arc<OnceLock<Arc<LogProgress>>>,
+        context: &Context,
+    ) -> Result<Box<dyn Split>> {
         let (table, layout, place) = (Arc::clone(&self.table), &self.table.layout, self.place()?);
-        match split.id() {
-            SNAPSHOT => {
-                // without changes to follow, and in a replay, the table is read as it is now
-                let conn = self.snapshot().take().map_or_else(|| self.connected(context, Ok), Ok)?;
-                FeedSplit::open(split, &place, layout, context, |feed| {
-                    fill(feed, move |feed| read_snapshot(conn, &table, feed))
-                })
-            }
-            END => FeedSplit::open(split, &place, layout, context, |feed| fill(feed, |feed| feed.end(|| ()))),
-            _ => {
-                let member = Member { table, server: field(split, "server")?, facts: cdc::facts(split) };
-                let gathering = self.gathering().take().unwrap_or_else(|| Gathering::of(1));
-                FeedSplit::open(split, &place, layout, context, move |feed| gathering.join(member, feed, binlog::read))
-            }
+        if split.name.starts_with(SNAPSHOT) {
+            let (begun, changes, time) =
+                (self.snapshot().take(), Arc::clone(changes), field(split, "time").unwrap_or(0));
+            let scan = move |feed: &mut Feed| {
+                let conn = begun.map_or_else(|| snapshot_now(&table, changes.get(), feed), Ok)?;
+                read_snapshot(conn, &table, time, feed)
+            };
+            return FeedSplit::open(split, &place, layout, context, |feed| scan_in_turn(feed, scan));
         }
+        if split.name == END {
+            return FeedSplit::open(split, &place, layout, context, |feed| fill(feed, |feed| feed.end(|| ())));
+        }
+        let member = Member { table, server: field(split, "server")?, facts: cdc::facts(split) };
+        let gathering = self.gathering().take().unwrap_or_else(|| Gathering::of(1));
+        let opened =
+            FeedSplit::open(split, &place, layout, context, move |feed| gathering.join(member, feed, binlog::read))?;
+        opened.log_progress().into_iter().for_each(|progress| drop(changes.set(progress)));
+        Ok(opened)
     }
+}
+
+fn begin_snapshot(conn: &mut Conn) -> Result<()> {
+    conn.query_drop("SET max_execution_time = 0, transaction_isolation = 'REPEATABLE-READ'").map_err(error_of)?;
+    conn.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY").map_err(error_of)
+}
+
+/// A connection for reading the table as it is now. If `changes` follow, no epoch ends at a commit before those whose effects it sees.
+fn snapshot_now(table: &SourceTable, changes: Option<&Arc<LogProgress>>, feed: &Feed) -> Result<Conn> {
+    let mut conn = table.server.connect_at_start(feed.clock.as_ref())?;
+    if let Some(changes) = changes {
+        begin_snapshot(&mut conn)?;
+        changes.begun.raise(LogFiles::list(&mut conn)?.end()?);
+    }
+    Ok(conn)
 }
 
 /// The name of the split of changes that follows `snapshot`.
@@ -120,7 +145,7 @@ fn changes_from(log: &LogFiles, offset: u64, snapshot: &SnapshotId) -> String {
     format!("{CHANGES} server={} from={offset}{snapshot}", log.server)
 }
 
-fn read_snapshot(mut conn: Conn, table: &SourceTable, feed: &mut Feed) -> Result<()> {
+fn read_snapshot(mut conn: Conn, table: &SourceTable, time: Micros, feed: &mut Feed) -> Result<()> {
     let relation = Relation::describe(&mut conn, table)?;
     let layout = &table.layout;
     // a result that is dropped early would read the rest of the table first
@@ -128,7 +153,7 @@ fn read_snapshot(mut conn: Conn, table: &SourceTable, feed: &mut Feed) -> Result
     for row in &mut *rows {
         let row = row.map_err(error_of)?;
         feed.push(|out| {
-            layout.write(out, (&relation.names, 0), (None, Some(&row)), |out, row, column| {
+            layout.write(out, (&relation.names, time), (None, Some(&row)), |out, row, column| {
                 let (remote, local) =
                     (row.columns_ref()[column].column_type(), layout.schema.field(column).data_type());
                 values::write(out, &row[column], remote, local);
@@ -204,6 +229,10 @@ impl Source for MysqlSource {
         self.connected(context, |conn| self.list(conn, context))
     }
 
+    fn change_time_columns(&self) -> Vec<usize> {
+        self.table.layout.time_columns()
+    }
+
     fn wants_new_snapshot(&self, splits: &[SplitStart]) -> bool {
         self.table.layout.wants_new_snapshot(splits)
     }
@@ -224,6 +253,7 @@ impl Source for MysqlSource {
     }
 
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
-        splits.iter().map(|split| self.open_split(split, context)).collect()
+        let changes = Arc::default();
+        splits.iter().map(|split| self.open_split(split, &changes, context)).collect()
     }
 }

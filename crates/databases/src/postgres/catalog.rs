@@ -1,7 +1,7 @@
 //! A table that is read, as the server's catalog has it, and the checks that its changes can be followed.
 
 use super::server::{Address, Client, Server};
-use super::target::{TableName, Target};
+use super::target::{TableName, Target, quoted};
 use super::values::Conversion;
 use super::wire::Wire;
 use crate::cdc::{Layout, START_OVER, TableNames, UniqueKey, check_key};
@@ -262,8 +262,10 @@ impl Relation {
         let name = &self.publication;
         let absent = || {
             Error::invalid(format!("the table is not in publication \"{name}\", or one of them was dropped")).help(format!(
-                "'publication.name' must name one that has it, with publish_via_partition_root if it has partitions; \
-                 if changes were missed, {START_OVER}"
+                "one that 'publication.name' names needs ALTER PUBLICATION {} ADD TABLE {}, and publish_via_partition_root for partitions; \
+                 if changes were missed, {START_OVER}",
+                quoted(name),
+                self.name
             ))
         };
         let publication = client.query(PUBLICATION, &[name, &layout.retracts])?.pop().ok_or_else(absent)?;
@@ -278,7 +280,7 @@ impl Relation {
         }
         if !has_all_kinds || rows.iter().all(|row| row.get(2)) {
             return Err(Error::invalid(format!("publication \"{name}\" leaves rows or kinds of changes out"))
-                .help("name one without WHERE that publishes insert, update, delete and truncate"));
+                .help(format!("it must publish insert, update, delete and truncate, without WHERE; if changes were missed, {START_OVER}")));
         }
         if let Some(column) = rows.iter().find_map(|row| row.get::<_, Option<&str>>(3)) {
             return Err(Error::invalid(format!("the column list of publication \"{name}\" lacks column \"{column}\""))

@@ -8,7 +8,7 @@ use crate::database::mapping::{Column, Storage};
 use arrow::datatypes::{DataType, TimeUnit};
 use highwater_connector::catalog::{CatalogColumn, CatalogTable, TableFilter};
 use highwater_connector::{Context, Options};
-use highwater_core::error::Result;
+use highwater_core::error::{Error, Result};
 use tracing::info;
 
 /// Schema and name of the tables that have rows of their own, and whether the search path finds them. A partition counts as its parent.
@@ -28,6 +28,9 @@ const COLUMNS: &str = "\
 SELECT attname::text, atttypid < 16384, attndims::int FROM pg_attribute \
 WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum";
 
+/// The server cuts longer names, so two could become one.
+const NAME_BYTES: usize = 63;
+
 /// The table that `options` name.
 pub(super) fn table(options: &Options, context: &Context) -> Result<CatalogTable> {
     let name = TableName::read(options, &TABLE_NAME)?;
@@ -41,7 +44,7 @@ pub(super) fn tables(options: &Options, is_wanted: TableFilter, context: &Contex
     let mut tables = Vec::new();
     for row in client.query(TABLES, &[])? {
         let (schema, name, is_visible): (&str, &str, bool) = (row.get(0), row.get(1), row.get(2));
-        if is_wanted(&[&format!("{schema}.{name}"), name][..1 + usize::from(is_visible)]) {
+        if is_wanted(schema, name, is_visible) {
             tables
                 .push(read_table(&client, &TableName::of(schema, name)).map_err(|error| error.within(client.place()))?);
         }
@@ -71,8 +74,12 @@ fn read_table(client: &Client, name: &TableName) -> Result<CatalogTable> {
     })
 }
 
+/// A time gets all digits: the copy would round it if the column here gets more.
 fn native_type(column: &Column, is_built_in: bool) -> Option<String> {
-    Some(column.type_name.clone()).filter(|name| is_built_in && is_plain_type(name))
+    let is_time = column.base.starts_with("time") || column.base.starts_with("interval");
+    Some(if is_time { &column.base } else { &column.type_name })
+        .filter(|name| is_built_in && is_plain_type(name))
+        .cloned()
 }
 
 /// The type that holds all values of the server's type `base`. Numbers of any size are exact only as text.
@@ -92,7 +99,7 @@ fn type_for(storage: &Storage, base: &str) -> DataType {
 }
 
 /// The server's type for a column of `data_type`.
-pub(super) fn type_of(data_type: &DataType, _is_key: bool) -> String {
+pub(super) fn type_of(data_type: &DataType, _key_columns: usize) -> String {
     use DataType as T;
     match data_type {
         T::Boolean => "boolean".into(),
@@ -109,7 +116,7 @@ pub(super) fn type_of(data_type: &DataType, _is_key: bool) -> String {
         T::Timestamp(_, None) => "timestamp".into(),
         T::Timestamp(_, Some(_)) => "timestamptz".into(),
         T::List(item) if !item.data_type().is_nested() && *item.data_type() != T::Binary => {
-            type_of(item.data_type(), false) + "[]"
+            type_of(item.data_type(), 0) + "[]"
         }
         nested if nested.is_nested() => "jsonb".into(),
         _ => "text".into(),
@@ -118,6 +125,11 @@ pub(super) fn type_of(data_type: &DataType, _is_key: bool) -> String {
 
 /// Creates table `name` with its schema, or adds the columns that it lacks.
 pub(super) fn create(client: &Client, name: &TableName, creation: &Creation) -> Result<()> {
+    let mut names = name.schema().into_iter().chain([name.table()]).chain(creation.names());
+    if let Some(long) = names.find(|name| name.len() > NAME_BYTES) {
+        return Err(Error::invalid(format!("PostgreSQL would cut the name \"{long}\" to {NAME_BYTES} bytes"))
+            .help("write to a table of shorter names, and leave this one out of a mirror"));
+    }
     let table = name.sql();
     let existing: Vec<String> = match client.query("SELECT WHERE to_regclass($1) IS NOT NULL", &[&table])?.is_empty() {
         true => Vec::new(),

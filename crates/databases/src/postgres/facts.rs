@@ -113,6 +113,7 @@ impl Facts {
         let mut columns = BTreeMap::new();
         for (index, (name, _)) in relation.columns.iter().enumerate() {
             let (now, labels) = found.remove(name).ok_or_else(|| layout.missing(index))?;
+            layout.check_scale(name, now.digits)?;
             match self.columns.get(name) {
                 Some(before) if before.number != now.number => {
                     return Err(unlogged(&format!("another column has taken the name \"{name}\"")));

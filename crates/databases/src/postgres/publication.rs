@@ -12,6 +12,7 @@ use super::target::quoted;
 use highwater_connector::Owner;
 use highwater_core::error::{Error, Result};
 use postgres_protocol::escape::escape_literal;
+use std::collections::BTreeSet;
 use tokio_postgres::error::SqlState;
 use tracing::{info, warn};
 
@@ -63,25 +64,26 @@ pub(super) fn find_for_table(client: &Client, relation: &Relation, retracts: boo
     Ok(client.query(&query, &[&relation.oid, &MADE_FOR, &retracts])?.first().map(|row| row.get(0)))
 }
 
-fn create_statement(name: &str, relation: &Relation, retracts: bool) -> String {
+fn create_statement(name: &str, relations: &[&Relation], retracts: bool) -> String {
     let mut options = format!("publish = '{}'", if retracts { "insert, update, delete, truncate" } else { "insert" });
-    if relation.kind == "p" {
+    if relations.iter().any(|relation| relation.kind == "p") {
         options.push_str(", publish_via_partition_root = true");
     }
     // also for a table without generated columns, so that one can be added
-    if retracts && relation.publishes_generated_columns() {
+    if retracts && relations[0].publishes_generated_columns() {
         options.push_str(", publish_generated_columns = stored");
     }
-    format!("CREATE PUBLICATION {} FOR TABLE ONLY {} WITH ({options})", quoted(name), relation.name)
+    let tables: BTreeSet<String> = relations.iter().map(|relation| format!("ONLY {}", relation.name)).collect();
+    format!("CREATE PUBLICATION {} FOR TABLE {} WITH ({options})", quoted(name), Vec::from_iter(tables).join(", "))
 }
 
-/// Creates the publication that `relation` names, unless it exists.
-pub(super) fn ensure_named(client: &Client, relation: &Relation, retracts: bool) -> Result<()> {
-    let name = &relation.publication;
+/// Creates the publication that `relations` name, unless it exists.
+pub(super) fn ensure_named(client: &Client, relations: &[&Relation], retracts: bool) -> Result<()> {
+    let name = &relations[0].publication;
     if exists(client, name)? {
         return Ok(());
     }
-    let statement = create_statement(name, relation, retracts);
+    let statement = create_statement(name, relations, retracts);
     match client.run(&statement) {
         Ok(()) => info!(publication = name, "created"),
         // another pipeline created it concurrently
@@ -104,14 +106,14 @@ pub(super) fn ensure_for_slot(
     let mut statements = Vec::new();
     if let Some(earlier) = find_for_slot(client, slot)? {
         let suitable = "SELECT FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid \
-            WHERE p.pubname::text = $1 AND r.prrelid = $2 AND p.pubupdate = $3";
+            WHERE p.pubname::text = $1 AND r.prrelid = $2 AND p.pubinsert AND $3 = ALL (ARRAY[p.pubupdate, p.pubdelete, p.pubtruncate])";
         if !client.query(suitable, &[&earlier, &relation.oid, &retracts])?.is_empty() {
             relation.publication = earlier;
             return Ok(true);
         }
         statements.push(drop_statement(&earlier));
     }
-    statements.push(create_statement(name, relation, retracts));
+    statements.push(create_statement(name, &[relation], retracts));
     let comment = escape_literal(&format!("{MADE_FOR}{slot}"));
     statements.push(format!("COMMENT ON PUBLICATION {} IS {comment}", quoted(name)));
     match client.run(&statements.join("; ")) {
@@ -119,7 +121,7 @@ pub(super) fn ensure_for_slot(
         // another generation created it concurrently
         Err(_) if statements.len() == 2 && find_for_slot(client, slot)?.is_some() => {}
         Err(error) if is_forbidden(&error) && exists(client, &relation.publication)? => return Ok(false),
-        Err(error) => return Err(advise_owner(error, &create_statement(&relation.publication, relation, retracts))),
+        Err(error) => return Err(advise_owner(error, &create_statement(&relation.publication, &[relation], retracts))),
     }
     name.clone_into(&mut relation.publication);
     Ok(true)
@@ -135,6 +137,16 @@ fn advise_owner(error: Error, statement: &str) -> Error {
         return error.help(format!("the server is a standby; let the table's owner run on the primary: {statement}"));
     }
     if is_forbidden(&error) { error.help(format!("let the table's owner run: {statement}")) } else { error }
+}
+
+/// The first of `errors`. If it advises a statement that creates a publication, it gets those of the others, too.
+pub(super) fn with_all_statements(errors: Vec<Error>) -> Option<Error> {
+    let statement =
+        |error: &Error| error.advice().and_then(|advice| Some(advice[advice.find("CREATE PUBLICATION")?..].to_owned()));
+    let (first, others) = errors.split_first()?;
+    let Some(advice) = first.advice().filter(|_| statement(first).is_some()) else { return Some(first.clone()) };
+    let all: Vec<String> = [advice.to_owned()].into_iter().chain(others.iter().filter_map(statement)).collect();
+    Some(first.clone().help(all.join("; ")))
 }
 
 pub(super) fn drop_statement(name: &str) -> String {

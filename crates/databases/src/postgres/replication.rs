@@ -133,9 +133,11 @@ fn connect(members: &mut [Member], wire: Option<Wire>, takes_over: &mut bool, fe
         confirmed: 0,
         status_due: Duration::ZERO,
         monitor_due: Duration::ZERO,
+        monitored_at: LogEnds::default(),
+        guarded_at: LogEnds::default(),
         guard_due: feeds.splits.clock.monotonic() + GUARD_EVERY,
     };
-    let result = session.read(feeds);
+    let result = session.read(feeds).map_err(|error| session.explained(error));
     if feeds.splits.are_closed() {
         return session.send_status().map(|()| Leave::Done);
     }
@@ -218,6 +220,21 @@ struct Session<'a> {
     status_due: Duration,
     monitor_due: Duration,
     guard_due: Duration,
+    monitored_at: LogEnds,
+    guarded_at: LogEnds,
+}
+
+/// The ends of the server's log at the last two turns of a periodic check. The catalog of an idle server need not be read.
+#[derive(Default)]
+struct LogEnds([u64; 2]);
+
+impl LogEnds {
+    /// True if the log has grown since the turn before the last one. A commit is logged a moment before it is visible.
+    fn has_moved(&mut self, end: u64) -> bool {
+        let [older, newer] = self.0;
+        self.0 = [newer, end];
+        end != older
+    }
 }
 
 impl Session<'_> {
@@ -313,32 +330,48 @@ impl Session<'_> {
         }
         if now >= self.guard_due {
             self.guard_due = now + GUARD_EVERY;
-            for table in &mut self.tables {
+            let may_have_changed = self.guarded_at.has_moved(log_end(client)?);
+            for table in self.tables.iter_mut().filter(|_| may_have_changed) {
                 let Some(guard) = &mut table.guard else { continue };
                 if let Some(dropped) = guard.check(client, table.relation, table.definition)? {
                     // a caller that ignores this error finds the publication missing in its next call
-                    self.monitor_due = Duration::ZERO;
+                    (self.monitor_due, self.monitored_at) = Default::default();
                     return Err(dropped.within(&table.place));
                 }
             }
         }
         if now >= self.monitor_due {
+            let end = log_end(client)?;
             if let Some(confirmed) = self.slot.confirmed()? {
-                self.splits.set_lag_bytes(log_end(client)?.saturating_sub(confirmed));
+                self.splits.set_lag_bytes(end.saturating_sub(confirmed));
             }
-            for table in &mut self.tables {
-                let checked = table.facts.check(client, table.relation, &table.definition.layout);
-                *table.facts = checked.map_err(|error| error.within(&table.place))?;
-                if let Some(error) =
-                    table.definition.layout.added_column(|| ddl::column_names(client, &table.relation.name))?
-                {
-                    return Err(self.splits.restart(error.within(&table.place)));
-                }
+            if self.monitored_at.has_moved(end) {
+                self.check_catalog().inspect_err(|_| self.monitored_at = LogEnds::default())?;
             }
-            check_not_nested(client, &Vec::from_iter(self.tables.iter().map(|table| table.relation)))?;
             self.monitor_due = self.splits.clock.monotonic() + MONITOR_EVERY;
         }
         Ok(())
+    }
+
+    /// Compares the catalog with the facts of all tables.
+    fn check_catalog(&mut self) -> Result<()> {
+        let client = self.slot.client;
+        for table in &mut self.tables {
+            let layout = &table.definition.layout;
+            *table.facts =
+                table.facts.check(client, table.relation, layout).map_err(|error| error.within(&table.place))?;
+            if let Some(error) = layout.added_column(|| ddl::column_names(client, &table.relation.name))? {
+                return Err(self.splits.restart(error.within(&table.place)));
+            }
+        }
+        check_not_nested(client, &Vec::from_iter(self.tables.iter().map(|table| table.relation)))
+    }
+
+    /// The change of the catalog that is behind `error`, if that is a bare refusal of the server, as for a dropped publication.
+    fn explained(&mut self, error: Error) -> Error {
+        let is_bare = error.kind() == ErrorKind::Invalid && error.advice().is_none() && error.place().is_none();
+        let cause = is_bare.then(|| self.check_catalog().err()).flatten();
+        cause.filter(|cause| cause.kind() == ErrorKind::Invalid).unwrap_or(error)
     }
 
     fn send_status(&mut self) -> Result<()> {

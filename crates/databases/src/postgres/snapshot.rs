@@ -4,18 +4,15 @@ use super::catalog::Relation;
 use super::target::quoted;
 use super::wire::{Fields, Wire, malformed, timeout_error};
 use crate::cdc::{Feed, Layout, SNAPSHOT, field};
-use crossbeam_channel::{Receiver, SendTimeoutError, Sender, bounded};
 use highwater_connector::SplitStart;
 use highwater_core::error::{Error, Result};
+use highwater_core::time::Micros;
 use postgres_protocol::escape::escape_literal;
 use std::time::Duration;
 
 /// Each split has a connection, so there are few, and none for a handful of pages.
 const SPLITS_MAX: u64 = 8;
 const PAGES_MIN: u64 = 16;
-
-/// The number of splits that a worker scans at once. Many tables would otherwise take all connections of the server.
-const SCANS_MAX: usize = 2;
 
 /// Maximum time between two rows. A view may take long for its first one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
@@ -32,41 +29,13 @@ pub(super) fn splits(id: &str, pages: u64, workers: usize) -> impl Iterator<Item
     (0..count).map(move |number| format!("{SNAPSHOT} id={id}{}{}", bound("from", number), bound("to", number + 1)))
 }
 
-/// The right to be one of the [`SCANS_MAX`] scans of a worker: a place in a bounded channel.
-pub(super) struct ScanPermit {
-    places: (Sender<()>, Receiver<()>),
-    is_held: bool,
-}
-
-impl ScanPermit {
-    /// A permit of the calling worker, which is not held yet.
-    pub(super) fn of_this_worker() -> Self {
-        thread_local!(static PLACES: (Sender<()>, Receiver<()>) = bounded(SCANS_MAX));
-        ScanPermit { places: PLACES.with(Clone::clone), is_held: false }
-    }
-
-    /// Waits for a place. False if the split of `feed` is dropped before.
-    pub(super) fn acquire(&mut self, feed: &Feed) -> bool {
-        while !self.is_held && !feed.is_closed() {
-            self.is_held = self.places.0.send_timeout((), feed.poll_timeout()) != Err(SendTimeoutError::Timeout(()));
-        }
-        self.is_held
-    }
-}
-
-impl Drop for ScanPermit {
-    fn drop(&mut self) {
-        if self.is_held {
-            self.places.1.try_recv().unwrap_or_default();
-        }
-    }
-}
-
 /// A transaction in which a split is read.
 pub(super) struct Scan {
     wire: Wire,
     relation: Relation,
     query: String,
+    /// The time of its rows.
+    time: Micros,
 }
 
 impl Scan {
@@ -94,7 +63,7 @@ impl Scan {
         if wire.query(&format!("{query} LIMIT 0; {}", relation.rewritten_query()))? == ["t"] {
             return Err(Error::unavailable("the table was rewritten while its snapshot was taken"));
         }
-        Ok(Scan { wire, relation, query })
+        Ok(Scan { wire, relation, query, time: field(split, "time").unwrap_or(0) })
     }
 
     pub(super) fn read(mut self, layout: &Layout, feed: &mut Feed) -> Result<()> {
@@ -106,7 +75,7 @@ impl Scan {
                     idle = Duration::ZERO;
                     let row = Fields(&body).row()?;
                     feed.push(|out| {
-                        layout.write(out, (&self.relation.names, 0), (None, Some(&row)), |out, row, column| {
+                        layout.write(out, (&self.relation.names, self.time), (None, Some(&row)), |out, row, column| {
                             self.relation.columns[column].1.write(out, *row.get(column).ok_or_else(malformed)?);
                             Ok(())
                         })

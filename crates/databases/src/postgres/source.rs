@@ -18,13 +18,13 @@ use super::release::{Details, SlotReleaser, drop_unused_shared, reservation, res
 use super::replication::{self, Member};
 use super::server::{Client, Server};
 use super::slot::{self, Slot, log_end};
-use super::snapshot::{self, Scan, ScanPermit};
+use super::snapshot::{self, Scan};
 use super::stream::Stream;
 use super::target::TableName;
 use super::wire::Wire;
 use super::writers::{WriterGuard, check_publishable};
 use super::{BOUNDED_MODE, PUBLICATION_NAME, SLOT_NAME, STARTUP_MODE, TABLE_NAME};
-use crate::cdc::{self, CHANGES, END, FeedSplit, Gathering, Layout, SNAPSHOT, fill};
+use crate::cdc::{self, CHANGES, END, FeedSplit, Gathering, Layout, SNAPSHOT, fill, scan_in_turn};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::log::{Log, LogTable};
 use highwater_connector::{Context, Gives, Owner, Phase, Releaser, Reservation, Source, Split, SplitStart, Table};
@@ -189,7 +189,7 @@ impl PostgresSource {
             check_publishable(client, relation)?;
         }
         if self.table.publication.is_some() {
-            return publication::ensure_named(client, relation, layout.retracts).map(|()| false);
+            return publication::ensure_named(client, &[relation], layout.retracts).map(|()| false);
         }
         let name = publication::name_for_slot(slot, slot != reader);
         publication::ensure_for_slot(client, relation, &self.table, slot, &name)
@@ -241,17 +241,14 @@ impl PostgresSource {
         let (table, layout, place) = (Arc::clone(&self.table), &self.table.layout, self.place()?);
         if split.name.starts_with(SNAPSHOT) {
             let (imported, follow) = (!self.replays.load(Relaxed), self.startup != Startup::Snapshot);
-            let (start, mut permit) = (split.clone(), ScanPermit::of_this_worker());
+            let start = split.clone();
             let scan = move |feed: &mut cdc::Feed| {
-                if !permit.acquire(feed) {
-                    return Ok(());
-                }
                 let client = table.server.connect_at_start(&table.name.display(), feed.clock.as_ref())?;
                 let relation = Relation::describe(&client, &table)?;
                 drop(client);
                 Scan::open(relation, &start, imported, follow)?.read(&table.layout, feed)
             };
-            return FeedSplit::open(split, &place, layout, context, |feed| fill(feed, scan));
+            return FeedSplit::open(split, &place, layout, context, |feed| scan_in_turn(feed, scan));
         }
         let Handover { exporter, publication, facts, gathering } = std::mem::take(&mut *self.handover());
         if split.name == END {
@@ -296,11 +293,18 @@ fn begin_streams(
     // before a table is published, so that a role without REPLICATION leaves nothing behind
     let creates_slots = first.startup != Startup::Committed;
     let wire = creates_slots.then(|| tables[0].relation.connect_replication(streams[0].application())).transpose()?;
-    for (table, stream) in tables.iter_mut().zip(&mut streams) {
-        let prepared = table.source.prepare(client, &mut table.relation, stream, context);
-        let place = table.source.place()?;
-        prepared.map_err(|error| if shared.is_some() { error.within(place) } else { error })?;
+    if tables.len() > 1 {
+        create_named_publication(client, tables)?;
     }
+    let mut errors = Vec::new();
+    for (table, stream) in tables.iter_mut().zip(&mut streams) {
+        let place = table.source.place()?;
+        let error = table.source.prepare(client, &mut table.relation, stream, context).err();
+        errors.extend(error.map(|error| if shared.is_some() { error.within(place) } else { error }));
+    }
+    publication::with_all_statements(errors).map_or(Ok(()), Err)?;
+    let now = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8";
+    let now: i64 = client.query(now, &[])?.first().map_or(0, |row| row.get(0));
     let slot = Slot { client, name: streams[0].read_slot() };
     let (from, id) = if let Some(mut wire) = wire {
         slot::warn_of_open_transactions(client)?;
@@ -319,11 +323,28 @@ fn begin_streams(
     let splits_of = |(table, stream): (&NewTable, Stream)| {
         let mut names = vec![Stream { from, until, ..stream }.name()];
         if table.source.startup == Startup::Initial {
-            names.extend(snapshot::splits(&id, table.relation.pages(client)?, context.workers));
+            let time = table.source.table.layout.snapshot.time_field(|| Ok(now))?;
+            names
+                .extend(snapshot::splits(&id, table.relation.pages(client)?, context.workers).map(|name| name + &time));
         }
         Ok(names)
     };
     tables.iter().zip(streams).map(splits_of).collect()
+}
+
+/// Creates the publication that all `tables` name, if they do and it is missing.
+fn create_named_publication(client: &Client, tables: &[NewTable]) -> Result<()> {
+    let Some(name) = &tables[0].source.table.publication else { return Ok(()) };
+    if publication::exists(client, name)? {
+        return Ok(());
+    }
+    let retracts = tables.iter().any(|table| table.source.table.layout.retracts);
+    for NewTable { source, relation, .. } in tables {
+        let checked = relation.check_logged(client, &source.table.layout);
+        let checked = checked.and_then(|()| if retracts { check_publishable(client, relation) } else { Ok(()) });
+        checked.map_err(|error| error.within(source.place().unwrap_or_default()))?;
+    }
+    publication::ensure_named(client, &Vec::from_iter(tables.iter().map(|table| &table.relation)), retracts)
 }
 
 /// The application name of the connections of `owner`, and the default name of its slot.
@@ -421,6 +442,10 @@ impl Source for PostgresSource {
 
     fn releaser(&self) -> Option<Arc<dyn Releaser>> {
         Some(Arc::new(SlotReleaser { server: Some(self.table.server.clone()) }))
+    }
+
+    fn change_time_columns(&self) -> Vec<usize> {
+        self.table.layout.time_columns()
     }
 
     fn wants_new_snapshot(&self, splits: &[SplitStart]) -> bool {

@@ -1,7 +1,8 @@
 //! Deletes the kept rows that a table no longer has after a TRUNCATE or a new snapshot (ADR 32).
 //!
 //! The step that keeps the newest rows gets a deletion for each of its keys that has had no row in the epoch of the TRUNCATE, or since the
-//! snapshot began. It passes on only what changes, so a row that comes again as it was reaches no later step.
+//! snapshot began. It passes on only what changes, so a row that comes again as it was reaches no later step. Columns
+//! that tell when or where a row was read would always differ, so rows of a new snapshot are compared without them here.
 
 use super::Site;
 use crate::spill::operator_state::OperatorState;
@@ -14,8 +15,8 @@ use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::Result;
 use highwater_core::time::{Report, Reset};
 use highwater_operator::changes::upsert::ROWS;
-use highwater_plan::Action;
 use highwater_plan::operator::Output;
+use highwater_plan::{Action, SourceStep};
 use std::collections::HashSet;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_128;
@@ -23,6 +24,8 @@ use xxhash_rust::xxh3::xxh3_128;
 /// Notes the keys that one worker's part of the step gets.
 pub(super) struct StaleKeys {
     key: Vec<usize>,
+    /// The columns that have a row's values, if there are others.
+    values: Option<Vec<usize>>,
     /// The columns of the step's input, with the weight.
     input: SchemaRef,
     /// The rows of the open epoch.
@@ -40,14 +43,21 @@ impl StaleKeys {
         let Action::Source(source) = &steps[from].action else { return None };
         site.local.logs.number_of(from).map(|_| StaleKeys {
             key: key.clone(),
+            values: Some(value_columns(source)).filter(|values| values.len() < steps[from].schema.fields().len()),
             input: Arc::clone(&site.input),
             of_epoch: Vec::new(),
             of_snapshot: site.local.takes_new_snapshot(&source.table).then(HashSet::new),
         })
     }
 
-    pub(super) fn on_batch(&mut self, rows: &Batch) {
+    /// Notes `rows`. Returns them, unless they wait for the end of their epoch, which tells whether they are of a snapshot.
+    pub(super) fn on_batch(&mut self, rows: Batch) -> Option<Batch> {
         self.of_epoch.push(rows.clone());
+        (!self.holds_rows()).then_some(rows)
+    }
+
+    fn holds_rows(&self) -> bool {
+        self.values.is_some() && self.of_snapshot.is_some()
     }
 
     /// Ends the epoch of `reports`, before the operator in `state` does. If they have a reset, the operator gets its deletions.
@@ -57,9 +67,14 @@ impl StaleKeys {
         if reset.is_none() && self.of_snapshot.is_none() {
             return Ok(());
         }
+        for batch in rows.iter().filter(|_| self.holds_rows()) {
+            // changes are read from the epoch of the reset on
+            let passed = if reset.is_none() { self.without_unchanged(batch, state)? } else { batch.clone() };
+            state.operator().on_batch(0, passed, &mut Output::default())?;
+        }
         let mut present = self.of_snapshot.take().filter(|_| reset != Some(Reset::Truncation)).unwrap_or_default();
         for batch in &rows {
-            present.extend(self.hashes(batch)?);
+            present.extend(hashes(batch, &self.key)?);
         }
         if reset.is_none() {
             self.of_snapshot = Some(present);
@@ -68,19 +83,41 @@ impl StaleKeys {
         let parts = state.parts();
         for part in 0..parts {
             for kept in state.part(part, parts)?.into_iter().filter(|table| table.name == ROWS) {
-                let is_stale: BooleanArray =
-                    self.hashes(&kept.rows)?.iter().map(|hash| Some(!present.contains(hash))).collect();
-                let stale = filter_record_batch(&kept.rows, &is_stale).map_err(from_arrow)?;
+                let stale = without(&kept.rows, &self.key, &present)?;
                 state.operator().on_batch(0, negated(&added(&stale, &self.input)?)?, &mut Output::default())?;
             }
         }
         Ok(())
     }
 
-    fn hashes(&self, rows: &Batch) -> Result<Vec<u128>> {
-        let keys = rows.project(&self.key).map_err(from_arrow)?;
-        let fields = keys.columns().iter().map(|column| SortField::new(column.data_type().clone())).collect();
-        let encoded = RowConverter::new(fields).and_then(|converter| converter.convert_columns(keys.columns()));
-        Ok(encoded.map_err(from_arrow)?.iter().map(|key| xxh3_128(key.data())).collect())
+    /// The `rows` of a snapshot whose values are not those of their keys' kept rows.
+    fn without_unchanged(&self, rows: &Batch, state: &mut OperatorState) -> Result<Batch> {
+        let kept = state.operator().rows_of_keys(&rows.project(&self.key).map_err(from_arrow)?)?;
+        let (Some(kept), Some(values)) = (kept, &self.values) else { return Ok(rows.clone()) };
+        without(rows, values, &hashes(&kept, values)?.into_iter().collect())
     }
+}
+
+/// The columns of `source` that depend neither on the time of a change, nor on the clock, nor on the position.
+fn value_columns(source: &SourceStep) -> Vec<usize> {
+    let (times, clock) = (source.source.change_time_columns(), source.source.schema().fields().len());
+    let is_value = |column: &usize| {
+        let mut inputs = Vec::new();
+        source.columns[*column].collect_columns(&mut inputs);
+        source.key.contains(column) || !inputs.iter().any(|input| *input == clock || times.contains(input))
+    };
+    (0..source.columns.len()).filter(is_value).collect()
+}
+
+/// The `rows` whose `columns` have none of the `known` hashes.
+fn without(rows: &Batch, columns: &[usize], known: &HashSet<u128>) -> Result<Batch> {
+    let is_unknown: BooleanArray = hashes(rows, columns)?.iter().map(|hash| Some(!known.contains(hash))).collect();
+    filter_record_batch(rows, &is_unknown).map_err(from_arrow)
+}
+
+fn hashes(rows: &Batch, columns: &[usize]) -> Result<Vec<u128>> {
+    let rows = rows.project(columns).map_err(from_arrow)?;
+    let fields = rows.columns().iter().map(|column| SortField::new(column.data_type().clone())).collect();
+    let encoded = RowConverter::new(fields).and_then(|converter| converter.convert_columns(rows.columns()));
+    Ok(encoded.map_err(from_arrow)?.iter().map(|row| xxh3_128(row.data())).collect())
 }

@@ -146,11 +146,10 @@ pub fn stateful<'scope>(
                         let rows = packet.take_selected(&inputs[port].1)?;
                         site.counters.count_input(rows.num_rows());
                         match &mut stale_keys {
-                            Some(stale_keys) => operator.on_batch(
-                                port,
-                                rows.into_batch().inspect(|rows| stale_keys.on_batch(rows))?,
-                                &mut out,
-                            )?,
+                            Some(stale_keys) => {
+                                let rows = stale_keys.on_batch(rows.into_batch()?);
+                                rows.into_iter().try_for_each(|rows| operator.on_batch(port, rows, &mut out))?;
+                            }
                             None => operator.on_selected(port, rows, &mut out)?,
                         }
                         checkpointer

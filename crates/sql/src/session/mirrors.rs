@@ -1,6 +1,8 @@
 //! Expands `CREATE MIRROR` into statements: for each table of the database that its patterns match, a table to read it, one to write its copy,
 //! and an INSERT. The catalog is read whenever the pipeline is planned, so each start finds the tables and columns that exist then.
 
+mod patterns;
+
 use super::schema_inference::catalog_elements;
 use super::tables::check_options;
 use crate::text::create_mirror::CreateMirror;
@@ -9,27 +11,33 @@ use crate::text::place::Text;
 use crate::text::statements::parse_generated;
 use crate::text::written::written_name;
 use crate::text::{Kind, Statement};
+use arrow::datatypes::DataType;
 use highwater_connector::catalog::{ADDED_COLUMNS, AUTO_CREATE, CREATED_TYPE, CatalogTable};
+use highwater_connector::flink::translated;
 use highwater_connector::{CONNECTOR, Context, OptionSpec, OptionText, Options};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::SystemClock;
 use highwater_plan::Connectors;
-use regex::Regex;
+use patterns::{ColumnPattern, TablePatterns};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 type OptionTexts = BTreeMap<String, OptionText>;
 
 const TABLE_NAME: &str = "table-name";
+const STARTUP_MODE: &str = "scan.startup.mode";
 
 /// The table in which sinks keep their markers. It is never copied.
 const PROGRESS_TABLE: &str = "highwater_progress";
+
+/// The option after FROM that names the columns to read as texts.
+const TEXT_COLUMNS: &str = "text-columns";
 
 /// `statements` with each mirror replaced by those that it stands for, or by its error.
 pub(crate) fn expand(text: Text, statements: Vec<Statement>, connectors: &dyn Connectors) -> Vec<Statement> {
     let expand_one = |statement: Statement| match &statement.kind {
         Kind::CreateMirror(mirror) => {
-            Mirror { text, statement: mirror, connectors }.statements().unwrap_or_else(|error| {
+            Mirror::new(text, mirror, connectors).and_then(|mirror| mirror.statements()).unwrap_or_else(|error| {
                 let error = if error.excerpt().is_some() { error } else { text.error_over(error, mirror.name.span) };
                 vec![Statement { start: statement.start, kind: Kind::Wrong(error, None) }]
             })
@@ -39,58 +47,35 @@ pub(crate) fn expand(text: Text, statements: Vec<Statement>, connectors: &dyn Co
     statements.into_iter().flat_map(expand_one).collect()
 }
 
-/// The patterns of `table-name`: `public.*; !public.tmp_*`.
-struct Patterns {
-    included: Vec<Regex>,
-    excluded: Vec<Regex>,
-}
-
-impl Patterns {
-    fn parse(text: &str) -> Result<Patterns> {
-        let mut patterns = Patterns { included: Vec::new(), excluded: Vec::new() };
-        for pattern in text.split(';').map(str::trim).filter(|pattern| !pattern.is_empty()) {
-            let (list, pattern) = match pattern.strip_prefix('!') {
-                Some(excluded) => (&mut patterns.excluded, excluded.trim()),
-                None => (&mut patterns.included, pattern),
-            };
-            let pieces: Vec<String> = pattern.split('*').map(regex::escape).collect();
-            list.push(
-                Regex::new(&format!("^{}$", pieces.join("[^.]*")))
-                    .map_err(|error| Error::invalid(error.to_string()))?,
-            );
-        }
-        Ok(patterns)
-    }
-
-    /// True if they choose the table that has these `names`.
-    fn matches(&self, names: &[&str]) -> bool {
-        let any = |patterns: &[Regex]| patterns.iter().any(|pattern| names.iter().any(|name| pattern.is_match(name)));
-        any(&self.included) && !any(&self.excluded)
-    }
-}
-
 struct Mirror<'a> {
     text: Text<'a>,
     statement: &'a CreateMirror,
     connectors: &'a dyn Connectors,
+    /// The options of both sides under Highwater's names.
+    from: OptionTexts,
+    into: OptionTexts,
 }
 
-impl Mirror<'_> {
+impl<'a> Mirror<'a> {
+    fn new(text: Text<'a>, statement: &'a CreateMirror, connectors: &'a dyn Connectors) -> Result<Self> {
+        let mut from = statement.from.clone();
+        from.remove(TEXT_COLUMNS);
+        let [mut from, into] = [from, statement.into.clone()].map(|side| translated(side, false, connectors.specs()));
+        let mut wrong = [from.wrong, into.wrong].concat();
+        for side in [&from.options, &into.options] {
+            wrong.extend(check_options(&Options::new(side.clone()), connectors));
+        }
+        Error::join(wrong).map_or(Ok(()), Err)?;
+        for (name, value) in from.presets {
+            from.options.entry(name).or_insert(value.as_str().into());
+        }
+        Ok(Mirror { text, statement, connectors, from: from.options, into: into.options })
+    }
+
     fn statements(&self) -> Result<Vec<Statement>> {
-        let CreateMirror { from, into, .. } = self.statement;
-        let wrong =
-            [from, into].into_iter().flat_map(|side| check_options(&Options::new(side.clone()), self.connectors));
-        Error::join(wrong.collect()).map_or(Ok(()), Err)?;
-        let tables = self.tables()?;
         let mut statements = Vec::new();
-        for table in &tables {
-            let name = |side: &str| {
-                written_name(
-                    &format!("{}_{side}_{}_{}", normal(&self.statement.name), table.schema, table.name)
-                        .replace('.', "_"),
-                )
-            };
-            let (source, copy) = (name("from"), name("into"));
+        for table in &self.tables()? {
+            let (source, copy) = (self.name_of(table, "from"), self.name_of(table, "into"));
             statements.push(self.create_table(&source, table, self.source_options(table))?);
             statements.push(self.create_table(&copy, table, self.copy_options(table))?);
             statements.push(self.parse(&format!("INSERT INTO {copy} SELECT * FROM {source}"))?);
@@ -98,17 +83,23 @@ impl Mirror<'_> {
         Ok(statements)
     }
 
+    /// The name in SQL of one `side` of `table`.
+    fn name_of(&self, table: &CatalogTable, side: &str) -> String {
+        let name = format!("{}_{side}_{}_{}", normal(&self.statement.name), table.schema, table.name);
+        written_name(&name.replace('.', "_"))
+    }
+
     /// The tables to copy.
     fn tables(&self) -> Result<Vec<CatalogTable>> {
-        let from = Options::new(self.statement.from.clone());
-        let given = self.statement.from.get(TABLE_NAME).map_or("", |option| &option.text);
-        let patterns = Patterns::parse(given)?;
-        let is_wanted = |names: &[&str]| {
-            patterns.matches(names) && !names.iter().any(|name| name.rsplit('.').next() == Some(PROGRESS_TABLE))
-        };
+        self.check_path()?;
+        let given = text_of(&self.from, TABLE_NAME);
+        let patterns = TablePatterns::parse(given)?;
+        let is_wanted =
+            |schema: &str, name: &str, is_visible| name != PROGRESS_TABLE && patterns.matches(schema, name, is_visible);
         let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
-        let connector = from.text(&CONNECTOR).and_then(|name| self.connectors.find(name));
-        let Some(tables) =
+        let from = Options::new(self.from.clone());
+        let connector = self.connectors.find(text_of(&self.from, CONNECTOR.name));
+        let Some(mut tables) =
             connector.map(|connector| connector.catalog(&from, &is_wanted, &context)).transpose()?.flatten()
         else {
             return Err(from.wrong(&CONNECTOR, "it has no catalog of tables").help("mirror 'postgres' or 'mysql'"));
@@ -119,41 +110,82 @@ impl Mirror<'_> {
         }
         self.check_keys(&tables)?;
         self.check_copies(&tables, &patterns)?;
+        self.read_as_texts(&mut tables)?;
         Ok(tables)
     }
 
-    /// Refuses tables without a key if their changes go into a database, which could not apply them.
-    fn check_keys(&self, tables: &[CatalogTable]) -> Result<()> {
-        let has = |name: &str, value: &str| self.statement.from.get(name).is_some_and(|option| option.text == value);
-        let unkeyed: Vec<&str> =
-            tables.iter().filter(|table| table.key.is_empty()).map(|table| &*table.option_value).collect();
-        let only_adds = has("scan.changes", "inserts") || has("scan.startup.mode", "snapshot");
-        if unkeyed.is_empty() || only_adds || !self.takes(&self.statement.into, &AUTO_CREATE) {
-            return Ok(());
+    /// Gives type STRING to the columns that [`TEXT_COLUMNS`] names.
+    fn read_as_texts(&self, tables: &mut [CatalogTable]) -> Result<()> {
+        for text in patterns::list(text_of(&self.statement.from, TEXT_COLUMNS)) {
+            let (pattern, mut is_found) = (ColumnPattern::parse(text)?, false);
+            for CatalogTable { schema, name, columns, .. } in tables.iter_mut() {
+                for column in columns.iter_mut().filter(|column| pattern.matches(schema, name, &column.name)) {
+                    (column.data_type, is_found) = (DataType::Utf8, true);
+                }
+            }
+            if !is_found {
+                let error = Error::invalid(format!("no column matches '{text}' of option '{TEXT_COLUMNS}'"));
+                return Err(error.help("write patterns such as 'orders.valid_to; *_until'"));
+            }
         }
-        Err(Error::invalid(format!("the changes of tables without a primary key cannot be applied: {}", unkeyed.join(", "))).help(format!(
-            "leave them out with '; !{}' in 'table-name'; a second mirror with 'scan.changes' = 'inserts' copies their new rows",
-            unkeyed[0]
-        )))
+        Ok(())
     }
 
-    /// Refuses two tables with one copy, and a copy that would be copied in its turn.
-    fn check_copies(&self, tables: &[CatalogTable], patterns: &Patterns) -> Result<()> {
-        let CreateMirror { from, into, .. } = self.statement;
-        let texts = |options: &OptionTexts| Vec::from_iter(options.values().map(|option| option.text.clone()));
-        let same = |name: &str| from.get(name).map(|option| &option.text) == into.get(name).map(|option| &option.text);
-        let mut copies = BTreeMap::new();
+    /// Refuses single files as copies: such a file appears when its input ends.
+    fn check_path(&self) -> Result<()> {
+        let (path, ends) = (text_of(&self.into, "path"), text_of(&self.from, STARTUP_MODE) == "snapshot");
+        if text_of(&self.into, CONNECTOR.name) != "file" || path.ends_with('/') || ends {
+            return Ok(());
+        }
+        Err(Error::invalid(format!("'{path}' is one file, which would appear when the mirror ends"))
+            .help("end the path with /, as in 'out/{table}/'"))
+    }
+
+    /// Refuses tables whose key is not copied, and those without one if their changes go into a database, which could not apply them.
+    fn check_keys(&self, tables: &[CatalogTable]) -> Result<()> {
+        let leave_out = |table: &CatalogTable| format!("'; !{}.{}' in 'table-name'", table.schema, table.name);
+        let is_copied = |table: &CatalogTable, name: &String| table.columns.iter().any(|column| column.name == *name);
+        let lacks_key = |table: &&CatalogTable| !table.key.iter().all(|name| is_copied(table, name));
+        if let Some(table) = tables.iter().find(|table| table.columns.is_empty() || lacks_key(table)) {
+            let error = format!("{} has no columns or a generated key, which its log lacks", table.option_value);
+            return Err(Error::invalid(error).help(format!("leave it out with {}", leave_out(table))));
+        }
+        let unkeyed: Vec<&CatalogTable> = tables.iter().filter(|table| table.key.is_empty()).collect();
+        let only_adds =
+            text_of(&self.from, "scan.changes") == "inserts" || text_of(&self.from, STARTUP_MODE) == "snapshot";
+        if unkeyed.is_empty() || only_adds || !self.takes(&self.into, &AUTO_CREATE) {
+            return Ok(());
+        }
+        let names = Vec::from_iter(unkeyed.iter().map(|table| &*table.option_value)).join(", ");
+        Err(Error::invalid(format!("the changes of tables without a primary key cannot be applied: {names}")).help(
+            format!(
+                "leave them out with {}; a second mirror with 'scan.changes' = 'inserts' copies their new rows",
+                leave_out(unkeyed[0])
+            ),
+        ))
+    }
+
+    /// Refuses two tables with one copy or one name in SQL, and a copy that would be copied in its turn.
+    fn check_copies(&self, tables: &[CatalogTable], patterns: &TablePatterns) -> Result<()> {
+        let (mut copies, mut names) = (BTreeMap::new(), BTreeMap::new());
         for table in tables {
             let options = self.with_names(table);
-            if let Some(other) = copies.insert(texts(&options), &table.option_value) {
+            let texts = Vec::from_iter(options.values().map(|option| option.text.clone()));
+            if let Some(other) = copies.insert(texts, &table.option_value) {
                 let error = Error::invalid(format!("{other} and {} would have the same copy", table.option_value));
                 return Err(error.help("write {table}, and for several schemas {schema}, in the option that names it"));
             }
-            let copy = options.get(TABLE_NAME).map_or("", |option| &option.text).replace('"', "");
-            if same("url")
-                && (patterns.matches(&[&copy])
-                    || patterns.matches(&[&format!("{}.{copy}", table.schema)]) && !copy.contains('.'))
-            {
+            let name = self.name_of(table, "from");
+            if let Some(other) = names.insert(name.clone(), &table.option_value) {
+                let error = Error::invalid(format!("{other} and {} would both be read as {name}", table.option_value));
+                return Err(error.help("leave one out, and copy it by a second mirror"));
+            }
+            let copy = text_of(&options, TABLE_NAME).replace('"', "");
+            let is_read = match copy.split_once('.') {
+                Some((schema, name)) => patterns.matches(schema, name, schema == table.schema),
+                None => patterns.matches(&table.schema, &copy, true),
+            };
+            if is_read && text_of(&self.from, "url") == text_of(&self.into, "url") {
                 let error = Error::invalid(format!("the copy {copy} is one of the tables that the mirror reads"));
                 return Err(error.help("write into another schema or database"));
             }
@@ -168,7 +200,7 @@ impl Mirror<'_> {
     }
 
     fn source_options(&self, table: &CatalogTable) -> OptionTexts {
-        let mut options = self.statement.from.clone();
+        let mut options = self.from.clone();
         options.entry(TABLE_NAME.into()).and_modify(|option| option.text.clone_from(&table.option_value));
         if self.takes(&options, &ADDED_COLUMNS) {
             options.entry(ADDED_COLUMNS.name.into()).or_insert("restart".into());
@@ -179,20 +211,22 @@ impl Mirror<'_> {
     /// The options after INTO, with the names of `table` in place of `{schema}` and `{table}`.
     fn with_names(&self, table: &CatalogTable) -> OptionTexts {
         let mut options = self.statement.into.clone();
-        for option in options.values_mut() {
-            option.text = option.text.replace("{schema}", &table.schema).replace("{table}", &table.name);
+        let connector = self.connectors.find(text_of(&self.into, CONNECTOR.name));
+        for (name, option) in &mut options {
+            let quoting = connector.as_ref().filter(|_| name == TABLE_NAME && !option.text.contains('"'));
+            let part = |part: &str| quoting.map_or(part.to_owned(), |connector| connector.quoted_name(part));
+            option.text = option.text.replace("{schema}", &part(&table.schema)).replace("{table}", &part(&table.name));
         }
         options
     }
 
     fn copy_options(&self, table: &CatalogTable) -> OptionTexts {
         let mut options = self.with_names(table);
-        if !self.takes(&options, &AUTO_CREATE) {
+        if !self.takes(&self.into, &AUTO_CREATE) {
             return options;
         }
         let creates = options.entry(AUTO_CREATE.name.into()).or_insert("true".into()).text == "true";
-        let connector = |options: &OptionTexts| options.get(CONNECTOR.name).map(|option| option.text.clone());
-        if creates && connector(&options) == connector(&self.statement.from) {
+        if creates && text_of(&self.into, CONNECTOR.name) == text_of(&self.from, CONNECTOR.name) {
             for (column, native_type) in
                 table.columns.iter().filter_map(|column| Some((column, column.native_type.as_ref()?)))
             {
@@ -215,4 +249,9 @@ impl Mirror<'_> {
     fn parse(&self, sql: &str) -> Result<Statement> {
         parse_generated(self.text, sql, self.statement.name.span)
     }
+}
+
+/// The value of option `name`; empty if it is not given.
+fn text_of<'a>(options: &'a OptionTexts, name: &str) -> &'a str {
+    options.get(name).map_or("", |option| &option.text)
 }
