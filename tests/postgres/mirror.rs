@@ -138,7 +138,7 @@ fn a_mirror_changes_no_value() {
     );
     let as_texts = documented(&from, &into).replace("'public.*'", "'public.*', 'text-columns' = 't.until; gr*'");
     let folder = folder_with(&as_texts.replacen("'postgres',", "'postgres-cdc',", 1));
-    let mut run = Program::run(folder.path(), "--no-restart", None);
+    let mut run = Program::run(folder.path(), "", None);
     run.until(|_| is_mirrored(&from, &into));
     assert_eq!(sql(&into, "SELECT grid FROM shop.t WHERE id = 1"), "[0:1]={1,2}");
     sql(&from, "ALTER TABLE t ALTER price TYPE numeric(8, 4); UPDATE t SET price = 1.2345");
