@@ -6,7 +6,7 @@
 //!                        └─▶ the split of changes, from that place on
 //! ```
 //! The snapshot has a slot of its own so that a run which follows a killed one takes a new snapshot without dropping anything. Without
-//! checkpoints the temporary slot is the only one. The tables of a database [share both](shared_slot).
+//! checkpoints the temporary slot is the only one. The tables of a database share both (`shared_slot`).
 
 mod gaps;
 mod shared_slot;
