@@ -49,7 +49,7 @@ pub struct Manifest {
     pub created: Micros,
 }
 
-/// What became of the rows for which an expression failed, if they may still be retracted. Their retractions must fare alike.
+/// What became of the rows for which an expression failed, if they may still be retracted. A retraction must be treated as its row was.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailingRows {
     /// The rows that steps have left out, by a digest of the step's expressions.
@@ -65,7 +65,7 @@ pub struct FailingRows {
 pub struct LeftOutRows {
     /// Name of the step.
     pub step: String,
-    /// Their number; not 0.
+    /// The net number of these rows; never 0.
     pub count: i64,
 }
 

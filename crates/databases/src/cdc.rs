@@ -43,7 +43,7 @@ pub(crate) fn phase(name: &str) -> Phase {
     if name.starts_with(SNAPSHOT) { Phase::Snapshot } else { Phase::AfterSnapshot }
 }
 
-/// What the snapshot before a split of changes was taken for. It is a part of the split's name.
+/// Identifies the snapshot that a change stream continues. It is stored in the split's name.
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotId {
     /// As option `scan.snapshot.version` had it.

@@ -204,9 +204,10 @@ impl Connector for PostgresConnector {
 
     #[cfg(feature = "postgres")]
     fn quoted_name(&self, name: &str) -> String {
-        if name.contains(['.', '"']) || name.trim() != name { target::quoted(name) } else { name.to_owned() }
+        if target::needs_quotes(name) { target::quoted(name) } else { name.to_owned() }
     }
 
+    #[cfg(feature = "postgres")]
     fn catalog(
         &self,
         options: &Options,

@@ -64,7 +64,7 @@ impl Layout {
             let error =
                 options.wrong(&SNAPSHOT_VERSION, "this table keeps no rows that a new snapshot could be compared with");
             return Err(error.help(
-                "that takes a PRIMARY KEY, a first snapshot and all kinds of changes; else use --reprocess beginning",
+                "the option needs a PRIMARY KEY, 'scan.startup.mode' = 'initial' and 'scan.changes' = 'all'; otherwise use --reprocess beginning",
             ));
         }
         let mut wanted = [columns, key].concat();
@@ -212,8 +212,8 @@ impl Layout {
         let field = self.schema.fields().iter().find(|field| same_name(&DeclaredField::of(field).name, name));
         match field.filter(|_| self.declared.is_some()).map(|field| field.data_type()) {
             Some(DataType::Decimal128(_, scale)) if digits.is_none_or(|digits| digits > i32::from(*scale)) => {
-                Err(Error::invalid(format!("column \"{name}\" has got a type with more digits than are read"))
-                    .help("the next start reads the new type; docs/mirror.md says how a copy gets it"))
+                Err(Error::invalid(format!("the type of column \"{name}\" was changed to more digits than are read ({scale} after the point), so values would be rounded"))
+                    .help("alter the column in the copy too, empty the copies, and start with --reprocess beginning"))
             }
             _ => Ok(()),
         }

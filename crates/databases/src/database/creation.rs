@@ -30,7 +30,8 @@ pub fn is_plain_type(name: &str) -> bool {
 }
 
 impl Creation {
-    /// None unless `table` asks for it. `type_of` gives the database's type for a column; for one of the key it gets their number, else 0.
+    /// None unless `table` sets `sink.auto-create`. `type_of` maps a column to the database's type. Its second argument is the number of
+    /// primary key columns, or 0 for a column outside the key.
     pub fn of(table: &Table, type_of: fn(&DataType, usize) -> String) -> Result<Option<Arc<Self>>> {
         let options = &table.options;
         if !options.flag(&AUTO_CREATE)? {
@@ -65,7 +66,7 @@ impl Creation {
 
     /// The columns and the key in parentheses, for CREATE TABLE.
     pub fn elements(&self, quoted: fn(&str) -> String) -> String {
-        let columns = self.columns.iter().map(|(name, kind)| format!("{} {kind}", quoted(name)));
+        let columns = self.missing(&[], quoted).into_iter();
         let key: Vec<String> = self.key.iter().map(|name| quoted(name)).collect();
         let key = (!key.is_empty()).then(|| format!("PRIMARY KEY ({})", key.join(", ")));
         format!("({})", columns.chain(key).collect::<Vec<_>>().join(", "))

@@ -43,7 +43,7 @@ pub(super) struct Member {
     pub table: Arc<SourceTable>,
     /// The server in whose log its cursor is.
     pub server: String,
-    /// Those of the cursor.
+    /// The table's definition as of the cursor.
     pub facts: Option<Facts>,
 }
 

@@ -17,13 +17,13 @@ SELECT n.nspname::text, c.relname::text, pg_table_is_visible(c.oid) FROM pg_clas
 WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence <> 't' AND n.nspname NOT IN ('pg_catalog', 'information_schema') \
 ORDER BY 1, 2";
 
-/// The columns of the primary key of table `$1`, or else those of the index that is its replica identity.
+/// The columns of the replica identity index of table `$1`, or else of its primary key.
 const KEY: &str = "\
 SELECT a.attname::text FROM (SELECT * FROM pg_index WHERE indrelid = to_regclass($1) AND indimmediate AND (indisprimary OR indisreplident) \
   ORDER BY NOT indisreplident LIMIT 1) i CROSS JOIN generate_series(0, i.indnkeyatts - 1) AS place \
 JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnum = i.indkey[place] ORDER BY place";
 
-/// The columns of table `$1` that are not generated, whether every server has their type, and their declared dimensions.
+/// For each non-generated column of table `$1`: its name, whether its type is built in, and its declared array dimensions.
 const COLUMNS: &str = "\
 SELECT attname::text, atttypid < 16384, attndims::int FROM pg_attribute \
 WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum";
@@ -74,7 +74,7 @@ fn read_table(client: &Client, name: &TableName) -> Result<CatalogTable> {
     })
 }
 
-/// A time gets all digits: the copy would round it if the column here gets more.
+/// The type for a copy of `column`. Times get full precision, so that the copy rounds nothing if the source column is widened.
 fn native_type(column: &Column, is_built_in: bool) -> Option<String> {
     let is_time = column.base.starts_with("time") || column.base.starts_with("interval");
     Some(if is_time { &column.base } else { &column.type_name })
@@ -128,7 +128,7 @@ pub(super) fn create(client: &Client, name: &TableName, creation: &Creation) -> 
     let mut names = name.schema().into_iter().chain([name.table()]).chain(creation.names());
     if let Some(long) = names.find(|name| name.len() > NAME_BYTES) {
         return Err(Error::invalid(format!("PostgreSQL would cut the name \"{long}\" to {NAME_BYTES} bytes"))
-            .help("write to a table of shorter names, and leave this one out of a mirror"));
+            .help("choose a shorter name, or exclude the table from the mirror with '!' in 'table-name'"));
     }
     let table = name.sql();
     let existing: Vec<String> = match client.query("SELECT WHERE to_regclass($1) IS NOT NULL", &[&table])?.is_empty() {

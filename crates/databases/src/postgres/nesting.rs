@@ -1,4 +1,5 @@
-//! Tables that are partitions of each other. They cannot share a slot, which has their changes only under the parent's name.
+//! Detects a partition that is read together with its parent table. The two cannot share a slot: pgoutput would report the partition's
+//! changes only under the parent's name.
 
 use super::catalog::Relation;
 use super::server::Client;

@@ -30,8 +30,8 @@ pub(super) const IS_SHARED: &str = "\
 /// True if `p` is a publication of a temporary slot. Those of further tables have a number behind the name of the slot.
 const IS_TEMPORARY: &str = "p.pubname ~ '^highwater_temporary_[0-9a-f]{16}(_[0-9]+)?$'";
 
-/// The length of the name of a temporary slot.
-const TEMPORARY_LENGTH: usize = "highwater_temporary_".len() + 16;
+/// The length of a temporary slot's name, which is the prefix of the names of its publications.
+const TEMPORARY_SLOT_LENGTH: usize = "highwater_temporary_".len() + 16;
 
 /// The name of the publication of `slot`. A slot that the user has `named` may have a namesake among the user's publications.
 pub(super) fn name_for_slot(slot: &str, named: bool) -> String {
@@ -159,8 +159,8 @@ pub(super) fn drop_abandoned(client: &Client) -> Result<()> {
     let query = format!(
         "SELECT p.pubname::text FROM pg_publication p WHERE {IS_TEMPORARY} AND {COMMENT} = $1 || p.pubname::text \
          AND pg_has_role(p.pubowner, 'USAGE') AND NOT pg_is_in_recovery() \
-         AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name::text = left(p.pubname::text, {TEMPORARY_LENGTH})) \
-         AND NOT EXISTS (SELECT FROM pg_stat_activity WHERE application_name = left(p.pubname::text, {TEMPORARY_LENGTH}))"
+         AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name::text = left(p.pubname::text, {TEMPORARY_SLOT_LENGTH})) \
+         AND NOT EXISTS (SELECT FROM pg_stat_activity WHERE application_name = left(p.pubname::text, {TEMPORARY_SLOT_LENGTH}))"
     );
     for row in client.query(&query, &[&MADE_FOR])? {
         let publication: &str = row.get(0);

@@ -40,7 +40,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) struct Member {
     pub table: Arc<SourceTable>,
     pub stream: Stream,
-    /// Those of the cursor.
+    /// The table's definition as of the cursor.
     pub facts: Option<Facts>,
     /// The connection that has exported the snapshot, in the run that took it.
     pub exporter: Option<Wire>,
@@ -48,7 +48,7 @@ pub(super) struct Member {
     pub _publication: Option<TemporaryPublication>,
 }
 
-/// Why a connection is left without an error.
+/// Why a replication connection ends without an error.
 #[derive(PartialEq, Eq)]
 enum Leave {
     Done,

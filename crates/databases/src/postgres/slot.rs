@@ -83,7 +83,7 @@ impl Slot<'_> {
         };
         Err(self
             .error(&format!("{what}: the changes from {} on are lost", PgLsn::from(offset)))
-            .help(format!("{START_OVER}, or go on without them by --accept-gap")))
+            .help(format!("{START_OVER}, or skip the lost changes with --accept-gap")))
     }
 
     /// Creates the slot unless it can be read already. Returns the LSN from which it can be read.

@@ -119,9 +119,9 @@ impl PostgresSource {
         self.handover.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets the split of changes be read with the others of `gathering`, or alone.
-    fn read_with(&self, gathering: Option<Arc<Gathering<Member>>>) {
-        self.handover().gathering = gathering;
+    /// Makes this table share one replication connection with the other tables of `gathering`.
+    fn share_connection(&self, gathering: &Arc<Gathering<Member>>) {
+        self.handover().gathering = Some(Arc::clone(gathering));
     }
 
     /// Drops what a failed start has left for the splits.
@@ -316,7 +316,7 @@ fn begin_streams(
         created
     } else {
         let missing = Error::invalid(format!("replication slot \"{}\" is missing or invalidated", slot.name))
-            .help("'committed-offset' reads a slot that exists; the other values of 'scan.startup.mode' create one");
+            .help("'scan.startup.mode' = 'committed-offset' needs an existing slot: correct 'slot.name', or use 'initial' or 'latest-offset', which create one");
         (slot.confirmed()?.ok_or(missing)?, String::new())
     };
     let until = first.bounded.then(|| log_end(client)).transpose()?;

@@ -10,11 +10,11 @@ use highwater_core::error::Result;
 pub(super) struct Stream {
     /// The table's own slot, after which its publication is named. It need not exist if another one is `shared`.
     pub slot: String,
-    /// The slot that the table reads together with others. It is the own one of one of them, or of a table that has left.
+    /// The slot that the table shares with others: the `slot` of one of them, or of a table that has left the pipeline.
     pub shared: Option<String>,
     /// The `application_name` of the connections that read `slot` for this pipeline.
     pub reader: String,
-    /// The publication that was chosen because the table names none. Without it, the shared one is read.
+    /// The publication that Highwater chose for a table without `publication.name`. If none, `highwater_TABLE_OID` is read.
     pub publication: Option<String>,
     pub oid: u32,
     /// The publication has all changes from here on, and the snapshot those before.

@@ -59,8 +59,7 @@ impl TableName {
 
     /// The name as option `table-name` has it.
     pub(super) fn option_value(&self) -> String {
-        let is_plain = |part: &String| !part.contains(['.', '"']) && part.trim() == part;
-        if self.0.iter().all(is_plain) { self.0.join(".") } else { self.sql() }
+        if self.0.iter().any(|part| needs_quotes(part)) { self.sql() } else { self.0.join(".") }
     }
 
     /// The name, quoted for SQL.
@@ -126,6 +125,11 @@ WITH RECURSIVE tree(oid) AS (SELECT to_regclass($1)::oid UNION SELECT inhrelid F
 SELECT EXISTS (SELECT FROM pg_constraint WHERE confrelid IN (TABLE tree)) \
   OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid IN (TABLE tree) AND tgtype & 8 <> 0) \
   OR EXISTS (SELECT FROM pg_rewrite WHERE ev_class IN (TABLE tree) AND ev_type = '4')";
+
+/// True if `identifier` has to be quoted in option `table-name`.
+pub(super) fn needs_quotes(identifier: &str) -> bool {
+    identifier.contains(['.', '"']) || identifier.trim() != identifier
+}
 
 /// A table as defined on the server.
 pub(super) struct Described {

@@ -156,7 +156,7 @@ impl ClientSettings {
         }
     }
 
-    /// Makes the clients for multipart uploads, if the store is S3 with a key of the customer.
+    /// The clients for multipart uploads; none unless the store is S3 with a customer-provided key (SSE-C).
     pub fn customer_key_clients(&self) -> Result<Option<CustomerKeyClients>> {
         let (Service::S3 { bucket }, Some(key)) = (&self.service, self.option(&S3_SSE_CUSTOMER_KEY)?) else {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! Multipart uploads to S3 with a key of the customer (SSE-C).
+//! Multipart uploads to S3 with a customer-provided key (SSE-C).
 //!
 //! A bucket policy that demands SSE-C is also checked when an upload is completed, and object_store sends no encryption headers with that
 //! request. So a second client, which sends them with every request, completes the uploads.

@@ -38,14 +38,14 @@ pub enum TurnEnd {
     Progressing,
     /// It has found no rows.
     Empty,
-    /// The open epoch can take no more of its rows.
+    /// The source has used up its byte budget for the open epoch.
     EpochFull,
 }
 
 /// The logs that the sources of a plan read.
 pub struct Logs {
     logs: Vec<RefCell<Log>>,
-    /// For each source with a log, the index of that.
+    /// For each source that reads a log, its index in `logs`.
     index: BTreeMap<StepId, usize>,
     metronome: OnceCell<Activator>,
 }
@@ -62,7 +62,7 @@ struct Table {
     operator: Option<Activator>,
     /// None if this worker has no split that reads the log.
     progress: Option<Arc<LogProgress>>,
-    /// The last epoch that could take no more of its rows.
+    /// The last epoch in which the source used up its byte budget.
     full_epoch: Option<Epoch>,
 }
 
@@ -170,7 +170,7 @@ impl Log {
         self.progress().map(|progress| offset(progress).get()).min().unwrap_or(Offset::END)
     }
 
-    /// The first offset of which no table knows anything.
+    /// The offset after the latest transaction that any table has begun to emit, or has in its snapshot.
     fn begun(&self) -> u64 {
         self.progress().map(|progress| progress.begun.get()).max().unwrap_or(0)
     }

@@ -75,7 +75,7 @@ impl<'a> Mirror<'a> {
     fn statements(&self) -> Result<Vec<Statement>> {
         let mut statements = Vec::new();
         for table in &self.tables()? {
-            let (source, copy) = (self.name_of(table, "from"), self.name_of(table, "into"));
+            let (source, copy) = (self.declared_name(table, "from"), self.declared_name(table, "into"));
             statements.push(self.create_table(&source, table, self.source_options(table))?);
             statements.push(self.create_table(&copy, table, self.copy_options(table))?);
             statements.push(self.parse(&format!("INSERT INTO {copy} SELECT * FROM {source}"))?);
@@ -83,8 +83,8 @@ impl<'a> Mirror<'a> {
         Ok(statements)
     }
 
-    /// The name in SQL of one `side` of `table`.
-    fn name_of(&self, table: &CatalogTable, side: &str) -> String {
+    /// The name of the table that the mirror declares for `table`. `side` is `from` for the source and `into` for the sink.
+    fn declared_name(&self, table: &CatalogTable, side: &str) -> String {
         let name = format!("{}_{side}_{}_{}", normal(&self.statement.name), table.schema, table.name);
         written_name(&name.replace('.', "_"))
     }
@@ -173,9 +173,9 @@ impl<'a> Mirror<'a> {
             let texts = Vec::from_iter(options.values().map(|option| option.text.clone()));
             if let Some(other) = copies.insert(texts, &table.option_value) {
                 let error = Error::invalid(format!("{other} and {} would have the same copy", table.option_value));
-                return Err(error.help("write {table}, and for several schemas {schema}, in the option that names it"));
+                return Err(error.help("put {table} into the 'table-name', 'topic' or 'path' after INTO, and {schema} too if several schemas are mirrored"));
             }
-            let name = self.name_of(table, "from");
+            let name = self.declared_name(table, "from");
             if let Some(other) = names.insert(name.clone(), &table.option_value) {
                 let error = Error::invalid(format!("{other} and {} would both be read as {name}", table.option_value));
                 return Err(error.help("leave one out, and copy it by a second mirror"));

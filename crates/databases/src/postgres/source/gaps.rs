@@ -1,4 +1,4 @@
-//! Checks at a restart that a table's changes can be read on, and goes on after a gap if that is accepted.
+//! Checks at a restart that replication can resume at a table's cursor. With `--accept-gap` it skips the changes that are lost.
 
 use super::{PostgresSource, Startup};
 use crate::cdc::{self, Cursor};
@@ -25,7 +25,7 @@ impl PostgresSource {
         if accept_gap && stream.owned && self.startup != Startup::Committed && self.table.publication.is_none() {
             let relation = stream.describe(client, &self.table)?;
             if !publication::exists(client, &relation.publication)? {
-                return self.publish_again(client, stream, split, context);
+                return self.recreate_publication(client, stream, split, context);
             }
         }
         if accept_gap && let Some(facts) = cdc::facts(split) {
@@ -75,8 +75,14 @@ impl PostgresSource {
         Ok(())
     }
 
-    /// Lets `split` go on from now, with a new publication in place of a dropped one.
-    fn publish_again(&self, client: &Client, stream: Stream, split: &mut SplitStart, context: &Context) -> Result<()> {
+    /// Recreates a dropped publication, and moves `split` to the current LSN. The changes before that are skipped.
+    fn recreate_publication(
+        &self,
+        client: &Client,
+        stream: Stream,
+        split: &mut SplitStart,
+        context: &Context,
+    ) -> Result<()> {
         // first, so that a run that dies here finds the gap again
         remove_unless_shared(client, &stream, context)?;
         let mut relation = Relation::describe(client, &self.table)?;

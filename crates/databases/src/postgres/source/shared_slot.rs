@@ -14,7 +14,6 @@ use highwater_connector::log::LogTable;
 use highwater_connector::{Context, SplitStart};
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
-use std::sync::Arc;
 
 /// A table that may share a slot.
 struct Candidate<'a> {
@@ -66,7 +65,7 @@ pub(super) fn read_together(tables: &mut [LogTable], context: &Context) -> Resul
     let sources = tables.iter().map(|table| table.source.log()?.source.downcast_ref::<PostgresSource>());
     let sources: Vec<&PostgresSource> = sources
         .collect::<Option<_>>()
-        .ok_or_else(|| Error::internal("a table of another connector among PostgreSQL's"))?;
+        .ok_or_else(|| Error::internal("PostgreSQL's connector was asked to start a table of another connector"))?;
     sources.iter().for_each(|source| source.forget_start());
     check_slot_names(tables, &sources)?;
     if access::is_read_only() {
@@ -138,7 +137,7 @@ fn start(client: &Client, group: Vec<Candidate>, tables: &mut [LogTable], contex
         return Ok(());
     }
     let gathering = Gathering::of(restored.len() + new.len());
-    restored.iter().chain(&new).for_each(|(candidate, _)| candidate.source.read_with(Some(Arc::clone(&gathering))));
+    restored.iter().chain(&new).for_each(|(candidate, _)| candidate.source.share_connection(&gathering));
 
     let streams = restored.iter().filter_map(|(candidate, _)| Some((candidate.index, candidate.restored.as_ref()?)));
     // a slot has all changes from the cursors of its tables on
