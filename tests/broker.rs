@@ -594,7 +594,7 @@ fn kills_of_the_broker_lose_and_double_nothing() {
     const KILLS: usize = 4;
     let seed = seed();
     let dir = tempfile::tempdir().expect("a directory");
-    let mut broker = ChildBroker::start(dir.path(), "127.0.0.1:0");
+    let mut broker = ChildBroker::start(dir.path(), &crate::ports::reserved_address().to_string());
     let address = broker.address.clone();
     let done = &AtomicBool::new(false);
     let (_broker, sent, epochs) = std::thread::scope(|scope| {
@@ -678,7 +678,7 @@ fn garbage_neither_kills_the_broker_nor_fills_its_memory() {
     let seed = seed();
     let mut random = StdRng::seed_from_u64(seed);
     let dir = tempfile::tempdir().expect("a directory");
-    let broker = ChildBroker::start(dir.path(), "127.0.0.1:0");
+    let broker = ChildBroker::start(dir.path(), &crate::ports::reserved_address().to_string());
     let writer = producer(&broker.address, &[]);
     send(&writer, "kept", 0, "before"); // no random frame can name it
     drain(&writer);

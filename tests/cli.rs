@@ -1,12 +1,12 @@
 //! The command line as people and scripts meet it: help, suggestions, completions, the manual, lists.
 
+use crate::ports::reserved_address;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -237,8 +237,8 @@ fn a_first_pipeline_runs_as_it_is() {
 #[test]
 fn a_first_pipeline_is_the_same_as_a_graph() {
     let folder = tempfile::tempdir().unwrap();
-    // where nobody listens any more
-    let broker = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    // where nobody listens
+    let broker = reserved_address().to_string();
     for arguments in [&[][..], &["--file", "a.txt"], &["--kafka", &broker, "--topic", "t"], &["--kafka"]] {
         let plans = ["p.sql", "p.yaml"].map(|file| {
             let _ = fs::remove_file(folder.path().join(file));

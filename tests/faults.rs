@@ -16,6 +16,8 @@ mod links;
 mod networks;
 #[path = "faults/points.rs"]
 mod points;
+#[path = "support/ports.rs"]
+mod ports;
 #[path = "faults/rows.rs"]
 mod rows;
 #[path = "faults/stores.rs"]

@@ -2,6 +2,8 @@
 
 #[path = "support/contract.rs"]
 mod contract;
+#[path = "support/ports.rs"]
+mod ports;
 #[path = "kafka/publish.rs"]
 mod publish;
 #[path = "kafka/records.rs"]

@@ -1,12 +1,16 @@
 //! Processes that find, check and watch each other. Most tests run them as threads of this one; those that kill, freeze
 //! or cut off a process run this program again, as [`process`].
 
+#[path = "support/ports.rs"]
+mod ports;
+
 use highwater::error::{Error, Result};
 use highwater::runtime::mesh::{Deadlines, Guard, Identity, Membership, Peers, Rendezvous, Secret, join};
 use highwater::runtime::spawn::{Assignment, spawn_local};
 use highwater::time::{Clock, SystemClock};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use ports::reserved_address;
 use rand::{RngCore, SeedableRng, rngs::StdRng};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -165,9 +169,7 @@ fn processes_on_one_machine_find_each_other_and_end_together() {
 #[test]
 fn processes_with_known_addresses_find_each_other_in_any_order() {
     within_a_minute(|| {
-        let free = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let addresses = free.each_ref().map(|listener| listener.local_addr().unwrap().to_string());
-        drop(free);
+        let addresses = [(); 3].map(|()| reserved_address().to_string());
         let running = [2, 0, 1].map(|process| {
             thread::sleep(Duration::from_millis(100));
             let rendezvous = Rendezvous::Hosts { addresses: addresses.to_vec(), bind: None };
@@ -382,9 +384,7 @@ fn a_missing_process_is_named_when_the_deadline_has_passed() {
             "was refused: it runs another plan: fingerprint 0606060606060606… there, 0505050505050505… here, process 2";
         assert!(error.ends_with(text), "{error}");
 
-        let free = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = free.local_addr().unwrap();
-        drop(free);
+        let address = reserved_address();
         let error = join(&identity(), member(1, 2, Rendezvous::Dial(address)), deadlines(), clock()).unwrap_err();
         let text = format!("not connected after 500ms: process 0 ({address}): Connection refused (os error 111)");
         assert_eq!(error.to_string(), text);

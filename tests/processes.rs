@@ -1,12 +1,12 @@
 //! The program as people run it: on threads, on processes, on a list of hosts; ended by its input, by signals, by force.
 
+use crate::ports::reserved_address;
 use highwater::runtime::mesh::{SECRET_ENV, Secret};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -251,8 +251,7 @@ fn the_pipelines_that_need_no_broker_say_what_they_said() {
 
 /// Free ports on the loopback, as a hosts file has them.
 fn free_hosts(count: usize) -> String {
-    let listeners: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    listeners.iter().map(|listener| format!("{}\n", listener.local_addr().unwrap())).collect()
+    (0..count).map(|_| format!("{}\n", reserved_address())).collect()
 }
 
 #[test]
@@ -600,8 +599,8 @@ fn a_signal_in_the_first_moments_is_no_error() {
     // handles it begin with the default.
     let at_once = Arc::new(AtomicBool::new(true));
     signal_hook::flag::register_conditional_shutdown(Signal::SIGINT as i32, 130, at_once).unwrap();
-    // nobody listens there any more
-    let broker = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    // nobody listens there
+    let broker = reserved_address();
     let waits = format!(
         "SET 'checkpoint_store' = 'other';
          CREATE TABLE t (m STRING) WITH ('connector' = 'kafka', 'topic' = 't', 'format' = 'raw', 'properties.bootstrap.servers' = '{broker}');

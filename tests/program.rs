@@ -6,6 +6,8 @@ mod cli;
 mod flink_programs;
 mod memory;
 mod page;
+#[path = "support/ports.rs"]
+mod ports;
 mod processes;
 mod readme;
 mod released;

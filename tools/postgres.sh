@@ -10,6 +10,7 @@
 #   tools/postgres.sh kill DIR                                          ends it as a power cut would
 #   tools/postgres.sh pause DIR | resume DIR                            makes it stand still, lets it go on
 set -euo pipefail
+source "$(dirname "${BASH_SOURCE[0]}")/ports.sh"
 what=${1:?start, copy, stop, kill, pause or resume} dir=${2:?a directory}
 shift 2
 
@@ -47,7 +48,7 @@ if ! [ -s data/PG_VERSION ]; then
     -addext subjectAltName=DNS:localhost -keyout "$dir/data/server.key" -out "$dir/data/server.crt" 2>>initdb.log
 fi
 # the same port again if it was started here before
-[ -s port ] || python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])' >port
+[ -s port ] || free_ports 1 >port
 port=$(cat port)
 settings=(-p "$port" -c listen_addresses=127.0.0.1 -c "unix_socket_directories=$dir/data" -c wal_level=logical -c ssl=on -c fsync=off)
 settings+=(-c max_replication_slots=64 -c max_wal_senders=32)

@@ -1,5 +1,7 @@
 # Functions for the scripts that start a server. Each node has a folder in $dir, with the files pid, ports and log.
 
+source "$(dirname "${BASH_SOURCE[0]}")/ports.sh"
+
 alive() { [[ $(ps -o stat= -p "$1") == [^Z]* ]]; }
 
 signal() {
@@ -33,12 +35,12 @@ certificate() {
 }
 
 # start_node FOLDER TEXT: runs the caller's `launch PORT PORT` there until its log has TEXT, and sets $port. A node that dies is tried
-# again, because a port may be taken. Ports are below those of outgoing connections, so they stay free while a node is down.
+# again, because a port may be taken.
 start_node() {
   local pid ports
   mkdir -p "$1"
   for _ in 1 2 3 4 5; do
-    ports=$(cat "$1/ports" 2>/dev/null || echo $((12000 + RANDOM % 10000)) $((22000 + RANDOM % 10000)))
+    ports=$(cat "$1/ports" 2>/dev/null || free_ports 2)
     port=${ports% *}
     : >"$1/log"
     (cd "$1" && launch "$port" "${ports#* }") </dev/null >>"$1/log" 2>&1 &

@@ -469,7 +469,7 @@ pub struct DevBroker {
 impl DevBroker {
     pub fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (child, address) = DevBroker::spawn(&dir, "127.0.0.1:0");
+        let (child, address) = DevBroker::spawn(&dir, &crate::ports::reserved_address().to_string());
         DevBroker { child, dir, address }
     }
 

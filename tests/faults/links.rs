@@ -2,6 +2,7 @@
 
 use crate::deaths::Feed;
 use crate::job::{DevBroker, Input, Job, Run};
+use crate::ports::reserved_address;
 use nix::sys::signal::{Signal, kill};
 use std::fs;
 use std::io::{Read, Write};
@@ -68,11 +69,6 @@ fn pass(mut from: TcpStream, mut to: TcpStream, link: Arc<Mutex<Link>>, is_answe
     });
 }
 
-/// A port that is free now.
-fn free() -> String {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
-}
-
 /// Two processes that know each other by name; process 1 finds process 0 behind the proxy.
 struct Pair {
     job: Job,
@@ -82,7 +78,7 @@ struct Pair {
 impl Pair {
     fn new(input: &Input) -> Self {
         let job = Job::endless(input);
-        let [first, second] = [free(), free()];
+        let [first, second] = [(); 2].map(|()| reserved_address().to_string());
         let proxy = Proxy::start(first.clone());
         fs::write(job.path("hosts0"), format!("{first}\n{second}\n")).unwrap();
         fs::write(job.path("hosts1"), format!("{}\n{second}\n", proxy.address)).unwrap();

@@ -628,7 +628,7 @@ const EPOCHS_MIN: Epoch = 12;
 #[test]
 fn a_broker_that_dies_or_stands_still_loses_and_doubles_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let mut broker = ChildBroker::start(dir.path(), "127.0.0.1:0");
+    let mut broker = ChildBroker::start(dir.path(), &crate::ports::reserved_address().to_string());
     let job = Job::new(&broker.address, seed());
     let mut random = StdRng::seed_from_u64(job.seed);
     let (stop, publishing) = (Arc::new(std::sync::atomic::AtomicBool::new(false)), job.clone());

@@ -9,6 +9,7 @@
 #   tools/stores/store.sh gs      a stand-in for Google Cloud Storage: any bucket, any token
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+source "$here/../ports.sh"
 kind=${1:?s3, hdfs, azure or gs}
 cache=$here/../../target/stores/$kind
 mkdir -p "$cache"
@@ -21,11 +22,6 @@ need() { for program; do command -v "$program" >/dev/null || { echo "$program is
 download() { [ -e "$cache/complete" ] || { need "$1"; "$@" >&2 </dev/null; touch "$cache/complete"; }; }
 start() { "$@" >log 2>&1 </dev/null & server=$!; }
 announced_port() { sed -n 's/^port //p' log | grep .; }
-free_ports() {
-  python3 -c 'import socket, sys
-held = [socket.create_server(("127.0.0.1", 0)) for _ in range(int(sys.argv[1]))]
-print(*[one.getsockname()[1] for one in held])' "$1"
-}
 await() {
   local deadline=$((SECONDS + 300))
   until "$@" >/dev/null 2>&1; do
