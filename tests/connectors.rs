@@ -13,6 +13,9 @@ mod idempotent;
 #[path = "connectors/mysql_changes.rs"]
 mod mysql_changes;
 #[cfg(feature = "mysql")]
+#[path = "connectors/mysql_recovery.rs"]
+mod mysql_recovery;
+#[cfg(feature = "mysql")]
 #[path = "connectors/mysql_tables.rs"]
 mod mysql_tables;
 #[cfg(feature = "redis")]

@@ -22,6 +22,8 @@ mod publish;
 mod server;
 #[path = "postgres/sink.rs"]
 mod sink;
+#[path = "postgres/snapshots.rs"]
+mod snapshots;
 #[path = "postgres/source.rs"]
 mod source;
 #[path = "support/sources.rs"]

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Measures the sinks and PostgreSQL's change stream beside their bare clients, on servers that it starts on loopback, one at a time.
+# Measures the sinks and PostgreSQL's snapshot and change stream beside their bare clients, on servers that it starts on loopback, one at a time.
 #
 #   tools/bench-connectors.sh [--rows N] [--runs N] [--json]
 #
-# HIGHWATER is the program (target/release/highwater), CONNECTORS a choice of postgres, redis, cassandra and http.
+# HIGHWATER is the program (target/release/highwater), CONNECTORS a choice of postgres, mysql, redis, cassandra and http.
 set -euo pipefail
 tools=$(dirname "${BASH_SOURCE[0]}")
 source "$tools/server.sh"
@@ -28,10 +28,11 @@ PYTHON
 }
 
 # each server ends with the subshell that starts it
-for connector in ${CONNECTORS:-postgres redis http cassandra}; do (
+for connector in ${CONNECTORS:-postgres mysql redis http cassandra}; do (
   dir=$(mktemp -d) owner=$BASHPID SECONDS=0
   case $connector in
     postgres) url=$("$tools/postgres.sh" start "$dir" --watch-pid $owner) ;;
+    mysql) url=$("$tools/mysql.sh" start "$dir" --watch-pid $owner) ;;
     redis) url=redis://$("$tools/redis.sh" start "$dir" --watch-pid $owner --appendonly no) ;;
     cassandra) url=cassandra://cassandra:cassandra@$("$tools/cassandra.sh" start "$dir" --watch-pid $owner) ;;
     http) end_with $owner; start_node "$dir/1" listening; url=http://127.0.0.1:$port/ ;;

@@ -2,11 +2,11 @@
 # A MySQL on loopback, for tests and to try things. Takes `mysqld` from PATH, or installs conda-forge's by micromamba into the user's cache;
 # exits with 3 if it can do neither. With --watch-pid it ends with that process, and DIR is deleted. Its authority for TLS is DIR/data/ca.pem.
 #
-#   tools/mysql.sh start DIR [--watch-pid PID]     prints its address
-#   tools/mysql.sh kill DIR                        ends it as a crash would, and keeps its data
+#   tools/mysql.sh start DIR [--watch-pid PID [OPTION…]]   prints its address; options are mysqld's
+#   tools/mysql.sh kill DIR                                ends it as a crash would, and keeps its data
 set -euo pipefail
+source "$(dirname "${BASH_SOURCE[0]}")/server.sh"
 what=${1:?start or kill} dir=${2:?a directory} watch=${4:-}
-alive() { kill -0 "$1" 2>/dev/null; }
 
 case $what in
   start) ;;
@@ -26,10 +26,10 @@ settings=(--no-defaults --user="$(id -un)" --datadir="$dir/data" --innodb-redo-l
 [ -d data ] || "$mysqld" "${settings[@]}" --initialize-insecure 2>log || { cat log >&2; exit 1; }
 for _ in 1 2 3; do
   # the same port again if it was started here before
-  port=$(cat port 2>/dev/null || python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
+  port=$(cat port 2>/dev/null || free_ports 1)
   : >log
   "$mysqld" "${settings[@]}" --bind-address=127.0.0.1 --port="$port" --socket="$dir/socket" --mysqlx=OFF \
-    --binlog-row-metadata=FULL </dev/null >>log 2>&1 &
+    --binlog-row-metadata=FULL "${@:5}" </dev/null >>log 2>&1 &
   pid=$!
   while alive $pid && ! grep -q 'ready for connections' log; do sleep 0.2; done
   ! alive $pid || break

@@ -208,6 +208,8 @@ fn the_benchmark_cleans_up() {
     let folder = folder_with("");
     let mut bench =
         Program::start(folder.path(), &format!("bench change-stream --postgres {url} --rows 2500 --runs 1"), None);
-    assert!(bench.wait().success() && bench.log().contains("of pg_recvlogical's"));
+    assert!(
+        bench.wait().success() && ["of pg_recvlogical's", "of COPY's"].iter().all(|limit| bench.log().contains(limit))
+    );
     assert_eq!(sql(&url, &format!("SELECT count(*) {SLOTS}")), "0");
 }

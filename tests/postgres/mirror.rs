@@ -87,7 +87,11 @@ fn staged_rows_outlive_a_new_column_and_a_lost_copy_is_noticed() {
     run.until(|_| is_mirrored(&from, &into));
     run.stop();
     sql(&into, "DROP TABLE shop.t");
-    assert!(refusal(folder.path(), "run pipeline.sql --no-restart").contains("--reprocess beginning"));
+    for flags in ["", "--workers 2"] {
+        assert!(
+            refusal(folder.path(), &format!("run pipeline.sql --no-restart {flags}")).contains("--reprocess beginning")
+        );
+    }
     Program::run(folder.path(), "--reprocess beginning", None).until(|_| is_mirrored(&from, &into));
 }
 

@@ -13,7 +13,7 @@ const SLOTS: &str = "SELECT count(*) FROM pg_replication_slots WHERE database = 
 const SETTINGS: &str = "SET 'pipeline.name' = 'p'; SET 'checkpoint_store' = 'store'; SET 'checkpoint_interval' = '1 epochs'; SET 'tick' = '30 ms';";
 
 /// Tables a, b and c, whose `x` sum to 3000, each with a copy, and `total`. `seen` has every row that is written to `total` or to a copy.
-fn accounts(name: &str) -> String {
+pub fn accounts(name: &str) -> String {
     let note = |table: &str| {
         format!(
             "CREATE TABLE {table} (id int PRIMARY KEY, x bigint); \
@@ -31,14 +31,14 @@ fn accounts(name: &str) -> String {
     database(name, &format!("{seen} {} {written}", ["a", "b", "c"].map(account).concat()))
 }
 
-fn table(url: &str, name: &str, more: &str) -> String {
+pub fn table(url: &str, name: &str, more: &str) -> String {
     format!(
         "CREATE TABLE {name} (id INT, x BIGINT, PRIMARY KEY (id) NOT ENFORCED)
          WITH ('connector' = 'postgres', 'url' = '{url}?sslmode=disable', 'table-name' = '{name}'{more});"
     )
 }
 
-fn copy(url: &str, name: &str, more: &str) -> String {
+pub fn copy(url: &str, name: &str, more: &str) -> String {
     format!(
         "{} {} INSERT INTO {name}_copy SELECT * FROM {name};",
         table(url, name, more),
@@ -57,11 +57,11 @@ fn with_total(url: &str, more: impl Fn(&str) -> String) -> String {
     )
 }
 
-fn define(folder: &Path, text: &str) {
+pub fn define(folder: &Path, text: &str) {
     fs::write(folder.join("pipeline.sql"), format!("{SETTINGS}{text}")).unwrap();
 }
 
-fn are_copied(url: &str, names: &[&str]) -> bool {
+pub fn are_copied(url: &str, names: &[&str]) -> bool {
     let rows = |name: &str| sql(url, &format!("SELECT * FROM {name} ORDER BY id"));
     names.iter().all(|name| rows(name) == rows(&format!("{name}_copy")))
 }
@@ -102,7 +102,7 @@ fn while_transferring<T>(url: &str, work: impl FnOnce() -> T) -> T {
 }
 
 /// Runs the pipeline until it has read all that is committed now. Returns its log.
-fn run_a_while(url: &str, folder: &Path, more: &str) -> String {
+pub fn run_a_while(url: &str, folder: &Path, more: &str) -> String {
     let (mut run, end) =
         (Program::run(folder, &format!("--allow-dropped-state {more}"), None), sql(url, "SELECT pg_current_wal_lsn()"));
     let moved = format!(
@@ -114,7 +114,7 @@ fn run_a_while(url: &str, folder: &Path, more: &str) -> String {
     log
 }
 
-fn run_until_copied(url: &str, folder: &Path, more: &str, names: &[&str]) {
+pub fn run_until_copied(url: &str, folder: &Path, more: &str, names: &[&str]) {
     let mut run = Program::run(folder, &format!("--allow-dropped-state {more}"), None);
     run.until(|_| are_copied(url, names));
     run.stop();

@@ -69,6 +69,12 @@ impl Program {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
+    /// The number of rows that the run says it has read, once it has ended.
+    pub fn rows_read(&self) -> u32 {
+        let log = self.log();
+        log.split(" rows read").next().unwrap().rsplit(": ").next().unwrap().replace(',', "").parse().expect(&log)
+    }
+
     /// Waits for a condition while the process runs.
     #[track_caller]
     pub fn until(&mut self, mut holds: impl FnMut(&Program) -> bool) {

@@ -1,13 +1,15 @@
 //! PostgreSQL's change stream beside `pg_recvlogical`, which fetches the same messages and writes them to /dev/null undecoded.
 //!
 //! Both read copies of one slot, in which the insertions wait. Only the client's processor time counts, not the server's.
+//!
+//! The snapshot of the same table is measured beside `COPY … TO STDOUT` into /dev/null, by the time that passes: there the server is the limit.
 
 use crate::Spread;
+use crate::meter::{Preparation, ResourceUsage};
 use highwater_builtin::Builtin;
 use highwater_builtin::blackhole::Blackhole;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::SystemClock;
-use highwater_runtime::process::usage;
 use highwater_runtime::{self as runtime, Workers};
 use highwater_sql::{self as sql, Text};
 use nix::sys::resource::{UsageWho, getrusage};
@@ -22,13 +24,15 @@ const COLUMNS: &str = "id BIGINT, customer VARCHAR, amount DECIMAL(10, 2), place
 
 const TRANSACTION_ROWS: u64 = 1000;
 
-/// Rows per CPU second, as medians of the runs.
+/// Rates, as medians of the runs.
 #[derive(Debug, Serialize)]
 pub struct ChangeStream {
     rows: u64,
     rows_per_cpu_second: f64,
     limit_rows_per_cpu_second: f64,
     of_limit_by_cpu: f64,
+    snapshot_rows_per_second: f64,
+    snapshot_of_copy: f64,
 }
 
 impl ChangeStream {
@@ -39,24 +43,32 @@ impl ChangeStream {
     pub fn measure(url: &str, rows: u64, runs: usize) -> Result<Self> {
         let backlog = Backlog { url, name: format!("highwater_bench_{:08x}", rand::random::<u32>()), rows };
         let end = backlog.fill()?;
-        let both = |_| Ok((backlog.pipeline_seconds()?, backlog.limit_seconds(&end)?));
+        let both = |_| Ok((backlog.read_changes()?.cpu_seconds, backlog.limit_seconds(&end)?));
         let seconds = (0..runs).map(both).collect::<Result<Vec<(f64, f64)>>>()?;
+        // the first reader of new rows would set their hint bits
+        backlog.copy_seconds()?;
+        let both = |_| Ok((backlog.read("'scan.startup.mode' = 'snapshot'")?.wall_seconds, backlog.copy_seconds()?));
+        let copies = (0..runs).map(both).collect::<Result<Vec<(f64, f64)>>>()?;
         Ok(ChangeStream {
             rows,
             rows_per_cpu_second: Spread::of(seconds.iter().map(|(ours, _)| rows as f64 / ours)).median,
             limit_rows_per_cpu_second: Spread::of(seconds.iter().map(|(_, limit)| rows as f64 / limit)).median,
             of_limit_by_cpu: Spread::of(seconds.iter().map(|(ours, limit)| limit / ours)).median,
+            snapshot_rows_per_second: Spread::of(copies.iter().map(|(ours, _)| rows as f64 / ours)).median,
+            snapshot_of_copy: Spread::of(copies.iter().map(|(ours, copy)| copy / ours)).median,
         })
     }
 }
 
 impl fmt::Display for ChangeStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ChangeStream { rows, rows_per_cpu_second: ours, limit_rows_per_cpu_second: limit, of_limit_by_cpu } = self;
-        write!(
+        let ChangeStream { rows, rows_per_cpu_second: ours, limit_rows_per_cpu_second: limit, of_limit_by_cpu, .. } =
+            self;
+        writeln!(
             f,
             "change stream of {rows} rows: {ours:.0} rows/CPU s, {of_limit_by_cpu:.2} of pg_recvlogical's {limit:.0}"
-        )
+        )?;
+        write!(f, "snapshot: {:.0} rows/s, {:.2} of COPY's", self.snapshot_rows_per_second, self.snapshot_of_copy)
     }
 }
 
@@ -88,27 +100,42 @@ impl Backlog<'_> {
     }
 
     /// A pipeline without checkpoints leaves the slot where it is.
-    fn pipeline_seconds(&self) -> Result<f64> {
+    fn read_changes(&self) -> Result<ResourceUsage> {
+        self.read(&format!(
+            "'slot.name' = '{0}', 'publication.name' = '{0}', \
+             'scan.startup.mode' = 'committed-offset', 'scan.bounded.mode' = 'latest-offset'",
+            self.name
+        ))
+    }
+
+    /// Runs a pipeline that reads the table with these further `options`.
+    fn read(&self, options: &str) -> Result<ResourceUsage> {
         // an address with a password has to be a reference
         let secret = tempfile::NamedTempFile::new().and_then(|file| std::fs::write(&file, self.url).map(|()| file));
         let secret = secret.map_err(|error| Error::unavailable(format!("no temporary file: {error}")))?;
         let (name, path) = (&self.name, secret.path().display());
         let text = format!(
             "CREATE TABLE changes ({COLUMNS}) WITH ('connector' = 'postgres', 'url' = '${{file:{path}}}', \
-               'table-name' = '{name}', 'slot.name' = '{name}', 'publication.name' = '{name}', \
-               'scan.startup.mode' = 'committed-offset', 'scan.bounded.mode' = 'latest-offset');
+               'table-name' = '{name}', {options});
              CREATE TABLE counted ({COLUMNS}) WITH ('connector' = 'memory');
              INSERT INTO counted SELECT * FROM changes;"
         );
         let counted = Arc::new(Blackhole::default());
         let connectors = Builtin::default().with_sink("counted", counted.clone());
         let plan = sql::plan(Text { name: ChangeStream::NAME, sql: &text }, &[], &connectors)?;
-        let before = usage::cpu()?;
+        let meter = Preparation::begin().done()?;
         runtime::start(plan, Workers::Threads(1), None, Arc::new(SystemClock::default()))?.wait().1?;
         match counted.rows() {
-            rows if rows == self.rows => Ok((usage::cpu()? - before).as_secs_f64()),
+            rows if rows == self.rows => meter.stop(),
             rows => Err(Error::internal(format!("{rows} of {} rows have come", self.rows))),
         }
+    }
+
+    fn copy_seconds(&self) -> Result<f64> {
+        let meter = Preparation::begin().done()?;
+        let copy = format!("COPY {} TO STDOUT", self.name);
+        output(Command::new("psql").args(["-Xqw", "-d", self.url, "-o", "/dev/null", "-c", &copy]))?;
+        Ok(meter.stop()?.wall_seconds)
     }
 
     fn limit_seconds(&self, end: &str) -> Result<f64> {

@@ -6,6 +6,8 @@
 #[cfg(feature = "cassandra")]
 mod cassandra;
 mod http;
+#[cfg(feature = "mysql")]
+mod mysql;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "redis")]
@@ -72,6 +74,8 @@ impl SinkRates {
         let (mut bare, usual_rows): (Box<dyn BareClient>, u64) = match scheme {
             #[cfg(feature = "postgres")]
             "postgres" => (Box::new(postgres::Bare::open(url, name).map_err(failed)?), 1_000_000),
+            #[cfg(feature = "mysql")]
+            "mysql" => (Box::new(mysql::Bare::open(url, name).map_err(failed)?), 500_000),
             #[cfg(feature = "redis")]
             "redis" => (Box::new(redis::Bare::open(url, name).map_err(failed)?), 1_000_000),
             #[cfg(feature = "cassandra")]
@@ -79,7 +83,7 @@ impl SinkRates {
             "http" => (Box::new(http::Bare::open(url, name).map_err(failed)?), 30_000),
             _ => {
                 let error = Error::invalid(format!("there is no benchmark for '{scheme}'"));
-                return Err(error.help("addresses begin with postgres://, redis://, cassandra:// or http://"));
+                return Err(error.help("addresses begin with postgres://, mysql://, redis://, cassandra:// or http://"));
             }
         };
         let rows: Vec<Row> = (0..rows.unwrap_or(usual_rows)).map(row).collect();

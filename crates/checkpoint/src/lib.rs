@@ -7,6 +7,7 @@
 //! <store>/<pipeline>/g7/e1042/…                           objects that workers wrote for it; later checkpoints share them
 //! <store>/<pipeline>/savepoints/<name>/…                  a savepoint: a checkpoint with all of its objects
 //! <store>/<pipeline>/reservations/<hash>.json             something that a source keeps outside, such as a replication slot
+//! <store>/<pipeline>/gaps/7-<hash>                        a table in which generation 7 has found changes missing
 //! <store>/<pipeline>/control/…                            requests to a running generation
 //! ```
 //! The store needs only four operations: create if absent, read, list, delete. So the log is the only thing that two
@@ -18,6 +19,7 @@
 
 pub mod control;
 pub mod decide;
+pub mod gaps;
 pub mod history;
 pub mod journal;
 pub mod log;

@@ -116,7 +116,7 @@ pub fn find_garbage(
     let unneeded = |entry: &&Entry| match savepoint_of(entry) {
         Some(name) => !needed.savepoints.contains(name) && !unfinished.contains(name),
         None => {
-            let is_kept = ["log/", "gc/", "reservations/"].iter().any(|folder| entry.path.starts_with(folder));
+            let is_kept = ["log/", "gaps/", "gc/", "reservations/"].iter().any(|folder| entry.path.starts_with(folder));
             !is_kept && !needed.paths.contains(&entry.path)
         }
     };
@@ -142,7 +142,7 @@ pub fn find_garbage(
 /// False for files that only share the pipeline's folder, such as those of a sink.
 pub fn is_state(path: &str) -> bool {
     let folder = path.split_once('/').map_or("", |(folder, _)| folder);
-    is_generation(folder) || ["control", "gc", "log", "reservations", "savepoints"].contains(&folder)
+    is_generation(folder) || ["control", "gaps", "gc", "log", "reservations", "savepoints"].contains(&folder)
 }
 
 fn is_generation(folder: &str) -> bool {

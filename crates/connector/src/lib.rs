@@ -168,6 +168,14 @@ pub trait Source: Send + Sync {
     fn wants_new_snapshot(&self, splits: &[SplitStart]) -> bool {
         self.wrapped().is_some_and(|source| source.wants_new_snapshot(splits))
     }
+    /// True if a [gap](Error::gap) restarts the pipeline with a [new snapshot](Source::wants_new_snapshot), instead of ending it.
+    fn snapshots_after_gap(&self) -> bool {
+        self.wrapped().is_some_and(Source::snapshots_after_gap)
+    }
+    /// True if only the keys of the newest rows are to be kept. The table may then only be copied into keyed sinks.
+    fn keeps_only_keys(&self) -> bool {
+        self.wrapped().is_some_and(Source::keeps_only_keys)
+    }
     /// The columns of [`Source::schema`] that tell when a row was changed. A row of a new snapshot that differs in nothing else is unchanged.
     fn change_time_columns(&self) -> Vec<usize> {
         self.wrapped().map_or_else(Vec::new, Source::change_time_columns)
@@ -236,6 +244,8 @@ pub enum Phase {
     Any,
     /// A part of a snapshot, which does not outlive the run. No checkpoint is taken until all such splits have ended.
     Snapshot,
+    /// A part of a snapshot that a later run can complete, so checkpoints are taken while it is read.
+    ResumableSnapshot,
     /// The split is first polled in an epoch after the snapshot's last one. It holds the watermark back until then, and begins
     /// with the highest one of the snapshot.
     AfterSnapshot,
@@ -469,6 +479,9 @@ pub trait Staging: Send + Sync {
     fn repeats(&self) -> bool {
         false
     }
+    /// Tells the sink, before anything is opened, that the run goes on with what an earlier one has written. It must not create its target
+    /// anew then. It does no I/O.
+    fn expect_target(&self) {}
     /// The columns of the staged records. They hold everything that is written outside.
     fn records(&self) -> SchemaRef;
     /// Opens the stager of worker `shard` of `shards`. It must refuse rows that the external system would refuse.

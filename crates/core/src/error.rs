@@ -69,6 +69,7 @@ impl fmt::Display for Excerpt {
 #[derive(Clone)]
 pub struct Error {
     kind: ErrorKind,
+    is_gap: bool,
     message: Box<str>,
     /// Innermost first: each module that the error crosses pushes one.
     places: Vec<String>,
@@ -84,6 +85,7 @@ impl Error {
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Error {
             kind,
+            is_gap: false,
             message: message.into().into(),
             places: Vec::new(),
             excerpt: None,
@@ -96,6 +98,11 @@ impl Error {
     /// The definition or the call is wrong.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorKind::Invalid, message)
+    }
+
+    /// A database's log lacks changes of a table, which a new snapshot would find. Its kind is [`ErrorKind::Invalid`].
+    pub fn gap(message: impl Into<String>) -> Self {
+        Error { is_gap: true, ..Self::invalid(message) }
     }
 
     /// The input holds something that the definition does not allow.
@@ -192,6 +199,11 @@ impl Error {
     /// The kind, which tells the caller what to do next.
     pub fn kind(&self) -> ErrorKind {
         self.kind
+    }
+
+    /// True if it was made by [`Error::gap`].
+    pub fn is_gap(&self) -> bool {
+        self.is_gap
     }
 
     /// The outermost place that the error has passed, if any.

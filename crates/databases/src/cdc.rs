@@ -4,12 +4,13 @@
 //! snapshot or log ─ a thread ─▶ JSON records in a Feed for each split ─ bounded queue ─▶ FeedSplit::poll ─▶ batches
 //! ```
 //! Rows pass through format `json`, so all types, `on_error` and dead letters work as for any other table. A split's
-//! position counts its records; its [`Cursor`] locates the next one in the database's log. Behind the cursor a checkpoint may have
-//! *facts*: what the source knows of the table's definition, as JSON.
+//! position counts its records; its [`Cursor`] locates the next one in the database's log. A checkpoint has it as
+//! `offset+skip[@GTIDs][ facts]`. The *facts* are JSON: what the source knows of the table's definition, or how far a resumable snapshot has come.
 
 mod checks;
 mod feed;
 mod feeds;
+mod gtids;
 mod layout;
 mod scans;
 mod split;
@@ -17,6 +18,7 @@ mod split;
 pub(crate) use checks::{UniqueKey, check_digits, check_key, unlogged};
 pub(crate) use feed::Feed;
 pub(crate) use feeds::{Feeds, Gathering, Splits, fill};
+pub(crate) use gtids::{Gtid, GtidSet};
 pub(crate) use layout::{Layout, TableNames, write_json, write_text};
 pub(crate) use scans::scan_in_turn;
 pub(crate) use split::FeedSplit;
@@ -35,12 +37,19 @@ pub(crate) const SNAPSHOT: &str = "snapshot";
 pub(crate) const CHANGES: &str = "changes";
 pub(crate) const END: &str = "end";
 
+/// A word in the name of a split of a snapshot that a later run can complete.
+pub(crate) const RESUMABLE: &str = " resumable";
+
 /// Advice for a pipeline whose state no longer matches the table.
 pub(crate) const START_OVER: &str = "take a new snapshot by raising 'scan.snapshot.version' (a table without a PRIMARY KEY or a first snapshot needs --reprocess beginning)";
 
 /// The phase of the split called `name`.
 pub(crate) fn phase(name: &str) -> Phase {
-    if name.starts_with(SNAPSHOT) { Phase::Snapshot } else { Phase::AfterSnapshot }
+    match name.starts_with(SNAPSHOT) {
+        true if name.contains(RESUMABLE) => Phase::ResumableSnapshot,
+        true => Phase::Snapshot,
+        false => Phase::AfterSnapshot,
+    }
 }
 
 /// Identifies the snapshot that a change stream continues. It is stored in the split's name.
@@ -50,11 +59,17 @@ pub(crate) struct SnapshotId {
     pub version: u32,
     /// A digest of the columns that it has, if new ones take a new snapshot.
     pub columns: Option<String>,
+    /// As option `scan.keep` had it.
+    pub keeps_only_keys: bool,
 }
 
 impl SnapshotId {
     pub fn of(split: &SplitStart) -> Self {
-        SnapshotId { version: field(split, "version").unwrap_or(1), columns: field(split, "columns").ok() }
+        SnapshotId {
+            version: field(split, "version").unwrap_or(1),
+            columns: field(split, "columns").ok(),
+            keeps_only_keys: field::<String>(split, "keep").is_ok(),
+        }
     }
 
     /// The word in the name of a split of this snapshot that gives the `op_ts` of its rows. Those of a first snapshot are older than every
@@ -63,9 +78,10 @@ impl SnapshotId {
         Ok(if self.version > 1 { format!(" time={}", now()?) } else { String::new() })
     }
 
-    /// True if this one asks for more than `taken`.
+    /// True if this one asks for more than `taken`, and can be compared with what is kept of that.
     fn supersedes(&self, taken: &SnapshotId) -> bool {
-        self.version > taken.version || (self.columns.is_some() && self.columns != taken.columns)
+        let is_later = self.version > taken.version || (self.columns.is_some() && self.columns != taken.columns);
+        is_later && (self.keeps_only_keys || !taken.keeps_only_keys)
     }
 }
 
@@ -73,6 +89,9 @@ impl fmt::Display for SnapshotId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.version > 1 {
             write!(f, " version={}", self.version)?;
+        }
+        if self.keeps_only_keys {
+            write!(f, " keep=keys")?;
         }
         self.columns.iter().try_for_each(|columns| write!(f, " columns={columns}"))
     }
@@ -84,6 +103,30 @@ pub(crate) fn field<T: FromStr>(split: &SplitStart, key: &str) -> Result<T> {
     value.and_then(|value| value.parse().ok()).ok_or_else(|| foreign(split))
 }
 
+/// Sets `key` in the name of `split`, and keeps its cursor.
+pub(crate) fn set_field(split: &mut SplitStart, key: &str, value: impl fmt::Display) {
+    let others = split.id().split(' ').filter(|word| word.split_once('=').is_none_or(|(own, _)| own != key));
+    let name = format!("{} {key}={value}", Vec::from_iter(others).join(" "));
+    rename(split, name);
+}
+
+/// Gives `split` another name, and keeps its cursor.
+pub(crate) fn rename(split: &mut SplitStart, name: String) {
+    let cursor = split.cursor().map(str::to_owned);
+    split.name = name;
+    cursor.iter().for_each(|cursor| split.set_cursor(cursor));
+}
+
+/// The cursor of `split` without its facts.
+fn cursor_word(split: &SplitStart) -> Option<&str> {
+    split.cursor()?.split(' ').next()
+}
+
+/// The transactions that the cursor of `split` has passed, if they are known.
+pub(crate) fn gtids(split: &SplitStart) -> Option<GtidSet> {
+    GtidSet::parse(cursor_word(split)?.split_once('@')?.1)
+}
+
 /// The facts behind the cursor of `split`; none if an earlier version has written it.
 pub(crate) fn facts<T: DeserializeOwned>(split: &SplitStart) -> Option<T> {
     serde_json::from_str(split.cursor()?.split_once(' ')?.1).ok()
@@ -91,7 +134,10 @@ pub(crate) fn facts<T: DeserializeOwned>(split: &SplitStart) -> Option<T> {
 
 /// Replaces the facts behind the cursor of `split`.
 pub(crate) fn set_facts(split: &mut SplitStart, facts: &impl Serialize) -> Result<()> {
-    let cursor = Cursor::of(split)?;
+    let cursor = match cursor_word(split) {
+        Some(word) => word.to_owned(),
+        None => Cursor::of(split)?.to_string(),
+    };
     split.position.get_or_insert(0);
     split.set_cursor(&format!("{cursor} {}", facts_text(facts)));
     Ok(())
@@ -122,10 +168,10 @@ impl Cursor {
 
     /// The cursor at which a split of changes continues.
     pub fn of(split: &SplitStart) -> Result<Self> {
-        let Some(text) = split.cursor() else { return field(split, "from").map(Cursor::at) };
+        let Some(text) = cursor_word(split) else { return field(split, "from").map(Cursor::at) };
         let parse =
             |(offset, skip): (&str, &str)| Some(Cursor { offset: offset.parse().ok()?, skip: skip.parse().ok()? });
-        let cursor = text.split_once(' ').map_or(text, |(cursor, _)| cursor);
+        let cursor = text.split_once('@').map_or(text, |(cursor, _)| cursor);
         cursor.split_once('+').and_then(parse).ok_or_else(|| foreign(split))
     }
 }

@@ -16,6 +16,8 @@ mod ddl;
 #[cfg(feature = "mysql")]
 mod facts;
 #[cfg(feature = "mysql")]
+mod failover;
+#[cfg(feature = "mysql")]
 mod jdbc;
 #[cfg(feature = "mysql")]
 mod lookup;
@@ -30,6 +32,8 @@ mod session;
 #[cfg(feature = "mysql")]
 mod sink;
 #[cfg(feature = "mysql")]
+mod snapshot;
+#[cfg(feature = "mysql")]
 pub mod source;
 #[cfg(feature = "mysql")]
 mod statement;
@@ -39,7 +43,9 @@ mod target;
 mod values;
 
 use crate::postgres::LOOKUP_KEY;
-use crate::scan::{CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, SNAPSHOT_VERSION, TABLE, TRUNCATE};
+use crate::scan::{
+    CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, KEEP, ON_GAP, RESUMABLE, SNAPSHOT_VERSION, TABLE, TRUNCATE,
+};
 use highwater_connector::catalog::{ADDED_COLUMNS, AUTO_CREATE, CREATED_TYPE};
 use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
 use highwater_connector::{
@@ -96,6 +102,9 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &CHANGES,
     &TRUNCATE,
     &SNAPSHOT_VERSION,
+    &RESUMABLE,
+    &ON_GAP,
+    &KEEP,
     &ADDED_COLUMNS,
     &HEARTBEAT,
     &PROGRESS_TABLE,

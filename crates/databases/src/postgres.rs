@@ -29,6 +29,8 @@ mod marker;
 #[cfg(feature = "postgres")]
 mod nesting;
 #[cfg(feature = "postgres")]
+mod overlap;
+#[cfg(feature = "postgres")]
 mod parameters;
 #[cfg(feature = "postgres")]
 mod pgoutput;
@@ -61,7 +63,9 @@ mod wire;
 #[cfg(feature = "postgres")]
 mod writers;
 
-use crate::scan::{CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, SCHEMA, SNAPSHOT_VERSION, TABLE, TRUNCATE};
+use crate::scan::{
+    CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, KEEP, ON_GAP, RESUMABLE, SCHEMA, SNAPSHOT_VERSION, TABLE, TRUNCATE,
+};
 use highwater_connector::catalog::{ADDED_COLUMNS, AUTO_CREATE, CREATED_TYPE};
 use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
 use highwater_connector::{
@@ -159,6 +163,9 @@ pub const OPTIONS: &[&OptionSpec] = &[
     &CHANGES,
     &TRUNCATE,
     &SNAPSHOT_VERSION,
+    &RESUMABLE,
+    &ON_GAP,
+    &KEEP,
     &ADDED_COLUMNS,
     &SLOT_NAME,
     &PUBLICATION_NAME,

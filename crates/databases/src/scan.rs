@@ -27,6 +27,30 @@ pub const SNAPSHOT_VERSION: OptionSpec = OptionSpec::reading(
     "raise it to take a new snapshot of a table with a `PRIMARY KEY`; only its differences from the kept rows go on",
 );
 
+/// `scan.snapshot.resumable`: whether checkpoints are taken during the first snapshot.
+pub const RESUMABLE: OptionSpec = OptionSpec::reading(
+    "scan.snapshot.resumable",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether checkpoints are taken during the first snapshot, so that a restart goes on with it; sinks then show parts of it",
+);
+
+/// `scan.on-gap`: the treatment of changes that are missing from the log.
+pub const ON_GAP: OptionSpec = OptionSpec::reading(
+    "scan.on-gap",
+    Takes::Choice(&["fail", "snapshot"]),
+    Preset::Is("fail"),
+    "whether changes that are missing from the log end the pipeline, or restart it with a new snapshot of the table",
+);
+
+/// `scan.keep`: the state that is kept of a table with a key.
+pub const KEEP: OptionSpec = OptionSpec::reading(
+    "scan.keep",
+    Takes::Choice(&["rows", "keys"]),
+    Preset::Is("rows"),
+    "with `keys` only the `PRIMARY KEY` of each row is kept in state: for a table that is just copied into keyed sinks",
+);
+
 /// `heartbeat.interval`: how often the cursor of an idle table moves.
 pub const HEARTBEAT: OptionSpec = OptionSpec::reading(
     "heartbeat.interval",

@@ -174,7 +174,9 @@ impl Plan {
             Action::Reduce(reduce_spec) => reduce_text(reduce_spec, &self.steps[step.inputs[0].from].schema),
             Action::Upsert { key, every } => {
                 let rows = if *every { "every new row" } else { "newest row" };
-                vec![format!("{rows} of each {}", names(&step.schema, key))]
+                let kept =
+                    if crate::copies::keeps_only_keys(self, id) { ", of which only the key is kept" } else { "" };
+                vec![format!("{rows} of each {}{kept}", names(&step.schema, key))]
             }
             Action::NetChanges(NetChangesStep { key, mode }) => {
                 let key = names(&step.schema, key);

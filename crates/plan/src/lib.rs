@@ -5,6 +5,7 @@
 
 mod collections;
 mod connectors;
+pub mod copies;
 mod earliest;
 mod expiry;
 mod explain;

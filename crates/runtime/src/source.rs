@@ -16,6 +16,7 @@ mod preview;
 mod recorded;
 mod rehearsal;
 pub(crate) mod reservations;
+pub(crate) mod resumption;
 mod row_builder;
 mod sampler;
 pub(crate) mod snapshots;
@@ -41,6 +42,7 @@ use omitted_values::{HeldEpochs, Holder, Omissions};
 use preview::Previews;
 use recorded::ReplayCursor;
 use rehearsal::{Emitted, Rehearsal};
+use resumption::restart_after_gap;
 use row_builder::{BadRecordCounter, RowBuilder};
 use sampler::Sampler;
 use std::cell::RefCell;
@@ -200,6 +202,7 @@ pub fn source<'scope>(
                 }
                 Err(error) => {
                     counters.failed();
+                    let error = restart_after_gap(error, &reader.step, &reader.local);
                     reader.local.control.fail(error.within(name.clone()));
                     capabilities = None;
                 }

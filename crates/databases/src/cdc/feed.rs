@@ -1,6 +1,6 @@
 //! The records of one split on their way from a thread, which may wait for the database, to the worker.
 
-use super::{Cursor, Layout, facts_text};
+use super::{Cursor, Gtid, GtidSet, Layout, facts_text};
 use arrow::array::BinaryArray;
 use arrow::buffer::OffsetBuffer;
 use crossbeam_channel::{Receiver, SendTimeoutError, Sender, bounded};
@@ -41,6 +41,27 @@ pub(super) struct Chunk {
     pub end: Cursor,
     /// The facts from this chunk on, if they have changed.
     pub facts: Option<String>,
+    /// For the offsets of `cursors` and `end`, ascending, as far as GTIDs are known.
+    pub passed: Vec<(u64, Passed)>,
+}
+
+/// The GTIDs at an offset.
+#[derive(Clone)]
+pub(super) struct Passed {
+    /// The transactions that need not be read any more.
+    pub before: GtidSet,
+    /// The one at the offset, once it has begun.
+    pub open: Option<Gtid>,
+}
+
+impl Chunk {
+    /// The transactions of which records were given up to `cursor`, or which had none.
+    pub fn gtids_at(&self, cursor: Cursor) -> Option<GtidSet> {
+        let found = self.passed.binary_search_by_key(&cursor.offset, |(offset, _)| *offset).ok()?;
+        let Passed { mut before, open } = self.passed[found].1.clone();
+        open.iter().filter(|_| cursor.skip > 0).for_each(|gtid| before.insert(gtid));
+        Some(before)
+    }
 }
 
 /// None is the end of the split.
@@ -78,7 +99,10 @@ pub struct Feed {
     lengths: Vec<usize>,
     cursors: Vec<Cursor>,
     truncations: Vec<usize>,
+    passed: Vec<(u64, Passed)>,
     cursor: Cursor,
+    /// At the cursor; none unless the log has GTIDs.
+    gtids: Option<Passed>,
     /// Records of the open transaction that are still to be skipped.
     to_skip: u64,
     /// True if the open transaction lies before the cursor. Another table of the connection has asked for it.
@@ -119,7 +143,9 @@ impl Feed {
             lengths: Vec::new(),
             cursors: Vec::new(),
             truncations: Vec::new(),
+            passed: Vec::new(),
             cursor,
+            gtids: None,
             to_skip: 0,
             is_in_old_transaction: false,
             sent: (cursor, context.clock.monotonic()),
@@ -142,6 +168,40 @@ impl Feed {
         self.is_in_old_transaction = offset < self.cursor.offset;
     }
 
+    /// Names the transaction that has just begun. One that was read from another server is ignored, and one without a GTID makes all unknown.
+    pub fn identify(&mut self, gtid: Option<&Gtid>) {
+        match (&mut self.gtids, gtid) {
+            _ if self.is_in_old_transaction => {}
+            (Some(passed), Some(gtid)) => {
+                self.is_in_old_transaction = self.cursor.skip == 0 && passed.before.contains(gtid);
+                passed.open = Some(gtid.clone());
+            }
+            _ => self.gtids = None,
+        }
+    }
+
+    /// True if checkpoints keep the GTIDs of the transactions before the cursor.
+    pub fn has_gtids(&self) -> bool {
+        self.gtids.is_some()
+    }
+
+    /// Sets the GTIDs of the transactions `before` the cursor.
+    pub fn set_gtids(&mut self, before: GtidSet) {
+        self.gtids = Some(Passed { before, open: None });
+    }
+
+    /// Lets the next flush hand a chunk over, even without records.
+    pub fn make_due(&mut self) {
+        self.are_facts_sent = false;
+    }
+
+    fn note_gtids(&mut self) {
+        let is_noted = self.passed.last().is_some_and(|(offset, _)| *offset == self.cursor.offset);
+        if let Some(passed) = self.gtids.as_ref().filter(|_| !is_noted) {
+            self.passed.push((self.cursor.offset, passed.clone()));
+        }
+    }
+
     /// True if all of the open transaction was read before, so that it must be ignored.
     pub fn is_in_old_transaction(&self) -> bool {
         self.is_in_old_transaction
@@ -151,6 +211,9 @@ impl Feed {
     pub fn advance(&mut self, offset: u64) {
         if offset > self.cursor.offset {
             self.cursor = Cursor::at(offset);
+            if let Some(Passed { before, open }) = &mut self.gtids {
+                open.take().inspect(|gtid| before.insert(gtid));
+            }
             if !self.has_records() {
                 self.shared.progress.fetched.raise(offset);
             }
@@ -170,6 +233,7 @@ impl Feed {
         self.lengths.push(self.bytes.len() - start);
         self.cursor.skip += 1;
         self.cursors.push(self.cursor);
+        self.note_gtids();
         Ok(())
     }
 
@@ -191,6 +255,13 @@ impl Feed {
         self.facts = facts;
     }
 
+    /// Hands the records of a resumable snapshot over, and then `progress`, at which a later run goes on once they are in a checkpoint.
+    pub fn mark(&mut self, progress: &impl Serialize) -> Result<()> {
+        self.flush(|| ())?;
+        self.set_facts(progress);
+        self.flush(|| ())
+    }
+
     /// Drops the records that are not handed over yet. The connection that has read them is of no more use.
     pub fn discard(&mut self) {
         if let Some(first) = self.cursors.first() {
@@ -205,6 +276,7 @@ impl Feed {
         self.lengths.clear();
         self.cursors.clear();
         self.truncations.clear();
+        self.passed.clear();
     }
 
     /// The time after which [`Feed::flush_if_due`] should be called again.
@@ -230,12 +302,14 @@ impl Feed {
         let offsets = OffsetBuffer::from_lengths(self.lengths.drain(..));
         let records = BinaryArray::new(offsets, take(&mut self.bytes).into(), None);
         let facts = (!replace(&mut self.are_facts_sent, true)).then(|| self.facts.clone());
+        self.note_gtids();
         let chunk = Chunk {
             records,
             cursors: take(&mut self.cursors),
             truncations: take(&mut self.truncations),
             end: self.cursor,
             facts,
+            passed: take(&mut self.passed),
         };
         self.send(Ok(Some(chunk)), waiting)?;
         self.shared.progress.fetched.raise(self.cursor.offset);

@@ -1,8 +1,10 @@
 //! The columns and changes that are read of a table, and their form as JSON records: `{"before": {…}, "after": {…}}`, or the row
 //! alone if none is ever retracted.
 
-use super::{Feed, START_OVER, SnapshotId};
-use crate::scan::{CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, SCHEMA, SNAPSHOT_VERSION, TRUNCATE};
+use super::{Feed, START_OVER, SnapshotId, set_field};
+use crate::scan::{
+    CHANGES, COMMIT_TIME, DATABASE, HEARTBEAT, KEEP, ON_GAP, RESUMABLE, SCHEMA, SNAPSHOT_VERSION, TRUNCATE,
+};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use highwater_connector::bad::{OnError, RecordDecoder};
 use highwater_connector::catalog::ADDED_COLUMNS;
@@ -36,6 +38,10 @@ pub struct Layout {
     follows_truncate: bool,
     /// The snapshot that the options ask for.
     pub snapshot: SnapshotId,
+    /// True if checkpoints are taken during the first snapshot.
+    pub is_resumable: bool,
+    /// True if a gap in the log is followed by a new snapshot.
+    pub snapshots_after_gap: bool,
     /// The names of all declared columns, if another one restarts the pipeline.
     declared: Option<Vec<String>>,
     on_bad: OnBad,
@@ -60,12 +66,21 @@ impl Layout {
         let retracts = options.choice(&CHANGES)? == "all" && follows;
         let key: &[usize] = if retracts { &table.primary_key } else { &[] };
         let keeps_all_rows = copies && !key.is_empty();
-        if options.is_given(&SNAPSHOT_VERSION) && !keeps_all_rows {
-            let error =
-                options.wrong(&SNAPSHOT_VERSION, "this table keeps no rows that a new snapshot could be compared with");
-            return Err(error.help(
-                "the option needs a PRIMARY KEY, 'scan.startup.mode' = 'initial' and 'scan.changes' = 'all'; otherwise use --reprocess beginning",
-            ));
+        let is_resumable = options.flag(&RESUMABLE)?;
+        let snapshots_after_gap = options.choice(&ON_GAP)? == "snapshot";
+        let keeps_only_keys = options.choice(&KEEP)? == "keys";
+        let not_compared = "this table keeps no rows that a new snapshot could be compared with";
+        let needing_rows = [
+            (options.is_given(&SNAPSHOT_VERSION), &SNAPSHOT_VERSION, not_compared),
+            (snapshots_after_gap, &ON_GAP, not_compared),
+            (is_resumable, &RESUMABLE, "this table keeps no rows, so those that are read again would count twice"),
+            (keeps_only_keys, &KEEP, "this table does not keep the rows of a snapshot"),
+        ];
+        if let Some((_, option, reason)) = needing_rows.into_iter().find(|(is_set, ..)| *is_set && !keeps_all_rows) {
+            let other = if reason == not_compared { "; otherwise use --reprocess beginning" } else { "" };
+            return Err(options.wrong(option, reason).help(format!(
+                "the option needs a PRIMARY KEY, 'scan.startup.mode' = 'initial' and 'scan.changes' = 'all'{other}"
+            )));
         }
         let mut wanted = [columns, key].concat();
         wanted.sort_unstable();
@@ -100,7 +115,10 @@ impl Layout {
             snapshot: SnapshotId {
                 version: options.whole(&SNAPSHOT_VERSION)?,
                 columns: (follows_columns && keeps_all_rows).then_some(digest),
+                keeps_only_keys,
             },
+            is_resumable,
+            snapshots_after_gap,
             declared: follows_columns.then(|| names(&table.schema)),
             on_bad: OnError::of(options)?.on_bad,
             labels: rows.fields().iter().map(label).collect(),
@@ -197,6 +215,19 @@ impl Layout {
         changes.any(|split| self.snapshot.supersedes(&SnapshotId::of(split)))
     }
 
+    /// Records in the name of the restored `split` of changes that only keys are kept from now on. Fails if rows are wanted back.
+    pub fn resume_keeping(&self, split: &mut SplitStart) -> Result<()> {
+        match (SnapshotId::of(split).keeps_only_keys, self.snapshot.keeps_only_keys) {
+            (false, true) => set_field(split, "keep", "keys"),
+            (true, false) => {
+                return Err(Error::invalid("the checkpoint has only the keys of its rows")
+                    .help("keep 'scan.keep' = 'keys'; for a query that needs the rows, declare the table once more under another name"));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
     /// The reason for a restart, if the table has got a column that it is to follow. `stored` lists the table's columns.
     pub fn added_column(&self, stored: impl FnOnce() -> Result<Vec<String>>) -> Result<Option<Error>> {
         let Some(declared) = &self.declared else { return Ok(None) };
@@ -226,17 +257,19 @@ impl Layout {
 
     /// Fails because `what` was truncated, unless that is to be ignored.
     pub fn on_rows_removed(&self, what: &str) -> Result<()> {
-        match self.ignores_truncate {
-            true => Ok(()),
-            false => Err(Error::invalid(format!("{what} was truncated, and the log does not say which rows it had"))
-                .help(format!("{START_OVER}, or keep these rows with 'scan.truncate' = 'ignore'"))),
+        if self.ignores_truncate {
+            return Ok(());
         }
+        let message = format!("{what} was truncated, and the log does not say which rows it had");
+        // 'scan.truncate' = 'fail' goes before 'scan.on-gap'
+        let error = if self.follows_truncate { Error::gap(message) } else { Error::invalid(message) };
+        Err(error.help(format!("{START_OVER}, or keep these rows with 'scan.truncate' = 'ignore'")))
     }
 
     /// The error for changes that lack column `column`.
     pub fn missing(&self, column: usize) -> Error {
         let name = DeclaredField::of(self.schema.field(column)).name;
-        Error::invalid(format!("its changes have no column \"{name}\": it was dropped, renamed, or added after them"))
+        Error::gap(format!("its changes have no column \"{name}\": it was dropped, renamed, or added after them"))
             .help(format!("read these changes without the column, or {START_OVER}"))
     }
 }

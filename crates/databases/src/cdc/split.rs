@@ -1,12 +1,12 @@
 //! A split that decodes the records of a [`Feed`].
 
 use super::feed::{Chunk, Feed, Message, Shared, UNKNOWN};
-use super::{Cursor, Layout, field};
+use super::{Cursor, GtidSet, Layout, field};
 use arrow::array::BinaryArray;
 use crossbeam_channel::{Receiver, TryRecvError};
 use highwater_connector::bad::{Origin, RecordDecoder, Refused};
 use highwater_connector::log::{LogProgress, Offset};
-use highwater_connector::{Acknowledgement, Context, Polled, Split, SplitStart};
+use highwater_connector::{Acknowledgement, Context, Phase, Polled, Split, SplitStart};
 use highwater_core::error::{Error, Result};
 use highwater_core::fail;
 use std::rc::Rc;
@@ -56,6 +56,8 @@ pub struct FeedSplit {
     position: u64,
     /// None in a snapshot.
     cursor: Option<Cursor>,
+    /// The transactions that the cursor has passed, if the log has GTIDs.
+    gtids: Option<GtidSet>,
     /// Empty if there are none.
     facts: String,
     /// The offset of the last acknowledgement.
@@ -72,7 +74,7 @@ impl FeedSplit {
         context: &Context,
         begin: impl FnOnce(Feed) -> Result<()> + 'static,
     ) -> Result<Box<dyn Split>> {
-        if start.name.starts_with(super::SNAPSHOT) && start.position.is_some() {
+        if super::phase(start.id()) == Phase::Snapshot && start.position.is_some() {
             return Err(Error::invalid("a partly read snapshot cannot be resumed")
                 .help(super::START_OVER)
                 .within(place));
@@ -80,9 +82,10 @@ impl FeedSplit {
         let cursor = start.name.starts_with(super::CHANGES).then(|| Cursor::of(start)).transpose()?;
         let facts = start.cursor().and_then(|text| text.split_once(' ')).map_or("", |(_, facts)| facts);
         let at = cursor.unwrap_or_default();
-        let snapshot_end = field(start, "from").unwrap_or(0);
+        let snapshot_end = ["from", "overlap"].map(|key| field(start, key).unwrap_or(0)).into_iter().fold(0, u64::max);
         let begun = if at.skip > 0 { (at.offset + 1).max(snapshot_end) } else { snapshot_end };
-        let (feed, receiver) = Feed::new(place, at, facts, LogProgress::new(at.offset, begun), layout, context);
+        let (mut feed, receiver) = Feed::new(place, at, facts, LogProgress::new(at.offset, begun), layout, context);
+        let gtids = super::gtids(start).inspect(|gtids| feed.set_gtids(gtids.clone()));
         Ok(Box::new(FeedSplit {
             handle: Rc::new(Handle { receiver, shared: Arc::clone(&feed.shared) }),
             unstarted: Some((feed, Box::new(begin))),
@@ -93,6 +96,7 @@ impl FeedSplit {
             ends_with_truncation: false,
             position: start.position.unwrap_or_default(),
             cursor,
+            gtids,
             facts: facts.to_owned(),
             last_ack_offset: 0,
             ended: false,
@@ -142,6 +146,7 @@ impl FeedSplit {
             self.polled = chunk.records.slice(next, end - next);
             self.position += (end - next) as u64;
             self.cursor = self.cursor.and(Some(cursor));
+            self.gtids = chunk.gtids_at(cursor);
             self.chunk = following.map(|_| (chunk, end));
             if let Some(last) = last {
                 progress.begun.raise(last.offset + 1);
@@ -180,7 +185,10 @@ impl Split for FeedSplit {
     }
 
     fn cursor(&self) -> Option<String> {
-        self.cursor.map(|cursor| format!("{cursor} {}", self.facts).trim_end().to_owned())
+        // of a snapshot only the facts count
+        let cursor = self.cursor.or((!self.facts.is_empty()).then(Cursor::default))?;
+        let gtids = self.gtids.as_ref().map(|gtids| format!("@{gtids}")).unwrap_or_default();
+        Some(format!("{cursor}{gtids} {}", self.facts).trim_end().to_owned())
     }
 
     fn ends_with_truncation(&self) -> bool {

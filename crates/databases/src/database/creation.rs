@@ -4,7 +4,6 @@ use arrow::datatypes::{DataType, FieldRef};
 use highwater_connector::Table;
 use highwater_connector::catalog::{AUTO_CREATE, CREATED_TYPE};
 use highwater_core::error::{Error, Result};
-use highwater_core::time::Epoch;
 use highwater_format::declared::{DeclaredField, same_name};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,8 +14,8 @@ pub struct Creation {
     /// Name and type of each column.
     columns: Vec<(String, String)>,
     key: Vec<String>,
-    /// True from the creation until a publisher has started.
-    is_new: AtomicBool,
+    /// True once the table must not be created any more.
+    has_existed: AtomicBool,
 }
 
 /// True if `name` can stand in a statement as a type.
@@ -56,7 +55,7 @@ impl Creation {
             );
         }
         let key = table.primary_key.iter().map(|column| name_of(&table.schema.fields()[*column])).collect();
-        Ok(Some(Arc::new(Creation { columns, key, is_new: false.into() })))
+        Ok(Some(Arc::new(Creation { columns, key, has_existed: false.into() })))
     }
 
     /// The names of the columns.
@@ -78,20 +77,23 @@ impl Creation {
         missing.map(|(name, kind)| format!("{} {kind}", quoted(name))).collect()
     }
 
-    /// Records that the table was created just now.
-    pub fn note_created(&self) {
-        self.is_new.store(true, Ordering::SeqCst);
+    /// Records that the table exists, or did in an earlier run.
+    pub fn note_existing(&self) {
+        self.has_existed.store(true, Ordering::SeqCst);
     }
 
-    /// Fails if the table was created just now, although its marker says that a checkpoint is `published`.
-    pub(super) fn check_not_lost(&self, published: Option<Epoch>) -> Result<()> {
-        if self.is_new.swap(false, Ordering::SeqCst) && published.is_some() {
-            return Err(Error::invalid(
-                "the table was missing, so it is created anew, without the rows that were written to it",
-            )
-            .help("fill it, and any other that was missing, by --reprocess beginning; any other start goes on without these rows"));
+    /// The names of the table's columns, as `list` finds them; none if it is to be created. Fails if it was dropped, because a new one would
+    /// lack the rows that were written.
+    pub fn existing_columns(&self, list: impl FnOnce() -> Result<Vec<String>>) -> Result<Vec<String>> {
+        // read first, since another worker may create the table at any time
+        let has_existed = self.has_existed.load(Ordering::SeqCst);
+        let existing = list()?;
+        if existing.is_empty() && has_existed {
+            return Err(Error::invalid("the table is missing, and with it the rows that were written").help(
+                "restore it, or fill a new one by --reprocess beginning; to go on without these rows, create it yourself",
+            ));
         }
-        Ok(())
+        Ok(existing)
     }
 }
 

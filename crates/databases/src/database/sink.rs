@@ -56,6 +56,7 @@ impl TableSink {
     /// Connects at the start of a pipeline, and checks the table.
     fn start(&self, context: &Context) -> Result<(Box<dyn Connection>, Box<dyn Stager>)> {
         let connection = at_start(context.clock.as_ref(), || (self.connect)())?;
+        self.expect_target();
         let stager = TableStager { records: Arc::clone(&self.records), mapping: Arc::clone(connection.mapping()) };
         Ok((connection, Box::new(stager)))
     }
@@ -94,6 +95,10 @@ impl Staging for TableSink {
         "transactions"
     }
 
+    fn expect_target(&self) {
+        self.creation.iter().for_each(|creation| creation.note_existing());
+    }
+
     fn records(&self) -> SchemaRef {
         Arc::clone(&self.records)
     }
@@ -104,9 +109,7 @@ impl Staging for TableSink {
 
     fn publisher(&self, shard: &ShardName, context: &Context) -> Result<Box<dyn Publisher>> {
         let columns = StagedColumns { schema: Arc::clone(&self.records), are_named: self.creation.is_some() };
-        let publisher = TablePublisher::new(self.connector, &self.connect, &self.turns, columns, shard, context)?;
-        self.creation.iter().try_for_each(|creation| creation.check_not_lost(publisher.published()))?;
-        Ok(Box::new(publisher))
+        Ok(Box::new(TablePublisher::new(self.connector, &self.connect, &self.turns, columns, shard, context)?))
     }
 }
 

@@ -7,10 +7,11 @@
 
 use super::catalog::{FILE_START, LogFiles, Relation, SourceTable, file_number, offset};
 use super::facts::Facts;
+use super::failover::Learner;
 use super::server::{error_of, query};
 use super::statement::{Effect, Statement, Target};
 use super::values::{self, LoggedColumn, undecodable};
-use crate::cdc::{Feed, Feeds, START_OVER, unlogged};
+use crate::cdc::{Feed, Feeds, Gtid, START_OVER, unlogged};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Micros;
 use highwater_format::declared::same_name;
@@ -57,6 +58,11 @@ fn session(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
     let server = &members[0].table.server;
     let (monitor, mut conn) = (RefCell::new(server.connect()?), server.connect()?);
     let (log, start) = (LogFiles::list(&mut conn)?, feeds.offset());
+    if log.server != members[0].server && feeds.iter().all(Feed::has_gtids) {
+        let error =
+            Error::unavailable("another server has taken over, so the pipeline restarts to read its binary log");
+        return Err(feeds.splits.restart(error));
+    }
     let ((file, position), backlog_end) = (log.find(&members[0].server, start)?, log.end()?);
     let collations =
         query::<(u16, String)>(&mut conn, "SELECT id, character_set_name FROM information_schema.collations", ())?;
@@ -85,6 +91,7 @@ fn session(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
     let mut events = conn.get_binlog_stream(request).map_err(error_of)?;
     let mut place = Place { file: (start >> 32) as u32, position: Some(position), has_format: false };
     let (splits, mut monitor_due) = (feeds.splits.clone(), Duration::ZERO);
+    let mut learner: Option<Learner> = None;
     while !splits.are_closed() {
         let event =
             events.next().ok_or_else(|| Error::unavailable("the server is shutting down"))?.map_err(error_of)?;
@@ -92,6 +99,12 @@ fn session(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
         let is_heartbeat = kind == Ok(EventType::HEARTBEAT_EVENT);
         if !is_heartbeat {
             place.on_event(&event, feeds)?;
+            if GTIDS.contains(&event.header().event_type_raw()) {
+                // where transactions cannot be told apart by their offsets, a cursor has no exact set
+                let gtid = gtid_of(&event).filter(|_| place.position.is_some());
+                feeds.iter_mut().for_each(|feed| feed.identify(gtid.as_ref()));
+                learner = learner.zip(gtid).map(|(learner, gtid)| learner.with_transaction(&gtid));
+            }
             decode(&event, &mut decoders, feeds)?;
         }
         // After a heartbeat all is sent, so the last transaction is complete. A server that gets GTIDs meanwhile would refuse to send it again.
@@ -99,6 +112,7 @@ fn session(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
             is_heartbeat || matches!(kind, Ok(EventType::XID_EVENT | EventType::TRANSACTION_PAYLOAD_EVENT));
         if let Some(end) = place.position.filter(|_| ends_transaction) {
             feeds.iter_mut().for_each(|feed| feed.advance(offset(place.file, end)));
+            learner.take_if(|learner| learner.finish(offset(place.file, end), feeds));
         }
         splits.set_caught_up(is_heartbeat || feeds.offset() >= backlog_end);
         if feeds.is_due() {
@@ -113,6 +127,9 @@ fn session(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
                 if let Some(error) = decoder.table.layout.added_column(stored)? {
                     return Err(splits.restart(error.within(feed.place())));
                 }
+            }
+            if learner.is_none() && !feeds.iter().all(Feed::has_gtids) {
+                learner = Learner::begin(&mut monitor.borrow_mut(), splits.clock.as_ref())?;
             }
             monitor_due = splits.clock.monotonic() + MONITOR_EVERY;
         }
@@ -130,6 +147,12 @@ impl Member {
         }
         Ok(relation)
     }
+}
+
+/// The GTID of the transaction that `event` begins; none if it is anonymous.
+fn gtid_of(event: &Event) -> Option<Gtid> {
+    let Ok(Some(EventData::GtidEvent(gtid))) = event.read_data() else { return None };
+    Some(Gtid::new(gtid.sid(), gtid.tag().map_or("", |tag| tag.as_str()), gtid.gno()))
 }
 
 /// Passes `event` to the `decoders`, which are in the order of their `feeds`.
@@ -236,8 +259,7 @@ impl Decoder<'_> {
                 self.on_statement(&Statement::parse(&load.query(), &load.schema()), feed)
             }
             EventData::IncidentEvent(_) => {
-                Err(Error::invalid("the binary log has an incident event: changes are missing from it")
-                    .help(START_OVER))
+                Err(Error::gap("the binary log has an incident event: changes are missing from it").help(START_OVER))
             }
             _ => Ok(()),
         }
@@ -276,7 +298,7 @@ impl Decoder<'_> {
             return Ok(());
         }
         if self.in_xa {
-            return Err(Error::invalid("an XA transaction has changed the table, and may still be rolled back")
+            return Err(Error::gap("an XA transaction has changed the table, and may still be rolled back")
                 .help(format!("write it in ordinary transactions, and {START_OVER}")));
         }
         for change in rows.rows(map) {
@@ -309,7 +331,7 @@ impl Decoder<'_> {
         match statement.effect(self.target()) {
             Some(Effect::Truncates) => self.table.layout.on_truncate(feed),
             Some(Effect::TruncatesPartition) => self.table.layout.on_rows_removed("a partition"),
-            Some(Effect::Drops) => Err(Error::invalid("the table was dropped").help(START_OVER)),
+            Some(Effect::Drops) => Err(Error::gap("the table was dropped").help(START_OVER)),
             Some(Effect::Writes) => Err(logged_without("binlog_format = 'ROW'")),
             // tools for online schema changes swap in a copy with the same rows
             Some(Effect::Renames) => {
@@ -369,6 +391,6 @@ impl Decoder<'_> {
 }
 
 fn logged_without(setting: &str) -> Error {
-    Error::invalid(format!("a change was logged without {setting}"))
+    Error::gap(format!("a change was logged without {setting}"))
         .help(format!("set that for all sessions, and {START_OVER}"))
 }

@@ -64,11 +64,6 @@ impl Relation {
         Ok(Relation { names, engine, columns: columns.collect::<Result<_>>()? })
     }
 
-    pub(super) fn select(&self) -> String {
-        let columns: Vec<String> = self.columns.iter().map(|(name, ..)| quoted(name)).collect();
-        format!("SELECT {} FROM {}", columns.join(", "), quoted(&self.names.table))
-    }
-
     /// Fails if the log would lack something that is read.
     pub(super) fn check_logged(&self, conn: &mut Conn, layout: &Layout) -> Result<()> {
         check_settings(conn)?;
@@ -229,6 +224,11 @@ impl LogFiles {
         Ok(LogFiles { server: query(conn, "SELECT @@server_uuid", ())?.pop().unwrap_or_default(), files })
     }
 
+    /// Number and name of each file, ascending.
+    pub(super) fn names(&self) -> impl DoubleEndedIterator<Item = (u32, &str)> {
+        self.files.iter().map(|(number, (name, _))| (*number, name.as_str()))
+    }
+
     pub(super) fn start(&self) -> u64 {
         self.files.keys().next().map_or(0, |number| offset(*number, FILE_START))
     }
@@ -249,11 +249,13 @@ impl LogFiles {
     pub(super) fn find(&self, server: &str, offset: u64) -> Result<(&str, u32)> {
         let (number, position) = ((offset >> 32) as u32, offset as u32);
         let what = match self.files.get(&number) {
-            _ if server != self.server => "this is not the server that was read before",
+            _ if server != self.server => {
+                "this is not the server that was read before, and no GTIDs locate the changes on it"
+            }
             Some((name, size)) if u64::from(position) <= *size => return Ok((name, position)),
             _ => "the binary log was purged or reset",
         };
-        Err(Error::invalid(format!("{what}: the changes from file {number}, position {position} on are lost"))
-            .help(format!("{START_OVER}, or go on without them by --accept-gap")))
+        Err(Error::gap(format!("{what}: the changes from file {number}, position {position} on are lost"))
+            .help(format!("{START_OVER}, or skip the lost changes with --accept-gap")))
     }
 }

@@ -126,7 +126,7 @@ pub(super) fn type_of(data_type: &DataType, key_columns: usize) -> String {
 /// Creates `table`, or adds the columns that it lacks.
 pub(super) fn create(session: &mut Session, table: &str, creation: &Creation) -> Result<()> {
     let names = "SELECT column_name FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name = ?";
-    let existing: Vec<String> = session.query(names, (table,))?;
+    let existing = creation.existing_columns(|| session.query(names, (table,)))?;
     if existing.is_empty() {
         let exact: Vec<String> = session.query(EXACT_COLLATION, ())?;
         let collation = exact.first().map_or("utf8mb4_bin", String::as_str);
@@ -136,7 +136,6 @@ pub(super) fn create(session: &mut Session, table: &str, creation: &Creation) ->
             quoted(table),
             creation.elements(quoted)
         ))?;
-        creation.note_created();
         info!(table, "created");
         return Ok(());
     }

@@ -174,7 +174,9 @@ pub(super) fn error_of(error: mysql::Error) -> Error {
         ),
         1205 => Error::unavailable(refusal.message)
             .help("a snapshot waits for open transactions that have written the table"),
-        1236 => invalid.help(format!("if the log was purged, {START_OVER}, or go on with --accept-gap")),
+        1236 => {
+            Error::gap(refusal.message).help(format!("if the log was purged, {START_OVER}, or go on with --accept-gap"))
+        }
         // the host, a connection without TLS, or a setting is refused
         1130 | 1193 | 3159 => invalid,
         _ if refusal.state.starts_with("42") => invalid,

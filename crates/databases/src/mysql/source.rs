@@ -8,9 +8,10 @@ use super::catalog::{LogFiles, Relation, SourceTable, quoted};
 use super::commits::{await_commits, await_prepared};
 use super::facts::Facts;
 use super::server::{Server, error_of, query};
-use super::{STARTUP_MODE, TABLE_NAME, binlog, values};
+use super::{STARTUP_MODE, TABLE_NAME, binlog, failover, snapshot};
 use crate::cdc::{
-    self, CHANGES, Cursor, END, Feed, FeedSplit, Gathering, Layout, SNAPSHOT, SnapshotId, field, fill, scan_in_turn,
+    self, CHANGES, Cursor, END, Feed, FeedSplit, Gathering, Layout, RESUMABLE, SNAPSHOT, SnapshotId, field, fill,
+    scan_in_turn,
 };
 use arrow::datatypes::SchemaRef;
 use highwater_connector::log::{Log, LogProgress, LogTable};
@@ -20,7 +21,7 @@ use highwater_core::time::Micros;
 use mysql::Conn;
 use mysql::prelude::Queryable;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use tracing::warn;
+use tracing::{info, warn};
 
 /// A table that is read.
 pub(super) struct MysqlSource {
@@ -79,7 +80,8 @@ impl MysqlSource {
         }
         let layout = &self.table.layout;
         let now = || Ok(query::<Micros>(&mut conn, "SELECT unix_timestamp() * 1000000", ())?.pop().unwrap_or_default());
-        let snapshot = format!("{SNAPSHOT}{}", layout.snapshot.time_field(now)?);
+        let resumable = if layout.is_resumable { RESUMABLE } else { "" };
+        let snapshot = format!("{SNAPSHOT}{resumable}{}", layout.snapshot.time_field(now)?);
         let log = if layout.has_key {
             let log = LogFiles::list(&mut conn)?;
             await_commits(&mut conn, &log, context.clock.as_ref())?;
@@ -105,11 +107,10 @@ impl MysqlSource {
     ) -> Result<Box<dyn Split>> {
         let (table, layout, place) = (Arc::clone(&self.table), &self.table.layout, self.place()?);
         if split.name.starts_with(SNAPSHOT) {
-            let (begun, changes, time) =
-                (self.snapshot().take(), Arc::clone(changes), field(split, "time").unwrap_or(0));
+            let (begun, changes, start) = (self.snapshot().take(), Arc::clone(changes), split.clone());
             let scan = move |feed: &mut Feed| {
                 let conn = begun.map_or_else(|| snapshot_now(&table, changes.get(), feed), Ok)?;
-                read_snapshot(conn, &table, time, feed)
+                snapshot::read(conn, &table, &start, feed)
             };
             return FeedSplit::open(split, &place, layout, context, |feed| scan_in_turn(feed, scan));
         }
@@ -145,28 +146,20 @@ fn changes_from(log: &LogFiles, offset: u64, snapshot: &SnapshotId) -> String {
     format!("{CHANGES} server={} from={offset}{snapshot}", log.server)
 }
 
-fn read_snapshot(mut conn: Conn, table: &SourceTable, time: Micros, feed: &mut Feed) -> Result<()> {
-    let relation = Relation::describe(&mut conn, table)?;
-    let layout = &table.layout;
-    // a result that is dropped early would read the rest of the table first
-    let mut rows = std::mem::ManuallyDrop::new(conn.exec_iter(relation.select(), ()).map_err(error_of)?);
-    for row in &mut *rows {
-        let row = row.map_err(error_of)?;
-        feed.push(|out| {
-            layout.write(out, (&relation.names, time), (None, Some(&row)), |out, row, column| {
-                let (remote, local) =
-                    (row.columns_ref()[column].column_type(), layout.schema.field(column).data_type());
-                values::write(out, &row[column], remote, local);
-                Ok(())
-            })
-        })?;
-        feed.flush_if_due()?;
-    }
-    feed.end(|| ())
-}
-
-fn resume_changes(log: &LogFiles, split: &mut SplitStart, accept_gap: bool) -> Result<()> {
+/// Checks that `log` has the changes from the cursor of `split` on. If it is another server's, `split` is moved into it.
+fn resume_changes(conn: &mut Conn, log: &LogFiles, split: &mut SplitStart, accept_gap: bool) -> Result<()> {
     let (server, offset) = (field::<String>(split, "server")?, Cursor::of(split)?.offset);
+    if let Some(read) = cdc::gtids(split).filter(|_| server != log.server)
+        && let Some((from, ignored)) = failover::locate(conn, log, &read, accept_gap)?
+    {
+        let facts: Option<Facts> = cdc::facts(split);
+        split.name = changes_from(log, from, &SnapshotId::of(split));
+        split.set_cursor(&format!("{}@{ignored}", Cursor::at(from)));
+        info!(server = log.server, "goes on by GTIDs in the binary log of another server");
+        let Some(mut facts) = facts else { return Ok(()) };
+        facts.accepted_until = if offset < facts.accepted_until { log.end()? } else { 0 };
+        return cdc::set_facts(split, &facts);
+    }
     match log.find(&server, offset) {
         Err(error) if accept_gap => {
             let purged = server == log.server && offset < log.start();
@@ -237,11 +230,26 @@ impl Source for MysqlSource {
         self.table.layout.wants_new_snapshot(splits)
     }
 
+    fn snapshots_after_gap(&self) -> bool {
+        self.table.layout.snapshots_after_gap
+    }
+
+    fn keeps_only_keys(&self) -> bool {
+        self.table.layout.snapshot.keeps_only_keys
+    }
+
     fn resume(&self, mut splits: Vec<SplitStart>, accept_gap: bool, context: &Context) -> Result<Vec<SplitStart>> {
         for split in splits.iter_mut().filter(|split| split.name.starts_with(CHANGES)) {
+            self.table.layout.resume_keeping(split)?;
             self.connected(context, |mut conn| {
                 let log = LogFiles::list(&mut conn)?;
-                resume_changes(&log, split, accept_gap)?;
+                // a snapshot that has ended in the checkpoint may have seen changes up to any time before now
+                let follows_snapshot =
+                    self.table.layout.is_resumable && Cursor::of(split)? == Cursor::at(field(split, "from")?);
+                resume_changes(&mut conn, &log, split, accept_gap)?;
+                if follows_snapshot {
+                    cdc::set_field(split, "overlap", log.end()?);
+                }
                 if accept_gap {
                     let relation = Relation::describe(&mut conn, &self.table)?;
                     cdc::set_facts(split, &Facts::adopt(&mut conn, &relation, &self.table.layout, log.end()?)?)?;

@@ -181,6 +181,13 @@ impl Relation {
         Ok(pages.unwrap_or_default().unsigned_abs())
     }
 
+    /// A digest of the names of the files of the table and its partitions.
+    pub(super) fn files(&self, client: &Client) -> Result<String> {
+        let rows = client.query(&format!("SELECT c.relfilenode FROM {TREE} ORDER BY c.oid"), &[&self.oid])?;
+        let numbers: Vec<u8> = rows.iter().flat_map(|row| row.get::<_, u32>(0).to_be_bytes()).collect();
+        Ok(blake3::hash(&numbers).to_hex()[..16].to_owned())
+    }
+
     /// A query that returns true if the table's files were replaced after the transaction's snapshot, in which it then
     /// looks empty.
     pub(super) fn rewritten_query(&self) -> String {
@@ -212,6 +219,7 @@ impl Relation {
             return Err(Error::invalid(format!("column \"{name}\" is GENERATED, so changes do not have it"))
                 .help("declare it as a computed column here"));
         }
+        self.check_whole_updates(client, layout)?;
         if layout.retracts { self.check_identity(client, layout) } else { Ok(()) }
     }
 
@@ -239,6 +247,27 @@ impl Relation {
         Ok(flaws)
     }
 
+    /// Fails if `layout` keeps only keys, and an update may omit a large value.
+    pub(super) fn check_whole_updates(&self, client: &Client, layout: &Layout) -> Result<()> {
+        if !layout.snapshot.keeps_only_keys {
+            return Ok(());
+        }
+        let mut values = self.column_names();
+        values.retain(|name| !layout.identity.iter().any(|column| self.columns[*column].0 == *name));
+        let large = "SELECT min(attname::text) FROM pg_attribute WHERE attrelid = c.oid AND attstorage <> 'p' AND attname::text = ANY ($2)";
+        let query = format!(
+            "SELECT c.oid::regclass::text, ({large}) FROM {TREE} AND c.relreplident <> 'f' AND c.reltoastrelid <> 0"
+        );
+        for row in client.query(&query, &[&self.oid, &values])? {
+            let Some(column) = row.get::<_, Option<&str>>(1) else { continue };
+            return Err(Error::invalid(format!(
+                "an update may omit a large value of column \"{column}\", and 'scan.keep' = 'keys' keeps none to take its place"
+            ))
+            .help(format!("{}, or leave the option out", self.advise_full_identity(row.get(0)))));
+        }
+        Ok(())
+    }
+
     /// Fails unless the log has the columns of old rows by which `layout` retracts them.
     fn check_identity(&self, client: &Client, layout: &Layout) -> Result<()> {
         let query = format!("SELECT c.oid::regclass::text, {IDENTITY} FROM {TREE} AND c.relreplident <> 'f'");
@@ -261,7 +290,7 @@ impl Relation {
     pub(super) fn check_published(&self, client: &Client, layout: &Layout) -> Result<Published> {
         let name = &self.publication;
         let absent = || {
-            Error::invalid(format!("the table is not in publication \"{name}\", or one of them was dropped")).help(format!(
+            Error::gap(format!("the table is not in publication \"{name}\", or one of them was dropped")).help(format!(
                 "one that 'publication.name' names needs ALTER PUBLICATION {} ADD TABLE {}, and publish_via_partition_root for partitions; \
                  if changes were missed, {START_OVER}",
                 quoted(name),
@@ -293,5 +322,5 @@ impl Relation {
 
 /// The error for a name that means another table than when the stream began.
 pub(super) fn replaced() -> Error {
-    Error::invalid("this is not the table that was read before").help(START_OVER)
+    Error::gap("this is not the table that was read before").help(START_OVER)
 }

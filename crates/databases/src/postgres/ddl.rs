@@ -131,10 +131,12 @@ pub(super) fn create(client: &Client, name: &TableName, creation: &Creation) -> 
             .help("choose a shorter name, or exclude the table from the mirror with '!' in 'table-name'"));
     }
     let table = name.sql();
-    let existing: Vec<String> = match client.query("SELECT WHERE to_regclass($1) IS NOT NULL", &[&table])?.is_empty() {
-        true => Vec::new(),
-        false => describe(client, name)?.columns.into_iter().map(|column| column.name).collect(),
-    };
+    let existing = creation.existing_columns(|| {
+        if client.query("SELECT WHERE to_regclass($1) IS NOT NULL", &[&table])?.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok(describe(client, name)?.columns.into_iter().map(|column| column.name).collect())
+    })?;
     let missing = creation.missing(&existing, quoted);
     if missing.is_empty() {
         return Ok(());
@@ -155,7 +157,6 @@ pub(super) fn create(client: &Client, name: &TableName, creation: &Creation) -> 
     }
     client.run(&statements.join("; "))?;
     if existing.is_empty() {
-        creation.note_created();
         info!(table, "created");
     } else {
         info!(table, columns = missing.join(", "), "added");

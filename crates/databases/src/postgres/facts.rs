@@ -88,13 +88,13 @@ impl Facts {
         let columns = columns?;
         if !publication.continues(&self.publication) {
             let name = &relation.publication;
-            return Err(Error::invalid(format!(
+            return Err(Error::gap(format!(
                 "publication \"{name}\" was altered or has lacked the table, so it may have left changes out"
             ))
-            .help(format!("{START_OVER}, or go on without them by --accept-gap")));
+            .help(format!("{START_OVER}, or skip the missed changes with --accept-gap")));
         }
         if !layout.ignores_truncate && !self.partitions.is_kept_in(&partitions) {
-            return Err(Error::invalid(
+            return Err(Error::gap(
                 "a partition was dropped or detached, or an older table attached, and the log does not say which rows it has",
             )
             .help(format!("{START_OVER}, or keep the rows as they were read with 'scan.truncate' = 'ignore'")));

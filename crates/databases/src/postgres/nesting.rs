@@ -25,7 +25,7 @@ pub(super) fn check_not_nested(client: &Client, relations: &[&Relation]) -> Resu
     }
     let Some((low, high)) = nested(client, relations.iter().copied())?.pop() else { return Ok(()) };
     let name = |oid: u32| relations.iter().find(|relation| relation.oid == oid).map_or("", |relation| &relation.name);
-    Err(Error::invalid(format!(
+    Err(Error::gap(format!(
         "{} has become a partition of {}, and their slot has its changes only under that name",
         name(low),
         name(high)

@@ -8,12 +8,14 @@
 
 use super::catalog::Relation;
 use super::history::{self, Location};
+use super::overlap::Overlap;
 use super::server::Client;
 use super::wire::{Fields, malformed};
 use crate::cdc::{Feed, Layout, START_OVER};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Micros;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use tracing::warn;
 
 /// 2000-01-01, from which PostgreSQL counts time.
@@ -73,6 +75,8 @@ pub(super) struct Decoder<'a> {
     client: &'a Client,
     relation: &'a Relation,
     layout: &'a Layout,
+    /// Has the values that updates omit, until the log has come to it.
+    overlap: &'a mut Option<Arc<Overlap>>,
     columns: Vec<Column>,
     /// Why the last description cannot be read, if it came in a transaction that is ignored.
     unreadable: Option<Error>,
@@ -87,11 +91,17 @@ pub(super) struct Decoder<'a> {
 }
 
 impl<'a> Decoder<'a> {
-    pub(super) fn new(client: &'a Client, relation: &'a Relation, layout: &'a Layout) -> Self {
+    pub(super) fn new(
+        client: &'a Client,
+        relation: &'a Relation,
+        layout: &'a Layout,
+        overlap: &'a mut Option<Arc<Overlap>>,
+    ) -> Self {
         Decoder {
             client,
             relation,
             layout,
+            overlap,
             columns: Vec::new(),
             unreadable: None,
             is_altered: false,
@@ -99,6 +109,11 @@ impl<'a> Decoder<'a> {
             partitions: BTreeMap::new(),
             commit_time: 0,
         }
+    }
+
+    /// Lets the snapshot of a resumption go, if all its transactions are before `offset`.
+    pub(super) fn end_overlap(&mut self, offset: u64) {
+        self.overlap.take_if(|overlap| offset >= overlap.end);
     }
 
     /// If the message begins or ends a transaction: the offset that the log has come to, and true for a beginning.
@@ -227,21 +242,32 @@ impl<'a> Decoder<'a> {
         }
         let is_omitted =
             |column: &usize| after.as_ref().is_some_and(|row| matches!(cell(row, *column), Ok(Cell::Unchanged)));
-        let omitted: Vec<usize> = (0..self.columns.len()).filter(is_omitted).collect();
-        self.layout.write(
-            out,
-            (&self.relation.names, self.commit_time),
-            (before.as_deref(), after.as_deref()),
-            |out, row, column| {
-                let (name, conversion) = &self.relation.columns[column];
-                match cell(row, column)? {
-                    Cell::Value(value) => conversion.write(out, value),
-                    Cell::Unchanged if !self.layout.identity.contains(&column) => conversion.write(out, None),
-                    Cell::Unchanged => return Err(self.left_out(name)),
+        let mut omitted: Vec<usize> = (0..self.columns.len()).filter(is_omitted).collect();
+        let (mut old, mut new, mut later) = (before.as_deref(), after.as_deref(), None);
+        if let Some((overlap, row)) = self.overlap.as_ref().zip(new).filter(|_| !omitted.is_empty()) {
+            let key_value = |column: &usize| match cell(row, *column)? {
+                Cell::Value(value) => Ok((*column, value.unwrap_or_default())),
+                Cell::Unchanged => Err(self.left_out(&self.relation.columns[*column].0)),
+            };
+            let key = self.layout.identity.iter().map(key_value).collect::<Result<Vec<_>>>()?;
+            later = overlap.row(self.relation, &key)?;
+            if later.is_none() {
+                // a later change before that snapshot removes the row anyway
+                (old, new) = (old.or(new), None);
+            }
+            omitted.clear();
+        }
+        self.layout.write(out, (&self.relation.names, self.commit_time), (old, new), |out, row, column| {
+            let (name, conversion) = &self.relation.columns[column];
+            match cell(row, column)? {
+                Cell::Value(value) => conversion.write(out, value),
+                Cell::Unchanged if !self.layout.identity.contains(&column) => {
+                    conversion.write(out, later.as_ref().and_then(|row| row.get(column)?.as_deref()))
                 }
-                Ok(())
-            },
-        )?;
+                Cell::Unchanged => return Err(self.left_out(name)),
+            }
+            Ok(())
+        })?;
         if !omitted.is_empty() {
             self.layout.write_omitted(out, &omitted);
         }

@@ -6,6 +6,7 @@ use super::catalog::{Relation, SourceTable};
 use super::ddl;
 use super::facts::Facts;
 use super::nesting::check_not_nested;
+use super::overlap::Overlap;
 use super::pgoutput::{Decoder, EPOCH_MICROS};
 use super::publication::TemporaryPublication;
 use super::release::drop_replaced;
@@ -44,6 +45,8 @@ pub(super) struct Member {
     pub facts: Option<Facts>,
     /// The connection that has exported the snapshot, in the run that took it.
     pub exporter: Option<Wire>,
+    /// The snapshot in which the table's first one was resumed, until the log has come to it.
+    pub overlap: Option<Arc<Overlap>>,
     /// Dropped on the server when the reading ends.
     pub _publication: Option<TemporaryPublication>,
 }
@@ -69,8 +72,12 @@ pub(super) fn read(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
     }
     let mut takes_over = true;
     feeds.reconnecting(|feeds| {
-        while connect(members, None, &mut takes_over, feeds)? == Leave::ToSubscribe {}
-        Ok(())
+        let mut left = Ok(Leave::ToSubscribe);
+        while matches!(left, Ok(Leave::ToSubscribe)) {
+            left = connect(members, None, &mut takes_over, feeds);
+        }
+        let has_lost_snapshot = members.iter().flat_map(|member| &member.overlap).any(|overlap| overlap.is_lost());
+        left.map(drop).map_err(|error| if has_lost_snapshot { feeds.splits.restart(error) } else { error })
     })
 }
 
@@ -94,7 +101,7 @@ fn connect(members: &mut [Member], wire: Option<Wire>, takes_over: &mut bool, fe
     let timeline = timeline::of_primary(&mut wire)?;
     let mut tables = Vec::new();
     for (((member, relation), guard), feed) in members.iter_mut().zip(&relations).zip(guards).zip(feeds.iter_mut()) {
-        let Member { table, stream, facts, .. } = member;
+        let Member { table, stream, facts, overlap, .. } = member;
         let facts = facts.as_mut().expect("a table that was described has facts");
         if let Some(fork) = timeline::fork_before(&mut wire, facts.timeline, feed.cursor().offset)? {
             return Err(timeline::forked(fork));
@@ -103,7 +110,7 @@ fn connect(members: &mut [Member], wire: Option<Wire>, takes_over: &mut bool, fe
         feed.set_facts(facts);
         // the server cannot decode the log from a time without the publication
         let is_subscribed = stream.from <= offset;
-        let (decoder, place) = (Decoder::new(&client, relation, &table.layout), feed.place().to_owned());
+        let (decoder, place) = (Decoder::new(&client, relation, &table.layout, overlap), feed.place().to_owned());
         tables.push(Table { definition: table, stream, relation, decoder, facts, guard, place, is_subscribed });
     }
     // earlier versions have created slots without it
@@ -328,6 +335,7 @@ impl Session<'_> {
             self.send_status()?;
             self.status_due = now + STATUS_EVERY;
         }
+        self.tables.iter_mut().for_each(|table| table.decoder.end_overlap(self.received));
         if now >= self.guard_due {
             self.guard_due = now + GUARD_EVERY;
             let may_have_changed = self.guarded_at.has_moved(log_end(client)?);

@@ -81,8 +81,8 @@ impl Slot<'_> {
             }
             Some(_) => return Ok(()),
         };
-        Err(self
-            .error(&format!("{what}: the changes from {} on are lost", PgLsn::from(offset)))
+        let (name, offset) = (self.name, PgLsn::from(offset));
+        Err(Error::gap(format!("replication slot \"{name}\" {what}: the changes from {offset} on are lost"))
             .help(format!("{START_OVER}, or skip the lost changes with --accept-gap")))
     }
 

@@ -9,10 +9,12 @@
 //! checkpoints the temporary slot is the only one. The tables of a database share both (`shared_slot`).
 
 mod gaps;
+mod resumed;
 mod shared_slot;
 
 use super::catalog::{Relation, SourceTable};
 use super::facts::Facts;
+use super::overlap::Overlap;
 use super::publication::{self, TemporaryPublication};
 use super::release::{Details, SlotReleaser, drop_unused_shared, reservation, reservations_of};
 use super::replication::{self, Member};
@@ -62,6 +64,8 @@ struct Handover {
     /// The connection that keeps the snapshot alive.
     exporter: Option<Wire>,
     publication: Option<TemporaryPublication>,
+    /// The snapshot in which an earlier one is resumed.
+    overlap: Option<Arc<Overlap>>,
     /// The facts from before the snapshot.
     facts: Option<Facts>,
     /// The tables of the same slot; none if there are no others.
@@ -105,6 +109,11 @@ impl PostgresSource {
                 startup != Startup::Snapshot,
             )?,
         });
+        if bounded && table.layout.is_resumable {
+            let error =
+                options.wrong(&BOUNDED_MODE, "a snapshot that is resumed would have changes from after this end");
+            return Err(error.help("leave 'scan.snapshot.resumable' out"));
+        }
         let bounded = bounded || startup == Startup::Snapshot;
         Ok(PostgresSource { table, startup, bounded, slot, handover: Mutex::default(), replays: false.into() })
     }
@@ -211,6 +220,7 @@ impl PostgresSource {
             publication: None,
             oid: relation.oid,
             from: 0,
+            overlap: None,
             until: None,
             owned,
             snapshot: self.table.layout.snapshot.clone(),
@@ -245,12 +255,13 @@ impl PostgresSource {
             let scan = move |feed: &mut cdc::Feed| {
                 let client = table.server.connect_at_start(&table.name.display(), feed.clock.as_ref())?;
                 let relation = Relation::describe(&client, &table)?;
+                let pages = relation.pages(&client)?;
                 drop(client);
-                Scan::open(relation, &start, imported, follow)?.read(&table.layout, feed)
+                Scan::open(relation, pages, &start, imported, follow)?.read(&table.layout, feed)
             };
             return FeedSplit::open(split, &place, layout, context, |feed| scan_in_turn(feed, scan));
         }
-        let Handover { exporter, publication, facts, gathering } = std::mem::take(&mut *self.handover());
+        let Handover { exporter, publication, overlap, facts, gathering } = std::mem::take(&mut *self.handover());
         if split.name == END {
             // the snapshot lives until this split is polled, which is after its end
             let end = move |feed| fill(feed, move |feed| feed.end(|| ()).map(|()| drop(exporter)));
@@ -263,6 +274,7 @@ impl PostgresSource {
             stream: Stream::of(&split)?,
             facts: cdc::facts(&split),
             exporter,
+            overlap,
             _publication: publication,
         };
         let gathering = gathering.unwrap_or_else(|| Gathering::of(1));
@@ -323,9 +335,12 @@ fn begin_streams(
     let splits_of = |(table, stream): (&NewTable, Stream)| {
         let mut names = vec![Stream { from, until, ..stream }.name()];
         if table.source.startup == Startup::Initial {
-            let time = table.source.table.layout.snapshot.time_field(|| Ok(now))?;
-            names
-                .extend(snapshot::splits(&id, table.relation.pages(client)?, context.workers).map(|name| name + &time));
+            let (layout, relation) = (&table.source.table.layout, &table.relation);
+            let mut fields = layout.snapshot.time_field(|| Ok(now))?;
+            if layout.is_resumable {
+                fields += &snapshot::resumable_fields(client, relation)?;
+            }
+            names.extend(snapshot::splits(&id, relation.pages(client)?, context.workers).map(|name| name + &fields));
         }
         Ok(names)
     };
@@ -452,12 +467,21 @@ impl Source for PostgresSource {
         self.table.layout.wants_new_snapshot(splits)
     }
 
+    fn snapshots_after_gap(&self) -> bool {
+        self.table.layout.snapshots_after_gap
+    }
+
+    fn keeps_only_keys(&self) -> bool {
+        self.table.layout.snapshot.keeps_only_keys
+    }
+
     fn resume(&self, mut splits: Vec<SplitStart>, accept_gap: bool, context: &Context) -> Result<Vec<SplitStart>> {
         for split in &mut splits {
             if split.name.starts_with(CHANGES) {
+                self.table.layout.resume_keeping(split)?;
                 self.connected(context, |client| self.resume_stream(client, split, accept_gap, context))?;
             }
-            // no checkpoint has an unfinished snapshot
+            // a run that is no replay gives an unfinished snapshot a new one
             self.replays.fetch_or(split.name.starts_with(SNAPSHOT), Relaxed);
         }
         Ok(splits)

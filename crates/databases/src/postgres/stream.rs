@@ -19,6 +19,8 @@ pub(super) struct Stream {
     pub oid: u32,
     /// The publication has all changes from here on, and the snapshot those before.
     pub from: u64,
+    /// A snapshot that was resumed may have the effects of transactions before this offset.
+    pub overlap: Option<u64>,
     /// Transactions that commit here or later are not read.
     pub until: Option<u64>,
     /// True if the pipeline has checkpoints, so that the slot moves with them.
@@ -36,6 +38,7 @@ impl Stream {
             publication: field(split, "publication").ok(),
             oid: field(split, "table")?,
             from: field(split, "from")?,
+            overlap: field(split, "overlap").ok(),
             until: field(split, "until").ok(),
             owned: field(split, "owned")?,
             snapshot: SnapshotId::of(split),
@@ -43,20 +46,14 @@ impl Stream {
     }
 
     pub(super) fn name(&self) -> String {
-        let Stream { slot, shared, reader, publication, oid, from, until, owned, snapshot } = self;
+        let Stream { slot, shared, reader, publication, oid, from, overlap, until, owned, snapshot } = self;
         let mut name = format!("{CHANGES} slot={slot} table={oid} owned={owned} from={from}");
+        name.extend(overlap.map(|overlap| format!(" overlap={overlap}")));
         name.extend(until.map(|until| format!(" until={until}")));
         name.extend((reader != slot).then(|| format!(" reader={reader}")));
         name.extend(publication.as_ref().map(|publication| format!(" publication={publication}")));
         name.extend(shared.as_ref().map(|shared| format!(" shared={shared}")));
         format!("{name}{snapshot}")
-    }
-
-    /// Gives `split` the name of this stream, and keeps its cursor.
-    pub(super) fn rename(&self, split: &mut SplitStart) {
-        let cursor = split.cursor().map(str::to_owned);
-        split.name = self.name();
-        cursor.iter().for_each(|cursor| split.set_cursor(cursor));
     }
 
     /// The slot that is read.

@@ -31,9 +31,6 @@ pub(super) fn fork_before(wire: &mut Wire, timeline: Option<u32>, offset: u64) -
 
 /// The error for a server that has left the timeline of the cursor at `fork`.
 pub(super) fn forked(fork: u64) -> Error {
-    Error::invalid(format!(
-        "the server was promoted at {}, and lacks the log that was read after that",
-        PgLsn::from(fork)
-    ))
-    .help(format!("{START_OVER}, or keep these changes by --accept-gap; synchronized_standby_slots prevents this"))
+    Error::gap(format!("the server was promoted at {}, and lacks the log that was read after that", PgLsn::from(fork)))
+        .help(format!("{START_OVER}, or keep these changes by --accept-gap; synchronized_standby_slots prevents this"))
 }

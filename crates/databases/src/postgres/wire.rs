@@ -67,6 +67,9 @@ impl Write for BufferedSocket {
     }
 }
 
+/// Values as the server writes them; none is NULL.
+pub(super) type Row = Vec<Option<Vec<u8>>>;
+
 /// A connection.
 pub(super) struct Wire {
     stream: Box<dyn Stream>,
@@ -188,15 +191,24 @@ impl Wire {
         self.results()
     }
 
+    /// The last row of `statements`, if they have one.
+    pub(super) fn last_row(&mut self, statements: &str) -> Result<Option<Row>> {
+        self.start(statements)?;
+        self.await_last_row()
+    }
+
     fn results<const N: usize>(&mut self) -> Result<[String; N]> {
-        let mut row = [const { String::new() }; N];
+        let mut values = self.await_last_row()?.into_iter().flatten();
+        Ok(std::array::from_fn(|_| String::from_utf8_lossy(&values.next().flatten().unwrap_or_default()).into_owned()))
+    }
+
+    fn await_last_row(&mut self) -> Result<Option<Row>> {
+        let mut row = None;
         loop {
             match self.response()? {
                 (b'Z' | b'W', _) => return Ok(row),
                 (b'D', body) => {
-                    for (text, value) in row.iter_mut().zip(Fields(&body).row()?) {
-                        *text = String::from_utf8_lossy(value.unwrap_or_default()).into_owned();
-                    }
+                    row = Some(Fields(&body).row()?.into_iter().map(|value| value.map(Vec::from)).collect())
                 }
                 _ => {}
             }

@@ -11,7 +11,7 @@
 use crate::aggregate::windowed::push_sliced;
 use crate::rows::segments::Segments;
 use crate::rows::{Bytes, FastMap, FastSet};
-use arrow::array::{ArrayRef, AsArray, Int64Array, UInt32Array};
+use arrow::array::{ArrayRef, AsArray, Int64Array, UInt32Array, new_null_array};
 use arrow::compute::{concat, concat_batches, take};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use arrow::row::{RowConverter, Rows, SortField};
@@ -43,6 +43,8 @@ pub struct Upsert {
     repeats: bool,
     /// True if the deletion of a key without a row is passed on.
     forwards_deletions: bool,
+    /// True if rows are kept with NULL outside their keys.
+    keeps_only_keys: bool,
     /// The columns of the input, including the weight. They may be NULL where the output's may not.
     input: SchemaRef,
     /// The columns of a row, without the weight.
@@ -123,6 +125,7 @@ impl Upsert {
             every,
             repeats: false,
             forwards_deletions: false,
+            keeps_only_keys: false,
             input,
             schema: Arc::clone(schema),
             numbers: FastMap::default(),
@@ -144,6 +147,21 @@ impl Upsert {
     /// added, so only sinks that delete by key may follow.
     pub fn with_forwarded_deletions(self, forwards_deletions: bool) -> Self {
         Upsert { forwards_deletions, ..self }
+    }
+
+    /// The operator that, if it `keeps_only_keys`, emits every new row without retracting the old one, and deletions with NULL outside the
+    /// key. So only sinks that write and delete by key may follow.
+    pub fn with_only_keys(self, keeps_only_keys: bool) -> Self {
+        Upsert { keeps_only_keys, ..self }
+    }
+
+    /// The columns of `rows` as they are kept.
+    fn kept_columns(&self, rows: &Batch) -> Vec<ArrayRef> {
+        let kept = |(number, column): (usize, &ArrayRef)| {
+            let is_kept = !self.keeps_only_keys || self.key.contains(&number);
+            if is_kept { Arc::clone(column) } else { new_null_array(column.data_type(), column.len()) }
+        };
+        rows.columns()[..rows.num_columns() - 1].iter().enumerate().map(kept).collect()
     }
 
     /// Adds the untracked rows that `rows` retract: for a key without a row, its first change if that has weight -1.
@@ -242,6 +260,7 @@ impl Upsert {
         for (at, (&row, old)) in newest.iter().zip(&old).enumerate() {
             let before = old.and_then(|_| places.next());
             let stays = weights.value(row as usize) > 0;
+            let before = before.filter(|_| !(stays && self.keeps_only_keys));
             let same = match (&previous, before) {
                 (Some(previous), Some(before)) => {
                     stays && !self.repeats && previous.row(before as usize) == has.row(at)
@@ -321,7 +340,7 @@ impl Operator for Upsert {
             }
         }
         let kept = take_rows(&rows, kept)?;
-        self.rows.put(numbers, kept.columns()[..kept.num_columns() - 1].to_vec())?;
+        self.rows.put(numbers, self.kept_columns(&kept))?;
         self.remove(deleted.into_iter())
     }
 

@@ -126,7 +126,7 @@ pub fn committer<'scope>(
             }
             while let Some((epoch, EpochInput { capability, reports, items: acks })) = stash.complete(frontiers) {
                 has_read |= reports.iter().flat_map(|report| &report.splits).any(|split| split.rows > 0);
-                if local.snapshots.pending() {
+                if local.snapshots.delay_checkpoint() {
                     limit_bindings(&mut manifest_builder.bindings);
                 }
                 if let Some(job) = manifest_builder.complete(epoch, reports, acks, local.context.clock.wall()) {

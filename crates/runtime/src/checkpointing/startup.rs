@@ -13,16 +13,17 @@ use crate::checkpointing::custom_state;
 use crate::dataflow::local::Local;
 use crate::process::spawn::start_ticks;
 use crate::sink::publisher::{Refusals, publish_staged};
+use crate::source::resumption::resume_sources;
 use crate::source::suspect::Suspect;
 use highwater_checkpoint::log::{Committed, Log, Order, Record, Starter};
-use highwater_checkpoint::manifest::{Manifest, SplitState};
+use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
 use highwater_checkpoint::savepoint;
 use highwater_checkpoint::store::Store;
-use highwater_connector::{Context, Delivery, Releaser, ShardName, SplitStart};
+use highwater_connector::{Context, Delivery, Releaser, ShardName};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::fail;
-use highwater_core::time::{Epoch, Micros, Rewind, Watermark};
+use highwater_core::time::{Epoch, Micros, Rewind};
 use highwater_plan::{Plan, Revision, SinkStep};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -204,31 +205,14 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
             dropped.extend(published_before_stop(&log, plan));
         }
         drop_outputs(&mut found, &dropped);
+        expect_targets(plan, &found);
         if found.workers as usize != workers {
             publish_all(local, store, &incarnation, &mut found, Handover::Rescaled, shard)?;
         }
         states = state_names(&found, &matches);
         found.steps.retain(|state| matches.iter().any(|matched| matched.takes.as_ref() == Some(&state.name)));
         found.spilled.retain(|spilled| found.steps.iter().any(|state| state.name == spilled.step));
-        for (_, source) in plan.sources() {
-            let Some(saved) = found.sources.iter_mut().find(|saved| saved.table == source.table) else { continue };
-            let (open, ended): (Vec<SplitState>, Vec<SplitState>) =
-                saved.splits.drain(..).partition(|split| split.watermark != Watermark::END);
-            let starts: Vec<SplitStart> = open.iter().map(|split| split.start.clone()).collect();
-            if source.source.wants_new_snapshot(&starts) {
-                info!(table = source.table, "takes a new snapshot, and passes on how it differs from the kept rows");
-                new_snapshots.insert(source.table.clone());
-                continue;
-            }
-            let starts = source
-                .source
-                .resume(starts, start_options.accept_gap, context)
-                .map_err(|error| error.within(format!("table \"{}\"", source.table)))?;
-            saved.splits = open.into_iter().zip(starts).map(|(split, start)| SplitState { start, ..split }).collect();
-            saved.splits.extend(ended);
-            saved.splits.sort_by_key(|split| split.number);
-        }
-        found.sources.retain(|saved| !new_snapshots.contains(&saved.table));
+        new_snapshots = resume_sources(local, store, &mut found, start_options.accept_gap)?;
         info!(generation, epoch = found.epoch, "goes on from a checkpoint");
         if plan.settings.revision().is_first() {
             warn!(
@@ -404,6 +388,12 @@ fn published_before_stop(log: &Log, plan: &Plan) -> BTreeSet<String> {
         log.records().iter().any(|(number, record)| *number > latest.number && matches!(record, Record::Stop { .. }));
     let repeats = |sink: &SinkStep| sink.sink.staging().is_some_and(|staging| staging.repeats());
     plan.sinks().filter(|(_, sink)| stopped && repeats(sink)).map(|(id, _)| plan.steps[id].name.clone()).collect()
+}
+
+/// Tells the sinks that `manifest` has that their [targets exist](highwater_connector::Staging::expect_target).
+pub fn expect_targets(plan: &Plan, manifest: &Manifest) {
+    let restored = plan.sinks().filter(|(_, sink)| manifest.sinks.iter().any(|saved| saved.table == sink.table));
+    restored.filter_map(|(_, sink)| sink.sink.staging()).for_each(|staging| staging.expect_target());
 }
 
 /// Removes the records of the sink `steps` from `manifest`.

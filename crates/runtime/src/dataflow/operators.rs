@@ -1,7 +1,6 @@
 //! Creates a plan's stateful operators, for the workers that run them and for folding their state.
 
 use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
-use highwater_connector::Changes;
 use highwater_core::batch::with_weight;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Micros;
@@ -47,8 +46,8 @@ use highwater_operator::ordered::updating_top::UpdatingTop;
 use highwater_plan::expr::Expr;
 use highwater_plan::operator::{MultiInputOperator, OneInput, Operator};
 use highwater_plan::{
-    Action, CollectionInputStep, Emit, Expiry, Grouping, JoinScope, JoinStep, Plan, PresentEpochs, Route, Stage, Step,
-    StepId, Transform, WindowShape, bound_on_last_column,
+    Action, CollectionInputStep, Emit, Expiry, Grouping, JoinScope, JoinStep, Plan, PresentEpochs, Route, Step, StepId,
+    WindowShape, bound_on_last_column, copies,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -115,44 +114,6 @@ fn is_forgotten_later(plan: &Plan, id: StepId) -> bool {
         }
     }
     false
-}
-
-/// True if step `id`, which keeps the newest rows by `key`, passes on deletions of rows from before its source began. A copy of the table
-/// has such rows.
-fn forwards_deletions(plan: &Plan, id: StepId, key: &[usize]) -> bool {
-    let source = &plan.steps[plan.steps[id].inputs[0].from].action;
-    matches!(source, Action::Source(source) if source.source.skips_earlier_rows())
-        && needs_only(&plan.steps[id].schema, key)
-        && is_only_copied(plan, id, key)
-}
-
-/// True if all columns but those of `key` may be NULL.
-fn needs_only(schema: &Schema, key: &[usize]) -> bool {
-    schema.fields().iter().enumerate().all(|(column, field)| field.is_nullable() || key.contains(&column))
-}
-
-/// True if the rows of step `id` pass only projections, into sinks that delete by columns of `key`.
-fn is_only_copied(plan: &Plan, id: StepId, key: &[usize]) -> bool {
-    let project = |key: Vec<usize>, stage: &Stage| {
-        let Transform::Project(values) = &stage.transform else { return None };
-        let is_key = |column: &usize| values[*column].as_column().is_some_and(|input| key.contains(&input));
-        Some((0..values.len()).filter(is_key).collect())
-    };
-    let mut readers =
-        plan.steps.iter().enumerate().filter(|(_, step)| step.inputs.iter().any(|input| input.from == id));
-    readers.all(|(reader, step)| match &step.action {
-        Action::Transform(stages) => {
-            stages.iter().try_fold(key.to_vec(), project).is_some_and(|key| is_only_copied(plan, reader, &key))
-        }
-        Action::NetChanges(spec) => {
-            spec.key.iter().all(|column| key.contains(column)) && is_only_copied(plan, reader, key)
-        }
-        Action::Sink(sink) => {
-            let is_netted = matches!(plan.steps[id].action, Action::NetChanges(_));
-            sink.sink.changes() == Changes::Keyed && is_netted && needs_only(&step.schema, key)
-        }
-        _ => false,
-    })
 }
 
 /// The order in which a step that forgets applies the changes of step `id`.
@@ -318,7 +279,8 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
         Action::Upsert { key, every } => {
             let schema = input(0);
             let upsert = Upsert::new(key, *every, Arc::clone(&schema), &step.schema)?;
-            let upsert = upsert.with_forwarded_deletions(forwards_deletions(plan, id, key));
+            let upsert = upsert.with_forwarded_deletions(copies::forwards_deletions(plan, id));
+            let upsert = upsert.with_only_keys(copies::keeps_only_keys(plan, id));
             one(Box::new(upsert.with_repeats(is_forgotten_later(plan, id))), schema)
         }
         Action::MatchRetractions => one(Box::new(MatchRetractions::new(&step.schema)?), input(0)),

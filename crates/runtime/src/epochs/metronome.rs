@@ -218,7 +218,8 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
     orders
 }
 
-/// Decides when a run that was asked to stop may do so. Its last checkpoint must have no part of a snapshot or of a transaction.
+/// Decides when a run that was asked to stop may do so. Its last checkpoint must have no part of a transaction, or of a snapshot that
+/// cannot be resumed.
 #[derive(Default)]
 struct StopCondition {
     has_warned: bool,
@@ -226,7 +227,7 @@ struct StopCondition {
 
 impl StopCondition {
     fn is_met(&mut self, epoch: Epoch, local: &Local) -> bool {
-        if local.takes_checkpoints() && local.snapshots.delay_stop() {
+        if local.takes_checkpoints() && local.snapshots.delay_stop(local.control.draining()) {
             return false;
         }
         let cut = local.logs.cut(epoch, &local.snapshots, local.context.clock.monotonic());
@@ -271,7 +272,7 @@ impl CheckpointSchedule {
             },
             Some(Interval::Epochs(epochs)) => (epoch + 1).is_multiple_of(epochs),
         };
-        if !due || local.snapshots.pending() || (under_way && matches!(self.every, Some(Interval::Every(_)))) {
+        if !due || local.snapshots.delay_checkpoint() || (under_way && matches!(self.every, Some(Interval::Every(_)))) {
             return false;
         }
         (self.last, self.requested) = (Some(now), Some(epoch));
@@ -321,7 +322,7 @@ impl SplitAssigner {
             splits.extend((next..).zip(new).map(AssignedSplit::whole));
             let open = splits.iter().filter(|split| split.watermark != Watermark::END);
             let phases = open.map(|split| (split.number, source.source.phase(split.start.id())));
-            local.snapshots.watch(id, local.logs.number_of(id), phases);
+            local.snapshots.watch(id, local.logs.number_of(id), local.takes_new_snapshot(&source.table), phases);
             if local.snapshots.pending() && matches!(local.plan.settings.tick, Tick::Rows(_)) {
                 let error = Error::invalid("a database cannot be read when 'tick' is a number of rows");
                 return Err(error.help("SET 'tick' to a duration").within(format!("table \"{}\"", source.table)));

@@ -2,7 +2,7 @@
 
 use super::io_thread::Offload;
 use crate::checkpointing::restore_point::{Checkpoints, Maintenance, SplitNames};
-use crate::checkpointing::startup::{StartFrom, StartOptions, agree, record_end};
+use crate::checkpointing::startup::{StartFrom, StartOptions, agree, expect_targets, record_end};
 use crate::dataflow::build;
 use crate::dataflow::local::Local;
 use crate::mesh::Peers;
@@ -44,6 +44,7 @@ pub fn run(
             return drop_all(worker);
         }
         local.control.set_generation(beginning.generation);
+        beginning.manifest.iter().for_each(|manifest| expect_targets(&local.plan, manifest));
         let mut leftovers = None;
         if worker.index() == 0 && maintenance.follow {
             let from_latest = start_options.from == StartFrom::Latest;

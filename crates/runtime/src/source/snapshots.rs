@@ -1,8 +1,8 @@
 //! Tracks, on worker 0, the snapshots of databases that sources are reading: see [`Phase`].
 //!
-//! A database keeps a snapshot only as long as its connection lives, so no restart can continue in the middle of one.
-//! Hence no checkpoint has a part of a snapshot: a run that dies before the end has committed nothing of it, and its
-//! successor takes a new one.
+//! A database keeps a snapshot only as long as its connection lives. Hence no checkpoint has a part of one: a run that dies before the end has
+//! committed nothing of it, and its successor takes a new one. The exception is a first snapshot that is
+//! [resumable](Phase::ResumableSnapshot) (ADR 33).
 
 use highwater_checkpoint::log::Binding;
 use highwater_connector::Phase;
@@ -27,17 +27,28 @@ struct Snapshot {
     log: Option<usize>,
     /// The splits that have not ended.
     open: BTreeSet<u32>,
+    /// True if a checkpoint may have a part of it.
+    is_resumable: bool,
     /// The highest watermark of the splits that have ended.
     watermark: Watermark,
 }
 
 impl Snapshots {
-    /// Begins to track `source`, if any of its numbered `splits` has a phase.
-    pub fn watch(&self, source: StepId, log: Option<usize>, splits: impl Iterator<Item = (u32, Phase)>) {
+    /// Begins to track `source`, if any of its numbered `splits` has a phase. A snapshot that `is_compared` with kept rows is never resumable:
+    /// its keys are noted in memory.
+    pub fn watch(
+        &self,
+        source: StepId,
+        log: Option<usize>,
+        is_compared: bool,
+        splits: impl Iterator<Item = (u32, Phase)>,
+    ) {
         let mut by_source = self.by_source.borrow_mut();
         for (number, phase) in splits.filter(|(_, phase)| *phase != Phase::Any) {
-            let new = Snapshot { log, open: BTreeSet::new(), watermark: Watermark::NONE };
-            by_source.entry(source as u32).or_insert(new).open.extend((phase == Phase::Snapshot).then_some(number));
+            let new = Snapshot { log, open: BTreeSet::new(), is_resumable: !is_compared, watermark: Watermark::NONE };
+            let snapshot = by_source.entry(source as u32).or_insert(new);
+            snapshot.open.extend((phase != Phase::AfterSnapshot).then_some(number));
+            snapshot.is_resumable &= phase != Phase::Snapshot;
         }
     }
 
@@ -62,9 +73,14 @@ impl Snapshots {
         read.map(|(source, snapshot)| (source, snapshot.watermark)).collect()
     }
 
-    /// True while no checkpoint may be taken.
+    /// True until the splits that follow all snapshots may be read.
     pub fn pending(&self) -> bool {
         !self.by_source.borrow().is_empty()
+    }
+
+    /// True while no checkpoint may be taken.
+    pub fn delay_checkpoint(&self) -> bool {
+        self.by_source.borrow().values().any(|snapshot| !snapshot.is_resumable)
     }
 
     /// True until the splits that follow the snapshot of `source` may be read.
@@ -72,8 +88,11 @@ impl Snapshots {
         self.by_source.borrow().contains_key(&(source as u32))
     }
 
-    /// True if a stop, which ends with a checkpoint, has to wait. Warns of it once.
-    pub fn delay_stop(&self) -> bool {
+    /// True if a stop, which ends with a checkpoint, has to wait. Warns of it once. After a `drain` no run would resume a snapshot.
+    pub fn delay_stop(&self, drain: bool) -> bool {
+        if !drain && !self.delay_checkpoint() {
+            return false;
+        }
         let reading = self.by_source.borrow().values().any(|snapshot| !snapshot.open.is_empty());
         if reading && !self.warned.replace(true) {
             warn!(

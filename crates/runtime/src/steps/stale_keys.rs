@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::xxh3_128;
 /// Notes the keys that one worker's part of the step gets.
 pub(super) struct StaleKeys {
     key: Vec<usize>,
-    /// The columns that have a row's values, if there are others.
+    /// The columns that have a row's values, if they are kept and there are others.
     values: Option<Vec<usize>>,
     /// The columns of the step's input, with the weight.
     input: SchemaRef,
@@ -43,7 +43,8 @@ impl StaleKeys {
         let Action::Source(source) = &steps[from].action else { return None };
         site.local.logs.number_of(from).map(|_| StaleKeys {
             key: key.clone(),
-            values: Some(value_columns(source)).filter(|values| values.len() < steps[from].schema.fields().len()),
+            values: Some(value_columns(source))
+                .filter(|values| values.len() < steps[from].schema.fields().len() && !source.source.keeps_only_keys()),
             input: Arc::clone(&site.input),
             of_epoch: Vec::new(),
             of_snapshot: site.local.takes_new_snapshot(&source.table).then(HashSet::new),

@@ -414,6 +414,7 @@ impl<'a> Steps<'a> {
         if wrong.is_empty() {
             wrong.extend(session.unused_options(read, written, connectors));
             wrong.extend(session.invalid_steps(&plan, written, failed));
+            wrong.extend(highwater_plan::copies::check(&plan).err());
         }
         match Error::join(wrong) {
             Some(error) => Err(error),

@@ -10,7 +10,7 @@ use crate::postgres::stream::Stream;
 use crate::postgres::wire::Wire;
 use crate::postgres::{publication, timeline};
 use highwater_connector::{Context, SplitStart};
-use highwater_core::error::{ErrorKind, Result};
+use highwater_core::error::{Error, ErrorKind, Result};
 use tracing::warn;
 
 impl PostgresSource {
@@ -21,15 +21,20 @@ impl PostgresSource {
         accept_gap: bool,
         context: &Context,
     ) -> Result<()> {
-        let stream = Stream::of(split)?;
+        let (stream, layout) = (Stream::of(split)?, &self.table.layout);
         if accept_gap && stream.owned && self.startup != Startup::Committed && self.table.publication.is_none() {
             let relation = stream.describe(client, &self.table)?;
             if !publication::exists(client, &relation.publication)? {
                 return self.recreate_publication(client, stream, split, context);
             }
         }
-        if accept_gap && let Some(facts) = cdc::facts(split) {
-            self.accept_changed_facts(client, &stream, &facts, split, context)?;
+        match cdc::facts(split) {
+            Some(facts) if accept_gap => self.accept_changed_facts(client, &stream, &facts, split, context)?,
+            Some(facts) if layout.snapshots_after_gap => self.find_gap(client, &stream, &facts, split)?,
+            _ => {}
+        }
+        if layout.snapshot.keeps_only_keys {
+            stream.describe(client, &self.table)?.check_whole_updates(client, layout)?;
         }
         let slot = Slot { client, name: stream.read_slot() };
         match slot.check(Cursor::of(split)?.offset) {
@@ -41,6 +46,16 @@ impl PostgresSource {
             }
             checked => checked,
         }
+    }
+
+    /// Fails if the catalog shows a gap. Replication would find it, too, but for one table after the other, each time with a restart.
+    fn find_gap(&self, client: &Client, stream: &Stream, facts: &Facts, split: &SplitStart) -> Result<()> {
+        let mut relation = stream.describe(client, &self.table)?;
+        let mut wire = relation.connect_replication(stream.application())?;
+        if let Some(fork) = timeline::fork_before(&mut wire, facts.timeline, Cursor::of(split)?.offset)? {
+            return Err(timeline::forked(fork));
+        }
+        facts.check(client, &relation, &self.table.layout).err().filter(Error::is_gap).map_or(Ok(()), Err)
     }
 
     /// Removes the `facts` of `split` if they no longer hold, so that it adopts the present ones.

@@ -4,8 +4,8 @@
 //! publication and cursor. So tables that had slots of their own go on with the one that is furthest behind, and a new table joins where its
 //! snapshot ends. Tables that have shared a slot stay together.
 
-use super::{NewTable, PostgresSource, begin_streams, reader_of};
-use crate::cdc::{Cursor, Gathering};
+use super::{NewTable, PostgresSource, begin_streams, reader_of, resumed};
+use crate::cdc::{self, Cursor, Gathering};
 use crate::postgres::catalog::Relation;
 use crate::postgres::nesting::nested;
 use crate::postgres::server::Client;
@@ -78,7 +78,8 @@ pub(super) fn read_together(tables: &mut [LogTable], context: &Context) -> Resul
         start(&client, group, tables, context)
             .inspect_err(|_| sources.iter().for_each(|source| source.forget_start()))?;
     }
-    Ok(())
+    resumed::resume_snapshots(tables, &sources, context)
+        .inspect_err(|_| sources.iter().for_each(|source| source.forget_start()))
 }
 
 /// Refuses two tables with one `slot.name`.
@@ -146,7 +147,7 @@ fn start(client: &Client, group: Vec<Candidate>, tables: &mut [LogTable], contex
     for (index, (stream, _)) in streams {
         let stream = Stream { shared: shared.map(str::to_owned), ..stream.clone() };
         let splits = tables[index].splits.iter_mut().flatten();
-        splits.filter(|split| Stream::of(split).is_ok()).for_each(|split| stream.rename(split));
+        splits.filter(|split| Stream::of(split).is_ok()).for_each(|split| cdc::rename(split, stream.name()));
     }
     if new.is_empty() {
         return Ok(());

@@ -1,0 +1,46 @@
+//! The record of tables that have lost changes, and for which the next generation takes a new snapshot.
+//!
+//! A gap is often found in the middle of a database's log, where the next generation would find it only by running into it again. No
+//! checkpoint is taken during a new snapshot, so a record is settled by the first checkpoint of a later generation.
+
+use crate::seal::checksum;
+use crate::store::Store;
+use highwater_core::error::Result;
+use std::collections::BTreeSet;
+
+const FOLDER: &str = "gaps";
+
+/// The tables with unsettled gaps.
+#[derive(Default)]
+pub struct Gaps {
+    digests: BTreeSet<String>,
+}
+
+impl Gaps {
+    /// Records that `generation` has found a gap in `table`.
+    pub fn record(store: &Store, generation: u64, table: &str) -> Result<()> {
+        store.create(&format!("{FOLDER}/{generation}-{}", digest(table)), table.to_owned().into()).map(drop)
+    }
+
+    /// The gaps behind a checkpoint of `generation`. The records of earlier generations are deleted.
+    pub fn after(store: &Store, generation: u64) -> Result<Gaps> {
+        let mut digests = BTreeSet::new();
+        for entry in store.list(FOLDER)? {
+            let name = entry.path.rsplit('/').next().and_then(|name| name.split_once('-'));
+            match name.filter(|(found_by, _)| found_by.parse().is_ok_and(|found_by: u64| found_by >= generation)) {
+                Some((_, digest)) => drop(digests.insert(digest.to_owned())),
+                None => store.delete(&entry.path)?,
+            }
+        }
+        Ok(Gaps { digests })
+    }
+
+    /// True if `table` has a gap.
+    pub fn contains(&self, table: &str) -> bool {
+        self.digests.contains(&digest(table))
+    }
+}
+
+fn digest(table: &str) -> String {
+    checksum(table.as_bytes())[..16].to_owned()
+}
