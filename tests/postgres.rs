@@ -30,6 +30,8 @@ mod source;
 mod sources;
 #[path = "postgres/together.rs"]
 mod together;
+#[path = "postgres/views.rs"]
+mod views;
 #[path = "postgres/writers.rs"]
 mod writers;
 

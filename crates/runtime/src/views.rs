@@ -8,6 +8,7 @@
 //! continues with the old one. The pipeline waits for a query only during the moment in which that takes a reference to
 //! the state.
 
+pub(crate) mod partial_epochs;
 mod query;
 pub(crate) mod serve;
 mod subscription;

@@ -13,6 +13,7 @@ use crate::spill::budget::Budget;
 use crate::steps::async_lookup::pacing::LookupRoom;
 use crate::steps::failing_rows::LeftOutChanges;
 use crate::views::ViewStore;
+use crate::views::partial_epochs::PartialEpochs;
 use highwater_connector::Context;
 use highwater_core::error::Error;
 use highwater_core::state::groups_of;
@@ -64,6 +65,8 @@ pub struct Local {
     pub replay: Option<Arc<Replay>>,
     /// The rows of materialized views, for queries.
     pub view_store: Arc<ViewStore>,
+    /// The epochs that views do not show; on worker 0 only.
+    pub partial_epochs: Rc<PartialEpochs>,
     /// The last committed checkpoint; on worker 0 only.
     pub committed: Rc<Cell<Option<Epoch>>>,
     /// The acknowledgements of this worker's splits that wait for their epochs.

@@ -188,7 +188,11 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
                 let cut = ((is_due || local.logs.is_cutting(epoch)) && open.len() < open_max)
                     .then(|| local.logs.cut(epoch, &local.snapshots, local.context.clock.monotonic()));
                 if let Some(cut @ (Cut::AtCommit | Cut::InTransaction)) = cut {
-                    let checkpoint = cut == Cut::AtCommit && checkpoint_schedule.ends_with_checkpoint(epoch, &local);
+                    let is_whole = cut == Cut::AtCommit && !local.snapshots.delay_checkpoint();
+                    if !is_whole {
+                        local.partial_epochs.insert(epoch);
+                    }
+                    let checkpoint = is_whole && checkpoint_schedule.ends_with_checkpoint(epoch, &local);
                     // processing time goes on where the machine's clock is set back
                     wall = wall.max(local.context.clock.wall());
                     let close = Order::Close { epoch, checkpoint, wall };
@@ -272,7 +276,7 @@ impl CheckpointSchedule {
             },
             Some(Interval::Epochs(epochs)) => (epoch + 1).is_multiple_of(epochs),
         };
-        if !due || local.snapshots.delay_checkpoint() || (under_way && matches!(self.every, Some(Interval::Every(_)))) {
+        if !due || (under_way && matches!(self.every, Some(Interval::Every(_)))) {
             return false;
         }
         (self.last, self.requested) = (Some(now), Some(epoch));

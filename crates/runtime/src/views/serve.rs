@@ -2,7 +2,7 @@
 //!
 //! All rows go to worker 0. An epoch counts as written when it is in the store. So views that cannot keep up hold the sources
 //! back. After a restart collections send their rows again; these belong to the epoch before the first one, which is that of
-//! the checkpoint.
+//! the checkpoint. The changes of [partial epochs](super::partial_epochs) are published with the next whole one.
 
 use super::view_store::{Layers, ViewStore};
 use crate::dataflow::exchange::Router;
@@ -15,8 +15,8 @@ use crate::steps::{Rows, Site, least};
 use highwater_core::batch::Batch;
 use highwater_core::batch::changes::added;
 use highwater_core::batch::with_weight;
-use highwater_core::error::Result;
 use highwater_core::time::Epoch;
+use std::rc::Rc;
 use std::sync::Arc;
 use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
@@ -49,6 +49,9 @@ pub fn serve<'scope>(
     for ViewInput { rows, router, site, watermarks } in views {
         let schema = with_weight(&site.local.plan.steps[site.id].schema);
         held.push((Layers::new(Arc::clone(&schema)), watermarks));
+        if local.plan.sources_of(site.id).into_iter().any(|source| local.logs.number_of(source).is_some()) {
+            local.partial_epochs.watch();
+        }
         // only worker 0 has views to finish
         if scope.index() == 0 {
             site.finished_until(site.local.first_epoch());
@@ -58,7 +61,10 @@ pub fn serve<'scope>(
     let mut reports = builder.new_input(reports, Pipeline);
     let (_, done) = builder.new_output();
     let (control, first, is_local) = (Arc::clone(&local.control), local.first_epoch(), scope.index() == 0);
+    let partial_epochs = Rc::clone(&local.partial_epochs);
     builder.build(move |_| {
+        // the last epoch that was added to the layers, if it is not published
+        let mut withheld: Option<Epoch> = None;
         let mut stash: EpochBuffer<(usize, Batch)> = EpochBuffer::new();
         move |frontiers: &[MutableAntichain<Epoch>]| {
             for (view, (batches, site, schema)) in inputs.iter_mut().enumerate() {
@@ -86,29 +92,42 @@ pub fn serve<'scope>(
             if !is_local {
                 return;
             }
+            let publish = |epoch: Epoch, held: &mut [(Layers, Watermarks)]| {
+                let updates = held.iter_mut().zip(&inputs).map(|((layers, _), (_, site, _))| {
+                    let _busy = site.busy();
+                    site.attempt(|| layers.take_update(&site.counters))
+                });
+                updates.collect::<Option<_>>().into_iter().for_each(|updates| view_store.publish(epoch, updates));
+            };
             while let Some((epoch, mut gathered)) = stash.complete(frontiers) {
-                let mut updates = Vec::with_capacity(held.len());
                 for (view, (layers, watermarks)) in held.iter_mut().enumerate() {
                     let site = &inputs[view].1;
                     let _busy = site.busy();
                     let changes: Vec<Batch> =
                         gathered.items.extract_if(.., |(of, _)| *of == view).map(|(_, changes)| changes).collect();
                     let mark = watermarks.complete(gathered.reports.iter().cloned());
-                    let Some(one) = site.attempt(|| -> Result<_> { layers.add(&changes, mark, &site.counters) }) else {
+                    if site.attempt(|| layers.add(&changes, mark)).is_none() {
                         return;
-                    };
+                    }
                     site.counters.complete(mark, 0);
                     site.finished_until(epoch + 1);
-                    updates.push(one);
                 }
-                view_store.publish(epoch, updates);
+                withheld = partial_epochs.advance_to(epoch).then_some(epoch);
+                if withheld.is_none() {
+                    publish(epoch, &mut held);
+                }
             }
-            match least(frontiers) {
-                // until the first epoch of the run begins, the checkpoint's rows are not all in the store, so no epoch is announced
-                Some(least) => {
-                    least.checked_sub(1).filter(|_| least >= first).into_iter().for_each(|e| view_store.reach(e))
+            let Some(least) = least(frontiers) else {
+                withheld.take().into_iter().for_each(|epoch| publish(epoch, &mut held));
+                return view_store.end();
+            };
+            // until the first epoch of the run begins, the checkpoint's rows are not all in the store, so no epoch is announced
+            let complete = least.checked_sub(1).filter(|_| least >= first);
+            if let Some(epoch) = complete.filter(|epoch| !partial_epochs.advance_to(*epoch)) {
+                match withheld.take() {
+                    Some(_) => publish(epoch, &mut held),
+                    None => view_store.reach(epoch),
                 }
-                None => view_store.end(),
             }
         }
     });

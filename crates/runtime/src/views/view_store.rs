@@ -157,7 +157,10 @@ impl ViewStore {
             if let Some(changes) = changes.filter(|_| held.subscribers > 0) {
                 held.recent_bytes += changes.get_array_memory_size();
                 held.recent.push_back(Recent { epoch, mark, changes });
-                while held.recent_bytes > self.recent_bytes_max || held.recent.len() > RECENT_EPOCHS_MAX {
+                // the newest changes stay whatever their size: no subscriber could have taken them yet
+                while (held.recent_bytes > self.recent_bytes_max && held.recent.len() > 1)
+                    || held.recent.len() > RECENT_EPOCHS_MAX
+                {
                     let Some(first) = held.recent.pop_front() else { break };
                     held.recent_bytes -= first.changes.get_array_memory_size();
                     held.dropped_until = Some(first.epoch);
@@ -265,38 +268,50 @@ pub struct Layers {
     /// The view's columns and the weight.
     schema: SchemaRef,
     layers: Vec<Batch>,
+    /// The layers of the changes since the last update.
+    unpublished: Vec<Batch>,
+    mark: Watermark,
 }
 
 impl Layers {
     /// A view without rows; `schema` includes the weight.
     pub fn new(schema: SchemaRef) -> Self {
-        Layers { schema, layers: Vec::new() }
+        Layers { schema, layers: Vec::new(), unpublished: Vec::new(), mark: Watermark::NONE }
     }
 
-    /// Adds the changes of an epoch, which have weights, and merges layers of similar size.
-    pub fn add(&mut self, changes: &[Batch], mark: Watermark, cells: &StepCounters) -> Result<ViewUpdate> {
+    /// Adds the changes of an epoch, which have weights, and its watermark.
+    pub fn add(&mut self, changes: &[Batch], mark: Watermark) -> Result<()> {
+        self.mark = mark;
         if changes.iter().all(|changes| changes.num_rows() == 0) {
-            return Ok(ViewUpdate { layers: None, changes: None, mark });
+            return Ok(());
         }
-        let changes = consolidated(changes, &self.schema)?;
-        if changes.num_rows() == 0 {
-            return Ok(ViewUpdate { layers: None, changes: None, mark });
-        }
-        self.layers.push(changes.clone());
-        while let [.., larger, smaller] = self.layers.as_slice()
-            && larger.num_rows() < 2 * smaller.num_rows()
-        {
-            let merged = consolidated(&[larger.clone(), smaller.clone()], &self.schema)?;
-            self.layers.truncate(self.layers.len() - 2);
-            if merged.num_rows() > 0 {
-                self.layers.push(merged);
-            }
-        }
+        push_layer(&mut self.unpublished, consolidated(changes, &self.schema)?, &self.schema)
+    }
+
+    /// The effect of the epochs that were added since the last call.
+    pub fn take_update(&mut self, cells: &StepCounters) -> Result<ViewUpdate> {
+        let mark = self.mark;
+        let changes = match std::mem::take(&mut self.unpublished).as_slice() {
+            [] => None,
+            [only] => Some(only.clone()),
+            several => Some(consolidated(several, &self.schema)?).filter(|changes| changes.num_rows() > 0),
+        };
+        let Some(changes) = changes else { return Ok(ViewUpdate { layers: None, changes: None, mark }) };
+        push_layer(&mut self.layers, changes.clone(), &self.schema)?;
         let rows = self.layers.iter().map(Batch::num_rows).sum();
         let bytes = self.layers.iter().map(Batch::get_array_memory_size).sum();
         cells.set_view_size(rows, bytes);
         Ok(ViewUpdate { layers: Some(self.layers.clone()), changes: Some(changes), mark })
     }
+}
+
+/// Appends a consolidated `layer` unless it is empty, and merges layers of similar size.
+fn push_layer(layers: &mut Vec<Batch>, mut layer: Batch, schema: &SchemaRef) -> Result<()> {
+    while let Some(larger) = layers.pop_if(|larger| larger.num_rows() < 2 * layer.num_rows()) {
+        layer = consolidated(&[larger, layer], schema)?;
+    }
+    layers.extend(Some(layer).filter(|layer| layer.num_rows() > 0));
+    Ok(())
 }
 
 #[cfg(test)]
@@ -356,7 +371,8 @@ mod tests {
 
         fn put(&mut self, epoch: Epoch, rows: &[(i64, i64)]) {
             let mark = Watermark::at(epoch as i64);
-            let changed = self.layers.add(&[changes(rows)], mark, &self.cells).unwrap();
+            self.layers.add(&[changes(rows)], mark).unwrap();
+            let changed = self.layers.take_update(&self.cells).unwrap();
             self.store.publish(epoch, vec![changed, ViewUpdate { layers: None, changes: None, mark }]);
         }
 
