@@ -202,7 +202,17 @@ impl Storage {
 
     /// Moves an object. In a bucket that is a copy within the store, and a deletion.
     pub fn rename(&self, from: &str, to: &str) -> Result<()> {
-        self.wait("write", to, self.store.rename(&self.path(from)?, &self.path(to)?))
+        let (source, target) = (self.path(from)?, self.path(to)?);
+        if !self.origin.starts_with("s3") {
+            return self.wait("write", to, self.store.rename(&source, &target));
+        }
+        // S3 can answer a copy with status 200 and an error in the body, and the client knows only some of those errors
+        self.wait("write", to, self.store.copy(&source, &target))?;
+        match (self.head(from)?, self.head(to)?) {
+            (Some(old), Some(new)) if new.size == old.size && new.modified >= old.modified => self.delete(from),
+            (None, Some(_)) => Ok(()),
+            _ => Err(Error::unavailable("the store has accepted a copy, and has not made it").within(self.place(to))),
+        }
     }
 
     /// Deletes an object, if it exists.

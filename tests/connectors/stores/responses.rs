@@ -207,6 +207,17 @@ fn a_conflict_or_a_lost_response_fences_no_publisher() {
 }
 
 #[test]
+fn a_copy_that_fails_with_status_200_loses_no_rows() {
+    let (bucket, table) = Bucket::start();
+    let table = table.with("sink.rolling.interval", "0s");
+    fail(&bucket, Method::PUT, "part-", (200, "ServiceUnavailable"), 1);
+    let error = publish(table.publisher(1, 0).unwrap().as_mut(), 1, 0..5).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+    assert_eq!(table.publisher(1, 0).unwrap().published(), Some(1));
+    assert_ids(table.read(), 0..5);
+}
+
+#[test]
 fn each_write_asks_for_the_encryption() {
     let (bucket, table) = Bucket::start();
     let header = "x-amz-server-side-encryption";
