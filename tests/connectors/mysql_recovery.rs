@@ -186,3 +186,29 @@ fn a_supervised_pipeline_takes_a_snapshot_after_each_gap() {
         run.stop();
     }
 }
+
+/// The log grows again to the same offsets, with the same GTIDs.
+#[test]
+#[ignore = "slow, needs MySQL"]
+fn a_log_that_was_reset_and_has_grown_again_is_a_gap() {
+    let server = Server::start(1);
+    server.sql("CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE t_copy LIKE t");
+    let folder = folder_with(&server.copy("id INT, PRIMARY KEY (id) NOT ENFORCED", ""));
+    let reset_and_insert = |ids: std::ops::Range<u32>| {
+        server.sql("DO SLEEP(1); RESET BINARY LOGS AND GTIDS");
+        ids.for_each(|id| server.sql(&format!("INSERT INTO t VALUES ({id})")));
+    };
+    let copy_one_more = |id: u32, more: &str| {
+        let mut run = Program::run(folder.path(), more, None);
+        run.until(|run| run.log().contains("goes on") || server.is_copied());
+        server.sql(&format!("INSERT INTO t VALUES ({id})"));
+        run.until(|_| !server.texts(&format!("SELECT 'x' FROM t_copy WHERE id = {id}")).is_empty());
+        run.stop();
+    };
+    reset_and_insert(0..3);
+    copy_one_more(3, "");
+    reset_and_insert(100..400);
+    let mut refused = Program::run(folder.path(), "", None);
+    assert!(!refused.wait().success() && refused.log().contains("was replaced"), "{}", refused.log());
+    copy_one_more(4, "--accept-gap");
+}

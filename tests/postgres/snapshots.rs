@@ -54,6 +54,9 @@ fn interrupt(url: &str, folder: &Path, more: &str, rows: u32, signal: Signal) {
 fn complete(url: &str, folder: &Path, more: &str) -> u32 {
     let mut run = Program::run(folder, more, None);
     run.until(|_| copied(url) > ROWS - 2000 && is_copied(url));
+    // the copy may be complete before the snapshot is; a change arrives only after it
+    sql(url, "UPDATE big SET x = x + 1 WHERE id = 2");
+    run.until(|_| is_copied(url));
     run.signal(Signal::SIGTERM);
     assert!(run.wait().success());
     run.rows_read()

@@ -69,7 +69,7 @@ impl fmt::Display for Excerpt {
 #[derive(Clone)]
 pub struct Error {
     kind: ErrorKind,
-    is_gap: bool,
+    gap: Option<Gap>,
     message: Box<str>,
     /// Innermost first: each module that the error crosses pushes one.
     places: Vec<String>,
@@ -80,12 +80,19 @@ pub struct Error {
     source: Option<Arc<dyn std::error::Error + Send + Sync>>,
 }
 
+/// The tables whose changes are missing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Gap {
+    Table,
+    Log,
+}
+
 impl Error {
     /// An error of `kind` with `message`.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Error {
             kind,
-            is_gap: false,
+            gap: None,
             message: message.into().into(),
             places: Vec::new(),
             excerpt: None,
@@ -102,7 +109,7 @@ impl Error {
 
     /// A database's log lacks changes of a table, which a new snapshot would find. Its kind is [`ErrorKind::Invalid`].
     pub fn gap(message: impl Into<String>) -> Self {
-        Error { is_gap: true, ..Self::invalid(message) }
+        Error { gap: Some(Gap::Table), ..Self::invalid(message) }
     }
 
     /// The input holds something that the definition does not allow.
@@ -203,7 +210,18 @@ impl Error {
 
     /// True if it was made by [`Error::gap`].
     pub fn is_gap(&self) -> bool {
-        self.is_gap
+        self.gap.is_some()
+    }
+
+    /// Makes a [gap](Error::gap) one of all tables that read the same log. Other errors stay as they are.
+    #[must_use]
+    pub fn of_whole_log(self) -> Self {
+        Error { gap: self.gap.map(|_| Gap::Log), ..self }
+    }
+
+    /// True if it was made by [`Error::of_whole_log`].
+    pub fn is_gap_of_whole_log(&self) -> bool {
+        self.gap == Some(Gap::Log)
     }
 
     /// The outermost place that the error has passed, if any.

@@ -41,7 +41,7 @@ pub(crate) const END: &str = "end";
 pub(crate) const RESUMABLE: &str = " resumable";
 
 /// Advice for a pipeline whose state no longer matches the table.
-pub(crate) const START_OVER: &str = "take a new snapshot by raising 'scan.snapshot.version' (a table without a PRIMARY KEY or a first snapshot needs --reprocess beginning)";
+pub(crate) const START_OVER: &str = "take a new snapshot by raising 'scan.snapshot.version' (a table without a PRIMARY KEY or that has begun without a snapshot needs --reprocess beginning)";
 
 /// The phase of the split called `name`.
 pub(crate) fn phase(name: &str) -> Phase {

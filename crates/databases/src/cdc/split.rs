@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 /// Time that the thread gets at the end of a run to pass the last acknowledgement on.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum number of bytes of a record in a message.
 const DISPLAY_MAX: usize = 200;

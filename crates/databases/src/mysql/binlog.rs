@@ -6,9 +6,9 @@
 //! The cursor is the place of a transaction's Gtid event, which servers without GTIDs write, too.
 
 use super::catalog::{FILE_START, LogFiles, Relation, SourceTable, file_number, offset};
-use super::facts::Facts;
+use super::facts::{Facts, FileIdentity};
 use super::failover::Learner;
-use super::server::{error_of, query};
+use super::server::{Server, error_of, query};
 use super::statement::{Effect, Statement, Target};
 use super::values::{self, LoggedColumn, undecodable};
 use crate::cdc::{Feed, Feeds, Gtid, START_OVER, unlogged};
@@ -50,7 +50,31 @@ pub(super) struct Member {
 
 /// Reads until the splits are dropped.
 pub(super) fn read(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
-    feeds.reconnecting(|feeds| session(members, feeds))
+    let result = feeds.reconnecting(|feeds| session(members, feeds));
+    result.map_err(|error| if error.place().is_none() { error.of_whole_log() } else { error })
+}
+
+/// The identity that file `number` of `log` has now; none if there is no such file.
+pub(super) fn identify_file(server: &Server, log: &LogFiles, number: u32) -> Result<Option<FileIdentity>> {
+    let Some((_, name)) = log.names().find(|(other, _)| *other == number) else { return Ok(None) };
+    for event in server.connect()?.get_binlog_stream(request(name, FILE_START)).map_err(error_of)? {
+        if let Some(file) = file_begun_by(&event.map_err(error_of)?, number) {
+            return Ok(Some(file));
+        }
+    }
+    Ok(None)
+}
+
+fn request(file: &str, position: u32) -> BinlogRequest<'_> {
+    // the server ends another connection with the same id
+    BinlogRequest::new(rand::random::<u32>() | 1 << 31).with_filename(file.as_bytes()).with_pos(position)
+}
+
+/// The identity of file `number`, if `event` is its first one. The server sends that wherever in the file reading begins.
+fn file_begun_by(event: &Event, number: u32) -> Option<FileIdentity> {
+    let header = event.header();
+    (header.event_type() == Ok(EventType::FORMAT_DESCRIPTION_EVENT))
+        .then(|| FileIdentity { number, created: header.timestamp() })
 }
 
 /// Reads over one connection, from the least of the cursors. Tables ignore the transactions that they have had.
@@ -86,9 +110,7 @@ fn session(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
         });
     }
     conn.query_drop(HEARTBEATS).map_err(error_of)?;
-    // the server ends another connection with the same id
-    let request = BinlogRequest::new(rand::random::<u32>() | 1 << 31).with_filename(file.as_bytes()).with_pos(position);
-    let mut events = conn.get_binlog_stream(request).map_err(error_of)?;
+    let mut events = conn.get_binlog_stream(request(file, position)).map_err(error_of)?;
     let mut place = Place { file: (start >> 32) as u32, position: Some(position), has_format: false };
     let (splits, mut monitor_due) = (feeds.splits.clone(), Duration::ZERO);
     let mut learner: Option<Learner> = None;
@@ -99,6 +121,12 @@ fn session(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
         let is_heartbeat = kind == Ok(EventType::HEARTBEAT_EVENT);
         if !is_heartbeat {
             place.on_event(&event, feeds)?;
+            if let Some(file) = file_begun_by(&event, place.file) {
+                for (decoder, feed) in decoders.iter_mut().zip(feeds.iter_mut()) {
+                    decoder.facts.enter(file)?;
+                    feed.set_facts(decoder.facts);
+                }
+            }
             if GTIDS.contains(&event.header().event_type_raw()) {
                 // where transactions cannot be told apart by their offsets, a cursor has no exact set
                 let gtid = gtid_of(&event).filter(|_| place.position.is_some());

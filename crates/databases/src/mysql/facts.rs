@@ -2,8 +2,8 @@
 //! shows that the table was altered.
 
 use super::catalog::Relation;
-use crate::cdc::{Layout, check_digits};
-use highwater_core::error::{ErrorKind, Result};
+use crate::cdc::{Layout, START_OVER, check_digits};
+use highwater_core::error::{Error, ErrorKind, Result};
 use mysql::Conn;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -17,6 +17,17 @@ pub(super) struct Facts {
     is_key_checked: bool,
     /// The offset before which columns may be dropped in the log, because a gap was accepted.
     pub accepted_until: u64,
+    /// The last file of the log that was opened.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<FileIdentity>,
+}
+
+/// Tells a file of the log from a later one of its name, as a server writes after a reset or a restore of its disk.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FileIdentity {
+    pub number: u32,
+    /// The time of its first event, in seconds.
+    pub created: u32,
 }
 
 impl Facts {
@@ -29,7 +40,22 @@ impl Facts {
             }
             checked => checked.map(|()| true)?,
         };
-        Ok(Facts { digits: digits_of(relation), is_key_checked, accepted_until })
+        Ok(Facts { digits: digits_of(relation), is_key_checked, accepted_until, file: None })
+    }
+
+    /// Notes that reading has come to `file`. Fails if another file of that number was read before.
+    pub(super) fn enter(&mut self, file: FileIdentity) -> Result<()> {
+        match self.file {
+            Some(known) if known.number == file.number && known != file => {
+                let what = format!("file {} of the binary log was replaced, as by a reset or a restore", file.number);
+                Err(Error::gap(what).help(format!("{START_OVER}, or skip the lost changes with --accept-gap")))
+            }
+            Some(known) if known.number >= file.number => Ok(()),
+            _ => {
+                self.file = Some(file);
+                Ok(())
+            }
+        }
     }
 
     /// Takes the facts of `relation` over, unless rows have changed or may be merged since these.

@@ -157,6 +157,7 @@ fn resume_changes(conn: &mut Conn, log: &LogFiles, split: &mut SplitStart, accep
         split.set_cursor(&format!("{}@{ignored}", Cursor::at(from)));
         info!(server = log.server, "goes on by GTIDs in the binary log of another server");
         let Some(mut facts) = facts else { return Ok(()) };
+        facts.file = None;
         facts.accepted_until = if offset < facts.accepted_until { log.end()? } else { 0 };
         return cdc::set_facts(split, &facts);
     }
@@ -169,6 +170,16 @@ fn resume_changes(conn: &mut Conn, log: &LogFiles, split: &mut SplitStart, accep
         }
         found => found.map(drop),
     }
+}
+
+/// Moves `split` to the end of `log` if its position is in a file that has been replaced.
+fn skip_replaced_file(server: &Server, log: &LogFiles, split: &mut SplitStart) -> Result<()> {
+    let Some(read) = cdc::facts::<Facts>(split).and_then(|facts| facts.file) else { return Ok(()) };
+    if binlog::identify_file(server, log, read.number)?.is_some_and(|file| file != read) {
+        split.name = changes_from(log, log.end()?, &SnapshotId::of(split));
+        warn!(file = read.number, "goes on after a gap: a file of the binary log was replaced");
+    }
+    Ok(())
 }
 
 impl Source for MysqlSource {
@@ -251,6 +262,7 @@ impl Source for MysqlSource {
                     cdc::set_field(split, "overlap", log.end()?);
                 }
                 if accept_gap {
+                    skip_replaced_file(&self.table.server, &log, split)?;
                     let relation = Relation::describe(&mut conn, &self.table)?;
                     cdc::set_facts(split, &Facts::adopt(&mut conn, &relation, &self.table.layout, log.end()?)?)?;
                 }

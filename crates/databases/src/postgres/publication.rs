@@ -55,6 +55,12 @@ pub(super) fn find_for_slot(client: &Client, slot: &str) -> Result<Option<String
     first_name(client, &query, &format!("{MADE_FOR}{slot}"))
 }
 
+/// True if publication `name` exists and has no comment, as after somebody has dropped it and created it again.
+fn is_made_by_hand(client: &Client, name: &str) -> Result<bool> {
+    let query = format!("SELECT p.pubname::text FROM pg_publication p WHERE p.pubname::text = $1 AND {COMMENT} = ''");
+    Ok(first_name(client, &query, name)?.is_some())
+}
+
 /// The oldest publication of the table that Highwater has made for a lasting slot, for a reader that may create none.
 pub(super) fn find_for_table(client: &Client, relation: &Relation, retracts: bool) -> Result<Option<String>> {
     let query = format!(
@@ -112,6 +118,8 @@ pub(super) fn ensure_for_slot(
             return Ok(true);
         }
         statements.push(drop_statement(&earlier));
+    } else if is_made_by_hand(client, name)? {
+        statements.push(drop_statement(name));
     }
     statements.push(create_statement(name, &[relation], retracts));
     let comment = escape_literal(&format!("{MADE_FOR}{slot}"));

@@ -208,9 +208,9 @@ impl Filler {
             if self.never_null.contains(&column) && batches[batch].column(column).is_null(row) {
                 return Err(refuse(
                     *omitted,
-                    "which the kept row lacks, as after a query has begun to read that column",
+                    "which the kept row lacks: a query has begun to read that column, or only keys are kept",
                 )
-                .help("take a new snapshot by --reprocess beginning, or skip such changes by 'on_error'"));
+                .help("take a new snapshot by raising 'scan.snapshot.version'; a table with 'scan.keep' = 'keys' needs REPLICA IDENTITY FULL first"));
             }
             columns.push((column, (batch, row)));
         }

@@ -55,7 +55,12 @@ pub fn restart_after_gap(error: Error, step: &SourceStep, local: &Local) -> Erro
     let Some(checkpoints) = &local.checkpoints else {
         return error.help("run it again; with a 'checkpoint_store' it would take a new snapshot by itself");
     };
-    match Gaps::record(&checkpoints.store, checkpoints.beginning.generation, &step.table) {
+    let log_of = |step: &SourceStep| step.source.log().map(|log| log.name);
+    let has_gap =
+        |other: &&SourceStep| other.table == step.table || error.is_gap_of_whole_log() && log_of(other) == log_of(step);
+    let mut tables = local.plan.sources().map(|(_, other)| other).filter(has_gap);
+    match tables.try_for_each(|other| Gaps::record(&checkpoints.store, checkpoints.beginning.generation, &other.table))
+    {
         Ok(()) => Error::unavailable(error.to_string()).help("the next start takes a new snapshot of the table"),
         Err(unrecorded) => unrecorded,
     }
