@@ -2,7 +2,7 @@
 //!
 //! A request hangs until the test lets it go, which it does only after it has seen the rest go on. So no test depends on the machine's speed.
 
-use crate::support::clock::SkippingClock;
+use crate::support::clock::{HastyClock, SkippingClock};
 use crate::support::landing::{Run, newest_manifest};
 use highwater::checkpoint::log::Log;
 use highwater::checkpoint::savepoint::{open_savepoint, save};
@@ -199,13 +199,32 @@ fn a_stop_gives_up_on_a_lookup_without_an_answer() {
         counter.input.path().display(),
         silent.local_addr().unwrap()
     );
-    let run = Run::start_in(&text, Builtin::default(), 1, Environment::new(counter.clock.clone()));
+    let run = Run::start_in(&text, Builtin::default(), 1, Environment::new(Arc::new(HastyClock::default())));
     let _request = silent.accept().unwrap();
     run.running.control().stop();
-    run.wait_until("the end", || {
-        counter.clock.skip(Duration::from_secs(1));
-        run.running.control().failed()
-    });
+    run.wait_until("the end", || run.running.control().failed());
     let error = run.error().to_string();
     assert!(error.contains("has stopped with keys that are not answered: 1"), "{error}");
+}
+
+#[test]
+fn a_stop_gives_up_on_a_sink_that_cannot_publish() {
+    let (mut counter, silent) = (Counter::new(), TcpListener::bind("127.0.0.1:0").unwrap());
+    counter.input.write_all(b"a\n").unwrap();
+    let text = format!(
+        "SET 'checkpoint_store' = 'replaced'; SET 'checkpoint_interval' = '1 epochs';
+         CREATE TABLE t (k STRING) WITH ('connector' = 'file', 'path' = '{}', 'format' = 'raw', 'scan.follow' = 'true');
+         CREATE TABLE out (k STRING) WITH ('connector' = 'http', 'url' = 'http://{}/', 'format' = 'json');
+         INSERT INTO out SELECT k FROM t;",
+        counter.input.path().display(),
+        silent.local_addr().unwrap()
+    );
+    let environment =
+        Environment { store: Some(counter.store.clone()), ..Environment::new(Arc::new(HastyClock::default())) };
+    let run = Run::start_in(&text, Builtin::default(), 1, environment);
+    let _request = silent.accept().unwrap();
+    run.running.control().stop();
+    run.wait_until("the end", || run.running.control().failed());
+    let error = run.error().to_string();
+    assert!(error.contains("has stopped with rows that the target has not taken"), "{error}");
 }

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// A file system of its own in memory, gone when dropped.
 struct Disk(PathBuf);
@@ -62,6 +62,27 @@ fn a_full_disk_and_one_that_is_read_only_lose_nothing() {
     disk.remount("rw");
     advanced("checkpoint once it can be written");
     see_through(&job, run, feed.end(), "a full disk");
+}
+
+#[test]
+#[ignore = "needs tmpfs mounts"]
+fn a_disk_that_is_full_of_old_garbage_is_swept() {
+    let broker = DevBroker::start();
+    let input = Input::new(&broker.address);
+    let job = Job::endless(&input);
+    let _disk = Disk::mount(job.path("checkpoints"));
+    let (feed, run) = (Feed::start(&input, 0), job.start(ONE, &[]));
+    wait_for("checkpoint", || job.checkpoint().is_some());
+    run.stop();
+    let (before, garbage) = (job.checkpoint(), job.store().join("g1/e0/garbage.hw"));
+    fs::create_dir_all(garbage.parent().unwrap()).unwrap();
+    fs::write(&garbage, vec![7; 8 << 20]).unwrap_err();
+    let file = fs::File::options().write(true).open(&garbage).unwrap();
+    file.set_modified(SystemTime::now() - Duration::from_secs(3600)).unwrap();
+    drop(file);
+    let run = job.start(ONE, &[]);
+    wait_for("checkpoint", || job.checkpoint() > before);
+    see_through(&job, run, feed.end(), "a disk full of garbage");
 }
 
 /// All files below `folder`.

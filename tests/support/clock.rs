@@ -1,4 +1,4 @@
-//! Wall clocks that are not the machine's: one that nobody should trust, and one that skips time.
+//! Clocks that are not the machine's: one that nobody should trust, one that skips time, and one that runs fast.
 
 use highwater::time::{Clock, Micros, SystemClock};
 use rand::rngs::StdRng;
@@ -65,5 +65,19 @@ impl Clock for SkippingClock {
 
     fn monotonic(&self) -> Duration {
         self.real.monotonic()
+    }
+}
+
+/// A clock on which time limits are over twenty times as soon.
+#[derive(Default)]
+pub struct HastyClock(SystemClock);
+
+impl Clock for HastyClock {
+    fn wall(&self) -> Micros {
+        self.0.wall()
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.0.monotonic() * 20
     }
 }

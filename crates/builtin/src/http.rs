@@ -331,7 +331,7 @@ impl HttpClient {
         let url = Url::parse(&url).map_err(|error| place(Error::invalid(format!("it is not an address: {error}"))))?;
         let body = service.retry.run(self.clock.as_ref(), || self.send(url.clone()));
         let body = body.map_err(|error| match error.kind() {
-            ErrorKind::Unavailable => {
+            ErrorKind::Unavailable if error.advice().is_none() => {
                 place(error.help("check that the service answers, or raise 'lookup.retries' and 'lookup.timeout'"))
             }
             _ => place(error),

@@ -95,15 +95,35 @@ pub fn find_garbage(
     now: Micros,
     age_min: Duration,
 ) -> Result<Garbage> {
-    let mut objects = store.list("")?;
-    objects.retain(|entry| is_state(&entry.path));
+    let objects = list_state(store)?;
     log.refresh()?;
     let mut needed = mark(store, log, retain)?;
+    needed.paths.extend(pinned.iter().cloned());
     fail::point("sweep.begin")?;
     if let Some(boundary) = boundary(log, needed.oldest) {
         log.journal_mut().advance(boundary)?;
     }
     fail::point("sweep.boundary")?;
+    unneeded_among(&objects, store, log, needed, now, age_min)
+}
+
+/// Deletes what a [`sweep`] would, without writing anything first, so that a disk that is full of garbage gets room again. The log has
+/// records of the deleted checkpoints until the next sweep.
+pub fn make_room(store: &Store, log: &mut Log, retain: usize, now: Micros, age_min: Duration) -> Result<Swept> {
+    let objects = list_state(store)?;
+    log.refresh()?;
+    unneeded_among(&objects, store, log, mark(store, log, retain)?, now, age_min)?.delete(store, 1)
+}
+
+/// The dropped records of `log`, and the `objects` that have not been needed for `age_min`.
+fn unneeded_among(
+    objects: &[Entry],
+    store: &Store,
+    log: &Log,
+    mut needed: Needed,
+    now: Micros,
+    age_min: Duration,
+) -> Result<Garbage> {
     let Dropped { records, boundaries } = log.journal().dropped()?;
     let age_min = Micros::try_from(age_min.as_micros()).unwrap_or(Micros::MAX);
     // a savepoint without a record is still being written, or was never finished
@@ -112,7 +132,7 @@ pub fn find_garbage(
         young.filter_map(savepoint_of).filter(|name| !needed.savepoints.contains(*name)).collect();
     let copied = objects.iter().filter(|entry| savepoint_of(entry).is_some_and(|name| unfinished.contains(name)));
     let cutoff = copied.map(|entry| entry.modified).fold(now, Micros::min).saturating_sub(age_min);
-    needed.paths.extend(pinned.iter().cloned().chain(needed_around(store, &objects, cutoff)?));
+    needed.paths.extend(needed_around(store, objects, cutoff)?);
     let unneeded = |entry: &&Entry| match savepoint_of(entry) {
         Some(name) => !needed.savepoints.contains(name) && !unfinished.contains(name),
         None => {
@@ -120,7 +140,7 @@ pub fn find_garbage(
             !is_kept && !needed.paths.contains(&entry.path)
         }
     };
-    let in_progress = in_progress(log, &objects);
+    let in_progress = in_progress(log, objects);
     let unneeded = |entry: &&Entry| unneeded(entry) && !in_progress.contains(&entry.path);
     let swept = Swept { records: records.len() as u64, ..Swept::default() };
     let mut garbage = Garbage { records, boundaries, manifests: Vec::new(), objects: Vec::new(), swept };
@@ -137,6 +157,10 @@ pub fn find_garbage(
         garbage.swept.bytes += entry.bytes;
     }
     Ok(garbage)
+}
+
+fn list_state(store: &Store) -> Result<Vec<Entry>> {
+    Ok(store.list("")?.into_iter().filter(|entry| is_state(&entry.path)).collect())
 }
 
 /// False for files that only share the pipeline's folder, such as those of a sink.

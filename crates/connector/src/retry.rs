@@ -1,6 +1,6 @@
 //! Retries HTTP requests after transient failures, with exponential backoff or after the service's `Retry-After`.
 
-use chrono::DateTime;
+use chrono::{DateTime, NaiveDateTime};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Backoff, Clock, Micros};
 use reqwest::StatusCode;
@@ -74,7 +74,14 @@ impl RetryPolicy {
                 None if retries_left > 0 => retries_left -= 1,
                 _ => {
                     let times = if times == 1 { "once".to_owned() } else { format!("{times} times") };
-                    return Err(Error::unavailable(format!("{detail}, asked {times}")));
+                    let error = Error::unavailable(format!("{detail}, asked {times}"));
+                    return Err(match after.filter(|_| self.retries > 0) {
+                        Some(_) => error.help(format!(
+                            "a request waits {} at most: ask the service less often, or have its rate limit raised",
+                            humantime::format_duration(self.retry_after_max)
+                        )),
+                        None => error,
+                    });
                 }
             }
             clock.sleep(wait);
@@ -85,14 +92,19 @@ impl RetryPolicy {
 /// Reads `Retry-After`: a number of seconds, or a time by the service's clock. `wall` is the time by our clock.
 fn retry_after(headers: &HeaderMap, wall: Micros) -> Option<Duration> {
     let text = |name: HeaderName| headers.get(name)?.to_str().ok();
-    let parse_time =
-        |text: &str| DateTime::parse_from_rfc2822(text.trim()).ok().map(|parse_time| parse_time.timestamp());
     let header = text(RETRY_AFTER)?;
     if let Ok(seconds) = header.trim().parse() {
         return Some(Duration::from_secs(seconds));
     }
     let now = text(DATE).and_then(parse_time).unwrap_or(wall.div_euclid(1_000_000));
     Some(Duration::from_secs(u64::try_from(parse_time(header)? - now).unwrap_or_default()))
+}
+
+/// Reads a time in any of the three forms of RFC 9110, section 5.6.7, as seconds since 1970.
+fn parse_time(text: &str) -> Option<i64> {
+    let obsolete = |form| NaiveDateTime::parse_from_str(text.trim(), form).ok().map(|time| time.and_utc().timestamp());
+    let preferred = DateTime::parse_from_rfc2822(text.trim()).ok().map(|time| time.timestamp());
+    preferred.or_else(|| ["%A, %d-%b-%y %T GMT", "%a %b %e %T %Y"].into_iter().find_map(obsolete))
 }
 
 /// The error with its last cause, because the library's own message says only that something failed.
@@ -130,6 +142,8 @@ mod tests {
         assert_eq!(after("Sun, 06 Nov 1994 08:50:07 GMT", None), Some(30));
         assert_eq!(after("Sun, 06 Nov 1994 08:50:07 GMT", Some("Sun, 06 Nov 1994 08:50:00 GMT")), Some(7));
         assert_eq!(after("Sun, 06 Nov 1994 08:00:00 GMT", None), Some(0), "that is over");
+        assert_eq!(after("Sunday, 06-Nov-94 08:50:07 GMT", None), Some(30));
+        assert_eq!(after("Sun Nov  6 08:50:07 1994", None), Some(30));
         assert_eq!(after("soon", None), None);
         assert_eq!(retry_after(&HeaderMap::new(), WALL), None);
     }

@@ -5,6 +5,7 @@
 
 mod exposition;
 pub mod facts;
+mod lag_trend;
 pub mod samples;
 
 use facts::{BusyShare, CheckpointFacts, Publishing, RecentWindow, Release, Retry};
@@ -42,6 +43,8 @@ pub struct Metrics {
     /// The last [`CHECKPOINTS`] checkpoints, the newest first.
     recent_checkpoints: Mutex<VecDeque<CheckpointFacts>>,
     checkpoint_interval: Option<Duration>,
+    /// The error of sweeps that keep failing.
+    sweep_error: Mutex<Option<Retry>>,
     /// Number of epochs in the checkpoint with which the run began.
     restored: AtomicU64,
     /// The newest late rows and refused records.
@@ -211,9 +214,7 @@ impl StepCounters {
 
     /// Records that the step retries after `error`, at wall clock time `now`; `None` once it has succeeded.
     pub(crate) fn set_retry(&self, error: Option<String>, now: Micros) {
-        let mut retry = self.retry.lock().unwrap_or_else(PoisonError::into_inner);
-        let since = retry.as_ref().map_or(now, |retry| retry.since);
-        *retry = error.map(|error| Retry { error, since });
+        Retry::update(&self.retry, error, now);
     }
 
     fn splits(&self) -> MutexGuard<'_, Vec<SplitProgress>> {
@@ -368,6 +369,7 @@ impl Metrics {
             checkpoint_seconds: Histogram::new(EPOCH_SECONDS),
             recent_checkpoints: Mutex::default(),
             checkpoint_interval: facts::checkpoint_interval(plan),
+            sweep_error: Mutex::default(),
             restored: AtomicU64::new(0),
             samples: samples::SampleStore::default(),
         }
@@ -399,6 +401,11 @@ impl Metrics {
         if let Some(last) = self.recent_checkpoints.lock().unwrap_or_else(PoisonError::into_inner).front_mut() {
             last.confirmed = self.clock.wall();
         }
+    }
+
+    /// Records that sweeps keep failing with `error`; `None` once one has succeeded.
+    pub(crate) fn set_sweep_error(&self, error: Option<String>) {
+        Retry::update(&self.sweep_error, error, self.clock.wall());
     }
 
     /// The epoch of the last checkpoint that was counted.

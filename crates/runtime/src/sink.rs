@@ -8,6 +8,7 @@
 
 pub(crate) mod publisher;
 pub(crate) mod staging;
+mod stop_timer;
 pub(crate) mod tap;
 
 use crate::dataflow::exchange::Packet;
@@ -21,6 +22,7 @@ use highwater_core::time::Epoch;
 use highwater_operator::transform::insertions;
 use highwater_plan::{Action, Emit, Plan, SinkStep, StepId};
 use std::sync::Arc;
+use stop_timer::StopTimer;
 use timely::dataflow::Stream;
 use timely::dataflow::channels::pact::ParallelizationContract;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
@@ -60,6 +62,7 @@ pub fn sink<'scope>(
     builder.build(move |capabilities| {
         // held at the first epoch whose rows are not all acknowledged
         let mut held = capabilities.into_iter().next();
+        let mut stop_timer = StopTimer::default();
         move |frontiers| {
             let Some(capability) = held.as_mut() else { return };
             let _busy = site.busy();
@@ -105,11 +108,13 @@ pub fn sink<'scope>(
             match flushed {
                 Ok(true) => {
                     site.counters.set_retry(None, 0);
+                    stop_timer.reset();
                     poller.found();
                 }
                 Ok(false) => {
                     let error = shard.as_ref().and_then(|shard| shard.retried_error());
                     site.counters.set_retry(error, site.local.context.clock.wall());
+                    stop_timer.check(&site.local).unwrap_or_else(fail);
                     return poller.wait();
                 }
                 Err(error) => {

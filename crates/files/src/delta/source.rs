@@ -186,7 +186,7 @@ impl DeltaSource {
     fn files_of(&self, log: &Log, follow: &Follow, id: &str, version: Version) -> Result<Vec<DataFile>> {
         let actions = log.commit(version)?.ok_or_else(|| {
             let help =
-                "accept the gap to go on with the oldest commit, and raise the table's delta.logRetentionDuration";
+                "use --accept-gap to go on with the oldest commit, and raise the table's delta.logRetentionDuration";
             log.locate(Error::invalid(format!("the log no longer has version {version}")).help(help))
         })?;
         if actions.iter().any(Action::alters_table) {

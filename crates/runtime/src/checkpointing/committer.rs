@@ -86,7 +86,7 @@ pub fn committer<'scope>(
             commits: 0,
             maintenance: checkpoints.maintenance,
             leftovers: checkpoints.leftovers.clone(),
-            sweeper: Sweeper::start(&checkpoints.store, &checkpoints.offload)?,
+            sweeper: Sweeper::start(&checkpoints.store, &checkpoints.offload, Arc::clone(&local.metrics))?,
         };
         tail = Some((
             ManifestBuilder::new(&local.plan, peers, checkpoints),

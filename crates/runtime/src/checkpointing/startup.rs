@@ -8,6 +8,7 @@
 
 use super::restore_point::{Beginning, Checkpoints, skips, state_names};
 use super::step_checkpoint::Staged;
+use super::sweeper::make_room;
 use super::upgrade::{Comparison, unpublished};
 use crate::checkpointing::custom_state;
 use crate::dataflow::local::Local;
@@ -174,10 +175,14 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
     }
     let fingerprint = blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();
     let version = env!("CARGO_PKG_VERSION");
+    let is_stuck = matches!(log.records().last(), Some((_, Record::Start { .. })));
     let generation = match start_options.from {
         StartFrom::Checkpoint(epoch) => log.start_from(workers as u32, &fingerprint, version, Some(epoch)),
         _ => log.start(workers as u32, &fingerprint, version),
     };
+    if matches!(start_options.from, StartFrom::Latest) && (generation.is_err() || is_stuck) {
+        make_room(store, plan.settings.checkpoint_retain, context.clock.wall());
+    }
     let generation = generation.map_err(within)?;
     fail::point("begin.started")?;
     let incarnation = incarnation(&log)?;

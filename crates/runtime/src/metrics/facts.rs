@@ -3,6 +3,7 @@
 //!
 //! Each process collects the facts of its own workers. [`Facts::merged`] combines those of all processes.
 
+use super::lag_trend::LagTrend;
 use super::{Metrics, Role, StepCounters, UNKNOWN};
 use crate::dataflow::local::INTERVAL_REMOTE;
 use highwater_connector::Delivery;
@@ -10,7 +11,7 @@ use highwater_core::time::{Epoch, Micros, Watermark};
 use highwater_plan::{Action, Grouping, Interval, JoinScope, Plan, Step, StepId, Tick, WhenAllIdle, Windows};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Facts about a run. Times are microseconds of the wall clock, durations seconds.
@@ -31,6 +32,9 @@ pub struct Facts {
     /// Seconds between checkpoints at most, if there are some and they are taken by time.
     #[serde(default)]
     pub checkpoint_interval: Option<f64>,
+    /// The error of sweeps that keep failing.
+    #[serde(default)]
+    pub sweep_error: Option<Retry>,
     /// The steps, in the plan's order.
     pub steps: Vec<StepFacts>,
     /// The splits of all sources.
@@ -127,6 +131,9 @@ pub struct WorkerFacts {
     pub recent: RowCounts,
     /// Lag of a source, in rows.
     pub lag: Option<u64>,
+    /// Seconds for which that lag has been growing.
+    #[serde(default)]
+    pub lag_growth: f64,
     /// Rows in memory, of a materialized view.
     pub state_rows: Option<u64>,
     /// Seconds spent in the step.
@@ -197,6 +204,15 @@ pub struct Retry {
     pub error: String,
     /// Time of the first one.
     pub since: Micros,
+}
+
+impl Retry {
+    /// Sets the last error of `retry`, at wall clock time `now`.
+    pub(super) fn update(retry: &Mutex<Option<Retry>>, error: Option<String>, now: Micros) {
+        let mut retry = retry.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = retry.as_ref().map_or(now, |retry| retry.since);
+        *retry = error.map(|error| Retry { error, since });
+    }
 }
 
 /// A split of a source.
@@ -291,6 +307,7 @@ pub(super) struct RecentWindow {
     newer_at: Duration,
     /// The watermark, and the time of the first epoch that had it.
     mark: Option<(Option<Micros>, Duration)>,
+    lag: LagTrend,
 }
 
 /// Shortest interval over which a [`BusyShare`] is measured.
@@ -339,8 +356,9 @@ impl StepCounters {
         let mut window = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         let counts = self.row_counts();
         if now.saturating_sub(window.newer_at) >= RECENT_INTERVAL && counts != window.newer {
-            *window = RecentWindow { older: window.newer, newer: counts, newer_at: now, mark: window.mark };
+            (window.older, window.newer, window.newer_at) = (window.newer, counts, now);
         }
+        window.lag.record(self.lag().unwrap_or_default(), now);
         let mark = self.mark().moment();
         window.mark = window.mark.filter(|(known, _)| *known == mark).or(Some((mark, now)));
     }
@@ -348,6 +366,10 @@ impl StepCounters {
     fn watermark_age(&self, now: Duration) -> f64 {
         let mark = self.recent.lock().unwrap_or_else(PoisonError::into_inner).mark;
         mark.map_or(0.0, |(_, since)| now.saturating_sub(since).as_secs_f64())
+    }
+
+    fn lag_growth(&self, now: Duration) -> f64 {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner).lag.growth(now).as_secs_f64()
     }
 
     fn recent_rows(&self) -> RowCounts {
@@ -365,6 +387,7 @@ impl StepCounters {
             refused_rows: read(&self.bad_records),
             recent: self.recent_rows(),
             lag: self.lag(),
+            lag_growth: self.lag_growth(now),
             state_rows: (role == Role::View).then(|| self.held_rows()),
             busy: self.busy_until(now) as f64 / 1e9,
             in_first_batch: read(&self.batches_in) == 1 && read(&self.turn_since) != UNKNOWN,
@@ -435,6 +458,7 @@ impl Metrics {
             committed: recent.front().map(|checkpoint| checkpoint.epoch).or(restored),
             checkpoints: recent.iter().cloned().collect(),
             checkpoint_interval: self.checkpoint_interval.map(|interval| interval.as_secs_f64()),
+            sweep_error: self.sweep_error.lock().unwrap_or_else(PoisonError::into_inner).clone(),
             steps,
             splits,
             open_transactions: Vec::new(),

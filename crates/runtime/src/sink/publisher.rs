@@ -6,6 +6,7 @@
 //! checkpoint cannot be changed any more, so a user has to allow that the record is [left out](Refusals).
 
 use super::ProgressStream;
+use super::stop_timer::StopTimer;
 use crate::checkpointing::committer::Commits;
 use crate::checkpointing::restore_point::Checkpoints;
 use crate::checkpointing::step_checkpoint::{SharedOutbox, Staged};
@@ -73,6 +74,7 @@ pub fn publisher<'scope>(
         // a job that failed, and when to try it again
         let mut retry: Option<(Job, Duration)> = None;
         let mut finishing = false;
+        let mut stop_timer = StopTimer::default();
         // the last committed checkpoint, and the last one that the publisher was given
         let (mut newest, mut submitted): (Option<Epoch>, Option<Epoch>) = (None, None);
         io_thread.submit(Job::Begin);
@@ -96,6 +98,7 @@ pub fn publisher<'scope>(
                 Ok(None) => {}
                 Ok(Some(JobResult::Done { published, bytes, has_open_file })) => {
                     site.counters.publishing().done(has_open_file, site.local.context.clock.wall());
+                    stop_timer.reset();
                     let mut outbox = outbox.borrow_mut();
                     // a new publisher holds the rows back again, which shows nothing about its target
                     if !has_open_file || published > outbox.published {
@@ -145,6 +148,9 @@ pub fn publisher<'scope>(
             }
             match io_thread.in_flight() > 0 || retry.is_some() {
                 true => {
+                    if let Err(error) = stop_timer.check(&site.local) {
+                        site.local.control.fail(error.within(format!("table \"{table}\"")));
+                    }
                     site.counters.publishing().busy_since.get_or_insert_with(|| site.local.context.clock.wall());
                     poller.wait();
                 }

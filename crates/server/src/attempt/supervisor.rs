@@ -49,6 +49,7 @@ pub fn run(server: Arc<Server>, notifications: &Receiver<Notification>) -> Resul
         last_checkpoints: Errands::default(),
         drain_requests: Errands::default(),
         stopping: None,
+        unrecorded: BTreeSet::new(),
         is_log_readable: true,
     };
     let result = supervisor.run(notifications);
@@ -68,6 +69,8 @@ struct Supervisor {
     drain_requests: Errands<bool>,
     /// If the server is to end, the time at which the remaining processes are killed.
     stopping: Option<Duration>,
+    /// The pipelines whose ends a stopping server has given up recording. The log still has their attempts as open.
+    unrecorded: BTreeSet<Name>,
     /// False after the store has not responded.
     is_log_readable: bool,
 }
@@ -139,7 +142,7 @@ impl Supervisor {
                 let shutting_down = self.stopping.is_some();
                 decide(&Facts { state: &state, contacts: &contacts, local: &self.local, shutting_down }, now)
             };
-            decision.actions.retain(|(name, _)| !failed.contains(name));
+            decision.actions.retain(|(name, _)| !failed.contains(name) && !self.unrecorded.contains(name));
             if steps_failed {
                 decision.steps.clear();
             }
@@ -406,6 +409,9 @@ impl Supervisor {
         if end == Some(None) && self.stopping.is_none_or(|until| self.now() < until) {
             return Ok(Done::Pending);
         }
+        if end == Some(None) {
+            self.unrecorded.insert(name.clone());
+        }
         if let Some(end) = end.flatten() {
             let now = self.server.clock.wall();
             let recorded = self.server.with_log(|log| log.append(now, |state| Ok(end_of(state, name, attempt, end))));
@@ -414,6 +420,7 @@ impl Supervisor {
                 recorded?;
             } else if let Err(error) = recorded {
                 tracing::warn!(pipeline = name.as_str(), "the end of the attempt cannot be recorded: {error}");
+                self.unrecorded.insert(name.clone());
             }
         }
         self.ended.remove(name);

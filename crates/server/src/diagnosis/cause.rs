@@ -95,6 +95,8 @@ pub enum Reason {
     FileOpen,
     /// No checkpoint was committed for several intervals
     CheckpointOverdue,
+    /// Old checkpoints cannot be removed from the store
+    CannotSweep,
     /// Rows come and do not leave, and none of the other causes says why
     Unknown,
 }
@@ -184,7 +186,9 @@ impl Reason {
             NoAnswer | Opening | Unknown => Health::Unknown,
             Failed | Restarting | StoreUnavailable | NoLeader | NotPlaced | SilentProcess | CannotWrite
             | CannotPublish | SlowSink | SlowLookup | SlowStep | SlowWorker | SilentSplit | UnreadableSplit
-            | SplitBehind | BadRecords | LateRows | OpenTransaction | CheckpointOverdue => Health::Unhealthy,
+            | SplitBehind | BadRecords | LateRows | OpenTransaction | CheckpointOverdue | CannotSweep => {
+                Health::Unhealthy
+            }
         }
     }
 }

@@ -47,6 +47,8 @@ const PUBLISH_AGE: f64 = 5.0;
 /// Seconds without a checkpoint after which rows are reported as waiting for one.
 const CHECKPOINT_AGE: f64 = 10.0;
 
+const SLOW_LOOKUP_HELP: &str = "look at the service that it queries; raise 'lookup.parallelism' for more concurrent requests, or use a cache for fewer";
+
 /// The causes for which the pipeline of `summary` waits, the nearest first. `facts` are those of its processes. `blockers` returns the
 /// causes in the cluster, which matter only while a process is to be started or stopped.
 pub fn why(summary: &Summary, facts: Result<&Facts, NoFacts>, blockers: impl FnOnce() -> Vec<Cause>) -> Vec<Cause> {
@@ -75,7 +77,9 @@ pub fn why(summary: &Summary, facts: Result<&Facts, NoFacts>, blockers: impl FnO
                     .as_ref()
                     .map_or("it starts again".to_owned(), |_| format!("it starts again: {}", detail())),
             );
-            Some(cause.help(format!("`highwater logs {name}` shows what it said last")))
+            let advice = summary.error.as_ref().and_then(|error| error.help.as_ref());
+            let advice = advice.map_or(String::new(), |advice| format!("{advice}; "));
+            Some(cause.help(format!("{advice}`highwater logs {name}` shows what it said last")))
         }
         Status::Starting | Status::Stopping => {
             Some(Cause::new(Reason::NoAnswer, format!("it is {} now", summary.status.text())))
@@ -91,8 +95,11 @@ pub fn why(summary: &Summary, facts: Result<&Facts, NoFacts>, blockers: impl FnO
         (None, Ok(facts)) if facts.steps.iter().any(|step| !step.workers.is_empty()) => {
             return Analyzer(facts, summary.since_ms as f64 / 1e3).causes(name);
         }
-        (None, _) => Cause::new(Reason::NoAnswer, "its process is starting, or its node does not answer".to_owned())
-            .help(format!("`highwater logs {name}` shows what it does")),
+        (None, _) => Cause::new(
+            Reason::NoAnswer,
+            "its process is starting or has just ended, or its node does not answer".to_owned(),
+        )
+        .help(format!("`highwater logs {name}` shows what it does")),
     };
     blockers().into_iter().chain([status_cause]).map(with_start_time).collect()
 }
@@ -134,7 +141,9 @@ impl Analyzer<'_> {
         causes.extend(unlisted.filter(|_| !causes.iter().any(|cause| cause.cause == Reason::UnreadableSplit)));
         causes.extend(self.dropped());
         causes.extend(self.standing().filter(|_| !causes.iter().any(is_harmful)));
+        causes.extend(self.falls_behind().filter(|_| !causes.iter().any(is_harmful)));
         causes.extend(self.overdue_checkpoint());
+        causes.extend(self.unswept());
         causes.extend(self.passes_nothing().into_iter().filter(|_| !is_backpressured));
         causes.extend(self.waits(name));
         causes.extend(self.behind_transactions());
@@ -318,9 +327,7 @@ impl Analyzer<'_> {
             Role::Lookup => {
                 let text =
                     format!("{} waits for lookup responses: no epoch has completed{own} for {waited}", step.name);
-                Cause::new(Reason::SlowLookup, text).help(
-                    "look at the service that it queries; raise 'lookup.parallelism' for more concurrent requests, or use a cache for fewer",
-                )
+                Cause::new(Reason::SlowLookup, text).help(SLOW_LOOKUP_HELP)
             }
             Role::Sink if share(found) < BUSY => {
                 let text = format!(
@@ -404,8 +411,7 @@ impl Analyzer<'_> {
         let ahead = first.is_some_and(|first| holder.watermark.is_none_or(|mark| mark < first));
         let idle_for = seconds(holder.silent);
         if is_stalled(holder.silent) && !holder.caught_up {
-            let text =
-                format!("{place} has rows that have been unreadable for {idle_for}, and holds the watermark {at}");
+            let text = format!("{place} is unreadable, has given no rows for {idle_for}, and holds the watermark {at}");
             let cause = Cause::new(Reason::UnreadableSplit, text).since(self.ago(holder.silent)).split(holder);
             return Some(cause.help("is its broker out of reach, or a producer's transaction open?"));
         }

@@ -1,6 +1,6 @@
 //! Checks that rows and checkpoints are accounted for where no cause is in sight. Without them the absence of a cause would pass for health.
 
-use super::{Analyzer, Cause, LATELY_SECONDS, Reason, seconds, sum};
+use super::{Analyzer, Cause, LATELY_SECONDS, Reason, SLOW_LOOKUP_HELP, seconds, sum};
 use highwater_core::time::format_micros;
 use highwater_runtime::metrics::Role;
 use highwater_runtime::metrics::facts::SplitFacts;
@@ -15,6 +15,10 @@ const OVERDUE_SECONDS: f64 = 30.0;
 /// Lag in rows from which a split counts as having a backlog.
 const BACKLOG_ROWS: u64 = 10_000;
 
+/// A source falls behind if its lag has grown for so many seconds, to so many rows.
+const GROWTH_SECONDS: f64 = 30.0;
+const GROWTH_ROWS: u64 = 1000;
+
 impl Analyzer<'_> {
     /// A split that is not at its end and gives no rows, although it need not wait for the backlog of another one.
     pub(super) fn unread(&self) -> Option<Cause> {
@@ -25,7 +29,7 @@ impl Analyzer<'_> {
             return None;
         }
         let split = behind().find(|split| split.silent >= UNREAD_SECONDS)?;
-        let text = format!("{} has been unreadable for {}", self.place(split), seconds(split.silent));
+        let text = format!("{} is unreadable, and has given no rows for {}", self.place(split), seconds(split.silent));
         let cause = Cause::new(Reason::UnreadableSplit, text).since(self.ago(split.silent)).split(split);
         Some(cause.help("is its server out of reach, or a producer's transaction open?"))
     }
@@ -55,6 +59,38 @@ impl Analyzer<'_> {
             let help = "do the times of the rows advance, in each of its tables? The pipeline's page has the watermark of each split";
             Some(Cause::new(Reason::Unknown, text).since(self.ago(age)).step(id).help(help))
         })
+    }
+
+    /// The first source whose lag keeps growing. Behind a lookup no epoch is late then, since sources read only what it can answer soon.
+    pub(super) fn falls_behind(&self) -> Option<Cause> {
+        self.steps().find_map(|(id, step)| {
+            let growth = step.workers.iter().map(|worker| worker.lag_growth).fold(0.0, f64::max);
+            let lag = sum(step, |worker| worker.lag.unwrap_or_default());
+            if growth < GROWTH_SECONDS || lag < GROWTH_ROWS {
+                return None;
+            }
+            let text =
+                format!("the lag of table \"{}\" has grown for {}, to {lag} rows", self.0.table(id), seconds(growth));
+            let cause = match self.steps().find(|(later, step)| step.role == Role::Lookup && self.reads(*later, id)) {
+                Some((lookup, step)) => Cause::new(Reason::SlowLookup, format!("{} cannot keep up: {text}", step.name))
+                    .step(lookup)
+                    .help(SLOW_LOOKUP_HELP),
+                None => Cause::new(Reason::Unknown, text)
+                    .step(id)
+                    .help("is the link to its server slow, or does the table wait for the watermark of another one?"),
+            };
+            Some(cause.since(self.ago(growth)))
+        })
+    }
+
+    pub(super) fn unswept(&self) -> Option<Cause> {
+        let failure = self.0.sweep_error.as_ref()?;
+        let text = format!("old checkpoints cannot be removed, so the store grows: {}", failure.error);
+        Some(
+            Cause::new(Reason::CannotSweep, text)
+                .since(failure.since)
+                .help("may it list and delete in its checkpoint store?"),
+        )
     }
 
     pub(super) fn overdue_checkpoint(&self) -> Option<Cause> {

@@ -191,6 +191,23 @@ fn rows_that_nothing_accounts_for_are_not_healthy() {
 }
 
 #[test]
+fn a_lag_that_keeps_growing_is_not_healthy() {
+    let grow =
+        |facts: &mut Facts| every(&mut facts.steps[0], |worker| (worker.lag, worker.lag_growth) = (Some(9000), 40.0));
+    check(grow, &[Reason::Unknown]);
+    let behind_lookup = |facts: &mut Facts| {
+        grow(facts);
+        facts.steps[1].role = Role::Lookup;
+    };
+    assert_eq!(check(behind_lookup, &[Reason::SlowLookup])[0].step, Some(1));
+}
+
+#[test]
+fn a_store_that_cannot_be_swept_is_not_healthy() {
+    check(|facts| facts.sweep_error = Some(Retry { error: "denied".into(), since: NOON }), &[Reason::CannotSweep]);
+}
+
+#[test]
 fn backlog_differs_from_old_event_times() {
     let behind = |facts: &mut Facts| {
         (facts.splits[0].watermark, facts.splits[0].lag) = (Some(NOON - 600 * SECOND), Some(7000));
