@@ -164,7 +164,7 @@ fn open_transactions_in_the_input_and_in_the_output() {
         topic(&at, "out")
     );
     machine.submit("copy", &format!("{tables} {WINDOWS} INSERT INTO copies SELECT n FROM numbers;"), &[]);
-    machine.explains("copy", "unreadable_split", "has rows that have been unreadable");
+    machine.explains("copy", "unreadable_split", "is unreadable, has given no rows for");
     let is_named =
         || machine.ask(&["why", "copy"]).contains("open transaction at topic \"out\", partition 0, offset 0");
     wait_for("transaction", || is_named().then_some(()));
