@@ -11,7 +11,7 @@ use std::time::Duration;
 #[test]
 #[ignore = "needs Kafka"]
 fn a_real_broker_that_dies_or_stands_still_loses_and_doubles_nothing() {
-    let kafka = Kafka::start_own(&[]);
+    let kafka = Kafka::start_pausable();
     let input = Input::new(kafka.bootstrap());
     let job = Job::endless(&input);
     let (feed, run) = (Feed::start(&input, 0), job.start(TWO_THAT_WAIT, &[]));

@@ -43,6 +43,14 @@ impl Kafka {
         Kafka { bootstrap: bootstrap.trim().to_owned(), directory }
     }
 
+    /// A broker of the caller's own that may be paused for ten seconds.
+    ///
+    /// A lone broker that outlasts its session is fenced. Kafka 4.3 has then been seen to complete a transaction without writing its
+    /// markers, which blocks readers of committed records for good.
+    pub fn start_pausable() -> Kafka {
+        Kafka::start_own(&["--props", "broker.session.timeout.ms=18000"])
+    }
+
     /// Where it listens.
     pub fn bootstrap(&self) -> &str {
         &self.bootstrap
