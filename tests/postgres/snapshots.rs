@@ -116,7 +116,7 @@ fn a_gap_is_followed_by_a_snapshot_of_the_tables_that_have_it() {
     sql(&url, "CREATE TABLE n (LIKE b INCLUDING ALL); INSERT INTO n SELECT * FROM b WHERE id <> 4");
     sql(&url, "ALTER TABLE b RENAME TO old; ALTER TABLE n RENAME TO b");
     assert_eq!(run.wait().code(), Some(4), "a supervisor restarts it");
-    // the catalog no longer shows the gap, so only its record does
+    // with the names swapped back, only the gap record in the checkpoint store can trigger the snapshot
     sql(&url, "ALTER TABLE b RENAME TO n; ALTER TABLE old RENAME TO b");
     Program::run(folder, "", Some("commit.manifest@1:kill")).dies();
     let snapshots = |log: String| log.matches("takes a new snapshot").count();

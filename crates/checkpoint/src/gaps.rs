@@ -1,4 +1,4 @@
-//! The record of tables that have lost changes, and for which the next generation takes a new snapshot.
+//! Durable markers for tables whose change stream has a gap. After a restart these tables take a new snapshot.
 //!
 //! A gap is often found in the middle of a database's log, where the next generation would find it only by running into it again. No
 //! checkpoint is taken during a new snapshot, so a record is settled by the first checkpoint of a later generation.

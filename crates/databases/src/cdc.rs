@@ -55,11 +55,11 @@ pub(crate) fn phase(name: &str) -> Phase {
 /// Identifies the snapshot that a change stream continues. It is stored in the split's name.
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotId {
-    /// As option `scan.snapshot.version` had it.
+    /// The value of `scan.snapshot.version`.
     pub version: u32,
     /// A digest of the columns that it has, if new ones take a new snapshot.
     pub columns: Option<String>,
-    /// As option `scan.keep` had it.
+    /// True with `'scan.keep' = 'keys'`.
     pub keeps_only_keys: bool,
 }
 

@@ -54,11 +54,11 @@ pub(super) fn read(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
     result.map_err(|error| if error.place().is_none() { error.of_whole_log() } else { error })
 }
 
-/// The identity that file `number` of `log` has now; none if there is no such file.
-pub(super) fn identify_file(server: &Server, log: &LogFiles, number: u32) -> Result<Option<FileIdentity>> {
+/// Fetches the identity of binlog file `number` over a new connection; none if `log` does not list the file.
+pub(super) fn fetch_file_identity(server: &Server, log: &LogFiles, number: u32) -> Result<Option<FileIdentity>> {
     let Some((_, name)) = log.names().find(|(other, _)| *other == number) else { return Ok(None) };
     for event in server.connect()?.get_binlog_stream(request(name, FILE_START)).map_err(error_of)? {
-        if let Some(file) = file_begun_by(&event.map_err(error_of)?, number) {
+        if let Some(file) = file_identity_of(&event.map_err(error_of)?, number) {
             return Ok(Some(file));
         }
     }
@@ -70,8 +70,8 @@ fn request(file: &str, position: u32) -> BinlogRequest<'_> {
     BinlogRequest::new(rand::random::<u32>() | 1 << 31).with_filename(file.as_bytes()).with_pos(position)
 }
 
-/// The identity of file `number`, if `event` is its first one. The server sends that wherever in the file reading begins.
-fn file_begun_by(event: &Event, number: u32) -> Option<FileIdentity> {
+/// The identity of binlog file `number`, if `event` is its FormatDescription event. The server sends that first, at any start position.
+fn file_identity_of(event: &Event, number: u32) -> Option<FileIdentity> {
     let header = event.header();
     (header.event_type() == Ok(EventType::FORMAT_DESCRIPTION_EVENT))
         .then(|| FileIdentity { number, created: header.timestamp() })
@@ -121,7 +121,7 @@ fn session(members: &mut [Member], feeds: &mut Feeds) -> Result<()> {
         let is_heartbeat = kind == Ok(EventType::HEARTBEAT_EVENT);
         if !is_heartbeat {
             place.on_event(&event, feeds)?;
-            if let Some(file) = file_begun_by(&event, place.file) {
+            if let Some(file) = file_identity_of(&event, place.file) {
                 for (decoder, feed) in decoders.iter_mut().zip(feeds.iter_mut()) {
                     decoder.facts.enter(file)?;
                     feed.set_facts(decoder.facts);

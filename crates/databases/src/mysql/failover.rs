@@ -82,7 +82,7 @@ pub(super) fn locate(
     Ok(Some((log.start(), ignored)))
 }
 
-/// The transactions of the files before `file`, which its second event has.
+/// The GTIDs of all binlog files before `file`, from its Previous_gtids event.
 fn before_file(conn: &mut Conn, file: &str) -> Result<Option<GtidSet>> {
     let events = query::<Row>(conn, &format!("SHOW BINLOG EVENTS IN '{}' LIMIT 2", file.replace('\'', "''")), ())?;
     let text = |event: &Row, column: &str| event.get_opt::<String, _>(column).and_then(Result::ok);

@@ -11,7 +11,7 @@ use mysql::Conn;
 use mysql::prelude::Queryable;
 use serde::{Deserialize, Serialize};
 
-/// The number of rows after which a resumable snapshot notes its progress.
+/// Rows between two resume points of a resumable snapshot.
 const MARK_EVERY: usize = 10_000;
 
 /// The columns of the table's primary key: name, type with collation, and whether a literal is compared with it as the index sorts it.

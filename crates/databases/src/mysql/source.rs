@@ -175,7 +175,7 @@ fn resume_changes(conn: &mut Conn, log: &LogFiles, split: &mut SplitStart, accep
 /// Moves `split` to the end of `log` if its position is in a file that has been replaced.
 fn skip_replaced_file(server: &Server, log: &LogFiles, split: &mut SplitStart) -> Result<()> {
     let Some(read) = cdc::facts::<Facts>(split).and_then(|facts| facts.file) else { return Ok(()) };
-    if binlog::identify_file(server, log, read.number)?.is_some_and(|file| file != read) {
+    if binlog::fetch_file_identity(server, log, read.number)?.is_some_and(|file| file != read) {
         split.name = changes_from(log, log.end()?, &SnapshotId::of(split));
         warn!(file = read.number, "goes on after a gap: a file of the binary log was replaced");
     }

@@ -18,7 +18,7 @@ use std::time::Duration;
 const SPLITS_MAX: u64 = 8;
 const PAGES_MIN: u64 = 16;
 
-/// The number of pages after which a resumable split notes its progress.
+/// Heap pages between two resume points of a resumable snapshot.
 const MARK_EVERY: usize = 256;
 
 /// Maximum time between two rows. A view may take long for its first one.

@@ -8,9 +8,9 @@ const PLATEAU: Duration = Duration::from_secs(15);
 /// The current rise of a source's lag.
 #[derive(Debug, Default)]
 pub(super) struct LagTrend {
-    /// When it began.
+    /// Start of the rise, by the monotonic clock.
     since: Duration,
-    /// The greatest lag since then, and its time.
+    /// Maximum lag during the rise, in rows.
     peak: u64,
     peak_at: Duration,
 }

@@ -46,8 +46,8 @@ pub fn resume_sources(
     Ok(new_snapshots)
 }
 
-/// The error with which the run ends after `error` of source `step`. A gap that a new snapshot is to close is recorded, and becomes an error
-/// after which the pipeline is restarted.
+/// With `'scan.on-gap' = 'snapshot'`, records a gap in the checkpoint store and turns it into a retryable error, so that the pipeline
+/// restarts with a new snapshot. Other errors are returned unchanged.
 pub fn restart_after_gap(error: Error, step: &SourceStep, local: &Local) -> Error {
     if !error.is_gap() || !step.source.snapshots_after_gap() || local.replay.is_some() {
         return error;

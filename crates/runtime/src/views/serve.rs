@@ -121,7 +121,7 @@ pub fn serve<'scope>(
                 withheld.take().into_iter().for_each(|epoch| publish(epoch, &mut held));
                 return view_store.end();
             };
-            // until the first epoch of the run begins, the checkpoint's rows are not all in the store, so no epoch is announced
+            // restored rows may still arrive until the frontier reaches the run's first epoch, so no epoch is complete before that
             let complete = least.checked_sub(1).filter(|_| least >= first);
             if let Some(epoch) = complete.filter(|epoch| !partial_epochs.advance_to(*epoch)) {
                 match withheld.take() {
