@@ -15,12 +15,18 @@ fn a_real_broker_that_dies_or_stands_still_loses_and_doubles_nothing() {
     let input = Input::new(kafka.bootstrap());
     let job = Job::endless(&input);
     let (feed, run) = (Feed::start(&input, 0), job.start(TWO_THAT_WAIT, &[]));
-    wait_for("checkpoint", || job.checkpoint().is_some());
+    // A lone broker of Kafka 4.3 whose faults overlap its first transactions can lose a commit marker. No client can mend that, so
+    // each fault waits for a commit.
+    let wait_for_commit = || {
+        let before = job.rows_counted();
+        wait_for("committed rows", || job.rows_counted() > before);
+    };
+    wait_for_commit();
     for seconds in [1, 4, 9] {
         kafka.pause();
         sleep(Duration::from_secs(seconds));
         kafka.resume();
-        sleep(Duration::from_secs(1));
+        wait_for_commit();
     }
     kafka.kill();
     sleep(Duration::from_secs(2));
