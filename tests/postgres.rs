@@ -1,5 +1,7 @@
 //! The PostgreSQL connector against a real server: its sink driven by hand, its publishers killed and frozen, and whole pipelines.
 
+#[path = "postgres/ageing.rs"]
+mod ageing;
 #[path = "postgres/changes.rs"]
 mod changes;
 #[path = "postgres/constraints.rs"]
