@@ -32,7 +32,7 @@ use highwater_core::terminal::{visible, visible_json, visible_lines};
 use highwater_server::attempt::child;
 use local::run::progress;
 use local::{explain, init, replay, run, state, stop, tables, test, verify};
-use remote::{context, node, pipelines, top, why};
+use remote::{context, node, pipelines, query, submit, top, why};
 use server::{credentials, inspect};
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -78,7 +78,7 @@ enum Command {
     /// Keep pipelines running that are submitted to it, and answer for them over HTTP
     Server(server::Arguments),
     /// Run a pipeline on a server, or a new version of it
-    Submit(pipelines::SubmitArguments),
+    Submit(submit::Arguments),
     /// List the pipelines of a server
     Ls(pipelines::ListArguments),
     /// Show a pipeline of a server: its state, attempts, versions and checkpoints
@@ -89,6 +89,8 @@ enum Command {
     Top(top::Arguments),
     /// Show what a pipeline of a server prints
     Logs(pipelines::LogArguments),
+    /// Query the materialized views of a pipeline of a server
+    Query(query::Arguments),
     /// The servers that share a store: list them, or take the pipelines of one elsewhere
     Node(node::Arguments),
     /// List who has changed which pipeline or node of a server
@@ -103,8 +105,8 @@ enum Command {
     Start(pipelines::StartArguments),
     /// Stop a pipeline of a server with a checkpoint, and start it again
     Restart(pipelines::PipelineArguments),
-    /// Stop a pipeline of a server and forget it; its checkpoints stay
-    Rm(pipelines::PipelineArguments),
+    /// Stop a pipeline of a server and forget it; its checkpoints stay, unless you say --drop-state
+    Rm(pipelines::RemoveArguments),
     /// Stop a pipeline wherever it runs, with a last checkpoint
     Stop(stop::StopArguments),
     /// Keep a pipeline's newest checkpoint under a name
@@ -134,7 +136,7 @@ enum Command {
     Man(generate::ManArguments),
     /// Tell a server about a definition
     #[command(hide = true)]
-    Inspect(inspect::Arguments),
+    Inspect(inspect::InspectArguments),
     /// Tell a server which state a definition would keep
     #[command(hide = true)]
     Compare(inspect::CompareArguments),
@@ -178,12 +180,13 @@ pub fn main_with(extensions: &Extensions) -> ExitCode {
         Command::Audit(arguments) => pipelines::audit(&arguments),
         Command::Certs(arguments) => credentials::certs(&arguments),
         Command::Token(arguments) => credentials::token(&arguments),
-        Command::Submit(arguments) => pipelines::submit(&arguments),
+        Command::Submit(arguments) => submit::run(&arguments),
         Command::Ls(arguments) => pipelines::list(&arguments),
         Command::Describe(arguments) => pipelines::describe(&arguments),
         Command::Why(arguments) => why::run(&arguments),
         Command::Top(arguments) => top::run(&arguments),
         Command::Logs(arguments) => pipelines::logs(&arguments),
+        Command::Query(arguments) => query::run(&arguments),
         Command::Node(arguments) => node::run(&arguments),
         Command::Context(arguments) => context::run(&arguments),
         Command::Start(arguments) => pipelines::start(&arguments),

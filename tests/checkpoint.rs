@@ -68,6 +68,7 @@ fn manifest(generation: u64, epoch: u64, state: Vec<ObjectRef>) -> Manifest {
         fingerprint: "aa".into(),
         steps: vec![StepState { name: "count".into(), identity: "bb".into(), watermark: Watermark::at(epoch as i64) }],
         sources: vec![SourceState {
+            input: None,
             table: "words".into(),
             reached: Watermark::NONE,
             splits: vec![SplitState {

@@ -16,8 +16,10 @@ mod released;
 mod security;
 mod several;
 mod soak;
+mod stored_state;
 mod telemetry;
 mod upgrades;
+mod versions;
 mod why;
 
 use highwater::broker::{Broker, Config};
@@ -542,7 +544,8 @@ fn the_api_keeps_out_what_is_not_meant_for_it() {
         (machine.http(submit, &[], "{}"), 415, "Content-Type: application/json"),
         (machine.http(submit, &[json], "{}"), 422, "missing field `definition`"),
         (machine.http(submit, &[json], "{\"definition\": \"\", \"colour\": 1}"), 422, "colour"),
-        (machine.http(submit, &[json], &"x".repeat(5 << 20)), 413, "4 MiB"),
+        (machine.http("POST /api/v1/check", &[json], &"x".repeat(5 << 20)), 413, "4 MiB"),
+        (machine.http(submit, &[json], &"x".repeat((64 << 20) + 1)), 413, "64 MiB"),
         (machine.http(submit, &[json, ("Idempotency-Key", "")], "{}"), 422, "Idempotency-Key"),
         (machine.http("POST /api/v1/pipelines/none/stop", &[json], ""), 404, "there is no pipeline 'none'"),
         (machine.http("GET /api/v1/pipelines/_cluster", &[], ""), 422, "not a name for a pipeline"),

@@ -4,5 +4,7 @@ pub(super) mod client;
 pub(super) mod context;
 pub(super) mod node;
 pub(super) mod pipelines;
+pub(super) mod query;
+pub(super) mod submit;
 pub(super) mod top;
 pub(super) mod why;

@@ -387,3 +387,32 @@ fn a_publication_that_all_tables_name_is_created_for_all_and_an_owner_gets_all_s
     sql(&url, "UPDATE a SET x = 1; UPDATE c SET x = 3");
     run.until(|_| are_copied(&url, &["a", "b", "c"]));
 }
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn another_table_is_refused_and_a_renamed_one_is_not() {
+    let url = accounts("another_table");
+    let folder = folder_with("");
+    let folder = folder.path();
+    let reading = |name: &str, more: &str| {
+        define(folder, &copy(&url, "a", more).replace("'table-name' = 'a'", &format!("'table-name' = '{name}'")));
+    };
+    let run_until_copy_of = |name: &str| {
+        let rows = |table: &str| sql(&url, &format!("SELECT * FROM {table} ORDER BY id"));
+        let mut run = Program::run(folder, "", None);
+        run.until(|_| rows(name) == rows("a_copy"));
+        run.stop();
+    };
+    reading("a", "");
+    run_until_copy_of("a");
+    sql(&url, "ALTER TABLE a RENAME TO renamed; UPDATE renamed SET x = 11; DELETE FROM b WHERE id > 5");
+    reading("renamed", "");
+    run_until_copy_of("renamed");
+
+    reading("b", "");
+    let mut refused = Program::run(folder, "", None);
+    assert_eq!(refused.wait().code(), Some(2));
+    assert!(refused.log().contains("names table 'b' of PostgreSQL, but checkpoint"), "{}", refused.log());
+    reading("b", ", 'scan.snapshot.version' = '2'");
+    run_until_copy_of("b");
+}

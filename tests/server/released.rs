@@ -144,11 +144,24 @@ fn released_tokens_and_contexts_are_read() {
     }
 }
 
+/// Releases describe the parameters of a query as required parts of the path. Only their names are kept, with the right place.
+fn correct_query_parameters(description: &mut Value) {
+    for (path, operations) in description["paths"].as_object_mut().unwrap() {
+        let parameters = operations.as_object_mut().unwrap().values_mut().filter_map(|call| call.get_mut("parameters"));
+        for parameter in parameters.flat_map(|all| all.as_array_mut().unwrap()) {
+            if parameter["in"] == "path" && !path.contains(&format!("{{{}}}", parameter["name"].as_str().unwrap())) {
+                *parameter = json!({ "name": parameter["name"], "in": "query" });
+            }
+        }
+    }
+}
+
 #[test]
 fn the_api_keeps_its_released_routes_and_fields() {
     let new = Machine::new(&[]).http("GET /api/v1/openapi.json", &[], "").json();
     for path in of_each_release("openapi.json") {
-        let old: Value = read(&path).parse().unwrap();
+        let mut old: Value = read(&path).parse().unwrap();
+        correct_query_parameters(&mut old);
         assert_keeps(&old, &new, "openapi");
         // a request that was complete is still complete
         let operations = old["paths"].as_object().unwrap().values().flat_map(|path| path.as_object().unwrap().values());

@@ -49,7 +49,7 @@ fn every_route_needs_its_role() {
             let status = |token| {
                 curl(
                     &machine,
-                    &path.replace("{name}", "none"),
+                    &path.replace("{name}", "none").replace("{savepoint}", "none"),
                     &["-X", &method.to_uppercase(), "--oauth2-bearer", token],
                 )
                 .0
@@ -61,7 +61,8 @@ fn every_route_needs_its_role() {
             }
         }
     }
-    let changes = "audit check define delete drain dry_run preview restart start stop submit";
+    let changes =
+        "audit check define delete drain dry_run preview remove_savepoint remove_state restart save start stop submit";
     assert_eq!(refused.map(|names| names.join(" ")), [changes, "audit drain", ""]);
     assert_eq!(
         ["/", "/metrics", "/nothing", "/livez", "/readyz"].map(|path| curl(&machine, path, &[]).0),
@@ -95,6 +96,20 @@ fn every_route_needs_its_role() {
         audit.iter().map(|entry| ["by", "change"].map(|field| entry[field].as_str().unwrap())).collect();
     assert_eq!(audit, [["to-operate", "remove"], ["to-admin", "run version 1 on 1 worker"]]);
     assert!(!machine.said().contains("hw_"));
+}
+
+#[test]
+fn role_read_sees_no_password() {
+    let (machine, tokens) = secured();
+    let unused =
+        "CREATE TABLE u (n INT) WITH ('connector' = 'http', 'url' = 'http://ann:hunter1@localhost/', 'format' = 'json',
+        'http.sink.header.X-Key' = 'hunter2');";
+    machine.submit("copy", &format!("{unused}{COPY}"), &[]);
+    for path in ["/api/v1/pipelines/copy", "/api/v1/pipelines/copy/definition"] {
+        let [read, operate] = [0, 1].map(|role| curl(&machine, path, &["--oauth2-bearer", &tokens[role]]).1);
+        assert!(!read.contains("hunter") && read.contains("ann:******@localhost"), "{read}");
+        assert!(operate.contains("hunter1") && operate.contains("hunter2"), "{operate}");
+    }
 }
 
 #[test]

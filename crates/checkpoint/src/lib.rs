@@ -33,3 +33,4 @@ pub mod spilled;
 pub mod sstable;
 pub mod store;
 pub mod sweep;
+pub mod unnamed;

@@ -333,6 +333,18 @@ impl Log {
         Err(Error::new(ErrorKind::Fenced, error).help(help))
     }
 
+    /// True if the pipeline was last started from `definition`, which has no name of its own. A server starts a copy of the file in a
+    /// folder of its own, and always names it.
+    pub fn is_of(&self, definition: &Origin) -> bool {
+        match self.newest_start() {
+            Some(Record::Start { by: Some(Starter { definition: known, .. }), attempt, .. }) if known.named => {
+                attempt.is_some() && known.file == definition.file
+            }
+            Some(Record::Start { by: Some(by), .. }) => definition.succeeds(&by.definition),
+            _ => false,
+        }
+    }
+
     /// Refuses a definition without a pipeline name if the log belongs to another definition. All definitions without a name share one
     /// default name, and so one log.
     ///
@@ -341,7 +353,7 @@ impl Log {
     pub fn expect_definition(&self, definition: &Origin) -> Result<()> {
         let Some(Record::Start { by: Some(by), .. }) = self.newest_start() else { return Ok(()) };
         let known = &by.definition;
-        if definition.named || definition.succeeds(known) {
+        if definition.named || definition.succeeds(known) || self.is_of(definition) {
             return Ok(());
         }
         let file = &definition.file;

@@ -99,6 +99,9 @@ pub struct StepState {
 pub struct SourceState {
     /// Table of the source.
     pub table: String,
+    /// The [input](highwater_connector::Source::input) that the table named. None also where an older program has written the manifest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub input: Option<String>,
     /// Splits of the source, in order of their numbers.
     pub splits: Vec<SplitState>,
     /// The highest watermark of the splits that have ended.

@@ -111,6 +111,13 @@ pub fn save_before_change(store: &Store, log: &mut Log, generation: u64, restore
         .try_for_each(|name| remove(store, log, name))
 }
 
+/// Keeps the newest checkpoint of `log` as savepoint `name`, and returns its epoch and the savepoint's place.
+pub fn save_newest(store: &Store, log: &mut Log, name: &str) -> Result<(Epoch, String)> {
+    let newest = log.latest_checkpoint().map(|committed| committed.epoch);
+    let epoch = newest.ok_or_else(|| Error::invalid("the pipeline has no checkpoint yet"))?;
+    Ok((epoch, save(store, log, log.generation(), epoch, name)?))
+}
+
 /// True if the savepoint `name` of `epoch` was taken by [`save_before_change`].
 pub fn is_automatic(name: &str, epoch: Epoch) -> bool {
     name == format!("{AUTOMATIC_PREFIX}{epoch}")

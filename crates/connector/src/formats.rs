@@ -229,7 +229,8 @@ const AVRO_DIALECT: OptionSpec = OptionSpec {
     ..JSON_DIALECT
 };
 
-const PROTOBUF_DESCRIPTOR: OptionSpec = OptionSpec::both(
+/// The option that names a file with a Protobuf message.
+pub const PROTOBUF_DESCRIPTOR: OptionSpec = OptionSpec::both(
     "protobuf.descriptor",
     Takes::Text,
     Preset::None("a message that follows from the columns"),

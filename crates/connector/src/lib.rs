@@ -16,6 +16,7 @@ pub mod catalog;
 pub mod certificates;
 pub mod flink;
 pub mod memory;
+pub mod passwords;
 pub mod refusals;
 pub mod retry;
 pub mod values;
@@ -125,6 +126,19 @@ pub trait Source: Send + Sync {
     /// The split called `split` in words, if its name is not meant for people: `topic "words", partition 2`.
     fn describe(&self, split: &str) -> Option<String> {
         self.wrapped()?.describe(split)
+    }
+    /// The input that the table names, in words and without secrets: `topic "words"`. Checkpoints record it, so that a definition
+    /// which names another one is refused.
+    fn input(&self) -> Option<String> {
+        self.wrapped()?.input()
+    }
+    /// Whether the split called `split`, which a checkpoint has, is a part of the [input](Source::input). None if its name does not tell.
+    fn is_of_input(&self, split: &str) -> Option<bool> {
+        self.wrapped()?.is_of_input(split)
+    }
+    /// True if `splits` were read from this [input](Source::input) before it was renamed or moved. It may ask the external system.
+    fn was_renamed(&self, splits: &[SplitStart], context: &Context) -> Result<bool> {
+        self.wrapped().map_or(Ok(false), |source| source.was_renamed(splits, context))
     }
     /// The phase in which the split called `split` is read.
     fn phase(&self, split: &str) -> Phase {

@@ -174,10 +174,15 @@ fn policy() -> Option<&'static Policy> {
 /// Refuses a file or directory that definitions may not use in this process.
 pub fn check_file(path: &Path) -> Result<()> {
     HAS_CHECKED_FILES.store(true, Ordering::Relaxed);
+    check_part(path)
+}
+
+/// As [`check_file`], for a file that becomes a [part of the definition](crate::bundle), so that other nodes need not have it.
+pub fn check_part(path: &Path) -> Result<()> {
     policy().map_or(Ok(()), |policy| policy.check_file(path))
 }
 
-/// True if a definition that this process has planned names a local file: a table, a function or an included one.
+/// True if a definition that this process has planned has a table in a local file.
 pub fn has_checked_files() -> bool {
     HAS_CHECKED_FILES.load(Ordering::Relaxed)
 }

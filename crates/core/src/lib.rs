@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod batch;
+pub mod bundle;
 pub mod error;
 pub mod fail;
 pub mod state;

@@ -640,6 +640,14 @@ impl Source for FileSource {
         Some(format!("file \"{}\"", FileSplit::parse(split).ok()?.path))
     }
 
+    fn input(&self) -> Option<String> {
+        Some(format!("path '{}'", self.path))
+    }
+
+    fn is_of_input(&self, split: &str) -> Option<bool> {
+        Some(FileSplit::parse(split).is_ok_and(|split| find::covers(&self.path, &split.path)))
+    }
+
     fn row_order(&self) -> RowOrder {
         if self.gives() == Gives::Rows { RowOrder::WithinSplits } else { RowOrder::AcrossSplits }
     }

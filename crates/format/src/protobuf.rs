@@ -29,8 +29,8 @@ use arrow::datatypes::{
     DataType, Field, FieldRef, Fields, Float32Type, Float64Type, Int32Type, Int64Type, Schema, SchemaRef, TimeUnit,
     TimestampMicrosecondType, UInt32Type, UInt64Type,
 };
-use highwater_core::access;
 use highwater_core::batch::{Batch, type_name};
+use highwater_core::bundle;
 use highwater_core::error::{Error, Result, nearest};
 use imports::{DirectoryResolver, MemoryResolver, compiled, is_built_in};
 use indexes::Numbering;
@@ -68,8 +68,8 @@ impl DeclaredMessage {
     /// those above, or a descriptor set as `protoc --descriptor_set_out` writes it.
     pub fn read(path: &Path, name: Option<&str>) -> Result<Self> {
         let at = |error: Error| error.within(format!("file \"{}\"", path.display()));
-        access::check_file(path)?;
-        let bytes = std::fs::read(path).map_err(|error| at(Error::invalid(format!("cannot read it: {error}"))))?;
+        let bytes =
+            bundle::read(path, path)?.map_err(|error| at(Error::invalid(format!("cannot read it: {error}"))))?;
         if path.extension().is_none_or(|extension| extension != "proto") {
             let pool = DescriptorPool::decode(bytes.as_slice())
                 .map_err(|error| at(Error::invalid(format!("it is not a descriptor set: {error}"))))?;
@@ -77,8 +77,7 @@ impl DeclaredMessage {
         }
         let source = String::from_utf8(bytes).map_err(|_| at(Error::invalid("it is no text")))?;
         let source = source.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(source);
-        let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        let (pool, name_of_file) = compiled(&source, DirectoryResolver(path.clone())).map_err(at)?;
+        let (pool, name_of_file) = compiled(&source, DirectoryResolver(path.to_owned())).map_err(at)?;
         let file = pool
             .get_file_by_name(name_of_file)
             .ok_or_else(|| Error::internal("a file that was compiled is not there"))?;

@@ -196,6 +196,7 @@ fn some_manifest(object: &[u8]) -> Manifest {
         fingerprint: "ab".repeat(32),
         steps: vec![StepState { name: "count".into(), identity: "ef".repeat(32), watermark: Watermark::at(5) }],
         sources: vec![SourceState {
+            input: None,
             table: "t".into(),
             reached: Watermark::at(4),
             splits: vec![SplitState {

@@ -458,6 +458,14 @@ impl Source for KafkaSource {
         PartitionRange::named(split).ok().map(|share| share.place())
     }
 
+    fn input(&self) -> Option<String> {
+        Some(self.topics.describe())
+    }
+
+    fn is_of_input(&self, split: &str) -> Option<bool> {
+        Some(PartitionRange::named(split).is_ok_and(|range| self.topics.includes(&range.topic)))
+    }
+
     fn obsolete(&self, known: &[String], _context: &Context) -> Result<Vec<usize>> {
         let was_given_up = |index: &usize| PartitionRange::named(&known[*index]).is_ok_and(|share| share.end.is_some());
         Ok((0..known.len()).filter(was_given_up).collect())

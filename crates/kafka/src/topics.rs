@@ -72,6 +72,25 @@ impl Topics {
         }
     }
 
+    /// The topics in words.
+    pub(crate) fn describe(&self) -> String {
+        match self {
+            Topics::Named(names) if names.len() == 1 => format!("topic \"{}\"", names[0]),
+            Topics::Named(names) => format!("the topics \"{}\"", names.join("\", \"")),
+            Topics::Matching { text, .. } => format!("the topics of pattern '{text}'"),
+        }
+    }
+
+    /// True if `topic` is one of them, should it exist.
+    pub(crate) fn includes(&self, topic: &str) -> bool {
+        match self {
+            Topics::Named(names) => names.iter().any(|name| name == topic),
+            Topics::Matching { pattern, text } => {
+                pattern.is_match(topic) && (text.starts_with("__") || !topic.starts_with("__"))
+            }
+        }
+    }
+
     /// The topics that exist now, in order; named ones are not checked.
     pub(crate) fn now<C: ClientContext>(
         &self,
@@ -79,15 +98,12 @@ impl Topics {
         brokers: &str,
         context: &Context,
     ) -> Result<Vec<String>> {
-        let (pattern, text) = match self {
-            Topics::Named(names) => return Ok(names.clone()),
-            Topics::Matching { pattern, text } => (pattern, text),
-        };
+        if let Topics::Named(names) = self {
+            return Ok(names.clone());
+        }
         let metadata = cluster.request(brokers, context, |wait| cluster.client.fetch_metadata(None, wait))?;
-        let internal = text.starts_with("__");
-        let fits = |name: &&str| pattern.is_match(name) && (internal || !name.starts_with("__"));
-        let mut names: Vec<String> =
-            metadata.topics().iter().map(|topic| topic.name()).filter(fits).map(str::to_owned).collect();
+        let all = metadata.topics().iter().map(|topic| topic.name());
+        let mut names: Vec<String> = all.filter(|name| self.includes(name)).map(str::to_owned).collect();
         names.sort_unstable();
         Ok(names)
     }

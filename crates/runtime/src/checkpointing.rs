@@ -1,6 +1,7 @@
 //! Checkpoints in the dataflow: steps give their deltas, workers write them, worker 0 commits them, and a new generation restores them.
 
 mod chain;
+mod changed_inputs;
 pub(crate) mod committer;
 pub(crate) mod custom_state;
 mod joined_deltas;

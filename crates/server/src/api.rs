@@ -13,12 +13,14 @@ pub(crate) mod metrics;
 mod nodes;
 pub(crate) mod page;
 pub mod problem;
+mod stored_state;
 pub mod tokens;
 mod trace;
 
 pub use crate::api::http::{Failure, failure};
 pub use live::forward;
 
+use crate::api::authorize::Masking;
 use crate::api::guard::guard;
 use crate::api::http::{JSON, Json, JsonRequest, PROBLEM, blocking};
 use crate::api::metrics::metrics;
@@ -58,6 +60,9 @@ const FOLLOW_PAUSE: Duration = Duration::from_millis(200);
 
 type Shared = State<Arc<Server>>;
 
+/// A submission may be larger than other requests: it has the code of its functions.
+type SubmissionRequest = JsonRequest<Submission, 64>;
+
 /// The pipeline that a path names.
 struct Named(Name);
 
@@ -80,19 +85,21 @@ async fn list(State(server): Shared) -> Json<Vec<Summary>> {
 /// Submit a pipeline under the name that its definition or its file has
 #[utoipa::path(post, path = "/pipelines", request_body = Submission, responses(
     (status = 200, description = "The pipeline", body = Summary),
+    (status = 409, description = "It has another version than `replaces`", body = Problem, content_type = "application/problem+json"),
     (status = 422, description = "The definition is wrong", body = Problem, content_type = "application/problem+json")))]
-async fn submit(State(server): Shared, request: JsonRequest<Submission>) -> Result<Json<Summary>, Failure> {
+async fn submit(State(server): Shared, request: SubmissionRequest) -> Result<Json<Summary>, Failure> {
     submitted(server, None, request).await
 }
 
 /// Submit a pipeline, or a new version of it
 #[utoipa::path(put, path = "/pipelines/{name}", params(("name" = String, Path, description = "Its name")), request_body = Submission,
     responses((status = 200, description = "The pipeline", body = Summary),
+    (status = 409, description = "It has another version than `replaces`", body = Problem, content_type = "application/problem+json"),
     (status = 422, description = "The definition is wrong", body = Problem, content_type = "application/problem+json")))]
 async fn define(
     State(server): Shared,
     Named(name): Named,
-    request: JsonRequest<Submission>,
+    request: SubmissionRequest,
 ) -> Result<Json<Summary>, Failure> {
     submitted(server, Some(name), request).await
 }
@@ -100,7 +107,7 @@ async fn define(
 async fn submitted(
     server: Arc<Server>,
     name: Option<Name>,
-    request: JsonRequest<Submission>,
+    request: SubmissionRequest,
 ) -> Result<Json<Summary>, Failure> {
     definitions::planning(move || server.submit(name, request.body, &request.caller)).await.map(Json)
 }
@@ -109,8 +116,11 @@ async fn submitted(
 #[utoipa::path(get, path = "/pipelines/{name}", params(("name" = String, Path, description = "Its name")), responses(
     (status = 200, description = "The pipeline", body = Details),
     (status = 404, description = "There is none", body = Problem, content_type = "application/problem+json")))]
-async fn describe(State(server): Shared, Named(name): Named) -> Result<Json<Details>, Failure> {
-    blocking(move || server.describe(&name)).await.map(Json)
+async fn describe(State(server): Shared, Named(name): Named, masking: Masking) -> Result<Json<Details>, Failure> {
+    let mut details = blocking(move || server.describe(&name)).await?;
+    let settings = details.versions.iter_mut().flat_map(|version| version.settings.values_mut());
+    settings.chain([&mut details.definition]).for_each(|text| masking.apply(text));
+    Ok(Json(details))
 }
 
 async fn changed(
@@ -185,6 +195,7 @@ async fn delete(
 
 /// The part of an output that is asked for.
 #[derive(Debug, Default, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 struct LogQuery {
     /// Go on with what is printed from now on, later attempts included
@@ -309,6 +320,7 @@ fn routes(server: Arc<Server>) -> Router {
         .routes(routes!(stop))
         .routes(routes!(logs))
         .merge(definitions::routes())
+        .merge(stored_state::routes())
         .merge(live::routes())
         .merge(nodes::routes());
     let (router, mut description) =

@@ -1,5 +1,7 @@
 //! Submitted definitions: they are planned, previewed and compared with a pipeline's state before they run.
 
+pub mod files;
 pub mod inspect;
 pub mod preview;
+pub mod stored_state;
 pub mod upgrade;

@@ -3,6 +3,6 @@
 pub mod audit;
 pub mod live;
 pub mod members;
-pub(crate) mod rows;
+pub mod rows;
 pub(crate) mod samples;
 pub mod view;

@@ -125,6 +125,23 @@ pub fn lower(graph: &Graph, text: Text, connectors: &dyn Connectors) -> Result<P
     lower::plan(graph, text, &[], connectors, Vec::new())
 }
 
+/// The texts that `text` has, at any depth, under the keys that are `wanted`.
+pub(crate) fn values_of(text: Text, wanted: fn(&str) -> bool) -> Vec<String> {
+    let mut open = Vec::from_iter(yaml::load(text, &mut Vec::new()));
+    let mut found = Vec::new();
+    while let Some(node) = open.pop() {
+        match node.value {
+            yaml::Value::Scalar(..) => {}
+            yaml::Value::List(items) => open.extend(items),
+            yaml::Value::Map(entries) => entries.into_iter().for_each(|(key, node)| match &node.value {
+                yaml::Value::Scalar(value, _) if wanted(key.text()) => found.push(value.text().to_owned()),
+                _ => open.push(node),
+            }),
+        }
+    }
+    found
+}
+
 /// The JSON Schema of such documents, for editors. The file docs/pipeline.schema.json holds it.
 pub fn schema() -> serde_json::Value {
     shape::schema("Highwater pipeline", &spec::DEFINITION)

@@ -33,6 +33,7 @@ mod text;
 mod view_query;
 
 pub use describe::console::{Limit, Request, materialized, request, statement_end, view_name};
+pub use describe::files::files_of;
 pub use describe::flink::other_in_flink;
 pub use describe::functions::{FunctionInfo, FunctionKind, declared_functions, functions};
 pub use describe::tables::{ColumnInfo, Relation, RelationKind, relations};

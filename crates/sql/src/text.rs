@@ -17,7 +17,6 @@ pub(crate) mod namespace;
 pub(crate) mod nesting;
 mod option_hints;
 pub(crate) mod parts;
-mod passwords;
 pub(crate) mod place;
 pub(crate) mod reads;
 mod replace_view;

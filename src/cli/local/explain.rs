@@ -1,11 +1,13 @@
 //! `highwater explain` and `highwater check`: plan a pipeline without running it.
 
+use crate::cli::remote::client::{Output, ServerArguments};
 use crate::cli::{print_data, print_line};
 use crate::revisions::{earlier_graph_plans, earlier_sql_plans, fit_to_state};
 use clap::{Args, ValueEnum};
 use highwater_builtin::extensions::Extensions;
 use highwater_checkpoint::log::{Log, Origin};
 use highwater_checkpoint::store::Store;
+use highwater_checkpoint::unnamed;
 use highwater_core::error::{Error, Result};
 use highwater_core::terminal::visible;
 use highwater_format::text;
@@ -24,6 +26,8 @@ pub struct Arguments {
     /// Format of the plan
     #[arg(long, value_enum, default_value_t = Format::Text)]
     format: Format,
+    #[command(flatten)]
+    server: ServerArguments,
 }
 
 /// Arguments of `check`.
@@ -43,14 +47,26 @@ pub struct Definition {
     pub set: Vec<(String, String)>,
 }
 
-#[derive(Debug, Clone, Copy, ValueEnum)]
-enum Format {
+/// Format of a plan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Format {
     /// A tree from the sinks down
     Text,
     /// For programs
     Json,
     /// A flowchart for documents
     Mermaid,
+}
+
+impl Format {
+    /// `plan` in this format.
+    pub fn explain(self, plan: &Plan) -> String {
+        match self {
+            Format::Text => plan.explain_text().trim_end().to_owned(),
+            Format::Json => format!("{:#}", plan.explain_json()),
+            Format::Mermaid => plan.explain_mermaid().trim_end().to_owned(),
+        }
+    }
 }
 
 /// A planned definition.
@@ -78,15 +94,31 @@ impl Definition {
 
     /// Reads and plans the definition.
     pub fn plan(&self, connectors: &dyn Connectors) -> Result<Plan> {
-        self.planned(connectors).map(|planned| planned.plan)
+        self.planned_for(&StartFrom::Latest, connectors).map(|planned| planned.plan)
     }
 
-    /// Reads and plans the definition, and returns the plan with the definition's location.
+    /// Reads and plans the definition under the name that its checkpoints have.
     pub fn planned(&self, connectors: &dyn Connectors) -> Result<Planned> {
-        self.planned_for(&StartFrom::Latest, connectors)
+        let planned = self.planned_for(&StartFrom::Latest, connectors)?;
+        Ok(self.replanned_as_on_server(&planned, &StartFrom::Latest, connectors)?.unwrap_or(planned))
     }
 
-    /// As [`Definition::planned`], for a run that begins with the checkpoint `from`.
+    /// `planned` under the name that a server has given it, if it has none of its own and that server has begun its checkpoints.
+    pub fn replanned_as_on_server(
+        &self,
+        planned: &Planned,
+        from: &StartFrom,
+        connectors: &dyn Connectors,
+    ) -> Result<Option<Planned>> {
+        let location = planned.plan.settings.checkpoint_store.as_deref().filter(|_| !planned.origin.named);
+        let Some(location) = location else { return Ok(None) };
+        let Some(name) = unnamed::name_from_server(location, &planned.origin)? else { return Ok(None) };
+        let mut named = self.clone();
+        named.set.push(("pipeline.name".to_owned(), name));
+        Ok(Some(Planned { origin: planned.origin.clone(), ..named.planned_for(from, connectors)? }))
+    }
+
+    /// Reads and plans the definition for a run that begins with the checkpoint `from`.
     pub fn planned_for(&self, from: &StartFrom, connectors: &dyn Connectors) -> Result<Planned> {
         let name = self.file.display().to_string();
         let text = read(&self.file)?;
@@ -178,15 +210,23 @@ pub fn read_sql(file: &Path) -> Result<String> {
     }
 }
 
-/// Prints the plan.
+/// Prints the plan. A name without a file is that of a pipeline on a server.
 pub fn explain(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
-    let plan = arguments.definition.plan(connectors)?;
-    plan.check()?;
-    match arguments.format {
-        Format::Text => print_line(plan.explain_text().trim_end()),
-        Format::Json => print_data(format!("{:#}", plan.explain_json())),
-        Format::Mermaid => print_data(plan.explain_mermaid().trim_end()),
-    }
+    let Arguments { definition, server, .. } = arguments;
+    let format = if server.output == Output::Json { Format::Json } else { arguments.format };
+    let explained = match server.pipeline_named(&definition.file, &definition.set)? {
+        Some((client, name)) => {
+            let value = format.to_possible_value().filter(|_| format != Format::Text);
+            let query = value.map(|value| ("format", value.get_name().to_owned()));
+            client.text(&["pipelines", &name, "plan"], query.as_slice())?
+        }
+        None => {
+            let plan = definition.plan(connectors)?;
+            plan.check()?;
+            format.explain(&plan)
+        }
+    };
+    if format == Format::Text { print_line(explained.trim_end()) } else { print_data(explained.trim_end()) }
 }
 
 /// Checks the definition, and prints how many sources, sinks and steps it has.

@@ -132,7 +132,12 @@ pub fn run(arguments: Arguments, connectors: &dyn Connectors, extensions: &Exten
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let assignment = Assignment::from_env()?;
     let signals = Signals::listen(assignment.is_some(), &clock)?;
-    let Planned { plan, origin } = arguments.definition.planned_for(&arguments.start_from(), connectors)?;
+    let planned = arguments.definition.planned_for(&arguments.start_from(), connectors)?;
+    let (Planned { plan, origin }, name_found) =
+        match arguments.definition.replanned_as_on_server(&planned, &arguments.start_from(), connectors) {
+            Ok(renamed) => (renamed.unwrap_or(planned), Ok(())),
+            Err(error) => (planned, Err(error)),
+        };
     plan.check()?;
     let stored = plan.settings.checkpoint_store.is_some();
     arguments.refuse_without(stored)?;
@@ -150,6 +155,8 @@ pub fn run(arguments: Arguments, connectors: &dyn Connectors, extensions: &Exten
         let broker = if plan.needs_embedded_broker() { Some(embedded_broker(&arguments)?) } else { None };
         return supervise(&plan, broker.as_ref().map(Broker::address).as_deref(), &clock, signals);
     }
+    // only now, so that a supervisor waits for a store that does not answer
+    name_found?;
     let process = assignment.as_ref().map(|child| child.process).or(arguments.process);
     fail::set_process(process.unwrap_or_default());
     let on_machine = assignment.as_ref().map_or(0, |child| child.process);

@@ -1,7 +1,10 @@
 //! `highwater state`: lists and shows the contents of a checkpoint store.
 
+mod on_server;
+
 use super::explain::{Definition, key_value};
 use super::tables::table;
+use crate::cli::remote::client::{Output, ServerArguments};
 use crate::cli::{print_data, print_line};
 use clap::{Args, Subcommand};
 use highwater_checkpoint::log::{Committed, Log, Record};
@@ -41,8 +44,8 @@ enum Command {
 /// Location of a pipeline's state.
 #[derive(Debug, Args)]
 struct Place {
-    /// A directory or URL with checkpoints, or a pipeline whose setting `checkpoint_store` names it
-    #[arg(value_name = "STORE|FILE")]
+    /// A directory or URL with checkpoints, a file whose setting `checkpoint_store` names it, or a pipeline of a server
+    #[arg(value_name = "STORE|FILE|NAME")]
     place: String,
     /// The pipeline, if the store has several
     #[arg(long, value_name = "NAME")]
@@ -53,6 +56,8 @@ struct Place {
     /// For programs
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    server: ServerArguments,
 }
 
 #[derive(Debug, Args)]
@@ -80,13 +85,23 @@ struct RmArguments {
     /// The savepoint's name
     #[arg(long, value_name = "NAME", required_unless_present = "all")]
     savepoint: Option<String>,
-    /// Remove all checkpoints and savepoints of the pipeline in FILE, and drop its replication slots and publications
+    /// Remove all checkpoints and savepoints of the pipeline of FILE or NAME, and drop its replication slots and publications
     #[arg(long, conflicts_with_all = ["savepoint", "pipeline"])]
     all: bool,
 }
 
 /// Runs the subcommand.
 pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
+    let (Command::Ls(LsArguments { place })
+    | Command::Show(ShowArguments { place, .. })
+    | Command::Rm(RmArguments { place, .. })) = &arguments.command;
+    let path = Path::new(&place.place);
+    if place.pipeline.is_none()
+        && !has_state(path)
+        && let Some((client, name)) = place.server.pipeline_named(path, &place.set)?
+    {
+        return on_server::run(&arguments.command, &client, &name, place.wants_json());
+    }
     match &arguments.command {
         Command::Ls(arguments) => ls(&arguments.place, connectors),
         Command::Show(arguments) => show(arguments, connectors),
@@ -94,7 +109,17 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
     }
 }
 
+/// True if `path` is a checkpoint store or a savepoint. Another directory may well be called like a pipeline.
+fn has_state(path: &Path) -> bool {
+    let place = path.to_string_lossy();
+    path.is_dir() && (pipelines(&place).is_ok_and(|all| !all.is_empty()) || !matches!(savepoint_at(&place), Ok(None)))
+}
+
 impl Place {
+    fn wants_json(&self) -> bool {
+        self.json || self.server.output == Output::Json
+    }
+
     /// Opens the store of the pipeline.
     fn open(&self, connectors: &dyn Connectors) -> Result<Store> {
         let file = Path::new(&self.place);
@@ -174,7 +199,7 @@ fn ls(place: &Place, connectors: &dyn Connectors) -> Result<()> {
             Some(Line { committed, manifest, newest: newest == Some(committed.number) })
         })
         .collect();
-    if place.json {
+    if place.wants_json() {
         return print_data(format!("{:#}", ls_json(&store, &log, &lines)));
     }
     let mut parts = vec![format!("{} · generation {}", store.location(), log.generation())];
@@ -268,7 +293,7 @@ fn rm(arguments: &RmArguments, connectors: &dyn Connectors) -> Result<()> {
     let Some(name) = &arguments.savepoint else { return rm_all(&arguments.place, connectors) };
     let store = arguments.place.open(connectors)?;
     savepoint::remove(&store, &mut Log::read(&store)?, name)?;
-    match arguments.place.json {
+    match arguments.place.wants_json() {
         true => print_data(json!({"removed": name})),
         false => print_line(format!("savepoint {name} is removed")),
     }
@@ -292,7 +317,7 @@ fn rm_all(place: &Place, connectors: &dyn Connectors) -> Result<()> {
     let mut removed = release_all(&planned.plan, &store, &connectors.releasers())?;
     store.list("")?.iter().filter(|entry| is_state(&entry.path)).try_for_each(|entry| store.delete(&entry.path))?;
     removed.push(format!("the state in {}", store.location()));
-    match place.json {
+    match place.wants_json() {
         true => print_data(json!({"removed": removed})),
         false => removed.iter().try_for_each(|what| print_line(format!("{what} is removed"))),
     }
@@ -319,7 +344,7 @@ fn show(arguments: &ShowArguments, connectors: &dyn Connectors) -> Result<()> {
             }
         }
     };
-    match place.json {
+    match place.wants_json() {
         true => print_data(format!("{:#}", show_json(&store, &manifest))),
         false => print_line(show_text(&store, &manifest)),
     }

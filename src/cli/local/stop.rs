@@ -17,6 +17,8 @@ use highwater_core::time::{Clock, SystemClock};
 use highwater_plan::Connectors;
 use highwater_runtime::process::control::RunControl;
 use highwater_server::cluster::request::StopOptions;
+use highwater_server::definition::stored_state::Savepoint;
+use reqwest::Method;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,17 +55,15 @@ pub struct SavepointArguments {
     /// Name of the savepoint: letters, digits, `-` and `_`
     #[arg(value_name = "NAME")]
     name: String,
+    #[command(flatten)]
+    server: ServerArguments,
 }
 
 /// Stops the pipeline wherever it runs, with a last checkpoint. A name without a file is that of a pipeline on a server.
 pub fn stop(arguments: &StopArguments, connectors: &dyn Connectors) -> Result<()> {
-    let server = &arguments.server;
-    // without a server the argument is a definition, which has to be there
-    if let Some(name) = pipelines::name_from_argument(&arguments.definition.file)
-        && (server.is_given() || server.client()?.is_reachable())
-    {
+    if let Some((client, name)) = arguments.server.pipeline_named(&arguments.definition.file, &[])? {
         let options = StopOptions { drain: arguments.drain, savepoint: arguments.savepoint.clone() };
-        return pipelines::stop(&name, server, &options, arguments.timeout);
+        return pipelines::stop(&client, &name, &options, arguments.timeout);
     }
     let (store, mut log) = arguments.definition.stored(&arguments.definition.planned(connectors)?)?;
     let generation = log.generation();
@@ -109,22 +109,36 @@ pub fn stop(arguments: &StopArguments, connectors: &dyn Connectors) -> Result<()
         (Output::Text, None) => print_line(format!("generation {generation} has {stopped} without a checkpoint"))?,
     }
     match &arguments.savepoint {
-        Some(name) => keep(&store, &mut log, name),
+        Some(name) => print_line(describe(&keep(&store, &mut log, name)?)),
         None => Ok(()),
     }
 }
 
-/// Keeps the newest checkpoint as a savepoint.
+/// Keeps the newest checkpoint as a savepoint. A name without a file is that of a pipeline on a server.
 pub fn save(arguments: &SavepointArguments, connectors: &dyn Connectors) -> Result<()> {
-    let (store, mut log) = arguments.definition.stored(&arguments.definition.planned(connectors)?)?;
-    keep(&store, &mut log, &arguments.name)
+    let SavepointArguments { definition, name, server } = arguments;
+    let saved = match server.pipeline_named(&definition.file, &definition.set)? {
+        Some((client, pipeline)) => {
+            client.send(Method::PUT, &["pipelines", &pipeline, "savepoints", name], &json!({}))?
+        }
+        None => {
+            let (store, mut log) = definition.stored(&definition.planned(connectors)?)?;
+            keep(&store, &mut log, name)?
+        }
+    };
+    match server.output {
+        Output::Text => print_line(describe(&saved)),
+        Output::Json => print_data(json!(saved)),
+    }
 }
 
-fn keep(store: &Store, log: &mut Log, name: &str) -> Result<()> {
-    let newest = log.latest_checkpoint().map(|committed| committed.epoch);
-    let epoch = newest.ok_or_else(|| Error::invalid("the pipeline has no checkpoint yet"))?;
-    let place = savepoint::save(store, log, log.generation(), epoch, name)?;
-    print_line(format!("savepoint {name}: checkpoint {epoch}, in {place}"))
+fn keep(store: &Store, log: &mut Log, name: &str) -> Result<Savepoint> {
+    let (checkpoint, place) = savepoint::save_newest(store, log, name)?;
+    Ok(Savepoint { name: name.to_owned(), checkpoint, place })
+}
+
+fn describe(Savepoint { name, checkpoint, place }: &Savepoint) -> String {
+    format!("savepoint {name}: checkpoint {checkpoint}, in {place}")
 }
 
 /// Polls for requests and stops the run by `run_control`, until `over` returns true. Called on a dedicated thread.

@@ -208,9 +208,9 @@ pub fn function_table(functions: &[FunctionInfo]) -> String {
 }
 
 /// An empty table, as wide as the terminal; without a terminal its width is not limited.
-pub fn table<const N: usize>(header: [&str; N]) -> Table {
+pub fn table(header: impl IntoIterator<Item = impl AsRef<str>>) -> Table {
     let mut table = comfy_table::Table::new();
-    table.load_preset(presets::NOTHING).set_header(header);
+    table.load_preset(presets::NOTHING).set_header(header.into_iter().map(|name| visible(name.as_ref()).into_owned()));
     if std::io::stdout().is_terminal() {
         table.set_content_arrangement(ContentArrangement::Dynamic);
     }

@@ -10,12 +10,14 @@ use highwater_core::tasks::local_runtime;
 use highwater_core::terminal::{visible, visible_json, visible_lines};
 use highwater_core::tls::certificates;
 use highwater_server::api::problem::Problem;
+use highwater_server::cluster::record::Name;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Method, Response, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::io::{ErrorKind, IsTerminal, Write};
+use std::path::Path;
 use std::time::Duration;
 
 /// Connect timeout and response timeout. Planning a definition may take a minute.
@@ -98,8 +100,25 @@ impl ServerArguments {
     }
 
     /// True if an option or the environment names a server.
-    pub fn is_given(&self) -> bool {
+    fn is_given(&self) -> bool {
         self.context.is_some() || self.given_address().is_some()
+    }
+
+    /// For commands that take a file or a pipeline of a server: the client and the name, if `argument` is a name, no such file exists,
+    /// and there is a server. `settings` are those of `--set`, which only a file can take.
+    pub fn pipeline_named(&self, argument: &Path, settings: &[(String, String)]) -> Result<Option<(Client, String)>> {
+        let is_name = |text: &&str| *text != "-" && Name::new(text).is_ok() && !argument.is_file();
+        let Some(name) = argument.to_str().filter(is_name) else { return Ok(None) };
+        let client = self.client()?;
+        if !self.is_given() && !client.is_reachable() {
+            return Ok(None);
+        }
+        if let Some((setting, _)) = settings.first() {
+            let error =
+                Error::invalid(format!("there is no file '{name}', and --set cannot change '{setting}' on a server"));
+            return Err(error.help("leave --set out for the server's pipeline of this name"));
+        }
+        Ok(Some((client, name.to_owned())))
     }
 
     /// A client for this server. Nothing is sent yet.
@@ -155,6 +174,11 @@ impl Client {
         self.runtime.block_on(futures_util::future::join_all(paths.iter().map(get)))
     }
 
+    /// Sends a request without a body, and returns the response as it is, with its control characters.
+    pub fn text(&self, path: &[&str], query: &[(&str, String)]) -> Result<String> {
+        self.request_text(Method::GET, path, query, None)
+    }
+
     /// Sends a request that changes something.
     pub fn send<T: DeserializeOwned>(&self, method: Method, path: &[&str], body: &impl Serialize) -> Result<T> {
         self.send_with(method, path, &[], body)
@@ -179,10 +203,21 @@ impl Client {
         query: &[(&str, String)],
         body: Option<String>,
     ) -> Result<T> {
+        let text = self.request_text(method, path, query, body)?;
+        parse(&text, self.output).map_err(|error| self.invalid_response(&error.to_string()))
+    }
+
+    /// Sends a request, and returns the response as it is, with its control characters.
+    pub fn request_text(
+        &self,
+        method: Method,
+        path: &[&str],
+        query: &[(&str, String)],
+        body: Option<String>,
+    ) -> Result<String> {
         self.runtime.block_on(async {
             let response = self.respond(method, path, query, body, Some(RESPONSE_TIMEOUT)).await?;
-            let text = response.text().await.map_err(|error| self.failed(&error))?;
-            parse(&text, self.output).map_err(|error| self.invalid_response(&error.to_string()))
+            response.text().await.map_err(|error| self.failed(&error))
         })
     }
 
@@ -276,7 +311,8 @@ impl Client {
         if may_need_tls { failure.help("a server with --tls is reached by https://") } else { failure }
     }
 
-    fn invalid_response(&self, what: &str) -> Error {
+    /// The error for a response that cannot be parsed.
+    pub fn invalid_response(&self, what: &str) -> Error {
         Error::unavailable(format!("the response of {} is not that of a Highwater server: {what}", self.place()))
     }
 

@@ -1,22 +1,19 @@
-//! Commands about pipelines of a server: `submit`, `ls`, `describe`, `logs`, `start`, `restart`, `rm`, `audit`, and `stop` by name.
+//! Commands about pipelines of a server: `ls`, `describe`, `logs`, `start`, `restart`, `rm`, `audit`, and `stop` by name.
 
 use super::client::{Client, ServerArguments};
-use crate::cli::local::explain::{Definition, read};
 use crate::cli::local::tables::{Table, table};
 use clap::Args;
 use highwater_core::error::{Error, Result, report};
 use highwater_core::time::{Clock, Rewind, SystemClock};
 use highwater_server::api::problem::Problem;
-use highwater_server::cluster::record::Name;
-use highwater_server::cluster::request::{StartOptions, StopOptions, Submission};
-use highwater_server::definition::upgrade::DryRun;
+use highwater_server::cluster::request::{StartOptions, StopOptions};
+use highwater_server::definition::stored_state::Removed;
 use highwater_server::diagnosis::why::Health;
 use highwater_server::model::audit::AuditEntry;
 use highwater_server::model::live::Live;
 use highwater_server::model::view::{Details, Status, Summary};
 use reqwest::Method;
 use serde_json::json;
-use std::path::Path;
 use std::time::Duration;
 
 /// Time for which `ls` waits for the verdicts.
@@ -25,35 +22,12 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a stopping pipeline is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Arguments of `submit`.
-#[derive(Debug, Args)]
-pub struct SubmitArguments {
-    #[command(flatten)]
-    definition: Definition,
-    /// Name of the pipeline on the server; else the one that the definition gives it, or that of the file
-    #[arg(long, value_name = "NAME")]
-    name: Option<String>,
-    /// Worker threads in each process; else as before, at first 1
-    #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
-    workers: Option<u16>,
-    /// Processes, each on a node of its own if there are enough; else as before, at first 1
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
-    processes: Option<u16>,
-    /// Say which state would be kept, and change nothing
-    #[arg(long)]
-    dry_run: bool,
-    /// Take no savepoint before a pipeline with state is changed
-    #[arg(long, help_heading = "Checkpoints")]
-    no_savepoint: bool,
-    #[command(flatten)]
-    first_start: FirstStartArguments,
-    #[command(flatten)]
-    server: ServerArguments,
-}
+/// Time for which `rm --drop-state` waits until the pipeline has stopped.
+const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Options that apply until the pipeline has a checkpoint of its own.
 #[derive(Debug, Args)]
-struct FirstStartArguments {
+pub(super) struct FirstStartArguments {
     /// Begin at a savepoint: its name, or the directory or URL to which it was moved
     #[arg(long, value_name = "NAME|PLACE", help_heading = "Checkpoints")]
     from_savepoint: Option<String>,
@@ -75,7 +49,7 @@ struct FirstStartArguments {
 }
 
 impl FirstStartArguments {
-    fn options(&self) -> StartOptions {
+    pub(super) fn options(&self) -> StartOptions {
         let FirstStartArguments { from_savepoint, reprocess, allow_dropped_state, accept_gap, skip_refused, take_over } =
             self;
         StartOptions {
@@ -115,6 +89,16 @@ pub struct StartArguments {
     first_start: FirstStartArguments,
 }
 
+/// Arguments of `rm`.
+#[derive(Debug, Args)]
+pub struct RemoveArguments {
+    #[command(flatten)]
+    pipeline: PipelineArguments,
+    /// Also remove its checkpoints and savepoints, and drop its replication slots
+    #[arg(long)]
+    drop_state: bool,
+}
+
 /// Arguments of `logs`.
 #[derive(Debug, Args)]
 pub struct LogArguments {
@@ -132,53 +116,6 @@ pub struct LogArguments {
     node: Option<String>,
     #[command(flatten)]
     server: ServerArguments,
-}
-
-/// Submits a definition. It runs as it would with `highwater run` in this folder.
-pub fn submit(arguments: &SubmitArguments) -> Result<()> {
-    let client = arguments.server.client()?;
-    let file = &arguments.definition.file;
-    let text = read(file)?;
-    let directory =
-        std::env::current_dir().map_err(|error| Error::unavailable(format!("the current directory: {error}")))?;
-    let is_input = file == Path::new("-");
-    let folder = file.parent().filter(|_| !is_input).map(|folder| directory.join(folder));
-    let name = file.file_name().filter(|_| !is_input).map(|name| name.to_string_lossy().into_owned());
-    let submission = Submission {
-        definition: text,
-        file: name.unwrap_or_else(|| "pipeline.sql".to_owned()),
-        folder: folder.map(|folder| folder.display().to_string()),
-        directory: Some(directory.display().to_string()),
-        settings: arguments.definition.set.iter().cloned().collect(),
-        workers: arguments.workers,
-        processes: arguments.processes,
-        first_start: arguments.first_start.options(),
-        no_savepoint: arguments.no_savepoint,
-        directory_optional: true,
-    };
-    if arguments.dry_run {
-        let name = arguments.name.clone().map(|name| ("name", name));
-        let effect: DryRun = client.send_with(Method::POST, &["dry-run"], name.as_slice(), &submission)?;
-        client.show(&effect, effect_text)?;
-        return effect.refusal.map_or(Ok(()), |refusal| Err(refusal.into_error()));
-    }
-    let summary: Summary = match &arguments.name {
-        Some(name) => client.send(Method::PUT, &["pipelines", name], &submission)?,
-        None => client.send(Method::POST, &["pipelines"], &submission)?,
-    };
-    client.show(&summary, headline)
-}
-
-fn effect_text(DryRun { name, checkpoint, kept, new, dropped, .. }: &DryRun) -> String {
-    let Some(epoch) = checkpoint else { return format!("{name} has no checkpoint: it would begin without state") };
-    let groups = [("kept", kept), ("new", new), ("dropped", dropped)];
-    let lines =
-        groups.iter().flat_map(|(verdict, all)| all.iter().map(move |state| format!("\n  {verdict:8} {state}")));
-    let lines = Some(lines.collect::<String>()).filter(|lines| !lines.is_empty());
-    format!(
-        "{name}, compared with checkpoint {epoch}:{}",
-        lines.as_deref().unwrap_or(" no step has state, and reading goes on")
-    )
 }
 
 /// Prints the audit log.
@@ -201,7 +138,7 @@ fn rollback_text(summary: &Summary) -> Option<String> {
 }
 
 /// `words: running for 3m, version 2`.
-fn headline(summary: &Summary) -> String {
+pub(super) fn headline(summary: &Summary) -> String {
     let Summary { name, status, since_ms, version, nodes, .. } = summary;
     let since = match status {
         Status::Starting | Status::Stopping | Status::Restarting => String::new(),
@@ -265,10 +202,10 @@ pub fn describe(arguments: &PipelineArguments) -> Result<()> {
     let client = arguments.server.client()?;
     let details: Details = client.get(&["pipelines", &arguments.name])?;
     client.show(&details, |details| {
-        let Details { summary, versions, attempts, store, checkpoint, savepoints, .. } = details;
+        let Details { summary, versions, attempts, checkpoint, savepoints, .. } = details;
         let mut parts = vec![headline(summary)];
         let checkpoint = checkpoint.map_or("no checkpoint yet".to_owned(), |epoch| format!("checkpoint {epoch}"));
-        parts[0].push_str(&format!("\n{checkpoint}, in {store}/{}", summary.name));
+        parts[0].push_str(&format!("\n{checkpoint}, in {}", folder_of(details)));
         if !savepoints.is_empty() {
             parts[0].push_str(&format!("\nsavepoints: {}", savepoints.join(", ")));
         }
@@ -290,7 +227,9 @@ pub fn describe(arguments: &PipelineArguments) -> Result<()> {
         attempt_table.keep_unwrapped(3);
         let mut defined = table(["version", "submitted", "file"]);
         for version in versions.iter().take(10) {
-            defined.add_row([version.version.to_string(), seconds(&version.submitted), version.file.clone()]);
+            let files: Vec<&str> =
+                [&version.file].into_iter().chain(version.files.keys()).map(String::as_str).collect();
+            defined.add_row([version.version.to_string(), seconds(&version.submitted), files.join(", ")]);
         }
         parts.extend([attempt_table, defined].iter().filter(|table| table.row_count() > 0).map(Table::trim_fmt));
         parts.join("\n\n")
@@ -333,28 +272,51 @@ pub fn restart(arguments: &PipelineArguments) -> Result<()> {
 }
 
 /// Stops a pipeline and removes it from the server.
-pub fn remove(arguments: &PipelineArguments) -> Result<()> {
-    let client = arguments.server.client()?;
-    let details: Details = client.get(&["pipelines", &arguments.name])?;
-    let summary: Summary = client.send(Method::DELETE, &["pipelines", &arguments.name], &json!({}))?;
-    client.show(&summary, |_| format!("{0} is removed; its checkpoints stay in {1}/{0}", arguments.name, details.store))
+pub fn remove(arguments: &RemoveArguments) -> Result<()> {
+    let PipelineArguments { name, server } = &arguments.pipeline;
+    let client = server.client()?;
+    let details: Details = client.get(&["pipelines", name])?;
+    let mut what_became_of_state = format!("; its checkpoints stay in {}", folder_of(&details));
+    if arguments.drop_state {
+        if !has_ended(&details.summary) {
+            stop_and_wait(&client, name, &StopOptions::default(), STOP_TIMEOUT)?;
+        }
+        let Removed { removed } = client.send(Method::DELETE, &["pipelines", name, "state"], &json!({}))?;
+        what_became_of_state = removed.iter().map(|what| format!("\n{what} is removed")).collect();
+    }
+    let summary: Summary = client.send(Method::DELETE, &["pipelines", name], &json!({}))?;
+    client.show(&summary, |_| format!("{name} is removed{what_became_of_state}"))
 }
 
-/// The argument of `highwater stop` as the name of a server's pipeline, if it is a valid name and no such file exists.
-pub fn name_from_argument(file: &Path) -> Option<String> {
-    let name = file.to_str().filter(|text| Name::new(text).is_ok())?;
-    (!file.is_file()).then(|| name.to_owned())
+/// The place of the pipeline's checkpoints.
+fn folder_of(details: &Details) -> String {
+    format!("{}/{}", details.store, details.stored_as.as_ref().unwrap_or(&details.summary.name))
+}
+
+fn has_ended(summary: &Summary) -> bool {
+    matches!(summary.status, Status::Stopped | Status::Finished | Status::Failed)
 }
 
 /// Stops a pipeline, and waits until it has stopped.
-pub fn stop(name: &str, server: &ServerArguments, options: &StopOptions, timeout: Duration) -> Result<()> {
-    let client = server.client()?;
+pub fn stop(client: &Client, name: &str, options: &StopOptions, timeout: Duration) -> Result<()> {
+    let details = stop_and_wait(client, name, options, timeout)?;
+    if let Some(error) = details.summary.error.clone() {
+        return Err(error.into_error().within(name));
+    }
+    client.show(&details, |details| {
+        let with =
+            details.checkpoint.map_or("without a checkpoint".to_owned(), |epoch| format!("with checkpoint {epoch}"));
+        format!("{} has {} {with}", details.summary.name, details.summary.status.text())
+    })
+}
+
+fn stop_and_wait(client: &Client, name: &str, options: &StopOptions, timeout: Duration) -> Result<Details> {
     let _: Summary = client.send(Method::POST, &["pipelines", name, "stop"], options)?;
     let clock = SystemClock::default();
-    let details = loop {
+    loop {
         let details: Details = client.get(&["pipelines", name])?;
-        if matches!(details.summary.status, Status::Stopped | Status::Finished | Status::Failed) {
-            break details;
+        if has_ended(&details.summary) {
+            return Ok(details);
         }
         if clock.monotonic() >= timeout {
             let waited = humantime::format_duration(timeout);
@@ -362,17 +324,5 @@ pub fn stop(name: &str, server: &ServerArguments, options: &StopOptions, timeout
                 .help("it is still stopping: `highwater describe` shows the progress"));
         }
         clock.sleep(POLL_INTERVAL);
-    };
-    if let Some(error) = details.summary.error.clone() {
-        return Err(error.into_error().within(name));
     }
-    stopped(&client, &details)
-}
-
-fn stopped(client: &Client, details: &Details) -> Result<()> {
-    client.show(details, |details| {
-        let with =
-            details.checkpoint.map_or("without a checkpoint".to_owned(), |epoch| format!("with checkpoint {epoch}"));
-        format!("{} has {} {with}", details.summary.name, details.summary.status.text())
-    })
 }

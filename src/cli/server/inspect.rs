@@ -1,15 +1,17 @@
 //! The hidden commands `inspect`, `compare` and `preview`, which a server runs on definitions. They print their result as JSON.
 
-use crate::cli::local::explain::{Definition, Planned};
+use crate::cli::local::explain::{Definition, Format, Planned};
 use crate::cli::print_data;
 use clap::Args;
 use highwater_checkpoint::store::Store;
-use highwater_core::access;
+use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, SystemClock};
+use highwater_core::{access, bundle};
 use highwater_plan::Connectors;
 use highwater_runtime::{StartFrom, checkpoint_to_restore};
 use highwater_server::attempt::child::{BROKER_ENV, watch_supervisor};
+use highwater_server::definition::files::encoded;
 use highwater_server::definition::inspect::Inspection;
 use highwater_server::definition::preview::{self, PreviewLimits};
 use highwater_server::definition::upgrade::DryRun;
@@ -18,7 +20,17 @@ use std::sync::Arc;
 
 /// Arguments of `inspect`.
 #[derive(Debug, Args)]
-pub struct Arguments {
+pub struct InspectArguments {
+    #[command(flatten)]
+    inspected: Arguments,
+    /// Format of the plan
+    #[arg(long, value_enum, default_value_t = Format::Text)]
+    format: Format,
+}
+
+/// The definition of all three commands.
+#[derive(Debug, Args)]
+struct Arguments {
     #[command(flatten)]
     definition: Definition,
     /// Checkpoint store of a definition that names none
@@ -69,8 +81,9 @@ impl Arguments {
 }
 
 /// Plans a definition and prints the metadata that a server needs.
-pub fn inspect(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
-    let Planned { plan, origin } = arguments.planned(&StartFrom::Latest, connectors)?;
+pub fn inspect(arguments: &InspectArguments, connectors: &dyn Connectors) -> Result<()> {
+    let (planned, read) = bundle::record(|| arguments.inspected.planned(&StartFrom::Latest, connectors));
+    let Planned { plan, origin } = planned?;
     let tolerant = plan.sources().filter(|(_, source)| source.bad.on_bad.is_tolerant());
     print_json(&Inspection {
         name: origin.named.then(|| plan.settings.name.clone()),
@@ -78,7 +91,8 @@ pub fn inspect(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()>
         tolerant: tolerant.map(|(_, source)| source.table.clone()).collect(),
         embedded_broker: plan.needs_embedded_broker(),
         portable: !access::has_checked_files(),
-        explain: plan.explain_text().trim_end().to_owned(),
+        explain: arguments.format.explain(&plan),
+        files: encoded(&read.found),
     })
 }
 
@@ -92,7 +106,8 @@ pub fn compare(arguments: &CompareArguments, connectors: &dyn Connectors) -> Res
     )?;
     let manifest = checkpoint_to_restore(&store, &from)?;
     let stateless = DryRun { name: plan.settings.name.clone(), ..DryRun::default() };
-    print_json(&manifest.map_or(stateless, |manifest| DryRun::new(&plan, &manifest)))
+    let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
+    print_json(&manifest.map_or(Ok(stateless), |manifest| DryRun::new(&plan, &manifest, &context))?)
 }
 
 /// Previews a definition and prints the results.

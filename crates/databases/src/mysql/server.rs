@@ -70,6 +70,11 @@ impl Server {
         Ok(format!("{}:{}", options.get_ip_or_hostname(), options.get_tcp_port()))
     }
 
+    /// The database that `url` names.
+    pub(super) fn database(&self) -> Option<String> {
+        self.address().ok()?.options.get_db_name().map(str::to_owned)
+    }
+
     pub(super) fn connect(&self) -> Result<Conn> {
         self.connect_with_timeout(RESPONSE_TIMEOUT)
     }

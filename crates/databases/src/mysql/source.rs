@@ -199,6 +199,11 @@ impl Source for MysqlSource {
         !self.copies
     }
 
+    fn input(&self) -> Option<String> {
+        let database = self.table.server.database().unwrap_or_default();
+        Some(format!("table '{database}.{}' of MySQL", self.table.name))
+    }
+
     fn phase(&self, split: &str) -> Phase {
         cdc::phase(split)
     }

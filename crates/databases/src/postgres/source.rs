@@ -388,6 +388,15 @@ impl Source for PostgresSource {
         true
     }
 
+    fn input(&self) -> Option<String> {
+        Some(format!("table '{}' of PostgreSQL", self.table.name.option_value()))
+    }
+
+    fn was_renamed(&self, splits: &[SplitStart], context: &Context) -> Result<bool> {
+        let Some(stream) = splits.iter().find_map(|split| Stream::of(split).ok()) else { return Ok(false) };
+        self.connected(context, |client| Ok(Relation::describe(client, &self.table)?.oid == stream.oid))
+    }
+
     fn phase(&self, split: &str) -> Phase {
         cdc::phase(split)
     }

@@ -268,6 +268,17 @@ impl Source for DeltaSource {
         Some(format!("file \"{}\"", SplitName::parse(split).ok()?.file?.path))
     }
 
+    fn input(&self) -> Option<String> {
+        let Location { origin, key, .. } = &self.scan.location;
+        Some(format!("the Delta table at '{origin}{}'", key.trim_end_matches('/')))
+    }
+
+    fn was_renamed(&self, splits: &[SplitStart], _context: &Context) -> Result<bool> {
+        let Some(read) = splits.first().and_then(|split| SplitName::parse(&split.name).ok()) else { return Ok(false) };
+        let snapshot = Log::open(&self.scan.location)?.snapshot(self.scan.version)?;
+        Ok(id_of(&snapshot) == read.table)
+    }
+
     fn obsolete(&self, known: &[String], _context: &Context) -> Result<Vec<usize>> {
         // the name of the last split has the next version
         Ok((0..known.len()).collect())

@@ -133,6 +133,14 @@ fn sort_names<T>(files: &mut [T], name: impl Fn(&T) -> &str) {
     });
 }
 
+/// True if `file` is `path`, lies below it, or matches it as a glob. Neither need exist.
+pub(super) fn covers(path: &str, file: &str) -> bool {
+    let [path, file] = [path, file].map(|text| PathBuf::from_iter(parts(Path::new(text))));
+    let by_folder = glob::MatchOptions { require_literal_separator: true, ..glob::MatchOptions::new() };
+    let matches = |glob: glob::Pattern| file.ancestors().any(|above| glob.matches_path_with(above, by_folder));
+    file.starts_with(&path) || glob::Pattern::new(&path.to_string_lossy()).is_ok_and(matches)
+}
+
 /// A test for the names of data files that match the glob `pattern`.
 fn matcher(pattern: &str) -> Result<impl Fn(&str) -> bool> {
     let glob = glob::Pattern::new(pattern)
@@ -172,6 +180,24 @@ fn parts(path: &Path) -> impl Iterator<Item = String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_path_covers_the_files_that_it_would_find() {
+        for (path, file, expected) in [
+            ("in.json", "./in.json", true),
+            ("./in/", "in/day=1/a.json", true),
+            ("/in/*.json", "/in/a.json", true),
+            ("in/**/*.json", "in/a/b/c.json", true),
+            ("in/2026-*/", "in/2026-12/a.json", true),
+            ("in[1]/", "in[1]/a.json", true),
+            ("in/", "input/a.json", false),
+            ("in/*.json", "in/a/b.json", false),
+            ("in/*.json", "in/a.csv", false),
+            ("/in/", "in/a.json", false),
+        ] {
+            assert_eq!(covers(path, file), expected, "{path} {file}");
+        }
+    }
 
     #[test]
     fn numbers_in_names_count_by_value() {

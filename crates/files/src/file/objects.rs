@@ -122,6 +122,32 @@ impl Source for ObjectSource {
         self.files.describe(split)
     }
 
+    fn input(&self) -> Option<String> {
+        self.files.input()
+    }
+
+    fn is_of_input(&self, split: &str) -> Option<bool> {
+        let Ok(FileSplit { path, .. }) = FileSplit::parse(split) else { return Some(false) };
+        match key_of(&path).is_some_and(|key| find::covers(&self.location.key, key)) {
+            // another bucket may be a copy
+            true => (bucket_of(&path) == bucket_of(&self.location.origin)).then_some(true),
+            false => Some(false),
+        }
+    }
+
+    /// True for a copy of the bucket: it has some of the objects that were read, and all of those unchanged.
+    fn was_renamed(&self, splits: &[SplitStart], _context: &Context) -> Result<bool> {
+        let objects = find::objects(&self.location)?;
+        let now: HashMap<&str, &Object> = objects.iter().map(|object| (&*object.key, object)).collect();
+        let is_unchanged = |split: FileSplit| {
+            let object = now.get(key_of(&split.path)?)?;
+            let here = FileSplit { path: format!("{}{}", self.location.origin, object.key), ..split };
+            Some(self.object(&here).is_ok_and(|(read, _)| object.is_same(&read)))
+        };
+        let read = splits.iter().filter_map(|split| FileSplit::parse(&split.name).ok());
+        Ok(read.filter_map(is_unchanged).reduce(|all, one| all && one).unwrap_or(false))
+    }
+
     fn row_order(&self) -> RowOrder {
         self.files.row_order()
     }
@@ -193,6 +219,10 @@ impl Source for ObjectSource {
 /// Objects are compared by their keys, so that another spelling of the scheme does not make all of them new.
 fn key_of(url: &str) -> Option<&str> {
     url.splitn(4, '/').nth(3)
+}
+
+fn bucket_of(url: &str) -> Option<&str> {
+    url.split('/').nth(2)
 }
 
 /// Polls the decoder of a split only when the bytes that it will read are in memory.

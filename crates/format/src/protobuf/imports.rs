@@ -2,8 +2,8 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use highwater_core::access;
 use highwater_core::error::{Error, Result};
+use highwater_core::{access, bundle};
 use prost_reflect::DescriptorPool;
 use prost_reflect::prost::Message;
 use prost_reflect::prost_types::FileDescriptorProto;
@@ -173,16 +173,32 @@ impl FileResolver for MemoryResolver {
 /// `protoc -I`: the nearest folder that has the import, from that of the file itself upwards.
 pub(super) struct DirectoryResolver(pub(super) PathBuf);
 
+/// The folders above a file in which a bundle is searched. The machine that has made it may have more than this one.
+const BUNDLE_FOLDERS_MAX: usize = 64;
+
+impl DirectoryResolver {
+    /// The import `name` as seen from the table's option, and its path on disk.
+    fn find(&self, name: &str) -> Option<(PathBuf, PathBuf)> {
+        let own = std::path::absolute(&self.0).ok()?;
+        let upwards = std::iter::successors(Some(self.0.join("..")), |folder| Some(folder.join("..")));
+        let written = upwards.map(|folder| folder.join(name));
+        // the compiled file may have the same name as its import, and must not import itself
+        let is_bundled =
+            |written: &PathBuf| bundle::has(written) && bundle::name_of(written) != bundle::name_of(&self.0);
+        if let Some(written) = written.clone().take(BUNDLE_FOLDERS_MAX).find(is_bundled) {
+            return Some((written.clone(), written));
+        }
+        let mut on_disk = written.zip(own.ancestors().skip(1).map(|folder| folder.join(name)));
+        on_disk.find(|(_, path)| *path != own && path.is_file()).filter(|(_, path)| access::check_part(path).is_ok())
+    }
+}
+
 impl FileResolver for DirectoryResolver {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         let inside = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
-        // the compiled file may have the same name as its import, and must not import itself
-        let found =
-            self.0.ancestors().skip(1).map(|folder| folder.join(name)).find(|path| *path != self.0 && path.is_file());
-        match found.filter(|path| inside && access::check_file(path).is_ok()) {
-            Some(path) => file(name, &std::fs::read_to_string(path).map_err(protox::Error::new)?),
-            None => Err(protox::Error::file_not_found(name)),
-        }
+        let (written, path) = self.find(name).filter(|_| inside).ok_or_else(|| protox::Error::file_not_found(name))?;
+        let bytes = bundle::read(&written, &path).map_err(protox::Error::new)?.map_err(protox::Error::new)?;
+        file(name, &String::from_utf8(bytes).map_err(protox::Error::new)?)
     }
 }
 

@@ -7,7 +7,7 @@
 //! beginning, or from the offsets or the time that the table names, which is how a pipeline moves to a mirror. The splits of a
 //! deleted topic end if it was matched by a pattern.
 
-use super::{ClusterRequests, KafkaSource, PartitionRange, Start, known_offsets};
+use super::{Bound, ClusterRequests, KafkaSource, PartitionRange, Start, known_offsets};
 use crate::topics::Topics;
 use highwater_connector::SplitStart;
 use highwater_core::error::{Error, Result};
@@ -44,12 +44,13 @@ pub(super) fn resumed(
         }
     }
     let names: Vec<&str> = topics.keys().map(String::as_str).collect();
+    refuse_unfindable_topic(source, &names)?;
     let Some(first) = names.first() else { return Ok(splits) };
     let ids = requests.ids(&names).map_err(|error| error.within(format!("topic \"{first}\"")))?;
     for ((topic, nexts), id) in topics.iter().zip(ids) {
         let place = |error: Error| error.within(format!("topic \"{topic}\""));
         let Some(id) = id else {
-            if matches!(&source.topics, Topics::Named(named) if named.contains(topic) || !accept_gap) {
+            if matches!(source.topics, Topics::Named(_)) {
                 return Err(place(topic_deleted()));
             }
             warn!(topic, "kafka: the topic is gone; reading goes on without it");
@@ -75,6 +76,17 @@ pub(super) fn resumed(
         }
     }
     Ok(splits)
+}
+
+/// Refuses a topic that the table names beside those that were `read`, if it never looks for new ones.
+fn refuse_unfindable_topic(source: &KafkaSource, read: &[&str]) -> Result<()> {
+    let (Topics::Named(named), None, Bound::Never) = (&source.topics, source.discovery_interval, &source.bound) else {
+        return Ok(());
+    };
+    named.iter().find(|topic| !read.contains(&topic.as_str())).map_or(Ok(()), |added| {
+        Err(Error::invalid(format!("topic \"{added}\" was added, but the table does not look for new partitions"))
+            .help("leave out 'scan.topic-partition-discovery.interval' = 'off' for one run"))
+    })
 }
 
 /// Lets the splits of `nexts` read the new `topic`. Those whose partitions it does not have end.
@@ -143,7 +155,7 @@ pub(super) fn recreated() -> Error {
 
 fn topic_deleted() -> Error {
     Error::unavailable("it was read before, and is gone")
-        .help("restore it. To go on without its unread records, start with --accept-gap after you have created it again or removed it from 'topic'")
+        .help("restore it. To go on without its unread records, create it again and start with --accept-gap, or remove it from 'topic' and start with --allow-dropped-state")
 }
 
 #[cfg(test)]

@@ -315,6 +315,7 @@ struct ManifestBuilder {
     fingerprint: String,
     steps: Vec<(StepId, StepState)>,
     sources: BTreeMap<u32, (String, BTreeMap<u32, SplitState>)>,
+    inputs: BTreeMap<u32, Option<String>>,
     /// For each source, the highest watermark of the splits that have ended.
     reached: BTreeMap<u32, Watermark>,
     names: SplitNames,
@@ -346,6 +347,7 @@ impl ManifestBuilder {
             fingerprint: blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string(),
             steps: plan.identities().into_iter().map(kept).collect(),
             sources: plan.sources().map(|(id, source)| (id as u32, (source.table.clone(), BTreeMap::new()))).collect(),
+            inputs: plan.sources().map(|(id, step)| (id as u32, step.source.input())).collect(),
             reached: plan.sources().map(|(id, source)| (id as u32, beginning.reached(&source.table))).collect(),
             names: checkpoints.names.clone(),
             sinks: BTreeMap::new(),
@@ -531,6 +533,7 @@ impl ManifestBuilder {
         }
         let sources = self.sources.iter().map(|(id, (table, splits))| SourceState {
             table: table.clone(),
+            input: self.inputs[id].clone(),
             splits: splits.values().cloned().collect(),
             reached: self.reached[id],
         });

@@ -166,8 +166,12 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         log.started_by(starter);
     }
     // a plan that does not fit is refused before anything is changed
-    if let Some(found) = find(store, &log, &start_options.from).map_err(within)? {
-        Comparison::new(&found.manifest, plan).accept(start_options.drop_state)?;
+    if let Some(mut found) = find(store, &log, &start_options.from).map_err(within)? {
+        let comparison = Comparison::new(&found.manifest, plan, context)?;
+        if found.ended {
+            comparison.expect_same_inputs()?;
+        }
+        comparison.accept(start_options.drop_state, &mut found.manifest)?;
         if found.ended {
             info!(epoch = found.manifest.epoch, "the input had ended: nothing is left to do");
             return end(local, store, &mut log, workers, found.manifest, start_options).map_err(within);
@@ -204,7 +208,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
     if let Some(found) = find(store, &log, &start_options.from).map_err(within)? {
         let mut found = found.import(store, generation)?;
         first = first.max(found.epoch + 1);
-        let matches = Comparison::new(&found, plan).accept(start_options.drop_state)?;
+        let matches = Comparison::new(&found, plan, context)?.accept(start_options.drop_state, &mut found)?;
         let mut dropped = unpublished(&found, plan);
         if matches!(start_options.from, StartFrom::Latest) {
             dropped.extend(published_before_stop(&log, plan));

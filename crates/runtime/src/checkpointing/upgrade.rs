@@ -1,9 +1,10 @@
 //! A changed plan over an old checkpoint: which state it keeps, and which would be lost.
 
+use super::changed_inputs::ChangedInput;
 use highwater_checkpoint::decide::{Match, Verdict, match_steps};
 use highwater_checkpoint::manifest::{FailingRows, Manifest};
 use highwater_checkpoint::object::SectionKind;
-use highwater_connector::Delivery;
+use highwater_connector::{Context, Delivery};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
 use highwater_plan::{LeavingOut, Plan};
@@ -14,7 +15,7 @@ use tracing::{info, warn};
 pub struct Comparison {
     /// The steps with state, of both.
     pub matches: Vec<Match>,
-    /// Descriptions of the state that would be lost.
+    /// Descriptions of the state that would be lost, those of `changed_inputs` last.
     pub dropped: Vec<String>,
     /// Steps that keep rows, each with the columns that those rows lack.
     null_columns: Vec<(String, String)>,
@@ -22,13 +23,17 @@ pub struct Comparison {
     lacks_columns: bool,
     /// The entries of `dropped` about failing rows whose retractions would not match them.
     unmatched_retractions: Vec<String>,
+    changed_inputs: Vec<ChangedInput>,
     is_same_plan: bool,
     epoch: Epoch,
 }
 
 impl Comparison {
     /// Compares `plan` with `manifest`.
-    pub fn new(manifest: &Manifest, plan: &Plan) -> Comparison {
+    ///
+    /// # Errors
+    /// Those of a source that is asked whether its input was only renamed.
+    pub fn new(manifest: &Manifest, plan: &Plan, context: &Context) -> Result<Comparison> {
         let identities = plan.identities();
         let matches = match_steps(&manifest.steps, &identities);
         let (mut dropped, mut null_columns, mut lacks_columns) = (Vec::new(), Vec::new(), false);
@@ -58,42 +63,60 @@ impl Comparison {
         );
         let unmatched_retractions = unmatched_retractions(&manifest.failing_rows, plan);
         dropped.extend_from_slice(&unmatched_retractions);
+        let changed_inputs = ChangedInput::find_all(manifest, plan, context)?;
+        dropped.extend(changed_inputs.iter().map(ChangedInput::to_string));
         let is_same_plan = manifest.fingerprint == blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();
-        Comparison {
+        Ok(Comparison {
             matches,
             dropped,
             null_columns,
             lacks_columns,
             unmatched_retractions,
+            changed_inputs,
             is_same_plan,
             epoch: manifest.epoch,
-        }
+        })
     }
 
     /// Refuses a plan that would lose state.
     pub fn expect_nothing_dropped(&self) -> Result<()> {
-        if self.dropped.is_empty() {
-            return Ok(());
+        let of_inputs = self.changed_inputs.iter().map(|changed| changed.refusal(self.epoch));
+        Error::join(of_inputs.chain(self.refusal_of_state()).collect()).map_or(Ok(()), Err)
+    }
+
+    /// Refuses a table that names another input, for a pipeline that has finished and so reads nothing any more.
+    pub(crate) fn expect_same_inputs(&self) -> Result<()> {
+        let advice =
+            "the pipeline has finished: change the table back, or read what it names now with --reprocess beginning";
+        self.changed_inputs.first().map_or(Ok(()), |changed| Err(changed.refusal(self.epoch).help(advice)))
+    }
+
+    /// The error for what would be dropped beside positions in former inputs.
+    fn refusal_of_state(&self) -> Option<Error> {
+        let state = &self.dropped[..self.dropped.len() - self.changed_inputs.len()];
+        if state.is_empty() {
+            return None;
         }
-        let (epoch, dropped) = (self.epoch, self.dropped.join(", "));
-        if self.unmatched_retractions == self.dropped {
+        let (epoch, dropped) = (self.epoch, state.join(", "));
+        if self.unmatched_retractions == state {
             let error = format!(
                 "the definition has changed since checkpoint {epoch}: retractions would not match the rows that they retract in {dropped}"
             );
-            return Err(Error::invalid(error).help(
+            return Some(Error::invalid(error).help(
                 "change the definition back, or read the input again with --reprocess; --allow-dropped-state accepts wrong results",
             ));
         }
         let error =
             format!("the definition has changed since checkpoint {epoch}: the state of {dropped} would be dropped");
-        Err(Error::invalid(error).help(match self.lacks_columns {
+        Some(Error::invalid(error).help(match self.lacks_columns {
             true => "declare columns that no query has read before without NOT NULL, or say --allow-dropped-state",
             false => "change the definition back, or say --allow-dropped-state",
         }))
     }
 
-    /// Logs the verdicts and returns them, unless state would be lost without `drop_state`.
-    pub(crate) fn accept(self, drop_state: bool) -> Result<Vec<Match>> {
+    /// Logs the verdicts and returns them, unless state would be lost without `drop_state`. The positions in former inputs are removed
+    /// from `manifest`.
+    pub(crate) fn accept(self, drop_state: bool, manifest: &mut Manifest) -> Result<Vec<Match>> {
         for matched in self.matches.iter().filter(|_| !self.is_same_plan) {
             let effect = match matched.verdict {
                 Verdict::Kept => "kept",
@@ -111,6 +134,10 @@ impl Comparison {
         }
         for step in &self.unmatched_retractions {
             warn!("results may be wrong from now on: retractions will not match the rows that they retract in {step}");
+        }
+        for changed in &self.changed_inputs {
+            info!("state dropped: {changed}");
+            changed.drop_positions(manifest);
         }
         Ok(self.matches)
     }

@@ -5,15 +5,18 @@ use crate::api::connections::PeerCertificate;
 use crate::api::tokens::{Principal, Role, Tokens};
 use crate::cluster::peers::HEARTBEAT_PATH;
 use crate::node::Server;
-use axum::extract::{MatchedPath, Request, State};
+use axum::extract::{FromRequestParts, MatchedPath, Request, State};
 use axum::http::header::{AUTHORIZATION, CONNECTION, WWW_AUTHENTICATE};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use highwater_connector::passwords::mask_passwords;
 use highwater_core::error::Error;
 use highwater_core::tls::is_valid_for;
+use std::convert::Infallible;
 
 /// Passes a request on if its sender is authorized. Handlers find the [`Principal`] among its extensions.
 pub async fn authorize(State(server): Shared, mut request: Request, next: Next) -> Response {
@@ -36,6 +39,27 @@ pub async fn authorize(State(server): Shared, mut request: Request, next: Next) 
         Err(refused) => {
             ([(WWW_AUTHENTICATE, "Basic realm=\"Highwater\""), (CONNECTION, "close")], refused).into_response()
         }
+    }
+}
+
+/// Masks the passwords in definitions for a client that could not submit them again.
+pub struct Masking {
+    is_needed: bool,
+}
+
+impl Masking {
+    pub fn apply(&self, text: &mut String) {
+        if self.is_needed {
+            *text = mask_passwords(text);
+        }
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Masking {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        Ok(Masking { is_needed: parts.extensions.get::<Principal>().is_some_and(|client| client.role < Role::Operate) })
     }
 }
 

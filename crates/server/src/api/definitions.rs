@@ -1,18 +1,17 @@
 //! The routes about definitions: to check and preview a new one, and to read a submitted one and its plan.
 
-use super::{Failure, Json, JsonRequest, Named, Shared, blocking, failure};
+use super::{Failure, Json, JsonRequest, Masking, Named, Shared, SubmissionRequest, blocking, failure};
 use crate::api::problem::Problem;
 use crate::cluster::record::Name;
 use crate::cluster::request::{CheckRequest, Checked, Submission};
-use crate::cluster::state::find_pipeline;
-use crate::definition::inspect::Draft;
+use crate::definition::inspect::PlanFormat;
 use crate::definition::preview::{Preview, PreviewLimits};
 use crate::definition::upgrade::DryRun;
 use crate::node::Server;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
-use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::error::{Error, Result};
 use serde::Deserialize;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -56,6 +55,7 @@ async fn check(State(server): Shared, request: JsonRequest<CheckRequest>) -> Res
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 struct DryRunQuery {
     /// Name of the pipeline; else the one that the definition gives it, or that of its file
@@ -69,7 +69,7 @@ struct DryRunQuery {
 async fn dry_run(
     State(server): Shared,
     query: Result<Query<DryRunQuery>, QueryRejection>,
-    request: JsonRequest<Submission>,
+    request: SubmissionRequest,
 ) -> Result<Json<DryRun>, Failure> {
     let name = query?.name.as_deref().map(Name::new).transpose()?;
     planning(move || server.dry_run(name, &request.body)).await.map(Json)
@@ -94,35 +94,30 @@ async fn preview(
     })?;
     let work = move || {
         let _permit = permit;
-        server.preview(&request.body.into_draft()?, limits)
+        server.preview(&server.draft_of(request.body)?, limits)
     };
     blocking(work).await.map(Json)
 }
 
 /// Selects a version of a definition.
 #[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 struct VersionQuery {
     /// Number of the version; the present one if it is left out
     version: Option<u64>,
 }
 
-fn submitted(server: &Server, name: &Name, version: Option<u64>) -> Result<Draft> {
-    let state = server.state();
-    let pipeline = find_pipeline(&state, name)?;
-    let version = version.or(pipeline.spec.as_ref().map(|recorded| recorded.spec.version)).unwrap_or_default();
-    let known = pipeline.definition(version).cloned().ok_or_else(|| {
-        Error::new(ErrorKind::NotFound, format!("pipeline '{name}' has no version {version}"))
-            .help(format!("`highwater describe {name}` lists its versions"))
-    })?;
-    let text = server.with_log(|log| log.definition(name, version))?;
-    Ok(Draft {
-        text,
-        file: known.file,
-        folder: known.folder.into(),
-        directory: known.directory.into(),
-        settings: known.settings,
-    })
+/// Selects a version of a definition, and the format of its plan.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+struct PlanQuery {
+    /// Number of the version; the present one if it is left out
+    version: Option<u64>,
+    #[serde(default)]
+    #[param(inline)]
+    format: PlanFormat,
 }
 
 /// Read a version of a pipeline's definition
@@ -133,20 +128,31 @@ async fn definition(
     State(server): Shared,
     Named(name): Named,
     query: Result<Query<VersionQuery>, QueryRejection>,
+    masking: Masking,
 ) -> Result<String, Failure> {
     let version = query?.version;
-    blocking(move || Ok(submitted(&server, &name, version)?.text)).await
+    let read = move || {
+        let (version, _) = server.version_of(&name, version)?;
+        server.with_log(|log| log.definition(&name, version))
+    };
+    let mut text = blocking(read).await?;
+    masking.apply(&mut text);
+    Ok(text)
 }
 
 /// Explain a version of a pipeline's definition
-#[utoipa::path(get, path = "/pipelines/{name}/plan", params(("name" = String, Path, description = "Name of the pipeline"), VersionQuery),
+#[utoipa::path(get, path = "/pipelines/{name}/plan", params(("name" = String, Path, description = "Name of the pipeline"), PlanQuery),
     responses((status = 200, description = "The plan, as `highwater explain` shows it", body = String, content_type = "text/plain"),
     (status = 404, description = "There is no such pipeline or version", body = Problem, content_type = "application/problem+json")))]
 async fn plan(
     State(server): Shared,
     Named(name): Named,
-    query: Result<Query<VersionQuery>, QueryRejection>,
+    query: Result<Query<PlanQuery>, QueryRejection>,
 ) -> Result<String, Failure> {
-    let version = query?.version;
-    planning(move || Ok(server.inspect(&submitted(&server, &name, version)?)?.explain + "\n")).await
+    let Query(PlanQuery { version, format }) = query?;
+    let explain = move || {
+        let (definition, draft) = server.submitted(&name, version)?;
+        Ok(server.inspect_as(&draft.placed(&name, &definition), format)?.explain + "\n")
+    };
+    planning(explain).await
 }

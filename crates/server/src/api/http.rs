@@ -16,9 +16,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
-/// Largest body of a request.
-const BODY_BYTES_MAX: usize = 4 << 20;
-
 pub const JSON: &str = "application/json";
 
 pub const PROBLEM: &str = "application/problem+json";
@@ -69,25 +66,25 @@ impl IntoResponse for Failure {
     }
 }
 
-/// The body of a request, and its sender. An empty body is an empty object.
-pub(crate) struct JsonRequest<T> {
+/// The body of a request, of at most `MIB_MAX` MiB, and its sender. An empty body is an empty object.
+pub(crate) struct JsonRequest<T, const MIB_MAX: usize = 4> {
     pub body: T,
     pub caller: Caller,
 }
 
-impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonRequest<T> {
+impl<S: Send + Sync, T: DeserializeOwned, const MIB_MAX: usize> FromRequest<S> for JsonRequest<T, MIB_MAX> {
     type Rejection = Failure;
 
     async fn from_request(received: Received, _: &S) -> Result<Self, Failure> {
         let (parts, body) = received.into_parts();
-        let read = tokio::time::timeout(REQUEST_TIMEOUT, to_bytes(body, BODY_BYTES_MAX)).await.map_err(|_| {
+        let read = tokio::time::timeout(REQUEST_TIMEOUT, to_bytes(body, MIB_MAX << 20)).await.map_err(|_| {
             let error =
                 Error::invalid(format!("the request's body has not arrived within {} s", REQUEST_TIMEOUT.as_secs()));
             failure(&error.help("send as many bytes as Content-Length says"), StatusCode::REQUEST_TIMEOUT)
         })?;
         let bytes = read.map_err(|error| {
             let error = Error::invalid(format!("the request cannot be read: {error}"));
-            failure(&error.help("a request has at most 4 MiB"), StatusCode::PAYLOAD_TOO_LARGE)
+            failure(&error.help(format!("this request has at most {MIB_MAX} MiB")), StatusCode::PAYLOAD_TOO_LARGE)
         })?;
         let request = match parts.headers.get(IDEMPOTENCY_KEY) {
             Some(key) => Some(keyed(key.to_str().unwrap_or_default(), &parts.method, parts.uri.path(), &bytes)?),

@@ -108,6 +108,7 @@ pub struct ArrowQuery {
 
 /// Parameters of a subscription.
 #[derive(Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub struct SubscriptionQuery {
     /// The name of a view, or a SELECT of its columns with a WHERE

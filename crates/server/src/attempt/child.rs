@@ -6,6 +6,7 @@
 use crate::api::problem::Problem;
 use highwater_checkpoint::log::Attempt;
 use highwater_core::access::{POLICY_ENV, Policy};
+use highwater_core::bundle::BUNDLE_ENV;
 use highwater_core::error::{Error, Result};
 use highwater_runtime::Suspect;
 use nix::unistd::getppid;
@@ -54,6 +55,8 @@ pub struct ChildEnvironment<'a> {
     pub attempt: Option<&'a Attempt>,
     /// Base folder for the definition's relative paths.
     pub folder: Option<&'a Path>,
+    /// Folder with the definition's [files](highwater_core::bundle).
+    pub bundle: Option<&'a Path>,
     /// Path of the process's admin socket.
     pub admin_socket: Option<&'a Path>,
     /// The files and variables that the definition may name; none for those of this process.
@@ -64,7 +67,7 @@ impl ChildEnvironment<'_> {
     /// Sets the variables for `command`.
     pub fn apply_to(&self, command: &mut Command) -> Result<()> {
         // variables that this process has from its own supervisor must not be inherited
-        for name in [ISOLATE_ENV, ATTEMPT_ENV, FOLDER_ENV, ADMIN_SOCKET_ENV] {
+        for name in [ISOLATE_ENV, ATTEMPT_ENV, FOLDER_ENV, BUNDLE_ENV, ADMIN_SOCKET_ENV] {
             command.env_remove(name);
         }
         command.env(SUPERVISOR_ENV, std::process::id().to_string());
@@ -86,6 +89,9 @@ impl ChildEnvironment<'_> {
         }
         if let Some(folder) = self.folder {
             command.env(FOLDER_ENV, folder);
+        }
+        if let Some(bundle) = self.bundle {
+            command.env(BUNDLE_ENV, bundle);
         }
         if let Some(admin_socket) = self.admin_socket {
             command.env(ADMIN_SOCKET_ENV, admin_socket);

@@ -170,5 +170,5 @@ fn read_left(store: &Store) -> Result<LogSummary> {
 
 /// The checkpoints of a pipeline.
 pub fn store_of(pipeline: &Name, definition: &Definition) -> Result<Store> {
-    Store::open(&definition.store, pipeline.as_str())
+    Store::open(&definition.store, definition.running_name(pipeline).as_str())
 }

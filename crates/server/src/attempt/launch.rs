@@ -51,6 +51,7 @@ impl Server {
             broker: broker.as_deref(),
             attempt: Some(&log::Attempt { cluster: self.state().cluster().to_owned(), number: attempt, over: false }),
             folder: Some(&self.folder(name, definition, &definition.folder)?),
+            bundle: Some(&self.local_bundle(name, definition, open.version)?),
             admin_socket: Some(&self.admin_socket(name, attempt)),
             policy: Some(&self.places.policy),
         };
@@ -64,17 +65,29 @@ impl Server {
         self.places.directory.join("notes").join(name.as_str())
     }
 
+    /// Folder for the local copies of a pipeline's versions.
+    fn local_definitions(&self, name: &Name) -> PathBuf {
+        self.places.directory.join("definitions").join(name.as_str())
+    }
+
+    /// Copies the files of a version to this machine, and returns their folder.
+    fn local_bundle(&self, name: &Name, definition: &Definition, version: u64) -> Result<PathBuf> {
+        let folder = self.local_definitions(name).join(format!("{version}.files"));
+        self.kept_files(&definition.files)?.write_to(&folder).map_err(cannot(&folder))?;
+        Ok(folder)
+    }
+
     /// `highwater run` with a local copy of the definition.
     fn run_command(&self, name: &Name, definition: &Definition, open: &Attempt) -> Result<Command> {
         let text = self.with_log(|log| log.definition(name, open.version))?;
-        let folder = self.places.directory.join("definitions").join(name.as_str()).join(open.version.to_string());
+        let folder = self.local_definitions(name).join(open.version.to_string());
         let file = folder.join(&definition.file);
         fs::create_dir_all(&folder).and_then(|()| fs::write(&file, text)).map_err(cannot(&file))?;
         let mut command = program()?;
         command.arg("run").arg(&file).arg("--no-progress").args(settings(&definition.settings));
         command.current_dir(self.folder(name, definition, &definition.directory)?);
         // the last value wins: checkpoints go to the store that the server has validated and reads
-        command.arg("--set").arg(format!("pipeline.name={name}"));
+        command.arg("--set").arg(format!("pipeline.name={}", definition.running_name(name)));
         command.arg("--set").arg(format!("checkpoint_store={}", definition.store));
         let inherited = std::env::var(RESOURCE_ENV).map(|given| given + ",").unwrap_or_default();
         command.env(RESOURCE_ENV, format!("{inherited}highwater.pipeline={name},highwater.attempt={}", open.number));
@@ -107,7 +120,7 @@ impl Server {
     }
 
     /// A folder of the definition on this machine. A pipeline that names no files gets an empty one where it is missing.
-    fn folder(&self, name: &Name, definition: &Definition, folder: &str) -> Result<PathBuf> {
+    pub(crate) fn folder(&self, name: &Name, definition: &Definition, folder: &str) -> Result<PathBuf> {
         let known = Path::new(folder);
         if known.is_dir() {
             return Ok(known.to_owned());

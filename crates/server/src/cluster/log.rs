@@ -203,6 +203,11 @@ impl ClusterLog {
         Ok(matches!(created, Created::New))
     }
 
+    /// The store of the log, for objects that are read and written without holding it.
+    pub(crate) fn store(&self) -> Store {
+        self.store.clone()
+    }
+
     /// The text of a definition.
     pub fn definition(&self, pipeline: &Name, version: u64) -> Result<String> {
         let path = definition(pipeline, version);

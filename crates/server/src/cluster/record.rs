@@ -31,6 +31,14 @@ impl Name {
         Name::of("node", text)
     }
 
+    /// Checks `text`, the name of a savepoint.
+    ///
+    /// # Errors
+    /// As [`Name::new`].
+    pub fn of_savepoint(text: &str) -> Result<Name> {
+        Name::of("savepoint", text)
+    }
+
     fn of(what: &str, text: &str) -> Result<Name> {
         match (1..=64).contains(&text.len()) && text.chars().all(is_allowed) && !text.starts_with('_') {
             true => Ok(Name(text.to_owned())),
@@ -278,6 +286,12 @@ pub struct Definition {
     pub settings: BTreeMap<String, String>,
     /// Location of the checkpoint store: a directory or URL.
     pub store: String,
+    /// The pipeline's name in that store, if it is another than on the server, because `highwater run` has begun its checkpoints.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_as: Option<Name>,
+    /// The checksums of its included files, functions and descriptors, by their names. The contents are beside the log.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub files: BTreeMap<String, String>,
     /// Tables whose bad rows may be left out.
     #[serde(default)]
     pub tolerant: Vec<String>,
@@ -293,6 +307,11 @@ pub struct Definition {
 }
 
 impl Definition {
+    /// The name under which the pipeline that the server calls `name` runs, and has its checkpoints.
+    pub fn running_name<'a>(&'a self, name: &'a Name) -> &'a Name {
+        self.stored_as.as_ref().unwrap_or(name)
+    }
+
     /// True if both were submitted with the same content. Derived fields are ignored, as older programs did not record them.
     pub fn is_same(&self, other: &Definition) -> bool {
         let Definition { node, portable, .. } = other.clone();

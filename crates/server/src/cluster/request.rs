@@ -4,15 +4,17 @@ use super::record::{Definition, Deployment, DesiredStatus, Event, FirstStart, Na
 use super::state::{State, find_pipeline};
 use crate::api::problem::Problem;
 use crate::attempt::ending::store_of;
+use crate::definition::files::{SentFile, checksums};
 use crate::definition::inspect::{Draft, expect_argument};
 use crate::definition::upgrade::{DryRun, upgrade_options};
 use crate::model::audit::Caller;
 use crate::model::view::Summary;
 use crate::node::{Places, Server, local_path};
-use highwater_checkpoint::log::Log;
+use highwater_checkpoint::log::{Log, Origin};
 use highwater_checkpoint::savepoint::open_savepoint;
 use highwater_checkpoint::seal::checksum;
 use highwater_checkpoint::store::nonce;
+use highwater_checkpoint::unnamed;
 use highwater_core::access::resolve;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Epoch;
@@ -46,6 +48,12 @@ pub struct Submission {
     /// Settings that replace those of the text
     #[serde(default)]
     pub settings: BTreeMap<String, String>,
+    /// Included files, functions and descriptors, by their paths as the text has them. Others are read on the server
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub files: BTreeMap<String, SentFile>,
+    /// The version that the pipeline must have now, 0 if there must be no such pipeline; else any
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<u64>,
     /// Worker threads of each process; as before if it is left out, at first 1
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 1024)]
@@ -123,6 +131,9 @@ pub struct CheckRequest {
     /// Settings that replace those of the text
     #[serde(default)]
     pub settings: BTreeMap<String, String>,
+    /// Included files, functions and descriptors, by their paths as the text has them. Others are read on the server
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub files: BTreeMap<String, SentFile>,
     /// Language of the text
     #[serde(default)]
     pub kind: Language,
@@ -161,16 +172,13 @@ pub enum Change {
     Delete,
 }
 
-impl CheckRequest {
-    pub(crate) fn into_draft(self) -> Result<Draft> {
-        let file = match self.kind {
-            Language::Sql => "pipeline.sql",
-            Language::Yaml => "pipeline.yaml",
-        };
-        let directory = absolute("directory", self.directory, &current_directory()?)?;
-        let folder = absolute("folder", self.folder, &directory)?;
-        Ok(Draft { text: self.text, file: file.to_owned(), folder, directory, settings: self.settings })
-    }
+/// A submission that was checked, in the form that the log has.
+struct Accepted {
+    name: Name,
+    definition: Definition,
+    /// The text with all files that it needs.
+    draft: Draft,
+    first_start: Option<FirstStart>,
 }
 
 impl StartOptions {
@@ -209,17 +217,18 @@ impl Server {
             let state = self.state();
             return Ok(self.summary(&state, &name, find_pipeline(&state, &name)?));
         }
-        let (name, definition, first_start) = self.validated(name, &submission)?;
+        let accepted = self.accept(name, &submission)?;
+        let Accepted { name, definition, draft, first_start } = &accepted;
         // if the pipeline's store is unavailable or damaged, its attempts report that
-        let checkpoint = newest_checkpoint(&name, &definition).unwrap_or_default();
-        if let Ok(DryRun { refusal: Some(refusal), .. }) =
-            self.effect(&name, &definition, &submission.definition, first_start.clone(), checkpoint)
-        {
+        let checkpoint = newest_checkpoint(name, definition).unwrap_or_default();
+        if let Ok(DryRun { refusal: Some(refusal), .. }) = self.effect(&accepted, checkpoint) {
             return Err(refusal.into_error());
         }
-        let version = self.version(&name, &submission.definition, &definition)?;
+        self.keep_files(&draft.files)?;
+        let version = self.version(name, &draft.text, definition)?;
         let set_spec = |state: &State| {
-            let known = state.pipelines.get(&name).filter(|known| known.is_listed());
+            expect_version(state, name, submission.replaces)?;
+            let known = state.pipelines.get(name).filter(|known| known.is_listed());
             let before = known.and_then(|known| known.spec.as_ref()).map(|recorded| &recorded.spec);
             let workers = submission.workers.or(before.map(|spec| spec.workers)).unwrap_or(1);
             let processes = submission.processes.or(before.map(|spec| spec.processes)).unwrap_or(1);
@@ -235,41 +244,35 @@ impl Server {
             Ok(Some(Event::SetSpec { pipeline: name.clone(), spec, request: caller.request.clone() }))
         };
         let state = self.append_change(caller, set_spec)?;
-        Ok(self.summary(&state, &name, find_pipeline(&state, &name)?))
+        Ok(self.summary(&state, name, find_pipeline(&state, name)?))
     }
 
     /// The effect that [`Server::submit`] would have on the pipeline's state.
     pub fn dry_run(&self, name: Option<Name>, submission: &Submission) -> Result<DryRun> {
-        let (name, definition, first_start) = self.validated(name, submission)?;
-        self.effect(&name, &definition, &submission.definition, first_start, newest_checkpoint(&name, &definition)?)
+        let accepted = self.accept(name, submission)?;
+        self.effect(&accepted, newest_checkpoint(&accepted.name, &accepted.definition)?)
     }
 
-    /// Checks the definition and the start options of `submission`, and returns them as the log has them.
-    fn validated(&self, name: Option<Name>, submission: &Submission) -> Result<(Name, Definition, Option<FirstStart>)> {
+    /// Checks the definition, the start options and the expected version of `submission`.
+    fn accept(&self, name: Option<Name>, submission: &Submission) -> Result<Accepted> {
         let first_start = submission.first_start.kept()?;
-        let (name, definition) = self.defined(name, submission.clone())?;
+        let (name, definition, draft) = self.defined(name, submission)?;
+        expect_version(&self.state(), &name, submission.replaces)?;
         expect_savepoint(&name, &definition, &submission.first_start, &self.places)?;
-        Ok((name, definition, first_start))
+        Ok(Accepted { name, definition, draft, first_start })
     }
 
-    fn effect(
-        &self,
-        name: &Name,
-        definition: &Definition,
-        text: &str,
-        first_start: Option<FirstStart>,
-        checkpoint: Option<Epoch>,
-    ) -> Result<DryRun> {
+    fn effect(&self, accepted: &Accepted, checkpoint: Option<Epoch>) -> Result<DryRun> {
+        let Accepted { name, definition, draft, first_start } = accepted;
         let state = self.state();
         let pending = state.pipelines.get(name).filter(|known| known.is_first_start(checkpoint));
-        let options = first_start.or_else(|| pending?.spec.as_ref()?.spec.first_start.clone()).unwrap_or_default();
+        let options =
+            first_start.clone().or_else(|| pending?.spec.as_ref()?.spec.first_start.clone()).unwrap_or_default();
         if checkpoint.is_none() && options.from_savepoint.is_none() {
             return Ok(DryRun { name: name.to_string(), ..DryRun::default() });
         }
-        let Definition { file, folder, directory, mut settings, store, .. } = definition.clone();
-        settings.extend([("pipeline.name".to_owned(), name.to_string()), ("checkpoint_store".to_owned(), store)]);
-        let draft = Draft { text: text.to_owned(), file, folder: folder.into(), directory: directory.into(), settings };
-        let mut effect = self.compare(&draft, options.from_savepoint.as_deref())?;
+        let mut effect = self.compare(&draft.clone().placed(name, definition), options.from_savepoint.as_deref())?;
+        effect.name = name.to_string();
         effect.refusal.take_if(|_| options.allow_dropped_state);
         Ok(if options.reprocess.is_some() { effect.reprocessed() } else { effect })
     }
@@ -339,45 +342,20 @@ impl Server {
         }
     }
 
-    /// Plans the submitted definition in a separate process, and returns the pipeline's name and the definition's metadata.
-    fn defined(&self, name: Option<Name>, submission: Submission) -> Result<(Name, Definition)> {
-        let Submission {
-            definition: text,
-            file,
-            folder,
-            directory,
-            settings: given,
-            workers,
-            processes,
-            directory_optional,
-            ..
-        } = submission;
-        let numbers = [("workers", workers), ("processes", processes)];
-        if let Some((what, _)) =
-            numbers.iter().find(|(_, number)| number.is_some_and(|n| !(1..=WORKERS_MAX).contains(&n)))
-        {
-            return Err(Error::invalid(format!("'{what}' must be from 1 to {WORKERS_MAX}")));
-        }
-        if Path::new(&file).file_name().is_none_or(|name| name != file.as_str()) || file.len() > 200 {
-            return Err(Error::invalid(format!("'{file}' is not the name of a file"))
-                .help("'file' takes a name without a folder: give the folder in 'folder'"));
-        }
-        let is_remote = directory_optional && directory.as_ref().is_some_and(|path| !Path::new(path).is_dir());
-        let (directory, folder) = if is_remote { (None, None) } else { (directory, folder) };
-        let directory = absolute("directory", directory, &current_directory()?)?;
-        let folder = absolute("folder", folder, &directory)?;
-        let draft = Draft { text, file, folder, directory, settings: given };
+    /// Plans the submitted definition in a separate process. Returns the pipeline's name, the definition's metadata, and its text with
+    /// the files that planning has read.
+    fn defined(&self, name: Option<Name>, submission: &Submission) -> Result<(Name, Definition, Draft)> {
+        let mut draft = self.draft_of_submission(submission)?;
         let found = self.inspect(&draft)?;
-        let Draft { text, file, folder, directory, settings: given } = draft;
-        let stem = || Path::new(&file).file_stem().map_or_else(String::new, |stem| stem.to_string_lossy().into_owned());
+        draft.files = self.received(&found.files)?;
         let name = match name {
             Some(name) => name,
-            None => Name::new(&found.name.unwrap_or_else(stem))?,
+            None => Name::new(&found.name.clone().unwrap_or_else(|| unnamed::name_after(&draft.file)))?,
         };
         let store = match found.store {
             None => self.places.store.clone(),
             Some(url) if url.contains("://") => url,
-            Some(path) => directory.join(path).display().to_string(),
+            Some(path) => draft.directory.join(path).display().to_string(),
         };
         if let Some(path) = local_path(&store).filter(|path| Some(*path) != local_path(&self.places.store)) {
             // the pipeline writes into the folder of its name
@@ -387,18 +365,75 @@ impl Server {
                 .map_err(|error| error.about("setting 'checkpoint_store'"))?;
         }
         let definition = Definition {
-            file,
-            blake3: checksum(text.as_bytes()),
-            folder: folder.display().to_string(),
-            directory: directory.display().to_string(),
-            settings: given,
+            file: draft.file.clone(),
+            blake3: checksum(draft.text.as_bytes()),
+            folder: draft.folder.display().to_string(),
+            directory: draft.directory.display().to_string(),
+            settings: draft.settings.clone(),
+            stored_as: self.other_stored_name(&name, &draft, found.name.as_deref(), &store)?,
+            files: checksums(&draft.files),
             store,
             tolerant: found.tolerant,
             embedded_broker: found.embedded_broker,
             node: found.embedded_broker.then(|| self.me().node.name),
             portable: found.portable,
         };
-        Ok((name, definition))
+        Ok((name, definition, draft))
+    }
+
+    /// The default name of `highwater run`, if pipeline `name` has its checkpoints under that in `store`. `declared` is the name that
+    /// `draft` gives it.
+    fn other_stored_name(
+        &self,
+        name: &Name,
+        draft: &Draft,
+        declared: Option<&str>,
+        store: &str,
+    ) -> Result<Option<Name>> {
+        let before = self.version_of(name, None).ok().filter(|(_, before)| before.store == store);
+        if let Some((_, before)) = before {
+            return Ok(before.stored_as);
+        }
+        if declared.is_some() || name.as_str() != unnamed::name_after(&draft.file) || store == self.places.store {
+            return Ok(None);
+        }
+        let folder = draft.folder.canonicalize().unwrap_or_else(|_| draft.folder.clone());
+        let origin = Origin { file: draft.file.clone(), folder: folder.display().to_string(), named: false };
+        unnamed::was_begun_by_run(store, &origin)?.then(|| Name::new(unnamed::DEFAULT_NAME)).transpose()
+    }
+
+    fn draft_of_submission(&self, submission: &Submission) -> Result<Draft> {
+        let Submission { definition: text, file, folder, directory, settings, workers, processes, .. } = submission;
+        let numbers = [("workers", workers), ("processes", processes)];
+        if let Some((what, _)) =
+            numbers.iter().find(|(_, number)| number.is_some_and(|n| !(1..=WORKERS_MAX).contains(&n)))
+        {
+            return Err(Error::invalid(format!("'{what}' must be from 1 to {WORKERS_MAX}")));
+        }
+        if Path::new(file).file_name().is_none_or(|name| name != file.as_str()) || file.len() > 200 {
+            return Err(Error::invalid(format!("'{file}' is not the name of a file"))
+                .help("'file' takes a name without a folder: give the folder in 'folder'"));
+        }
+        let is_remote =
+            submission.directory_optional && directory.as_ref().is_some_and(|path| !Path::new(path).is_dir());
+        let (directory, folder) = if is_remote { (None, None) } else { (directory.clone(), folder.clone()) };
+        let directory = absolute("directory", directory, &current_directory()?)?;
+        // the folder of a file that was sent with all its parts need not be on this machine
+        let folder = folder.filter(|path| !submission.directory_optional || Path::new(path).is_dir());
+        let folder = absolute("folder", folder, &directory)?;
+        let files = self.received(&submission.files)?;
+        Ok(Draft { text: text.clone(), file: file.clone(), folder, directory, settings: settings.clone(), files })
+    }
+
+    pub(crate) fn draft_of(&self, request: CheckRequest) -> Result<Draft> {
+        let CheckRequest { text, folder, directory, settings, files, kind } = request;
+        let file = match kind {
+            Language::Sql => "pipeline.sql",
+            Language::Yaml => "pipeline.yaml",
+        };
+        let directory = absolute("directory", directory, &current_directory()?)?;
+        let folder = absolute("folder", folder, &directory)?;
+        Ok(Draft { text, file: file.to_owned(), folder, directory, settings, files: self.received(&files)? })
     }
 
     /// Plans a definition as [`Server::submit`] does, and returns its errors.
@@ -406,7 +441,7 @@ impl Server {
     /// # Errors
     /// [`ErrorKind::Invalid`] for a wrong request; errors in the definition are in the response.
     pub fn check(&self, request: CheckRequest) -> Result<Checked> {
-        match self.inspect(&request.into_draft()?) {
+        match self.inspect(&self.draft_of(request)?) {
             Ok(found) => Ok(Checked { problems: Vec::new(), explain: Some(found.explain) }),
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Internal) => Err(error),
             Err(error) => {
@@ -446,9 +481,25 @@ impl Server {
     }
 }
 
+/// Refuses a submission that `replaces` another version than pipeline `name` has. 0 stands for no pipeline.
+fn expect_version(state: &State, name: &Name, replaces: Option<u64>) -> Result<()> {
+    let listed = state.pipelines.get(name).filter(|known| known.is_listed());
+    let present = listed.and_then(|known| known.spec.as_ref()).map_or(0, |recorded| recorded.spec.version);
+    let (message, advice) = match replaces.filter(|replaced| *replaced != present) {
+        None => return Ok(()),
+        Some(0) => (format!("there is a pipeline '{name}' already"), "choose another name, or change that pipeline"),
+        Some(_) if present == 0 => (format!("there is no pipeline '{name}' to replace"), "submit it as a new pipeline"),
+        Some(replaced) => (
+            format!("pipeline '{name}' has version {present}, and this submission replaces version {replaced}"),
+            "read the present definition, and make your change in that",
+        ),
+    };
+    Err(Error::new(ErrorKind::Fenced, message).help(advice))
+}
+
 fn newest_checkpoint(name: &Name, definition: &Definition) -> Result<Option<Epoch>> {
     // opening a store would create its directory
-    if local_path(&definition.store).is_some_and(|path| !path.join(name.as_str()).exists()) {
+    if local_path(&definition.store).is_some_and(|path| !path.join(definition.running_name(name).as_str()).exists()) {
         return Ok(None);
     }
     Ok(Log::read(&store_of(name, definition)?)?.last_epoch())

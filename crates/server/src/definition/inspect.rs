@@ -1,24 +1,31 @@
 //! Plans and previews definitions in a child process, so that a panic or a huge plan ends that process and not the server.
 
+use super::files::SentFiles;
 use super::preview::{Preview, PreviewLimits};
 use super::upgrade::DryRun;
+use crate::api::problem::Problem;
 use crate::attempt::child::{ChildEnvironment, ExitReport};
+use crate::cluster::record::{Definition, Name};
+use crate::cluster::state::find_pipeline;
 use crate::node::{Server, program, settings};
 use highwater_core::access::Policy;
-use highwater_core::error::{Error, Result};
+use highwater_core::bundle::Bundle;
+use highwater_core::error::{Error, ErrorKind, Result};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Duration;
+use utoipa::ToSchema;
 
 /// Timeout of the child process, beyond the time for which a preview reads.
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A definition with everything that its plan depends on.
+#[derive(Clone)]
 pub(crate) struct Draft {
     pub text: String,
     /// Name of its file, without a folder.
@@ -28,6 +35,32 @@ pub(crate) struct Draft {
     /// Base folder for relative paths of tables.
     pub directory: PathBuf,
     pub settings: BTreeMap<String, String>,
+    /// Files that are read in place of those on the disk.
+    pub files: Bundle,
+}
+
+/// Format of a plan
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum PlanFormat {
+    /// A tree from the sinks down
+    #[default]
+    Text,
+    /// For programs
+    Json,
+    /// A flowchart for documents
+    Mermaid,
+}
+
+impl PlanFormat {
+    /// The value of `--format`.
+    pub fn name(self) -> &'static str {
+        match self {
+            PlanFormat::Text => "text",
+            PlanFormat::Json => "json",
+            PlanFormat::Mermaid => "mermaid",
+        }
+    }
 }
 
 /// Metadata of a definition, from the process that planned it.
@@ -41,11 +74,13 @@ pub struct Inspection {
     pub tolerant: Vec<String>,
     /// True if the definition uses the development broker.
     pub embedded_broker: bool,
-    /// True if the definition refers to no local files.
+    /// True if the definition has no table in a local file.
     #[serde(rename = "anywhere")]
     pub portable: bool,
     /// The plan as EXPLAIN prints it.
     pub explain: String,
+    /// The included files, functions and descriptors that planning has read.
+    pub files: SentFiles,
 }
 
 /// Refuses a text that cannot be an argument of a process.
@@ -56,69 +91,130 @@ pub(crate) fn expect_argument(text: &str) -> Result<()> {
     }
 }
 
+impl Draft {
+    /// This draft with the name and the store under which the server runs `definition` as pipeline `name`.
+    pub(crate) fn placed(mut self, name: &Name, definition: &Definition) -> Draft {
+        self.settings.retain(|setting, _| !["pipeline.name", "checkpoint_store"].contains(&setting.as_str()));
+        self.settings.insert("pipeline.name".to_owned(), definition.running_name(name).to_string());
+        self.settings.insert("checkpoint_store".to_owned(), definition.store.clone());
+        self
+    }
+}
+
+/// A command of this program that is run on a draft.
+pub(super) struct Job<'a> {
+    /// The arguments before the draft's file.
+    pub arguments: &'a [&'a str],
+    /// Address of the development broker.
+    pub broker: Option<&'a str>,
+    /// True if it must have no side effects.
+    pub read_only: bool,
+    pub timeout: Duration,
+}
+
+impl<'a> Job<'a> {
+    /// A command that only plans. That reads input, too, if a table declares no columns.
+    pub(super) fn planning(arguments: &'a [&'a str]) -> Self {
+        Job { arguments, broker: None, read_only: true, timeout: TIMEOUT }
+    }
+}
+
 impl Server {
+    /// A version of pipeline `name` as it was submitted; without `version` the present one.
+    pub(crate) fn submitted(&self, name: &Name, version: Option<u64>) -> Result<(Definition, Draft)> {
+        let (version, definition) = self.version_of(name, version)?;
+        let draft = Draft {
+            text: self.with_log(|log| log.definition(name, version))?,
+            file: definition.file.clone(),
+            folder: self.folder(name, &definition, &definition.folder)?,
+            directory: self.folder(name, &definition, &definition.directory)?,
+            settings: definition.settings.clone(),
+            files: self.kept_files(&definition.files)?,
+        };
+        Ok((definition, draft))
+    }
+
+    /// The number and the metadata of a version of pipeline `name`; without `version` of the present one.
+    pub(crate) fn version_of(&self, name: &Name, version: Option<u64>) -> Result<(u64, Definition)> {
+        let state = self.state();
+        let pipeline = find_pipeline(&state, name)?;
+        let version = version.or(pipeline.spec.as_ref().map(|recorded| recorded.spec.version)).unwrap_or_default();
+        let definition = pipeline.definition(version).cloned().ok_or_else(|| {
+            Error::new(ErrorKind::NotFound, format!("pipeline '{name}' has no version {version}"))
+                .help(format!("`highwater describe {name}` lists its versions"))
+        })?;
+        Ok((version, definition))
+    }
+
     /// Plans `draft`.
     pub(crate) fn inspect(&self, draft: &Draft) -> Result<Inspection> {
+        self.inspect_as(draft, PlanFormat::Text)
+    }
+
+    /// Plans `draft`, and has the plan explained in `format`.
+    pub(crate) fn inspect_as(&self, draft: &Draft, format: PlanFormat) -> Result<Inspection> {
         let _span = tracing::debug_span!("plan", file = draft.file).entered();
-        self.run_child(draft, &["inspect"], None, TIMEOUT)
+        let arguments = ["inspect", "--default-store", &self.places.store, "--format", format.name()];
+        self.ask_child(draft, &Job::planning(&arguments))
     }
 
     /// Compares `draft`, whose settings name pipeline and store, with `savepoint` or else the newest checkpoint.
     pub(crate) fn compare(&self, draft: &Draft, savepoint: Option<&str>) -> Result<DryRun> {
         let option = savepoint.map(|place| format!("--from-savepoint={place}"));
-        self.run_child(draft, &["compare"].into_iter().chain(option.as_deref()).collect::<Vec<_>>(), None, TIMEOUT)
+        let arguments = ["compare", "--default-store", &self.places.store].into_iter().chain(option.as_deref());
+        self.ask_child(draft, &Job::planning(&arguments.collect::<Vec<_>>()))
     }
 
     /// Runs `draft` on its live input within `limits`, without writing anything.
     pub(crate) fn preview(&self, draft: &Draft, limits: PreviewLimits) -> Result<Preview> {
         let broker = self.inspect(draft)?.embedded_broker.then(|| self.embedded_broker()).transpose()?;
         let (seconds, rows) = (limits.seconds.to_string(), limits.rows.to_string());
-        let arguments = ["preview", "--seconds", &seconds, "--rows", &rows];
-        self.run_child(draft, &arguments, broker.as_deref(), TIMEOUT + Duration::from_secs(limits.seconds))
+        let arguments = ["preview", "--default-store", &self.places.store, "--seconds", &seconds, "--rows", &rows];
+        let timeout = TIMEOUT + Duration::from_secs(limits.seconds);
+        self.ask_child(draft, &Job { broker: broker.as_deref(), timeout, ..Job::planning(&arguments) })
     }
 
-    /// Runs this program with `arguments` on `draft`, and returns the JSON that it prints, or its error.
-    fn run_child<T: DeserializeOwned>(
-        &self,
-        draft: &Draft,
-        arguments: &[&str],
-        broker: Option<&str>,
-        timeout: Duration,
-    ) -> Result<T> {
+    /// Runs `job` on `draft`, and returns the JSON that it prints, or its error.
+    pub(super) fn ask_child<T: DeserializeOwned>(&self, draft: &Draft, job: &Job) -> Result<T> {
         let given = draft.settings.iter().flat_map(|(name, value)| [name, value]);
         given.chain([&draft.file]).try_for_each(|text| expect_argument(text))?;
-        let cannot = |error: std::io::Error| match error.kind() {
-            std::io::ErrorKind::ArgumentListTooLong => {
-                Error::invalid("the settings are too long").help("put them into the definition")
-            }
-            _ => Error::unavailable(format!("the definition cannot be planned: {error}")),
-        };
-        let notes = tempfile::tempdir().map_err(cannot)?;
+        let notes = tempfile::tempdir().map_err(cannot_run)?;
         // in a folder of its own, because the definition may have any name
-        let (folder, output) = (notes.path().join("definition"), notes.path().join("answer"));
+        let (folder, bundle) = (notes.path().join("definition"), notes.path().join("files"));
         let path = folder.join(&draft.file);
-        fs::create_dir(&folder).and_then(|()| fs::write(&path, &draft.text)).map_err(cannot)?;
+        fs::create_dir(&folder).and_then(|()| fs::write(&path, &draft.text)).map_err(cannot_run)?;
+        draft.files.write_to(&bundle).map_err(cannot_run)?;
         let mut command = program()?;
-        command
-            .args(arguments)
-            .arg(&path)
-            .args(["--default-store", &self.places.store])
-            .args(settings(&draft.settings));
-        command.current_dir(&draft.directory).stdin(Stdio::null()).stderr(Stdio::null());
-        // planning reads input, too, if a table declares no columns
-        let policy = Policy { read_only: true, ..self.places.policy.clone() };
-        ChildEnvironment {
+        command.args(job.arguments).arg(&path).args(settings(&draft.settings)).current_dir(&draft.directory);
+        let environment = ChildEnvironment {
             notes: notes.path().to_owned(),
             folder: Some(&draft.folder),
-            broker,
-            policy: Some(&policy),
+            bundle: Some(&bundle),
+            broker: job.broker,
+            policy: Some(&Policy { read_only: job.read_only, ..self.places.policy.clone() }),
             ..ChildEnvironment::default()
-        }
-        .apply_to(&mut command)?;
-        let mut child = command.stdout(File::create(&output).map_err(cannot)?).spawn().map_err(cannot)?;
+        };
+        let output = self.output_of(command, &environment, job.timeout)?;
+        let output =
+            output.map_err(|problem| problem.renamed(&path.display().to_string(), &draft.file).into_error())?;
+        serde_json::from_slice(&output)
+            .map_err(|error| Error::internal(format!("`highwater {}` gives no answer: {error}", job.arguments[0])))
+    }
+
+    /// Runs `command` to its end, and returns what it prints, or the problem that it reports.
+    pub(super) fn output_of(
+        &self,
+        mut command: Command,
+        environment: &ChildEnvironment,
+        timeout: Duration,
+    ) -> Result<Result<Vec<u8>, Box<Problem>>> {
+        let output = environment.notes.join("answer");
+        environment.apply_to(&mut command)?;
+        command.stdin(Stdio::null()).stderr(Stdio::null()).stdout(File::create(&output).map_err(cannot_run)?);
+        let mut child = command.spawn().map_err(cannot_run)?;
         let started = self.clock.monotonic();
         let status = loop {
-            match child.try_wait().map_err(cannot)? {
+            match child.try_wait().map_err(cannot_run)? {
                 Some(status) => break status,
                 None if self.clock.monotonic().saturating_sub(started) > timeout => {
                     let _ = child.kill();
@@ -130,14 +226,19 @@ impl Server {
                 None => self.clock.sleep(POLL_INTERVAL),
             }
         };
-        if !status.success() {
-            let crashed = || Error::invalid(format!("the process that plans the definition crashed: {status}"));
-            let problem = ExitReport::take(notes.path()).error;
-            return Err(problem.map_or_else(crashed, |problem| {
-                problem.renamed(&path.display().to_string(), &draft.file).into_error()
-            }));
+        if status.success() {
+            return fs::read(&output).map(Ok).map_err(cannot_run);
         }
-        serde_json::from_slice(&fs::read(&output).map_err(cannot)?)
-            .map_err(|error| Error::internal(format!("`highwater {}` gives no answer: {error}", arguments[0])))
+        let crashed = || Error::invalid(format!("the process that plans the definition crashed: {status}"));
+        ExitReport::take(&environment.notes).error.map(|problem| Err(Box::new(problem))).ok_or_else(crashed)
+    }
+}
+
+pub(super) fn cannot_run(error: std::io::Error) -> Error {
+    match error.kind() {
+        std::io::ErrorKind::ArgumentListTooLong => {
+            Error::invalid("the settings are too long").help("put them into the definition")
+        }
+        _ => Error::unavailable(format!("the definition cannot be planned: {error}")),
     }
 }

@@ -31,6 +31,7 @@ const INFLIGHT_BYTES_MAX: usize = 4 << 20;
 
 /// Limits of a preview.
 #[derive(Debug, Clone, Copy, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 #[serde(default, deny_unknown_fields)]
 pub struct PreviewLimits {
     /// Longest time to read, from the moment at which the sources are open

@@ -11,6 +11,8 @@ use crate::cluster::record::{Spec, Upgrade};
 use crate::cluster::state::Pipeline;
 use highwater_checkpoint::decide::{Match, Verdict};
 use highwater_checkpoint::manifest::Manifest;
+use highwater_connector::Context;
+use highwater_core::error::Result;
 use highwater_core::time::Epoch;
 use highwater_plan::Plan;
 use highwater_runtime::checkpointing::upgrade::Comparison;
@@ -36,20 +38,20 @@ pub struct DryRun {
 
 impl DryRun {
     /// Compares `plan` with the checkpoint that it would restore.
-    pub fn new(plan: &Plan, manifest: &Manifest) -> DryRun {
-        let comparison = Comparison::new(manifest, plan);
+    pub fn new(plan: &Plan, manifest: &Manifest, context: &Context) -> Result<DryRun> {
+        let comparison = Comparison::new(manifest, plan, context)?;
         let steps = |verdicts: &[Verdict]| {
             let matches = comparison.matches.iter().filter(|matched| verdicts.contains(&matched.verdict));
             matches.map(|Match { step, .. }| format!("step \"{step}\"")).collect()
         };
-        DryRun {
+        Ok(DryRun {
             name: plan.settings.name.clone(),
             checkpoint: Some(manifest.epoch),
             kept: steps(&[Verdict::Kept]),
             new: steps(&[Verdict::New, Verdict::Changed]),
             refusal: comparison.expect_nothing_dropped().err().as_ref().map(Problem::of),
             dropped: comparison.dropped,
-        }
+        })
     }
 
     /// The effect if all state is rebuilt from the input.

@@ -109,6 +109,9 @@ pub struct Details {
     pub attempts: Vec<Attempt>,
     /// Place of its checkpoints
     pub store: String,
+    /// Its folder there, if that does not have its name, because `highwater run` has begun it
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_as: Option<String>,
     /// The newest checkpoint: the last epoch that is in it
     pub checkpoint: Option<Epoch>,
     /// Names of the savepoints
@@ -133,6 +136,9 @@ pub struct Version {
     /// Settings that replace those of the text
     #[serde(default)]
     pub settings: BTreeMap<String, String>,
+    /// The checksums of its included files, functions and descriptors, by their paths in the definition
+    #[serde(default)]
+    pub files: BTreeMap<String, String>,
 }
 
 /// An attempt to run a pipeline
@@ -147,6 +153,9 @@ pub struct Attempt {
     pub node: Option<String>,
     /// Time of its start, in RFC 3339
     pub started: String,
+    /// The pipeline's newest checkpoint at that time
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after_checkpoint: Option<Epoch>,
     /// Time of its end
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<String>,
@@ -185,12 +194,14 @@ impl Server {
             folder: version.definition.folder.clone(),
             directory: version.definition.directory.clone(),
             settings: version.definition.settings.clone(),
+            files: version.definition.files.clone(),
         };
         let attempt = |attempt: &crate::cluster::state::Attempt| Attempt {
             attempt: attempt.number,
             version: attempt.version,
             node: attempt.node.as_ref().map(Name::to_string),
             started: time(attempt.at),
+            after_checkpoint: attempt.checkpoint,
             ended: attempt.end.as_ref().map(|(_, at, _)| time(*at)),
             how: attempt.end.as_ref().map(|(_, _, end)| end.how.text().to_owned()),
             error: attempt.end.as_ref().and_then(|(_, _, end)| end.error.clone()),
@@ -206,6 +217,7 @@ impl Server {
             versions: pipeline.versions.iter().rev().map(version).collect(),
             attempts: pipeline.attempts.iter().rev().map(attempt).collect(),
             store: definition.map(|definition| definition.store.clone()).unwrap_or_default(),
+            stored_as: definition.and_then(|definition| definition.stored_as.as_ref()).map(Name::to_string),
             checkpoint: log.and_then(Log::latest_checkpoint).map(|committed| committed.epoch),
             savepoints: log.iter().flat_map(|log| log.savepoints()).map(|(_, name, ..)| name.to_owned()).collect(),
             summary,

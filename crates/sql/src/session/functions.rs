@@ -9,7 +9,7 @@ use crate::text::dialect::normal;
 use crate::text::place::Text;
 use crate::text::{Kind, include, nesting, statements};
 use highwater_connector::{NamedOption, OptionSpec, Options, Preset, Takes};
-use highwater_core::access;
+use highwater_core::bundle;
 use highwater_core::error::{Error, Result};
 use highwater_functions::wasm::{DeclaredFunction, Limits};
 use highwater_plan::Connectors;
@@ -106,8 +106,8 @@ impl Session<'_> {
         let (file, file_at) = &function.file;
         let directory = Path::new(self.text.name).parent().unwrap_or(Path::new(""));
         let path = connectors.folder().unwrap_or(directory).join(file);
-        access::check_file(&path).map_err(|error| self.text.error_at(error, *file_at))?;
-        let code = std::fs::read(&path).map_err(|error| {
+        let code = bundle::read(Path::new(file), &path).map_err(|error| self.text.error_at(error, *file_at))?;
+        let code = code.map_err(|error| {
             let error = Error::invalid(format!("'{}' cannot be read: {error}", path.display()));
             let help = "the path of a function's file is relative to the folder of the definition";
             self.text.error_at(error.help(help), *file_at)

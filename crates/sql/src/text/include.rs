@@ -6,7 +6,7 @@
 use super::dialect::DIALECT;
 use super::place::{Text, offset, origin_line};
 use super::tokens::is_words;
-use highwater_core::access;
+use highwater_core::bundle;
 use highwater_core::error::{Error, Result};
 use highwater_format::text;
 use sqlparser::tokenizer::{Token, Tokenizer};
@@ -23,11 +23,32 @@ pub(crate) fn expanded<'a>(text: Text<'a>, folder: Option<&Path>) -> Result<Cow<
     if !text.sql.as_bytes().windows(7).any(|word| word.eq_ignore_ascii_case(b"include")) {
         return Ok(Cow::Borrowed(text.sql));
     }
-    let mut seen = vec![PathBuf::from(text.name)];
-    insert(text, folder, &mut seen).map(Cow::Owned)
+    let path = Path::new(text.name);
+    let main = File { written: PathBuf::from(path.file_name().unwrap_or_default()), path: path.to_owned() };
+    let folder = folder.unwrap_or(folder_of(path));
+    insert(text, Path::new(""), folder, &mut vec![main]).map(Cow::Owned)
 }
 
-fn insert(text: Text, folder: Option<&Path>, seen: &mut Vec<PathBuf>) -> Result<String> {
+/// A file of the definition.
+struct File {
+    /// Its path from the folder of the main file.
+    written: PathBuf,
+    path: PathBuf,
+}
+
+impl File {
+    fn is_same(&self, other: &File) -> bool {
+        bundle::name_of(&self.written) == bundle::name_of(&other.written)
+            || self.path.canonicalize().is_ok_and(|path| other.path.canonicalize().is_ok_and(|other| path == other))
+    }
+}
+
+fn folder_of(file: &Path) -> &Path {
+    file.parent().unwrap_or(Path::new(""))
+}
+
+/// Expands `text`, which is in folder `within` as seen from `base`, the folder of the main file.
+fn insert(text: Text, within: &Path, base: &Path, seen: &mut Vec<File>) -> Result<String> {
     let mut tokens = Vec::new();
     // the parser reports text that cannot be tokenized
     let _ = Tokenizer::new(&DIALECT, text.sql).tokenize_with_location_into_buf(&mut tokens);
@@ -41,20 +62,21 @@ fn insert(text: Text, folder: Option<&Path>, seen: &mut Vec<PathBuf>) -> Result<
             continue;
         }
         let end = end.last().unwrap_or(file).span.end;
-        let path = folder.unwrap_or(Path::new(text.name).parent().unwrap_or(Path::new(""))).join(name);
+        let written = within.join(name);
+        let path = base.join(&written);
         made.push_str(&text.sql[copied..offset(text.sql, first.span.start)]);
         copied = offset(text.sql, end);
-        let same = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        if !seen.iter().any(|seen| same(seen) == same(&path)) {
-            seen.push(path.clone());
-            access::check_file(&path).map_err(|error| text.error_over(error, file.span))?;
-            let sql = std::fs::read(&path).map_err(|error| Error::invalid(error.to_string())).and_then(text::decode);
+        let included = File { written: written.clone(), path: path.clone() };
+        if !seen.iter().any(|seen| seen.is_same(&included)) {
+            seen.push(included);
+            let sql = bundle::read(&written, &path).map_err(|error| text.error_over(error, file.span))?;
+            let sql = sql.map_err(|error| Error::invalid(error.to_string())).and_then(text::decode);
             let sql = sql.map_err(|error| {
                 let error = Error::invalid(format!("'{}' cannot be read: {}", path.display(), error.message()));
                 text.error_over(error.help("the path is relative to the folder of this file"), file.span)
             })?;
             let name = path.display().to_string();
-            let own = insert(Text { name: &name, sql: &sql }, None, seen)?;
+            let own = insert(Text { name: &name, sql: &sql }, folder_of(&written), base, seen)?;
             // the semicolon ends a last statement that has none
             write!(made, "\n{}{own}\n;\n{}", origin_line(&name, 1), origin_line(text.name, end.line))
                 .expect("a string takes every text");

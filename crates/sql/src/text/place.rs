@@ -1,6 +1,6 @@
 //! Places in the text of a pipeline: every error of this room names one and shows its line.
 
-use super::passwords::hide_passwords;
+use highwater_connector::passwords::hide_passwords;
 use highwater_core::error::{Error, Excerpt};
 use sqlparser::parser::ParserError;
 use sqlparser::tokenizer::{Location, Span, TokenizerError};

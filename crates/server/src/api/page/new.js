@@ -38,6 +38,10 @@ const CHECK_PAUSE_MS = 350;
 
 const nameIn = (text) => text.match(/^\s*SET\s+'pipeline\.name'\s*=\s*'([^']*)'/im)?.[1] ?? "";
 
+/** The files of `version` as a request names them, so that the next version keeps them. */
+const filesOf = (version) =>
+  Object.fromEntries(Object.entries(version?.files ?? {}).map(([name, blake3]) => [name, { blake3 }]));
+
 /** A problem and those beside it, one after the other. */
 const each = (problem) => (problem ? [problem, ...(problem.also ?? [])] : []);
 
@@ -48,7 +52,7 @@ export class NewPipeline extends Component {
     kind: "sql",
     directory: "",
     before: null,
-    others: [],
+    others: new Map(),
     mistakes: [],
     explained: null,
     checked: "",
@@ -60,7 +64,7 @@ export class NewPipeline extends Component {
 
   async componentDidMount() {
     get("pipelines").then(
-      (others) => this.setState({ others: others.map(({ name }) => name) }),
+      (others) => this.setState({ others: new Map(others.map(({ name, version }) => [name, version])) }),
       () => {},
     );
     if (this.props.name) {
@@ -108,7 +112,8 @@ export class NewPipeline extends Component {
   /** The definition as `check` and `preview` take it. */
   get draft() {
     const { text, kind, directory, before } = this.state;
-    return { text, kind, folder: before?.folder, directory: directory || undefined, settings: before?.settings };
+    const { folder, settings } = before ?? {};
+    return { text, kind, folder, directory: directory || undefined, settings, files: filesOf(before) };
   }
 
   preview = async () => {
@@ -129,14 +134,15 @@ export class NewPipeline extends Component {
 
   submit = async (event) => {
     event.preventDefault();
-    const { text, kind, directory, before, busy } = this.state;
+    const { kind, before, others, busy } = this.state;
     if (busy) return;
     this.checking?.abort();
     clearTimeout(this.due);
     this.setState({ busy: true, checked: "Submitting …" });
     const file = before?.file ?? `${this.name || "pipeline"}.${kind}`;
-    const { folder, settings } = before ?? {};
-    const submission = { definition: text, file, folder, directory: directory || undefined, settings };
+    const { text, folder, directory, settings, files } = this.draft;
+    const replaces = before?.version ?? others.get(this.name) ?? 0;
+    const submission = { definition: text, file, folder, directory, settings, files, replaces };
     try {
       const { name } = await send("PUT", pipelinePath(this.name), submission);
       sessionStorage.removeItem(DRAFT);
@@ -150,7 +156,7 @@ export class NewPipeline extends Component {
     const title = html`<h1 tabindex="-1">${changes ? `New version of ${changes}` : "New pipeline"}</h1>`;
     if (text === null) return html`${title}<p class="soft">${mistakes[0]?.detail ?? "Asking the server …"}</p>`;
     const { preview, previewed, previewing } = this.state;
-    const replaces = !changes && others.includes(this.name);
+    const replaces = !changes && others.has(this.name);
     return html`
       ${title}
       <form onSubmit=${this.submit}>

@@ -1,0 +1,123 @@
+//! The files that are part of a definition: included texts, functions and Protobuf descriptors.
+//!
+//! A server keeps them with each version, and hands them to the processes that it starts. Planning reads them through [`read`], which
+//! prefers that bundle to the disk. A file's name in a bundle is its path as the definition writes it, so it is the same on every machine.
+
+use crate::access;
+use crate::error::{Error, Result};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Component, Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+
+/// The environment variable with the folder that [`Bundle::write_to`] has filled.
+pub const BUNDLE_ENV: &str = "HIGHWATER_BUNDLE";
+
+/// The file in that folder with the names, as a JSON list. The contents are in files that are named by their index in it.
+const NAMES: &str = "names.json";
+
+/// The contents of files, by their [names](name_of).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Bundle(pub BTreeMap<String, Vec<u8>>);
+
+impl Bundle {
+    /// Writes the files into `folder`, for a process that has it in [`BUNDLE_ENV`].
+    pub fn write_to(&self, folder: &Path) -> std::io::Result<()> {
+        fs::create_dir_all(folder)?;
+        for (index, content) in self.0.values().enumerate() {
+            fs::write(folder.join(index.to_string()), content)?;
+        }
+        fs::write(folder.join(NAMES), serde_json::to_vec(&Vec::from_iter(self.0.keys()))?)
+    }
+
+    fn read_from(folder: &Path) -> std::io::Result<Bundle> {
+        let names: Vec<String> = serde_json::from_slice(&fs::read(folder.join(NAMES))?)?;
+        let read = |(index, name): (usize, String)| Ok((name, fs::read(folder.join(index.to_string()))?));
+        names.into_iter().enumerate().map(read).collect::<std::io::Result<_>>().map(Bundle)
+    }
+}
+
+/// The bundle that this process was given; an empty one if none.
+fn given() -> Result<&'static Bundle> {
+    static GIVEN: OnceLock<std::io::Result<Bundle>> = OnceLock::new();
+    let load =
+        || std::env::var_os(BUNDLE_ENV).map_or(Ok(Bundle::default()), |folder| Bundle::read_from(folder.as_ref()));
+    let lost =
+        |error| Error::unavailable(format!("the server's copy of the definition's files cannot be read: {error}"));
+    GIVEN.get_or_init(load).as_ref().map_err(lost)
+}
+
+/// The name in a bundle of the file that a definition calls `written`: without `.`, and with `..` only at its start.
+pub fn name_of(written: &Path) -> String {
+    let mut name = PathBuf::new();
+    for part in written.components() {
+        match (part, name.components().next_back()) {
+            (Component::CurDir, _) | (Component::ParentDir, Some(Component::RootDir)) => {}
+            (Component::ParentDir, Some(Component::Normal(_))) => drop(name.pop()),
+            _ => name.push(part),
+        }
+    }
+    name.to_string_lossy().into_owned()
+}
+
+/// True if the bundle of this process has the file that a definition calls `written`.
+pub fn has(written: &Path) -> bool {
+    given().is_ok_and(|bundle| bundle.0.contains_key(&name_of(written)))
+}
+
+/// Reads the file that a definition calls `written`: from the bundle of this process, or else from `path`.
+///
+/// # Errors
+/// If the [access policy](access) closes `path`. The inner error is that of reading it, which the caller puts into its own words.
+pub fn read(written: &Path, path: &Path) -> Result<std::io::Result<Vec<u8>>> {
+    let name = name_of(written);
+    let content = match given()?.0.get(&name) {
+        Some(content) => Ok(content.clone()),
+        None => access::check_part(path).map(|()| fs::read(path))?,
+    };
+    if let Some(recording) = recording().as_mut() {
+        match &content {
+            Ok(content) => drop(recording.found.0.insert(name, content.clone())),
+            Err(_) => recording.missing.push(name),
+        }
+    }
+    Ok(content)
+}
+
+/// The files that were asked for by [`read`].
+#[derive(Debug, Default)]
+pub struct Recording {
+    /// Those that were read.
+    pub found: Bundle,
+    /// The names of those that could not be read.
+    pub missing: Vec<String>,
+}
+
+fn recording() -> MutexGuard<'static, Option<Recording>> {
+    static RECORDING: Mutex<Option<Recording>> = Mutex::new(None);
+    RECORDING.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Runs `work`, and returns its result with the files that any thread of this process has asked for meanwhile.
+pub fn record<T>(work: impl FnOnce() -> T) -> (T, Recording) {
+    *recording() = Some(Recording::default());
+    let result = work();
+    (result, recording().take().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spellings_of_a_path_have_one_name() {
+        for (written, name) in [
+            ("./a.sql", "a.sql"),
+            ("jobs/../common/./a.sql", "common/a.sql"),
+            ("jobs/../../../a.sql", "../../a.sql"),
+            ("/x/../../a.sql", "/a.sql"),
+        ] {
+            assert_eq!(name_of(Path::new(written)), name);
+        }
+    }
+}

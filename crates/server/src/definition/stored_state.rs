@@ -1,0 +1,105 @@
+//! Reads and removes the checkpoints and savepoints of a server's pipeline, for clients that cannot reach its store.
+
+use super::inspect::{Job, TIMEOUT, cannot_run};
+use crate::attempt::child::ChildEnvironment;
+use crate::attempt::ending::store_of;
+use crate::cluster::record::Name;
+use crate::cluster::state::find_pipeline;
+use crate::model::audit::Caller;
+use crate::node::{Server, program};
+use highwater_checkpoint::log::Log;
+use highwater_checkpoint::savepoint;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Epoch;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+/// A savepoint that was taken
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Savepoint {
+    /// Name of the savepoint
+    pub name: String,
+    /// The checkpoint that it keeps
+    pub checkpoint: Epoch,
+    /// Its directory or URL
+    pub place: String,
+}
+
+/// What was removed with a pipeline's state
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Removed {
+    /// The state, and what its sources had reserved, in words
+    pub removed: Vec<String>,
+}
+
+/// The part of a pipeline's state that is asked for.
+#[derive(Debug, Default, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct StateQuery {
+    /// Show what a checkpoint is made of, instead of listing all; the newest one unless another parameter names one
+    #[serde(default)]
+    pub show: bool,
+    /// The checkpoint to show
+    pub checkpoint: Option<Epoch>,
+    /// The savepoint to show
+    pub savepoint: Option<String>,
+    /// Answer in JSON
+    #[serde(default)]
+    pub json: bool,
+}
+
+impl Server {
+    /// Keeps the newest checkpoint of `pipeline` as savepoint `name`. The pipeline may run meanwhile.
+    pub(crate) fn save(&self, pipeline: &Name, name: &str, caller: &Caller) -> Result<Savepoint> {
+        let store = store_of(pipeline, &self.version_of(pipeline, None)?.1)?;
+        let (checkpoint, place) = savepoint::save_newest(&store, &mut Log::read(&store)?, name)?;
+        log_audit(caller, pipeline, &format!("take savepoint {name}"));
+        Ok(Savepoint { name: name.to_owned(), checkpoint, place })
+    }
+
+    /// Removes savepoint `name` of `pipeline`.
+    pub(crate) fn remove_savepoint(&self, pipeline: &Name, name: &str, caller: &Caller) -> Result<()> {
+        let store = store_of(pipeline, &self.version_of(pipeline, None)?.1)?;
+        savepoint::remove(&store, &mut Log::read(&store)?, name)?;
+        log_audit(caller, pipeline, &format!("remove savepoint {name}"));
+        Ok(())
+    }
+
+    /// The output of `highwater state ls` or `state show` for `pipeline`.
+    pub(crate) fn describe_state(&self, pipeline: &Name, query: &StateQuery) -> Result<String> {
+        let (_, definition) = self.version_of(pipeline, None)?;
+        // a place would lead out of the pipeline's store
+        let savepoint = query.savepoint.as_deref().map(Name::of_savepoint).transpose()?;
+        let shown = savepoint.map(|name| format!("--savepoint={name}"));
+        let shown = shown.or(query.checkpoint.map(|epoch| format!("--checkpoint={epoch}")));
+        let notes = tempfile::tempdir().map_err(cannot_run)?;
+        let mut command = program()?;
+        command.args(["state", if query.show || shown.is_some() { "show" } else { "ls" }]);
+        command.arg(format!("--pipeline={}", definition.running_name(pipeline)));
+        command.args(shown).args(query.json.then_some("--json")).arg(&definition.store).current_dir(notes.path());
+        let environment = ChildEnvironment { notes: notes.path().to_owned(), ..ChildEnvironment::default() };
+        let output = self.output_of(command, &environment, TIMEOUT)?.map_err(|problem| problem.into_error())?;
+        Ok(String::from_utf8_lossy(&output).into_owned())
+    }
+
+    /// Removes all checkpoints and savepoints of `pipeline`, which must not run, and releases its replication slots.
+    pub(crate) fn remove_state(&self, pipeline: &Name, caller: &Caller) -> Result<Removed> {
+        let state = self.state();
+        let known = find_pipeline(&state, pipeline)?;
+        if known.open().is_some() || known.is_due() {
+            return Err(Error::invalid(format!("pipeline '{pipeline}' has not stopped"))
+                .help(format!("stop it with `highwater stop {pipeline}`")));
+        }
+        let (definition, draft) = self.submitted(pipeline, None)?;
+        let job = Job { read_only: false, ..Job::planning(&["state", "rm", "--all", "--json"]) };
+        let removed = self.ask_child(&draft.placed(pipeline, &definition), &job)?;
+        log_audit(caller, pipeline, "remove state");
+        Ok(removed)
+    }
+}
+
+/// Writes the log line of a change that has no record in the cluster's log.
+fn log_audit(caller: &Caller, pipeline: &Name, change: &str) {
+    tracing::info!(by = caller.name, subject = pipeline.as_str(), change, "audit");
+}

@@ -1,0 +1,65 @@
+//! Finds the files that are part of a definition without planning it, for which its brokers, databases and secrets would have to be in reach.
+
+use crate::graph;
+use crate::text::dialect::DIALECT;
+use crate::text::place::Text;
+use crate::text::{Kind, include, nesting, statements};
+use highwater_connector::formats::PROTOBUF_DESCRIPTOR;
+use highwater_core::bundle::{self, Recording};
+use highwater_format::protobuf::DeclaredMessage;
+use sqlparser::tokenizer::{Token, Tokenizer};
+use std::path::Path;
+
+/// Reads the files that `text`, in SQL or YAML, includes or names for functions and descriptors. Its mistakes are left to planning.
+pub fn files_of(text: Text) -> Recording {
+    let read = || {
+        let descriptors =
+            if graph::is_graph(text.name) { graph::values_of(text, names_descriptor) } else { read_sql_files(text) };
+        for descriptor in descriptors {
+            // compiling it reads its imports
+            let _ = DeclaredMessage::read(Path::new(&descriptor), None);
+        }
+    };
+    bundle::record(read).1
+}
+
+/// Reads the included files and the functions, and returns the paths of the descriptors.
+fn read_sql_files(text: Text) -> Vec<String> {
+    let sql = include::expanded(text, None).unwrap_or(text.sql.into());
+    let folder = Path::new(text.name).parent().unwrap_or(Path::new(""));
+    nesting::with_stack(|| {
+        for statement in statements::parse(Text { sql: &sql, ..text }) {
+            if let Kind::CreateFunction(function) = statement.kind {
+                let _ = bundle::read(Path::new(&function.file.0), &folder.join(&function.file.0));
+            }
+        }
+    });
+    // tokens, because options also stand in hints and in ALTER TABLE
+    descriptors_in(&sql)
+}
+
+fn descriptors_in(sql: &str) -> Vec<String> {
+    use sqlparser::tokenizer::Whitespace::MultiLineComment;
+    let mut tokens = Tokenizer::new(&DIALECT, sql).tokenize().unwrap_or_default();
+    let mut found = Vec::new();
+    tokens.retain(|token| {
+        if let Token::Whitespace(MultiLineComment(comment)) = token
+            && let Some(hint) = comment.strip_prefix('+')
+        {
+            found.extend(descriptors_in(hint));
+        }
+        !matches!(token, Token::Whitespace(_))
+    });
+    found.extend(tokens.windows(3).filter_map(|option| match option {
+        [Token::SingleQuotedString(name), Token::Eq, Token::SingleQuotedString(path)] if names_descriptor(name) => {
+            Some(path.clone())
+        }
+        _ => None,
+    }));
+    found
+}
+
+/// True for the option of a descriptor, also with a prefix such as `key.`.
+fn names_descriptor(option: &str) -> bool {
+    option.to_ascii_lowercase().ends_with(PROTOBUF_DESCRIPTOR.name)
+}

@@ -1,0 +1,185 @@
+//! `highwater submit`: sends a definition with its files to a server, and may wait until it has a checkpoint.
+
+use super::client::{Client, ServerArguments};
+use super::pipelines::{FirstStartArguments, headline};
+use crate::cli::local::explain::{Definition, read};
+use crate::cli::print_note;
+use clap::Args;
+use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::time::{Clock, SystemClock};
+use highwater_server::cluster::request::Submission;
+use highwater_server::definition::files::{SentFiles, encoded};
+use highwater_server::definition::upgrade::DryRun;
+use highwater_server::model::view::{Details, Status, Summary};
+use highwater_sql::{Text, files_of};
+use reqwest::Method;
+use serde::de::DeserializeOwned;
+use std::path::Path;
+use std::time::Duration;
+
+/// Interval at which `--wait` polls the pipeline.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Arguments of `submit`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    #[command(flatten)]
+    definition: Definition,
+    /// Name of the pipeline on the server; else the one that the definition gives it, or that of the file
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Worker threads in each process; else as before, at first 1
+    #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    workers: Option<u16>,
+    /// Processes, each on a node of its own if there are enough; else as before, at first 1
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    processes: Option<u16>,
+    /// Refuse unless the pipeline has this version now; 0 if there must be no pipeline of its name
+    #[arg(long, value_name = "VERSION")]
+    replaces: Option<u64>,
+    /// End only with the first checkpoint of this version, or with its error
+    #[arg(long, conflicts_with = "dry_run")]
+    wait: bool,
+    /// Longest time to wait
+    #[arg(long, value_name = "DURATION", default_value = "5m", requires = "wait", value_parser = humantime::parse_duration)]
+    timeout: Duration,
+    /// Say which state would be kept, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Take no savepoint before a pipeline with state is changed
+    #[arg(long, help_heading = "Checkpoints")]
+    no_savepoint: bool,
+    #[command(flatten)]
+    first_start: FirstStartArguments,
+    #[command(flatten)]
+    server: ServerArguments,
+}
+
+/// Submits a definition. It runs as it would with `highwater run` in this folder.
+pub fn run(arguments: &Arguments) -> Result<()> {
+    let client = arguments.server.client()?;
+    let file = &arguments.definition.file;
+    let text = read(file)?;
+    let parts = files_of(Text { name: &file.display().to_string(), sql: &text });
+    let submission = arguments.submission(text, encoded(&parts.found))?;
+    if arguments.dry_run {
+        let name = arguments.name.clone().map(|name| ("name", name));
+        let effect: DryRun = send(&client, Method::POST, &["dry-run"], name.as_slice(), submission)?;
+        client.show(&effect, effect_text)?;
+        return effect.refusal.map_or(Ok(()), |refusal| Err(refusal.into_error()));
+    }
+    let summary: Summary = match &arguments.name {
+        Some(name) => send(&client, Method::PUT, &["pipelines", name], &[], submission)?,
+        None => send(&client, Method::POST, &["pipelines"], &[], submission)?,
+    };
+    if !arguments.wait && parts.missing.is_empty() {
+        return client.show(&summary, headline);
+    }
+    let details: Details = client.get(&["pipelines", &summary.name])?;
+    let version = details.versions.iter().find(|version| version.version == summary.version);
+    for name in parts.missing.iter().filter(|name| version.is_some_and(|version| version.files.contains_key(*name))) {
+        print_note(format!("note: '{name}' cannot be read here, so this version has the server's file of that name"));
+    }
+    let summary = if arguments.wait { wait(&client, &summary, arguments.timeout)? } else { summary };
+    client.show(&summary, headline)
+}
+
+impl Arguments {
+    fn submission(&self, text: String, files: SentFiles) -> Result<Submission> {
+        let file = &self.definition.file;
+        let directory =
+            std::env::current_dir().map_err(|error| Error::unavailable(format!("the current directory: {error}")))?;
+        let is_input = file == Path::new("-");
+        let folder = file.parent().filter(|_| !is_input).map(|folder| directory.join(folder));
+        let name = file.file_name().filter(|_| !is_input).map(|name| name.to_string_lossy().into_owned());
+        Ok(Submission {
+            definition: text,
+            file: name.unwrap_or_else(|| "pipeline.sql".to_owned()),
+            folder: folder.map(|folder| folder.display().to_string()),
+            directory: Some(directory.display().to_string()),
+            settings: self.definition.set.iter().cloned().collect(),
+            files,
+            replaces: self.replaces,
+            workers: self.workers,
+            processes: self.processes,
+            first_start: self.first_start.options(),
+            no_savepoint: self.no_savepoint,
+            directory_optional: true,
+        })
+    }
+}
+
+/// Sends `submission`; again without its files if the server is too old to take them.
+fn send<T: DeserializeOwned>(
+    client: &Client,
+    method: Method,
+    path: &[&str],
+    query: &[(&str, String)],
+    mut submission: Submission,
+) -> Result<T> {
+    match client.send_with(method.clone(), path, query, &submission) {
+        Err(error) if ["unknown field `files`", "at most 4 MiB"].iter().any(|refusal| says(&error, refusal)) => {
+            print_note(
+                "note: this server is older, and reads included files, functions and descriptors from its own disk",
+            );
+            submission.files.clear();
+            client.send_with(method, path, query, &submission)
+        }
+        response => response,
+    }
+}
+
+fn says(error: &Error, words: &str) -> bool {
+    error.message().contains(words) || error.advice().is_some_and(|advice| advice.contains(words))
+}
+
+/// Waits until the `submitted` version has committed a checkpoint of its own, and returns the pipeline as it is then.
+fn wait(client: &Client, submitted: &Summary, timeout: Duration) -> Result<Summary> {
+    let Summary { name, version, .. } = submitted;
+    let clock = SystemClock::default();
+    let mut reported = None;
+    loop {
+        let Details { summary, attempts, checkpoint, .. } = client.get(&["pipelines", name])?;
+        if let Some(rollback) = summary.rollback {
+            return Err(rollback.error.into_error().within(format!("{name}: {} was rolled back", rollback.failed)));
+        }
+        if summary.version != *version {
+            let message = format!("{name}: version {} has replaced version {version} meanwhile", summary.version);
+            return Err(Error::new(ErrorKind::Fenced, message));
+        }
+        let has_committed = attempts.first().is_some_and(|newest| checkpoint > newest.after_checkpoint);
+        match (summary.status, &summary.error) {
+            (Status::Running, _) if has_committed => return Ok(summary),
+            (Status::Finished, _) => return Ok(summary),
+            (Status::Failed, Some(error)) => return Err(error.clone().into_error().within(name)),
+            (Status::Stopped | Status::Failed, _) => {
+                return Err(Error::new(ErrorKind::Fenced, format!("{name} was stopped meanwhile")));
+            }
+            _ => {}
+        }
+        let failed = attempts.iter().take_while(|attempt| Some(attempt.attempt) > submitted.attempt);
+        let failed = failed.filter_map(|attempt| Some((attempt.attempt, attempt.error.clone()?))).next();
+        if let Some((attempt, error)) = failed.as_ref().filter(|_| failed != reported) {
+            print_note(format!("note: attempt {attempt} has failed, and the server tries again: {}", error.detail));
+            reported.clone_from(&failed);
+        }
+        if clock.monotonic() >= timeout {
+            let waited = humantime::format_duration(timeout);
+            return Err(Error::unavailable(format!("{name}: version {version} has no checkpoint after {waited}"))
+                .help(format!("the server goes on with it: `highwater why {name}` says what it waits for")));
+        }
+        clock.sleep(POLL_INTERVAL);
+    }
+}
+
+fn effect_text(DryRun { name, checkpoint, kept, new, dropped, .. }: &DryRun) -> String {
+    let Some(epoch) = checkpoint else { return format!("{name} has no checkpoint: it would begin without state") };
+    let groups = [("kept", kept), ("new", new), ("dropped", dropped)];
+    let lines =
+        groups.iter().flat_map(|(verdict, all)| all.iter().map(move |state| format!("\n  {verdict:8} {state}")));
+    let lines = Some(lines.collect::<String>()).filter(|lines| !lines.is_empty());
+    format!(
+        "{name}, compared with checkpoint {epoch}:{}",
+        lines.as_deref().unwrap_or(" no step has state, and reading goes on")
+    )
+}
