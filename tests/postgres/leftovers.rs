@@ -144,6 +144,40 @@ fn a_shared_publication_goes_with_the_last_slot_and_a_slot_that_was_taken_over_s
 
 #[test]
 #[ignore = "needs PostgreSQL"]
+fn a_slot_that_other_tables_have_come_to_share_takes_the_publication_of_its_own_table_along() {
+    let url = database("shared_later", TABLES);
+    let own = begin_as_released(&url, "highwater_shared_later");
+    let name = own.name.replacen(
+        "slot=highwater_shared_later table=",
+        "slot=highwater_u shared=highwater_shared_later table=1",
+        1,
+    );
+    let other = SplitStart { name, ..own.clone() };
+    let table = source("id INT", &format!("'connector' = 'postgres', 'url' = '{url}', 'table-name' = 'u'")).unwrap();
+    let releaser = table.releaser().unwrap();
+    let mut reservation = releaser.recognize(&[own]).remove(0);
+    reservation.splits.insert(0, other);
+    releaser.release(&reservation, std::slice::from_ref(&reservation), &super::context()).unwrap();
+    assert!(reserved(&url).is_empty());
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_server_that_would_wait_for_the_pipeline_as_a_standby_is_warned_of() {
+    let server = Server::start();
+    sql(&server.url, TABLES);
+    let folder = folder_with("");
+    let warns = || run(folder.path(), &[&read(&server.url, "t", "t", "")]).contains("synchronous_standby_names");
+    assert!(!warns());
+    for statement in ["synchronous_commit = local", "synchronous_standby_names = 'ANY 1 (one, *)'"] {
+        sql(&server.url, &format!("ALTER SYSTEM SET {statement}"));
+    }
+    sql(&server.url, "SELECT pg_reload_conf()");
+    super::eventually("a warning", warns);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
 fn a_slot_that_reads_its_table_again_gives_up_the_shared_publication() {
     let url = database("reading_again", TABLES);
     begin_as_released(&url, "highwater_again");

@@ -47,7 +47,7 @@ pub(super) fn reservation(slot: &str, facts: &Details, split: Option<&SplitStart
     details.extend(flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| ((*flag).to_owned(), "true".to_owned())));
     let mut command = format!("SELECT pg_drop_replication_slot('{slot}');");
     if !facts.is_publication_named {
-        command = match split.and_then(shared_table) {
+        command = match split.and_then(|split| shared_table(split, slot)) {
             Some(oid) => format!("{command} -- and, if nothing else reads it, DROP PUBLICATION highwater_TABLE_{oid}"),
             None => format!("{command} {};", drop_statement(&publication::name_for_slot(slot, facts.is_slot_named))),
         };
@@ -62,9 +62,9 @@ pub(super) fn reservations_of(stream: &Stream, facts: &Details, split: &SplitSta
     slots.map(|slot| reservation(slot, facts, Some(split))).collect()
 }
 
-/// The oid of the table, if `split` may read a shared publication that an earlier version has made.
-fn shared_table(split: &SplitStart) -> Option<u32> {
-    Stream::of(split).ok().filter(|stream| stream.publication.is_none()).map(|stream| stream.oid)
+/// The oid of the table of `split`, if `slot` was made for it, and it may read a shared publication that an earlier version has made.
+fn shared_table(split: &SplitStart, slot: &str) -> Option<u32> {
+    Stream::of(split).ok().filter(|stream| stream.slot == slot && stream.publication.is_none()).map(|stream| stream.oid)
 }
 
 /// Releases the slots on one server.
@@ -162,8 +162,11 @@ fn drop_reserved(
         removed.extend(slot.remove()?.then(|| format!("replication slot {name} of {}", client.place())));
     }
     let mut publications = Vec::from_iter(publication::find_for_slot(client, name)?);
-    if let Some(oid) = splits.first().and_then(shared_table).filter(|_| !details.contains_key(NAMED_PUBLICATION)) {
-        publications.extend(find_unused_shared(client, oid, all)?);
+    let oid = splits.iter().find_map(|split| shared_table(split, name));
+    if let Some(oid) = oid.filter(|_| !details.contains_key(NAMED_PUBLICATION)) {
+        let streams = all.iter().flat_map(|other| &other.splits).filter_map(|split| Stream::of(split).ok());
+        let others: Vec<Stream> = streams.filter(|stream| stream.slot != *name).collect();
+        publications.extend(find_unused_shared(client, oid, &others)?);
     }
     for publication in publications {
         client.run(&drop_statement(&publication))?;
@@ -181,13 +184,15 @@ pub(super) fn drop_unused_shared(client: &Client, oid: u32) -> Result<()> {
     Ok(())
 }
 
-/// The shared publications of table `oid` that Highwater has made, if no slot may depend on them. Otherwise it warns of them.
-fn find_unused_shared(client: &Client, oid: u32, all: &[Reservation]) -> Result<Vec<String>> {
+/// The shared publications of table `oid` that Highwater has made, if no slot may depend on them. Otherwise it warns of them. `others` are
+/// the pipeline's other streams.
+fn find_unused_shared(client: &Client, oid: u32, others: &[Stream]) -> Result<Vec<String>> {
     let shared = client.query(&format!("SELECT p.pubname::text FROM pg_publication p WHERE {IS_SHARED}"), &[&oid])?;
     let shared: Vec<String> = shared.iter().map(|row| row.get(0)).collect();
-    let reads_other_table =
-        |other: &&Reservation| other.splits.iter().any(|split| Stream::of(split).is_ok_and(|stream| stream.oid != oid));
-    let independent: Vec<&str> = all.iter().filter(reads_other_table).map(|other| other.name.as_str()).collect();
+    let (same_table, other_tables): (Vec<&Stream>, Vec<&Stream>) = others.iter().partition(|stream| stream.oid == oid);
+    let is_independent = |slot: &&str| same_table.iter().all(|stream| stream.read_slot() != *slot);
+    let slots = other_tables.iter().flat_map(|stream| [stream.slot.as_str(), stream.read_slot()]);
+    let independent: Vec<&str> = slots.filter(is_independent).collect();
     let query = format!(
         "SELECT s.slot_name::text FROM pg_replication_slots s WHERE s.database = current_database() AND s.plugin = 'pgoutput' \
          AND s.slot_name::text <> ALL ($1) AND NOT EXISTS (SELECT FROM pg_publication p WHERE {COMMENT} = $2 || s.slot_name::text)"

@@ -24,6 +24,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_postgres::types::PgLsn;
+use tracing::warn;
 
 /// Interval between status updates, without which the server ends the connection.
 const STATUS_EVERY: Duration = Duration::from_secs(1);
@@ -94,6 +95,7 @@ fn connect(members: &mut [Member], wire: Option<Wire>, takes_over: &mut bool, fe
     let (is_owned, is_named) = (first.owned, first.is_named());
     let is_confirmed = is_owned || first.is_temporary();
     slot.check(offset)?;
+    warn_if_synchronous(&client)?;
     if *takes_over {
         slot.await_free(Some(&application), feeds.splits.clock.as_ref())?;
     }
@@ -159,6 +161,19 @@ fn connect(members: &mut [Member], wire: Option<Wire>, takes_over: &mut bool, fe
         let _ = slot.await_free(None, feeds.splits.clock.as_ref());
     }
     result
+}
+
+/// Warns if the server takes any replication connection for a synchronous standby. A connection has no way to decline that.
+fn warn_if_synchronous(client: &Client) -> Result<()> {
+    let names = client.query("SELECT current_setting('synchronous_standby_names')", &[])?;
+    if names.iter().any(|row| row.get::<_, &str>(0).contains('*')) {
+        warn!(
+            "synchronous_standby_names of {} has a *, so this pipeline counts as a synchronous standby: commits may wait for its \
+             checkpoints, and return although no real standby has them. Name the standbys in that setting",
+            client.place()
+        );
+    }
+    Ok(())
 }
 
 impl Member {

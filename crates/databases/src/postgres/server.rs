@@ -13,6 +13,7 @@ use native_tls::{Certificate, Identity, TlsConnector};
 use postgres_native_tls::MakeTlsConnector;
 use std::future::Future;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
@@ -160,11 +161,24 @@ impl Address {
     /// The client's side of encryption. As in libpq a certificate is checked only in the verifying modes, or if there
     /// is an authority to check it by.
     pub(super) fn tls(&self) -> Result<TlsConnector> {
+        // Building a connector reads the system's authorities, needed or not, which takes longer than to connect. One that depends on
+        // no file is the same for all connections.
+        static UNVERIFIED: OnceLock<TlsConnector> = OnceLock::new();
+        let Tls { mode, authorities, identity } = &self.tls;
+        if authorities.is_some() || identity.is_some() || *mode >= Some(Mode::VerifyCa) {
+            return self.build_tls();
+        }
+        match UNVERIFIED.get() {
+            Some(connector) => Ok(connector.clone()),
+            None => self.build_tls().map(|connector| UNVERIFIED.get_or_init(|| connector).clone()),
+        }
+    }
+
+    fn build_tls(&self) -> Result<TlsConnector> {
         let mut builder = TlsConnector::builder();
         let Tls { mode, authorities, identity } = &self.tls;
         let mode = mode.unwrap_or(Mode::Prefer);
         let verified = mode >= Mode::VerifyCa || (mode == Mode::Require && authorities.is_some());
-        // to read the system's authorities takes longer than to connect
         builder.danger_accept_invalid_certs(!verified).disable_built_in_roots(!verified);
         builder.danger_accept_invalid_hostnames(mode != Mode::VerifyFull);
         if let Some(path) = authorities.as_deref().filter(|path| *path != "system") {

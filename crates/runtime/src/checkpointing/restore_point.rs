@@ -119,6 +119,13 @@ impl Beginning {
         sources.clone().find(|source| source.table == table).map(|source| source.splits.as_slice())
     }
 
+    /// True if the checkpoint may have a part of a transaction of `table`, a database's. The programs that ended epochs anywhere are
+    /// those that recorded no input.
+    pub(crate) fn may_split_transaction(&self, table: &str) -> bool {
+        let mut sources = self.manifest.iter().flat_map(|manifest| &manifest.sources);
+        sources.any(|source| source.table == table && source.input.is_none())
+    }
+
     /// The highest watermark of the splits of `table` that had ended at the checkpoint.
     pub fn reached(&self, table: &str) -> Watermark {
         let mut sources = self.manifest.iter().flat_map(|manifest| &manifest.sources);

@@ -209,7 +209,10 @@ fn merge(used: &[Reserved], recorded: &[Reserved], recognized: Vec<Reserved>) ->
             current.map_or_else(|| known.is_named_like(&found.reservation), |current| is_same(current, known))
         };
         for known in merged.iter_mut().filter(|known| has_positions(&known.reservation)) {
-            known.reservation.splits.clone_from(&found.reservation.splits);
+            // tables may share a reservation, and each has a split of its own in it
+            let splits = &mut known.reservation.splits;
+            splits.retain(|split| found.reservation.splits.iter().all(|newer| newer.id() != split.id()));
+            splits.splice(0..0, found.reservation.splits.iter().cloned());
             known.savepoint.clone_from(&found.savepoint);
             is_known = true;
         }

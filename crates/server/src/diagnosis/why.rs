@@ -277,6 +277,10 @@ impl Analyzer<'_> {
     fn open_files(&self) -> Vec<Cause> {
         let open = self.steps().filter_map(|(id, step)| {
             let since = self.publishing_since(step, |state| state.file_open_since, STALL_SECONDS)?;
+            // a publisher that is stuck cannot complete its file, and is a cause of its own
+            if self.publishing_since(step, |state| state.busy_since, STALL_SECONDS).is_some() {
+                return None;
+            }
             let text = format!("{} has rows in a file that appears only when it is complete", step.name);
             let help = "a 'path' that ends in / and 'sink.rolling.interval' = '1 min' complete a file each minute";
             Some(Cause::new(Reason::FileOpen, text).since(since).step(id).help(help))
