@@ -8,6 +8,7 @@
 
 mod cancel;
 mod catalog;
+mod copy;
 mod database;
 mod engine;
 mod error;

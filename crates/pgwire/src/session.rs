@@ -35,7 +35,7 @@ enum Transaction {
 
 struct Prepared {
     command: Command,
-    /// The query of a SELECT or DECLARE.
+    /// The query of a SELECT, COPY or DECLARE.
     query: Option<Query>,
     parameters: Vec<Type>,
     /// The types of the result when the client first learned them. A new version of the pipeline may have others.
@@ -172,7 +172,7 @@ impl Session<'_> {
         let frees = query.is_none() && bytes + count < SHORT_BYTES;
         let bytes = if frees { 0 } else { bytes + size_of_val(tokens) + size_of_val(parameters.as_slice()) };
         let _memory = self.engine.shared.memory.reserve(bytes)?;
-        let query = query.map(|tokens| self.engine.prepare(tokens, &mut parameters)).transpose()?;
+        let query = query.map(|tokens| self.engine.prepare(&tokens, &mut parameters)).transpose()?;
         let parameters = parameters.into_iter().map(Type::or_text).collect();
         Ok(Rc::new(Prepared { command, query, parameters, result_types: OnceCell::new(), _memory }))
     }

@@ -1,8 +1,12 @@
 //! Splits a client's text into statements, and reads those that are no queries.
 
+mod copy;
+
+use crate::copy::CopyFormat;
 use crate::error::{Result, SqlError, code};
 use crate::syntax::{self, is_word};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
+use std::borrow::Cow;
 
 /// The first words of statements that write.
 const WRITES: &[&str] = &[
@@ -11,15 +15,14 @@ const WRITES: &[&str] = &[
 ];
 
 /// The first words of PostgreSQL's other statements that are not supported.
-const UNSUPPORTED: &[&str] = &[
-    "analyze", "call", "copy", "do", "execute", "explain", "listen", "lock", "move", "notify", "prepare", "table",
-    "vacuum",
-];
+const UNSUPPORTED: &[&str] =
+    &["analyze", "call", "do", "execute", "explain", "listen", "lock", "move", "notify", "prepare", "table", "vacuum"];
 
 /// A statement. Where a name is optional, none stands for ALL.
 pub enum Command {
     Empty,
     Select,
+    Copy(CopyFormat),
     Declare {
         cursor: String,
         hold: bool,
@@ -53,18 +56,38 @@ pub fn split(tokens: &[TokenWithSpan]) -> impl Iterator<Item = &[TokenWithSpan]>
     tokens.split(|token| token.token == Token::SemiColon).filter(|tokens| !tokens.is_empty())
 }
 
-/// Reads a statement. A SELECT or DECLARE comes with the tokens of its query.
-pub fn parse(tokens: &[TokenWithSpan]) -> Result<(Command, Option<&[TokenWithSpan]>)> {
+/// Reads a statement. A SELECT, COPY or DECLARE comes with the tokens of its query.
+pub fn parse(tokens: &[TokenWithSpan]) -> Result<(Command, Option<Cow<'_, [TokenWithSpan]>>)> {
     let Some(first) = tokens.first() else { return Ok((Command::Empty, None)) };
-    if first.token == Token::LParen || is_word(&first.token, &["select", "with", "values"]) {
-        return Ok((Command::Select, Some(tokens)));
+    if begins_query(first) {
+        return Ok((Command::Select, Some(tokens.into())));
     }
     let mut words = Words(tokens);
+    if words.take("copy") {
+        let (format, query) = words.copy(first).map_err(|error| error.at(first.span.start.column))?;
+        return match query.first().is_some_and(begins_query) {
+            true if words.0.is_empty() => Ok((Command::Copy(format), Some(query.into()))),
+            true => Err(words.unexpected()),
+            false => Err(Words(&query).unexpected().hint("write COPY (SELECT …) TO STDOUT")),
+        };
+    }
     match words.command().map_err(|error| error.at(first.span.start.column))? {
-        command @ Command::Declare { .. } => Ok((command, Some(words.0))),
+        command @ Command::Declare { .. } => Ok((command, Some(words.0.into()))),
         command if words.0.is_empty() => Ok((command, None)),
         _ => Err(words.unexpected()),
     }
+}
+
+fn begins_query(first: &TokenWithSpan) -> bool {
+    first.token == Token::LParen || is_word(&first.token, &["select", "with", "values"])
+}
+
+fn read_only(statement: &str) -> SqlError {
+    SqlError::new(
+        code::READ_ONLY_SQL_TRANSACTION,
+        format!("cannot execute {statement}: materialized views are read-only"),
+    )
+    .hint("write to the pipeline's sources, or change it with `highwater submit`")
 }
 
 /// The unread tokens of a statement.
@@ -98,11 +121,7 @@ impl Words<'_> {
             }
             "discard" => self.all_or(Self::name)?.map_or(Command::DiscardAll, |_| Command::Ignored("DISCARD")),
             "unlisten" if self.0.split_off_first().is_some() => Command::Ignored("UNLISTEN"),
-            word if WRITES.contains(&word) => {
-                let message = format!("cannot execute {}: materialized views are read-only", word.to_uppercase());
-                return Err(SqlError::new(code::READ_ONLY_SQL_TRANSACTION, message)
-                    .hint("write to the pipeline's sources, or change it with `highwater submit`"));
-            }
+            word if WRITES.contains(&word) => return Err(read_only(&word.to_uppercase())),
             word if UNSUPPORTED.contains(&word) => {
                 let message = format!("{} is not supported", word.to_uppercase());
                 return Err(SqlError::new(code::FEATURE_NOT_SUPPORTED, message).hint("write SELECT … FROM view"));

@@ -100,6 +100,12 @@ pub enum Reply<'a> {
     ParameterDescription(&'a [Type]),
     RowDescription(&'a [Column], &'a Formats),
     DataRow(&'a [Value], &'a [Column], &'a Formats),
+    CopyOutResponse {
+        columns: usize,
+        is_binary: bool,
+    },
+    CopyData(&'a [u8]),
+    CopyDone,
     CommandComplete(&'a str),
     Warning(&'a SqlError),
     Error(&'a SqlError),
@@ -125,6 +131,9 @@ impl Reply<'_> {
             Reply::ParameterDescription(_) => b't',
             Reply::RowDescription(..) => b'T',
             Reply::DataRow(..) => b'D',
+            Reply::CopyOutResponse { .. } => b'H',
+            Reply::CopyData(_) => b'd',
+            Reply::CopyDone => b'c',
             Reply::CommandComplete(_) => b'C',
             Reply::Warning(_) => b'N',
             Reply::Error(_) | Reply::Fatal(_) => b'E',
@@ -149,12 +158,18 @@ impl Reply<'_> {
             }
             Reply::RowDescription(columns, formats) => write_columns(columns, formats, out),
             Reply::DataRow(row, columns, formats) => write_row(row, columns, formats, out),
+            Reply::CopyOutResponse { columns, is_binary } => {
+                out.put_u8(is_binary.into());
+                out.put_u16(columns as u16);
+                (0..columns).for_each(|_| out.put_u16(is_binary.into()));
+            }
+            Reply::CopyData(data) => out.put_slice(data),
             Reply::CommandComplete(tag) => write_string(tag, out),
             Reply::Warning(error) => write_error("WARNING", error, out),
             Reply::Error(error) => write_error("ERROR", error, out),
             Reply::Fatal(error) => write_error("FATAL", error, out),
             Reply::ParseComplete | Reply::BindComplete | Reply::CloseComplete => {}
-            Reply::NoData | Reply::PortalSuspended | Reply::EmptyQuery => {}
+            Reply::NoData | Reply::PortalSuspended | Reply::EmptyQuery | Reply::CopyDone => {}
         }
     }
 }

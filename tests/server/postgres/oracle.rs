@@ -195,3 +195,48 @@ async fn binary_parameters_of_all_types_come_back_unchanged() {
         }
     }
 }
+
+/// The messages of a COPY, or its SQLSTATE.
+async fn copied(client: &Client, sql: &str) -> Result<Vec<bytes::Bytes>, String> {
+    let messages = async { futures_util::TryStreamExt::try_collect(client.copy_out(sql).await?).await };
+    messages.await.map_err(|error| state_of(&error))
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn copy_gives_the_same_bytes() {
+    let (_shop, ours) = Shop::start().await;
+    let theirs = connect(oracle()).await.unwrap();
+    let awkward = r"(SELECT E'a\tb\n\\\b\f\r\x0b' AS a, '' AS b, NULL::text AS c, 'x|~y' AS d, '\N' AS e)";
+    let sources = [
+        "(SELECT * FROM orders ORDER BY id)",
+        "(SELECT id FROM orders WHERE id < 0)",
+        r#"(SELECT * FROM "Odd Name" ORDER BY 1)"#,
+        awkward,
+        r"(SELECT '\.' AS a)",
+    ];
+    let options = [
+        "",
+        "(FORMAT binary)",
+        "WITH BINARY",
+        "WITH CSV HEADER",
+        "(HEADER, DELIMITER '|', NULL 'nil')",
+        r"(FORMAT 'csv', HEADER false, QUOTE '~', ESCAPE '\', DELIMITER '|', FORCE_QUOTE *, ENCODING 'UTF8')",
+        "DELIMITER AS ';' NULL AS 'ada' CSV",
+        "(FORMAT csv, FORCE_QUOTE (id))",
+        "(FORMAT json)",
+        "(DELIMITER 'ab')",
+        "(DELIMITER 'a')",
+        "(QUOTE '!')",
+        "(FORMAT csv, FORMAT csv)",
+        "(COLOUR 'red')",
+        "(FORMAT csv",
+    ];
+    for sql in sources.iter().flat_map(|source| options.map(|options| format!("COPY {source} TO STDOUT {options}"))) {
+        assert_eq!(copied(&ours, &sql).await, copied(&theirs, &sql).await, "{sql}");
+    }
+    for sql in ["COPY totals TO STDOUT", "COPY public.orders (customer, id) TO STDOUT CSV", "COPY nothing TO STDOUT"] {
+        let sorted = async |client| copied(client, sql).await.map(std::collections::BTreeSet::from_iter);
+        assert_eq!(sorted(&ours).await, sorted(&theirs).await, "{sql}");
+    }
+}

@@ -29,7 +29,8 @@ async fn transactions_scope_errors_and_cursors_and_nothing_is_written() {
         ("ROLLBACK TO s; DECLARE c CURSOR FOR SELECT id FROM orders ORDER BY id; FETCH 2 FROM c", "1 2"),
         ("DECLARE kept CURSOR WITH HOLD FOR SELECT 7; FETCH c; COMMIT; FETCH ALL IN kept", "3 7"),
         ("FETCH c", "34000"),
-        ("COPY orders TO STDOUT", "0A000"),
+        ("COPY orders TO 'file'", "0A000"),
+        ("COPY orders FROM STDIN", "25006"),
         ("SELECT MAP[id, tags], ARRAY[sizes] FROM orders WHERE id = 1", r#"{"1":["new","a b"]} [[1,2]]"#),
         (
             "SELECT id::TINYINT, 18446744073709551615::BIGINT UNSIGNED FROM orders WHERE id = 1",

@@ -1,6 +1,7 @@
 //! The effect and the result of each statement.
 
 use super::{Portal, Prepared, Session, Transaction, no_cursor, reserve_name};
+use crate::copy::CopyFormat;
 use crate::error::{Result, SqlError, code};
 use crate::rows::Rows;
 use crate::statement::Command;
@@ -76,6 +77,11 @@ impl Session<'_> {
                 let rows = source.rows.as_mut().ok_or_else(|| no_cursor(cursor))?;
                 Ok(format!("FETCH {}", session.send_rows(rows, &portal.formats, *count)?))
             })?,
+            (None, Command::Copy(format)) => {
+                let Prepared { query, parameters, .. } = &*portal.statement;
+                let query = query.as_ref().expect("a COPY has a query");
+                format!("COPY {}", self.copy_out(self.engine.run(query, parameters, &portal.values)?, format)?)
+            }
             (None, _) => self.apply(portal)?.to_owned(),
         };
         self.connection.send(if tag.is_empty() { Reply::EmptyQuery } else { Reply::CommandComplete(&tag) });
@@ -90,6 +96,37 @@ impl Session<'_> {
             self.flush_if_full()?;
         }
         Ok(rows_max)
+    }
+
+    /// Sends `rows` as the data of a COPY, and returns their number. Clients expect a message for each row, and the binary header in that
+    /// of the first.
+    fn copy_out(&mut self, mut rows: Rows, format: &CopyFormat) -> Result<usize> {
+        format.check(&rows.columns)?;
+        let is_binary = matches!(format, CopyFormat::Binary);
+        self.connection.send(Reply::CopyOutResponse { columns: rows.columns.len(), is_binary });
+        let (mut data, mut sent) = (format.header(&rows.columns), 0);
+        if !is_binary {
+            self.send_copy_data(&mut data)?;
+        }
+        while let Some(row) = rows.fetch()? {
+            self.engine.check_canceled()?;
+            format.write_row(&row, &rows.columns, &mut data);
+            self.send_copy_data(&mut data)?;
+            sent += 1;
+        }
+        data.extend(format.trailer());
+        self.send_copy_data(&mut data)?;
+        self.connection.send(Reply::CopyDone);
+        Ok(sent)
+    }
+
+    /// Sends `data` unless it is empty, and clears it.
+    fn send_copy_data(&mut self, data: &mut Vec<u8>) -> Result<()> {
+        if !data.is_empty() {
+            self.connection.send(Reply::CopyData(data));
+            data.clear();
+        }
+        self.flush_if_full()
     }
 
     /// Executes a statement that returns no rows. Returns its tag.
@@ -187,6 +224,6 @@ fn tag_of(command: &Command, transaction: Transaction) -> &'static str {
         Command::Reset(_) => "RESET",
         Command::DiscardAll => "DISCARD ALL",
         Command::Ignored(tag) => tag,
-        Command::Empty | Command::Select | Command::Fetch { .. } | Command::Show(_) => "",
+        Command::Empty | Command::Select | Command::Copy(_) | Command::Fetch { .. } | Command::Show(_) => "",
     }
 }
