@@ -1,7 +1,9 @@
 //! Commands that work on a pipeline's definition or its checkpoint store, without a server.
 
+pub(super) mod definition;
 pub(super) mod explain;
 pub(super) mod init;
+pub(super) mod plan_format;
 pub(super) mod replay;
 pub(super) mod run;
 pub(super) mod state;

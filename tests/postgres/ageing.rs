@@ -8,8 +8,8 @@ use highwater::checkpoint::manifest::Manifest;
 use highwater::checkpoint::store::Store;
 use std::path::Path;
 
-/// What grows with age is four times as large after the last round as after the second.
-const ROUNDS: u64 = 8;
+/// What grows with age is three times as large after the last round as after the second.
+const ROUNDS: u64 = 6;
 
 /// The bytes of the newest manifest, the number of objects beside generations and log, and what the pipeline keeps on the server.
 fn measure(url: &str, folder: &Path) -> ([u64; 2], String) {

@@ -12,9 +12,11 @@ mod shape;
 mod spec;
 mod yaml;
 
+use crate::describe::files::{names_descriptor, read_descriptors};
 use crate::fragment::Fragment;
 use crate::relations::{Table, TrailingClauseText};
 use crate::{Relation, Text};
+use highwater_core::bundle::{self, Recording};
 use highwater_core::error::{Error, Result};
 use highwater_plan::Connectors;
 use highwater_plan::Plan;
@@ -125,8 +127,13 @@ pub fn lower(graph: &Graph, text: Text, connectors: &dyn Connectors) -> Result<P
     lower::plan(graph, text, &[], connectors, Vec::new())
 }
 
+/// As [`files_of`](crate::files_of), for a graph.
+pub fn files_of(text: Text) -> Recording {
+    bundle::record(|| read_descriptors(&values_of(text, names_descriptor))).1
+}
+
 /// The texts that `text` has, at any depth, under the keys that are `wanted`.
-pub(crate) fn values_of(text: Text, wanted: fn(&str) -> bool) -> Vec<String> {
+fn values_of(text: Text, wanted: fn(&str) -> bool) -> Vec<String> {
     let mut open = Vec::from_iter(yaml::load(text, &mut Vec::new()));
     let mut found = Vec::new();
     while let Some(node) = open.pop() {

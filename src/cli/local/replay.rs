@@ -1,7 +1,7 @@
 //! `highwater replay`: replays recorded epochs and prints their results. The pipeline's sinks are not written, its checkpoint store is only
 //! read.
 
-use super::explain::Definition;
+use super::definition::Definition;
 use arrow::array::{ArrayRef, Int64Array, StringArray};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use clap::{Args, ValueEnum};

@@ -5,7 +5,7 @@ pub(in crate::cli) mod metrics;
 pub(in crate::cli) mod progress;
 pub(in crate::cli) mod supervisor;
 
-use super::explain::{Definition, Planned, read};
+use super::definition::{Definition, Planned, read};
 use super::run::metrics::MetricsArguments;
 use super::run::progress::{Progress, REFRESH, relay};
 use super::run::supervisor::supervise;

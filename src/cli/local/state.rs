@@ -2,7 +2,7 @@
 
 mod on_server;
 
-use super::explain::{Definition, key_value};
+use super::definition::{Definition, key_value};
 use super::tables::table;
 use crate::cli::remote::client::{Output, ServerArguments};
 use crate::cli::{print_data, print_line};

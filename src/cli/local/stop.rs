@@ -3,7 +3,7 @@
 //! A request to stop is an object in the store, which the running generation polls for. The response is the `Stop`
 //! record in the log. So it works from any machine that reaches the store, and needs no open port.
 
-use super::explain::Definition;
+use super::definition::Definition;
 use crate::cli::remote::client::{Output, ServerArguments};
 use crate::cli::remote::pipelines;
 use crate::cli::{print_data, print_line};
@@ -18,7 +18,6 @@ use highwater_plan::Connectors;
 use highwater_runtime::process::control::RunControl;
 use highwater_server::cluster::request::StopOptions;
 use highwater_server::definition::stored_state::Savepoint;
-use reqwest::Method;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,9 +117,7 @@ pub fn stop(arguments: &StopArguments, connectors: &dyn Connectors) -> Result<()
 pub fn save(arguments: &SavepointArguments, connectors: &dyn Connectors) -> Result<()> {
     let SavepointArguments { definition, name, server } = arguments;
     let saved = match server.pipeline_named(&definition.file, &definition.set)? {
-        Some((client, pipeline)) => {
-            client.send(Method::PUT, &["pipelines", &pipeline, "savepoints", name], &json!({}))?
-        }
+        Some((client, pipeline)) => client.put(&["pipelines", &pipeline, "savepoints", name])?,
         None => {
             let (store, mut log) = definition.stored(&definition.planned(connectors)?)?;
             keep(&store, &mut log, name)?

@@ -1,6 +1,6 @@
 //! `highwater tables` and `highwater functions`: the names that a query can use.
 
-use super::explain::{Definition, all, read};
+use super::definition::{Definition, all, read};
 use crate::cli::{print_data, print_line};
 use clap::{Args, ValueEnum};
 use comfy_table::{ColumnConstraint, ContentArrangement, presets};

@@ -1,6 +1,6 @@
 //! `highwater test`: runs tests of pipelines. Prints one line for each file, and for failed tests the rows that differ.
 
-use super::explain::read;
+use super::definition::read;
 use crate::cli::{colour, exit_code, print_data, print_error, print_line, print_styled};
 use crate::testing::{self, CaseOutcome, Difference, Failure, Options, Outcome, Row};
 use clap::{Args, ValueEnum};

@@ -9,7 +9,7 @@
 
 pub mod redirect;
 
-use super::explain::Definition;
+use super::definition::Definition;
 use super::run::POLL_INTERVAL;
 use super::tables::table;
 use crate::cli::local::verify::redirect::{Redirected, Trial};

@@ -1,7 +1,7 @@
 //! The HTTP client of `highwater server`, shared by the commands that use its API.
 
 use super::context::file::{Context, Contexts, local_address};
-use crate::cli::local::explain::read;
+use crate::cli::local::definition::read;
 use crate::cli::{print_data, print_styled};
 use clap::{Args, ValueEnum};
 use highwater_connector::certificates::is_server_untrusted;
@@ -182,6 +182,16 @@ impl Client {
     /// Sends a request that changes something.
     pub fn send<T: DeserializeOwned>(&self, method: Method, path: &[&str], body: &impl Serialize) -> Result<T> {
         self.send_with(method, path, &[], body)
+    }
+
+    /// Creates what `path` names.
+    pub fn put<T: DeserializeOwned>(&self, path: &[&str]) -> Result<T> {
+        self.send(Method::PUT, path, &json!({}))
+    }
+
+    /// Removes what `path` names.
+    pub fn delete<T: DeserializeOwned>(&self, path: &[&str]) -> Result<T> {
+        self.send(Method::DELETE, path, &json!({}))
     }
 
     /// As [`Client::send`], with parameters.

@@ -281,10 +281,10 @@ pub fn remove(arguments: &RemoveArguments) -> Result<()> {
         if !has_ended(&details.summary) {
             stop_and_wait(&client, name, &StopOptions::default(), STOP_TIMEOUT)?;
         }
-        let Removed { removed } = client.send(Method::DELETE, &["pipelines", name, "state"], &json!({}))?;
+        let Removed { removed } = client.delete(&["pipelines", name, "state"])?;
         what_became_of_state = removed.iter().map(|what| format!("\n{what} is removed")).collect();
     }
-    let summary: Summary = client.send(Method::DELETE, &["pipelines", name], &json!({}))?;
+    let summary: Summary = client.delete(&["pipelines", name])?;
     client.show(&summary, |_| format!("{name} is removed{what_became_of_state}"))
 }
 

@@ -2,7 +2,7 @@
 
 use super::client::{Client, ServerArguments};
 use super::pipelines::{FirstStartArguments, headline};
-use crate::cli::local::explain::{Definition, read};
+use crate::cli::local::definition::{Definition, read};
 use crate::cli::print_note;
 use clap::Args;
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -11,7 +11,7 @@ use highwater_server::cluster::request::Submission;
 use highwater_server::definition::files::{SentFiles, encoded};
 use highwater_server::definition::upgrade::DryRun;
 use highwater_server::model::view::{Details, Status, Summary};
-use highwater_sql::{Text, files_of};
+use highwater_sql::{self as sql, Text, graph};
 use reqwest::Method;
 use serde::de::DeserializeOwned;
 use std::path::Path;
@@ -60,7 +60,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let client = arguments.server.client()?;
     let file = &arguments.definition.file;
     let text = read(file)?;
-    let parts = files_of(Text { name: &file.display().to_string(), sql: &text });
+    let name = file.display().to_string();
+    let files_of = if graph::is_graph(&name) { graph::files_of } else { sql::files_of };
+    let parts = files_of(Text { name: &name, sql: &text });
     let submission = arguments.submission(text, encoded(&parts.found))?;
     if arguments.dry_run {
         let name = arguments.name.clone().map(|name| ("name", name));

@@ -1,6 +1,7 @@
 //! The hidden commands `inspect`, `compare` and `preview`, which a server runs on definitions. They print their result as JSON.
 
-use crate::cli::local::explain::{Definition, Format, Planned};
+use crate::cli::local::definition::{Definition, Planned};
+use crate::cli::local::plan_format::Format;
 use crate::cli::print_data;
 use clap::Args;
 use highwater_checkpoint::store::Store;

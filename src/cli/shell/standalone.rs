@@ -10,7 +10,7 @@
 use super::format::Format;
 use super::repl::Backend;
 use super::sample::Sample;
-use crate::cli::local::explain::read_sql;
+use crate::cli::local::definition::read_sql;
 use crate::cli::local::run::progress::{Progress, REFRESH, count, duration};
 use crate::cli::local::tables::{describe, function_table, matching, table};
 use crate::cli::print_line;

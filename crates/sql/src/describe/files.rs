@@ -1,26 +1,24 @@
 //! Finds the files that are part of a definition without planning it, for which its brokers, databases and secrets would have to be in reach.
 
-use crate::graph;
 use crate::text::dialect::DIALECT;
 use crate::text::place::Text;
 use crate::text::{Kind, include, nesting, statements};
 use highwater_connector::formats::PROTOBUF_DESCRIPTOR;
 use highwater_core::bundle::{self, Recording};
 use highwater_format::protobuf::DeclaredMessage;
-use sqlparser::tokenizer::{Token, Tokenizer};
+use sqlparser::tokenizer::{Token, Tokenizer, Whitespace};
 use std::path::Path;
 
-/// Reads the files that `text`, in SQL or YAML, includes or names for functions and descriptors. Its mistakes are left to planning.
+/// Reads the files that `text` includes, or names for functions and descriptors. Its mistakes are left to planning.
 pub fn files_of(text: Text) -> Recording {
-    let read = || {
-        let descriptors =
-            if graph::is_graph(text.name) { graph::values_of(text, names_descriptor) } else { read_sql_files(text) };
-        for descriptor in descriptors {
-            // compiling it reads its imports
-            let _ = DeclaredMessage::read(Path::new(&descriptor), None);
-        }
-    };
-    bundle::record(read).1
+    bundle::record(|| read_descriptors(&read_sql_files(text))).1
+}
+
+/// Reads the descriptors at `paths`, and their imports.
+pub(crate) fn read_descriptors(paths: &[String]) {
+    for path in paths {
+        let _ = DeclaredMessage::read(Path::new(path), None);
+    }
 }
 
 /// Reads the included files and the functions, and returns the paths of the descriptors.
@@ -39,11 +37,10 @@ fn read_sql_files(text: Text) -> Vec<String> {
 }
 
 fn descriptors_in(sql: &str) -> Vec<String> {
-    use sqlparser::tokenizer::Whitespace::MultiLineComment;
     let mut tokens = Tokenizer::new(&DIALECT, sql).tokenize().unwrap_or_default();
     let mut found = Vec::new();
     tokens.retain(|token| {
-        if let Token::Whitespace(MultiLineComment(comment)) = token
+        if let Token::Whitespace(Whitespace::MultiLineComment(comment)) = token
             && let Some(hint) = comment.strip_prefix('+')
         {
             found.extend(descriptors_in(hint));
@@ -60,6 +57,6 @@ fn descriptors_in(sql: &str) -> Vec<String> {
 }
 
 /// True for the option of a descriptor, also with a prefix such as `key.`.
-fn names_descriptor(option: &str) -> bool {
+pub(crate) fn names_descriptor(option: &str) -> bool {
     option.to_ascii_lowercase().ends_with(PROTOBUF_DESCRIPTOR.name)
 }

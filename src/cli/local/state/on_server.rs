@@ -5,7 +5,6 @@ use crate::cli::remote::client::Client;
 use crate::cli::{print_data, print_line};
 use highwater_core::error::Result;
 use highwater_server::definition::stored_state::Removed;
-use reqwest::Method;
 use serde_json::json;
 
 /// Runs `command` for the pipeline called `name`.
@@ -28,7 +27,7 @@ pub(super) fn run(command: &Command, client: &Client, name: &str, as_json: bool)
 fn remove(client: &Client, name: &str, savepoint: Option<&str>, as_json: bool) -> Result<()> {
     let path = savepoint
         .map_or(vec!["pipelines", name, "state"], |savepoint| vec!["pipelines", name, "savepoints", savepoint]);
-    let Removed { removed } = client.send(Method::DELETE, &path, &json!({}))?;
+    let Removed { removed } = client.delete(&path)?;
     match (as_json, savepoint) {
         (true, Some(savepoint)) => print_data(json!({ "removed": savepoint })),
         (true, None) => print_data(json!({ "removed": removed })),

@@ -1,0 +1,166 @@
+//! The definition that a command is given: reads its file, plans it, and finds its checkpoints.
+
+use crate::revisions::{earlier_graph_plans, earlier_sql_plans, fit_to_state};
+use clap::Args;
+use highwater_builtin::extensions::Extensions;
+use highwater_checkpoint::log::{Log, Origin};
+use highwater_checkpoint::store::Store;
+use highwater_checkpoint::unnamed;
+use highwater_core::error::{Error, Result};
+use highwater_format::text;
+use highwater_plan::{Connectors, Plan};
+use highwater_runtime::StartFrom;
+use highwater_sql::{self as sql, graph};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+/// Definition of a pipeline: its file, and the settings that the command line changes.
+#[derive(Debug, Clone, Args)]
+pub struct Definition {
+    /// The pipeline: a SQL file, or an operator graph if it ends in .yaml; `-` reads SQL from standard input
+    pub file: PathBuf,
+    /// Change a setting of the file, as `SET 'KEY' = 'VALUE'` would
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = key_value)]
+    pub set: Vec<(String, String)>,
+}
+
+/// A planned definition.
+pub struct Planned {
+    /// Plan of the pipeline.
+    pub plan: Plan,
+    /// Location of the definition.
+    pub origin: Origin,
+}
+
+/// Parses the value of `--set`.
+pub fn key_value(text: &str) -> Result<(String, String), String> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+impl Definition {
+    /// Adds the functions that the definition declares to `extensions`.
+    pub fn with_functions(&self, extensions: &Extensions) -> Result<Extensions> {
+        let name = self.file.display().to_string();
+        let loaded = sql::compile_functions(sql::Text { name: &name, sql: &read(&self.file)? }, extensions)?;
+        let known = loaded.scalars.into_iter().fold(extensions.clone(), Extensions::function);
+        Ok(loaded.aggregates.into_iter().fold(known, Extensions::aggregate))
+    }
+
+    /// Reads and plans the definition.
+    pub fn plan(&self, connectors: &dyn Connectors) -> Result<Plan> {
+        self.planned_for(&StartFrom::Latest, connectors).map(|planned| planned.plan)
+    }
+
+    /// Reads and plans the definition under the name that its checkpoints have.
+    pub fn planned(&self, connectors: &dyn Connectors) -> Result<Planned> {
+        let planned = self.planned_for(&StartFrom::Latest, connectors)?;
+        Ok(self.replanned_as_on_server(&planned, &StartFrom::Latest, connectors)?.unwrap_or(planned))
+    }
+
+    /// `planned` under the name that a server has given it, if it has none of its own and that server has begun its checkpoints.
+    pub fn replanned_as_on_server(
+        &self,
+        planned: &Planned,
+        from: &StartFrom,
+        connectors: &dyn Connectors,
+    ) -> Result<Option<Planned>> {
+        let location = planned.plan.settings.checkpoint_store.as_deref().filter(|_| !planned.origin.named);
+        let Some(location) = location else { return Ok(None) };
+        let Some(name) = unnamed::name_from_server(location, &planned.origin)? else { return Ok(None) };
+        let mut named = self.clone();
+        named.set.push(("pipeline.name".to_owned(), name));
+        Ok(Some(Planned { origin: planned.origin.clone(), ..named.planned_for(from, connectors)? }))
+    }
+
+    /// Reads and plans the definition for a run that begins with the checkpoint `from`.
+    pub fn planned_for(&self, from: &StartFrom, connectors: &dyn Connectors) -> Result<Planned> {
+        let name = self.file.display().to_string();
+        let text = read(&self.file)?;
+        let text = sql::Text { name: &name, sql: &text };
+        let (plan, named) = if graph::is_graph(&name) {
+            let newest = graph::plan(text, &self.set, connectors).map_err(all);
+            (
+                fit_to_state(newest, from, |newest| earlier_graph_plans(newest, text, &self.set, connectors))?,
+                graph::is_named(text),
+            )
+        } else {
+            let newest = sql::plan(text, &self.set, connectors);
+            (
+                fit_to_state(newest, from, |newest| earlier_sql_plans(newest, text, &self.set, connectors))?,
+                sql::is_named(text),
+            )
+        };
+        let named = named || self.set.iter().any(|(setting, _)| sql::names_pipeline(setting));
+        Ok(Planned { plan, origin: self.origin(named) })
+    }
+
+    /// Functions of an SQL definition that mean something else in Flink, if it looks written for Flink and does not set a dialect.
+    pub fn other_in_flink(&self) -> Result<Vec<String>> {
+        let name = self.file.display().to_string();
+        let set = self.set.iter().any(|(setting, _)| setting.eq_ignore_ascii_case("dialect"));
+        // standard input can be read only once
+        if set || graph::is_graph(&name) || name == "-" {
+            return Ok(Vec::new());
+        }
+        Ok(sql::other_in_flink(sql::Text { name: &name, sql: &read(&self.file)? }))
+    }
+
+    fn origin(&self, named: bool) -> Origin {
+        let folder = match self.file.parent() {
+            Some(folder) if folder != Path::new("") => folder,
+            _ => Path::new("."),
+        };
+        let folder = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
+        let file = match self.file.file_name() {
+            Some(name) if self.file != Path::new("-") => name.to_string_lossy().into_owned(),
+            _ => "standard input".to_owned(),
+        };
+        Origin { file, folder: folder.display().to_string(), named }
+    }
+
+    /// Opens the pipeline's checkpoint store and reads its log. Creates nothing.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) if the pipeline has no checkpoints, or if they belong to another
+    /// definition.
+    pub fn stored(&self, planned: &Planned) -> Result<(Store, Log)> {
+        let settings = &planned.plan.settings;
+        let location = settings.checkpoint_store.as_deref().ok_or_else(|| {
+            Error::invalid(format!("{}: the pipeline has no checkpoints", self.file.display()))
+                .help("SET 'checkpoint_store' to the place where its runs keep them")
+        })?;
+        let store = Store::existing(location, &settings.name)?;
+        let log = Log::read(&store)?;
+        let within = |error: Error| error.within(format!("checkpoint store {}", store.location()));
+        log.expect_definition(&planned.origin).map_err(within)?;
+        Ok((store, log))
+    }
+}
+
+/// Joins all errors of a graph into one.
+pub fn all(wrong: Vec<Error>) -> Error {
+    Error::join(wrong).unwrap_or_else(|| Error::internal("a graph was refused without a reason"))
+}
+
+/// Reads a definition, or another text file that a user has written. `-` is standard input.
+pub fn read(file: &Path) -> Result<String> {
+    let bytes = if file == Path::new("-") {
+        let mut bytes = Vec::new();
+        std::io::stdin().read_to_end(&mut bytes).map(|_| bytes)
+    } else {
+        std::fs::read(file)
+    };
+    let name = file.display();
+    let bytes = bytes.map_err(|error| Error::invalid(format!("{name}: {error}")))?;
+    text::decode(bytes).map_err(|error| error.within(name.to_string()))
+}
+
+/// Reads a definition in SQL. An operator graph is an error.
+pub fn read_sql(file: &Path) -> Result<String> {
+    match graph::is_graph(&file.display().to_string()) {
+        true => Err(Error::invalid(format!("{} is an operator graph, and the shell speaks SQL", file.display()))
+            .help("highwater tables lists its sources, steps and sinks, highwater explain shows its plan")),
+        false => read(file),
+    }
+}
