@@ -105,7 +105,7 @@ enum Command {
     Start(pipelines::StartArguments),
     /// Stop a pipeline of a server with a checkpoint, and start it again
     Restart(pipelines::PipelineArguments),
-    /// Stop a pipeline of a server and forget it; its checkpoints stay, unless you say --drop-state
+    /// Stop a pipeline of a server and forget it, with or without its checkpoints
     Rm(pipelines::RemoveArguments),
     /// Stop a pipeline wherever it runs, with a last checkpoint
     Stop(stop::StopArguments),

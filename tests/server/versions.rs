@@ -111,6 +111,45 @@ fn the_files_of_a_definition_come_from_a_machine_that_the_server_cannot_read() {
     );
 }
 
+#[test]
+fn included_files_behind_links_are_the_same_ones_without_the_links() {
+    let view = |name: &str, n: u32| format!("CREATE VIEW {name} AS SELECT {n} AS n;");
+    let job = "INCLUDE 'real/x/all.sql'; INCLUDE 'link/all.sql'; INCLUDE 'link/other.sql'; INCLUDE 'w.sql';
+        SELECT a.n + b.n + c.n AS total FROM a, b, c;";
+    let laptop = folder_with(&[
+        ("job.sql", job),
+        ("real/x/all.sql", &view("a", 100)),
+        ("real/x/other.sql", "INCLUDE '../w.sql';"),
+        ("real/w.sql", &view("b", 20)),
+        ("w.sql", &view("c", 3)),
+    ]);
+    std::os::unix::fs::symlink("real/x", laptop.path().join("link")).unwrap();
+    let machine = Machine::new(&[]);
+    for arguments in [&["run", "job.sql"][..], &["submit", "job.sql", "--wait"]] {
+        let output = machine.command(arguments).current_dir(laptop.path()).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
+    assert!(machine.ask(&["logs", "job"]).contains("123"));
+    let plan = machine.ask(&["explain", "job"]);
+    drop(laptop);
+    assert_eq!(machine.ask(&["explain", "job"]), plan);
+}
+
+#[test]
+fn a_folder_under_another_spelling_is_read_on() {
+    let machine = Machine::new(&[("in/0.jsonl", "{\"n\":0}\n")]);
+    std::os::unix::fs::symlink("in", machine.path("link")).unwrap();
+    let absolute = format!("{}/", machine.path("in").display());
+    for (n, path) in (1..).zip(["in/", &absolute, "link/*.jsonl"]) {
+        machine.append_text(&format!("in/{n}.jsonl"), &format!("{{\"n\":{n}}}\n"));
+        machine.submit("copy", &COPY.replace("in.jsonl", path), &["--wait"]);
+        machine.wait_for_copies(n + 1);
+        machine.ask(&["stop", "copy"]);
+    }
+    fs::write(machine.path("copy.sql"), COPY.replace("in.jsonl", "elsewhere/")).unwrap();
+    assert!(machine.refusal(&["submit", "copy.sql"]).1.contains("names path 'elsewhere/'"));
+}
+
 /// Runs copy.sql without the server until the numbers up to `end` are copied.
 fn run_until(machine: &Machine, end: u64) {
     let mut run = machine.command(&["run", "copy.sql"]).stderr(Stdio::null()).spawn().unwrap();

@@ -15,7 +15,8 @@ mod request;
 pub mod sink;
 pub mod source;
 
-pub use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
+use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
+pub use highwater_connector::passwords::mask_passwords;
 
 use arrow::array::{ArrayRef, BinaryArray};
 use arrow::datatypes::{DataType, SchemaRef};
@@ -137,7 +138,7 @@ struct Service {
     /// The columns that a response has, by index into `schema`.
     values: Vec<usize>,
     format: Format,
-    /// The address as written in the definition, for messages.
+    /// The address as written in the definition but for its tokens, for messages.
     url: String,
     parts: Vec<Part>,
     authorization: Option<Secret>,
@@ -166,7 +167,7 @@ enum Part {
 
 /// The option `url` of a table, checked.
 struct Address {
-    /// The address as written in the definition, for messages.
+    /// The address as written in the definition but for its tokens, for messages.
     url: String,
     parts: Vec<Part>,
     /// The columns in the template, by index into the table's.
@@ -214,7 +215,7 @@ impl Address {
                 Part::Key { place: named.iter().position(|other| *other == column).expect(known), in_path }
             }
         };
-        Ok(Address { url: url.to_owned(), parts: segments.into_iter().map(part).collect(), columns: named })
+        Ok(Address { url: mask_passwords(url), parts: segments.into_iter().map(part).collect(), columns: named })
     }
 }
 

@@ -3,17 +3,29 @@
 use regex::Regex;
 use std::sync::LazyLock;
 
-/// The value of a secret option in SQL or YAML, the `password` within `sasl.jaas.config` or a URL, and that before the `@` of a URL.
+/// The end of the name of an option whose value is secret.
+const NAME: &str = r"(?i:password|user[-.]info|secret|token|[-.]pem|authorization|(?:secret|account|customer|access)[-.]key|header\.[\w-]+)";
+
+/// Each alternative has a password in its first group that matches.
 static PASSWORD: LazyLock<Regex> = LazyLock::new(|| {
-    let name = r"(?:password|user[-.]info|secret|token|[-.]pem|authorization|(?:secret|account|customer|access)[-.]key|header\.[\w-]+)";
-    let block = r"[|>][-+]?((?:\r?\n[ \t]+[^\r\n]*)+)";
-    let option = format!(
-        r#"(?i:{name})(?:'\s*=|["']?:)\s*(?:'((?:[^']|'')*)|"((?:[^"\\]|\\.)*)|{block}|([^\s,}}]+(?: +[^\s,}}#][^\s,}}]*)*))"#
-    );
-    let jaas = r#"(?:password|[sS]ecret)\s*=\s*(?:\\"(.*?)\\"|"((?:[^"\\]|\\.)*)|''([^']+)'')|password=([^\s;'"]+)"#;
-    let url = r#"://[^\s:/@'"]*:([^\s/'"]+)@"#;
-    Regex::new(&format!("{option}|{jaas}|{url}")).expect("it is a pattern")
+    let gap = r"(?:\s|/\*(?s:.*?)\*/|--.*)*";
+    let quoted = r"'((?:[^']|'')*)";
+    let within_jaas = r#"(?:password|[sS]ecret)\s*=\s*(?:\\"(.*?)\\"|"((?:[^"\\]|\\.)*)|''([^']+)'')"#.to_owned();
+    let in_sql = format!(r#"(?:{NAME}['"`]|(?i:password)){gap}={gap}{quoted}"#);
+    let in_yaml =
+        format!(r#"{NAME}["']?[ \t]*:[ \t]*(?:{quoted}|"((?:[^"\\]|\\.)*)|([^\s,}}]+(?: +[^\s,}}#][^\s,}}]*)*))"#);
+    let within_text = r#"password=([^\s;'"]+)|(?:user|host|dbname) ?=[^'\n]*password ?= ?([^\s;'"]+)"#.to_owned();
+    let in_url = r#"://[^\s:/@'"]*:((?:[^\s/'"]|'')+)@|https?://([^\s:/@'"]+)@"#.to_owned();
+    let in_query = r#"[?&][\w-]*(?i:token|key|secret|sig|signature)=([^\s&'"{]+)"#.to_owned();
+    Regex::new(&[within_jaas, in_sql, in_yaml, within_text, in_url, in_query].join("|")).expect("it is a pattern")
 });
+
+/// The start of a line of YAML with a secret option: its indentation, and all up to the value.
+static YAML_OPTION: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(&format!(r#"^([ \t-]*)["']?[\w.-]*{NAME}["']?[ \t]*:(?:[ \t]+|$)"#)).expect("it is a pattern")
+});
+
+const MASK: &str = "******";
 
 /// `line` with a `*` for each character of a password, so that columns keep their numbers. References stay as they are.
 pub fn hide_passwords(line: &str) -> String {
@@ -22,7 +34,29 @@ pub fn hide_passwords(line: &str) -> String {
 
 /// `text` with `******` for each password, whatever its length. References stay as they are.
 pub fn mask_passwords(text: &str) -> String {
-    replace_passwords(text, |_| "******".to_owned())
+    replace_passwords(&mask_yaml_blocks(text), |_| MASK.to_owned())
+}
+
+/// Masks the values that YAML ends by indentation: the rest of the option's line, and the lines that are indented further.
+fn mask_yaml_blocks(text: &str) -> String {
+    let mut masked = String::new();
+    let mut lines = text.split_inclusive('\n').peekable();
+    while let Some(line) = lines.next() {
+        let option = YAML_OPTION.captures(line.trim_end());
+        let Some(option) =
+            option.filter(|found| !line[found[0].len()..].trim_start_matches(['\'', '"']).starts_with("${"))
+        else {
+            masked.push_str(line);
+            continue;
+        };
+        masked.extend([option[0].trim_end(), " ", MASK, "\n"]);
+        let is_continued =
+            |next: &&str| next.trim().is_empty() || next.len() - next.trim_start().len() > option[1].len();
+        while lines.next_if(is_continued).is_some() {
+            masked.push('\n');
+        }
+    }
+    masked
 }
 
 fn replace_passwords(text: &str, replacement: fn(&str) -> String) -> String {
@@ -58,6 +92,24 @@ mod tests {
             ("'password' = '${env:X}' WHERE password = colour", "'password' = '${env:X}' WHERE password = colour"),
         ] {
             assert_eq!(hide_passwords(line), expected);
+        }
+    }
+
+    #[test]
+    fn no_spelling_of_an_option_shows_its_password() {
+        for text in [
+            "password = 'hunter', x = 'stays'",
+            "\"password\"='hunter' stays",
+            "'password' /* c */ = -- c\n 'hunter' stays",
+            "'url' = 'host=db user=u password = hunter dbname=stays'",
+            "'url' = 'https://hunter@stays/x?page=1&api_key=hunter'",
+            "'url' = 'redis://u:a''hunter@stays'",
+            "password : ab,hunter\nuser: stays",
+            "  - s3.secret-key: >- # c\r\n      a\r\n\r\n      hunter\r\n    user: stays",
+            "  password: # c\n    hunter\n  other.password: '${env:stays}'",
+        ] {
+            let masked = mask_passwords(text);
+            assert!(!masked.contains("hunter") && masked.contains("stays"), "{masked}");
         }
     }
 }

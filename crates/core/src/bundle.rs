@@ -47,22 +47,35 @@ fn given() -> Result<&'static Bundle> {
     GIVEN.get_or_init(load).as_ref().map_err(lost)
 }
 
-/// The name in a bundle of the file that a definition calls `written`: without `.`, and with `..` only at its start.
-pub fn name_of(written: &Path) -> String {
+/// `written` without `.`. With `folds` also without each `..` and the folder before it.
+fn normalized(written: &Path, folds: bool) -> String {
     let mut name = PathBuf::new();
     for part in written.components() {
         match (part, name.components().next_back()) {
             (Component::CurDir, _) | (Component::ParentDir, Some(Component::RootDir)) => {}
-            (Component::ParentDir, Some(Component::Normal(_))) => drop(name.pop()),
+            (Component::ParentDir, Some(Component::Normal(_))) if folds => drop(name.pop()),
             _ => name.push(part),
         }
     }
     name.to_string_lossy().into_owned()
 }
 
-/// True if the bundle of this process has the file that a definition calls `written`.
-pub fn has(written: &Path) -> bool {
-    given().is_ok_and(|bundle| bundle.0.contains_key(&name_of(written)))
+/// The name in a bundle of a file that a client has sent as `written`.
+pub fn name_of_sent(written: &Path) -> String {
+    normalized(written, false)
+}
+
+/// The name under which the bundle of this process has the file that a definition calls `written`.
+pub fn find(written: &Path) -> Option<String> {
+    let bundle = given().ok()?;
+    [false, true].map(|folds| normalized(written, folds)).into_iter().find(|name| bundle.0.contains_key(name))
+}
+
+/// The name in a bundle of the file that a definition calls `written`, and that is at `path` unless the bundle has it. `a/../b` is `b`,
+/// except where `a` is a symbolic link.
+pub fn name_of(written: &Path, path: &Path) -> String {
+    let leaves_link = |above: &Path| above.ends_with("..") && above.parent().is_some_and(Path::is_symlink);
+    find(written).unwrap_or_else(|| normalized(written, !path.ancestors().any(leaves_link)))
 }
 
 /// Reads the file that a definition calls `written`: from the bundle of this process, or else from `path`.
@@ -70,7 +83,7 @@ pub fn has(written: &Path) -> bool {
 /// # Errors
 /// If the [access policy](access) closes `path`. The inner error is that of reading it, which the caller puts into its own words.
 pub fn read(written: &Path, path: &Path) -> Result<std::io::Result<Vec<u8>>> {
-    let name = name_of(written);
+    let name = name_of(written, path);
     let content = match given()?.0.get(&name) {
         Some(content) => Ok(content.clone()),
         None => access::check_part(path).map(|()| fs::read(path))?,
@@ -82,6 +95,13 @@ pub fn read(written: &Path, path: &Path) -> Result<std::io::Result<Vec<u8>>> {
         }
     }
     Ok(content)
+}
+
+/// Records `name` as an empty file, because it is a link to one that was included before. A machine without the link could not tell.
+pub fn record_repetition(name: String) {
+    if let Some(recording) = recording().as_mut() {
+        recording.found.0.insert(name, Vec::new());
+    }
 }
 
 /// The files that were asked for by [`read`].
@@ -117,7 +137,7 @@ mod tests {
             ("jobs/../../../a.sql", "../../a.sql"),
             ("/x/../../a.sql", "/a.sql"),
         ] {
-            assert_eq!(name_of(Path::new(written)), name);
+            assert_eq!(name_of(Path::new(written), Path::new(written)), name);
         }
     }
 }

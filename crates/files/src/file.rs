@@ -56,7 +56,7 @@ use highwater_format::{FileCompression, FileFormat, Format, Missing, ReadAt};
 use lines::{Blocks, Input, LinesSplit};
 use partition::{Partition, PartitionedSplit};
 use rows::{Footers, RowRange, RowsSplit};
-use std::cell::Cell;
+use std::cell::{Cell, LazyCell};
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io;
@@ -645,7 +645,7 @@ impl Source for FileSource {
     }
 
     fn is_of_input(&self, split: &str) -> Option<bool> {
-        Some(FileSplit::parse(split).is_ok_and(|split| find::covers(&self.path, &split.path)))
+        Some(FileSplit::parse(split).is_ok_and(|split| find::covers_resolved(&self.path, &split.path)))
     }
 
     fn row_order(&self) -> RowOrder {
@@ -659,9 +659,19 @@ impl Source for FileSource {
     fn discover(&self, known: &[String], _context: &Context) -> Result<Vec<String>> {
         let known = known.iter().map(|name| FileSplit::parse(name).map(|split| (split.path.clone(), split)));
         let known = known.collect::<Result<HashMap<_, _>>>()?;
+        // files that were found while 'path' had another spelling; most tables have none
+        let respelled = LazyCell::new(|| {
+            let elsewhere = known.iter().filter(|(file, _)| !find::covers(&self.path, file));
+            elsewhere.filter_map(|(file, split)| Some((find::resolved(file)?, split))).collect::<HashMap<_, _>>()
+        });
+        let known_as = |path: &str| {
+            known
+                .get(path)
+                .or_else(|| (!respelled.is_empty()).then(|| respelled.get(&find::resolved(path)?).copied())?)
+        };
         let mut names = Vec::new();
         for path in self.files(|path| path.to_str().is_some_and(|path| known.contains_key(path)))? {
-            match path.to_str().and_then(|path| known.get(path)) {
+            match path.to_str().and_then(known_as) {
                 Some(split) if !split.is_replaced() => {}
                 Some(split) if !self.accept_gap.load(Relaxed) => return Err(replaced(split)),
                 _ => names.extend(self.file_splits(&path)?.iter().map(FileSplit::name)),

@@ -5,6 +5,7 @@
 
 mod contents;
 pub mod names;
+mod procedures;
 
 use crate::error::{Result, SqlError, code};
 use crate::settings::Settings;
@@ -138,7 +139,7 @@ impl Catalog<'_> {
             Type::REGTYPE => Type::all().find(|known| known.0 == oid).map(|known| known.to_string()),
             Type::REGNAMESPACE => SCHEMAS.iter().find(|(known, _)| *known == oid).map(|(_, name)| (*name).to_owned()),
             Type::REGROLE => (oid == ROLE_OID).then(|| quote_ident(self.user)),
-            _ => (oid == contents::ARRAY_IN.0).then(|| contents::ARRAY_IN.1.to_owned()),
+            _ => procedures::all().find(|(known, _)| *known == oid).map(|(_, name)| name.to_owned()),
         };
         Ok(Value::Alias(oid, name.unwrap_or_else(|| oid.to_string()).into()))
     }
@@ -159,7 +160,7 @@ impl Catalog<'_> {
                     }
                     Type::REGNAMESPACE => schema_oid(&name),
                     Type::REGROLE => (name == self.user).then_some(ROLE_OID),
-                    _ => (name == contents::ARRAY_IN.1).then_some(contents::ARRAY_IN.0),
+                    _ => procedures::all().find(|(_, known)| *known == name).map(|(oid, _)| oid),
                 }
             }
         };

@@ -6,7 +6,7 @@ use super::definition::{Definition, key_value};
 use super::tables::table;
 use crate::cli::remote::client::{Output, ServerArguments};
 use crate::cli::{print_data, print_line};
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use highwater_checkpoint::log::{Committed, Log, Record};
 use highwater_checkpoint::manifest::{Manifest, SourceState};
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
@@ -79,11 +79,12 @@ struct ShowArguments {
 }
 
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("removed").args(["savepoint", "all"]).required(true)))]
 struct RmArguments {
     #[command(flatten)]
     place: Place,
     /// The savepoint's name
-    #[arg(long, value_name = "NAME", required_unless_present = "all")]
+    #[arg(long, value_name = "NAME")]
     savepoint: Option<String>,
     /// Remove all checkpoints and savepoints of the pipeline of FILE or NAME, and drop its replication slots and publications
     #[arg(long, conflicts_with_all = ["savepoint", "pipeline"])]

@@ -24,6 +24,9 @@ use std::time::Duration;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// The advice of an error by which a server shows that it lacks a route or a field.
+pub const OLDER_SERVER: &str = "the server is older than this program, and cannot do that";
+
 /// The server to ask, and the format of its answer.
 #[derive(Debug, Clone, Args)]
 pub struct ServerArguments {
@@ -292,6 +295,13 @@ impl Client {
         }
         let text = response.text().await.map_err(|error| self.failed(&error))?;
         match serde_json::from_str::<Problem>(&text) {
+            Ok(problem)
+                if ["there is nothing at /api/", "unknown field `"]
+                    .iter()
+                    .any(|words| problem.detail.contains(words)) =>
+            {
+                Err(problem.into_error().help(OLDER_SERVER))
+            }
             Ok(problem) => Err(problem.into_error()),
             Err(_) => Err(self.invalid_response(&status.to_string())),
         }

@@ -1,6 +1,6 @@
 //! Commands about pipelines of a server: `ls`, `describe`, `logs`, `start`, `restart`, `rm`, `audit`, and `stop` by name.
 
-use super::client::{Client, ServerArguments};
+use super::client::{Client, OLDER_SERVER, ServerArguments};
 use crate::cli::local::tables::{Table, table};
 use clap::Args;
 use highwater_core::error::{Error, Result, report};
@@ -276,8 +276,17 @@ pub fn remove(arguments: &RemoveArguments) -> Result<()> {
     let PipelineArguments { name, server } = &arguments.pipeline;
     let client = server.client()?;
     let details: Details = client.get(&["pipelines", name])?;
-    let mut what_became_of_state = format!("; its checkpoints stay in {}", folder_of(&details));
+    let mut what_became_of_state = format!(
+        "; its checkpoints stay in {}\nso does any replication slot: to drop both, submit it again and use `rm --drop-state`",
+        folder_of(&details)
+    );
     if arguments.drop_state {
+        // a server that cannot remove state is found out before the pipeline is stopped
+        if let Err(error) = client.text(&["pipelines", name, "state"], &[])
+            && error.advice() == Some(OLDER_SERVER)
+        {
+            return Err(error);
+        }
         if !has_ended(&details.summary) {
             stop_and_wait(&client, name, &StopOptions::default(), STOP_TIMEOUT)?;
         }

@@ -44,3 +44,4 @@ SELECT conname FROM pg_constraint, pg_catalog.pg_partition_ancestors('orders') W
 SELECT pg_catalog.pg_partition_ancestors('orders') UNION ALL VALUES ('orders'::pg_catalog.regclass);
 SELECT concat_ws(', ', 'a', NULL, 2), concat_ws(NULL, 'a'), (SELECT count(*) FROM pg_db_role_setting WHERE setrole = 1);
 SELECT a.* FROM pg_available_extensions() a(name, default_version, comment) WHERE name = 'none';
+SELECT oid, typname, typreceive::text, typreceive::oid, typbasetype, typrelid, typarray FROM pg_catalog.pg_type WHERE (typreceive != 0 OR typsend != 0) AND typtype != 'r' AND typreceive::TEXT != 'array_recv' AND oid IN (SELECT atttypid FROM pg_attribute WHERE attrelid = 'orders'::regclass AND attnum > 0)

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use highwater_connector::Secret;
 use highwater_connector::certificates::Authorities;
 use highwater_connector::idempotent::Writer;
+use highwater_connector::passwords::mask_passwords;
 use highwater_connector::retry::{Failure, RetryPolicy, describe};
 use highwater_core::batch::{Batch, batch_of};
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -241,7 +242,7 @@ impl RequestWriter {
 
     /// Method and address for messages, with references as they are written.
     fn place(&self, request: &Request) -> String {
-        format!("{} {}", self.method(request), url(&self.endpoint.address.parts, request))
+        format!("{} {}", self.method(request), mask_passwords(&url(&self.endpoint.address.parts, request)))
     }
 }
 

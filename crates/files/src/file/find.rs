@@ -141,6 +141,16 @@ pub(super) fn covers(path: &str, file: &str) -> bool {
     file.starts_with(&path) || glob::Pattern::new(&path.to_string_lossy()).is_ok_and(matches)
 }
 
+/// As [`covers`], also where the two are spelled in different ways, or lead through links.
+pub(super) fn covers_resolved(path: &str, file: &str) -> bool {
+    covers(path, file) || resolved(path).zip(resolved(file)).is_some_and(|(path, file)| covers(&path, &file))
+}
+
+/// `path` as an absolute one without links.
+pub(super) fn resolved(path: &str) -> Option<String> {
+    access::resolve(Path::new(path)).ok()?.into_os_string().into_string().ok()
+}
+
 /// A test for the names of data files that match the glob `pattern`.
 fn matcher(pattern: &str) -> Result<impl Fn(&str) -> bool> {
     let glob = glob::Pattern::new(pattern)

@@ -183,8 +183,8 @@ impl DirectoryResolver {
         let upwards = std::iter::successors(Some(self.0.join("..")), |folder| Some(folder.join("..")));
         let written = upwards.map(|folder| folder.join(name));
         // the compiled file may have the same name as its import, and must not import itself
-        let is_bundled =
-            |written: &PathBuf| bundle::has(written) && bundle::name_of(written) != bundle::name_of(&self.0);
+        let own_name = bundle::name_of(&self.0, &self.0);
+        let is_bundled = |written: &PathBuf| bundle::find(written).is_some_and(|name| name != own_name);
         if let Some(written) = written.clone().take(BUNDLE_FOLDERS_MAX).find(is_bundled) {
             return Some((written.clone(), written));
         }

@@ -1,13 +1,11 @@
 //! The rows of the catalog's tables. A column that is not named here is NULL if it may be, and else zero, false or empty.
 
+use super::procedures;
 use super::{Catalog, INFORMATION_SCHEMA, PG_CATALOG, PUBLIC, ROLE_OID, SCHEMAS, Table, assign_oid, schema_oid};
 use crate::error::Result;
 use crate::types::{Type, precision_and_scale};
 use crate::value::{Row, Value};
 use std::collections::HashSet;
-
-/// The input function of arrays, by which drivers recognise array types.
-pub(super) const ARRAY_IN: (u32, &str) = (750, "array_in");
 
 const HEAP_OID: u32 = 2;
 const BTREE_OID: u32 = 403;
@@ -114,12 +112,15 @@ fn attribute((table, index): (&Table, usize)) -> Record {
 }
 
 fn data_type(id: Type) -> Record {
-    let input = if id.name().starts_with('_') { ARRAY_IN } else { (0, "-") };
+    let is_array = id.name().starts_with('_');
+    let input = if is_array { procedures::ARRAY_IN } else { procedures::NONE };
+    let receiver = procedures::receiver(id, is_array);
     record! {
         oid: id.0, typname: id.name(), typnamespace: schema_oid(PG_CATALOG), typowner: ROLE_OID, typlen: id.length(),
         typtype: if matches!(id.category(), 'P' | 'X') { "p" } else { "b" }, typcategory: id.category().to_string(),
         typelem: id.element().map_or(0, |element| element.0), typarray: id.array().map_or(0, |array| array.0),
         typinput: Value::Alias(input.0, input.1.into()), typbyval: (1..=8).contains(&id.length()), typisdefined: true,
+        typreceive: Value::Alias(receiver.0, receiver.1.into()),
         typdelim: ",", typstorage: storage(id), typtypmod: -1, typcollation: collation(id),
     }
 }

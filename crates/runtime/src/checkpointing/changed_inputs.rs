@@ -59,8 +59,8 @@ impl ChangedInput {
     pub(super) fn refusal(&self, epoch: Epoch) -> Error {
         let ChangedInput { table, former, present, .. } = self;
         Error::invalid(format!("table \"{table}\" names {present}, but checkpoint {epoch} has read {former}")).help(
-            "change the table back, or read what it names now: --allow-dropped-state adds that to the results so far, \
-             --reprocess beginning computes them anew",
+            "change the table back, or read all that it names now: --allow-dropped-state adds those rows to the results so far, \
+             --reprocess beginning computes the results anew",
         )
     }
 

@@ -166,12 +166,15 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         log.started_by(starter);
     }
     // a plan that does not fit is refused before anything is changed
-    if let Some(mut found) = find(store, &log, &start_options.from).map_err(within)? {
+    if let Some(found) = find(store, &log, &start_options.from).map_err(within)? {
         let comparison = Comparison::new(&found.manifest, plan, context)?;
         if found.ended {
             comparison.expect_same_inputs()?;
         }
-        comparison.accept(start_options.drop_state, &mut found.manifest)?;
+        comparison.report();
+        if !start_options.drop_state {
+            comparison.expect_nothing_dropped()?;
+        }
         if found.ended {
             info!(epoch = found.manifest.epoch, "the input had ended: nothing is left to do");
             return end(local, store, &mut log, workers, found.manifest, start_options).map_err(within);

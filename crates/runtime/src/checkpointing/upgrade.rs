@@ -114,9 +114,8 @@ impl Comparison {
         }))
     }
 
-    /// Logs the verdicts and returns them, unless state would be lost without `drop_state`. The positions in former inputs are removed
-    /// from `manifest`.
-    pub(crate) fn accept(self, drop_state: bool, manifest: &mut Manifest) -> Result<Vec<Match>> {
+    /// Logs the verdicts.
+    pub(crate) fn report(&self) {
         for matched in self.matches.iter().filter(|_| !self.is_same_plan) {
             let effect = match matched.verdict {
                 Verdict::Kept => "kept",
@@ -129,6 +128,10 @@ impl Comparison {
         for (step, columns) in &self.null_columns {
             warn!(step, columns, "no query has read these columns before: they are NULL in the rows already in state");
         }
+    }
+
+    /// Returns the verdicts, unless state would be lost without `drop_state`. The positions in former inputs are removed from `manifest`.
+    pub(crate) fn accept(self, drop_state: bool, manifest: &mut Manifest) -> Result<Vec<Match>> {
         if !drop_state {
             self.expect_nothing_dropped()?;
         }

@@ -137,6 +137,9 @@ pub struct CheckRequest {
     /// Language of the text
     #[serde(default)]
     pub kind: Language,
+    /// As in a submission
+    #[serde(default)]
+    pub directory_optional: bool,
 }
 
 /// Language of a definition
@@ -414,25 +417,18 @@ impl Server {
             return Err(Error::invalid(format!("'{file}' is not the name of a file"))
                 .help("'file' takes a name without a folder: give the folder in 'folder'"));
         }
-        let is_remote =
-            submission.directory_optional && directory.as_ref().is_some_and(|path| !Path::new(path).is_dir());
-        let (directory, folder) = if is_remote { (None, None) } else { (directory.clone(), folder.clone()) };
-        let directory = absolute("directory", directory, &current_directory()?)?;
-        // the folder of a file that was sent with all its parts need not be on this machine
-        let folder = folder.filter(|path| !submission.directory_optional || Path::new(path).is_dir());
-        let folder = absolute("folder", folder, &directory)?;
+        let [directory, folder] = folders_on_server(directory.clone(), folder.clone(), submission.directory_optional)?;
         let files = self.received(&submission.files)?;
         Ok(Draft { text: text.clone(), file: file.clone(), folder, directory, settings: settings.clone(), files })
     }
 
     pub(crate) fn draft_of(&self, request: CheckRequest) -> Result<Draft> {
-        let CheckRequest { text, folder, directory, settings, files, kind } = request;
+        let CheckRequest { text, folder, directory, settings, files, kind, directory_optional } = request;
         let file = match kind {
             Language::Sql => "pipeline.sql",
             Language::Yaml => "pipeline.yaml",
         };
-        let directory = absolute("directory", directory, &current_directory()?)?;
-        let folder = absolute("folder", folder, &directory)?;
+        let [directory, folder] = folders_on_server(directory, folder, directory_optional)?;
         Ok(Draft { text, file: file.to_owned(), folder, directory, settings, files: self.received(&files)? })
     }
 
@@ -507,6 +503,15 @@ fn newest_checkpoint(name: &Name, definition: &Definition) -> Result<Option<Epoc
 
 fn current_directory() -> Result<PathBuf> {
     std::env::current_dir().map_err(|error| Error::unavailable(format!("no directory to run in: {error}")))
+}
+
+/// The `directory` and the `folder` of a request. If they `are_optional`, the server's own stands for one that this machine lacks.
+fn folders_on_server(directory: Option<String>, folder: Option<String>, are_optional: bool) -> Result<[PathBuf; 2]> {
+    let is_usable = |path: &String| !are_optional || Path::new(path).is_dir();
+    let folder = folder.filter(|folder| is_usable(folder) && directory.as_ref().is_none_or(is_usable));
+    let directory = absolute("directory", directory.filter(is_usable), &current_directory()?)?;
+    let folder = absolute("folder", folder, &directory)?;
+    Ok([directory, folder])
 }
 
 /// The folder that a request calls `what`, or `preset`.

@@ -7,7 +7,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use highwater_checkpoint::seal::checksum;
 use highwater_checkpoint::store::Store;
-use highwater_core::bundle::{Bundle, name_of};
+use highwater_core::bundle::{Bundle, name_of_sent};
 use highwater_core::error::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -49,7 +49,7 @@ impl Server {
         };
         let named = |(name, file): (&String, &SentFile)| {
             let content = content(file).map_err(|error| error.within(format!("file \"{name}\"")))?;
-            Ok((name_of(Path::new(name)), content))
+            Ok((name_of_sent(Path::new(name)), content))
         };
         files.iter().map(named).collect::<Result<_>>().map(Bundle)
     }

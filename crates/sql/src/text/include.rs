@@ -24,22 +24,37 @@ pub(crate) fn expanded<'a>(text: Text<'a>, folder: Option<&Path>) -> Result<Cow<
         return Ok(Cow::Borrowed(text.sql));
     }
     let path = Path::new(text.name);
-    let main = File { written: PathBuf::from(path.file_name().unwrap_or_default()), path: path.to_owned() };
+    let main = File::new(path.file_name().unwrap_or_default().as_ref(), path);
     let folder = folder.unwrap_or(folder_of(path));
     insert(text, Path::new(""), folder, &mut vec![main]).map(Cow::Owned)
 }
 
 /// A file of the definition.
 struct File {
-    /// Its path from the folder of the main file.
-    written: PathBuf,
-    path: PathBuf,
+    /// Its name in a [bundle].
+    name: String,
+    /// Its path without links; none if it is not read from the disk.
+    resolved: Option<PathBuf>,
 }
 
 impl File {
-    fn is_same(&self, other: &File) -> bool {
-        bundle::name_of(&self.written) == bundle::name_of(&other.written)
-            || self.path.canonicalize().is_ok_and(|path| other.path.canonicalize().is_ok_and(|other| path == other))
+    /// The file at `path`, which is `written` as seen from the folder of the main file.
+    fn new(written: &Path, path: &Path) -> File {
+        let resolved = path.canonicalize().ok().filter(|_| bundle::find(written).is_none());
+        File { name: bundle::name_of(written, path), resolved }
+    }
+
+    /// Adds this file to those that were `seen`. True if it is none of them, under any name.
+    fn add_to(self, seen: &mut Vec<File>) -> bool {
+        if seen.iter().any(|seen| seen.name == self.name) {
+            return false;
+        }
+        let is_link = self.resolved.is_some() && seen.iter().any(|seen| seen.resolved == self.resolved);
+        if is_link {
+            bundle::record_repetition(self.name.clone());
+        }
+        seen.push(self);
+        !is_link
     }
 }
 
@@ -66,9 +81,7 @@ fn insert(text: Text, within: &Path, base: &Path, seen: &mut Vec<File>) -> Resul
         let path = base.join(&written);
         made.push_str(&text.sql[copied..offset(text.sql, first.span.start)]);
         copied = offset(text.sql, end);
-        let included = File { written: written.clone(), path: path.clone() };
-        if !seen.iter().any(|seen| seen.is_same(&included)) {
-            seen.push(included);
+        if File::new(&written, &path).add_to(seen) {
             let sql = bundle::read(&written, &path).map_err(|error| text.error_over(error, file.span))?;
             let sql = sql.map_err(|error| Error::invalid(error.to_string())).and_then(text::decode);
             let sql = sql.map_err(|error| {

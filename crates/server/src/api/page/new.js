@@ -113,7 +113,10 @@ export class NewPipeline extends Component {
   get draft() {
     const { text, kind, directory, before } = this.state;
     const { folder, settings } = before ?? {};
-    return { text, kind, folder, directory: directory || undefined, settings, files: filesOf(before) };
+    // the folders of a version may be gone, or on another node; one that was typed here has to exist
+    const directory_optional = Boolean(before) && [before.directory, ""].includes(directory);
+    const places = { folder, directory: directory || undefined, directory_optional };
+    return { text, kind, ...places, settings, files: filesOf(before) };
   }
 
   preview = async () => {
@@ -134,15 +137,15 @@ export class NewPipeline extends Component {
 
   submit = async (event) => {
     event.preventDefault();
-    const { kind, before, others, busy } = this.state;
+    const { before, others, busy } = this.state;
     if (busy) return;
     this.checking?.abort();
     clearTimeout(this.due);
     this.setState({ busy: true, checked: "Submitting …" });
+    const { text, kind, ...rest } = this.draft;
     const file = before?.file ?? `${this.name || "pipeline"}.${kind}`;
-    const { text, folder, directory, settings, files } = this.draft;
     const replaces = before?.version ?? others.get(this.name) ?? 0;
-    const submission = { definition: text, file, folder, directory, settings, files, replaces };
+    const submission = { definition: text, file, replaces, ...rest };
     try {
       const { name } = await send("PUT", pipelinePath(this.name), submission);
       sessionStorage.removeItem(DRAFT);
