@@ -16,7 +16,7 @@ static PASSWORD: LazyLock<Regex> = LazyLock::new(|| {
         format!(r#"{NAME}["']?[ \t]*:[ \t]*(?:{quoted}|"((?:[^"\\]|\\.)*)|([^\s,}}]+(?: +[^\s,}}#][^\s,}}]*)*))"#);
     let within_text = r#"password=([^\s;'"]+)|(?:user|host|dbname) ?=[^'\n]*password ?= ?([^\s;'"]+)"#.to_owned();
     let in_url = r#"://[^\s:/@'"]*:((?:[^\s/'"]|'')+)@|https?://([^\s:/@'"]+)@"#.to_owned();
-    let in_query = r#"[?&][\w-]*(?i:token|key|secret|sig|signature)=([^\s&'"{]+)"#.to_owned();
+    let in_query = r#"[?&][\w-]*(?i:token|key|secret|sig|signature)=([^\s&'"{][^\s&'"]*)"#.to_owned();
     Regex::new(&[within_jaas, in_sql, in_yaml, within_text, in_url, in_query].join("|")).expect("it is a pattern")
 });
 
@@ -88,6 +88,7 @@ mod tests {
             ),
             ("'http.sink.header.X-Key' = 'a b'", "'http.sink.header.X-Key' = '***'"),
             ("http.authorization: Bearer ab # ours", "http.authorization: ********* # ours"),
+            ("http://h/?token=${env:X}&key={id}&sig=ab", "http://h/?token=${env:X}&key={id}&sig=**"),
             ("{ password: abc, user: u }", "{ password: ***, user: u }"),
             ("'password' = '${env:X}' WHERE password = colour", "'password' = '${env:X}' WHERE password = colour"),
         ] {

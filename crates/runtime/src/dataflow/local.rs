@@ -129,6 +129,13 @@ impl Local {
         self.checkpoints.as_ref().map_or(0, |checkpoints| checkpoints.beginning.first)
     }
 
+    /// True if the restored checkpoint may have a part of a database's transaction.
+    pub fn may_begin_in_transaction(&self) -> bool {
+        let Some(checkpoints) = &self.checkpoints else { return false };
+        let mut of_databases = self.plan.sources().filter(|(source, _)| self.logs.number_of(*source).is_some());
+        of_databases.any(|(_, step)| checkpoints.beginning.may_split_transaction(&step.table))
+    }
+
     /// True if this run reads a snapshot of `table`, which an earlier run has read.
     pub fn takes_new_snapshot(&self, table: &str) -> bool {
         self.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.beginning.new_snapshots.contains(table))

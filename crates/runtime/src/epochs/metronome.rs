@@ -188,7 +188,9 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
                 let cut = ((is_due || local.logs.is_cutting(epoch)) && open.len() < open_max)
                     .then(|| local.logs.cut(epoch, &local.snapshots, local.context.clock.monotonic()));
                 if let Some(cut @ (Cut::AtCommit | Cut::InTransaction)) = cut {
-                    let is_whole = cut == Cut::AtCommit && !local.snapshots.delay_checkpoint();
+                    // until the logs are read, the state stays where the restored checkpoint has left it
+                    let is_still_split = local.snapshots.pending() && local.may_begin_in_transaction();
+                    let is_whole = cut == Cut::AtCommit && !local.snapshots.delay_checkpoint() && !is_still_split;
                     if !is_whole {
                         local.partial_epochs.insert(epoch);
                     }

@@ -58,9 +58,7 @@ pub fn serve<'scope>(
         }
         inputs.push((builder.new_input(rows, DistributorPact(|_| router)), site, schema));
     }
-    let beginning = local.checkpoints.as_ref().map(|checkpoints| &checkpoints.beginning);
-    let mut of_databases = local.plan.sources().filter(|(source, _)| local.logs.number_of(*source).is_some());
-    if of_databases.any(|(_, step)| beginning.is_some_and(|restored| restored.may_split_transaction(&step.table))) {
+    if local.may_begin_in_transaction() {
         local.partial_epochs.insert(local.first_epoch() - 1);
     }
     let mut reports = builder.new_input(reports, Pipeline);
