@@ -11,12 +11,14 @@ use std::time::Duration;
 #[test]
 #[ignore = "needs Kafka"]
 fn a_real_broker_that_dies_or_stands_still_loses_and_doubles_nothing() {
-    let kafka = Kafka::start_pausable();
+    Kafka::with_faults(pause_and_kill);
+}
+
+fn pause_and_kill(kafka: &Kafka) {
     let input = Input::new(kafka.bootstrap());
     let job = Job::endless(&input);
     let (feed, run) = (Feed::start(&input, 0), job.start(TWO_THAT_WAIT, &[]));
-    // A lone broker of Kafka 4.3 whose faults overlap its first transactions can lose a commit marker. No client can mend that, so
-    // each fault waits for a commit.
+    // each fault meets a pipeline that has recovered from the one before
     let wait_for_commit = || {
         let before = job.rows_counted();
         wait_for("committed rows", || job.rows_counted() > before);

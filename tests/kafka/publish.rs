@@ -695,7 +695,10 @@ fn publish_on(job: &Job, stop: &std::sync::atomic::AtomicBool) -> (Epoch, usize)
 #[test]
 #[ignore = "needs Kafka"]
 fn a_real_broker_that_dies_or_stands_still_loses_and_doubles_nothing() {
-    let kafka = Kafka::start_pausable();
+    Kafka::with_faults(pause_and_kill);
+}
+
+fn pause_and_kill(kafka: &Kafka) {
     let job = Job::new(kafka.bootstrap(), seed());
     let (stop, publishing) = (Arc::new(std::sync::atomic::AtomicBool::new(false)), job.clone());
     let stopping = Arc::clone(&stop);

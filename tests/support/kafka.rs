@@ -14,6 +14,7 @@ use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use std::collections::VecDeque;
 use std::io::Read;
 use std::net::TcpStream;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -43,12 +44,29 @@ impl Kafka {
         Kafka { bootstrap: bootstrap.trim().to_owned(), directory }
     }
 
-    /// A broker of the caller's own that may be paused for ten seconds.
+    /// Runs `scenario` on a broker of its own, which it may pause and kill.
     ///
-    /// A lone broker that outlasts its session is fenced. Kafka 4.3 has then been seen to complete a transaction without writing its
-    /// markers, which blocks readers of committed records for good.
-    pub fn start_pausable() -> Kafka {
-        Kafka::start_own(&["--props", "broker.session.timeout.ms=18000"])
+    /// Kafka 4.3 completes a transaction without its marker in a partition that has no leader at that moment (KAFKA-20734). That blocks
+    /// readers of committed records for good, and no client can mend it. So a scenario that fails is repeated if Kafka's own tool finds such
+    /// a transaction. A long session makes it rare: a lone broker that outlasts its session loses all leaders.
+    pub fn with_faults(scenario: impl Fn(&Kafka)) {
+        for tries_left in (0..3).rev() {
+            let kafka = Kafka::start_own(&["--props", "broker.session.timeout.ms=18000"]);
+            match catch_unwind(AssertUnwindSafe(|| scenario(&kafka))) {
+                Ok(()) => return,
+                Err(_) if tries_left > 0 && kafka.has_hanging_transaction() => {
+                    eprintln!("Kafka has lost a marker; once more")
+                }
+                Err(panic) => resume_unwind(panic),
+            }
+        }
+    }
+
+    /// True if a partition has had an open transaction for a minute, and its coordinator knows nothing of that.
+    fn has_hanging_transaction(&self) -> bool {
+        let find = "tool org.apache.kafka.tools.TransactionsCommand --bootstrap-server @B find-hanging --broker-id 1 --max-transaction-timeout 1";
+        let table = kafka_sh(&self.directory, &Vec::from_iter(find.split(' ')));
+        table.lines().skip_while(|line| !line.starts_with("Topic")).skip(1).any(|row| !row.trim().is_empty())
     }
 
     /// Where it listens.
