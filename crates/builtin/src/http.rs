@@ -15,8 +15,8 @@ mod request;
 pub mod sink;
 pub mod source;
 
-use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
-pub use highwater_connector::passwords::mask_passwords;
+pub use highwater_connector::lookup_options::{CACHE_ROWS, CACHE_TTL, PARALLELISM, RETRIES, TIMEOUT};
+use highwater_connector::passwords::mask_passwords;
 
 use arrow::array::{ArrayRef, BinaryArray};
 use arrow::datatypes::{DataType, SchemaRef};
