@@ -206,7 +206,7 @@ fn another_topic_is_refused_until_its_positions_may_be_dropped() {
     send("staging", "s2");
     machine.wait_for_answer("job", all, json!([["p1", 1], ["s1", 1]]));
 
-    // a topic that joins needs no consent, and the one that stays keeps its position when the other leaves
+    // adding a topic needs no flag; removing one keeps the offsets of the other
     machine.submit("job", &reading("production;staging"), &["--wait"]);
     machine.wait_for_answer("job", all, json!([["p1", 1], ["s1", 2], ["s2", 1]]));
     machine.submit("job", &reading("staging"), &["--allow-dropped-state", "--wait"]);

@@ -138,7 +138,7 @@ struct Service {
     /// The columns that a response has, by index into `schema`.
     values: Vec<usize>,
     format: Format,
-    /// The address as written in the definition but for its tokens, for messages.
+    /// The URL as written in the definition, with secrets masked, for messages.
     url: String,
     parts: Vec<Part>,
     authorization: Option<Secret>,
@@ -167,7 +167,7 @@ enum Part {
 
 /// The option `url` of a table, checked.
 struct Address {
-    /// The address as written in the definition but for its tokens, for messages.
+    /// The URL as written in the definition, with secrets masked, for messages.
     url: String,
     parts: Vec<Part>,
     /// The columns in the template, by index into the table's.

@@ -8,33 +8,33 @@ use crate::store::Store;
 use highwater_core::error::{ErrorKind, Result};
 use std::path::Path;
 
-/// The name that `highwater run` gives to a pipeline without one.
+/// The default name of a pipeline under `highwater run`.
 pub const DEFAULT_NAME: &str = "pipeline";
 
-/// The name that a server gives to the pipeline of `file`, if it has none.
-pub fn name_after(file: &str) -> String {
+/// A server's default name for a pipeline: the stem of its `file`.
+pub fn name_from_file(file: &str) -> String {
     Path::new(file).file_stem().map_or_else(String::new, |stem| stem.to_string_lossy().into_owned())
 }
 
-/// For `highwater run`: the name after the file, if a server has begun the checkpoints of `definition` in the store at `location`.
+/// For `highwater run`: the server's default name, if the store at `location` has the checkpoints of `definition` only under that name.
 pub fn name_from_server(location: &str, definition: &Origin) -> Result<Option<String>> {
-    let name = name_after(&definition.file);
+    let name = name_from_file(&definition.file);
     if name == DEFAULT_NAME || has_run_as_default(location, definition)? {
         return Ok(None);
     }
     Ok(started_log(location, &name)?.is_some_and(|log| log.is_of(definition)).then_some(name))
 }
 
-/// For a server: true if `highwater run` has begun the checkpoints of `definition` in the store at `location`, and no server has others.
+/// For a server: true if the store at `location` has the checkpoints of `definition` only under [`DEFAULT_NAME`].
 pub fn was_begun_by_run(location: &str, definition: &Origin) -> Result<bool> {
-    Ok(started_log(location, &name_after(&definition.file))?.is_none() && has_run_as_default(location, definition)?)
+    Ok(started_log(location, &name_from_file(&definition.file))?.is_none() && has_run_as_default(location, definition)?)
 }
 
 fn has_run_as_default(location: &str, definition: &Origin) -> Result<bool> {
     Ok(started_log(location, DEFAULT_NAME)?.is_some_and(|log| log.expect_definition(definition).is_ok()))
 }
 
-/// The log of pipeline `name`, if that was ever started.
+/// The log of pipeline `name`; `None` if the pipeline has never been started.
 fn started_log(location: &str, name: &str) -> Result<Option<Log>> {
     match Store::existing(location, name) {
         Ok(store) => Ok(Some(Log::read(&store)?).filter(|log| log.generation() > 0)),

@@ -73,7 +73,7 @@ impl Definition {
         Ok(Some(Planned { origin: planned.origin.clone(), ..named.planned_for(from, connectors)? }))
     }
 
-    /// Reads and plans the definition for a run that begins with the checkpoint `from`.
+    /// Reads and plans the definition, with the plan revision that fits the checkpoint which `from` restores.
     pub fn planned_for(&self, from: &StartFrom, connectors: &dyn Connectors) -> Result<Planned> {
         let name = self.file.display().to_string();
         let text = read(&self.file)?;

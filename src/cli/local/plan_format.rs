@@ -3,14 +3,14 @@
 use clap::ValueEnum;
 use highwater_plan::Plan;
 
-/// Format of a plan.
+/// Output format of EXPLAIN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Format {
     /// A tree from the sinks down
     Text,
-    /// For programs
+    /// Machine-readable JSON
     Json,
-    /// A flowchart for documents
+    /// A Mermaid flowchart
     Mermaid,
 }
 

@@ -28,19 +28,19 @@ pub struct Arguments {
     /// Name of the pipeline on the server; else the one that the definition gives it, or that of the file
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Worker threads in each process; else as before, at first 1
+    /// Worker threads in each process [default: unchanged; 1 for a new pipeline]
     #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     workers: Option<u16>,
-    /// Processes, each on a node of its own if there are enough; else as before, at first 1
+    /// Processes, each on a node of its own if there are enough [default: unchanged; 1 for a new pipeline]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     processes: Option<u16>,
     /// Refuse unless the pipeline has this version now; 0 if there must be no pipeline of its name
     #[arg(long, value_name = "VERSION")]
     replaces: Option<u64>,
-    /// End only with the first checkpoint of this version, or with its error
+    /// Wait until this version has committed its first checkpoint, or has failed
     #[arg(long, conflicts_with = "dry_run")]
     wait: bool,
-    /// Longest time to wait
+    /// Timeout of --wait
     #[arg(long, value_name = "DURATION", default_value = "5m", requires = "wait", value_parser = humantime::parse_duration)]
     timeout: Duration,
     /// Say which state would be kept, and change nothing
@@ -74,16 +74,21 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         Some(name) => send(&client, Method::PUT, &["pipelines", name], &[], submission)?,
         None => send(&client, Method::POST, &["pipelines"], &[], submission)?,
     };
-    if !arguments.wait && parts.missing.is_empty() {
-        return client.show(&summary, headline);
-    }
-    let details: Details = client.get(&["pipelines", &summary.name])?;
-    let version = details.versions.iter().find(|version| version.version == summary.version);
-    for name in parts.missing.iter().filter(|name| version.is_some_and(|version| version.files.contains_key(*name))) {
-        print_note(format!("note: '{name}' cannot be read here, so this version has the server's file of that name"));
+    if !parts.missing.is_empty() {
+        note_files_from_server(&client, &summary, &parts.missing)?;
     }
     let summary = if arguments.wait { wait(&client, &summary, arguments.timeout)? } else { summary };
     client.show(&summary, headline)
+}
+
+/// Prints a note for each of the files that are `missing` on this machine, and that the server has read from its own disk instead.
+fn note_files_from_server(client: &Client, submitted: &Summary, missing: &[String]) -> Result<()> {
+    let details: Details = client.get(&["pipelines", &submitted.name])?;
+    let version = details.versions.iter().find(|version| version.version == submitted.version);
+    for name in missing.iter().filter(|name| version.is_some_and(|version| version.files.contains_key(*name))) {
+        print_note(format!("note: '{name}' cannot be read here, so this version has the server's file of that name"));
+    }
+    Ok(())
 }
 
 impl Arguments {

@@ -141,12 +141,12 @@ pub(super) fn covers(path: &str, file: &str) -> bool {
     file.starts_with(&path) || glob::Pattern::new(&path.to_string_lossy()).is_ok_and(matches)
 }
 
-/// As [`covers`], also where the two are spelled in different ways, or lead through links.
+/// As [`covers`], but also compares both as absolute paths with symbolic links resolved.
 pub(super) fn covers_resolved(path: &str, file: &str) -> bool {
     covers(path, file) || resolved(path).zip(resolved(file)).is_some_and(|(path, file)| covers(&path, &file))
 }
 
-/// `path` as an absolute one without links.
+/// `path` made absolute, with symbolic links resolved.
 pub(super) fn resolved(path: &str) -> Option<String> {
     access::resolve(Path::new(path)).ok()?.into_os_string().into_string().ok()
 }

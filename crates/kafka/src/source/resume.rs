@@ -85,7 +85,7 @@ fn refuse_unfindable_topic(source: &KafkaSource, read: &[&str]) -> Result<()> {
     };
     named.iter().find(|topic| !read.contains(&topic.as_str())).map_or(Ok(()), |added| {
         Err(Error::invalid(format!("topic \"{added}\" was added, but the table does not look for new partitions"))
-            .help("leave out 'scan.topic-partition-discovery.interval' = 'off' for one run"))
+            .help("turn 'scan.topic-partition-discovery.interval' on until a checkpoint has the new topic, such as with '5 min'"))
     })
 }
 

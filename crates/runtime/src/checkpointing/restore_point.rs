@@ -119,8 +119,8 @@ impl Beginning {
         sources.clone().find(|source| source.table == table).map(|source| source.splits.as_slice())
     }
 
-    /// True if the checkpoint may have a part of a transaction of `table`, a database's. The programs that ended epochs anywhere are
-    /// those that recorded no input.
+    /// True if the checkpoint may have been taken inside a transaction of database table `table`. Releases that did not end epochs at
+    /// commits are recognized by the missing `input` in their manifests.
     pub(crate) fn may_split_transaction(&self, table: &str) -> bool {
         let mut sources = self.manifest.iter().flat_map(|manifest| &manifest.sources);
         sources.any(|source| source.table == table && source.input.is_none())

@@ -84,7 +84,10 @@ impl<S: Send + Sync, T: DeserializeOwned, const MIB_MAX: usize> FromRequest<S> f
         })?;
         let bytes = read.map_err(|error| {
             let error = Error::invalid(format!("the request cannot be read: {error}"));
-            failure(&error.help(format!("this request has at most {MIB_MAX} MiB")), StatusCode::PAYLOAD_TOO_LARGE)
+            failure(
+                &error.help(format!("send a smaller body: this route takes at most {MIB_MAX} MiB")),
+                StatusCode::PAYLOAD_TOO_LARGE,
+            )
         })?;
         let request = match parts.headers.get(IDEMPOTENCY_KEY) {
             Some(key) => Some(keyed(key.to_str().unwrap_or_default(), &parts.method, parts.uri.path(), &bytes)?),

@@ -353,7 +353,7 @@ impl Server {
         draft.files = self.received(&found.files)?;
         let name = match name {
             Some(name) => name,
-            None => Name::new(&found.name.clone().unwrap_or_else(|| unnamed::name_after(&draft.file)))?,
+            None => Name::new(&found.name.clone().unwrap_or_else(|| unnamed::name_from_file(&draft.file)))?,
         };
         let store = match found.store {
             None => self.places.store.clone(),
@@ -397,7 +397,7 @@ impl Server {
         if let Some((_, before)) = before {
             return Ok(before.stored_as);
         }
-        if declared.is_some() || name.as_str() != unnamed::name_after(&draft.file) || store == self.places.store {
+        if declared.is_some() || name.as_str() != unnamed::name_from_file(&draft.file) || store == self.places.store {
             return Ok(None);
         }
         let folder = draft.folder.canonicalize().unwrap_or_else(|_| draft.folder.clone());
@@ -415,7 +415,7 @@ impl Server {
         }
         if Path::new(file).file_name().is_none_or(|name| name != file.as_str()) || file.len() > 200 {
             return Err(Error::invalid(format!("'{file}' is not the name of a file"))
-                .help("'file' takes a name without a folder: give the folder in 'folder'"));
+                .help("the request's field 'file' takes a name of up to 200 bytes, such as job.sql; its folder goes into the field 'folder'"));
         }
         let [directory, folder] = folders_on_server(directory.clone(), folder.clone(), submission.directory_optional)?;
         let files = self.received(&submission.files)?;

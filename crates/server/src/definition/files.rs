@@ -44,8 +44,10 @@ impl Server {
             SentFile::Base64(text) => {
                 BASE64_STANDARD.decode(text).map_err(|error| Error::invalid(format!("it is not Base64: {error}")))
             }
-            SentFile::Blake3(checksum) => read(&self.cluster_store()?, checksum)?
-                .ok_or_else(|| Error::invalid("no version has a file with this checksum").help("send it as 'base64'")),
+            SentFile::Blake3(checksum) => read(&self.cluster_store()?, checksum)?.ok_or_else(|| {
+                Error::invalid("no version has a file with this checksum")
+                    .help("send the file's content under 'base64', instead of its checksum under 'blake3'")
+            }),
         };
         let named = |(name, file): (&String, &SentFile)| {
             let content = content(file).map_err(|error| error.within(format!("file \"{name}\"")))?;

@@ -39,16 +39,16 @@ pub(crate) struct Draft {
     pub files: Bundle,
 }
 
-/// Format of a plan
+/// Output format of EXPLAIN
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PlanFormat {
     /// A tree from the sinks down
     #[default]
     Text,
-    /// For programs
+    /// Machine-readable JSON
     Json,
-    /// A flowchart for documents
+    /// A Mermaid flowchart
     Mermaid,
 }
 
@@ -94,7 +94,6 @@ pub(crate) fn expect_argument(text: &str) -> Result<()> {
 impl Draft {
     /// This draft with the name and the store under which the server runs `definition` as pipeline `name`.
     pub(crate) fn placed(mut self, name: &Name, definition: &Definition) -> Draft {
-        self.settings.retain(|setting, _| !["pipeline.name", "checkpoint_store"].contains(&setting.as_str()));
         self.settings.insert("pipeline.name".to_owned(), definition.running_name(name).to_string());
         self.settings.insert("checkpoint_store".to_owned(), definition.store.clone());
         self
