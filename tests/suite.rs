@@ -6,6 +6,7 @@ mod ageing;
 mod alignment;
 mod arrival;
 mod avro_schemas;
+mod backfill;
 mod bad_records;
 mod changed_definitions;
 mod changes;

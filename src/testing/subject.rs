@@ -206,6 +206,7 @@ fn write_instead_of_serving(plan: &mut Plan, view: &str) {
         table: view.to_owned(),
         connector: "memory".to_owned(),
         sink: Arc::new(ChangelogSink(Arc::new(MemorySink::new()))),
+        key: Vec::new(),
         key_trusted: false,
         delivery: Delivery::AtLeastOnce,
     });

@@ -247,6 +247,7 @@ fn exchange(case: &Case, sink: Arc<dyn Sink>) -> Plan {
         table: "moved".into(),
         connector: "memory".into(),
         sink,
+        key: Vec::new(),
         key_trusted: false,
         delivery: Delivery::AtLeastOnce,
     };

@@ -67,7 +67,7 @@ impl Connector for DatagenConnector {
 const NULLS: u128 = 1 << 63;
 
 /// A table of generated rows.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Datagen {
     schema: SchemaRef,
     /// For each column of `schema`: its index in the table, and how its values are generated.
@@ -144,6 +144,14 @@ impl Source for Datagen {
 
     fn splits(&self, _context: &Context) -> Result<Vec<String>> {
         Ok((0..self.splits).map(|split| split.to_string()).collect())
+    }
+
+    fn can_reread(&self, _split: &str) -> bool {
+        true
+    }
+
+    fn reopen(&self, splits: &[SplitStart], _ends: &[u64], context: &Context) -> Result<Vec<Box<dyn Split>>> {
+        Datagen { rows_per_second: None, ..self.clone() }.open(splits, context)
     }
 
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {

@@ -159,7 +159,7 @@ impl Connector for NexmarkConnector {
 }
 
 /// A table of generated events.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Nexmark {
     schema: SchemaRef,
     projections: Arc<[Projection]>,
@@ -240,6 +240,14 @@ impl Source for Nexmark {
 
     fn splits(&self, _context: &Context) -> Result<Vec<String>> {
         Ok((0..self.splits).map(|split| split.to_string()).collect())
+    }
+
+    fn can_reread(&self, _split: &str) -> bool {
+        true
+    }
+
+    fn reopen(&self, splits: &[SplitStart], _ends: &[u64], context: &Context) -> Result<Vec<Box<dyn Split>>> {
+        Nexmark { paced: false, ..self.clone() }.open(splits, context)
     }
 
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {

@@ -45,8 +45,24 @@ pub struct Manifest {
     /// What became of the changing rows for which an expression failed.
     #[serde(default, skip_serializing_if = "FailingRows::is_empty")]
     pub failing_rows: FailingRows,
+    /// What the rows of each state, sink and view were made by. Empty where an older program has written the manifest.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub lineages: BTreeMap<String, StoredLineage>,
     /// Time of the checkpoint, by the wall clock.
     pub created: Micros,
+}
+
+/// A step's [lineage](highwater_plan::Lineage). A digest is empty if no query is known that gives exactly those rows or keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredLineage {
+    /// Digest of the rows.
+    pub rows: String,
+    /// Of a sink: digest of its keys.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub keys: String,
+    /// Of a sink: digest of the way in which its keys follow from state.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub keys_of_state: String,
 }
 
 /// What became of the rows for which an expression failed, if they may still be retracted. A retraction must be treated as its row was.

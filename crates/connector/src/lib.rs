@@ -210,6 +210,16 @@ pub trait Source: Send + Sync {
     /// Opens the splits that one worker reads, at the start or when new ones are found. Returns them in the order of
     /// `splits`.
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>>;
+    /// True if the split called `split` gives the same rows when it is opened again at its start, as long as [`Source::resume`] accepts
+    /// that. Steps that are added to the pipeline then get these rows.
+    fn can_reread(&self, split: &str) -> bool {
+        self.wrapped().is_some_and(|source| source.can_reread(split))
+    }
+    /// As [`Source::open`], for splits that are [read again](Source::can_reread), without delay. No row is needed from the positions `ends` on:
+    /// a batch that takes the position beyond its end is read once more, row by row.
+    fn reopen(&self, splits: &[SplitStart], ends: &[u64], context: &Context) -> Result<Vec<Box<dyn Split>>> {
+        self.wrapped().map_or_else(|| self.open(splits, context), |source| source.reopen(splits, ends, context))
+    }
     /// Reports the progress of `pipeline` to the external system, for monitoring tools: a consumer group's offsets, for
     /// example. None if there is no such place, or if the table's options turn it off. The pipeline never reads it
     /// back.

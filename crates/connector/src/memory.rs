@@ -118,6 +118,10 @@ impl Source for MemorySource {
         Ok((0..self.splits).map(|split| split.to_string()).collect())
     }
 
+    fn can_reread(&self, _split: &str) -> bool {
+        true
+    }
+
     fn open(&self, splits: &[SplitStart], _context: &Context) -> Result<Vec<Box<dyn Split>>> {
         let open = |start: &SplitStart| {
             let (name, position) = (&start.name, start.position.unwrap_or(0));

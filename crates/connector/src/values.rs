@@ -41,6 +41,10 @@ impl Source for Values {
         self.rows.splits(context)
     }
 
+    fn can_reread(&self, _split: &str) -> bool {
+        true
+    }
+
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
         self.rows.open(splits, context)
     }

@@ -705,6 +705,10 @@ impl Source for FileSource {
         splits.into_iter().map(resume).collect()
     }
 
+    fn can_reread(&self, split: &str) -> bool {
+        FileSplit::parse(split).is_ok_and(|split| split.part != Part::Stream)
+    }
+
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
         self.opens.fetch_add(1, Relaxed);
         let shared = Shared::new(context);

@@ -6,6 +6,7 @@
 
 pub(crate) mod follow;
 mod identity;
+mod reread;
 mod resume;
 
 use crate::client::{
@@ -484,6 +485,14 @@ impl Source for KafkaSource {
             let group = self.connection.group().unwrap_or_else(default);
             Box::new(GroupFollower { connection: self.connection.clone(), group, consumer: None }) as Box<dyn Follower>
         })
+    }
+
+    fn can_reread(&self, _split: &str) -> bool {
+        true
+    }
+
+    fn reopen(&self, splits: &[SplitStart], ends: &[u64], context: &Context) -> Result<Vec<Box<dyn Split>>> {
+        reread::reopen(self, splits, ends, context)
     }
 
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {

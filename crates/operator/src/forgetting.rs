@@ -333,6 +333,10 @@ impl MultiInputOperator for Forgetting {
         self.inner.replay_restored(out)
     }
 
+    fn emit_results(&mut self, out: &mut Output) -> Result<()> {
+        self.inner.emit_results(out)
+    }
+
     fn snapshot(&mut self) -> Result<Delta> {
         let mut tables = self.inner.snapshot()?;
         let (keys, due) = self.drain_keys()?;

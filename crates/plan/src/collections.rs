@@ -131,7 +131,8 @@ pub fn is_recomputed(steps: &[Step], id: StepId) -> bool {
     })
 }
 
-fn is_volatile(stage: &Stage) -> bool {
+/// True if `stage` may make other rows of the same ones each time.
+pub fn is_volatile(stage: &Stage) -> bool {
     match &stage.transform {
         Transform::Filter(keep) => keep.is_volatile(),
         Transform::Project(columns) => columns.iter().any(Expr::is_volatile),

@@ -211,7 +211,7 @@ impl Plan {
 }
 
 /// True for operators with state in checkpoints: those that write deltas, and those that follow a watermark of their own.
-fn has_state(action: &Action) -> bool {
+pub(crate) fn has_state(action: &Action) -> bool {
     match action {
         Action::Join(join) => join.scope != JoinScope::Always,
         Action::Aggregate(_)

@@ -16,6 +16,7 @@ mod fingerprint;
 mod identity;
 mod join;
 mod keys;
+mod lineage;
 mod matching;
 pub mod operator;
 mod over_time;
@@ -29,7 +30,7 @@ mod zone;
 
 pub use collections::{
     CollectionInputStep, PresentEpochs, ReduceStep, Reduction, Ttl, bound_on_last_column, is_fully_recomputed,
-    is_in_recursion, is_recomputed,
+    is_in_recursion, is_recomputed, is_volatile,
 };
 pub use connectors::{Connectors, NoConnectors};
 pub use earliest::EarliestStep;
@@ -39,6 +40,7 @@ pub use highwater_core::batch::{WEIGHT, event_time_type, type_name};
 pub use identity::Identity;
 pub use join::{AsOf, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, LookupStep, TimeBounds, WindowBounds};
 pub use keys::{KeyFit, is_declared_key, keeps_keys, keeps_order, key_fit, net_changes_for, retraction_origin};
+pub use lineage::Lineage;
 pub use matching::{End, Matching, Navigation, Reading, Skip, VARIABLES_MAX, Variable};
 pub use over_time::{KeptRows, OverTimeStep, Past};
 pub use panes::Span;
@@ -216,6 +218,11 @@ pub struct Step {
 }
 
 impl Step {
+    /// True if checkpoints list the step, with its state or its watermark.
+    pub fn has_state(&self) -> bool {
+        identity::has_state(&self.action)
+    }
+
     /// The step's watermark `mark` as its operator gets it: in the time of its windows.
     pub fn operator_mark(&self, mark: Watermark) -> Watermark {
         self.zone.map_or(mark, |zone| zone.local_watermark(mark))
@@ -631,10 +638,19 @@ pub struct SinkStep {
     pub connector: String,
     /// The connector, with its options checked.
     pub sink: Arc<dyn Sink>,
+    /// The columns of the table's PRIMARY KEY; empty if it has none.
+    pub key: Vec<usize>,
     /// See [`Table::key_trusted`](highwater_connector::Table::key_trusted).
     pub key_trusted: bool,
     /// Delivery guarantee over restarts.
     pub delivery: Delivery,
+}
+
+impl SinkStep {
+    /// True if a row that is written replaces the one with its key.
+    pub fn replaces_by_key(&self) -> bool {
+        !self.key.is_empty() && matches!(self.sink.changes(), Changes::Upsert | Changes::Keyed | Changes::Paired)
+    }
 }
 
 impl Aggregation {

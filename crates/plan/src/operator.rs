@@ -85,6 +85,12 @@ pub trait Operator: Send {
         Ok(None)
     }
 
+    /// Emits, as additions, all results that it has emitted and not retracted, if its state has them. Called after [`Operator::restored`].
+    #[doc(hidden)]
+    fn emit_results(&mut self, _out: &mut Output) -> Result<()> {
+        Ok(())
+    }
+
     /// Approximate size of the state in memory, in bytes, for metrics and for the error at the memory limit.
     fn state_bytes(&self) -> usize {
         0
@@ -164,6 +170,12 @@ pub trait MultiInputOperator: Send {
         Ok(None)
     }
 
+    /// As [`Operator::emit_results`].
+    #[doc(hidden)]
+    fn emit_results(&mut self, _out: &mut Output) -> Result<()> {
+        Ok(())
+    }
+
     /// As [`Operator::state_bytes`].
     fn state_bytes(&self) -> usize {
         0
@@ -216,6 +228,10 @@ impl MultiInputOperator for OneInput {
 
     fn rows_of_keys(&self, keys: &Batch) -> Result<Option<Batch>> {
         self.0.rows_of_keys(keys)
+    }
+
+    fn emit_results(&mut self, out: &mut Output) -> Result<()> {
+        self.0.emit_results(out)
     }
 
     fn state_bytes(&self) -> usize {

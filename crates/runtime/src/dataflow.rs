@@ -1,5 +1,6 @@
 //! Builds the dataflow of a plan, step by step, the same on every worker.
 
+mod backfill;
 pub(crate) mod coalesce;
 pub mod exchange;
 pub(crate) mod join_filter;
@@ -34,7 +35,7 @@ use crate::source::{Reports, source};
 use crate::spill::operator_state::OperatorState;
 use crate::steps::async_lookup::async_lookup;
 use crate::steps::failing_rows::screen;
-use crate::steps::stateful::{StepInput, stateful};
+use crate::steps::stateful::{Prelude, StepInput, StepOutputs, stateful};
 use crate::steps::{Pact, Rows, Site, of_an_epoch, routed, router, stateless, until_the_end};
 use crate::views::serve::{ViewInput, serve};
 use arrow::datatypes::SchemaRef;
@@ -50,6 +51,7 @@ use highwater_plan::operator::MultiInputOperator;
 use highwater_plan::{Action, Aggregation, Emit, Grouping, LookupStep, Plan, Route, SinkStep, SourceStep, StepId};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use timely::dataflow::channels::pact::{DistributorPact, Pipeline};
@@ -61,7 +63,9 @@ const ROUND_BYTES: u64 = 16 << 20;
 
 /// Builds all operators of `local`'s plan in `scope`, with the state of the checkpoint from which the run begins.
 pub fn build(scope: Scope<'_, Epoch>, local: &Local) -> Result<()> {
-    let mut dataflow = Dataflow::new(scope, local)?;
+    let orders = metronome(scope, local).exchange(|(worker, _)| *worker);
+    let mut dataflow = Dataflow::new(scope, local, orders)?;
+    dataflow.undo_former_rows()?;
     let plan = &local.plan;
     // dead letters come from later steps, too; a sink that is written exactly once follows the reports of all sources
     let mut order: Vec<StepId> = (0..plan.steps.len()).collect();
@@ -81,12 +85,16 @@ struct Dataflow<'scope, 'a> {
     orders: Stream<'scope, Epoch, Orders>,
     /// The restored states of the steps that are still to be built.
     states: BTreeMap<StepId, OperatorState>,
-    /// The number of rounds in which spilled rows are replayed. It is the same for all steps, so that the inputs of a join replay the same
-    /// keys together.
-    replay_rounds: u64,
+    /// The times of the rounds in which spilled rows are replayed. They are the same for all steps, so that the inputs of a join replay the
+    /// same keys together.
+    replay_rounds: Range<Epoch>,
     /// The output of each step so far; `None` for sinks, views and steps inside a recursion.
     outputs: Vec<Option<Rows<'scope>>>,
     reports: BTreeMap<StepId, Stream<'scope, Epoch, Reports>>,
+    /// The reports of the sources that are read again, before the first epoch.
+    past_reports: BTreeMap<StepId, Stream<'scope, Epoch, Reports>>,
+    /// For each sink that is corrected, the changes that remove its former rows.
+    corrections: BTreeMap<StepId, Rows<'scope>>,
     /// For each source of changes with a key, the epochs that wait for the state of the step that reads it.
     held_epochs: BTreeMap<StepId, HeldEpochs<'scope>>,
     /// For each source: its own dead letters, and those of the steps behind it.
@@ -105,21 +113,31 @@ struct Dataflow<'scope, 'a> {
     views: Vec<ViewInput<'scope>>,
 }
 
+/// What a stateful operator reads.
+struct Feed<'scope> {
+    /// The rows of each input.
+    rows: Vec<Rows<'scope>>,
+    reports: Stream<'scope, Epoch, Reports>,
+    watermarks: Watermarks,
+}
+
 impl<'scope, 'a> Dataflow<'scope, 'a> {
-    fn new(scope: Scope<'scope, Epoch>, local: &'a Local) -> Result<Self> {
+    fn new(scope: Scope<'scope, Epoch>, local: &'a Local, orders: Stream<'scope, Epoch, Orders>) -> Result<Self> {
         let states = operator_states(local)?;
         let to_replay = states.values().map(OperatorState::bytes_to_replay).sum::<u64>();
-        // each round takes one of the times before the first epoch
-        let replay_rounds = to_replay.div_ceil(local.budget.portion(to_replay, ROUND_BYTES)).min(local.first_epoch());
+        let (times, rounds) = (local.backfill().state_times(local.first_epoch()), to_replay.div_ceil(local.budget.portion(to_replay, ROUND_BYTES)));
+        let replay_rounds = times.start..times.end.min(times.start + rounds);
         Ok(Dataflow {
             scope,
             local,
             plan: &local.plan,
-            orders: metronome(scope, local).exchange(|(worker, _)| *worker),
+            orders,
             states,
             replay_rounds,
             outputs: vec![None; local.plan.steps.len()],
             reports: BTreeMap::new(),
+            past_reports: BTreeMap::new(),
+            corrections: BTreeMap::new(),
             dead_letters: BTreeMap::new(),
             held_epochs: BTreeMap::new(),
             screened: BTreeMap::new(),
@@ -175,7 +193,10 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
                 self.sink(id, definition)?;
                 None
             }
-            _ => Some(self.stateful(id)?),
+            _ => {
+                let rows = self.stateful(id)?;
+                Some(self.with_repetition(id, rows)?)
+            }
         })
     }
 
@@ -190,10 +211,13 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         }
         let (from, first) = (self.plan.steps[id].inputs[n].from, self.local.first_epoch());
         // after a restart, collections output all their rows again at times before the first epoch; earlier runs have passed these on
-        match first > 0 && self.plan.is_recomputed(from) && !self.plan.gets_replay(id) {
+        let backfill = self.local.backfill();
+        let may_be_early = first > 0 && (self.plan.is_recomputed(from) || backfill.emits(from));
+        let rows = match may_be_early && !self.plan.gets_replay(id) && !backfill.takers.contains(&id) {
             true => drop_replayed(self.output(from), first),
             false => self.output(from),
-        }
+        };
+        self.with_corrections(id, rows)
     }
 
     /// The rows of the only input of step `id`, ready to take its route.
@@ -216,7 +240,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         self.reports.insert(id, observed(reports, move |report| snapshots.on_report(report)));
         self.held_epochs.extend(streams.held_epochs.map(|held| (id, held)));
         self.dead_letters.insert(id, vec![streams.dead_letters]);
-        streams.rows
+        self.with_reread(id, definition, streams.rows)
     }
 
     fn union(&self, id: StepId) -> Rows<'scope> {
@@ -299,33 +323,46 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         mark: Watermark,
         checkpointer: Option<StepCheckpointer>,
     ) -> Rows<'scope> {
-        let step = &self.plan.steps[id];
-        let inputs: Vec<_> = state
-            .borrow()
-            .inputs
-            .iter()
-            .cloned()
-            .enumerate()
-            .map(|(n, schema)| (self.filtered_input(id, n), schema))
-            .collect();
-        let timed = self.plan.watermark_sources(id);
+        let rows = (0..self.plan.steps[id].inputs.len()).map(|n| self.filtered_input(id, n)).collect();
         // staged records belong to the epoch of the checkpoint that stores them, also where their own sources have ended before it
-        let is_sink = matches!(step.action, Action::Sink(_));
-        let sources = if is_sink { self.reports.keys().copied().collect() } else { timed.clone() };
-        let reports = self.scope.concatenate(sources.iter().map(|source| self.reports[source].clone()));
+        let is_sink = matches!(self.plan.steps[id].action, Action::Sink(_));
+        let sources = if is_sink { self.reports.keys().copied().collect() } else { self.plan.watermark_sources(id) };
+        let live = sources.iter().filter_map(|source| self.reports.get(source).cloned());
+        let past = (self.local.backfill().takers.contains(&id) && !is_sink).then(|| self.past_reports_of(&sources));
+        let reports = self.scope.concatenate(live.chain(past));
+        let feed = Feed { rows, reports, watermarks: self.watermarks(id, &sources).from(mark) };
+        let built = self.operator(id, feed, state, checkpointer, Prelude::Replay(self.replay_rounds.clone()));
+        self.step_deltas.push(built.step_deltas);
+        built.rows
+    }
+
+    /// The watermarks of step `id`, which follows the reports of `sources`.
+    fn watermarks(&self, id: StepId, sources: &[StepId]) -> Watermarks {
+        let step = &self.plan.steps[id];
         let followed: Vec<u32> = sources.iter().map(|&source| source as u32).collect();
+        let timed: Vec<u32> = self.plan.watermark_sources(id).iter().map(|&source| source as u32).collect();
         // in the first revision the end of the input expires no rows
         let stays_finite = step.retracts_expired_rows() && !self.plan.settings.revision().is_first();
-        let timed: Vec<u32> = timed.iter().map(|&source| source as u32).collect();
-        let watermarks = Watermarks::new(&followed, self.scope.peers(), step.lateness)
-            .timed_by(&timed)
-            .from(mark)
-            .staying_finite(stays_finite);
-        let site = Site { input: Arc::clone(&inputs[0].1), ..self.site(id) };
+        Watermarks::new(&followed, self.scope.peers(), step.lateness).timed_by(&timed).staying_finite(stays_finite)
+    }
+
+    /// Builds an operator for step `id`.
+    fn operator(
+        &self,
+        id: StepId,
+        Feed { rows, reports, watermarks }: Feed<'scope>,
+        state: Rc<RefCell<OperatorState>>,
+        checkpointer: Option<StepCheckpointer>,
+        prelude: Prelude,
+    ) -> StepOutputs<'scope> {
+        let step = &self.plan.steps[id];
+        let schemas = state.borrow().inputs.clone();
+        let site = Site { input: Arc::clone(&schemas[0]), ..self.site(id) };
+        let inputs = rows.into_iter().zip(schemas);
         let routes = (0..step.inputs.len()).map(|n| route_of(self.plan, id, n));
-        let built = if self.scope.peers() == 1 || routes.clone().all(|route| *route == Route::Forward) {
-            let inputs = inputs.into_iter().map(|(rows, schema)| StepInput { rows, route: Pipeline, schema });
-            stateful(inputs.collect(), reports, watermarks, site, state, checkpointer, self.replay_rounds)
+        if self.scope.peers() == 1 || routes.clone().all(|route| *route == Route::Forward) {
+            let inputs = inputs.map(|(rows, schema)| StepInput { rows, route: Pipeline, schema });
+            stateful(inputs.collect(), reports, watermarks, site, state, checkpointer, prelude)
         } else {
             let exchanged = |((rows, schema), route): ((Rows<'scope>, SchemaRef), &Route)| {
                 let local_top = match &step.action {
@@ -335,11 +372,9 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
                 let router = router(route, &schema, &site).with_local_top(local_top);
                 StepInput { rows: coalesce(rows, route, &schema, &site), route: DistributorPact(|_| router), schema }
             };
-            let inputs = inputs.into_iter().zip(routes).map(exchanged).collect();
-            stateful(inputs, reports, watermarks, site, state, checkpointer, self.replay_rounds)
-        };
-        self.step_deltas.push(built.step_deltas);
-        built.rows
+            let inputs = inputs.zip(routes).map(exchanged).collect();
+            stateful(inputs, reports, watermarks, site, state, checkpointer, prelude)
+        }
     }
 
     fn view(&mut self, id: StepId) {
@@ -441,7 +476,7 @@ fn staging(
     let from = step.inputs[0].from;
     let place = |error: Error| error.within(format!("table \"{}\"", sink.table));
     let (shard, shards) = if sink.sink.single() { (0, 1) } else { (worker, workers) };
-    let only_insertions = takes_insertions_only(&local.plan, from, sink);
+    let only_insertions = takes_insertions_only(&local.plan, from, sink) && !local.backfill().corrected.contains(&id);
     let only_insertions = only_insertions.then(|| Arc::clone(&local.plan.steps[from].schema));
     let (mut stager, mut outbox) = (None, None);
     if !sink.sink.single() || worker == 0 {

@@ -9,6 +9,7 @@
 //! which [`process::control::RunControl`] distinguishes: its input ended, a stop was requested, or something failed. The first
 //! failure ends all workers of all processes.
 
+pub mod backfill;
 pub mod checkpointing;
 mod collections;
 #[doc(hidden)]

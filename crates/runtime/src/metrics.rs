@@ -14,7 +14,7 @@ use highwater_plan::{Action, Plan, StepId, Zone};
 use prometheus_client::metrics::histogram::Histogram;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -27,6 +27,8 @@ pub struct Metrics {
     /// The number of the process's first worker.
     first: usize,
     clock: Arc<dyn Clock>,
+    /// True while new steps get their past; in worker 0's process only.
+    pub(crate) is_backfilling: AtomicBool,
     /// Number of epochs that have begun; in worker 0's process only.
     pub(crate) epochs_opened: AtomicU64,
     /// Number of epochs that every sink has finished; in worker 0's process only.
@@ -92,6 +94,8 @@ pub struct StepCounters {
     lookup_keys: AtomicU64,
     /// For materialized views only: their rows in memory.
     held_rows: AtomicU64,
+    /// For sources only: the rows that were read again for new steps.
+    reread_rows: AtomicU64,
     /// Size of the step's state in memory.
     held_bytes: AtomicU64,
     /// Size of the step's state on disk.
@@ -163,7 +167,7 @@ const CHECKPOINTS: usize = 50;
 const EPOCH_SECONDS: [f64; 14] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
 
 impl StepCounters {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let zero = || AtomicU64::new(0);
         StepCounters {
             rows_in: zero(),
@@ -186,6 +190,7 @@ impl StepCounters {
             lookup_nanos: zero(),
             lookup_keys: AtomicU64::new(UNKNOWN),
             held_rows: zero(),
+            reread_rows: zero(),
             held_bytes: zero(),
             spilled_bytes: zero(),
             epochs: AtomicU64::new(UNKNOWN),
@@ -237,6 +242,11 @@ impl StepCounters {
     pub(crate) fn count_read(&self, bytes: usize, bad_records: usize) {
         self.read_bytes.fetch_add(bytes as u64, Relaxed);
         self.bad_records.fetch_add(bad_records as u64, Relaxed);
+    }
+
+    /// Counts rows that a source has read again for new steps.
+    pub(crate) fn count_reread(&self, rows: usize) {
+        self.reread_rows.fetch_add(rows as u64, Relaxed);
     }
 
     /// Counts bytes that a sink has written.
@@ -360,6 +370,7 @@ impl Metrics {
             steps: steps.collect(),
             first,
             clock,
+            is_backfilling: AtomicBool::new(false),
             epochs_opened: AtomicU64::new(0),
             epochs_finished: AtomicU64::new(0),
             epoch_seconds: Histogram::new(EPOCH_SECONDS),
@@ -375,12 +386,13 @@ impl Metrics {
         }
     }
 
-    /// Begins to count epochs at `first`; those before it are in the checkpoint with which the run begins.
-    pub(crate) fn begin(&self, first: Epoch) {
-        self.restored.store(first, Relaxed);
+    /// Begins to count epochs at `first`; those before it are in the checkpoint with which the run begins, but for those that a backfill has
+    /// `skipped`.
+    pub(crate) fn begin(&self, first: Epoch, skipped: Epoch) {
+        self.restored.store(first - skipped, Relaxed);
         self.epochs_finished.store(first, Relaxed);
         self.epochs_opened.store(first + 1, Relaxed);
-        self.checkpoint_epoch.store(first.saturating_sub(1), Relaxed);
+        self.checkpoint_epoch.store((first - skipped).saturating_sub(1), Relaxed);
     }
 
     /// Counts a committed checkpoint, for which `bytes` were written. `elapsed` is the time since the end of its epoch.

@@ -7,9 +7,8 @@
 //! All results follow from the epochs, so the number of workers may differ from that of the original run. The store is only
 //! read: a replay is no generation, takes no checkpoint, and opens no sink.
 
-use crate::checkpointing::restore_point::{Beginning, Checkpoints, Maintenance, SplitNames, skips, state_names};
+use crate::checkpointing::restore_point::{Beginning, Checkpoints, skips, state_names};
 use crate::metrics::Snapshot;
-use crate::process::io_thread::Offload;
 use crate::source::suspect::Skip;
 use crate::{Environment, Running, Workers, start_with};
 use arrow::datatypes::SchemaRef;
@@ -56,16 +55,7 @@ impl Replay {
         let first = self.recorded.first();
         let beginning =
             Beginning::for_replay(self.recorded.checkpoint.clone(), self.states.clone(), first, self.skips.clone());
-        let (store, offload) = (self.store.clone(), Offload::default());
-        Checkpoints {
-            store,
-            beginning,
-            offload,
-            names: SplitNames::default(),
-            isolate: None,
-            maintenance: Maintenance::default(),
-            leftovers: None,
-        }
+        Checkpoints::for_reading(self.store.clone(), beginning)
     }
 }
 

@@ -17,7 +17,7 @@ mod recorded;
 mod rehearsal;
 pub(crate) mod reservations;
 pub(crate) mod resumption;
-mod row_builder;
+pub(crate) mod row_builder;
 mod sampler;
 pub(crate) mod snapshots;
 pub(crate) mod suspect;
@@ -341,29 +341,39 @@ impl Split for EndedSplit {
     }
 }
 
+/// `step` with a source that notes the rows which it reads, and leaves out those that have crashed earlier runs.
+pub(crate) fn tracked(mut step: SourceStep, local: &Local) -> SourceStep {
+    if let Some(checkpoints) = &local.checkpoints {
+        step.source = Arc::new(poison_row::TrackedSource {
+            table: step.table.clone(),
+            source: step.source,
+            last: Arc::clone(&local.last_read),
+            skips: checkpoints.beginning.skips.clone(),
+            isolate: checkpoints.isolate.clone(),
+        });
+    }
+    step
+}
+
+/// The builder of the rows of source step `id`.
+pub(crate) fn row_builder_of(id: StepId, step: &SourceStep, local: &Local) -> RowBuilder {
+    let is_rehearsed = step.source.can_reject() || local.plan.settings.expression_errors == ExpressionErrors::BadRecord;
+    let rehearsal = is_rehearsed.then(|| Rehearsal::new(&local.plan, id, &local.context));
+    RowBuilder::new(step, &local.plan.steps[id].schema, rehearsal)
+}
+
 impl Reader {
-    fn new(id: StepId, mut step: SourceStep, local: Local, activator: Activator, worker: usize, peers: usize) -> Self {
+    fn new(id: StepId, step: SourceStep, local: Local, activator: Activator, worker: usize, peers: usize) -> Self {
         let is_previewed = step.row_order() == RowOrder::AcrossSplits
             && step.source.row_order() == RowOrder::WithinSplits
             && step.time.is_some()
             && !step.by_processing_time()
             && matches!(local.plan.settings.tick, Tick::Every(_));
         let previews = is_previewed.then(|| Previews::new(Arc::clone(&step.source)));
-        if let Some(checkpoints) = &local.checkpoints {
-            step.source = Arc::new(poison_row::TrackedSource {
-                table: step.table.clone(),
-                source: step.source,
-                last: Arc::clone(&local.last_read),
-                skips: checkpoints.beginning.skips.clone(),
-                isolate: checkpoints.isolate.clone(),
-            });
-        }
-        let is_rehearsed =
-            step.source.can_reject() || local.plan.settings.expression_errors == ExpressionErrors::BadRecord;
-        let rehearsal = is_rehearsed.then(|| Rehearsal::new(&local.plan, id, &local.context));
+        let step = tracked(step, &local);
         Reader {
             id,
-            row_builder: RowBuilder::new(&step, &local.plan.steps[id].schema, rehearsal),
+            row_builder: row_builder_of(id, &step, &local),
             emitted: Vec::new(),
             lookups: lookups_of(&local.plan, id),
             bad_counter: BadRecordCounter::default(),

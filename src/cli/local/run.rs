@@ -93,6 +93,12 @@ pub struct Arguments {
     /// The state of operators that the definition does not have any more may be dropped
     #[arg(long, help_heading = "Checkpoints")]
     allow_dropped_state: bool,
+    /// New queries begin with the rows to come: no table is read again for them
+    #[arg(long, help_heading = "Checkpoints")]
+    from_now: bool,
+    /// Compute the steps again that hold rows of an older query, and correct their tables
+    #[arg(long, help_heading = "Checkpoints", conflicts_with_all = ["from_now", "reprocess"])]
+    recompute: bool,
     /// Input that is gone, such as records that a topic has deleted, may be left out
     #[arg(long, help_heading = "Checkpoints")]
     accept_gap: bool,
@@ -243,6 +249,8 @@ impl Arguments {
             (self.reprocess.is_some(), "--reprocess"),
             (self.save_first, "--save-first"),
             (self.allow_dropped_state, "--allow-dropped-state"),
+            (self.from_now, "--from-now"),
+            (self.recompute, "--recompute"),
             (self.accept_gap, "--accept-gap"),
             (self.skip_refused, "--skip-refused"),
             (self.take_over, "--take-over"),
@@ -296,10 +304,11 @@ impl Arguments {
             takeovers: 0,
         };
         let Arguments { allow_dropped_state: drop_state, accept_gap, skip_refused, take_over, save_first, .. } = *self;
+        let Arguments { from_now, recompute, .. } = *self;
         let order = Order { attempt, take_over };
         let (isolate, starter) = (known_suspect(), Some(starter));
         let releasers = connectors.releasers();
-        StartOptions { from, save_first, drop_state, accept_gap, skip_refused, isolate, starter, order, releasers }
+        StartOptions { from, save_first, drop_state, accept_gap, from_now, recompute, skip_refused, isolate, starter, order, releasers }
     }
 }
 

@@ -37,6 +37,12 @@ pub(super) struct FirstStartArguments {
     /// The state of operators that the definition does not have any more may be dropped
     #[arg(long, help_heading = "Checkpoints")]
     allow_dropped_state: bool,
+    /// New queries begin with the rows to come: no table is read again for them
+    #[arg(long, help_heading = "Checkpoints")]
+    from_now: bool,
+    /// Compute the steps again that hold rows of an older query, and correct their tables
+    #[arg(long, help_heading = "Checkpoints", conflicts_with_all = ["from_now", "reprocess"])]
+    recompute: bool,
     /// Input that is gone, such as records that a topic has deleted, may be left out
     #[arg(long, help_heading = "Checkpoints")]
     accept_gap: bool,
@@ -50,15 +56,15 @@ pub(super) struct FirstStartArguments {
 
 impl FirstStartArguments {
     pub(super) fn options(&self) -> StartOptions {
-        let FirstStartArguments { from_savepoint, reprocess, allow_dropped_state, accept_gap, skip_refused, take_over } =
-            self;
         StartOptions {
-            from_savepoint: from_savepoint.clone(),
-            reprocess: reprocess.map(|rewind| rewind.to_string()),
-            allow_dropped_state: *allow_dropped_state,
-            accept_gap: *accept_gap,
-            skip_refused: *skip_refused,
-            take_over: *take_over,
+            from_savepoint: self.from_savepoint.clone(),
+            reprocess: self.reprocess.map(|rewind| rewind.to_string()),
+            allow_dropped_state: self.allow_dropped_state,
+            from_now: self.from_now,
+            recompute: self.recompute,
+            accept_gap: self.accept_gap,
+            skip_refused: self.skip_refused,
+            take_over: self.take_over,
         }
     }
 }

@@ -179,11 +179,17 @@ fn wait(client: &Client, submitted: &Summary, timeout: Duration) -> Result<Summa
     }
 }
 
-fn effect_text(DryRun { name, checkpoint, kept, new, dropped, .. }: &DryRun) -> String {
+fn effect_text(DryRun { name, checkpoint, kept, new, dropped, pasts, outdated, .. }: &DryRun) -> String {
     let Some(epoch) = checkpoint else { return format!("{name} has no checkpoint: it would begin without state") };
     let groups = [("kept", kept), ("new", new), ("dropped", dropped)];
-    let lines =
-        groups.iter().flat_map(|(verdict, all)| all.iter().map(move |state| format!("\n  {verdict:8} {state}")));
+    let states = groups.iter().flat_map(|(verdict, all)| all.iter().map(move |step| (*verdict, step)));
+    let is_sink = |step: &&String| !kept.contains(step) && !new.contains(step);
+    let outdated_sinks = outdated.keys().filter(|step| !pasts.contains_key(*step));
+    let sinks = pasts.keys().chain(outdated_sinks).filter(is_sink).map(|step| ("writes", step));
+    let lines = states.chain(sinks).map(|(verdict, step)| {
+        let notes = [pasts, outdated].into_iter().filter_map(|notes| notes.get(step)).filter(|_| verdict != "dropped");
+        notes.fold(format!("\n  {verdict:8} {step}"), |lines, note| format!("{lines}\n  {:8}   {note}", ""))
+    });
     let lines = Some(lines.collect::<String>()).filter(|lines| !lines.is_empty());
     format!(
         "{name}, compared with checkpoint {epoch}:{}",

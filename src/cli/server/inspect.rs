@@ -10,6 +10,7 @@ use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, SystemClock};
 use highwater_core::{access, bundle};
 use highwater_plan::Connectors;
+use highwater_runtime::backfill::BackfillOptions;
 use highwater_runtime::{StartFrom, checkpoint_to_restore};
 use highwater_server::attempt::child::{BROKER_ENV, watch_supervisor};
 use highwater_server::definition::files::encoded;
@@ -47,6 +48,18 @@ pub struct CompareArguments {
     /// The savepoint to compare with; else the newest checkpoint
     #[arg(long, value_name = "NAME|PLACE")]
     from_savepoint: Option<String>,
+    /// As for `run`
+    #[arg(long)]
+    allow_dropped_state: bool,
+    /// As for `run`
+    #[arg(long)]
+    from_now: bool,
+    /// As for `run`
+    #[arg(long)]
+    recompute: bool,
+    /// As for `run`
+    #[arg(long)]
+    accept_gap: bool,
 }
 
 /// Arguments of `preview`.
@@ -107,8 +120,10 @@ pub fn compare(arguments: &CompareArguments, connectors: &dyn Connectors) -> Res
     )?;
     let manifest = checkpoint_to_restore(&store, &from)?;
     let stateless = DryRun { name: plan.settings.name.clone(), ..DryRun::default() };
-    let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
-    print_json(&manifest.map_or(Ok(stateless), |manifest| DryRun::new(&plan, &manifest, &context))?)
+    let CompareArguments { allow_dropped_state: drop_state, from_now, recompute, accept_gap, .. } = *arguments;
+    let options = BackfillOptions { from_now, recompute, accept_gap, drop_state };
+    let context = Context { embedded_broker: std::env::var(BROKER_ENV).ok(), clock: Arc::new(SystemClock::default()), workers: 1 };
+    print_json(&manifest.map_or(Ok(stateless), |manifest| DryRun::new(&plan, &manifest, options, &context))?)
 }
 
 /// Previews a definition and prints the results.

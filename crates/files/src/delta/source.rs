@@ -300,6 +300,10 @@ impl Source for DeltaSource {
         Ok(splits)
     }
 
+    fn can_reread(&self, _split: &str) -> bool {
+        true
+    }
+
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
         let open = |start: &SplitStart| -> Result<Box<dyn Split>> {
             let file = SplitName::parse(&start.name)?.file;

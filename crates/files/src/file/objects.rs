@@ -210,6 +210,10 @@ impl Source for ObjectSource {
         Ok(splits)
     }
 
+    fn can_reread(&self, _split: &str) -> bool {
+        true
+    }
+
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
         let shared = Shared::new(context);
         splits.iter().map(|start| self.open_split(start, &shared)).collect()

@@ -132,13 +132,19 @@ impl UpdatingAggregate {
         if self.gone < self.keys.len() / 2 + GONE_KEYS_MIN {
             return Ok(());
         }
+        self.rebuild().map(drop)
+    }
+
+    /// Makes the state again from its snapshot, and returns that.
+    fn rebuild(&mut self) -> Result<Delta> {
         let live = self.snapshot()?;
         self.states = Segments::default();
         self.gone = 0;
         if self.changed.is_some() {
             self.states.track();
         }
-        self.restore(live)
+        self.restore(live.clone())?;
+        Ok(live)
     }
 
     /// Notes the keys that change for the first time since the last delta. `order` has the row in `keys` and `numbers` the key number of
@@ -284,6 +290,18 @@ impl Operator for UpdatingAggregate {
             table.rows = take_rows(&table.rows, (0..rows as u32).filter(|row| !is_empty[*row as usize]).collect())?;
         }
         Ok(snapshot)
+    }
+
+    fn emit_results(&mut self, out: &mut Output) -> Result<()> {
+        for Table { rows: partials, .. } in self.rebuild()?.into_iter().filter(|table| table.rows.num_rows() > 0) {
+            let (rows, (keys, states)) = (partials.num_rows(), partials.columns().split_at(self.spec.keys.len()));
+            let values = self.results_of(states, rows)?;
+            let present = (0..).zip(self.have_rows(&values, rows)).filter(|(_, has_rows)| *has_rows).map(|(row, _)| row);
+            let mut columns = output_columns(&self.spec, Bounds::None, Drained { rows, keys: keys.to_vec(), values });
+            columns.push(Arc::new(Int64Array::from_value(1, rows)));
+            push_sliced(take_rows(&batch_of(Arc::clone(&self.schema), columns, rows)?, present.collect())?, out);
+        }
+        Ok(())
     }
 
     fn state_bytes(&self) -> usize {

@@ -15,6 +15,7 @@ use arrow::array::{ArrayRef, AsArray, Int64Array, UInt32Array, new_null_array};
 use arrow::compute::{concat, concat_batches, take};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use arrow::row::{RowConverter, Rows, SortField};
+use highwater_core::batch::changes::added;
 use highwater_core::batch::keys::{KEY_GROUPS, hash_keys};
 use highwater_core::batch::with_weight;
 use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, take_rows};
@@ -396,6 +397,16 @@ impl Operator for Upsert {
         numbers.sort_unstable();
         let untracked = (!self.untracked.is_empty()).then(|| untracked_table(&self.untracked)).transpose()?;
         Ok(untracked.into_iter().chain(self.table(&numbers)?).collect())
+    }
+
+    fn emit_results(&mut self, out: &mut Output) -> Result<()> {
+        let mut numbers: Vec<u32> = self.numbers.values().copied().collect();
+        numbers.sort_unstable();
+        for numbers in numbers.chunks(BATCH_ROWS) {
+            let Some(table) = self.table(numbers)? else { continue };
+            out.push(added(&table.rows, &with_weight(&self.schema))?);
+        }
+        Ok(())
     }
 
     fn rows_of_keys(&self, keys: &Batch) -> Result<Option<Batch>> {

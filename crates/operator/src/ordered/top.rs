@@ -380,6 +380,12 @@ impl Operator for Top {
         self.compact()
     }
 
+    fn emit_results(&mut self, out: &mut Output) -> Result<()> {
+        let mut changelog = Changelog::default();
+        self.held.iter().for_each(|held| changelog.compare_places(&[], &held.entries, self.spec.skip));
+        self.emit(&changelog, out)
+    }
+
     fn snapshot(&mut self) -> Result<Delta> {
         let rows = self.held.iter().flat_map(|held| &held.entries).map(|entry| entry.row);
         self.delta_of(&rows.collect::<Vec<_>>())

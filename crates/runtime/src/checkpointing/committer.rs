@@ -24,7 +24,7 @@ use crate::steps::poller::Poller;
 use highwater_checkpoint::decide::{expired, superseded};
 use highwater_checkpoint::log::{Binding, Log, Record, SourceBinding};
 use highwater_checkpoint::manifest::{
-    FailingRows, Manifest, ManifestRef, SinkState, SourceState, SplitState, StepState, VERSION, VERSION_WITH_RUNS,
+    FailingRows, Manifest, ManifestRef, SinkState, SourceState, SplitState, StepState, StoredLineage, VERSION, VERSION_WITH_RUNS,
 };
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
 use highwater_checkpoint::spilled::SpilledState;
@@ -325,6 +325,7 @@ struct ManifestBuilder {
     spilled: Vec<SpilledState>,
     outputs: Vec<ObjectRef>,
     failing_rows: FailingRows,
+    lineages: BTreeMap<String, StoredLineage>,
     /// For each step that leaves out changes: the digest of its expressions, and its name.
     leaving_out: BTreeMap<StepId, (String, String)>,
     watermarks: Watermarks,
@@ -359,6 +360,7 @@ impl ManifestBuilder {
             spilled: beginning.spilled().to_vec(),
             outputs: beginning.outputs(),
             failing_rows: continued_failing_rows(beginning.manifest.as_ref(), plan),
+            lineages: beginning.lineages(plan),
             leaving_out: plan
                 .steps_leaving_out_changes()
                 .into_iter()
@@ -550,6 +552,7 @@ impl ManifestBuilder {
             spilled: self.spilled.clone(),
             outputs: self.outputs.clone(),
             failing_rows: self.failing_rows.clone(),
+            lineages: self.lineages.clone(),
             created: wall,
         }
     }

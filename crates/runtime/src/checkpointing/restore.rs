@@ -30,7 +30,8 @@ const FOLD_PASSES_MAX: u64 = 8;
 /// The states of this worker's stateful steps, restored from the checkpoint that the run begins from.
 pub fn operator_states(local: &Local) -> Result<BTreeMap<StepId, OperatorState>> {
     let (plan, mut states) = (local.plan.as_ref(), BTreeMap::new());
-    for id in (0..plan.steps.len()).filter(|id| !plan.is_in_recursion(*id)) {
+    let is_built = |id: &StepId| !plan.is_in_recursion(*id) && (!local.backfill().is_former || local.backfill().emits(*id));
+    for id in (0..plan.steps.len()).filter(is_built) {
         let Some(operator) = operator_of(plan, id, local.worker, local.context.workers)? else { continue };
         let tracked = local.takes_checkpoints() && !plan.steps[id].action.over_collections();
         states.insert(id, OperatorState::new(id, operator, tracked, local));
@@ -63,7 +64,8 @@ fn has_untracked_rows(plan: &Plan, id: StepId, beginning: &Beginning) -> bool {
         Action::Source(source) => source.source.gives() == Gives::Changes && beginning.splits(&source.table).is_some(),
         _ => false,
     };
-    matches!(plan.steps[id].action, Action::Upsert { .. }) && plan.steps[id].inputs.iter().any(was_read)
+    let is_filled = beginning.backfill.takers.contains(&id);
+    matches!(plan.steps[id].action, Action::Upsert { .. }) && plan.steps[id].inputs.iter().any(was_read) && !is_filled
 }
 
 /// The deltas in `objects`, but for those that `spilled` state hides.

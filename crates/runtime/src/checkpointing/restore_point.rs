@@ -1,5 +1,6 @@
 //! The checkpoint that a run begins from and its store, shared by all workers. `startup.rs` chooses it.
 
+use crate::backfill::Backfill;
 use crate::process::io_thread::Offload;
 use crate::source::leftovers::Leftovers;
 use crate::source::suspect::{Skip, Suspect};
@@ -40,6 +41,8 @@ pub struct Beginning {
     pub rewind: Option<Rewind>,
     /// The tables that [take a new snapshot](highwater_connector::Source::wants_new_snapshot). Their positions are removed from the checkpoint.
     pub new_snapshots: BTreeSet<String>,
+    /// How new steps get their past.
+    pub(crate) backfill: Backfill,
 }
 
 impl Beginning {
@@ -63,6 +66,7 @@ impl Beginning {
             skip_refused: false,
             rewind: None,
             new_snapshots: BTreeSet::new(),
+            backfill: Backfill::default(),
         }
     }
 
@@ -163,6 +167,14 @@ pub struct Checkpoints {
     pub maintenance: Maintenance,
     /// The reservations to release after the first commit; only on worker 0.
     pub leftovers: Option<Leftovers>,
+}
+
+impl Checkpoints {
+    /// For a dataflow that restores `beginning` from `store`, and takes no checkpoints.
+    pub(crate) fn for_reading(store: Store, beginning: Beginning) -> Self {
+        let (offload, names, maintenance) = Default::default();
+        Checkpoints { store, beginning, offload, names, isolate: None, maintenance, leftovers: None }
+    }
 }
 
 /// Settings for compaction (folding) and garbage collection (sweeping) of checkpoints. Simulations do both more often than the defaults.

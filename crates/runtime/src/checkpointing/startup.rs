@@ -10,6 +10,7 @@ use super::restore_point::{Beginning, Checkpoints, skips, state_names};
 use super::step_checkpoint::Staged;
 use super::sweeper::make_room;
 use super::upgrade::{Comparison, unpublished};
+use crate::backfill::{Backfill, BackfillOptions, Decision};
 use crate::checkpointing::custom_state;
 use crate::dataflow::local::Local;
 use crate::process::spawn::start_ticks;
@@ -80,6 +81,10 @@ pub struct StartOptions {
     pub drop_state: bool,
     /// Allows continuing although input that was not read yet is gone.
     pub accept_gap: bool,
+    /// New steps begin with the rows to come, and no source is read again for them.
+    pub from_now: bool,
+    /// Computes the steps again that hold rows of a former query, and corrects their sinks.
+    pub recompute: bool,
     /// Allows leaving out committed records that the sink's target refuses permanently.
     pub skip_refused: bool,
     /// The rows after which earlier generations died. If set, sources read row by row.
@@ -90,6 +95,13 @@ pub struct StartOptions {
     pub order: Order,
     /// Release the reservations of removed tables where no source of the plan can.
     pub releasers: Vec<Arc<dyn Releaser>>,
+}
+
+impl StartOptions {
+    fn of_backfill(&self) -> BackfillOptions {
+        let StartOptions { from_now, recompute, accept_gap, drop_state, .. } = *self;
+        BackfillOptions { from_now, recompute, accept_gap, drop_state }
+    }
 }
 
 /// Decides on worker 0 how the run begins, and sends that to all workers. `None` if the run fails.
@@ -179,6 +191,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
             info!(epoch = found.manifest.epoch, "the input had ended: nothing is left to do");
             return end(local, store, &mut log, workers, found.manifest, start_options).map_err(within);
         }
+        Decision::new(&found.manifest, plan, &comparison, start_options.of_backfill(), context)?.expect_possible()?;
     }
     let fingerprint = blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();
     let version = env!("CARGO_PKG_VERSION");
@@ -208,10 +221,17 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
     }
     let mut first = log.last_epoch().map_or(0, |epoch| epoch + 1);
     let (mut manifest, mut states, mut new_snapshots) = (None, BTreeMap::new(), BTreeSet::new());
+    let mut backfill = Backfill::default();
     if let Some(found) = find(store, &log, &start_options.from).map_err(within)? {
         let mut found = found.import(store, generation)?;
-        first = first.max(found.epoch + 1);
-        let matches = Comparison::new(&found, plan, context)?.accept(start_options.drop_state, &mut found)?;
+        let comparison = Comparison::new(&found, plan, context)?;
+        let mut decision = Decision::new(&found, plan, &comparison, start_options.of_backfill(), context)?;
+        decision.expect_possible()?;
+        decision.report(plan, !comparison.is_same_plan);
+        let mut matches = comparison.accept(start_options.drop_state, &mut found)?;
+        decision.apply(plan, &found, &mut matches);
+        backfill = decision.backfill;
+        first = first.max(found.epoch + 1) + backfill.epochs();
         let mut dropped = unpublished(&found, plan);
         if matches!(start_options.from, StartFrom::Latest) {
             dropped.extend(published_before_stop(&log, plan));
@@ -224,7 +244,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         states = state_names(&found, &matches);
         found.steps.retain(|state| matches.iter().any(|matched| matched.takes.as_ref() == Some(&state.name)));
         found.spilled.retain(|spilled| found.steps.iter().any(|state| state.name == spilled.step));
-        new_snapshots = resume_sources(local, store, &mut found, start_options.accept_gap)?;
+        new_snapshots = resume_sources(local, store, &mut found, start_options.accept_gap, &decision.snapshots)?;
         info!(generation, epoch = found.epoch, "goes on from a checkpoint");
         if plan.settings.revision().is_first() {
             warn!(
@@ -252,6 +272,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         skip_refused,
         rewind,
         new_snapshots,
+        backfill,
     })
 }
 
@@ -306,6 +327,7 @@ fn end(
     let (states, skips, skip_refused) = (BTreeMap::new(), Vec::new(), start_options.skip_refused);
     Ok(Beginning {
         new_snapshots: BTreeSet::new(),
+        backfill: Backfill::default(),
         generation,
         incarnation,
         first,

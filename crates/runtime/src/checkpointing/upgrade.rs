@@ -18,13 +18,13 @@ pub struct Comparison {
     /// Descriptions of the state that would be lost, those of `changed_inputs` last.
     pub dropped: Vec<String>,
     /// Steps that keep rows, each with the columns that those rows lack.
-    null_columns: Vec<(String, String)>,
+    pub(crate) null_columns: Vec<(String, String)>,
     /// True if some state is dropped because its rows lack a NOT NULL column.
     lacks_columns: bool,
     /// The entries of `dropped` about failing rows whose retractions would not match them.
     unmatched_retractions: Vec<String>,
     changed_inputs: Vec<ChangedInput>,
-    is_same_plan: bool,
+    pub(crate) is_same_plan: bool,
     epoch: Epoch,
 }
 
@@ -119,7 +119,7 @@ impl Comparison {
         for matched in self.matches.iter().filter(|_| !self.is_same_plan) {
             let effect = match matched.verdict {
                 Verdict::Kept => "kept",
-                Verdict::New => "new: it begins without state",
+                Verdict::New => "new",
                 Verdict::Dropped => "dropped: the pipeline has no such step any more",
                 Verdict::Changed => "dropped: the step has changed",
             };
@@ -128,6 +128,13 @@ impl Comparison {
         for (step, columns) in &self.null_columns {
             warn!(step, columns, "no query has read these columns before: they are NULL in the rows already in state");
         }
+    }
+
+    /// `manifest` without its positions in former inputs.
+    pub(crate) fn without_former_inputs(&self, manifest: &Manifest) -> Manifest {
+        let mut manifest = manifest.clone();
+        self.changed_inputs.iter().for_each(|changed| changed.drop_positions(&mut manifest));
+        manifest
     }
 
     /// Returns the verdicts, unless state would be lost without `drop_state`. The positions in former inputs are removed from `manifest`.

@@ -1,5 +1,6 @@
 //! The context that the operators of one worker share.
 
+use crate::backfill::Backfill;
 use crate::checkpointing::restore_point::Checkpoints;
 use crate::metrics::{Metrics, StepCounters};
 use crate::process::control::RunControl;
@@ -129,6 +130,11 @@ impl Local {
         self.checkpoints.as_ref().map_or(0, |checkpoints| checkpoints.beginning.first)
     }
 
+    /// How the run's new steps get their past.
+    pub fn backfill(&self) -> &Backfill {
+        self.checkpoints.as_ref().map_or(Backfill::NONE, |checkpoints| &checkpoints.beginning.backfill)
+    }
+
     /// True if the restored checkpoint may have a part of a database's transaction.
     pub fn may_begin_in_transaction(&self) -> bool {
         let Some(checkpoints) = &self.checkpoints else { return false };
@@ -143,7 +149,7 @@ impl Local {
 
     /// True if checkpoints are taken.
     pub fn takes_checkpoints(&self) -> bool {
-        self.checkpoints.is_some() && self.replay.is_none()
+        self.checkpoints.is_some() && self.replay.is_none() && !self.backfill().is_former
     }
 
     /// Interval between checkpoints; `None` if there are none.

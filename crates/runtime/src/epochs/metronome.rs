@@ -125,11 +125,18 @@ pub fn metronome<'scope>(scope: Scope<'scope, Epoch>, local: &Local) -> Stream<'
                 now.downgrade(&local.first_epoch());
             }
             if assigner.is_none() {
-                local.metrics.begin(local.first_epoch());
+                local.metrics.begin(local.first_epoch(), local.backfill().epochs());
             }
             if local.control.failed() {
                 capability = None;
                 return;
+            }
+            // new rows must not overtake the past on their way into a sink
+            let is_backfilling = local.backfill().is_active() && local.probe.less_than(&local.first_epoch());
+            local.metrics.is_backfilling.store(is_backfilling, Relaxed);
+            if is_backfilling {
+                stop_condition.note_backfill(&local);
+                return poller.wait();
             }
             let send = |output: &mut OutputBuilder<_, _>, now: &_, orders: Orders| {
                 output.activate().session_with_builder(now).give_iterator(orders.into_iter());
@@ -232,6 +239,13 @@ struct StopCondition {
 }
 
 impl StopCondition {
+    /// Warns once that a stop waits for the backfill.
+    fn note_backfill(&mut self, local: &Local) {
+        if local.control.stopping() && !std::mem::replace(&mut self.has_warned, true) {
+            tracing::warn!("the pipeline stops once its new steps have their past; if it is killed, the next run begins that again");
+        }
+    }
+
     fn is_met(&mut self, epoch: Epoch, local: &Local) -> bool {
         if local.takes_checkpoints() && local.snapshots.delay_stop(local.control.draining()) {
             return false;

@@ -35,6 +35,9 @@ pub struct Facts {
     /// The error of sweeps that keep failing.
     #[serde(default)]
     pub sweep_error: Option<Retry>,
+    /// True while new steps get their past, and no new rows are read.
+    #[serde(default)]
+    pub is_backfilling: bool,
     /// The steps, in the plan's order.
     pub steps: Vec<StepFacts>,
     /// The splits of all sources.
@@ -124,6 +127,9 @@ pub struct WorkerFacts {
     pub rows_out: u64,
     /// Rows that came after their window had closed.
     pub late_rows: u64,
+    /// Rows that a source has read again for new steps.
+    #[serde(default)]
+    pub reread_rows: u64,
     /// Records that a source could not read.
     pub refused_rows: u64,
     /// The rows of the last seconds in which there were some.
@@ -384,6 +390,7 @@ impl StepCounters {
             rows_in: read(&self.rows_in),
             rows_out: read(&self.rows_out),
             late_rows: read(&self.late_rows),
+            reread_rows: read(&self.reread_rows),
             refused_rows: read(&self.bad_records),
             recent: self.recent_rows(),
             lag: self.lag(),
@@ -459,6 +466,7 @@ impl Metrics {
             checkpoints: recent.iter().cloned().collect(),
             checkpoint_interval: self.checkpoint_interval.map(|interval| interval.as_secs_f64()),
             sweep_error: self.sweep_error.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            is_backfilling: self.is_backfilling.load(Relaxed),
             steps,
             splits,
             open_transactions: Vec::new(),

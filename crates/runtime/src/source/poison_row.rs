@@ -48,6 +48,17 @@ impl Source for TrackedSource {
     }
 
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
+        Ok(self.track(self.source.open(splits, context)?, splits, context))
+    }
+
+    fn reopen(&self, splits: &[SplitStart], ends: &[u64], context: &Context) -> Result<Vec<Box<dyn Split>>> {
+        Ok(self.track(self.source.reopen(splits, ends, context)?, splits, context))
+    }
+}
+
+impl TrackedSource {
+    /// Wraps the splits that were `opened` at `starts`.
+    fn track(&self, opened: Vec<Box<dyn Split>>, starts: &[SplitStart], context: &Context) -> Vec<Box<dyn Split>> {
         let row_by_row = |(split, start): (Box<dyn Split>, &SplitStart)| -> Box<dyn Split> {
             let of_split = |skip: &&Skip| skip.table == self.table && skip.split == start.id();
             let mut skips: Vec<Skip> = self.skips.iter().filter(of_split).cloned().collect();
@@ -67,7 +78,7 @@ impl Source for TrackedSource {
                 refused: Vec::new(),
             })
         };
-        Ok(self.source.open(splits, context)?.into_iter().zip(splits).map(row_by_row).collect())
+        opened.into_iter().zip(starts).map(row_by_row).collect()
     }
 }
 

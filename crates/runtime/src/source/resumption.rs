@@ -11,12 +11,14 @@ use highwater_plan::SourceStep;
 use std::collections::BTreeSet;
 use tracing::{info, warn};
 
-/// Lets the sources check their positions in `manifest`. Returns the tables that take a new snapshot, whose positions are removed.
+/// Lets the sources check their positions in `manifest`. Returns the tables that take a new snapshot, whose positions are removed:
+/// those that need one, and those for which one is `wanted`.
 pub fn resume_sources(
     local: &Local,
     store: &Store,
     manifest: &mut Manifest,
     accept_gap: bool,
+    wanted: &BTreeSet<String>,
 ) -> Result<BTreeSet<String>> {
     let may_have_gaps = local.plan.sources().any(|(_, step)| step.source.snapshots_after_gap());
     let gaps = if may_have_gaps { Gaps::after(store, manifest.generation)? } else { Gaps::default() };
@@ -26,7 +28,7 @@ pub fn resume_sources(
         let (open, ended): (Vec<SplitState>, Vec<SplitState>) =
             saved.splits.drain(..).partition(|split| split.watermark != Watermark::END);
         let starts: Vec<SplitStart> = open.iter().map(|split| split.start.clone()).collect();
-        let wants_snapshot = source.wants_new_snapshot(&starts);
+        let wants_snapshot = wanted.contains(table) || source.wants_new_snapshot(&starts);
         match (!wants_snapshot).then(|| source.resume(starts, accept_gap, &local.context)) {
             None => {}
             Some(Err(gap)) if gap.is_gap() && source.snapshots_after_gap() => warn!(table, "{gap}"),

@@ -109,11 +109,11 @@ impl SpilledOperator {
         self.by_slices(snapshot, |spilled, slice, _| spilled.write(&slice, &[], spilled.mark))
     }
 
-    /// Emits the restored rows in `range` again, as [`MultiInputOperator::replay_restored`] does all.
-    pub fn replay(&self, range: TokenRange, out: &mut Output) -> Result<()> {
+    /// An operator in memory with the restored state of the tokens in `range`.
+    pub fn restored_part(&self, range: TokenRange) -> Result<Box<dyn MultiInputOperator>> {
         let mut operator = self.restored_from(&self.scan(range)?)?;
         operator.restored(self.mark)?;
-        operator.replay_restored(out)
+        Ok(operator)
     }
 
     /// The state of the tokens in `range`, with the columns that the operator has now.

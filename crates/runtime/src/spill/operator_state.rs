@@ -7,7 +7,7 @@ use crate::checkpointing::custom_state::check_first_delta;
 use crate::checkpointing::restore_point::Checkpoints;
 use crate::dataflow::local::Local;
 use crate::dataflow::operators::StepOperator;
-use crate::metrics::StateGauge;
+use crate::metrics::{StateGauge, StepCounters};
 use arrow::datatypes::SchemaRef;
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::sstable::{SCRATCH_DIRECTORY, SsTable};
@@ -93,6 +93,12 @@ impl OperatorState {
         }
     }
 
+    /// Leaves the state out of its step's metrics, because it ends before the first epoch.
+    pub fn hide_from_metrics(&mut self) {
+        self.gauge.set(0, 0);
+        self.gauge = StateGauge::new(Arc::new(StepCounters::new()));
+    }
+
     /// The operator that takes the step's rows.
     pub fn operator(&mut self) -> &mut dyn MultiInputOperator {
         match &mut self.place {
@@ -141,19 +147,31 @@ impl OperatorState {
     pub fn bytes_to_replay(&self) -> u64 {
         match (&self.place, self.access()) {
             (Place::Disk(disk), Some(Access::Changelog { .. })) => disk.operator.disk_bytes(),
+            (Place::Disk(disk), _) if self.gives_past() => disk.operator.disk_bytes(),
             _ => 0,
         }
     }
 
     /// Emits the restored rows of `round`, one of `rounds`, again. Rows in memory are all in the first one. False if none are left.
     pub fn replay(&mut self, round: u64, rounds: u64, out: &mut Output) -> Result<bool> {
+        let gives_past = self.gives_past();
+        let mut emit = |operator: &mut dyn MultiInputOperator| {
+            operator.replay_restored(out)?;
+            if gives_past { operator.emit_results(out) } else { Ok(()) }
+        };
         match &self.place {
             Place::Disk(disk) if self.bytes_to_replay() > 0 => {
-                disk.operator.replay(TokenRange::of_groups(&self.local.groups()).part(round, rounds), out)?;
+                let range = TokenRange::of_groups(&self.local.groups()).part(round, rounds);
+                emit(disk.operator.restored_part(range)?.as_mut())?;
                 Ok(round + 1 < rounds)
             }
-            _ => self.operator().replay_restored(out).map(|()| false),
+            _ => emit(self.operator()).map(|()| false),
         }
+    }
+
+    /// True if new steps get their past from this state.
+    fn gives_past(&self) -> bool {
+        self.local.backfill().from_state.contains(&self.id)
     }
 
     /// The number of [parts](OperatorState::part) in which the whole state can be read.

@@ -14,6 +14,7 @@ use highwater_core::time::{Epoch, Report, Watermark};
 use highwater_plan::operator::Output;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 use timely::container::CapacityContainerBuilder;
 use timely::dataflow::Stream;
@@ -52,6 +53,15 @@ pub struct StepInput<'scope, P> {
     pub schema: SchemaRef,
 }
 
+/// What a step does before the run's first epoch.
+#[derive(Clone)]
+pub enum Prelude {
+    /// It emits its restored rows again, in a round at each of these times.
+    Replay(Range<Epoch>),
+    /// It repeats the past of a restored step, and so ends with that step's watermark.
+    Repetition(Watermark),
+}
+
 /// The outputs of a stateful step.
 pub struct StepOutputs<'scope> {
     /// The rows that the operator sends.
@@ -72,7 +82,7 @@ pub fn stateful<'scope>(
     site: Site,
     state: Rc<RefCell<OperatorState>>,
     checkpointer: Option<StepCheckpointer>,
-    replay_rounds: u64,
+    prelude: Prelude,
 ) -> StepOutputs<'scope> {
     let scope = reports.scope();
     let mut builder = OperatorBuilder::new(site.name(), scope);
@@ -91,8 +101,16 @@ pub fn stateful<'scope>(
     site.finished_until(first);
     state.borrow_mut().measure_if_due();
     builder.build(move |capabilities| {
-        let mut replaying = capabilities.into_iter().next().filter(|_| first > 0);
         let mut stash: BTreeMap<Epoch, PendingEpoch> = BTreeMap::new();
+        let capability = capabilities.into_iter().next().filter(|_| first > 0);
+        let (mut replaying, rounds, last_mark) = match prelude {
+            Prelude::Replay(rounds) => (capability.map(|held| held.delayed(&rounds.start)), rounds, None),
+            Prelude::Repetition(mark) => {
+                stash.entry(first - 1).or_default().capability = capability.map(|held| held.delayed(&(first - 1)));
+                (None, 0..0, Some(mark))
+            }
+        };
+        let began = site.local.context.clock.wall();
         let mut out = Output::default();
         // true while the stash's first epoch is complete and the operator has more results of it
         let mut has_more = false;
@@ -102,7 +120,7 @@ pub fn stateful<'scope>(
             let _busy = site.busy();
             let mut state = state.borrow_mut();
             replaying =
-                replaying.take().and_then(|capability| replay(capability, replay_rounds, &mut state, &mut rows, &site));
+                replaying.take().and_then(|capability| replay(capability, &rounds, &mut state, &mut rows, &site));
             for (port, (batches, _)) in inputs.iter_mut().enumerate() {
                 batches.for_each(|capability, packet| {
                     let stashed = stash.entry(epoch_of(&capability)).or_default();
@@ -161,8 +179,11 @@ pub fn stateful<'scope>(
                     }
                     let operator = state.operator();
                     if complete && !has_more {
-                        mark = watermarks.complete(stashed.reports.drain(..));
-                        operator.on_clock(watermarks.processing_time());
+                        mark = match (watermarks.complete(stashed.reports.drain(..)), last_mark) {
+                            (_, Some(last)) if epoch + 1 == first => last,
+                            (mark, last) => mark.min(last.unwrap_or(Watermark::END)),
+                        };
+                        operator.on_clock(if epoch < first { began } else { watermarks.processing_time() });
                         operator.on_epoch(epoch, site.local.plan.steps[site.id].operator_mark(mark), &mut out)?;
                     }
                     has_more = complete && operator.emit_next(&mut out)?;
@@ -203,11 +224,11 @@ pub fn stateful<'scope>(
     StepOutputs { rows: stream, step_deltas: delta_stream }
 }
 
-/// Sends restored rows again, for the steps that rebuild their state from them. Round n has time n, which is before the first epoch, and
+/// Sends restored rows again, for the steps that rebuild their state from them. Each round has one of the times `rounds`, and
 /// waits until the whole dataflow has finished the one before. Returns the capability for the next round, if there is one.
 fn replay(
     capability: Capability<Epoch>,
-    rounds: u64,
+    rounds: &Range<Epoch>,
     state: &mut OperatorState,
     rows: &mut RowOutput,
     site: &Site,
@@ -217,7 +238,7 @@ fn replay(
         return Some(capability);
     }
     let mut out = Output::default();
-    let has_more = site.attempt(|| state.replay(round, rounds, &mut out))?;
+    let has_more = site.attempt(|| state.replay(round - rounds.start, rounds.end - rounds.start, &mut out))?;
     send(rows, &capability, &mut out, &site.counters);
     has_more.then(|| capability.delayed(&(round + 1)))
 }

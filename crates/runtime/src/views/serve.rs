@@ -64,6 +64,8 @@ pub fn serve<'scope>(
     let mut reports = builder.new_input(reports, Pipeline);
     let (_, done) = builder.new_output();
     let (control, first, is_local) = (Arc::clone(&local.control), local.first_epoch(), scope.index() == 0);
+    // the time of all rows from state
+    let restored = local.backfill().state_times(first).end.saturating_sub(1);
     let partial_epochs = Rc::clone(&local.partial_epochs);
     builder.build(move |_| {
         // the last epoch that was added to the layers, if it is not published
@@ -79,7 +81,7 @@ pub fn serve<'scope>(
                         if rows.num_columns() == schema.fields().len() { Ok(rows) } else { added(&rows, schema) }
                     });
                     if let Some(changes) = changes.filter(|changes| is_local && changes.num_rows() > 0) {
-                        stash.of_at_least(&message, first.saturating_sub(1)).items.push((view, changes));
+                        stash.of_at_least(&message, restored).items.push((view, changes));
                     }
                 });
             }
@@ -113,9 +115,9 @@ pub fn serve<'scope>(
                         return;
                     }
                     site.counters.complete(mark, 0);
-                    site.finished_until(epoch + 1);
+                    site.finished_until(first.max(epoch + 1));
                 }
-                withheld = partial_epochs.advance_to(epoch).then_some(epoch);
+                withheld = (epoch + 1 < first || partial_epochs.advance_to(epoch)).then_some(epoch);
                 if withheld.is_none() {
                     publish(epoch, &mut held);
                 }

@@ -436,6 +436,12 @@ pub struct FirstStart {
     /// The state of operators that the definition does not have any more may be dropped.
     #[serde(default)]
     pub allow_dropped_state: bool,
+    /// New steps begin with the rows to come.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub from_now: bool,
+    /// Steps that hold rows of an older query are computed again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub recompute: bool,
     /// Input that is gone may be left out.
     #[serde(default)]
     pub accept_gap: bool,

@@ -90,6 +90,12 @@ pub struct StartOptions {
     /// The state of operators that the definition does not have any more may be dropped
     #[serde(default)]
     pub allow_dropped_state: bool,
+    /// New queries begin with the rows to come: no table is read again for them
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub from_now: bool,
+    /// Compute the steps again that hold rows of an older query, and correct their tables
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub recompute: bool,
     /// Input that is gone, such as records that a topic has deleted, may be left out
     #[serde(default)]
     pub accept_gap: bool,
@@ -190,10 +196,13 @@ impl StartOptions {
         if *self == StartOptions::default() {
             return Ok(None);
         }
-        let StartOptions { from_savepoint, reprocess, allow_dropped_state, accept_gap, skip_refused, take_over } =
+        let StartOptions { from_savepoint, reprocess, allow_dropped_state, from_now, recompute, accept_gap, skip_refused, take_over } =
             self.clone();
         if from_savepoint.is_some() && reprocess.is_some() {
             return Err(Error::invalid("a pipeline can start from a savepoint or read its input again, but not both"));
+        }
+        if recompute && (from_now || reprocess.is_some()) {
+            return Err(Error::invalid("`recompute` cannot be given with `from_now` or `reprocess`"));
         }
         let reprocess =
             reprocess.map(|text| text.parse()).transpose().map_err(|reason: String| Error::invalid(reason))?;
@@ -202,6 +211,8 @@ impl StartOptions {
             from_savepoint,
             reprocess,
             allow_dropped_state,
+            from_now,
+            recompute,
             accept_gap,
             skip_refused,
             take_over,
@@ -274,9 +285,9 @@ impl Server {
         if checkpoint.is_none() && options.from_savepoint.is_none() {
             return Ok(DryRun { name: name.to_string(), ..DryRun::default() });
         }
-        let mut effect = self.compare(&draft.clone().placed(name, definition), options.from_savepoint.as_deref())?;
+        let broker = definition.embedded_broker.then(|| self.embedded_broker()).transpose()?;
+        let mut effect = self.compare(&draft.clone().placed(name, definition), &options, broker.as_deref())?;
         effect.name = name.to_string();
-        effect.refusal.take_if(|_| options.allow_dropped_state);
         Ok(if options.reprocess.is_some() { effect.reprocessed() } else { effect })
     }
 

@@ -3,6 +3,7 @@
 use super::files::SentFiles;
 use super::preview::{Preview, PreviewLimits};
 use super::upgrade::DryRun;
+use crate::cluster::record::FirstStart;
 use crate::api::problem::Problem;
 use crate::attempt::child::{ChildEnvironment, ExitReport};
 use crate::cluster::record::{Definition, Name};
@@ -157,11 +158,20 @@ impl Server {
         self.ask_child(draft, &Job::planning(&arguments))
     }
 
-    /// Compares `draft`, whose settings name pipeline and store, with `savepoint` or else the newest checkpoint.
-    pub(crate) fn compare(&self, draft: &Draft, savepoint: Option<&str>) -> Result<DryRun> {
-        let option = savepoint.map(|place| format!("--from-savepoint={place}"));
-        let arguments = ["compare", "--default-store", &self.places.store].into_iter().chain(option.as_deref());
-        self.ask_child(draft, &Job::planning(&arguments.collect::<Vec<_>>()))
+    /// Compares `draft`, whose settings name pipeline and store, with the checkpoint that a start with `options` restores. `broker` is the
+    /// address of the embedded one, if it uses that.
+    pub(crate) fn compare(&self, draft: &Draft, options: &FirstStart, broker: Option<&str>) -> Result<DryRun> {
+        let savepoint = options.from_savepoint.as_ref().map(|place| format!("--from-savepoint={place}"));
+        let switches = [
+            options.allow_dropped_state.then_some("--allow-dropped-state"),
+            // no source need be asked for its past where all is read again
+            (options.from_now || options.reprocess.is_some()).then_some("--from-now"),
+            options.recompute.then_some("--recompute"),
+            options.accept_gap.then_some("--accept-gap"),
+            savepoint.as_deref(),
+        ];
+        let arguments = ["compare", "--default-store", &self.places.store].into_iter().chain(switches.into_iter().flatten());
+        self.ask_child(draft, &Job { broker, ..Job::planning(&arguments.collect::<Vec<_>>()) })
     }
 
     /// Runs `draft` on its live input within `limits`, without writing anything.

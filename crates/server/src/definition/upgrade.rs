@@ -14,9 +14,11 @@ use highwater_checkpoint::manifest::Manifest;
 use highwater_connector::Context;
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
-use highwater_plan::Plan;
+use highwater_plan::{Plan, StepId};
+use highwater_runtime::backfill::{BackfillOptions, Decision};
 use highwater_runtime::checkpointing::upgrade::Comparison;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// The effect that a submission would have on a pipeline's state
@@ -32,24 +34,40 @@ pub struct DryRun {
     pub new: Vec<String>,
     /// State that is lost: of steps, and positions of tables
     pub dropped: Vec<String>,
+    /// For each new step or sink, and each that is computed again: where its past comes from
+    #[serde(default)]
+    pub pasts: BTreeMap<String, String>,
+    /// The steps and sinks that go on with rows of an older query, each with what can be done about it
+    #[serde(default)]
+    pub outdated: BTreeMap<String, String>,
     /// The error that the submission would get; null if it would be taken
     pub refusal: Option<Problem>,
 }
 
 impl DryRun {
     /// Compares `plan` with the checkpoint that it would restore.
-    pub fn new(plan: &Plan, manifest: &Manifest, context: &Context) -> Result<DryRun> {
+    pub fn new(plan: &Plan, manifest: &Manifest, options: BackfillOptions, context: &Context) -> Result<DryRun> {
         let comparison = Comparison::new(manifest, plan, context)?;
+        let mut decision = Decision::new(manifest, plan, &comparison, options, context)?;
+        let mut matches = comparison.matches.clone();
+        decision.apply(plan, manifest, &mut matches);
+        let named = |step: &str| format!("step \"{step}\"");
         let steps = |verdicts: &[Verdict]| {
-            let matches = comparison.matches.iter().filter(|matched| verdicts.contains(&matched.verdict));
-            matches.map(|Match { step, .. }| format!("step \"{step}\"")).collect()
+            let matches = matches.iter().filter(|matched| verdicts.contains(&matched.verdict));
+            matches.map(|Match { step, .. }| named(step)).collect()
         };
+        let by_name = |texts: &BTreeMap<StepId, String>| {
+            texts.iter().map(|(id, text)| (named(&plan.steps[*id].name), text.clone())).collect()
+        };
+        let of_state = comparison.expect_nothing_dropped().err().filter(|_| !options.drop_state);
         Ok(DryRun {
             name: plan.settings.name.clone(),
             checkpoint: Some(manifest.epoch),
             kept: steps(&[Verdict::Kept]),
             new: steps(&[Verdict::New, Verdict::Changed]),
-            refusal: comparison.expect_nothing_dropped().err().as_ref().map(Problem::of),
+            pasts: by_name(&decision.pasts),
+            outdated: by_name(&decision.outdated),
+            refusal: of_state.or(decision.expect_possible().err()).as_ref().map(Problem::of),
             dropped: comparison.dropped,
         })
     }
@@ -58,7 +76,7 @@ impl DryRun {
     pub(crate) fn reprocessed(mut self) -> DryRun {
         self.dropped.extend_from_slice(&self.kept);
         self.new.append(&mut self.kept);
-        DryRun { refusal: None, ..self }
+        DryRun { refusal: None, pasts: BTreeMap::new(), outdated: BTreeMap::new(), ..self }
     }
 }
 

@@ -55,6 +55,8 @@ pub enum Reason {
     SilentProcess,
     /// The process runs, and has not opened its sources yet
     Opening,
+    /// New steps get their past, and all others wait for that
+    Backfill,
     /// A sink that is written at least once tries again after an error
     CannotWrite,
     /// The target of a sink refuses committed records, or does not answer
@@ -183,7 +185,7 @@ impl Reason {
         match self {
             WindowOpen | WaitsForEnd | WaitsForCheckpoint | FileOpen | NothingPasses | OldTimes => Health::Healthy,
             Stopped | Finished | NoRows => Health::Idle,
-            NoAnswer | Opening | Unknown => Health::Unknown,
+            NoAnswer | Opening | Backfill | Unknown => Health::Unknown,
             Failed | Restarting | StoreUnavailable | NoLeader | NotPlaced | SilentProcess | CannotWrite
             | CannotPublish | SlowSink | SlowLookup | SlowStep | SlowWorker | SilentSplit | UnreadableSplit
             | SplitBehind | BadRecords | LateRows | OpenTransaction | CheckpointOverdue | CannotSweep => {

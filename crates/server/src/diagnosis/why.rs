@@ -128,6 +128,9 @@ fn sum(step: &StepFacts, of: fn(&WorkerFacts) -> u64) -> u64 {
 impl Analyzer<'_> {
     /// The causes for which the running pipeline `name` waits.
     fn causes(&self, name: &str) -> Vec<Cause> {
+        if self.0.is_backfilling {
+            return self.unwritten().into_iter().chain([self.backfill()]).collect();
+        }
         let (mut causes, slow) = (self.unwritten(), self.slow());
         let is_backpressured = !slow.is_empty();
         causes.extend(slow);
@@ -316,6 +319,12 @@ impl Analyzer<'_> {
             (due >= STALL_SECONDS).then(|| self.slowest(id, between, due))
         });
         held.collect()
+    }
+
+    fn backfill(&self) -> Cause {
+        let rows: u64 = self.0.steps.iter().map(|step| sum(step, |worker| worker.reread_rows)).sum();
+        let progress = if rows > 0 { format!(": {rows} rows were read again so far") } else { String::new() };
+        Cause::new(Reason::Backfill, format!("new steps get their past, and no new rows are read meanwhile{progress}"))
     }
 
     /// Finds the slow step: `id`, or one `between` it and its inputs, which do not track epochs.

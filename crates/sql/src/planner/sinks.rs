@@ -58,6 +58,7 @@ impl Planner<'_> {
             table: table.name.clone(),
             connector,
             sink,
+            key: table.primary_key.clone(),
             key_trusted: table.key_trusted,
             delivery,
         });

@@ -5,6 +5,8 @@ import { html } from "./dom.js";
 const SWITCHES = {
   "--accept-gap": "Leave out input that is gone",
   "--allow-dropped-state": "Drop the state of steps that the definition has no more",
+  "--from-now": "Let new queries begin with the rows to come, without their past",
+  "--recompute": "Compute steps again that hold rows of an older query",
   "--skip-refused": "Leave out records that a sink's target refuses for good",
   "--take-over": "Take it over from another server",
 };

@@ -1,0 +1,216 @@
+//! The lineage of rows: digests of the tables, conditions and expressions that they are made by.
+//!
+//! Checkpoints store it for each step with state, and for each sink and view. A step whose lineage has changed holds rows that its query no
+//! longer gives. Each column has a digest of its own, so the lineage depends neither on the columns that other queries read, nor on names.
+
+use crate::expr::Expr;
+use crate::fingerprint::action;
+use crate::{Action, Aggregation, Grouping, JoinStep, OutputColumn, Plan, SourceStep, Step, StepId, Transform};
+use std::collections::BTreeMap;
+
+/// The digests of a step's rows.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Lineage {
+    /// Of the rows with all their columns.
+    pub rows: String,
+    /// Of the keys that a sink gets. Without a key, each row is its own.
+    pub keys: String,
+    /// Of the way in which those keys follow from the last steps with state before the sink.
+    pub keys_of_state: String,
+}
+
+/// Digests of the rows that exist after a step, and of each of their columns.
+#[derive(Clone)]
+struct Trace {
+    rows: String,
+    columns: Vec<String>,
+}
+
+impl Plan {
+    /// The lineages of the steps with state, the sinks and the views. `state_name` gives the name of a step's state in checkpoints.
+    pub fn lineages(&self, state_name: impl Fn(&Step) -> String) -> BTreeMap<StepId, Lineage> {
+        let (whole, from_state) = (self.traces(|_| None), self.traces(|step| step.has_state().then(|| state_name(step))));
+        let lineage = |(id, step): (StepId, &Step)| match &step.action {
+            Action::Sink(sink) => {
+                let key = || (0..step.schema.fields().len()).filter(|n| !sink.replaces_by_key() || sink.key.contains(n));
+                let (keys, keys_of_state) = (whole[id].digest_of(key()), from_state[id].digest_of(key()));
+                Some((id, Lineage { rows: whole[id].digest(), keys, keys_of_state }))
+            }
+            // its columns are those that any query reads
+            Action::Upsert { .. } => Some((id, Lineage { rows: whole[id].rows.clone(), ..Lineage::default() })),
+            action => (step.has_state() || matches!(action, Action::View(_)))
+                .then(|| (id, Lineage { rows: whole[id].digest(), ..Lineage::default() })),
+        };
+        self.steps.iter().enumerate().filter_map(lineage).collect()
+    }
+
+    /// The trace of each step. That of a step which `origin` names begins there.
+    fn traces(&self, origin: impl Fn(&Step) -> Option<String>) -> Vec<Trace> {
+        let mut traces: Vec<Trace> = Vec::with_capacity(self.steps.len());
+        for step in &self.steps {
+            let inputs: Vec<&Trace> = step.inputs.iter().map(|input| &traces[input.from]).collect();
+            let trace = match origin(step) {
+                Some(name) => Trace::of_state(name, step),
+                None => Trace::of(step, &inputs),
+            };
+            traces.push(trace);
+        }
+        traces
+    }
+}
+
+impl Trace {
+    fn of(step: &Step, inputs: &[&Trace]) -> Trace {
+        match (&step.action, inputs) {
+            (Action::Source(source), _) => Trace::of_source(source, step),
+            (Action::Transform(stages), [input]) => stages
+                .iter()
+                .fold((*input).clone(), |trace, stage| trace.after(&stage.transform, stage.schema.fields().len())),
+            (Action::Aggregate(spec), [input]) => input.grouped(spec, step),
+            (Action::Join(spec), [left, right]) => Trace::of_join(spec, step, [left, right]),
+            (Action::Upsert { key, .. }, [input]) => {
+                Trace { rows: input.digest_of(key.iter().copied()), columns: input.columns.clone() }
+            }
+            (
+                Action::PreAggregate(_)
+                | Action::CollectionInput(_)
+                | Action::Consolidate
+                | Action::NetChanges(_)
+                | Action::Sort(_)
+                | Action::Sink(_)
+                | Action::View(_),
+                [input],
+            ) => (*input).clone(),
+            (Action::Union, _) => {
+                let column = |n: usize| digest(inputs.iter().filter_map(|input| input.columns.get(n)));
+                let rows = digest(inputs.iter().map(|input| &input.rows));
+                Trace { rows, columns: (0..step.schema.fields().len()).map(column).collect() }
+            }
+            _ => Trace::opaque(digest(inputs.iter().map(|input| input.digest()).chain([operation(step)])), step),
+        }
+    }
+
+    fn of_source(source: &SourceStep, step: &Step) -> Trace {
+        let values = source.source.digest().map(|digest| blake3::Hash::from_bytes(digest).to_string());
+        let column = |(n, field): (usize, &arrow::datatypes::FieldRef)| {
+            digest([source.columns.get(n).map_or_else(|| field.name().clone(), Expr::to_string)])
+        };
+        let columns = step.schema.fields().iter().enumerate().map(column).collect();
+        Trace { rows: digest([&source.table].into_iter().chain(&values)), columns }
+    }
+
+    /// The rows of the state called `name`, which `step` has.
+    fn of_state(name: String, step: &Step) -> Trace {
+        let of_columns = |columns: Vec<String>| Trace { rows: name.clone(), columns };
+        match &step.action {
+            Action::Upsert { .. } => of_columns(step.schema.fields().iter().map(|field| field.name().clone()).collect()),
+            Action::Aggregate(spec) => of_columns(spec.output.iter().map(|column| format!("{column:?}")).collect()),
+            _ => Trace::opaque(name, step),
+        }
+    }
+
+    fn of_join(spec: &JoinStep, step: &Step, inputs: [&Trace; 2]) -> Trace {
+        let condition = spec.condition.iter().map(|condition| {
+            let columns = condition.reads.iter().map(|(side, column)| inputs[*side].columns[*column].clone());
+            Trace { rows: String::new(), columns: columns.collect() }.value(&condition.expr)
+        });
+        let sides = [0, 1].map(|side| inputs[side].digest_of(spec.sides[side].keys.iter().copied()));
+        let kind = format!("{:?} {:?} {}", spec.kind, spec.scope, spec.nulls_equal);
+        let rows = digest(condition.chain(sides).chain([kind]));
+        let of_side = |side: usize| {
+            let output = spec.sides[side].output.iter();
+            output.map(move |column| digest([&side.to_string(), &inputs[side].columns[*column]]))
+        };
+        Trace { rows, columns: of_side(0).chain(of_side(1)).collect() }.widened(step.schema.fields().len())
+    }
+
+    /// Rows each of whose columns may depend on all that they are made of.
+    fn opaque(rows: String, step: &Step) -> Trace {
+        Trace { rows, columns: Vec::new() }.widened(step.schema.fields().len())
+    }
+
+    /// Adds columns that the step has made, up to `width`.
+    fn widened(mut self, width: usize) -> Trace {
+        let known = self.columns.len();
+        self.columns.extend((0..width.saturating_sub(known)).map(|n| digest([&self.rows, &n.to_string()])));
+        self
+    }
+
+    /// The rows after `transform`, which have `width` columns.
+    fn after(self, transform: &Transform, width: usize) -> Trace {
+        let change = match transform {
+            Transform::Project(values) => {
+                return Trace { columns: values.iter().map(|value| self.value(value)).collect(), rows: self.rows };
+            }
+            Transform::Filter(keep) => self.value(keep),
+            Transform::Unnest { column, .. } => format!("unnest {}", self.columns[*column]),
+            Transform::AssignWindows { time, windows } => format!("{} {windows:?}", self.columns[*time]),
+        };
+        Trace { rows: digest([self.rows, change]), columns: self.columns }.widened(width)
+    }
+
+    fn grouped(&self, spec: &Aggregation, step: &Step) -> Trace {
+        let keys: Vec<String> = spec.keys.iter().map(|(key, _)| self.value(key)).collect();
+        let grouping = match spec.grouping {
+            Grouping::Windowed { time, windows } => format!("{} {windows:?}", self.columns[time]),
+            Grouping::Attached { start, end } => format!("{} {}", self.columns[start], self.columns[end]),
+            Grouping::Session { time, gap } => format!("{} {gap}", self.columns[time]),
+            Grouping::Final | Grouping::Updating => "group".to_owned(),
+        };
+        let zone = step.zone.map(|zone| zone.0.to_string());
+        let rows = digest([&self.rows, &grouping].into_iter().chain(&keys).chain(&zone));
+        let column = |column: &OutputColumn| match column {
+            OutputColumn::Key(key) => keys[*key].clone(),
+            OutputColumn::Call(call) => {
+                let call = spec.calls[*call].with_display_columns(|index, name| self.column(index, name));
+                digest([call.expect(RENAMED).to_string()])
+            }
+            bound => format!("{bound:?}"),
+        };
+        Trace { columns: spec.output.iter().map(column).collect(), rows }
+    }
+
+    /// The digest of `expr` over these rows.
+    fn value(&self, expr: &Expr) -> String {
+        match expr.as_column().and_then(|index| self.columns.get(index)) {
+            Some(column) => column.clone(),
+            None => digest([expr.replace_columns(|index, name| self.column(index, name)).expect(RENAMED).to_string()]),
+        }
+    }
+
+    /// A reference to column `index` that is named by its digest. The weight has none.
+    fn column(&self, index: usize, name: &str) -> Expr {
+        Expr::column(self.columns.get(index).map_or(name, String::as_str), index)
+    }
+
+    fn digest(&self) -> String {
+        self.digest_of(0..self.columns.len())
+    }
+
+    fn digest_of(&self, columns: impl Iterator<Item = usize>) -> String {
+        digest(columns.map(|column| &self.columns[column]).chain([&self.rows]))
+    }
+}
+
+const RENAMED: &str = "columns that were planned can be called by other names";
+
+/// The operator of `step` as text, without the numbers of other steps.
+fn operation(step: &Step) -> String {
+    match &step.action {
+        Action::Recurse { distinct, .. } => format!("recurse {distinct}"),
+        Action::LateRows { lateness, .. } => format!("{lateness:?}"),
+        _ => {
+            let mut text = String::new();
+            action(step, &mut text).expect("a String takes all, and aggregates that were planned know their states");
+            text
+        }
+    }
+}
+
+fn digest(parts: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    let mut hasher = blake3::Hasher::new();
+    for part in parts {
+        hasher.update(part.as_ref().as_bytes()).update(&[0]);
+    }
+    hasher.finalize().to_hex()[..16].to_owned()
+}

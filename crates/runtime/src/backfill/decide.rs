@@ -1,0 +1,341 @@
+//! Decides which steps of a changed plan are filled, which keep rows of the former query, and which sinks are corrected.
+
+use super::supply::{Gone, Suppliers, Supplies, Supply, has_results_in_state};
+use super::{Backfill, KnownKeys, back_to_state, holds_rows};
+use crate::checkpointing::restore_point::state_names;
+use crate::checkpointing::upgrade::Comparison;
+use highwater_checkpoint::decide::{Match, Verdict};
+use highwater_checkpoint::manifest::{Manifest, StoredLineage};
+use highwater_connector::{Changes, Context};
+use highwater_core::error::{Error, Result};
+use highwater_plan::{Action, Emit, Lineage, Plan, SinkStep, StepId, is_volatile, upstream};
+use std::collections::{BTreeMap, BTreeSet};
+use tracing::{info, warn};
+
+/// What the user has allowed or asked for.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct BackfillOptions {
+    /// No source is read again, and new steps may begin without their past.
+    pub from_now: bool,
+    /// Steps that hold rows of a former query are computed again.
+    pub recompute: bool,
+    /// The part of the past that sources still have is enough.
+    pub accept_gap: bool,
+    /// Steps that take the place of dropped ones may begin without their past.
+    pub drop_state: bool,
+}
+
+/// The backfill of a plan that begins from a checkpoint.
+#[derive(Default)]
+pub struct Decision {
+    /// The new steps, sinks among them, and those that are computed again; each with the origin of its past, in words.
+    pub pasts: BTreeMap<StepId, String>,
+    /// The steps whose stored state is replaced.
+    recomputed: BTreeSet<StepId>,
+    /// The steps that go on with other rows than their queries give, each with that in words.
+    pub outdated: BTreeMap<StepId, String>,
+    /// The reasons why the plan may not run.
+    refusals: Vec<Error>,
+    /// The new steps that lack a part of their past.
+    incomplete: BTreeSet<StepId>,
+    pub(crate) backfill: Backfill,
+    /// The tables that have to take a new snapshot.
+    pub(crate) snapshots: BTreeSet<String>,
+}
+
+impl Decision {
+    /// Decides for `plan`, which `comparison` has compared with `manifest`.
+    ///
+    /// # Errors
+    /// Those of a source that is asked whether it still has its rows.
+    pub fn new(
+        manifest: &Manifest,
+        plan: &Plan,
+        comparison: &Comparison,
+        options: BackfillOptions,
+        context: &Context,
+    ) -> Result<Decision> {
+        let id_of = |name: &str| plan.steps.iter().position(|step| step.name == name);
+        let taken = comparison.matches.iter().filter_map(|matched| Some((id_of(&matched.step)?, matched.takes.clone()?)));
+        let states: BTreeMap<StepId, String> = taken.collect();
+        if manifest.lineages.is_empty() {
+            return Ok(Decision::without_lineages(plan, &states, options));
+        }
+        let null_columns = comparison.null_columns.iter().filter_map(|(step, columns)| Some((id_of(step)?, columns.clone())));
+        let manifest = &comparison.without_former_inputs(manifest);
+        let (empty, known) = Default::default();
+        let suppliers =
+            Suppliers { plan, manifest, options, context, null_columns: null_columns.collect(), empty, known };
+        let lineages = plan.lineages(|step| id_of(&step.name).and_then(|id| states.get(&id).cloned()).unwrap_or_default());
+        let stored = stored_lineages(manifest, plan, &states, &lineages);
+        let mut decider = Decider { plan, options, suppliers, stored, filled: BTreeSet::new(), decision: Decision::default() };
+        for (id, lineage) in &lineages {
+            match &plan.steps[*id].action {
+                Action::Sink(sink) => decider.sink(*id, sink, lineage)?,
+                _ if holds_rows(&plan.steps[*id]) => decider.state(*id, lineage)?,
+                _ => {}
+            }
+        }
+        Ok(decider.decision)
+    }
+
+    /// A checkpoint without lineages does not tell a new sink from an old one, nor a new query from a step that a release has added.
+    fn without_lineages(plan: &Plan, states: &BTreeMap<StepId, String>, options: BackfillOptions) -> Decision {
+        let mut decision = Decision::default();
+        let why = "the checkpoint is of an earlier release";
+        let is_new = |id: &StepId| {
+            let step = &plan.steps[*id];
+            holds_rows(step) && !states.contains_key(id) && !matches!(step.action, Action::Upsert { .. })
+        };
+        for id in (0..plan.steps.len()).filter(is_new) {
+            decision.pasts.insert(id, format!("begins now: {why}"));
+            decision.incomplete.insert(id);
+            decision.backfill.outdated.insert(id, KnownKeys::default());
+        }
+        if options.recompute {
+            let error = Error::invalid(format!("--recompute cannot tell which steps have changed: {why}"));
+            decision.refusals.push(error.help("run the unchanged definition until it has a checkpoint, then change it"));
+        }
+        decision
+    }
+
+    /// Refuses a plan whose steps cannot get the past that they need.
+    pub fn expect_possible(&self) -> Result<()> {
+        Error::join(self.refusals.clone()).map_or(Ok(()), Err)
+    }
+
+    /// Takes their state from those of `matches` that are computed again. The sinks to correct need it once more, from `manifest`.
+    pub fn apply(&mut self, plan: &Plan, manifest: &Manifest, matches: &mut [Match]) {
+        let former = || (manifest.clone(), state_names(manifest, matches));
+        self.backfill.former = (!self.backfill.corrected.is_empty()).then(former);
+        for matched in matches.iter_mut().filter(|matched| matched.verdict == Verdict::Kept) {
+            if self.recomputed.iter().any(|id| plan.steps[*id].name == matched.step) {
+                (matched.takes, matched.verdict) = (None, Verdict::Changed);
+            }
+        }
+    }
+
+    /// Logs the decision. Outdated steps are named only if the plan `is_changed`.
+    pub(crate) fn report(&self, plan: &Plan, is_changed: bool) {
+        for (id, past) in &self.pasts {
+            match self.incomplete.contains(id) {
+                true => warn!(step = plan.steps[*id].name, "{past}"),
+                false => info!(step = plan.steps[*id].name, "{past}"),
+            }
+        }
+        for (id, rows) in self.outdated.iter().filter(|_| is_changed) {
+            warn!(step = plan.steps[*id].name, "{rows}");
+        }
+    }
+}
+
+/// The lineages that `manifest` has of the steps of `plan`, whose own are `lineages`. `states` has the names of the states that they restore.
+fn stored_lineages(
+    manifest: &Manifest,
+    plan: &Plan,
+    states: &BTreeMap<StepId, String>,
+    lineages: &BTreeMap<StepId, Lineage>,
+) -> BTreeMap<StepId, StoredLineage> {
+    let outputs = plan.sinks().map(|(id, _)| id).chain(plan.views().map(|(id, _)| id));
+    let names = outputs.map(|id| (id, &plan.steps[id].name)).chain(states.iter().map(|(id, name)| (*id, name)));
+    let mut stored: BTreeMap<StepId, StoredLineage> =
+        names.filter_map(|(id, name)| Some((id, manifest.lineages.get(name)?.clone()))).collect();
+    // a table may have been renamed, and one without a key must not get its rows twice
+    let is_removed = |name: &str| name.starts_with("sink ") && plan.steps.iter().all(|step| step.name != name);
+    let mut removed: Vec<&StoredLineage> =
+        manifest.lineages.iter().filter(|(name, _)| is_removed(name)).map(|(_, lineage)| lineage).collect();
+    for needs_same_rows in [true, false] {
+        for (id, _) in plan.sinks().filter(|(_, sink)| !sink.replaces_by_key()) {
+            let fits = |old: &&StoredLineage| !needs_same_rows || old.rows == lineages[&id].rows;
+            if let Some(place) = removed.iter().position(fits).filter(|_| !stored.contains_key(&id)) {
+                stored.insert(id, removed.remove(place).clone());
+            }
+        }
+    }
+    stored
+}
+
+/// Decides step by step, in the order of the plan.
+struct Decider<'a> {
+    plan: &'a Plan,
+    options: BackfillOptions,
+    suppliers: Suppliers<'a>,
+    /// The lineages in the checkpoint of the steps that are not new.
+    stored: BTreeMap<StepId, StoredLineage>,
+    /// The steps that get some past.
+    filled: BTreeSet<StepId>,
+    decision: Decision,
+}
+
+impl Decider<'_> {
+    /// Decides for step `id`, which holds rows.
+    fn state(&mut self, id: StepId, lineage: &Lineage) -> Result<()> {
+        let Some(stored) = self.stored.get(&id) else { return self.new_step(id) };
+        let (is_outdated, follows_new_changelog) = (stored.rows != lineage.rows, self.follows_new_changelog(id));
+        let is_asked = is_outdated && self.options.recompute;
+        if is_asked || follows_new_changelog {
+            let supplies = self.suppliers.of_inputs(id)?;
+            match supplies.gone() {
+                None => {
+                    self.decision.recomputed.insert(id);
+                    self.fill(id, &supplies, "is computed again");
+                    return Ok(());
+                }
+                Some(gone) if is_asked => self.refuse_recomputing(id, gone),
+                Some(_) => {}
+            }
+        }
+        if is_outdated || follows_new_changelog {
+            self.keep_outdated(id, KnownKeys::default());
+        }
+        Ok(())
+    }
+
+    fn sink(&mut self, id: StepId, sink: &SinkStep, lineage: &Lineage) -> Result<()> {
+        let Some(stored) = self.stored.get(&id).cloned() else { return self.new_step(id) };
+        // rows that were appended are history, whatever the query is now
+        if !sink.replaces_by_key() && self.plan.steps[id].emit != Emit::Updating {
+            return Ok(());
+        }
+        let (is_outdated, follows_new_changelog) = (stored.rows != lineage.rows, self.follows_new_changelog(id));
+        let known = KnownKeys {
+            keys: sink.replaces_by_key() && stored.keys == lineage.keys,
+            keys_of_state: stored.keys_of_state == lineage.keys_of_state && self.can_delete_former_keys(id, sink),
+        };
+        if is_outdated && self.options.recompute {
+            let supplies = self.suppliers.of_inputs(id)?;
+            match supplies.gone() {
+                Some(gone) => self.refuse_recomputing(id, gone),
+                None if known.keys => self.fill(id, &supplies, "is written again"),
+                None if known.keys_of_state => {
+                    self.decision.backfill.corrected.insert(id);
+                    self.fill(id, &supplies, "loses the rows of the old query, and is written again");
+                }
+                None => self.refuse_correction(sink),
+            }
+        } else if follows_new_changelog {
+            let supplies = self.suppliers.of_inputs(id)?;
+            self.fill(id, &supplies, "is written again");
+            if !known.keys {
+                self.keep_outdated(id, KnownKeys::default());
+            }
+        } else if is_outdated {
+            self.keep_outdated(id, known);
+        }
+        Ok(())
+    }
+
+    fn new_step(&mut self, id: StepId) -> Result<()> {
+        let supplies = self.suppliers.of_inputs(id)?;
+        self.fill(id, &supplies, "gets its past");
+        let Some(Gone { reason, is_gap }) = supplies.gone() else { return Ok(()) };
+        let is_allowed = self.options.from_now || (self.options.drop_state && !self.leads_to_new_output(id));
+        let is_reported = |before: &StepId| self.decision.incomplete.contains(before);
+        if !is_allowed && !supplies.0.keys().any(is_reported) {
+            let name = &self.plan.steps[id].name;
+            let error = Error::invalid(format!("the new step \"{name}\" needs the rows that were read so far, but {reason}"));
+            self.decision.refusals.push(error.help(match is_gap {
+                true => "--accept-gap gives it the rows that are left; --from-now starts it without any",
+                false => "--from-now starts it without them",
+            }));
+        }
+        Ok(())
+    }
+
+    /// Lets step `id` take its `supplies`. `what` says what that means for it.
+    fn fill(&mut self, id: StepId, supplies: &Supplies, what: &str) {
+        let Decision { pasts, incomplete, backfill, snapshots, .. } = &mut self.decision;
+        self.suppliers.empty.insert(id);
+        let origins = supplies.origins(self.plan);
+        let past = match (supplies.gone(), origins.join(" and ")) {
+            (None, _) if origins.is_empty() => "has no past".to_owned(),
+            (None, origins) => format!("{what} from {origins}"),
+            (Some(gone), _) if origins.is_empty() => format!("begins now: {}", gone.reason),
+            (Some(gone), origins) => format!("gets a part of its past from {origins}; {}", gone.reason),
+        };
+        pasts.insert(id, past);
+        incomplete.extend(supplies.gone().map(|_| id));
+        let is_outdated = |(from, supply): (&StepId, &Supply)| {
+            backfill.outdated.contains_key(from) && !matches!(supply, Supply::Repeated)
+        };
+        if supplies.gone().is_some() || supplies.0.iter().any(is_outdated) {
+            // its keys are those that it gets from here on
+            backfill.outdated.insert(id, KnownKeys { keys: false, keys_of_state: true });
+        }
+        if origins.is_empty() {
+            return;
+        }
+        self.filled.insert(id);
+        backfill.takers.insert(id);
+        for (from, supply) in &supplies.0 {
+            match supply {
+                Supply::Nothing | Supply::Gone(_) => {}
+                Supply::Passed => _ = backfill.takers.insert(*from),
+                Supply::State => _ = backfill.from_state.insert(*from),
+                Supply::StateAndSnapshot(table) => _ = (backfill.from_state.insert(*from), snapshots.insert(table.clone())),
+                Supply::StateAndInput => _ = (backfill.from_state.insert(*from), backfill.takers.insert(*from)),
+                Supply::Repeated => _ = backfill.repeated.insert(*from),
+                Supply::Reread(splits) => _ = backfill.rereads.insert(*from, splits.clone()),
+            }
+        }
+    }
+
+    fn keep_outdated(&mut self, id: StepId, known: KnownKeys) {
+        let what = match self.stored[&id].rows.is_empty() {
+            true => "holds rows of an older query, or has begun without its past",
+            false => "holds rows of the old query",
+        };
+        let remedy = match self.plan.steps[id].action {
+            Action::Sink(_) if known.keys || known.keys_of_state => "; --recompute corrects it",
+            Action::Sink(_) => "",
+            _ => "; --recompute computes it again",
+        };
+        self.decision.outdated.insert(id, format!("{what}{remedy}"));
+        self.decision.backfill.outdated.insert(id, known);
+    }
+
+    /// True if step `id` reads changes that a filled step begins anew: they will retract rows of the past, so it has to have those.
+    fn follows_new_changelog(&self, id: StepId) -> bool {
+        let plan = self.plan;
+        plan.steps[id].inputs.iter().any(|input| plan.steps[input.from].emit == Emit::Updating)
+            && back_to_state(plan, id).any(|before| self.filled.contains(&before))
+    }
+
+    /// True if `sink`, step `id`, can delete keys, and its rows follow from stored state alone.
+    fn can_delete_former_keys(&self, id: StepId, sink: &SinkStep) -> bool {
+        let gives_former_rows = |before: StepId| {
+            let step = &self.plan.steps[before];
+            match &step.action {
+                _ if holds_rows(step) => has_results_in_state(step) && !step.forgets() && self.stored.contains_key(&before),
+                Action::Transform(stages) => !stages.iter().any(is_volatile),
+                Action::Source(_) | Action::Lookup(_) | Action::LateRows { .. } => false,
+                _ => true,
+            }
+        };
+        let can_delete = sink.sink.changes() != Changes::Upsert;
+        can_delete && self.plan.steps[id].emit == Emit::Updating && back_to_state(self.plan, id).all(gives_former_rows)
+    }
+
+    /// True if rows of step `id` reach a sink or view that the checkpoint does not have.
+    fn leads_to_new_output(&self, id: StepId) -> bool {
+        let outputs = self.plan.sinks().map(|(id, _)| id).chain(self.plan.views().map(|(id, _)| id));
+        let mut new = outputs.filter(|output| !self.stored.contains_key(output));
+        new.any(|output| upstream(&self.plan.steps, output, |step| &step.inputs).any(|before| before == id))
+    }
+
+    fn refuse_recomputing(&mut self, id: StepId, Gone { reason, is_gap }: &Gone) {
+        let name = &self.plan.steps[id].name;
+        let error = Error::invalid(format!("to be computed again, step \"{name}\" needs the rows that were read so far, but {reason}"));
+        self.decision.refusals.push(error.help(match is_gap {
+            true => "--accept-gap computes it from the rows that are left; without --recompute it keeps its rows",
+            false => "without --recompute it keeps its rows",
+        }));
+    }
+
+    fn refuse_correction(&mut self, SinkStep { table, .. }: &SinkStep) {
+        let error = format!("table \"{table}\" cannot be corrected: no state tells which rows the old query has written to it");
+        self.decision.refusals.push(Error::invalid(error).help(
+            "write to an empty table of another name, which is filled like any new one; without --recompute this one keeps its rows",
+        ));
+    }
+}

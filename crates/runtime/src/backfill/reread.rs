@@ -1,0 +1,255 @@
+//! The operator that reads a source again, from where the pipeline began to the positions of its checkpoint.
+//!
+//! Each worker ends its epochs itself, by their bytes. No watermark is ahead of the checkpoint's, so no window closes that is open there.
+
+use super::PastSplit;
+use crate::dataflow::exchange::Packet;
+use crate::dataflow::local::Local;
+use crate::epochs::metronome::worker_of;
+use crate::source::row_builder::RowBuilder;
+use crate::source::{Reports, row_builder_of, tracked};
+use crate::steps::poller::Poller;
+use crate::steps::{RowOutput, Rows};
+use highwater_connector::{Polled, RowOrder, Split, SplitStart};
+use highwater_core::batch::{BATCH_ROWS, Batch};
+use highwater_core::error::{Error, Result};
+use highwater_core::fail;
+use highwater_core::time::{Epoch, Micros, Report, SplitReport, Watermark};
+use highwater_plan::{Position, SourceStep, StepId};
+use std::ops::Range;
+use std::time::Duration;
+use timely::container::CapacityContainerBuilder;
+use timely::dataflow::operators::generic::OutputBuilder;
+use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
+use timely::dataflow::{Scope, Stream};
+use tracing::warn;
+
+/// Bytes to read before the other operators get their turn.
+const TURN_BYTES: usize = 1 << 20;
+
+/// Time for which a split may have no rows, and know of none, before its end.
+const WAIT: Duration = Duration::from_secs(60);
+
+/// Builds the operator for source step `id`. Returns its rows, and its reports for the workers `receivers`.
+pub fn reread<'scope>(
+    scope: Scope<'scope, Epoch>,
+    id: StepId,
+    step: &SourceStep,
+    receivers: Range<usize>,
+    local: &Local,
+) -> (Rows<'scope>, Stream<'scope, Epoch, Reports>) {
+    let name = local.plan.steps[id].name.clone();
+    let mut builder = OperatorBuilder::new(format!("reread {name}"), scope);
+    let (rows, row_stream) = builder.new_output();
+    let (reports, report_stream) = builder.new_output();
+    let mut rows: RowOutput = OutputBuilder::from(rows);
+    let mut reports: OutputBuilder<Epoch, CapacityContainerBuilder<Reports>> = OutputBuilder::from(reports);
+    let mut poller = Poller::new(scope, builder.operator_info().address);
+    let times = local.backfill().reread_times(local.first_epoch());
+    let mut reader = Rereader::new(id, step, times.start, local);
+    let (local, counters) = (local.clone(), local.counters(id));
+    builder.build(move |mut held| {
+        held.iter_mut().for_each(|capability| capability.downgrade(&times.start));
+        move |_| {
+            if held.is_empty() || local.control.failed() {
+                return held.clear();
+            }
+            // one epoch is read while the one before it is finished; rows from state come before all of them
+            if local.probe.less_than(&times.start.max(reader.epoch - 1)) {
+                return poller.wait();
+            }
+            let _busy = counters.busy(local.context.clock.as_ref());
+            let unread = reader.unread().count();
+            let batches = match reader.turn() {
+                Ok(batches) => batches,
+                Err(error) => {
+                    counters.failed();
+                    local.control.fail(error.within(format!("{name}, read again for new steps")));
+                    return held.clear();
+                }
+            };
+            if batches.is_empty() && reader.unread().count() == unread { poller.wait() } else { poller.poll_now() }
+            for batch in batches {
+                counters.count_reread(batch.num_rows());
+                rows.activate().session_with_builder(&held[0]).give_container(&mut Packet::Rows(batch));
+            }
+            let is_done = reader.unread().next().is_none();
+            let is_full = reader.bytes >= local.plan.settings.inflight_bytes / 2 && reader.epoch + 1 < times.end;
+            if is_done || is_full {
+                let report = reader.close();
+                let copies = receivers.clone().map(|worker| (worker as u64, report.clone()));
+                reports.activate().session_with_builder(&held[1]).give_iterator(copies);
+                held.iter_mut().for_each(|capability| capability.downgrade(&reader.epoch));
+            }
+            if is_done {
+                reader.finish();
+                held.clear();
+            }
+        }
+    });
+    (row_stream, report_stream)
+}
+
+/// Reads one worker's splits of one source.
+struct Rereader {
+    id: StepId,
+    step: SourceStep,
+    row_builder: RowBuilder,
+    splits: Vec<Reading>,
+    epoch: Epoch,
+    /// Bytes that were read in the open epoch.
+    bytes: usize,
+    bad_records: usize,
+    wall: Micros,
+    local: Local,
+}
+
+struct Reading {
+    past: PastSplit,
+    /// `None` before its turn, and once it is done.
+    split: Option<Box<dyn Split>>,
+    is_done: bool,
+    /// The size of its batches: one row, once a batch has reached beyond the end.
+    rows_max: usize,
+    watermark: Watermark,
+    rows_in_epoch: u64,
+    empty_since: Option<Duration>,
+}
+
+impl Rereader {
+    fn new(id: StepId, step: &SourceStep, epoch: Epoch, local: &Local) -> Self {
+        let is_own = |past: &&PastSplit| worker_of(id, step.row_order(), past.number, local.context.workers) == local.worker;
+        let reading = |past: &PastSplit| Reading {
+            past: past.clone(),
+            split: None,
+            is_done: past.start.position.is_some_and(|position| position >= past.end),
+            rows_max: BATCH_ROWS,
+            watermark: Watermark::NONE,
+            rows_in_epoch: 0,
+            empty_since: None,
+        };
+        let splits = local.backfill().rereads[&id].iter().filter(is_own).map(reading).collect();
+        let step = tracked(step.clone(), local);
+        let (row_builder, wall) = (row_builder_of(id, &step, local), local.context.clock.wall());
+        Rereader { id, step, row_builder, splits, epoch, bytes: 0, bad_records: 0, wall, local: local.clone() }
+    }
+
+    fn unread(&self) -> impl Iterator<Item = usize> {
+        (0..self.splits.len()).filter(|turn| !self.splits[*turn].is_done)
+    }
+
+    /// Reads some batches: of files one after the other, of partitions the one that is furthest behind first.
+    fn turn(&mut self) -> Result<Vec<Batch>> {
+        fail::point("backfill.read")?;
+        let in_sequence = self.step.source.has_consecutive_splits() || self.step.row_order() == RowOrder::AcrossSplits;
+        let mut due: Vec<usize> = self.unread().take(if in_sequence { 1 } else { usize::MAX }).collect();
+        let unopened: Vec<usize> = due.iter().copied().filter(|turn| self.splits[*turn].split.is_none()).collect();
+        self.open(&unopened)?;
+        let (mut batches, limit) = (Vec::new(), self.bytes + TURN_BYTES);
+        while self.bytes < limit
+            && let Some(place) = (0..due.len()).min_by_key(|place| self.splits[due[*place]].watermark)
+        {
+            match self.read(due[place])? {
+                Some(batch) => batches.push(batch),
+                None => _ = due.remove(place),
+            }
+        }
+        Ok(batches)
+    }
+
+    fn open(&mut self, turns: &[usize]) -> Result<()> {
+        if turns.is_empty() {
+            return Ok(());
+        }
+        let pasts = turns.iter().map(|turn| &self.splits[*turn].past);
+        let (starts, ends): (Vec<SplitStart>, Vec<u64>) = pasts.map(|past| (past.start.clone(), past.end)).unzip();
+        for (turn, split) in turns.iter().zip(self.step.source.reopen(&starts, &ends, &self.local.context)?) {
+            self.splits[*turn].split = Some(split);
+        }
+        Ok(())
+    }
+
+    /// The next rows of split `turn`; `None` if it has none now.
+    fn read(&mut self, turn: usize) -> Result<Option<Batch>> {
+        let reading = &mut self.splits[turn];
+        let Some(split) = reading.split.as_mut() else { return Ok(None) };
+        let (position, cursor, end) = (split.position(), split.cursor(), reading.past.end);
+        // a position counts rows, bytes or offsets, so a row takes at least one
+        let rows_max = end.saturating_sub(position).min(reading.rows_max as u64) as usize;
+        let (rows, bytes) = match if rows_max == 0 { Polled::Ended } else { split.poll(rows_max)? } {
+            Polled::Rows { rows, bytes } if split.position() <= end => (rows, bytes),
+            Polled::Rows { .. } if rows_max > 1 => {
+                (reading.past.start.position, reading.rows_max, reading.split) = (Some(position), 1, None);
+                cursor.iter().for_each(|cursor| reading.past.start.set_cursor(cursor));
+                return Ok(None);
+            }
+            Polled::Rows { .. } | Polled::Ended => {
+                (reading.is_done, reading.split) = (true, None);
+                return Ok(None);
+            }
+            Polled::Pending => {
+                let now = self.local.context.clock.monotonic();
+                reading.empty_since = reading.empty_since.or(Some(now)).filter(|_| split.caught_up());
+                if reading.empty_since.is_some_and(|since| now.saturating_sub(since) > WAIT) {
+                    let name = reading.past.start.id();
+                    let error = Error::unavailable(format!("it was read up to position {end}, and now ends at {position}"));
+                    return Err(error.within(self.step.source.describe(name).unwrap_or_else(|| name.to_owned())));
+                }
+                return Ok(None);
+            }
+        };
+        self.bytes += bytes.max(1);
+        let first = Position::new(self.epoch, reading.past.number, reading.rows_in_epoch);
+        reading.rows_in_epoch += rows.num_rows() as u64;
+        reading.empty_since = None;
+        let mut refused = split.take_refused();
+        let (rows, omissions) = self.row_builder.rows(rows, split.as_ref(), first, self.wall, &mut refused)?;
+        if !omissions.is_empty() {
+            return Err(Error::invalid("an update omits values, which only a pipeline that reads in order can complete")
+                .help("compute all results anew with --reprocess beginning, or say --from-now"));
+        }
+        self.bad_records += refused.len();
+        if self.step.source.row_order() != RowOrder::Unordered {
+            reading.watermark = reading.watermark.max(self.row_builder.watermark(&rows)?.unwrap_or_default());
+        }
+        Ok(Some(rows))
+    }
+
+    /// Ends the open epoch.
+    fn close(&mut self) -> Report {
+        let report = |reading: &mut Reading| SplitReport {
+            split: reading.past.number,
+            position: 0,
+            rows: std::mem::take(&mut reading.rows_in_epoch),
+            watermark: match reading.is_done {
+                true => reading.past.watermark,
+                false => reading.watermark.min(reading.past.watermark),
+            },
+            idle: false,
+        };
+        (self.epoch, self.bytes) = (self.epoch + 1, 0);
+        Report {
+            source: self.id as u32,
+            worker: self.local.worker as u32,
+            splits: self.splits.iter_mut().map(report).collect(),
+            cursors: Vec::new(),
+            reached: Watermark::NONE,
+            floor: None,
+            grows: false,
+            waits: false,
+            when_all_idle: Watermark::NONE,
+            wall: self.wall,
+            checkpoint: false,
+            ended: false,
+            last: false,
+            reset: None,
+        }
+    }
+
+    fn finish(&self) {
+        if self.bad_records > 0 {
+            let (table, records) = (&self.step.table, self.bad_records);
+            warn!(table, records, "bad records of the past were passed over once more, and are no dead letters");
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Finds where the rows come from that a step's inputs have given up to a checkpoint.
+
+use super::{BackfillOptions, PastSplit, holds_rows};
+use highwater_checkpoint::manifest::{Manifest, SplitState};
+use highwater_connector::{Context, SplitStart};
+use highwater_core::error::{ErrorKind, Result};
+use highwater_core::time::Watermark;
+use highwater_plan::{Action, Emit, Grouping, Plan, PresentEpochs, SourceStep, Step, StepId};
+use std::collections::{BTreeMap, BTreeSet};
+use tracing::info;
+
+/// The way in which a step gives its earlier output once more.
+#[derive(Debug, Clone)]
+pub(super) enum Supply {
+    /// It has had none.
+    Nothing,
+    /// It makes it of what its inputs give: it has no state, or is filled itself.
+    Passed,
+    /// Its state has the rows.
+    State,
+    /// Its state has the rows but for some columns, which a new snapshot of this table adds.
+    StateAndSnapshot(String),
+    /// Its state has the rows but for some columns, which its input adds.
+    StateAndInput,
+    /// A second operator computes it from what its inputs give.
+    Repeated,
+    /// It is a source, and reads these splits again.
+    Reread(Vec<PastSplit>),
+    /// It cannot.
+    Gone(Gone),
+}
+
+/// The reason why earlier rows cannot be given again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Gone {
+    pub reason: String,
+    /// True if some are left, which `--accept-gap` would give.
+    pub is_gap: bool,
+}
+
+impl Supply {
+    fn gone(reason: String) -> Supply {
+        Supply::Gone(Gone { reason, is_gap: false })
+    }
+
+    /// True if the step needs what its inputs give.
+    pub(super) fn reads_inputs(&self) -> bool {
+        matches!(self, Supply::Passed | Supply::StateAndInput | Supply::Repeated)
+    }
+}
+
+/// All steps that have a part in the past of one step, each with its part.
+pub(super) struct Supplies(pub BTreeMap<StepId, Supply>);
+
+impl Supplies {
+    /// The first part of the past that is gone.
+    pub(super) fn gone(&self) -> Option<&Gone> {
+        self.0.values().find_map(|supply| if let Supply::Gone(gone) = supply { Some(gone) } else { None })
+    }
+
+    /// The places from which rows come, in words.
+    pub(super) fn origins(&self, plan: &Plan) -> Vec<String> {
+        let origin = |(id, supply): (&StepId, &Supply)| match (supply, &plan.steps[*id]) {
+            (Supply::State | Supply::StateAndInput, step) => Some(format!("the state of step \"{}\"", step.name)),
+            (Supply::StateAndSnapshot(table), _) => Some(format!("a new snapshot of table \"{table}\"")),
+            (Supply::Reread(_), Step { action: Action::Source(source), .. }) => {
+                Some(format!("table \"{}\", read again", source.table))
+            }
+            _ => None,
+        };
+        self.0.iter().filter_map(origin).collect()
+    }
+}
+
+/// Works out the supply of each step once. Sources are asked only if a step needs them.
+pub(super) struct Suppliers<'a> {
+    pub plan: &'a Plan,
+    pub manifest: &'a Manifest,
+    pub options: BackfillOptions,
+    pub context: &'a Context,
+    /// For the steps that keep the newest rows of a table: the columns that their state lacks.
+    pub null_columns: BTreeMap<StepId, String>,
+    /// The steps that begin without state. All of those before a step have to be known when its supplies are asked for.
+    pub empty: BTreeSet<StepId>,
+    pub known: BTreeMap<StepId, Supply>,
+}
+
+impl Suppliers<'_> {
+    /// The supplies of the inputs of step `id`.
+    pub(super) fn of_inputs(&mut self, id: StepId) -> Result<Supplies> {
+        let (mut supplies, mut readers) = (BTreeMap::new(), vec![id]);
+        while let Some(reader) = readers.pop() {
+            for from in self.plan.steps[reader].inputs.iter().map(|input| input.from) {
+                if let std::collections::btree_map::Entry::Vacant(entry) = supplies.entry(from) {
+                    readers.extend(entry.insert(self.supply(from)?).reads_inputs().then_some(from));
+                }
+            }
+        }
+        Ok(Supplies(supplies))
+    }
+
+    fn supply(&mut self, id: StepId) -> Result<Supply> {
+        if let Some(known) = self.known.get(&id) {
+            return Ok(known.clone());
+        }
+        let step = &self.plan.steps[id];
+        let supply = match &step.action {
+            Action::Source(source) => {
+                self.reread(source).map_err(|error| error.within(format!("table \"{}\"", source.table)))?
+            }
+            // these rows tell what has happened to a run, not what its input was
+            Action::DeadLetters | Action::LateRows { .. } => Supply::Nothing,
+            Action::OfTouchedKeys => Supply::gone(format!("step \"{}\" keeps no results", step.name)),
+            _ if !holds_rows(step) || self.empty.contains(&id) => Supply::Passed,
+            Action::Upsert { every, .. } => self.of_newest_rows(id, *every)?,
+            _ if has_results_in_state(step) => Supply::State,
+            // later retractions would have to match the repeated rows
+            _ if step.emit == Emit::Updating => Supply::gone(format!("step \"{}\" keeps no results", step.name)),
+            _ if let Some(source) = self.source_by_processing_time(id) => Supply::gone(format!(
+                "step \"{}\" goes by the time at which table \"{}\" was read",
+                step.name, source.table
+            )),
+            _ => self.if_inputs_are_whole(id, Supply::Repeated)?,
+        };
+        self.known.insert(id, supply.clone());
+        Ok(supply)
+    }
+
+    fn if_inputs_are_whole(&mut self, id: StepId, supply: Supply) -> Result<Supply> {
+        Ok(self.of_inputs(id)?.gone().cloned().map_or(supply, Supply::Gone))
+    }
+
+    fn source_by_processing_time(&self, id: StepId) -> Option<&SourceStep> {
+        let read = self.plan.sources_of(id);
+        self.plan.sources().find(|(id, source)| read.contains(id) && source.by_processing_time()).map(|(_, step)| step)
+    }
+
+    /// The supply of step `id`, which keeps the newest row of each key. Its readers may need `every` earlier row, too.
+    fn of_newest_rows(&mut self, id: StepId, every: bool) -> Result<Supply> {
+        let Action::Source(source) = &self.plan.steps[self.plan.steps[id].inputs[0].from].action else {
+            return Ok(Supply::State);
+        };
+        let (table, is_database) = (&source.table, source.source.log().is_some());
+        if source.source.keeps_only_keys() {
+            return Ok(Supply::gone(format!("table \"{table}\" has 'scan.keep' = 'keys'")));
+        }
+        // rows that are read again get other positions, so they would not match those that later steps hold
+        let can_reread = !is_database && !source.positions;
+        Ok(match self.null_columns.get(&id).cloned() {
+            // a database's snapshot has no earlier rows either
+            None if is_database || !every => Supply::State,
+            None if can_reread => self.if_inputs_are_whole(id, Supply::Repeated)?,
+            None => Supply::gone(format!("the state of table \"{table}\" has only the newest row of each key")),
+            Some(_) if is_database && !source.source.skips_earlier_rows() && !self.options.from_now => {
+                Supply::StateAndSnapshot(table.clone())
+            }
+            Some(_) if can_reread && !every && self.of_inputs(id)?.gone().is_none() => Supply::StateAndInput,
+            // without any rows, their retractions would find nothing to retract
+            Some(_) if self.options.from_now => Supply::State,
+            Some(columns) => Supply::gone(format!("the state of table \"{table}\" lacks columns ({columns})")),
+        })
+    }
+
+    fn reread(&self, SourceStep { table, source, .. }: &SourceStep) -> Result<Supply> {
+        let saved = self.manifest.sources.iter().find(|saved| saved.table == *table);
+        let splits = saved.map_or(&[][..], |saved| &saved.splits);
+        // splits are numbered from 0, and a checkpoint forgets those that the source no longer has
+        let has_forgotten = splits.last().is_some_and(|last| last.number as usize >= splits.len());
+        let read: Vec<&SplitState> = splits.iter().filter(|split| end_of(split) > 0).collect();
+        let gap = Supply::Gone(Gone { reason: format!("table \"{table}\" no longer has all of them"), is_gap: true });
+        if read.is_empty() && !has_forgotten {
+            return Ok(Supply::Nothing);
+        }
+        if self.options.from_now {
+            return Ok(Supply::gone(format!("table \"{table}\" is not read again")));
+        }
+        if !splits.iter().all(|split| source.can_reread(split.start.id())) {
+            return Ok(Supply::gone(format!("table \"{table}\" cannot be read again")));
+        }
+        if has_forgotten && !self.options.accept_gap {
+            return Ok(gap);
+        }
+        let whole = read.iter().map(|split| SplitStart::whole(split.start.id())).collect();
+        let starts = match source.resume(whole, self.options.accept_gap, self.context) {
+            Err(error) if error.kind() == ErrorKind::Invalid => {
+                info!(table, %error, "cannot be read again from its start");
+                return Ok(gap);
+            }
+            starts => starts?,
+        };
+        let active = splits.iter().filter(|split| !split.idle && split.watermark != Watermark::END);
+        let reached = active.map(|split| split.watermark).min().unwrap_or(Watermark::NONE);
+        let past = |(split, start): (&SplitState, SplitStart)| PastSplit {
+            number: split.number,
+            start,
+            end: end_of(split),
+            // an idle split did not hold the others back
+            watermark: if split.idle { split.watermark.max(reached) } else { split.watermark },
+        };
+        Ok(Supply::Reread(read.into_iter().zip(starts).map(past).collect()))
+    }
+}
+
+fn end_of(split: &SplitState) -> u64 {
+    split.start.position.unwrap_or(0)
+}
+
+/// True if `step` can emit all rows that it has emitted and not retracted.
+pub(super) fn has_results_in_state(step: &Step) -> bool {
+    match &step.action {
+        Action::Upsert { .. } | Action::Top(_) => true,
+        Action::Aggregate(spec) => {
+            spec.grouping == Grouping::Updating && step.emit == Emit::Updating && step.row_ttl().is_none()
+        }
+        Action::CollectionInput(spec) => spec.presence == PresentEpochs::Before,
+        _ => false,
+    }
+}

@@ -1,0 +1,110 @@
+//! The parts of a dataflow that only a [backfill](crate::backfill) has.
+
+use super::operators::operator_of;
+use super::{Dataflow, Feed};
+use crate::backfill::edges::{OnlyInsertions, Undo, before};
+use crate::backfill::reread::reread;
+use crate::checkpointing::restore_point::Checkpoints;
+use crate::dataflow::local::Local;
+use crate::epochs::reports::{broadcast, first_receivers};
+use crate::metrics::StepCounters;
+use crate::sink::takes_insertions_only;
+use crate::source::Reports;
+use crate::spill::operator_state::OperatorState;
+use crate::steps::failing_rows::screen;
+use crate::steps::stateful::Prelude;
+use crate::steps::{Rows, Site, stateless};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Epoch;
+use highwater_plan::{Action, SourceStep, StepId};
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use timely::dataflow::Stream;
+use timely::dataflow::operators::Concatenate;
+
+impl<'scope> Dataflow<'scope, '_> {
+    /// The `rows` of source step `id`, and before them those that it reads again.
+    pub(super) fn with_reread(&mut self, id: StepId, definition: &SourceStep, rows: Rows<'scope>) -> Rows<'scope> {
+        if !self.local.backfill().rereads.contains_key(&id) {
+            return rows;
+        }
+        let receivers = first_receivers(&self.local.workers, self.scope.peers());
+        let (past, reports) = reread(self.scope, id, definition, receivers, self.local);
+        self.past_reports.insert(id, broadcast(reports, &self.local.workers));
+        self.scope.concatenate([past, rows])
+    }
+
+    /// The reports of those of `sources` that are read again.
+    pub(super) fn past_reports_of(&self, sources: &[StepId]) -> Stream<'scope, Epoch, Reports> {
+        self.scope.concatenate(sources.iter().filter_map(|source| self.past_reports.get(source).cloned()))
+    }
+
+    /// The `rows` of step `id`, and before them its earlier ones if it repeats those.
+    pub(super) fn with_repetition(&self, id: StepId, rows: Rows<'scope>) -> Result<Rows<'scope>> {
+        let (plan, local) = (self.plan, self.local);
+        let Some(checkpoints) = local.checkpoints.as_ref().filter(|_| local.backfill().repeated.contains(&id)) else {
+            return Ok(rows);
+        };
+        let operator = operator_of(plan, id, local.worker, local.context.workers)?;
+        let operator = operator.ok_or_else(|| Error::internal("a step to repeat has no operator"))?;
+        let mut state = OperatorState::new(id, operator, false, local);
+        state.hide_from_metrics();
+        let past = plan.steps[id].inputs.iter().map(|input| before(self.output(input.from), local.first_epoch()));
+        let screened = |rows| match plan.source_of_failing_rows(id) {
+            Some(source) => screen(rows, self.site(id), source).rows,
+            None => rows,
+        };
+        let sources = plan.watermark_sources(id);
+        let (reports, watermarks) = (self.past_reports_of(&sources), self.watermarks(id, &sources));
+        let feed = Feed { rows: past.map(screened).collect(), reports, watermarks };
+        let prelude = Prelude::Repetition(checkpoints.beginning.mark_of(&plan.steps[id].name));
+        let repeated = self.operator(id, feed, Rc::new(RefCell::new(state)), None, prelude);
+        Ok(self.scope.concatenate([repeated.rows, rows]))
+    }
+
+    /// Builds the last steps before each corrected sink a second time, over the state that the former query has left.
+    pub(super) fn undo_former_rows(&mut self) -> Result<()> {
+        let Some(checkpoints) = &self.local.checkpoints else { return Ok(()) };
+        let Some(beginning) = checkpoints.beginning.former(self.plan) else { return Ok(()) };
+        let checkpoints = Checkpoints::for_reading(checkpoints.store.clone(), beginning);
+        let local = Local { checkpoints: Some(Arc::new(checkpoints)), ..self.local.clone() };
+        let mut former = Dataflow::new(self.scope, &local, self.orders.clone())?;
+        former.states.values_mut().for_each(OperatorState::hide_from_metrics);
+        for id in (0..self.plan.steps.len()).filter(|id| local.backfill().emits(*id)) {
+            former.outputs[id] = match local.backfill().from_state.contains(&id) {
+                true => Some(former.rows_in_state(id)?),
+                false => former.step(id)?,
+            };
+        }
+        for (id, sink) in self.plan.sinks().filter(|(id, _)| self.local.backfill().corrected.contains(id)) {
+            let rows = former.output(self.plan.steps[id].inputs[0].from);
+            self.corrections.insert(id, stateless(rows, self.uncounted_site(id), Undo { by_key: sink.replaces_by_key() }));
+        }
+        Ok(())
+    }
+
+    /// The rows that the restored state of step `id` has, and no others.
+    fn rows_in_state(&mut self, id: StepId) -> Result<Rows<'scope>> {
+        let state = self.states.remove(&id).ok_or_else(|| Error::internal("a stateful step has no operator"))?;
+        let watermarks = self.watermarks(id, &[]);
+        let feed = Feed { rows: Vec::new(), reports: self.past_reports_of(&[]), watermarks };
+        Ok(self.operator(id, feed, Rc::new(RefCell::new(state)), None, Prelude::Replay(self.replay_rounds.clone())).rows)
+    }
+
+    /// The input `rows` of step `id`, and before them its corrections if it is a sink that has some. They all have weights then.
+    pub(super) fn with_corrections(&self, id: StepId, rows: Rows<'scope>) -> Rows<'scope> {
+        let step = &self.plan.steps[id];
+        let (Some(corrections), Action::Sink(sink)) = (self.corrections.get(&id), &step.action) else { return rows };
+        let rows = match takes_insertions_only(self.plan, step.inputs[0].from, sink) {
+            true => stateless(rows, self.uncounted_site(id), OnlyInsertions),
+            false => rows,
+        };
+        self.scope.concatenate([corrections.clone(), rows])
+    }
+
+    /// The site of step `id` for a further operator, whose rows the step would otherwise count twice.
+    fn uncounted_site(&self, id: StepId) -> Site {
+        Site { counters: Arc::new(StepCounters::new()), ..self.site(id) }
+    }
+}

@@ -1,0 +1,353 @@
+//! Queries that are added to a pipeline or changed in it, against a run that has had them from the beginning.
+
+use crate::support::landing::{Run, net_rows};
+use crate::support::pipeline::{for_seeds, random_state_memory, texts};
+use arrow::array::{AsArray, RecordBatch};
+use arrow::datatypes::Int64Type;
+use highwater::connector::builtin::Builtin;
+use highwater::connector::memory::MemorySink;
+use highwater::connector::{Changes, Context, Shard, Sink};
+use highwater::error::{Error, Result};
+use highwater::runtime::{Environment, StartOptions};
+use highwater::time::SystemClock;
+use rand::rngs::StdRng;
+use rand::Rng;
+use std::collections::BTreeMap;
+use std::fs::{self, OpenOptions};
+use std::io::Write;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tempfile::TempDir;
+
+/// A table of two columns whose rows replace each other by the first.
+#[derive(Clone, Default)]
+struct KeyedTable(Arc<Mutex<BTreeMap<String, String>>>);
+
+impl KeyedTable {
+    fn rows(&self) -> Vec<String> {
+        let mut rows: Vec<String> = self.0.lock().unwrap().values().cloned().collect();
+        rows.sort();
+        rows
+    }
+}
+
+impl Sink for KeyedTable {
+    fn single(&self) -> bool {
+        false
+    }
+
+    fn open(&self, _: usize, _: usize, _: &Context) -> Result<Box<dyn Shard>> {
+        Ok(Box::new(self.clone()))
+    }
+
+    fn changes(&self) -> Changes {
+        Changes::Keyed
+    }
+}
+
+impl Shard for KeyedTable {
+    fn write(&mut self, batch: RecordBatch) -> Result<()> {
+        let weights = batch.columns().get(2).map(|weights| weights.as_primitive::<Int64Type>());
+        let (keys, rows) = (texts(&batch.project(&[0]).unwrap()), texts(&batch.project(&[0, 1]).unwrap()));
+        let mut table = self.0.lock().unwrap();
+        for (n, (key, row)) in keys.into_iter().zip(rows).enumerate() {
+            _ = if weights.is_some_and(|weights| weights.value(n) < 0) { table.remove(&key) } else { table.insert(key, row) };
+        }
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<bool> {
+        Ok(true)
+    }
+}
+
+/// Events that are appended to one file, changes of users in another, and the tables that all runs have written.
+struct World {
+    folder: TempDir,
+    events: i64,
+    tables: BTreeMap<String, KeyedTable>,
+    log: MemorySink,
+    settings: String,
+    workers: usize,
+}
+
+impl World {
+    fn new() -> World {
+        let folder = tempfile::tempdir().unwrap();
+        ["events.csv", "users.json"].iter().for_each(|file| fs::write(folder.path().join(file), "").unwrap());
+        World { folder, events: 0, tables: BTreeMap::new(), log: MemorySink::new(), settings: String::new(), workers: 2 }
+    }
+
+    fn append(&self, file: &str, text: &str) {
+        let mut file = OpenOptions::new().append(true).open(self.folder.path().join(file)).unwrap();
+        file.write_all(text.as_bytes()).unwrap();
+    }
+
+    /// Appends an event for each user and amount, one in a second.
+    fn happen(&mut self, events: &[(i64, i64)]) {
+        let lines = (self.events..).zip(events).map(|(id, (user, amount))| format!("{id},{user},{amount}\n"));
+        self.append("events.csv", &lines.collect::<String>());
+        self.events += events.len() as i64;
+    }
+
+    /// Gives each user a team and an age, or deletes it.
+    fn change_users(&self, users: &[(i64, Option<(i64, i64)>)]) {
+        let line = |(id, row): &(i64, Option<(i64, i64)>)| match row {
+            Some((team, age)) => format!("{{\"op\":\"c\",\"after\":{{\"id\":{id},\"team\":{team},\"age\":{age}}}}}\n"),
+            None => format!("{{\"op\":\"d\",\"before\":{{\"id\":{id}}}}}\n"),
+        };
+        self.append("users.json", &users.iter().map(line).collect::<String>());
+    }
+
+    fn text(&self, statements: &str, is_followed: bool) -> String {
+        let (folder, settings) = (self.folder.path().display(), &self.settings);
+        format!(
+            "SET 'unbounded_state' = 'true'; SET 'tick' = '10 ms'; {settings}
+             CREATE TABLE events (id BIGINT NOT NULL, user_id BIGINT NOT NULL, amount BIGINT NOT NULL, ts AS to_timestamp_seconds(id),
+               WATERMARK FOR ts AS ts - INTERVAL '1' SECOND)
+             WITH ('connector' = 'file', 'path' = '{folder}/events.csv', 'format' = 'csv', 'scan.follow' = '{is_followed}');
+             CREATE TABLE users (id BIGINT NOT NULL, team BIGINT, age BIGINT, PRIMARY KEY (id) NOT ENFORCED)
+             WITH ('connector' = 'file', 'path' = '{folder}/users.json', 'format' = 'debezium-json', 'scan.follow' = '{is_followed}');
+             CREATE TABLE log (k BIGINT, v BIGINT) WITH ('connector' = 'memory');
+             CREATE VIEW totals AS SELECT user_id, sum(amount) AS spent FROM events GROUP BY user_id;
+             CREATE VIEW windows AS SELECT min(id) AS id, sum(amount) AS spent, window_time AS ts
+               FROM tumble(events, ts, INTERVAL '5' SECOND) GROUP BY window_start, window_end, window_time;
+             CREATE VIEW largest AS SELECT id, amount, n FROM
+               (SELECT *, row_number() OVER (PARTITION BY user_id ORDER BY amount DESC, id) AS n FROM events) WHERE n <= 2;
+             {statements}"
+        )
+    }
+
+    /// Starts `statements`, which write the keyed `tables` that are called `t…`.
+    fn start(&mut self, statements: &str, start_options: StartOptions) -> Run {
+        let mut connectors = Builtin::default().with_sink("log", Arc::new(self.log.clone()));
+        for name in keyed_tables(statements) {
+            connectors = connectors.with_sink(name, Arc::new(self.tables.entry(name.to_owned()).or_default().clone()));
+        }
+        let store = format!("SET 'checkpoint_store' = '{}/store'; SET 'checkpoint_interval' = '20 ms';", self.folder.path().display());
+        let environment = Environment { start_options, ..Environment::new(Arc::new(SystemClock::default())) };
+        Run::start_in(&self.text(&format!("{store}{statements}"), true), connectors, self.workers, environment)
+    }
+
+    /// Runs `statements` until they have read `events`, which happen meanwhile.
+    fn run(&mut self, statements: &str, start_options: StartOptions, events: &[(i64, i64)]) -> Run {
+        self.happen(events);
+        let run = self.start(statements, start_options);
+        wait_for_rows(&run, "source events", events.len());
+        run
+    }
+
+    /// The rows of `query` over the files as they are.
+    fn fresh(&self, query: &str) -> Vec<String> {
+        let statements = format!("CREATE TABLE out (k BIGINT, v BIGINT) WITH ('connector' = 'memory'); INSERT INTO out {query};");
+        Run::start(&self.text(&statements, false), 1, None).finish()
+    }
+}
+
+fn wait_for_rows(run: &Run, source: &str, rows: usize) {
+    let has_read = || run.running.snapshot().steps.iter().all(|step| step.name != source || step.rows >= rows as u64);
+    run.wait_until(&format!("{rows} rows of {source}"), has_read);
+}
+
+fn keyed_tables(statements: &str) -> impl Iterator<Item = &str> {
+    statements.split("CREATE TABLE ").filter_map(|rest| rest.split(' ').next()).filter(|name| name.starts_with('t'))
+}
+
+fn keyed(table: &str, query: &str) -> String {
+    format!(
+        "CREATE TABLE {table} (k BIGINT NOT NULL, v BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'memory');
+         INSERT INTO {table} {query};"
+    )
+}
+
+fn view(name: &str, query: &str) -> String {
+    format!("CREATE MATERIALIZED VIEW {name} AS {query};")
+}
+
+fn rows_of_view(run: &Run, name: &str) -> Vec<String> {
+    net_rows(&run.running.views().query(&format!("SELECT * FROM {name}")).unwrap().batches)
+}
+
+fn with(set: impl FnOnce(&mut StartOptions)) -> StartOptions {
+    let mut options = StartOptions::default();
+    set(&mut options);
+    options
+}
+
+const TOTALS: &str = "SELECT * FROM totals";
+const COPY: &str = "INSERT INTO log SELECT id, amount FROM events;";
+
+/// Queries with a key and a value. `@` is a number that changes.
+const QUERIES: [&str; 16] = [
+    "SELECT user_id, spent + @ FROM totals",
+    "SELECT 0, max(spent) + @ FROM totals",
+    "SELECT spent % (@ + 2), count(*) FROM totals GROUP BY 1",
+    "SELECT user_id, count(*) FROM events WHERE amount > 3 * @ GROUP BY user_id",
+    "SELECT user_id, max(amount * @) FROM events GROUP BY user_id",
+    "SELECT user_id, amount + @ FROM events",
+    "SELECT id, team + @ FROM users",
+    "SELECT id, age FROM users WHERE age > 2 * @",
+    "SELECT coalesce(team, 0), sum(age) FROM users WHERE id > @ GROUP BY 1",
+    "SELECT u.id, u.age + t.spent FROM users u JOIN totals t ON u.id = t.user_id WHERE u.age > @",
+    "SELECT e.id, u.team FROM (SELECT * FROM events WHERE amount > 3 * @) e LEFT JOIN users u ON u.id = e.user_id",
+    "SELECT id, spent * @ FROM windows",
+    "SELECT min(id), sum(spent + @) FROM tumble(windows, ts, INTERVAL '15' SECOND) GROUP BY window_start, window_end",
+    "SELECT id, CAST(n AS BIGINT) + @ FROM largest",
+    "SELECT a.id, count(*) + @ FROM events a JOIN events b ON a.user_id = b.user_id AND b.ts BETWEEN a.ts - INTERVAL '9' SECOND AND a.ts \
+     GROUP BY a.id",
+    "SELECT id, sum(amount + @) OVER (PARTITION BY user_id ORDER BY ts) FROM events",
+];
+
+/// A query of [`QUERIES`] in a definition.
+#[derive(Clone)]
+struct Output {
+    name: String,
+    is_view: bool,
+    query: usize,
+    number: i64,
+}
+
+impl Output {
+    fn query(&self) -> String {
+        format!("SELECT * FROM ({}) AS q (k, v)", QUERIES[self.query].replace('@', &self.number.to_string()))
+    }
+
+    fn statement(&self) -> String {
+        if self.is_view { view(&self.name, &self.query()) } else { keyed(&self.name, &self.query()) }
+    }
+
+    /// The rows that it has to have. Of a key's appended rows a table keeps the last.
+    fn expected(&self, world: &World) -> Vec<String> {
+        let last = "SELECT user_id, amount + @ FROM events WHERE id IN (SELECT max(id) FROM events GROUP BY user_id)";
+        match self.query {
+            5 if !self.is_view => world.fresh(&last.replace('@', &self.number.to_string())),
+            _ => world.fresh(&self.query()),
+        }
+    }
+}
+
+/// Adds, removes and changes some of `outputs`. New ones take their names from `names`.
+fn change(outputs: &mut Vec<Output>, names: &mut impl Iterator<Item = String>, rng: &mut StdRng) {
+    outputs.retain(|_| rng.random_bool(0.9));
+    outputs.iter_mut().for_each(|output| output.number = if rng.random_bool(0.3) { rng.random_range(1..4) } else { output.number });
+    for name in names.take(rng.random_range(1..3)) {
+        outputs.push(Output { name, is_view: rng.random(), query: rng.random_range(0..QUERIES.len()), number: 1 });
+    }
+}
+
+#[test]
+fn after_any_changes_and_kills_views_and_tables_equal_those_of_a_fresh_run() {
+    for_seeds(12, |rng| {
+        let (mut world, mut outputs) = (World::new(), Vec::new());
+        let mut names = (0..).map(|number| format!("t{number}"));
+        let options = || with(|options| (options.drop_state, options.recompute) = (true, true));
+        let rounds = rng.random_range(2..6);
+        for round in 1..=rounds {
+            change(&mut outputs, &mut names, rng);
+            let memory = random_state_memory(rng).map_or(String::new(), |bytes| format!("SET 'state_memory' = '{bytes} B';"));
+            world.settings = format!("{memory} SET 'inflight_bytes' = '{} B';", [64, 1 << 20][rng.random_range(0..2)]);
+            world.workers = rng.random_range(1..4);
+            let statements = |outputs: &[Output]| {
+                // both tables are read in every round
+                format!("{COPY} {} {}", view("ids", "SELECT id FROM users"), outputs.iter().map(Output::statement).collect::<String>())
+            };
+            // a table that cannot be corrected gives way to an empty one; then runs are killed, early or late
+            for has_begun in [true, false] {
+                let run = world.start(&statements(&outputs), options());
+                match has_begun {
+                    true => run.wait_until("a generation", || run.running.control().generation() > 0 || run.running.control().failed()),
+                    false => std::thread::sleep(Duration::from_millis(rng.random_range(0..80))),
+                }
+                run.running.control().fail(Error::internal("killed"));
+                let error = run.error().each().map(Error::to_string).collect::<String>();
+                assert!(error == "killed" || error.contains("cannot be corrected"), "{error}\n{}", statements(&outputs));
+                let is_refused = |output: &Output| error.contains(&format!("table \"{}\" cannot be corrected", output.name));
+                outputs.iter_mut().filter(|output| is_refused(output)).for_each(|output| output.name = names.next().unwrap());
+            }
+            let mut user = || (rng.random_range(0..8), rng.random_bool(0.8).then(|| (rng.random_range(0..3), rng.random_range(0..9))));
+            let users: Vec<_> = (0..6).map(|_| user()).collect();
+            world.change_users(&users);
+            let events: Vec<_> = (0..rng.random_range(1..25)).map(|_| (rng.random_range(0..8), rng.random_range(0..12))).collect();
+            let run = world.run(&statements(&outputs), options(), &events);
+            wait_for_rows(&run, "source users", users.len());
+            if round < rounds {
+                run.stop();
+                continue;
+            }
+            run.running.control().drain();
+            run.wait_until("the end", || run.running.finished());
+            for output in &outputs {
+                let rows = if output.is_view { rows_of_view(&run, &output.name) } else { world.tables[&output.name].rows() };
+                assert_eq!(rows, output.expected(&world), "{} of\n{}", output.name, statements(&outputs));
+            }
+            run.finish();
+        }
+        assert_eq!(net_rows(&world.log.batches()), world.fresh("SELECT id, amount FROM events"), "an old table got rows twice");
+    });
+}
+
+#[test]
+fn a_view_of_an_aggregate_needs_no_source() {
+    let mut world = World::new();
+    world.run(&keyed("t", TOTALS), StartOptions::default(), &[(1, 100), (1, 5), (2, 7)]).stop();
+    let added = format!("{}{}", keyed("t", TOTALS), view("most", "SELECT max(spent) FROM totals"));
+    let run = world.start(&added, with(|options| options.from_now = true));
+    assert_eq!(rows_of_view(&run, "most"), ["105"]);
+    run.stop();
+}
+
+#[test]
+fn closed_windows_reach_a_new_table_and_the_old_one_gets_each_once() {
+    let mut world = World::new();
+    let old = "INSERT INTO log SELECT id, spent FROM windows;";
+    world.run(old, StartOptions::default(), &[(1, 1); 13]).stop();
+    let added = format!("{old}{}", keyed("t", "SELECT id, spent FROM windows"));
+    world.run(&added, StartOptions::default(), &[]).stop();
+    assert_eq!(world.tables["t"].rows(), ["0 5", "5 5"]);
+    world.run(&added, StartOptions::default(), &[(1, 1); 4]).drain();
+    assert_eq!(world.tables["t"].rows(), ["0 5", "10 5", "15 2", "5 5"]);
+    assert_eq!(net_rows(&world.log.batches()), world.tables["t"].rows());
+}
+
+#[test]
+fn a_step_behind_a_changed_filter_keeps_its_rows_until_it_is_computed_again() {
+    let above = |least: i64| format!("SELECT user_id, count(*) FROM events WHERE amount > {least} GROUP BY user_id");
+    for is_keyed in [true, false] {
+        let mut world = World::new();
+        let statements = |least| if is_keyed { keyed("t", &above(least)) } else { format!("INSERT INTO log {};", above(least)) };
+        let rows = |world: &World| if is_keyed { world.tables["t"].rows() } else { net_rows(&world.log.batches()) };
+        world.run(&statements(0), StartOptions::default(), &[(1, 1), (2, 1), (2, 9)]).stop();
+        world.run(&statements(5), StartOptions::default(), &[(2, 9), (3, 1)]).stop();
+        assert_eq!(rows(&world), ["1 1", "2 3"]);
+        world.run(&statements(5), with(|options| options.recompute = true), &[(4, 9)]).stop();
+        assert_eq!(rows(&world), ["2 2", "4 1"]);
+    }
+}
+
+#[test]
+fn a_past_that_is_gone_is_refused_unless_the_step_may_begin_now() {
+    let mut world = World::new();
+    world.run(COPY, StartOptions::default(), &[(1, 1), (1, 2)]).stop();
+    let path = world.folder.path().join("events.csv");
+    let moved = world.folder.path().join("moved.csv");
+    fs::rename(&path, &moved).unwrap();
+    let added = format!("{COPY}{}", view("v", TOTALS));
+    let error = world.start(&added, StartOptions::default()).error();
+    let needs = "the new step \"sum by user_id\" needs the rows that were read so far, but table \"events\" no longer has all of them";
+    assert_eq!(error.to_string(), needs);
+    fs::rename(&moved, &path).unwrap();
+    let run = world.run(&added, with(|options| options.from_now = true), &[(1, 4)]);
+    run.wait_until("the new row alone", || rows_of_view(&run, "v") == ["1 4"]);
+    run.stop();
+    let run = world.start(&added, with(|options| options.recompute = true));
+    assert_eq!(rows_of_view(&run, "v"), ["1 7"]);
+    run.stop();
+}
+
+#[test]
+fn a_renamed_table_without_a_key_gets_no_row_twice() {
+    let mut world = World::new();
+    world.run(COPY, StartOptions::default(), &[(1, 1)]).stop();
+    let renamed = "CREATE TABLE out (k BIGINT, v BIGINT) WITH ('connector' = 'memory'); INSERT INTO out SELECT id, 2 * amount FROM events;";
+    assert_eq!(world.run(renamed, StartOptions::default(), &[(1, 2)]).stop(), ["1 4"]);
+}
