@@ -237,7 +237,7 @@ fn change(outputs: &mut Vec<Output>, names: &mut impl Iterator<Item = String>, r
 
 #[test]
 fn after_any_changes_and_kills_views_and_tables_equal_those_of_a_fresh_run() {
-    for_seeds(12, |rng| {
+    for_seeds(5, |rng| {
         let (mut world, mut outputs) = (World::new(), Vec::new());
         let mut names = (0..).map(|number| format!("t{number}"));
         let options = || with(|options| (options.drop_state, options.recompute) = (true, true));

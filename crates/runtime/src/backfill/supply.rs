@@ -3,11 +3,12 @@
 use super::{BackfillOptions, PastSplit, holds_rows};
 use highwater_checkpoint::manifest::{Manifest, SplitState};
 use highwater_connector::{Context, SplitStart};
-use highwater_core::error::{ErrorKind, Result};
+use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Watermark;
 use highwater_plan::{Action, Emit, Grouping, Plan, PresentEpochs, SourceStep, Step, StepId};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use tracing::info;
+use tracing::debug;
 
 /// The way in which a step gives its earlier output once more.
 #[derive(Debug, Clone)]
@@ -91,7 +92,7 @@ impl Suppliers<'_> {
         let (mut supplies, mut readers) = (BTreeMap::new(), vec![id]);
         while let Some(reader) = readers.pop() {
             for from in self.plan.steps[reader].inputs.iter().map(|input| input.from) {
-                if let std::collections::btree_map::Entry::Vacant(entry) = supplies.entry(from) {
+                if let Entry::Vacant(entry) = supplies.entry(from) {
                     readers.extend(entry.insert(self.supply(from)?).reads_inputs().then_some(from));
                 }
             }
@@ -180,14 +181,27 @@ impl Suppliers<'_> {
         if has_forgotten && !self.options.accept_gap {
             return Ok(gap);
         }
-        let whole = read.iter().map(|split| SplitStart::whole(split.start.id())).collect();
-        let starts = match source.resume(whole, self.options.accept_gap, self.context) {
-            Err(error) if error.kind() == ErrorKind::Invalid => {
-                info!(table, %error, "cannot be read again from its start");
+        let resume = |accept_gap| {
+            let whole = read.iter().map(|split| SplitStart::whole(split.start.id())).collect();
+            source.resume(whole, accept_gap, self.context)
+        };
+        // a file that is gone counts as unavailable, since its disk may come back
+        let is_gap = |error: &Error| {
+            error.kind() == ErrorKind::Invalid || (source.has_consecutive_splits() && resume(true).is_ok())
+        };
+        let starts = match resume(self.options.accept_gap) {
+            Err(error) if is_gap(&error) => {
+                debug!(table, %error, "cannot be read again from its start");
                 return Ok(gap);
             }
             starts => starts?,
         };
+        // a split of another name has taken the place of the one that was read
+        let (same, replaced): (Vec<_>, Vec<_>) =
+            read.into_iter().zip(starts).partition(|(split, start)| split.start.id() == start.id());
+        if !replaced.is_empty() && !self.options.accept_gap {
+            return Ok(gap);
+        }
         let active = splits.iter().filter(|split| !split.idle && split.watermark != Watermark::END);
         let reached = active.map(|split| split.watermark).min().unwrap_or(Watermark::NONE);
         let past = |(split, start): (&SplitState, SplitStart)| PastSplit {
@@ -197,7 +211,7 @@ impl Suppliers<'_> {
             // an idle split did not hold the others back
             watermark: if split.idle { split.watermark.max(reached) } else { split.watermark },
         };
-        Ok(Supply::Reread(read.into_iter().zip(starts).map(past).collect()))
+        Ok(Supply::Reread(same.into_iter().map(past).collect()))
     }
 }
 
