@@ -5,7 +5,7 @@
 //! | code | meaning |
 //! |---|---|
 //! | 0 | the input ended, or the pipeline was stopped cleanly (Ctrl-C, SIGTERM) |
-//! | 1 | a bug in Highwater; or a test that fails |
+//! | 1 | a bug in Highwater; a test that fails; or a `diff` that finds a difference |
 //! | 2 | the definition or the call is wrong |
 //! | 3 | the input holds something that the definition does not allow |
 //! | 4 | a service, a file or another process did not answer |
@@ -31,7 +31,7 @@ use highwater_core::error::{Error, ErrorKind, Result, report};
 use highwater_core::terminal::{visible, visible_json, visible_lines};
 use highwater_server::attempt::child;
 use local::run::progress;
-use local::{explain, init, replay, run, state, stop, tables, test, verify};
+use local::{diff, explain, init, replay, run, state, stop, tables, test, verify};
 use remote::{context, node, pipelines, query, submit, top, why};
 use server::{credentials, inspect};
 use std::io::{IsTerminal, Write};
@@ -123,6 +123,8 @@ enum Command {
     Functions(tables::FunctionArguments),
     /// See recorded epochs again, from a checkpoint, without writing anything
     Replay(replay::Arguments),
+    /// Show the rows that a changed definition would give otherwise, over recorded epochs
+    Diff(diff::Arguments),
     /// List what a checkpoint store holds, or show what a checkpoint is made of
     State(state::Arguments),
     /// Run a development broker: Kafka's protocol on loopback, for trying things out
@@ -143,6 +145,12 @@ enum Command {
     /// Show a server the first results of a definition
     #[command(hide = true)]
     Preview(inspect::PreviewArguments),
+    /// Replay a server's present version of a pipeline for a diff
+    #[command(hide = true)]
+    DiffOld(diff::OldArguments),
+    /// Tell a server how a definition differs from that
+    #[command(hide = true)]
+    DiffNew(diff::NewArguments),
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -167,6 +175,9 @@ pub fn main_with(extensions: &Extensions) -> ExitCode {
         Command::Init(arguments) => init::run(&arguments),
         Command::Sql(arguments) => return shell::run(&arguments, extensions),
         Command::Test(arguments) => return test::run(&arguments, extensions),
+        Command::Diff(arguments) => return diff::run(&arguments, extensions),
+        Command::DiffOld(arguments) => diff::replay_old(&arguments, extensions),
+        Command::DiffNew(arguments) => diff::replay_new(&arguments, extensions),
         Command::Run(arguments) => match verify::trial() {
             Ok(None) => run::run(arguments, extensions, extensions),
             Ok(Some(trial)) => run::run(arguments, &Redirected::new(extensions, trial), extensions),

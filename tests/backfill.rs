@@ -10,8 +10,8 @@ use highwater::connector::{Changes, Context, Shard, Sink};
 use highwater::error::{Error, Result};
 use highwater::runtime::{Environment, StartOptions};
 use highwater::time::SystemClock;
-use rand::rngs::StdRng;
 use rand::Rng;
+use rand::rngs::StdRng;
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -51,7 +51,11 @@ impl Shard for KeyedTable {
         let (keys, rows) = (texts(&batch.project(&[0]).unwrap()), texts(&batch.project(&[0, 1]).unwrap()));
         let mut table = self.0.lock().unwrap();
         for (n, (key, row)) in keys.into_iter().zip(rows).enumerate() {
-            _ = if weights.is_some_and(|weights| weights.value(n) < 0) { table.remove(&key) } else { table.insert(key, row) };
+            _ = if weights.is_some_and(|weights| weights.value(n) < 0) {
+                table.remove(&key)
+            } else {
+                table.insert(key, row)
+            };
         }
         Ok(())
     }
@@ -75,7 +79,14 @@ impl World {
     fn new() -> World {
         let folder = tempfile::tempdir().unwrap();
         ["events.csv", "users.json"].iter().for_each(|file| fs::write(folder.path().join(file), "").unwrap());
-        World { folder, events: 0, tables: BTreeMap::new(), log: MemorySink::new(), settings: String::new(), workers: 2 }
+        World {
+            folder,
+            events: 0,
+            tables: BTreeMap::new(),
+            log: MemorySink::new(),
+            settings: String::new(),
+            workers: 2,
+        }
     }
 
     fn append(&self, file: &str, text: &str) {
@@ -124,7 +135,10 @@ impl World {
         for name in keyed_tables(statements) {
             connectors = connectors.with_sink(name, Arc::new(self.tables.entry(name.to_owned()).or_default().clone()));
         }
-        let store = format!("SET 'checkpoint_store' = '{}/store'; SET 'checkpoint_interval' = '20 ms';", self.folder.path().display());
+        let store = format!(
+            "SET 'checkpoint_store' = '{}/store'; SET 'checkpoint_interval' = '20 ms';",
+            self.folder.path().display()
+        );
         let environment = Environment { start_options, ..Environment::new(Arc::new(SystemClock::default())) };
         Run::start_in(&self.text(&format!("{store}{statements}"), true), connectors, self.workers, environment)
     }
@@ -139,7 +153,8 @@ impl World {
 
     /// The rows of `query` over the files as they are.
     fn fresh(&self, query: &str) -> Vec<String> {
-        let statements = format!("CREATE TABLE out (k BIGINT, v BIGINT) WITH ('connector' = 'memory'); INSERT INTO out {query};");
+        let statements =
+            format!("CREATE TABLE out (k BIGINT, v BIGINT) WITH ('connector' = 'memory'); INSERT INTO out {query};");
         Run::start(&self.text(&statements, false), 1, None).finish()
     }
 }
@@ -229,7 +244,9 @@ impl Output {
 /// Adds, removes and changes some of `outputs`. New ones take their names from `names`.
 fn change(outputs: &mut Vec<Output>, names: &mut impl Iterator<Item = String>, rng: &mut StdRng) {
     outputs.retain(|_| rng.random_bool(0.9));
-    outputs.iter_mut().for_each(|output| output.number = if rng.random_bool(0.3) { rng.random_range(1..4) } else { output.number });
+    outputs
+        .iter_mut()
+        .for_each(|output| output.number = if rng.random_bool(0.3) { rng.random_range(1..4) } else { output.number });
     for name in names.take(rng.random_range(1..3)) {
         outputs.push(Output { name, is_view: rng.random(), query: rng.random_range(0..QUERIES.len()), number: 1 });
     }
@@ -244,30 +261,48 @@ fn after_any_changes_and_kills_views_and_tables_equal_those_of_a_fresh_run() {
         let rounds = rng.random_range(2..6);
         for round in 1..=rounds {
             change(&mut outputs, &mut names, rng);
-            let memory = random_state_memory(rng).map_or(String::new(), |bytes| format!("SET 'state_memory' = '{bytes} B';"));
+            let memory =
+                random_state_memory(rng).map_or(String::new(), |bytes| format!("SET 'state_memory' = '{bytes} B';"));
             world.settings = format!("{memory} SET 'inflight_bytes' = '{} B';", [64, 1 << 20][rng.random_range(0..2)]);
             world.workers = rng.random_range(1..4);
             let statements = |outputs: &[Output]| {
                 // both tables are read in every round
-                format!("{COPY} {} {}", view("ids", "SELECT id FROM users"), outputs.iter().map(Output::statement).collect::<String>())
+                format!(
+                    "{COPY} {} {}",
+                    view("ids", "SELECT id FROM users"),
+                    outputs.iter().map(Output::statement).collect::<String>()
+                )
             };
             // a table that cannot be corrected gives way to an empty one; then runs are killed, early or late
             for has_begun in [true, false] {
                 let run = world.start(&statements(&outputs), options());
                 match has_begun {
-                    true => run.wait_until("a generation", || run.running.control().generation() > 0 || run.running.control().failed()),
+                    true => run.wait_until("a generation", || {
+                        run.running.control().generation() > 0 || run.running.control().failed()
+                    }),
                     false => std::thread::sleep(Duration::from_millis(rng.random_range(0..80))),
                 }
                 run.running.control().fail(Error::internal("killed"));
                 let error = run.error().each().map(Error::to_string).collect::<String>();
-                assert!(error == "killed" || error.contains("cannot be corrected"), "{error}\n{}", statements(&outputs));
-                let is_refused = |output: &Output| error.contains(&format!("table \"{}\" cannot be corrected", output.name));
-                outputs.iter_mut().filter(|output| is_refused(output)).for_each(|output| output.name = names.next().unwrap());
+                assert!(
+                    error == "killed" || error.contains("cannot be corrected"),
+                    "{error}\n{}",
+                    statements(&outputs)
+                );
+                let is_refused =
+                    |output: &Output| error.contains(&format!("table \"{}\" cannot be corrected", output.name));
+                outputs
+                    .iter_mut()
+                    .filter(|output| is_refused(output))
+                    .for_each(|output| output.name = names.next().unwrap());
             }
-            let mut user = || (rng.random_range(0..8), rng.random_bool(0.8).then(|| (rng.random_range(0..3), rng.random_range(0..9))));
+            let mut user = || {
+                (rng.random_range(0..8), rng.random_bool(0.8).then(|| (rng.random_range(0..3), rng.random_range(0..9))))
+            };
             let users: Vec<_> = (0..6).map(|_| user()).collect();
             world.change_users(&users);
-            let events: Vec<_> = (0..rng.random_range(1..25)).map(|_| (rng.random_range(0..8), rng.random_range(0..12))).collect();
+            let events: Vec<_> =
+                (0..rng.random_range(1..25)).map(|_| (rng.random_range(0..8), rng.random_range(0..12))).collect();
             let run = world.run(&statements(&outputs), options(), &events);
             wait_for_rows(&run, "source users", users.len());
             if round < rounds {
@@ -277,12 +312,17 @@ fn after_any_changes_and_kills_views_and_tables_equal_those_of_a_fresh_run() {
             run.running.control().drain();
             run.wait_until("the end", || run.running.finished());
             for output in &outputs {
-                let rows = if output.is_view { rows_of_view(&run, &output.name) } else { world.tables[&output.name].rows() };
+                let rows =
+                    if output.is_view { rows_of_view(&run, &output.name) } else { world.tables[&output.name].rows() };
                 assert_eq!(rows, output.expected(&world), "{} of\n{}", output.name, statements(&outputs));
             }
             run.finish();
         }
-        assert_eq!(net_rows(&world.log.batches()), world.fresh("SELECT id, amount FROM events"), "an old table got rows twice");
+        assert_eq!(
+            net_rows(&world.log.batches()),
+            world.fresh("SELECT id, amount FROM events"),
+            "an old table got rows twice"
+        );
     });
 }
 
@@ -314,7 +354,8 @@ fn a_step_behind_a_changed_filter_keeps_its_rows_until_it_is_computed_again() {
     let above = |least: i64| format!("SELECT user_id, count(*) FROM events WHERE amount > {least} GROUP BY user_id");
     for is_keyed in [true, false] {
         let mut world = World::new();
-        let statements = |least| if is_keyed { keyed("t", &above(least)) } else { format!("INSERT INTO log {};", above(least)) };
+        let statements =
+            |least| if is_keyed { keyed("t", &above(least)) } else { format!("INSERT INTO log {};", above(least)) };
         let rows = |world: &World| if is_keyed { world.tables["t"].rows() } else { net_rows(&world.log.batches()) };
         world.run(&statements(0), StartOptions::default(), &[(1, 1), (2, 1), (2, 9)]).stop();
         world.run(&statements(5), StartOptions::default(), &[(2, 9), (3, 1)]).stop();

@@ -1,6 +1,7 @@
 //! Commands that work on a pipeline's definition or its checkpoint store, without a server.
 
 pub(super) mod definition;
+pub(super) mod diff;
 pub(super) mod explain;
 pub(super) mod init;
 pub(super) mod plan_format;

@@ -116,6 +116,8 @@ struct Compiler<'a> {
     /// Content of each table so far, in the order of arrival.
     given: BTreeMap<String, Vec<Batch>>,
     marks: BTreeMap<String, Watermark>,
+    /// True once rows no longer advance the watermarks.
+    holds_marks: bool,
     ended: BTreeSet<String>,
     /// Number of complete epochs at the last assertion about the changes of each table.
     asserted: BTreeMap<String, usize>,
@@ -140,6 +142,7 @@ impl Script {
             last: None,
             given: BTreeMap::new(),
             marks: subject.sources.iter().filter_map(timed).collect(),
+            holds_marks: false,
             ended: BTreeSet::new(),
             asserted: BTreeMap::new(),
             now: wall,
@@ -179,6 +182,10 @@ impl Compiler<'_> {
             }
             StatementKind::Tick => {
                 self.close(&statement.place);
+                Ok(())
+            }
+            StatementKind::Hold => {
+                self.holds_marks = true;
                 Ok(())
             }
             StatementKind::Watermark { table, to } => self.advance(table.as_ref(), *to, &statement.place),
@@ -353,18 +360,24 @@ impl Compiler<'_> {
             None => new_null_array(schema.field(index).data_type(), batch.num_rows()),
         };
         let all: Vec<_> = (0..schema.fields().len()).map(column).collect();
-        let mut columns = schema.fields().iter().zip(&all);
         // a retraction of a key's newest row needs its key only
         let whole = !(is_delete && read.newest());
-        if let Some((field, _)) =
-            columns.find(|(field, column)| whole && !field.is_nullable() && column.null_count() > 0)
-        {
-            let error = format!("column '{}' of '{}' is NOT NULL, but a row has NULL in it", field.name(), table.name);
+        let lacks_value = |index: &usize| !schema.field(*index).is_nullable() && all[*index].null_count() > 0;
+        let lacking: Vec<usize> = (0..all.len()).filter(lacks_value).collect();
+        let is_needed = |index: &&usize| {
+            given.contains(index) || read.step.source.schema().index_of(schema.field(**index).name()).is_ok()
+        };
+        if let Some(index) = lacking.iter().find(is_needed).filter(|_| whole) {
+            let error = format!(
+                "column '{}' of '{}' is NOT NULL, but a row has NULL in it",
+                schema.field(*index).name(),
+                table.name
+            );
             return Err(Error::invalid(error).at(place.clone()));
         }
-        let schema = if whole { Arc::clone(schema) } else { all_nullable(schema) };
+        let schema = if whole && lacking.is_empty() { Arc::clone(schema) } else { all_nullable(schema) };
         let batch = batch_of(Arc::clone(&schema), all, batch.num_rows())?;
-        if let Some(mark) = mark(read, &batch, self.now)? {
+        if let Some(mark) = mark(read, &batch, self.now)?.filter(|_| !self.holds_marks) {
             let before = self.marks.entry(table.name.clone()).or_insert(Watermark::NONE);
             *before = mark.max(*before);
         }

@@ -9,7 +9,7 @@ use crate::manifest::Manifest;
 use crate::store::Store;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The point at which a range begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -21,6 +21,11 @@ pub enum ReplayStart {
     Start,
     /// After this checkpoint.
     Checkpoint(Epoch),
+    /// As early as the same definition has run, while the range has no more than so many records; but it has some, if any are recorded.
+    Newest {
+        /// The number of records.
+        records: u64,
+    },
 }
 
 /// Consecutive recorded epochs, for a replay.
@@ -49,15 +54,21 @@ impl RecordedEpochs {
         let end = end(&log, until).map_err(place)?;
         let last = Manifest::read(store, &end.manifest_ref())?;
         let (chain, whole) = chain(store, &log, end);
+        let after = |at: usize| {
+            Manifest::read(store, &chain[at].manifest_ref()).map(|manifest| (Some(manifest), &chain[at + 1..]))
+        };
         let (checkpoint, records) = match begin {
             ReplayStart::Checkpoint(epoch) => {
                 let at = chain.iter().position(|committed| committed.epoch == epoch);
-                let at = at.ok_or_else(|| place(checkpoint_not_found(&log, &chain, epoch)))?;
-                (Some(Manifest::read(store, &chain[at].manifest_ref())?), &chain[at + 1..])
+                after(at.ok_or_else(|| place(checkpoint_not_found(&log, &chain, epoch)))?)?
             }
+            ReplayStart::Newest { records } => match first_of_newest(store, &chain, &last, records)? {
+                0 if whole => (None, &chain[..]),
+                first => after(first.saturating_sub(1))?,
+            },
             ReplayStart::Start | ReplayStart::Oldest if whole => (None, &chain[..]),
             ReplayStart::Start => return Err(place(swept(&chain))),
-            ReplayStart::Oldest => (Some(Manifest::read(store, &chain[0].manifest_ref())?), &chain[1..]),
+            ReplayStart::Oldest => after(0)?,
         };
         let mut bindings: Vec<Binding> = records.iter().flat_map(|committed| committed.bindings).cloned().collect();
         let ended = end.ended && until.is_none_or(|until| until >= end.epoch);
@@ -98,10 +109,38 @@ impl RecordedEpochs {
         self.bindings.first().map_or(0, |binding| binding.epoch)
     }
 
+    /// The number of records that were read in the range.
+    pub fn records(&self) -> u64 {
+        records_of(&self.bindings)
+    }
+
     /// Last recorded epoch of the range.
     pub fn last(&self) -> Epoch {
         self.bindings.last().map_or(0, |binding| binding.epoch)
     }
+}
+
+fn records_of(bindings: &[Binding]) -> u64 {
+    bindings.iter().flat_map(|binding| &binding.sources).flat_map(|source| &source.splits).map(|split| split.rows).sum()
+}
+
+/// The index in `chain` of the first checkpoint whose epochs [`ReplayStart::Newest`] has. `last` is the manifest of the chain's end.
+fn first_of_newest(store: &Store, chain: &[Committed<'_>], last: &Manifest, records_max: u64) -> Result<usize> {
+    let tables =
+        |manifest: &Manifest| manifest.sources.iter().map(|source| source.table.clone()).collect::<BTreeSet<_>>();
+    let mut records = 0;
+    for (at, committed) in chain.iter().enumerate().rev() {
+        let before =
+            at.checked_sub(1).map(|before| Manifest::read(store, &chain[before].manifest_ref())).transpose()?;
+        let fits = records + records_of(committed.bindings) <= records_max
+            && before.as_ref().is_none_or(|before| before.fingerprint == last.fingerprint);
+        // a table that is first read in the range would seem to have ended until then
+        if before.is_some_and(|before| tables(&before) != tables(last)) || (records > 0 && !fits) {
+            return Ok(at + 1);
+        }
+        records += records_of(committed.bindings);
+    }
+    Ok(0)
 }
 
 /// The checkpoint record that binds epoch `until`, or the newest one.

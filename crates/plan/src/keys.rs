@@ -41,6 +41,11 @@ pub enum KeyFit {
     Other,
 }
 
+/// Columns in which no two rows of step `id` are equal, if some are known.
+pub fn unique_key(steps: &[Step], id: StepId) -> Option<Vec<usize>> {
+    whole(unique_keys(steps, id)).into_iter().next()
+}
+
 /// The relation of `primary` to the unique keys of step `id`.
 pub fn key_fit(steps: &[Step], id: StepId, primary: &[usize]) -> KeyFit {
     let keys = whole(unique_keys(steps, id));

@@ -39,7 +39,9 @@ pub use failing_rows::LeavingOut;
 pub use highwater_core::batch::{WEIGHT, event_time_type, type_name};
 pub use identity::Identity;
 pub use join::{AsOf, JoinCondition, JoinKind, JoinScope, JoinSide, JoinStep, LookupStep, TimeBounds, WindowBounds};
-pub use keys::{KeyFit, is_declared_key, keeps_keys, keeps_order, key_fit, net_changes_for, retraction_origin};
+pub use keys::{
+    KeyFit, is_declared_key, keeps_keys, keeps_order, key_fit, net_changes_for, retraction_origin, unique_key,
+};
 pub use lineage::Lineage;
 pub use matching::{End, Matching, Navigation, Reading, Skip, VARIABLES_MAX, Variable};
 pub use over_time::{KeptRows, OverTimeStep, Past};

@@ -29,10 +29,12 @@ struct Trace {
 impl Plan {
     /// The lineages of the steps with state, the sinks and the views. `state_name` gives the name of a step's state in checkpoints.
     pub fn lineages(&self, state_name: impl Fn(&Step) -> String) -> BTreeMap<StepId, Lineage> {
-        let (whole, from_state) = (self.traces(|_| None), self.traces(|step| step.has_state().then(|| state_name(step))));
+        let (whole, from_state) =
+            (self.traces(|_| None), self.traces(|step| step.has_state().then(|| state_name(step))));
         let lineage = |(id, step): (StepId, &Step)| match &step.action {
             Action::Sink(sink) => {
-                let key = || (0..step.schema.fields().len()).filter(|n| !sink.replaces_by_key() || sink.key.contains(n));
+                let key =
+                    || (0..step.schema.fields().len()).filter(|n| !sink.replaces_by_key() || sink.key.contains(n));
                 let (keys, keys_of_state) = (whole[id].digest_of(key()), from_state[id].digest_of(key()));
                 Some((id, Lineage { rows: whole[id].digest(), keys, keys_of_state }))
             }
@@ -103,7 +105,9 @@ impl Trace {
     fn of_state(name: String, step: &Step) -> Trace {
         let of_columns = |columns: Vec<String>| Trace { rows: name.clone(), columns };
         match &step.action {
-            Action::Upsert { .. } => of_columns(step.schema.fields().iter().map(|field| field.name().clone()).collect()),
+            Action::Upsert { .. } => {
+                of_columns(step.schema.fields().iter().map(|field| field.name().clone()).collect())
+            }
             Action::Aggregate(spec) => of_columns(spec.output.iter().map(|column| format!("{column:?}")).collect()),
             _ => Trace::opaque(name, step),
         }

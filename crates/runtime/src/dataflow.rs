@@ -125,7 +125,10 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
     fn new(scope: Scope<'scope, Epoch>, local: &'a Local, orders: Stream<'scope, Epoch, Orders>) -> Result<Self> {
         let states = operator_states(local)?;
         let to_replay = states.values().map(OperatorState::bytes_to_replay).sum::<u64>();
-        let (times, rounds) = (local.backfill().state_times(local.first_epoch()), to_replay.div_ceil(local.budget.portion(to_replay, ROUND_BYTES)));
+        let (times, rounds) = (
+            local.backfill().state_times(local.first_epoch()),
+            to_replay.div_ceil(local.budget.portion(to_replay, ROUND_BYTES)),
+        );
         let replay_rounds = times.start..times.end.min(times.start + rounds);
         Ok(Dataflow {
             scope,
@@ -378,11 +381,12 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
     }
 
     fn view(&mut self, id: StepId) {
-        if self.local.replay.is_some() {
-            return;
-        }
         let site = self.site(id);
         let router = router(&Route::Single, &site.input, &site);
+        if let Some(replay) = &self.local.replay {
+            let tapped = replay.extras.views.then(|| (self.input(id, 0), router, site));
+            return self.tapped.extend(tapped);
+        }
         let sources = self.plan.watermark_sources(id);
         let followed: Vec<u32> = sources.iter().map(|source| *source as u32).collect();
         let mut watermarks = Watermarks::new(&followed, self.scope.peers(), 0);
@@ -425,7 +429,9 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let Dataflow { scope, local, staged: mut done, .. } = self;
         let reports = || scope.concatenate(self.reports.values().cloned());
         if let Some(replay) = &local.replay {
-            done.push(tap(scope, self.tapped, replay.results.clone(), local));
+            let mut tapped = self.tapped;
+            tapped.sort_by_key(|(_, _, site)| site.id);
+            done.push(tap(scope, tapped, replay.results.clone(), local));
         }
         if !self.views.is_empty() {
             done.push(serve(scope, self.views, reports(), Arc::clone(&local.view_store), local));

@@ -7,9 +7,14 @@
 //! All results follow from the epochs, so the number of workers may differ from that of the original run. The store is only
 //! read: a replay is no generation, takes no checkpoint, and opens no sink.
 
+mod changed;
+mod inputs;
+
+pub use changed::{Change, start_changed};
+pub use inputs::EpochInput;
+
 use crate::checkpointing::restore_point::{Beginning, Checkpoints, skips, state_names};
 use crate::metrics::Snapshot;
-use crate::source::suspect::Skip;
 use crate::{Environment, Running, Workers, start_with};
 use arrow::datatypes::SchemaRef;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
@@ -20,11 +25,13 @@ use highwater_checkpoint::manifest::SplitState;
 use highwater_checkpoint::store::Store;
 use highwater_connector::{Context, SplitStart};
 use highwater_core::batch::Batch;
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, Epoch, Watermark};
-use highwater_plan::{Emit, Plan, Route, StepId};
+use highwater_plan::{Action, Emit, Plan, Route, Step, StepId};
+use inputs::Inputs;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tracing::warn;
 
@@ -42,20 +49,24 @@ pub struct Replay {
     pub(crate) splits: BTreeMap<String, Vec<SplitState>>,
     /// Sends the results to the caller.
     pub(crate) results: Sender<EpochResults>,
-    /// Rows that were left out in the original run.
-    skips: Vec<Skip>,
-    /// For each step, the name of its state in the checkpoint before these epochs.
-    states: BTreeMap<String, String>,
+    pub(crate) extras: Extras,
+    beginning: Beginning,
     store: Store,
+}
+
+/// What a replay gives beside the rows of sinks.
+#[derive(Clone, Default)]
+pub(crate) struct Extras {
+    /// True if views count as tables.
+    pub views: bool,
+    /// Collects what the sources read, on one worker.
+    pub inputs: Option<Arc<Mutex<Inputs>>>,
 }
 
 impl Replay {
     /// The checkpoint that a worker restores.
     pub(crate) fn checkpoints(&self) -> Checkpoints {
-        let first = self.recorded.first();
-        let beginning =
-            Beginning::for_replay(self.recorded.checkpoint.clone(), self.states.clone(), first, self.skips.clone());
-        Checkpoints::for_reading(self.store.clone(), beginning)
+        Checkpoints::for_reading(self.store.clone(), self.beginning.clone())
     }
 }
 
@@ -87,26 +98,35 @@ pub struct Written {
 pub struct RunningReplay {
     /// The tables that the pipeline writes.
     pub tables: Vec<Written>,
+    /// The number that the first recorded epoch has in it. Results of earlier ones are made of the past.
+    pub first: Epoch,
+    extras: Extras,
     running: Running,
     results: Receiver<EpochResults>,
 }
 
 /// The tables that `plan` writes, in the order of its steps.
 pub fn written(plan: &Plan) -> Vec<Written> {
-    let written = |(step, sink): (StepId, &highwater_plan::SinkStep)| {
-        let input = &plan.steps[step].inputs[0];
-        Written {
-            table: sink.table.clone(),
-            step,
-            schema: Arc::clone(&plan.steps[step].schema),
-            updating: plan.steps[input.from].emit == Emit::Updating,
-            key: match &input.route {
-                Route::Key(columns) => columns.clone(),
-                Route::Forward | Route::Single => Vec::new(),
-            },
-        }
+    outputs(plan, false)
+}
+
+/// The sinks of `plan`, and `with_views` those, too, in the order of its steps.
+fn outputs(plan: &Plan, with_views: bool) -> Vec<Written> {
+    let output = |(id, step): (StepId, &Step)| {
+        let table = match &step.action {
+            Action::Sink(sink) => sink.table.clone(),
+            Action::View(name) if with_views => name.clone(),
+            _ => return None,
+        };
+        let input = &step.inputs[0];
+        let key = match &input.route {
+            Route::Key(columns) => columns.clone(),
+            Route::Forward | Route::Single => Vec::new(),
+        };
+        let updating = plan.steps[input.from].emit == Emit::Updating;
+        Some(Written { table, step: id, schema: Arc::clone(&step.schema), updating, key })
     };
-    plan.sinks().map(written).collect()
+    plan.steps.iter().enumerate().filter_map(output).collect()
 }
 
 /// Starts to replay the epochs `recorded` of the pipeline in `store`, on `workers` threads.
@@ -127,15 +147,24 @@ pub fn start(
             .help("`highwater run FILE --ask` queries its views"));
     }
     let states = fit(&plan, &recorded)?;
-    let context = Context { embedded_broker: embedded_broker.clone(), clock: Arc::clone(&clock), workers };
+    let context = Context { embedded_broker, clock, workers };
     let splits = splits(&plan, &recorded, &context)?;
+    let beginning =
+        Beginning::for_replay(recorded.checkpoint.clone(), states, recorded.first(), skips(&Log::read(store)?));
+    let replay =
+        |results| Replay { recorded, splits, results, extras: Extras::default(), beginning, store: store.clone() };
+    launch(plan, replay, &context)
+}
+
+/// Starts the workers of the `replay` that sends its results to a channel.
+fn launch(plan: Plan, replay: impl FnOnce(Sender<EpochResults>) -> Replay, context: &Context) -> Result<RunningReplay> {
     let (sender, results) = bounded(WAITING);
-    let tables = written(&plan);
-    let skips = skips(&Log::read(store)?);
-    let replay = Replay { recorded, splits, results: sender, skips, states, store: store.clone() };
-    let environment = Environment { embedded_broker, replay: Some(Arc::new(replay)), ..Environment::new(clock) };
-    let running = start_with(plan, Workers::Threads(workers), environment)?;
-    Ok(RunningReplay { tables, running, results })
+    let replay = replay(sender);
+    let (tables, first, extras) = (outputs(&plan, replay.extras.views), replay.beginning.first, replay.extras.clone());
+    let (embedded_broker, replay) = (context.embedded_broker.clone(), Some(Arc::new(replay)));
+    let environment = Environment { embedded_broker, replay, ..Environment::new(Arc::clone(&context.clock)) };
+    let running = start_with(plan, Workers::Threads(context.workers), environment)?;
+    Ok(RunningReplay { tables, first, extras, running, results })
 }
 
 /// A table with all its rows.
@@ -180,6 +209,14 @@ impl RunningReplay {
                 Err(RecvTimeoutError::Disconnected) => return None,
             }
         }
+    }
+
+    /// What the sources of a [stateless](Change::Stateless) replay have read in its closed epochs, in their order.
+    pub fn take_inputs(&self) -> Vec<EpochInput> {
+        let mut inputs =
+            self.extras.inputs.as_ref().map_or_else(Vec::new, |inputs| std::mem::take(&mut lock(inputs).closed));
+        inputs.sort_by_key(|input| (input.epoch, input.source));
+        inputs
     }
 
     /// Ends the replay, even if there are more epochs. Returns the last counters, and the error if it failed.

@@ -50,7 +50,8 @@ pub fn sink<'scope>(
             Err(error) => site.local.control.fail(error.within(format!("table \"{}\"", step.table))),
         }
     }
-    let only_insertions = takes_insertions_only(plan, from, step) && !site.local.backfill().corrected.contains(&site.id);
+    let only_insertions =
+        takes_insertions_only(plan, from, step) && !site.local.backfill().corrected.contains(&site.id);
     let schema = Arc::clone(&plan.steps[site.id].schema);
     let given = Arc::clone(&plan.steps[from].schema);
     let table = step.table.clone();

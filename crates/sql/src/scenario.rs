@@ -8,6 +8,7 @@
 //!   DELETE FROM table [(columns)] VALUES …                 rows that are retracted now
 //!   TICK                                                   the epoch ends
 //!   ADVANCE WATERMARK [OF table] TO moment | BY interval   … with this watermark
+//!   HOLD WATERMARK                                         later rows do not advance watermarks
 //!   ADVANCE TIME TO moment | BY interval                   … at this time by the clock
 //!   END [OF table]                                         … and the input ends
 //!   ASSERT CHANGELOG OF table [(columns)] IS rows | EMPTY  compares the changes written since the last such assertion
@@ -106,6 +107,8 @@ pub enum StatementKind {
         /// The new watermark.
         to: TimeSpec,
     },
+    /// HOLD WATERMARK: from here on only ADVANCE WATERMARK does.
+    Hold,
     /// ADVANCE TIME: ends the epoch at a new time of the clock.
     Time(TimeSpec),
     /// END: ends the epoch and the input, of one source table or of all.
@@ -162,7 +165,7 @@ impl Rows {
 }
 
 /// The words that start a statement of a test.
-const WORDS: [&str; 8] = ["USE", "TEST", "TICK", "ADVANCE", "END", "ASSERT", "INSERT", "DELETE"];
+const WORDS: [&str; 9] = ["USE", "TEST", "TICK", "ADVANCE", "HOLD", "END", "ASSERT", "INSERT", "DELETE"];
 
 /// Parses the tests in `text`.
 ///
@@ -376,6 +379,9 @@ fn statement_kind(text: Text, parser: &mut Parser) -> Result<StatementKind, Fail
     }
     if parse_word(parser, "END") {
         return Ok(StatementKind::End(of_table(text, parser)?));
+    }
+    if parse_word(parser, "HOLD") {
+        return expect(parser, "WATERMARK").map(|()| StatementKind::Hold);
     }
     if parse_word(parser, "ADVANCE") {
         if parse_word(parser, "WATERMARK") {

@@ -1,22 +1,27 @@
 //! `highwater replay`: replays recorded epochs and prints their results. The pipeline's sinks are not written, its checkpoint store is only
 //! read.
 
+mod as_test;
+
 use super::definition::Definition;
+use crate::cli::print_note;
 use arrow::array::{ArrayRef, Int64Array, StringArray};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use clap::{Args, ValueEnum};
 use highwater_builtin::print::{FORMAT, PrintSink};
 use highwater_checkpoint::history::{RecordedEpochs, ReplayStart};
+use highwater_checkpoint::store::Store;
 use highwater_connector::{self as connector, Context, Options, Shard, Sink, SinkInput};
 use highwater_core::batch::WEIGHT;
 use highwater_core::batch::{Batch, batch_of};
 use highwater_core::error::{Error, Result, nearest};
 use highwater_core::time::{Clock, Epoch, SystemClock};
-use highwater_plan::Connectors;
 use highwater_plan::expr::Expr;
-use highwater_runtime::replay::{self, EpochResults, Written};
+use highwater_plan::{Connectors, Plan};
+use highwater_runtime::replay::{self, Change, EpochResults, Written};
 use highwater_sql::{self as sql, Text};
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::info;
@@ -42,6 +47,9 @@ pub struct Arguments {
     /// Format of the rows [default: a table, or a changelog if rows are retracted]
     #[arg(long, value_enum)]
     format: Option<Format>,
+    /// Write the epochs to this new file, as a test for `highwater test`
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["table", "format", "workers"])]
+    as_test: Option<PathBuf>,
     /// Worker threads
     #[arg(long, short, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     workers: u16,
@@ -57,7 +65,7 @@ enum Format {
     Changelog,
 }
 
-fn begin(text: &str) -> Result<ReplayStart, String> {
+pub(super) fn begin(text: &str) -> Result<ReplayStart, String> {
     match text {
         "start" => Ok(ReplayStart::Start),
         epoch => epoch
@@ -81,10 +89,9 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
     planned.plan.check()?;
     let (store, _) = arguments.definition.stored(&planned)?;
     let plan = planned.plan;
-    if let Some((_, source)) = plan.sources().find(|(_, source)| source.source.embedded()) {
-        return Err(Error::invalid("the records of the broker 'embedded' were lost when its run ended")
-            .within(format!("table \"{}\"", source.table))
-            .help("only a pipeline that reads an external broker can be replayed"));
+    refuse_embedded_broker(&plan)?;
+    if let Some(file) = &arguments.as_test {
+        return write_test(arguments, plan, &store, file, connectors);
     }
     let tables = replay::written(&plan);
     let selected_tables = selected_tables(&tables, arguments.table.as_deref())?;
@@ -129,6 +136,53 @@ pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> Result<()> {
         (Until::Row(..), None) => info!(first, last, "no row of these epochs matches the condition"),
         _ => info!(first, last, "these epochs were replayed"),
     }
+    Ok(())
+}
+
+/// Refuses a plan that reads the broker of a run, for commands that read its input again.
+pub(super) fn refuse_embedded_broker(plan: &Plan) -> Result<()> {
+    let Some((_, source)) = plan.sources().find(|(_, source)| source.source.embedded()) else { return Ok(()) };
+    Err(Error::invalid("the records of the broker 'embedded' were lost when its run ended")
+        .within(format!("table \"{}\"", source.table))
+        .help("only a pipeline that reads an external broker can be replayed"))
+}
+
+/// Writes the chosen epochs of `plan` to `file` as a test, and runs that.
+fn write_test(
+    arguments: &Arguments,
+    plan: Plan,
+    store: &Store,
+    file: &Path,
+    connectors: &dyn Connectors,
+) -> Result<()> {
+    let not_an_epoch =
+        |_| Error::invalid("with --as-test, --until is an epoch").help("a replay with the condition says which");
+    let until = arguments.until.as_deref().map(str::parse).transpose().map_err(not_an_epoch)?;
+    let recorded = RecordedEpochs::read(store, arguments.from.unwrap_or_default(), until)?;
+    let (first, last, records) = (recorded.first(), recorded.last(), recorded.records());
+    if records > as_test::RECORDS_MAX {
+        let error =
+            format!("epochs {first} to {last} have {records} records, and a test takes {}", as_test::RECORDS_MAX);
+        return Err(Error::invalid(error).help("choose fewer with --from and --until"));
+    }
+    let note = match &recorded.checkpoint {
+        Some(manifest) => format!("-- It begins without the state of checkpoint {}.\n", manifest.epoch),
+        None => String::new(),
+    };
+    let context = Context { embedded_broker: None, clock: Arc::new(SystemClock::default()), workers: 1 };
+    let replaying = replay::start_changed(plan.clone(), store, recorded, Change::Stateless, &context)?;
+    let (name, head) = (file.display().to_string(), as_test::head(&arguments.definition, file)?);
+    let statements = as_test::statements(&plan, replaying)?;
+    let text = format!(
+        "-- Epochs {first} to {last} of a run. The assertions are what the pipeline made of them.\n{note}{head}\n{statements}"
+    );
+    let written =
+        std::fs::File::create_new(file).and_then(|mut file| std::io::Write::write_all(&mut file, text.as_bytes()));
+    written.map_err(|error| Error::invalid(format!("{name}: {error}")))?;
+    if let Some(reason) = as_test::failure(Text { name: &name, sql: &text }, connectors) {
+        print_note(format!("note: the test does not pass as it is written: {reason}"));
+    }
+    info!(first, last, records, "these epochs were written to {name}");
     Ok(())
 }
 

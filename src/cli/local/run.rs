@@ -308,7 +308,19 @@ impl Arguments {
         let order = Order { attempt, take_over };
         let (isolate, starter) = (known_suspect(), Some(starter));
         let releasers = connectors.releasers();
-        StartOptions { from, save_first, drop_state, accept_gap, from_now, recompute, skip_refused, isolate, starter, order, releasers }
+        StartOptions {
+            from,
+            save_first,
+            drop_state,
+            accept_gap,
+            from_now,
+            recompute,
+            skip_refused,
+            isolate,
+            starter,
+            order,
+            releasers,
+        }
     }
 }
 

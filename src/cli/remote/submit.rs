@@ -7,8 +7,8 @@ use crate::cli::print_note;
 use clap::Args;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Clock, SystemClock};
-use highwater_server::cluster::request::Submission;
-use highwater_server::definition::files::{SentFiles, encoded};
+use highwater_server::cluster::request::{StartOptions, Submission};
+use highwater_server::definition::files::encoded;
 use highwater_server::definition::upgrade::DryRun;
 use highwater_server::model::view::{Details, Status, Summary};
 use highwater_sql::{self as sql, Text, graph};
@@ -58,12 +58,10 @@ pub struct Arguments {
 /// Submits a definition. It runs as it would with `highwater run` in this folder.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let client = arguments.server.client()?;
-    let file = &arguments.definition.file;
-    let text = read(file)?;
-    let name = file.display().to_string();
-    let files_of = if graph::is_graph(&name) { graph::files_of } else { sql::files_of };
-    let parts = files_of(Text { name: &name, sql: &text });
-    let submission = arguments.submission(text, encoded(&parts.found))?;
+    let (submission, missing) = submission_of(&arguments.definition)?;
+    let Arguments { replaces, workers, processes, no_savepoint, .. } = *arguments;
+    let first_start = arguments.first_start.options();
+    let submission = Submission { replaces, workers, processes, first_start, no_savepoint, ..submission };
     if arguments.dry_run {
         let name = arguments.name.clone().map(|name| ("name", name));
         let effect: DryRun = send(&client, Method::POST, &["dry-run"], name.as_slice(), submission)?;
@@ -74,8 +72,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         Some(name) => send(&client, Method::PUT, &["pipelines", name], &[], submission)?,
         None => send(&client, Method::POST, &["pipelines"], &[], submission)?,
     };
-    if !parts.missing.is_empty() {
-        note_files_from_server(&client, &summary, &parts.missing)?;
+    if !missing.is_empty() {
+        note_files_from_server(&client, &summary, &missing)?;
     }
     let summary = if arguments.wait { wait(&client, &summary, arguments.timeout)? } else { summary };
     client.show(&summary, headline)
@@ -91,29 +89,31 @@ fn note_files_from_server(client: &Client, submitted: &Summary, missing: &[Strin
     Ok(())
 }
 
-impl Arguments {
-    fn submission(&self, text: String, files: SentFiles) -> Result<Submission> {
-        let file = &self.definition.file;
-        let directory =
-            std::env::current_dir().map_err(|error| Error::unavailable(format!("the current directory: {error}")))?;
-        let is_input = file == Path::new("-");
-        let folder = file.parent().filter(|_| !is_input).map(|folder| directory.join(folder));
-        let name = file.file_name().filter(|_| !is_input).map(|name| name.to_string_lossy().into_owned());
-        Ok(Submission {
-            definition: text,
-            file: name.unwrap_or_else(|| "pipeline.sql".to_owned()),
-            folder: folder.map(|folder| folder.display().to_string()),
-            directory: Some(directory.display().to_string()),
-            settings: self.definition.set.iter().cloned().collect(),
-            files,
-            replaces: self.replaces,
-            workers: self.workers,
-            processes: self.processes,
-            first_start: self.first_start.options(),
-            no_savepoint: self.no_savepoint,
-            directory_optional: true,
-        })
-    }
+/// The submission of `definition` without options, and the names of its files that cannot be read here.
+pub fn submission_of(Definition { file, set }: &Definition) -> Result<(Submission, Vec<String>)> {
+    let (text, path) = (read(file)?, file.display().to_string());
+    let files_of = if graph::is_graph(&path) { graph::files_of } else { sql::files_of };
+    let parts = files_of(Text { name: &path, sql: &text });
+    let directory =
+        std::env::current_dir().map_err(|error| Error::unavailable(format!("the current directory: {error}")))?;
+    let is_input = file == Path::new("-");
+    let folder = file.parent().filter(|_| !is_input).map(|folder| directory.join(folder));
+    let name = file.file_name().filter(|_| !is_input).map(|name| name.to_string_lossy().into_owned());
+    let submission = Submission {
+        definition: text,
+        file: name.unwrap_or_else(|| "pipeline.sql".to_owned()),
+        folder: folder.map(|folder| folder.display().to_string()),
+        directory: Some(directory.display().to_string()),
+        settings: set.iter().cloned().collect(),
+        files: encoded(&parts.found),
+        replaces: None,
+        workers: None,
+        processes: None,
+        first_start: StartOptions::default(),
+        no_savepoint: false,
+        directory_optional: true,
+    };
+    Ok((submission, parts.missing))
 }
 
 /// Sends `submission`; again without its files if the server is too old to take them.

@@ -122,7 +122,11 @@ pub fn compare(arguments: &CompareArguments, connectors: &dyn Connectors) -> Res
     let stateless = DryRun { name: plan.settings.name.clone(), ..DryRun::default() };
     let CompareArguments { allow_dropped_state: drop_state, from_now, recompute, accept_gap, .. } = *arguments;
     let options = BackfillOptions { from_now, recompute, accept_gap, drop_state };
-    let context = Context { embedded_broker: std::env::var(BROKER_ENV).ok(), clock: Arc::new(SystemClock::default()), workers: 1 };
+    let context = Context {
+        embedded_broker: std::env::var(BROKER_ENV).ok(),
+        clock: Arc::new(SystemClock::default()),
+        workers: 1,
+    };
     print_json(&manifest.map_or(Ok(stateless), |manifest| DryRun::new(&plan, &manifest, options, &context))?)
 }
 

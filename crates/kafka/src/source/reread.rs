@@ -5,7 +5,12 @@ use highwater_connector::{Context, Polled, Source, Split, SplitStart};
 use highwater_core::error::Result;
 
 /// See [`Source::reopen`].
-pub(super) fn reopen(source: &KafkaSource, splits: &[SplitStart], ends: &[u64], context: &Context) -> Result<Vec<Box<dyn Split>>> {
+pub(super) fn reopen(
+    source: &KafkaSource,
+    splits: &[SplitStart],
+    ends: &[u64],
+    context: &Context,
+) -> Result<Vec<Box<dyn Split>>> {
     let with_end = |(start, end): (&SplitStart, &u64)| {
         let range = PartitionRange { end: i64::try_from(*end).ok(), ..PartitionRange::named(&start.name)? };
         Ok(SplitStart { name: range.name()?, position: start.position })

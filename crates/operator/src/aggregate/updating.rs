@@ -296,7 +296,8 @@ impl Operator for UpdatingAggregate {
         for Table { rows: partials, .. } in self.rebuild()?.into_iter().filter(|table| table.rows.num_rows() > 0) {
             let (rows, (keys, states)) = (partials.num_rows(), partials.columns().split_at(self.spec.keys.len()));
             let values = self.results_of(states, rows)?;
-            let present = (0..).zip(self.have_rows(&values, rows)).filter(|(_, has_rows)| *has_rows).map(|(row, _)| row);
+            let present =
+                (0..).zip(self.have_rows(&values, rows)).filter(|(_, has_rows)| *has_rows).map(|(row, _)| row);
             let mut columns = output_columns(&self.spec, Bounds::None, Drained { rows, keys: keys.to_vec(), values });
             columns.push(Arc::new(Int64Array::from_value(1, rows)));
             push_sliced(take_rows(&batch_of(Arc::clone(&self.schema), columns, rows)?, present.collect())?, out);

@@ -55,25 +55,51 @@ impl Decision {
         options: BackfillOptions,
         context: &Context,
     ) -> Result<Decision> {
+        Decision::showing(manifest, plan, comparison, options, context, false)
+    }
+
+    /// As [`Decision::new`]. If it `shows_keyed_sinks`, those whose rows are all in state get them once more.
+    pub(crate) fn showing(
+        manifest: &Manifest,
+        plan: &Plan,
+        comparison: &Comparison,
+        options: BackfillOptions,
+        context: &Context,
+        shows_keyed_sinks: bool,
+    ) -> Result<Decision> {
         let id_of = |name: &str| plan.steps.iter().position(|step| step.name == name);
-        let taken = comparison.matches.iter().filter_map(|matched| Some((id_of(&matched.step)?, matched.takes.clone()?)));
+        let taken =
+            comparison.matches.iter().filter_map(|matched| Some((id_of(&matched.step)?, matched.takes.clone()?)));
         let states: BTreeMap<StepId, String> = taken.collect();
         if manifest.lineages.is_empty() {
             return Ok(Decision::without_lineages(plan, &states, options));
         }
-        let null_columns = comparison.null_columns.iter().filter_map(|(step, columns)| Some((id_of(step)?, columns.clone())));
+        let null_columns =
+            comparison.null_columns.iter().filter_map(|(step, columns)| Some((id_of(step)?, columns.clone())));
         let manifest = &comparison.without_former_inputs(manifest);
         let (empty, known) = Default::default();
         let suppliers =
             Suppliers { plan, manifest, options, context, null_columns: null_columns.collect(), empty, known };
-        let lineages = plan.lineages(|step| id_of(&step.name).and_then(|id| states.get(&id).cloned()).unwrap_or_default());
+        let lineages =
+            plan.lineages(|step| id_of(&step.name).and_then(|id| states.get(&id).cloned()).unwrap_or_default());
         let stored = stored_lineages(manifest, plan, &states, &lineages);
-        let mut decider = Decider { plan, options, suppliers, stored, filled: BTreeSet::new(), decision: Decision::default() };
+        let mut decider =
+            Decider { plan, options, suppliers, stored, filled: BTreeSet::new(), decision: Decision::default() };
         for (id, lineage) in &lineages {
             match &plan.steps[*id].action {
                 Action::Sink(sink) => decider.sink(*id, sink, lineage)?,
                 _ if holds_rows(&plan.steps[*id]) => decider.state(*id, lineage)?,
                 _ => {}
+            }
+        }
+        for (id, _) in plan.sinks().filter(|(_, sink)| shows_keyed_sinks && sink.replaces_by_key()) {
+            let is_in_state = |before: StepId| {
+                !matches!(plan.steps[before].action, Action::Source(_))
+                    && (!holds_rows(&plan.steps[before]) || has_results_in_state(&plan.steps[before]))
+            };
+            if back_to_state(plan, id).all(is_in_state) {
+                let supplies = decider.suppliers.of_inputs(id)?;
+                decider.fill(id, &supplies, "is shown");
             }
         }
         Ok(decider.decision)
@@ -94,7 +120,9 @@ impl Decision {
         }
         if options.recompute {
             let error = Error::invalid(format!("--recompute cannot tell which steps have changed: {why}"));
-            decision.refusals.push(error.help("run the unchanged definition until it has a checkpoint, then change it"));
+            decision
+                .refusals
+                .push(error.help("run the unchanged definition until it has a checkpoint, then change it"));
         }
         decision
     }
@@ -233,7 +261,8 @@ impl Decider<'_> {
         let is_reported = |before: &StepId| self.decision.incomplete.contains(before);
         if !is_allowed && !supplies.0.keys().any(is_reported) {
             let name = &self.plan.steps[id].name;
-            let error = Error::invalid(format!("the new step \"{name}\" needs the rows that were read so far, but {reason}"));
+            let error =
+                Error::invalid(format!("the new step \"{name}\" needs the rows that were read so far, but {reason}"));
             self.decision.refusals.push(error.help(match is_gap {
                 true => "--accept-gap gives it the rows that are left; --from-now starts it without any",
                 false => "--from-now starts it without them",
@@ -272,7 +301,9 @@ impl Decider<'_> {
                 Supply::Nothing | Supply::Gone(_) => {}
                 Supply::Passed => _ = backfill.takers.insert(*from),
                 Supply::State => _ = backfill.from_state.insert(*from),
-                Supply::StateAndSnapshot(table) => _ = (backfill.from_state.insert(*from), snapshots.insert(table.clone())),
+                Supply::StateAndSnapshot(table) => {
+                    _ = (backfill.from_state.insert(*from), snapshots.insert(table.clone()))
+                }
                 Supply::StateAndInput => _ = (backfill.from_state.insert(*from), backfill.takers.insert(*from)),
                 Supply::Repeated => _ = backfill.repeated.insert(*from),
                 Supply::Reread(splits) => _ = backfill.rereads.insert(*from, splits.clone()),
@@ -306,7 +337,9 @@ impl Decider<'_> {
         let gives_former_rows = |before: StepId| {
             let step = &self.plan.steps[before];
             match &step.action {
-                _ if holds_rows(step) => has_results_in_state(step) && !step.forgets() && self.stored.contains_key(&before),
+                _ if holds_rows(step) => {
+                    has_results_in_state(step) && !step.forgets() && self.stored.contains_key(&before)
+                }
                 Action::Transform(stages) => !stages.iter().any(is_volatile),
                 Action::Source(_) | Action::Lookup(_) | Action::LateRows { .. } => false,
                 _ => true,
@@ -325,7 +358,9 @@ impl Decider<'_> {
 
     fn refuse_recomputing(&mut self, id: StepId, Gone { reason, is_gap }: &Gone) {
         let name = &self.plan.steps[id].name;
-        let error = Error::invalid(format!("to be computed again, step \"{name}\" needs the rows that were read so far, but {reason}"));
+        let error = Error::invalid(format!(
+            "to be computed again, step \"{name}\" needs the rows that were read so far, but {reason}"
+        ));
         self.decision.refusals.push(error.help(match is_gap {
             true => "--accept-gap computes it from the rows that are left; without --recompute it keeps its rows",
             false => "without --recompute it keeps its rows",
@@ -333,7 +368,8 @@ impl Decider<'_> {
     }
 
     fn refuse_correction(&mut self, SinkStep { table, .. }: &SinkStep) {
-        let error = format!("table \"{table}\" cannot be corrected: no state tells which rows the old query has written to it");
+        let error =
+            format!("table \"{table}\" cannot be corrected: no state tells which rows the old query has written to it");
         self.decision.refusals.push(Error::invalid(error).help(
             "write to an empty table of another name, which is filled like any new one; without --recompute this one keeps its rows",
         ));

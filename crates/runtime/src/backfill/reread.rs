@@ -68,7 +68,11 @@ pub fn reread<'scope>(
                     return held.clear();
                 }
             };
-            if batches.is_empty() && reader.unread().count() == unread { poller.wait() } else { poller.poll_now() }
+            if batches.is_empty() && reader.unread().count() == unread {
+                poller.wait()
+            } else {
+                poller.poll_now()
+            }
             for batch in batches {
                 counters.count_reread(batch.num_rows());
                 rows.activate().session_with_builder(&held[0]).give_container(&mut Packet::Rows(batch));
@@ -118,7 +122,8 @@ struct Reading {
 
 impl Rereader {
     fn new(id: StepId, step: &SourceStep, epoch: Epoch, local: &Local) -> Self {
-        let is_own = |past: &&PastSplit| worker_of(id, step.row_order(), past.number, local.context.workers) == local.worker;
+        let is_own =
+            |past: &&PastSplit| worker_of(id, step.row_order(), past.number, local.context.workers) == local.worker;
         let reading = |past: &PastSplit| Reading {
             past: past.clone(),
             split: None,
@@ -192,7 +197,8 @@ impl Rereader {
                 reading.empty_since = reading.empty_since.or(Some(now)).filter(|_| split.caught_up());
                 if reading.empty_since.is_some_and(|since| now.saturating_sub(since) > WAIT) {
                     let name = reading.past.start.id();
-                    let error = Error::unavailable(format!("it was read up to position {end}, and now ends at {position}"));
+                    let error =
+                        Error::unavailable(format!("it was read up to position {end}, and now ends at {position}"));
                     return Err(error.within(self.step.source.describe(name).unwrap_or_else(|| name.to_owned())));
                 }
                 return Ok(None);
@@ -205,8 +211,10 @@ impl Rereader {
         let mut refused = split.take_refused();
         let (rows, omissions) = self.row_builder.rows(rows, split.as_ref(), first, self.wall, &mut refused)?;
         if !omissions.is_empty() {
-            return Err(Error::invalid("an update omits values, which only a pipeline that reads in order can complete")
-                .help("compute all results anew with --reprocess beginning, or say --from-now"));
+            return Err(Error::invalid(
+                "an update omits values, which only a pipeline that reads in order can complete",
+            )
+            .help("compute all results anew with --reprocess beginning, or say --from-now"));
         }
         self.bad_records += refused.len();
         if self.step.source.row_order() != RowOrder::Unordered {

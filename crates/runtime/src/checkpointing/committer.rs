@@ -24,7 +24,8 @@ use crate::steps::poller::Poller;
 use highwater_checkpoint::decide::{expired, superseded};
 use highwater_checkpoint::log::{Binding, Log, Record, SourceBinding};
 use highwater_checkpoint::manifest::{
-    FailingRows, Manifest, ManifestRef, SinkState, SourceState, SplitState, StepState, StoredLineage, VERSION, VERSION_WITH_RUNS,
+    FailingRows, Manifest, ManifestRef, SinkState, SourceState, SplitState, StepState, StoredLineage, VERSION,
+    VERSION_WITH_RUNS,
 };
 use highwater_checkpoint::object::{ObjectRef, SectionKind};
 use highwater_checkpoint::spilled::SpilledState;

@@ -30,7 +30,8 @@ const FOLD_PASSES_MAX: u64 = 8;
 /// The states of this worker's stateful steps, restored from the checkpoint that the run begins from.
 pub fn operator_states(local: &Local) -> Result<BTreeMap<StepId, OperatorState>> {
     let (plan, mut states) = (local.plan.as_ref(), BTreeMap::new());
-    let is_built = |id: &StepId| !plan.is_in_recursion(*id) && (!local.backfill().is_former || local.backfill().emits(*id));
+    let is_built =
+        |id: &StepId| !plan.is_in_recursion(*id) && (!local.backfill().is_former || local.backfill().emits(*id));
     for id in (0..plan.steps.len()).filter(is_built) {
         let Some(operator) = operator_of(plan, id, local.worker, local.context.workers)? else { continue };
         let tracked = local.takes_checkpoints() && !plan.steps[id].action.over_collections();

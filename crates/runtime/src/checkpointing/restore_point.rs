@@ -239,6 +239,12 @@ pub fn skips(log: &Log) -> Vec<Skip> {
     log.records().iter().filter_map(|(_, record)| skip(record)).collect()
 }
 
+/// Removes the state that no step of `matches` takes from `manifest`.
+pub fn retain_taken(manifest: &mut Manifest, matches: &[Match]) {
+    manifest.steps.retain(|state| matches.iter().any(|matched| matched.takes.as_ref() == Some(&state.name)));
+    manifest.spilled.retain(|spilled| manifest.steps.iter().any(|state| state.name == spilled.step));
+}
+
 /// For each step of `matches`, the name that checkpoints will use for its state. A step that takes over existing state keeps
 /// that state's name. Any other gets a name that no state in `manifest` has, because objects contain dropped state until they
 /// are folded.

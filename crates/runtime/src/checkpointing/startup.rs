@@ -6,7 +6,7 @@
 //! ```
 //! The record `Start` makes this generation the newest: after it no older one can commit. So the checkpoint is chosen after it.
 
-use super::restore_point::{Beginning, Checkpoints, skips, state_names};
+use super::restore_point::{Beginning, Checkpoints, retain_taken, skips, state_names};
 use super::step_checkpoint::Staged;
 use super::sweeper::make_room;
 use super::upgrade::{Comparison, unpublished};
@@ -242,8 +242,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
             publish_all(local, store, &incarnation, &mut found, Handover::Rescaled, shard)?;
         }
         states = state_names(&found, &matches);
-        found.steps.retain(|state| matches.iter().any(|matched| matched.takes.as_ref() == Some(&state.name)));
-        found.spilled.retain(|spilled| found.steps.iter().any(|state| state.name == spilled.step));
+        retain_taken(&mut found, &matches);
         new_snapshots = resume_sources(local, store, &mut found, start_options.accept_gap, &decision.snapshots)?;
         info!(generation, epoch = found.epoch, "goes on from a checkpoint");
         if plan.settings.revision().is_first() {

@@ -79,7 +79,8 @@ impl<'scope> Dataflow<'scope, '_> {
         }
         for (id, sink) in self.plan.sinks().filter(|(id, _)| self.local.backfill().corrected.contains(id)) {
             let rows = former.output(self.plan.steps[id].inputs[0].from);
-            self.corrections.insert(id, stateless(rows, self.uncounted_site(id), Undo { by_key: sink.replaces_by_key() }));
+            self.corrections
+                .insert(id, stateless(rows, self.uncounted_site(id), Undo { by_key: sink.replaces_by_key() }));
         }
         Ok(())
     }
@@ -89,7 +90,9 @@ impl<'scope> Dataflow<'scope, '_> {
         let state = self.states.remove(&id).ok_or_else(|| Error::internal("a stateful step has no operator"))?;
         let watermarks = self.watermarks(id, &[]);
         let feed = Feed { rows: Vec::new(), reports: self.past_reports_of(&[]), watermarks };
-        Ok(self.operator(id, feed, Rc::new(RefCell::new(state)), None, Prelude::Replay(self.replay_rounds.clone())).rows)
+        Ok(self
+            .operator(id, feed, Rc::new(RefCell::new(state)), None, Prelude::Replay(self.replay_rounds.clone()))
+            .rows)
     }
 
     /// The input `rows` of step `id`, and before them its corrections if it is a sink that has some. They all have weights then.

@@ -242,7 +242,9 @@ impl StopCondition {
     /// Warns once that a stop waits for the backfill.
     fn note_backfill(&mut self, local: &Local) {
         if local.control.stopping() && !std::mem::replace(&mut self.has_warned, true) {
-            tracing::warn!("the pipeline stops once its new steps have their past; if it is killed, the next run begins that again");
+            tracing::warn!(
+                "the pipeline stops once its new steps have their past; if it is killed, the next run begins that again"
+            );
         }
     }
 

@@ -10,6 +10,7 @@ use highwater_checkpoint::log::{Binding, SourceBinding};
 use highwater_connector::bad::Refused;
 use highwater_connector::{Phase, Polled, RowOrder, Split, SplitStart};
 use highwater_core::batch::Batch;
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{PollInterval, Report, SplitReport, Watermark};
 use std::collections::BTreeMap;
@@ -129,6 +130,7 @@ impl Reader {
         }
         if !open {
             let report = self.close_recorded_epoch(cursor);
+            cursor.replay.extras.inputs.iter().for_each(|inputs| lock(inputs).on_report(self.epoch, &report));
             let next = cursor.epoch(0).unwrap_or(self.epoch + 1);
             outbox.push(Event::Closed(report, next));
             self.epoch = next;
@@ -234,6 +236,9 @@ impl Reader {
             },
         };
         let goal_rows = goal.rows;
+        if let Some(inputs) = self.local.replay.as_ref().and_then(|replay| replay.extras.inputs.as_ref()) {
+            lock(inputs).on_batch(self.id, &rows);
+        }
         self.take(turn, rows, bytes, &mut refused, outbox)?;
         match self.splits.iter().flatten().nth(turn).map_or(0, |open| open.rows_in_epoch) {
             read if read > goal_rows => Err(changed(format!("it had {goal_rows} records, and now {read}"))),

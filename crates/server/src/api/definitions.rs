@@ -4,6 +4,7 @@ use super::{Failure, Json, JsonRequest, Masking, Named, Shared, SubmissionReques
 use crate::api::problem::Problem;
 use crate::cluster::record::Name;
 use crate::cluster::request::{CheckRequest, Checked, Submission};
+use crate::definition::diff::{Diff, DiffQuery};
 use crate::definition::inspect::PlanFormat;
 use crate::definition::preview::{Preview, PreviewLimits};
 use crate::definition::upgrade::DryRun;
@@ -14,7 +15,7 @@ use axum::http::StatusCode;
 use highwater_core::error::{Error, Result};
 use serde::Deserialize;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -22,7 +23,7 @@ use utoipa_axum::routes;
 /// Limits concurrent planning processes; further requests wait.
 static PLANNERS: Semaphore = Semaphore::const_new(4);
 
-/// Limit of concurrent previews; further requests get status 429.
+/// Limit of concurrent previews and diffs; further requests get status 429.
 const PREVIEWS_MAX: usize = 2;
 static PREVIEWS: Semaphore = Semaphore::const_new(PREVIEWS_MAX);
 
@@ -32,6 +33,7 @@ pub fn routes() -> OpenApiRouter<Arc<Server>> {
         .routes(routes!(check))
         .routes(routes!(dry_run))
         .routes(routes!(preview))
+        .routes(routes!(diff))
         .routes(routes!(definition))
         .routes(routes!(plan))
 }
@@ -88,15 +90,42 @@ async fn preview(
     request: JsonRequest<CheckRequest>,
 ) -> Result<Json<Preview>, Failure> {
     let limits = limits?.0.checked()?;
-    let permit = PREVIEWS.try_acquire().map_err(|_| {
-        let error = Error::unavailable(format!("{PREVIEWS_MAX} previews run, which is the limit"));
-        failure(&error.help("try again in some seconds"), StatusCode::TOO_MANY_REQUESTS)
-    })?;
+    let permit = preview_permit()?;
     let work = move || {
         let _permit = permit;
         server.preview(&server.draft_of(request.body)?, limits)
     };
     blocking(work).await.map(Json)
+}
+
+/// Compare a submission with a pipeline's present version, over its recorded epochs
+///
+/// Both are replayed from the state before these epochs. Nothing is written.
+#[utoipa::path(post, path = "/pipelines/{name}/diff",
+    params(("name" = String, Path, description = "Name of the pipeline"), DiffQuery), request_body = Submission, responses(
+    (status = 200, description = "The rows that would appear, vanish and change", body = Diff),
+    (status = 404, description = "There is no such pipeline", body = Problem, content_type = "application/problem+json"),
+    (status = 422, description = "The definition is wrong, or the epochs cannot be replayed", body = Problem, content_type = "application/problem+json"),
+    (status = 429, description = "Too many previews run", body = Problem, content_type = "application/problem+json")))]
+async fn diff(
+    State(server): Shared,
+    Named(name): Named,
+    query: Result<Query<DiffQuery>, QueryRejection>,
+    request: SubmissionRequest,
+) -> Result<Json<Diff>, Failure> {
+    let (Query(query), permit) = (query?, preview_permit()?);
+    let work = move || {
+        let _permit = permit;
+        server.diff(&name, &request.body, &query)
+    };
+    blocking(work).await.map(Json)
+}
+
+fn preview_permit() -> Result<SemaphorePermit<'static>, Failure> {
+    PREVIEWS.try_acquire().map_err(|_| {
+        let error = Error::unavailable(format!("{PREVIEWS_MAX} previews run, which is the limit"));
+        failure(&error.help("try again in some seconds"), StatusCode::TOO_MANY_REQUESTS)
+    })
 }
 
 /// Selects a version of a definition.

@@ -196,8 +196,16 @@ impl StartOptions {
         if *self == StartOptions::default() {
             return Ok(None);
         }
-        let StartOptions { from_savepoint, reprocess, allow_dropped_state, from_now, recompute, accept_gap, skip_refused, take_over } =
-            self.clone();
+        let StartOptions {
+            from_savepoint,
+            reprocess,
+            allow_dropped_state,
+            from_now,
+            recompute,
+            accept_gap,
+            skip_refused,
+            take_over,
+        } = self.clone();
         if from_savepoint.is_some() && reprocess.is_some() {
             return Err(Error::invalid("a pipeline can start from a savepoint or read its input again, but not both"));
         }
@@ -416,7 +424,7 @@ impl Server {
         unnamed::was_begun_by_run(store, &origin)?.then(|| Name::new(unnamed::DEFAULT_NAME)).transpose()
     }
 
-    fn draft_of_submission(&self, submission: &Submission) -> Result<Draft> {
+    pub(crate) fn draft_of_submission(&self, submission: &Submission) -> Result<Draft> {
         let Submission { definition: text, file, folder, directory, settings, workers, processes, .. } = submission;
         let numbers = [("workers", workers), ("processes", processes)];
         if let Some((what, _)) =

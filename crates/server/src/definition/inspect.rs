@@ -3,9 +3,9 @@
 use super::files::SentFiles;
 use super::preview::{Preview, PreviewLimits};
 use super::upgrade::DryRun;
-use crate::cluster::record::FirstStart;
 use crate::api::problem::Problem;
 use crate::attempt::child::{ChildEnvironment, ExitReport};
+use crate::cluster::record::FirstStart;
 use crate::cluster::record::{Definition, Name};
 use crate::cluster::state::find_pipeline;
 use crate::node::{Server, program, settings};
@@ -170,7 +170,8 @@ impl Server {
             options.accept_gap.then_some("--accept-gap"),
             savepoint.as_deref(),
         ];
-        let arguments = ["compare", "--default-store", &self.places.store].into_iter().chain(switches.into_iter().flatten());
+        let arguments =
+            ["compare", "--default-store", &self.places.store].into_iter().chain(switches.into_iter().flatten());
         self.ask_child(draft, &Job { broker, ..Job::planning(&arguments.collect::<Vec<_>>()) })
     }
 
@@ -229,8 +230,9 @@ impl Server {
                     let _ = child.kill();
                     let _ = child.wait();
                     let waited = humantime::format_duration(timeout);
-                    return Err(Error::invalid(format!("planning the definition took more than {waited}"))
-                        .help("do its brokers and services answer? `highwater run FILE` shows what it waits for"));
+                    return Err(Error::invalid(format!("the work on the definition took more than {waited}")).help(
+                        "do its brokers and services answer? `highwater run FILE` shows what it waits for; a diff can take fewer epochs",
+                    ));
                 }
                 None => self.clock.sleep(POLL_INTERVAL),
             }

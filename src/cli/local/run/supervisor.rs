@@ -25,7 +25,8 @@ use std::thread;
 /// Options with a value that only the first generation gets: later ones resume from checkpoints of their own.
 const FIRST_START_OPTIONS: [&str; 3] = ["--reprocess", "--from-savepoint", "--fall-back-to"];
 /// Options without a value that only the first generation gets.
-const FIRST_START_FLAGS: [&str; 5] = ["--save-first", "--accept-gap", "--allow-dropped-state", "--from-now", "--recompute"];
+const FIRST_START_FLAGS: [&str; 5] =
+    ["--save-first", "--accept-gap", "--allow-dropped-state", "--from-now", "--recompute"];
 
 /// Runs `plan`, generation after generation, until it ends. `signals` are forwarded to its process.
 pub fn supervise(plan: &Plan, broker: Option<&str>, clock: &Arc<dyn Clock>, signals: Signals) -> Result<()> {

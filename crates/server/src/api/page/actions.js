@@ -1,4 +1,4 @@
-// The buttons that start, stop, restart and remove a pipeline.
+// The buttons that start, stop, drain, restart and remove a pipeline, and take its savepoints.
 
 import { pipelinePath, send } from "./api.js";
 import { Component, createRef, html } from "./dom.js";
@@ -10,6 +10,8 @@ const ACTIONS = [
   { label: "Start with…", method: "POST", path: "/start", fits: (status) => !isActive(status), asks: true, isRare: true },
   { label: "Stop", method: "POST", path: "/stop", fits: (status) => isActive(status) && status !== "stopping" },
   { label: "Restart", method: "POST", path: "/restart", fits: (status) => status === "running" },
+  { label: "Savepoint…", method: "PUT", path: "/savepoints", fits: () => true, asks: true, isRare: true },
+  { label: "Drain…", method: "POST", path: "/stop", fits: (status) => status === "running", asks: true, isRare: true },
   { label: "Remove", method: "DELETE", path: "", fits: () => true, asks: true },
 ];
 
@@ -42,6 +44,32 @@ export class Actions extends Component {
     if (chosen?.path === "/start") {
       const last = error && html`<${Problem} problem=${error} />`;
       return html`<${StartOptions} name=${name} error=${last} busy=${busy} close=${close} start=${(options) => this.act(chosen, options)} />`;
+    }
+    if (chosen?.path === "/savepoints") {
+      const save = (event) => {
+        event.preventDefault();
+        this.act({ ...chosen, path: `/savepoints/${encodeURIComponent(new FormData(event.target).get("savepoint"))}` });
+      };
+      return html`
+        <form onSubmit=${save}>
+          <h2>Keep the newest checkpoint of ${name}</h2>
+          <label>Name of the savepoint<br /><input name="savepoint" required /></label>
+          <p class="choice">
+            <button type="button" onClick=${close}>Cancel</button>
+            <button class="main" disabled=${busy}>Keep it</button>
+          </p>
+        </form>
+      `;
+    }
+    if (chosen?.path === "/stop") {
+      return html`
+        <h2>Drain ${name}?</h2>
+        <p>Its input counts as ended: all windows close, and their results are written. Then it has finished, and cannot go on.</p>
+        <p class="choice">
+          <button onClick=${close}>Cancel</button>
+          <button class="main loses" disabled=${busy} onClick=${() => this.act(chosen, { drain: true })}>Drain</button>
+        </p>
+      `;
     }
     return html`
       <h2>Remove ${name}?</h2>

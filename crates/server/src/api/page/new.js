@@ -1,10 +1,12 @@
-// The page "New": a definition is checked while one types, explained, previewed, and submitted. It also changes the definition of a pipeline.
+// The page "New": a definition is checked while one types, explained, tried, and submitted. It also changes the definition of a pipeline.
 
 import { get, pipelinePath, send } from "./api.js";
 import { Component, html } from "./dom.js";
 import { Editor } from "./editor.js";
+import { Diff, DryRun } from "./effects.js";
 import { Preview } from "./preview.js";
 import { kindOf } from "./sql.js";
+import { OptionFields, optionsOf } from "./start.js";
 
 const EXAMPLE = `-- Counts the words of generated texts in windows of ten seconds. The output shows the counts.
 SET 'pipeline.name' = 'example';
@@ -31,8 +33,32 @@ FROM (
 GROUP BY window_start, word;
 `;
 
-/** What was typed outlives a reload of the page. */
-const DRAFT = "highwater.draft";
+/** What was typed outlives a reload of the page: that for a new pipeline, and that for each version that is changed. */
+const draftKey = (name, before) => (name ? `highwater.draft.${name}.${before.version}` : "highwater.draft");
+
+/** The ways to try a definition without submitting it. */
+const TRIALS = [
+  {
+    label: "Preview",
+    waiting: "Reading the input for some seconds …",
+    ask: (page) => send("POST", "preview", page.draft),
+    view: Preview,
+  },
+  {
+    label: "Dry run",
+    waiting: "Comparing it with the last checkpoint …",
+    ask: (page) => send("POST", `dry-run?name=${encodeURIComponent(page.name)}`, page.submission),
+    view: DryRun,
+    needsVersion: true,
+  },
+  {
+    label: "Diff",
+    waiting: "Running both versions over recorded epochs …",
+    ask: (page) => send("POST", pipelinePath(page.name, "/diff"), page.submission),
+    view: Diff,
+    needsVersion: true,
+  },
+];
 
 const CHECK_PAUSE_MS = 350;
 
@@ -47,7 +73,7 @@ const each = (problem) => (problem ? [problem, ...(problem.also ?? [])] : []);
 
 export class NewPipeline extends Component {
   state = {
-    text: this.props.name ? null : (sessionStorage.getItem(DRAFT) ?? EXAMPLE),
+    text: this.props.name ? null : (sessionStorage.getItem(draftKey()) ?? EXAMPLE),
     name: this.props.name ?? null,
     kind: "sql",
     directory: "",
@@ -57,9 +83,10 @@ export class NewPipeline extends Component {
     explained: null,
     checked: "",
     busy: false,
-    preview: null,
-    previewed: null,
-    previewing: false,
+    options: {},
+    workers: "",
+    trying: null,
+    tried: null,
   };
 
   async componentDidMount() {
@@ -72,7 +99,8 @@ export class NewPipeline extends Component {
         const details = await get(pipelinePath(this.props.name));
         const before = details.versions.find(({ version }) => version === details.version);
         const [kind, directory] = [kindOf(before?.file), before?.directory ?? ""];
-        this.setState({ text: details.definition, before, kind, directory }, () => this.check());
+        const text = sessionStorage.getItem(draftKey(this.props.name, before)) ?? details.definition;
+        this.setState({ text, before, kind, directory, workers: details.workers }, () => this.check());
       } catch (error) {
         this.setState({ mistakes: [error.problem ?? { detail: error.message }] });
       }
@@ -88,7 +116,7 @@ export class NewPipeline extends Component {
 
   change(changed) {
     this.setState({ ...changed, checked: "" });
-    if (changed.text !== undefined && !this.props.name) sessionStorage.setItem(DRAFT, changed.text);
+    if (changed.text !== undefined) sessionStorage.setItem(draftKey(this.props.name, this.state.before), changed.text);
     clearTimeout(this.due);
     this.due = setTimeout(() => this.check(), CHECK_PAUSE_MS);
   }
@@ -119,17 +147,26 @@ export class NewPipeline extends Component {
     return { text, kind, ...places, settings, files: filesOf(before) };
   }
 
-  preview = async () => {
-    if (this.state.previewing) return;
-    this.setState({ previewing: true, preview: null, previewed: JSON.stringify(this.draft) });
+  get submission() {
+    const { before, others, options, workers } = this.state;
+    const { text, kind, ...rest } = this.draft;
+    const file = before?.file ?? `${this.name || "pipeline"}.${kind}`;
+    const replaces = before?.version ?? others.get(this.name) ?? 0;
+    return { definition: text, file, replaces, workers: Number(workers) || undefined, first_start: options, ...rest };
+  }
+
+  async try(trial) {
+    if (this.state.trying) return;
+    const asked = JSON.stringify(this.submission);
+    this.setState({ trying: trial, tried: null });
     try {
-      const preview = await send("POST", "preview", this.draft);
-      const reveal = () => document.getElementById("preview")?.scrollIntoView({ block: "nearest" });
-      this.setState({ previewing: false, preview }, reveal);
+      const result = await trial.ask(this);
+      const reveal = () => document.getElementById("result")?.scrollIntoView({ block: "nearest" });
+      this.setState({ trying: null, tried: { view: trial.view, result, asked } }, reveal);
     } catch (error) {
-      this.setState({ previewing: false, mistakes: each(error.problem ?? { detail: error.message }), checked: "" });
+      this.setState({ trying: null, mistakes: each(error.problem ?? { detail: error.message }), checked: "" });
     }
-  };
+  }
 
   get name() {
     return this.state.name ?? nameIn(this.state.text ?? "");
@@ -137,18 +174,13 @@ export class NewPipeline extends Component {
 
   submit = async (event) => {
     event.preventDefault();
-    const { before, others, busy } = this.state;
-    if (busy) return;
+    if (this.state.busy) return;
     this.checking?.abort();
     clearTimeout(this.due);
     this.setState({ busy: true, checked: "Submitting …" });
-    const { text, kind, ...rest } = this.draft;
-    const file = before?.file ?? `${this.name || "pipeline"}.${kind}`;
-    const replaces = before?.version ?? others.get(this.name) ?? 0;
-    const submission = { definition: text, file, replaces, ...rest };
     try {
-      const { name } = await send("PUT", pipelinePath(this.name), submission);
-      sessionStorage.removeItem(DRAFT);
+      const { name } = await send("PUT", pipelinePath(this.name), this.submission);
+      sessionStorage.removeItem(draftKey(this.props.name, this.state.before));
       location.hash = `#/pipelines/${encodeURIComponent(name)}`;
     } catch (error) {
       this.setState({ busy: false, mistakes: each(error.problem ?? { detail: error.message }), checked: "" });
@@ -158,7 +190,7 @@ export class NewPipeline extends Component {
   render({ name: changes, silent }, { text, kind, directory, others, mistakes, explained, checked, busy }) {
     const title = html`<h1 tabindex="-1">${changes ? `New version of ${changes}` : "New pipeline"}</h1>`;
     if (text === null) return html`${title}<p class="soft">${mistakes[0]?.detail ?? "Asking the server …"}</p>`;
-    const { preview, previewed, previewing } = this.state;
+    const { trying, tried, workers } = this.state;
     const replaces = !changes && others.has(this.name);
     return html`
       ${title}
@@ -188,6 +220,10 @@ export class NewPipeline extends Component {
             </label>
           `
           }
+          <label>
+            Workers
+            <input type="number" min="1" max="1024" placeholder="1" value=${workers} onInput=${(event) => this.setState({ workers: event.target.value })} />
+          </label>
           <label class="long">
             Runs in
             <input
@@ -199,14 +235,24 @@ export class NewPipeline extends Component {
           </label>
         </p>
         <${Editor} text=${text} kind=${kind} mistakes=${mistakes} onText=${(text) => this.change({ text })} />
+        ${
+          changes &&
+          html`<details class="options" onInput=${(event) => this.setState({ options: optionsOf(event.target.form) })}>
+            <summary>What becomes of its state</summary>
+            <${OptionFields} />
+          </details>`
+        }
         <p class="choice">
-          <span role="status" class="soft">${previewing ? "Reading the input for some seconds …" : checked}</span>
+          <span role="status" class="soft">${trying?.waiting ?? checked}</span>
           ${replaces && html`<span>There is a pipeline ${this.name}: this replaces its definition.</span>`}
-          <button type="button" disabled=${busy || silent} aria-disabled=${previewing} onClick=${this.preview}>Preview</button>
+          ${TRIALS.filter((trial) => changes || !trial.needsVersion).map(
+            (trial) =>
+              html`<button type="button" disabled=${busy || silent} aria-disabled=${Boolean(trying)} onClick=${() => this.try(trial)}>${trial.label}</button>`,
+          )}
           <button class="main" disabled=${busy || silent}>${replaces || changes ? "Submit the new version" : "Submit"}</button>
         </p>
       </form>
-      ${preview && html`<${Preview} preview=${preview} stale=${previewed !== JSON.stringify(this.draft)} />`}
+      ${tried && html`<${tried.view} result=${tried.result} stale=${tried.asked !== JSON.stringify(this.submission)} />`}
       ${explained && html`<section><h2>What it does</h2><pre class="explained" tabindex="0">${explained}</pre></section>`}
     `;
   }

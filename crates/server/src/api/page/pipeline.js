@@ -12,6 +12,7 @@ import { isActive, NOTES, Problem, Status, Table, Time, Waiting } from "./parts.
 import { Samples } from "./samples.js";
 import { Splits } from "./splits.js";
 import { Coloured, kindOf } from "./sql.js";
+import { Views } from "./views.js";
 import { explains, Why } from "./why.js";
 
 const LIVE_PAUSE_MS = 1000;
@@ -137,6 +138,7 @@ export class PipelinePage extends Component {
       ${!silent && error && !isExplained && html`<section class="why" aria-label="Last error"><${Problem} problem=${error} /></section>`}
       ${explains(live) && html`<${Why} live=${live} />`}
       ${isActive(status) && [Figures, Dataflow].map((view) => html`<${view} samples=${this.samples} live=${live} />`)}
+      ${status === "running" && !silent && html`<${Views} key=${version} name=${name} />`}
       <div class="columns">
         ${isActive(status) && html`<${Splits} live=${live} />`}
         <${Checkpoints} live=${live} silent=${silent} last=${checkpoint} savepoints=${savepoints} />

@@ -19,20 +19,31 @@ const TEXTS = {
 /** The name that the API has for a flag. */
 const nameOf = (flag) => flag.slice(2).replaceAll("-", "_");
 
+/** The options that the fields of `form` have, as the API takes them. */
+export function optionsOf(form) {
+  const given = [...new FormData(form)].filter(([flag, value]) => flag.startsWith("--") && value !== "");
+  return Object.fromEntries(given.map(([flag, value]) => [nameOf(flag), flag in SWITCHES || value]));
+}
+
+const labelled = (flag, about) => html`${about} <code class="soft">${flag}</code>`;
+
+/** A field for each flag. */
+export const OptionFields = () => html`
+  ${Object.entries(SWITCHES).map(([flag, about]) => html`<label><input type="checkbox" name=${flag} /> ${labelled(flag, about)}</label>`)}
+  ${Object.entries(TEXTS).map(([flag, about]) => html`<label>${labelled(flag, about)}<br /><input name=${flag} /></label>`)}
+`;
+
 /** A form with the flags; `start` gets those that were chosen. */
 export function StartOptions({ name, error, busy, start, close }) {
   const submit = (event) => {
     event.preventDefault();
-    const given = [...new FormData(event.target)].filter(([, value]) => value !== "");
-    start(Object.fromEntries(given.map(([flag, value]) => [nameOf(flag), flag in SWITCHES || value])));
+    start(optionsOf(event.target));
   };
-  const text = (flag, about) => html`${about} <code class="soft">${flag}</code>`;
   return html`
     <form onSubmit=${submit}>
       <h2>Start ${name} with options</h2>
       ${error}
-      ${Object.entries(SWITCHES).map(([flag, about]) => html`<label><input type="checkbox" name=${flag} /> ${text(flag, about)}</label>`)}
-      ${Object.entries(TEXTS).map(([flag, about]) => html`<label>${text(flag, about)}<br /><input name=${flag} /></label>`)}
+      <${OptionFields} />
       <p class="choice">
         <button type="button" onClick=${close}>Cancel</button>
         <button class="main" disabled=${busy}>Start</button>

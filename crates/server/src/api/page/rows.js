@@ -1,0 +1,33 @@
+// A table of rows, as previews, diffs and queries have them.
+
+import { html } from "./dom.js";
+
+const alignment = ({ type }) => (/^(\w*INT\b|DOUBLE|FLOAT|REAL|DECIMAL)/.test(type) ? "number" : "");
+
+/** A value of a row: a text, anything that JSON has, or null. */
+export function Value({ value }) {
+  if (value === null) return html`<span class="soft">NULL</span>`;
+  return typeof value === "object" ? JSON.stringify(value) : String(value);
+}
+
+const plain = (value) => html`<${Value} value=${value} />`;
+
+/** `signs` has the kind of change of each row, if they are changes. `cell` shows a value. */
+export function Grid({ label, columns, rows, signs, cell = plain }) {
+  const head = (column) =>
+    html`<th scope="col" class=${alignment(column)}>${column.name} <small>${column.type}</small></th>`;
+  const row = (values, at) => html`
+    <tr class=${signs?.[at] === "−" ? "soft" : ""}>
+      ${signs && html`<td>${signs[at]}</td>`}
+      ${values.map((value, column) => html`<td class=${alignment(columns[column])}>${cell(value)}</td>`)}
+    </tr>
+  `;
+  return html`
+    <div class="wide rows" tabindex="0" role="group" aria-label=${label}>
+      <table>
+        <thead><tr>${signs && html`<th scope="col">Change</th>`}${columns.map(head)}</tr></thead>
+        <tbody>${rows.map(row)}</tbody>
+      </table>
+    </div>
+  `;
+}

@@ -1,0 +1,145 @@
+//! The difference that a change of a definition makes to its tables and views, over epochs that the pipeline has recorded.
+//!
+//! ```text
+//! old definition ─ replay ─▶ spool file ─┐
+//! new definition ─ replay ───────────────┴▶ compared epoch by epoch ─▶ Diff
+//! ```
+//! Each definition may have included files and functions of its own, so a server replays each in a process of its own.
+
+mod compare;
+mod spool;
+
+pub use spool::{compare_with_spool, write_spool};
+
+use super::inspect::{Job, cannot_run};
+use crate::cluster::record::Name;
+use crate::cluster::request::Submission;
+use crate::node::Server;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Epoch;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+const EXAMPLES_MAX: usize = 1000;
+
+/// The epochs to compare, and how much to show.
+#[derive(Debug, Clone, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default, deny_unknown_fields)]
+pub struct DiffQuery {
+    /// The checkpoint after which it begins, or `start`; else the newest epochs with up to a million records
+    pub from: Option<String>,
+    /// The last epoch; else that of the newest checkpoint
+    pub until: Option<Epoch>,
+    /// Rows to show of each kind of difference in each table
+    #[param(maximum = 1000, default = 5)]
+    pub examples: usize,
+}
+
+impl Default for DiffQuery {
+    fn default() -> Self {
+        DiffQuery { from: None, until: None, examples: 5 }
+    }
+}
+
+/// The difference between the results of two definitions over the same recorded epochs
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Diff {
+    /// The first epoch that was compared
+    pub first: Epoch,
+    /// The last one
+    pub last: Epoch,
+    /// Number of records in these epochs
+    pub records: u64,
+    /// The tables and views of both definitions, by name
+    pub tables: Vec<TableDiff>,
+}
+
+/// The difference in one table or view
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub struct TableDiff {
+    /// Name of the table or view
+    pub name: String,
+    /// True if the old definition has it
+    pub in_old: bool,
+    /// True if the new definition has it
+    pub in_new: bool,
+    /// The columns that are compared: those that both have
+    pub columns: Vec<String>,
+    /// Those of them that tell a changed row from another one; empty if none do
+    pub key: Vec<String>,
+    /// Columns, with their types, that only the old definition has so
+    pub old_columns: Vec<String>,
+    /// Columns, with their types, that only the new definition has so
+    pub new_columns: Vec<String>,
+    /// Number of rows that only the new definition gives
+    pub appear: u64,
+    /// Number of rows that only the old definition gives
+    pub vanish: u64,
+    /// Number of keys that have another row
+    pub change: u64,
+    /// Some of these rows
+    pub examples: Vec<Example>,
+}
+
+/// A row that differs. Its values are texts, cut after 1000 characters
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Example {
+    /// The row of the old definition; null if the row appears
+    pub old: Option<Vec<Option<String>>>,
+    /// The row of the new definition; null if the row vanishes
+    pub new: Option<Vec<Option<String>>>,
+}
+
+impl Diff {
+    /// True if any table differs.
+    pub fn differs(&self) -> bool {
+        self.tables.iter().any(TableDiff::differs)
+    }
+}
+
+impl TableDiff {
+    /// True if its rows or columns differ, or only one definition has it.
+    pub fn differs(&self) -> bool {
+        let has_same_columns = self.old_columns.is_empty() && self.new_columns.is_empty();
+        self.in_old != self.in_new || !has_same_columns || self.appear + self.vanish + self.change > 0
+    }
+}
+
+impl Server {
+    /// Compares `submission` with the present version of pipeline `name`.
+    pub(crate) fn diff(&self, name: &Name, submission: &Submission, query: &DiffQuery) -> Result<Diff> {
+        let options = &submission.first_start;
+        if query.examples > EXAMPLES_MAX {
+            return Err(Error::invalid(format!("'examples' must be at most {EXAMPLES_MAX}")));
+        }
+        if options.from_savepoint.is_some() || options.reprocess.is_some() {
+            return Err(Error::invalid(
+                "a diff begins with the state before its epochs, not at a savepoint or without state",
+            )
+            .help("`recompute` computes the changed steps from all input"));
+        }
+        let (definition, old) = self.submitted(name, None)?;
+        let new = self.draft_of_submission(submission)?.placed(name, &definition);
+        let broker = definition.embedded_broker.then(|| self.embedded_broker()).transpose()?;
+        let folder = tempfile::tempdir().map_err(cannot_run)?;
+        let spool = format!("--spool={}", folder.path().join("old").display());
+        let range = [
+            query.from.as_ref().map(|from| format!("--from={from}")),
+            query.until.map(|until| format!("--until={until}")),
+        ];
+        let switches = [
+            Some(format!("--examples={}", query.examples)),
+            options.from_now.then(|| "--from-now".to_owned()),
+            options.recompute.then(|| "--recompute".to_owned()),
+            options.accept_gap.then(|| "--accept-gap".to_owned()),
+        ];
+        let job = |arguments| Job { broker: broker.as_deref(), ..Job::planning(arguments) };
+        let of_old: Vec<&str> =
+            ["diff-old", &spool].into_iter().chain(range.iter().flatten().map(String::as_str)).collect();
+        let of_new: Vec<&str> =
+            ["diff-new", &spool].into_iter().chain(switches.iter().flatten().map(String::as_str)).collect();
+        self.ask_child::<()>(&old.placed(name, &definition), &job(&of_old))?;
+        self.ask_child(&new, &job(&of_new))
+    }
+}

@@ -1,0 +1,204 @@
+//! Compares the rows that two definitions give to their tables.
+//!
+//! A table whose rows replace each other is compared by what each key has at the end. Any other is a multiset, in which the rows of one
+//! definition cancel those of the other.
+
+use super::{Example, TableDiff};
+use crate::model::rows::Column;
+use highwater_core::batch::display::shortened;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+/// The values of a row as texts; `None` is NULL.
+type Row = Vec<Option<String>>;
+
+/// Rows with their weights.
+pub(super) type Changes = Vec<(Row, i64)>;
+
+/// A table or view, as one definition has it.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Shape {
+    pub name: String,
+    pub columns: Vec<Column>,
+    /// Columns in which no two rows are equal, if some are known.
+    pub key: Option<Vec<usize>>,
+    /// True if a row replaces the one with its key.
+    pub replaces: bool,
+    pub is_view: bool,
+}
+
+/// The origin of changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Side {
+    /// The old definition, before the epochs that are compared.
+    Before,
+    Old,
+    New,
+}
+
+/// Collects the changes of both definitions.
+pub(super) struct Comparer {
+    tables: Vec<Table>,
+}
+
+/// A table of either definition. Its arrays have the old one first.
+struct Table {
+    diff: TableDiff,
+    /// The table's index in each definition, and the indexes of the compared columns there.
+    places: [Option<(usize, Vec<usize>)>; 2],
+    /// Indexes into the compared columns.
+    key: Option<Vec<usize>>,
+    is_view: bool,
+    rows: Rows,
+}
+
+enum Rows {
+    /// The row that each key has with either definition.
+    ByKey(BTreeMap<Row, [Option<Row>; 2]>),
+    /// How many more of each row the new definition gives.
+    Counted(BTreeMap<Row, i64>),
+}
+
+impl Comparer {
+    pub(super) fn new(old: &[Shape], new: &[Shape]) -> Comparer {
+        let mut shapes: BTreeMap<&str, [Option<(usize, &Shape)>; 2]> = BTreeMap::new();
+        for (side, tables) in [old, new].into_iter().enumerate() {
+            tables.iter().enumerate().for_each(|table| shapes.entry(&table.1.name).or_default()[side] = Some(table));
+        }
+        Comparer { tables: shapes.into_iter().map(|(name, shapes)| Table::new(name, shapes)).collect() }
+    }
+
+    /// Adds the changes of one epoch, which are by the tables of their definition.
+    pub(super) fn add(&mut self, side: Side, mut tables: Vec<Changes>) {
+        for table in &mut self.tables {
+            let Some((index, columns)) = &table.places[usize::from(side == Side::New)] else { continue };
+            let compared = |(row, weight): (Row, i64)| (pick(&row, columns), weight);
+            let changes = std::mem::take(&mut tables[*index]).into_iter().map(compared).collect();
+            table.add(side, changes);
+        }
+    }
+
+    /// The differences, with up to `examples` of each kind.
+    pub(super) fn finish(self, examples: usize) -> Vec<TableDiff> {
+        self.tables.into_iter().map(|table| table.finish(examples)).collect()
+    }
+}
+
+impl Table {
+    fn new(name: &str, shapes: [Option<(usize, &Shape)>; 2]) -> Table {
+        let present = || shapes.iter().flatten().map(|(_, shape)| *shape);
+        let index_in = |shape: &Shape, name: &str| shape.columns.iter().position(|column| column.name == name);
+        let names = present().take(1).flat_map(|shape| &shape.columns).map(|column| column.name.clone());
+        let columns: Vec<String> =
+            names.filter(|name| present().all(|shape| index_in(shape, name).is_some())).collect();
+        let key_of = |shape: &Shape| -> Option<Vec<usize>> {
+            shape
+                .key
+                .as_ref()?
+                .iter()
+                .map(|key| columns.iter().position(|name| *name == shape.columns[*key].name))
+                .collect()
+        };
+        let key = present().map(key_of).reduce(|old, new| old.filter(|old| Some(old) == new.as_ref())).flatten();
+        let only_in = |side: usize| {
+            let (Some((_, own)), Some((_, other))) = (shapes[side], shapes[1 - side]) else { return Vec::new() };
+            let own = own.columns.iter().filter(|column| !other.columns.contains(column));
+            own.map(|column| format!("{} {}", column.name, column.data_type)).collect()
+        };
+        let place = |(index, shape): (usize, &Shape)| {
+            (index, columns.iter().filter_map(|name| index_in(shape, name)).collect())
+        };
+        Table {
+            places: shapes.map(|shape| shape.map(place)),
+            is_view: present().all(|shape| shape.is_view),
+            rows: match key.is_some() && present().all(|shape| shape.replaces) {
+                true => Rows::ByKey(BTreeMap::new()),
+                false => Rows::Counted(BTreeMap::new()),
+            },
+            diff: TableDiff {
+                name: name.to_owned(),
+                in_old: shapes[0].is_some(),
+                in_new: shapes[1].is_some(),
+                key: key.iter().flatten().map(|column| columns[*column].clone()).collect(),
+                old_columns: only_in(0),
+                new_columns: only_in(1),
+                columns: columns.clone(),
+                ..TableDiff::default()
+            },
+            key,
+        }
+    }
+
+    fn add(&mut self, side: Side, mut changes: Changes) {
+        match &mut self.rows {
+            Rows::ByKey(rows) => {
+                // a table that goes on has its earlier rows with the new definition, too
+                let sides = match side {
+                    Side::Before if self.diff.in_new => 0..2,
+                    Side::Before | Side::Old => 0..1,
+                    Side::New => 1..2,
+                };
+                changes.sort_by_key(|(_, weight)| *weight > 0);
+                for (row, weight) in changes {
+                    let key = pick(&row, self.key.as_deref().unwrap_or_default());
+                    rows.entry(key).or_default()[sides.clone()].fill((weight > 0).then_some(row));
+                }
+            }
+            // each definition gives a view all its rows again
+            Rows::Counted(_) if side == Side::Before && !self.is_view => {}
+            Rows::Counted(counts) => {
+                for (row, weight) in changes {
+                    let weight = if side == Side::New { weight } else { -weight };
+                    match counts.entry(row) {
+                        Entry::Occupied(count) if *count.get() == -weight => _ = count.remove(),
+                        count => *count.or_default() += weight,
+                    }
+                }
+            }
+        }
+    }
+
+    fn finish(self, examples: usize) -> TableDiff {
+        let mut diff = self.diff;
+        let differences: Vec<([Option<Row>; 2], u64)> = match self.rows {
+            Rows::ByKey(rows) => rows.into_values().filter(|[old, new]| old != new).map(|rows| (rows, 1)).collect(),
+            Rows::Counted(counts) => paired(counts, self.key.as_deref()),
+        };
+        let mut shown = [0; 3];
+        for ([old, new], count) in differences {
+            let (kind, total) = match (&old, &new) {
+                (None, _) => (0, &mut diff.appear),
+                (_, None) => (1, &mut diff.vanish),
+                _ => (2, &mut diff.change),
+            };
+            *total += count;
+            if shown[kind] < examples {
+                shown[kind] += 1;
+                let cut = |row: Row| row.into_iter().map(|value| value.map(|value| shortened(&value))).collect();
+                diff.examples.push(Example { old: old.map(cut), new: new.map(cut) });
+            }
+        }
+        diff
+    }
+}
+
+/// The rows that only one definition gives, each with its number. Where a `key` has just one of each, they are a pair.
+fn paired(counts: BTreeMap<Row, i64>, key: Option<&[usize]>) -> Vec<([Option<Row>; 2], u64)> {
+    let mut by_key: BTreeMap<Option<Row>, Changes> = BTreeMap::new();
+    counts.into_iter().for_each(|change| by_key.entry(key.map(|key| pick(&change.0, key))).or_default().push(change));
+    let alone = |(row, count): (Row, i64)| {
+        (if count < 0 { [Some(row), None] } else { [None, Some(row)] }, count.unsigned_abs())
+    };
+    let of_key = |(key, changes): (Option<Row>, Changes)| match changes.as_slice() {
+        [(old, -1), (new, 1)] | [(new, 1), (old, -1)] if key.is_some() => {
+            vec![([Some(old.clone()), Some(new.clone())], 1)]
+        }
+        _ => changes.into_iter().map(alone).collect(),
+    };
+    by_key.into_iter().flat_map(of_key).collect()
+}
+
+fn pick(row: &Row, columns: &[usize]) -> Row {
+    columns.iter().map(|column| row[*column].clone()).collect()
+}

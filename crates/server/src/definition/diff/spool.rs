@@ -1,0 +1,161 @@
+//! Replays the two definitions of a diff. The results of the old one wait in a file, as a line of JSON for each epoch.
+
+use super::Diff;
+use super::compare::{Changes, Comparer, Shape, Side};
+use crate::model::rows::columns_of;
+use arrow::array::Array;
+use arrow::util::display::{ArrayFormatter, FormatOptions};
+use highwater_checkpoint::history::{RecordedEpochs, ReplayStart};
+use highwater_checkpoint::store::Store;
+use highwater_connector::Context;
+use highwater_core::batch::changes::weights;
+use highwater_core::batch::{Batch, from_arrow};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Epoch;
+use highwater_plan::{Action, Plan, unique_key};
+use highwater_runtime::backfill::BackfillOptions;
+use highwater_runtime::replay::{Change, EpochResults, RunningReplay, Written, start_changed};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::fs::File;
+use std::io::{BufRead, BufReader, BufWriter, Write};
+use std::path::Path;
+
+/// The records that the epochs of a diff have at most, unless a user chooses them.
+const RECORDS: u64 = 1_000_000;
+
+/// The first line of a spool.
+#[derive(Serialize, Deserialize)]
+struct Header {
+    /// The checkpoint before the epochs; `None` if they are the pipeline's first.
+    checkpoint: Option<Epoch>,
+    last: Epoch,
+    tables: Vec<Shape>,
+}
+
+/// The changes of an epoch, by the index of their table.
+#[derive(Serialize, Deserialize)]
+struct Line {
+    /// Counted from the first recorded epoch; `None` before that.
+    epoch: Option<Epoch>,
+    tables: Vec<Changes>,
+}
+
+/// Replays `plan`, the pipeline in `store`, over its epochs after `from` up to `until`, and writes the results to `spool`.
+///
+/// # Errors
+/// As [`start_changed`], and those of the replay.
+pub fn write_spool(
+    plan: Plan,
+    store: &Store,
+    (from, until): (Option<ReplayStart>, Option<Epoch>),
+    spool: &Path,
+    context: &Context,
+) -> Result<()> {
+    let recorded = RecordedEpochs::read(store, from.unwrap_or(ReplayStart::Newest { records: RECORDS }), until)?;
+    let (checkpoint, last) = (recorded.checkpoint.as_ref().map(|manifest| manifest.epoch), recorded.last());
+    let replaying = start_changed(plan.clone(), store, recorded, Change::Before, context)?;
+    let mut file = BufWriter::new(File::create(spool).map_err(cannot_spool)?);
+    write_line(&mut file, &Header { checkpoint, last, tables: shapes(&plan, &replaying.tables) })?;
+    each_epoch(replaying, |line| write_line(&mut file, &line))?;
+    file.flush().map_err(cannot_spool)
+}
+
+/// Replays `plan` over the epochs of `spool`, as if it had been submitted with `options` before them, and compares the results.
+///
+/// # Errors
+/// As [`write_spool`].
+pub fn compare_with_spool(
+    plan: Plan,
+    store: &Store,
+    options: BackfillOptions,
+    spool: &Path,
+    examples: usize,
+    context: &Context,
+) -> Result<Diff> {
+    let mut file = BufReader::new(File::open(spool).map_err(cannot_spool)?);
+    let header: Header = read_line(&mut file)?.ok_or_else(|| Error::internal("the spool of a diff is empty"))?;
+    let from = header.checkpoint.map_or(ReplayStart::Start, ReplayStart::Checkpoint);
+    let recorded = RecordedEpochs::read(store, from, Some(header.last))?;
+    let (first, records) = (recorded.first(), recorded.records());
+    let replaying = start_changed(plan.clone(), store, recorded, Change::After(options), context)?;
+    let mut comparer = Comparer::new(&header.tables, &shapes(&plan, &replaying.tables));
+    let mut next: Option<Line> = read_line(&mut file)?;
+    // in step with each other, equal rows cancel out before they take memory
+    let mut catch_up = |comparer: &mut Comparer, epoch: Option<Epoch>| -> Result<()> {
+        while let Some(line) = next.take_if(|line| line.epoch <= epoch) {
+            comparer.add(if line.epoch.is_some() { Side::Old } else { Side::Before }, line.tables);
+            next = read_line(&mut file)?;
+        }
+        Ok(())
+    };
+    each_epoch(replaying, |line| catch_up(&mut comparer, line.epoch).map(|()| comparer.add(Side::New, line.tables)))?;
+    catch_up(&mut comparer, Some(Epoch::MAX))?;
+    Ok(Diff { first, last: header.last, records, tables: comparer.finish(examples) })
+}
+
+fn shapes(plan: &Plan, tables: &[Written]) -> Vec<Shape> {
+    let shape = |table: &Written| {
+        let step = &plan.steps[table.step];
+        let sink = if let Action::Sink(sink) = &step.action { Some(sink) } else { None };
+        let declared = sink.map(|sink| sink.key.clone()).filter(|key| !key.is_empty());
+        Shape {
+            name: table.table.clone(),
+            columns: columns_of(&table.schema),
+            key: declared.or_else(|| unique_key(&plan.steps, step.inputs[0].from)),
+            replaces: sink.is_some_and(|sink| sink.replaces_by_key()),
+            is_view: sink.is_none(),
+        }
+    };
+    tables.iter().map(shape).collect()
+}
+
+/// Gives `take` the results of each epoch, and ends the replay.
+fn each_epoch(mut replaying: RunningReplay, mut take: impl FnMut(Line) -> Result<()>) -> Result<()> {
+    let mut taken = Ok(());
+    while taken.is_ok()
+        && let Some(results) = replaying.next_epoch()
+    {
+        taken = line_of(results, &replaying).and_then(&mut take);
+    }
+    taken.and(replaying.finish().1)
+}
+
+fn line_of(EpochResults { epoch, rows }: EpochResults, replaying: &RunningReplay) -> Result<Line> {
+    let mut tables = vec![Changes::new(); replaying.tables.len()];
+    for (table, rows) in rows {
+        tables[table].extend(changes_of(&rows, replaying.tables[table].schema.fields().len())?);
+    }
+    Ok(Line { epoch: epoch.checked_sub(replaying.first), tables })
+}
+
+/// The first `width` columns of `rows` as texts, with their weights.
+fn changes_of(rows: &Batch, width: usize) -> Result<Changes> {
+    let options = FormatOptions::new().with_null("NULL");
+    let weight = |row: usize| if rows.num_columns() > width { weights(rows)[row] } else { 1 };
+    let mut changes: Changes = (0..rows.num_rows()).map(|row| (Vec::with_capacity(width), weight(row))).collect();
+    for column in &rows.columns()[..width] {
+        let (formatter, nulls) =
+            (ArrayFormatter::try_new(column, &options).map_err(from_arrow)?, column.logical_nulls());
+        for (row, (values, _)) in changes.iter_mut().enumerate() {
+            values
+                .push(nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row)).then(|| formatter.value(row).to_string()));
+        }
+    }
+    Ok(changes)
+}
+
+fn write_line(file: &mut impl Write, line: &impl Serialize) -> Result<()> {
+    serde_json::to_writer(&mut *file, line).map_err(|error| cannot_spool(error.into()))?;
+    file.write_all(b"\n").map_err(cannot_spool)
+}
+
+fn read_line<T: DeserializeOwned>(file: &mut impl BufRead) -> Result<Option<T>> {
+    let line = file.lines().next().transpose().map_err(cannot_spool)?;
+    line.map(|line| serde_json::from_str(&line)).transpose().map_err(|error| cannot_spool(error.into()))
+}
+
+fn cannot_spool(error: std::io::Error) -> Error {
+    Error::unavailable(format!("the results of the old definition cannot be kept in a temporary file: {error}"))
+        .help("make room in the directory TMPDIR, or compare fewer epochs")
+}

@@ -1,0 +1,245 @@
+//! `highwater diff`: the rows that appear, vanish and change if a pipeline gets another definition. Nothing is written.
+
+use super::definition::Definition;
+use super::replay::{begin, refuse_embedded_broker};
+use crate::cli::remote::client::{Output, ServerArguments};
+use crate::cli::remote::submit::submission_of;
+use crate::cli::{exit_code, print_data, print_error, print_line};
+use clap::Args;
+use highwater_checkpoint::history::ReplayStart;
+use highwater_checkpoint::store::Store;
+use highwater_connector::Context;
+use highwater_core::error::{Error, Result};
+use highwater_core::terminal::visible;
+use highwater_core::time::{Epoch, SystemClock};
+use highwater_plan::{Connectors, Plan};
+use highwater_runtime::StartFrom;
+use highwater_runtime::backfill::BackfillOptions;
+use highwater_server::attempt::child::{BROKER_ENV, watch_supervisor};
+use highwater_server::cluster::request::StartOptions;
+use highwater_server::definition::diff::{Diff, Example, TableDiff, compare_with_spool, write_spool};
+use reqwest::Method;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+
+/// Characters of a value beyond which the text form cuts it.
+const VALUE_WIDTH: usize = 32;
+
+/// Arguments of `diff`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// The pipeline as it has run: its file, or its name on a server
+    #[arg(value_name = "OLD")]
+    old: PathBuf,
+    /// The changed definition
+    #[arg(value_name = "NEW")]
+    new: PathBuf,
+    /// Change a setting of both files, as `SET 'KEY' = 'VALUE'` would
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = super::definition::key_value)]
+    set: Vec<(String, String)>,
+    #[command(flatten)]
+    epochs: Epochs,
+    #[command(flatten)]
+    change: ChangeArguments,
+    #[command(flatten)]
+    server: ServerArguments,
+}
+
+/// The recorded epochs to compare.
+#[derive(Debug, Args)]
+struct Epochs {
+    /// The checkpoint after which it begins, or `start` [default: the newest epochs, with up to a million records]
+    #[arg(long, value_name = "EPOCH", value_parser = begin)]
+    from: Option<ReplayStart>,
+    /// The last epoch [default: the newest checkpoint]
+    #[arg(long, value_name = "EPOCH")]
+    until: Option<Epoch>,
+}
+
+/// The options with which the new definition would be started.
+#[derive(Debug, Args)]
+struct ChangeArguments {
+    /// Rows to show of each kind of difference in each table
+    #[arg(long, value_name = "N", default_value_t = 5)]
+    examples: usize,
+    /// As if NEW were started with --recompute
+    #[arg(long, conflicts_with = "from_now")]
+    recompute: bool,
+    /// As if NEW were started with --from-now
+    #[arg(long)]
+    from_now: bool,
+    /// As if NEW were started with --accept-gap
+    #[arg(long)]
+    accept_gap: bool,
+}
+
+/// Arguments of `diff-old`, which a server runs.
+#[derive(Debug, Args)]
+pub struct OldArguments {
+    #[command(flatten)]
+    side: Side,
+    #[command(flatten)]
+    epochs: Epochs,
+}
+
+/// Arguments of `diff-new`, which a server runs.
+#[derive(Debug, Args)]
+pub struct NewArguments {
+    #[command(flatten)]
+    side: Side,
+    #[command(flatten)]
+    change: ChangeArguments,
+}
+
+/// One of the two definitions, whose settings name the pipeline and its store.
+#[derive(Debug, Args)]
+struct Side {
+    #[command(flatten)]
+    definition: Definition,
+    /// The file with the results of the old definition
+    #[arg(long, value_name = "FILE")]
+    spool: PathBuf,
+}
+
+/// Prints the difference. Exit code 0 if there is none, 1 if there is.
+pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> ExitCode {
+    let show = |diff: &Diff| match arguments.server.output {
+        Output::Text => print_line(text(diff)),
+        Output::Json => print_data(format!("{:#}", serde_json::json!(diff))),
+    };
+    match diff(arguments, connectors).and_then(|diff| show(&diff).map(|()| diff.differs())) {
+        Ok(differs) => ExitCode::from(u8::from(differs)),
+        Err(error) => {
+            print_error(&error);
+            exit_code(&error)
+        }
+    }
+}
+
+fn diff(arguments: &Arguments, connectors: &dyn Connectors) -> Result<Diff> {
+    let Arguments { set, epochs, change, server, .. } = arguments;
+    let mut new = Definition { file: arguments.new.clone(), set: set.clone() };
+    if let Some((client, name)) = server.pipeline_named(&arguments.old, &[])? {
+        let ChangeArguments { examples, recompute, from_now, accept_gap } = *change;
+        let (mut submission, _) = submission_of(&new)?;
+        submission.first_start = StartOptions { recompute, from_now, accept_gap, ..StartOptions::default() };
+        let query = [("from", epochs.from.map(name_of)), ("until", epochs.until.map(|until| until.to_string()))];
+        let query = query
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?)))
+            .chain([("examples", examples.to_string())]);
+        return client.send_with(Method::POST, &["pipelines", &name, "diff"], &query.collect::<Vec<_>>(), &submission);
+    }
+    let old = Definition { file: arguments.old.clone(), set: set.clone() };
+    let planned = old.planned(connectors)?;
+    let (store, _) = old.stored(&planned)?;
+    refuse_embedded_broker(&planned.plan)?;
+    let settings = &planned.plan.settings;
+    new.set.push(("pipeline.name".to_owned(), settings.name.clone()));
+    new.set.extend(settings.checkpoint_store.clone().map(|store| ("checkpoint_store".to_owned(), store)));
+    let new = checked(&new, connectors)?;
+    let spool =
+        tempfile::NamedTempFile::new().map_err(|error| Error::unavailable(format!("no temporary file: {error}")))?;
+    let within = |file: &Path| {
+        let file = file.display().to_string();
+        move |error: Error| error.within(file)
+    };
+    write_spool(planned.plan, &store, (epochs.from, epochs.until), spool.path(), &context())
+        .map_err(within(&arguments.old))?;
+    change.compare(new, &store, spool.path()).map_err(within(&arguments.new))
+}
+
+/// Replays the old definition for a server.
+pub fn replay_old(OldArguments { side, epochs }: &OldArguments, connectors: &dyn Connectors) -> Result<()> {
+    let (plan, store) = side.open(connectors)?;
+    write_spool(plan, &store, (epochs.from, epochs.until), &side.spool, &context())?;
+    print_data(serde_json::Value::Null)
+}
+
+/// Replays the new definition for a server, and prints the difference.
+pub fn replay_new(NewArguments { side, change }: &NewArguments, connectors: &dyn Connectors) -> Result<()> {
+    let (plan, store) = side.open(connectors)?;
+    print_data(serde_json::json!(change.compare(plan, &store, &side.spool)?))
+}
+
+impl Side {
+    fn open(&self, connectors: &dyn Connectors) -> Result<(Plan, Store)> {
+        watch_supervisor()?;
+        let plan = checked(&self.definition, connectors)?;
+        let store =
+            Store::existing(plan.settings.checkpoint_store.as_deref().unwrap_or_default(), &plan.settings.name)?;
+        Ok((plan, store))
+    }
+}
+
+impl ChangeArguments {
+    fn compare(&self, plan: Plan, store: &Store, spool: &Path) -> Result<Diff> {
+        let ChangeArguments { examples, recompute, from_now, accept_gap } = *self;
+        // nothing is lost by a diff
+        let options = BackfillOptions { recompute, from_now, accept_gap, drop_state: true };
+        compare_with_spool(plan, store, options, spool, examples, &context())
+    }
+}
+
+/// `from` as a user writes it.
+fn name_of(from: ReplayStart) -> String {
+    if let ReplayStart::Checkpoint(epoch) = from { epoch.to_string() } else { "start".to_owned() }
+}
+
+fn checked(definition: &Definition, connectors: &dyn Connectors) -> Result<Plan> {
+    let plan = definition.planned_for(&StartFrom::Latest, connectors)?.plan;
+    plan.check().map(|()| plan)
+}
+
+fn context() -> Context {
+    Context { embedded_broker: std::env::var(BROKER_ENV).ok(), clock: Arc::new(SystemClock::default()), workers: 1 }
+}
+
+fn text(Diff { first, last, records, tables }: &Diff) -> String {
+    let head = format!("epochs {first} to {last}, with {records} record{}", if *records == 1 { "" } else { "s" });
+    tables.iter().flat_map(lines_of).fold(head, |text, line| format!("{text}\n{}", line.trim_end()))
+}
+
+fn lines_of(table: &TableDiff) -> Vec<String> {
+    let TableDiff { name, appear, vanish, change, .. } = table;
+    let counts =
+        [(appear, "appear"), (vanish, "vanish"), (change, "change")].into_iter().filter(|(count, _)| **count > 0);
+    let counts = counts.map(|(count, verb)| match count {
+        1 => format!("1 row {verb}{}", if verb == "vanish" { "es" } else { "s" }),
+        _ => format!("{count} rows {verb}"),
+    });
+    let only = [(!table.in_old, "new"), (!table.in_new, "removed"), (!table.differs(), "the same")];
+    let only = only.into_iter().filter(|(applies, _)| *applies).map(|(_, word)| word.to_owned());
+    let columns = [("loses", &table.old_columns), ("gets", &table.new_columns)].into_iter();
+    let columns =
+        columns.flat_map(|(verb, columns)| columns.iter().map(move |column| format!("{verb} column {column}")));
+    let mut lines = vec![format!("{name}: {}", only.chain(columns).chain(counts).collect::<Vec<_>>().join(", "))];
+    if !table.examples.is_empty() {
+        let rows: Vec<Vec<String>> = std::iter::once([&[String::new()], &table.columns[..]].concat())
+            .chain(table.examples.iter().map(cells_of))
+            .collect();
+        let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+        let line = |row: &Vec<String>| {
+            row.iter().enumerate().map(|(column, cell)| format!("  {cell:0$}", width(column))).collect::<String>()
+        };
+        lines.extend(rows.iter().map(line));
+    }
+    lines
+}
+
+/// The sign of the example's kind, and its values. One that changes has both.
+fn cells_of(Example { old, new }: &Example) -> Vec<String> {
+    let cell = |value: &Option<String>| {
+        let text = visible(value.as_deref().unwrap_or("NULL"));
+        let cut = (text.chars().count() > VALUE_WIDTH).then_some('…');
+        text.chars().take(VALUE_WIDTH - usize::from(cut.is_some())).chain(cut).collect::<String>()
+    };
+    let changed = |(old, new)| if old == new { cell(old) } else { format!("{} → {}", cell(old), cell(new)) };
+    let (sign, cells): (&str, Vec<String>) = match (old, new) {
+        (Some(old), Some(new)) => ("~", old.iter().zip(new).map(changed).collect()),
+        (Some(old), None) => ("-", old.iter().map(cell).collect()),
+        (None, new) => ("+", new.iter().flatten().map(cell).collect()),
+    };
+    [vec![sign.to_owned()], cells].concat()
+}
