@@ -9,6 +9,7 @@ use crate::manifest::Manifest;
 use crate::store::Store;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The point at which a range begins.
@@ -29,7 +30,7 @@ pub enum ReplayStart {
 }
 
 /// Consecutive recorded epochs, for a replay.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RecordedEpochs {
     /// The checkpoint before the first of them; none if that is the pipeline's first epoch.
     pub checkpoint: Option<Manifest>,
@@ -201,7 +202,10 @@ fn before<'a>(store: &Store, log: &'a Log, committed: Committed<'a>) -> Before<'
     }
     let of =
         |epoch: Epoch, number: u64| log.checkpoints().rev().find(|known| known.number < number && known.epoch == epoch);
-    for (number, record) in log.records().iter().rev().filter(|(number, _)| *number < committed.number) {
+    let earlier = log.records().iter().rev().filter(|(number, _)| *number < committed.number);
+    // a sweep leaves some old records, such as a generation's start, without those that came after them
+    let unbroken = earlier.zip((0..committed.number).rev()).take_while(|((number, _), expected)| number == expected);
+    for ((number, record), _) in unbroken {
         match record {
             Record::Checkpoint { generation, epoch, .. } if *generation == committed.generation => {
                 return of(*epoch, number + 1).map_or(Before::Unknown, Before::Checkpoint);

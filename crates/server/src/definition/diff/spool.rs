@@ -27,9 +27,8 @@ const RECORDS: u64 = 1_000_000;
 /// The first line of a spool.
 #[derive(Serialize, Deserialize)]
 struct Header {
-    /// The checkpoint before the epochs; `None` if they are the pipeline's first.
-    checkpoint: Option<Epoch>,
-    last: Epoch,
+    /// The log may have dropped them by the time of the second replay.
+    recorded: RecordedEpochs,
     tables: Vec<Shape>,
 }
 
@@ -53,10 +52,9 @@ pub fn write_spool(
     context: &Context,
 ) -> Result<()> {
     let recorded = RecordedEpochs::read(store, from.unwrap_or(ReplayStart::Newest { records: RECORDS }), until)?;
-    let (checkpoint, last) = (recorded.checkpoint.as_ref().map(|manifest| manifest.epoch), recorded.last());
-    let replaying = start_changed(plan.clone(), store, recorded, Change::Before, context)?;
+    let replaying = start_changed(plan.clone(), store, recorded.clone(), Change::Before, context)?;
     let mut file = BufWriter::new(File::create(spool).map_err(cannot_spool)?);
-    write_line(&mut file, &Header { checkpoint, last, tables: shapes(&plan, &replaying.tables) })?;
+    write_line(&mut file, &Header { recorded, tables: shapes(&plan, &replaying.tables) })?;
     each_epoch(replaying, |line| write_line(&mut file, &line))?;
     file.flush().map_err(cannot_spool)
 }
@@ -74,12 +72,10 @@ pub fn compare_with_spool(
     context: &Context,
 ) -> Result<Diff> {
     let mut file = BufReader::new(File::open(spool).map_err(cannot_spool)?);
-    let header: Header = read_line(&mut file)?.ok_or_else(|| Error::internal("the spool of a diff is empty"))?;
-    let from = header.checkpoint.map_or(ReplayStart::Start, ReplayStart::Checkpoint);
-    let recorded = RecordedEpochs::read(store, from, Some(header.last))?;
-    let (first, records) = (recorded.first(), recorded.records());
+    let Header { recorded, tables } = read_line(&mut file)?.ok_or_else(|| Error::internal("the spool of a diff is empty"))?;
+    let (first, last, records) = (recorded.first(), recorded.last(), recorded.records());
     let replaying = start_changed(plan.clone(), store, recorded, Change::After(options), context)?;
-    let mut comparer = Comparer::new(&header.tables, &shapes(&plan, &replaying.tables));
+    let mut comparer = Comparer::new(&tables, &shapes(&plan, &replaying.tables));
     let mut next: Option<Line> = read_line(&mut file)?;
     // in step with each other, equal rows cancel out before they take memory
     let mut catch_up = |comparer: &mut Comparer, epoch: Option<Epoch>| -> Result<()> {
@@ -91,7 +87,12 @@ pub fn compare_with_spool(
     };
     each_epoch(replaying, |line| catch_up(&mut comparer, line.epoch).map(|()| comparer.add(Side::New, line.tables)))?;
     catch_up(&mut comparer, Some(Epoch::MAX))?;
-    Ok(Diff { first, last: header.last, records, tables: comparer.finish(examples) })
+    let diff = Diff { first, last, records, tables: comparer.finish(examples) };
+    if records == 0 && !options.recompute && !diff.differs() {
+        return Err(Error::invalid(format!("epochs {first} to {last} have no records, so they cannot show a difference"))
+            .help("'checkpoint_retain' sets how many checkpoints are kept with their epochs; --recompute compares all input"));
+    }
+    Ok(diff)
 }
 
 fn shapes(plan: &Plan, tables: &[Written]) -> Vec<Shape> {
