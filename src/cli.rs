@@ -15,6 +15,7 @@
 mod bench;
 mod broker;
 mod generate;
+mod help;
 pub(crate) mod local;
 mod log_filter;
 mod log_lines;
@@ -25,7 +26,7 @@ mod signals;
 mod telemetry;
 
 use crate::cli::local::verify::redirect::Redirected;
-use clap::{CommandFactory, Parser, Subcommand, ValueEnum};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use highwater_builtin::extensions::Extensions;
 use highwater_core::error::{Error, ErrorKind, Result, report};
 use highwater_core::terminal::{visible, visible_json, visible_lines};
@@ -44,9 +45,12 @@ use tracing_subscriber::{EnvFilter, Layer};
 /// Log filter if neither `--log` nor `HIGHWATER_LOG` is given.
 const DEFAULT_LOG: &str = "info";
 
+/// Columns that help takes at most.
+const HELP_WIDTH: usize = 110;
+
 /// Stream processing in SQL over Kafka topics and files, with deterministic epochs
 #[derive(Debug, Parser)]
-#[command(name = "highwater", version, max_term_width = 110)]
+#[command(name = "highwater", version, max_term_width = HELP_WIDTH)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -167,7 +171,7 @@ pub fn main() -> ExitCode {
 /// Does the same as [`main`] for a program with connectors, functions and operators of its own, which pipelines in SQL and YAML can name.
 /// With `--processes` the other processes run this program, too.
 pub fn main_with(extensions: &Extensions) -> ExitCode {
-    let cli = Cli::parse();
+    let cli = Cli::from_arg_matches(&help::grouped(Cli::command()).get_matches()).unwrap_or_else(|error| error.exit());
     let telemetry = start_logging(&cli);
     let with_folder = child::folder().map(|folder| extensions.clone().in_folder(folder));
     let extensions = with_folder.as_ref().unwrap_or(extensions);

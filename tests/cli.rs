@@ -31,10 +31,9 @@ fn good(folder: &Path, arguments: &[&str]) -> String {
 /// The commands that `highwater --help` lists.
 fn commands(folder: &Path) -> Vec<String> {
     let help = good(folder, &["--help"]);
-    let (_, list) = help.split_once("Commands:\n").unwrap();
-    let lines = list.lines().take_while(|line| !line.is_empty());
+    let lines = help.lines().take_while(|line| *line != "Options:").filter(|line| !line.starts_with("   "));
     let first = |line: &str| Some(line.strip_prefix("  ")?.split_whitespace().next()?.to_owned());
-    lines.filter_map(first).filter(|command| command != "help").collect()
+    lines.filter_map(first).collect()
 }
 
 #[test]

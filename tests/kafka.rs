@@ -139,6 +139,7 @@ fn suite(bootstrap: &str) {
             ("replaced input", resume::a_topic_that_is_recreated_while_it_is_read_is_noticed),
             ("deleted input", topics::a_deleted_topic_of_a_pattern_is_let_go),
             ("positions", resume::a_position_is_gone_on_from_or_refused),
+            ("again", resume::a_partition_is_read_again_up_to_an_offset_beside_markers),
             ("volume", two_hundred_thousand_rows_go_in_and_out),
         ],
     );

@@ -2,6 +2,8 @@
 
 #[path = "postgres/ageing.rs"]
 mod ageing;
+#[path = "postgres/backfill.rs"]
+mod backfill;
 #[path = "postgres/changes.rs"]
 mod changes;
 #[path = "postgres/constraints.rs"]

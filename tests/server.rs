@@ -1,6 +1,7 @@
 //! `highwater server`: what is submitted to it runs until somebody stops it, whatever dies meanwhile.
 
 mod commands;
+mod diff;
 mod guards;
 #[allow(dead_code)] // these tests use a part of it
 #[path = "support/kafka.rs"]

@@ -110,3 +110,19 @@ fn what_a_full_broker_has_dropped_is_a_gap() {
     let low: serde_json::Value = serde_json::from_str(name).unwrap();
     a_gap(&source, 1, low["start"].as_u64().filter(|low| *low > 1).unwrap());
 }
+
+pub fn a_partition_is_read_again_up_to_an_offset_beside_markers(bootstrap: &str) {
+    let (topic, producer) = (create_topic(bootstrap, "again", 1), transactional(bootstrap));
+    for (text, is_committed) in [("a", true), ("b", false), ("c", true)] {
+        producer.begin_transaction().unwrap();
+        support::produce(&producer, &topic, 0, [(Some(text.as_bytes()), 0)]);
+        if is_committed { producer.commit_transaction(PATIENCE) } else { producer.abort_transaction(PATIENCE) }
+            .unwrap();
+    }
+    let source = source(bootstrap, &topic, &[]);
+    for (end, expected) in [(1, &["a"][..]), (3, &["a"]), (4, &["a"]), (5, &["a", "c"]), (6, &["a", "c"])] {
+        let mut split = source.reopen(&starts(&source, None), &[end], &context()).unwrap().remove(0);
+        assert_eq!(read_to_end(&mut split), expected, "up to {end}");
+        assert_eq!(split.position(), end);
+    }
+}

@@ -11,7 +11,7 @@ use std::process::Stdio;
 
 impl Machine {
     /// Waits until `sql` over the views of pipeline `name` gives `rows`.
-    fn wait_for_answer(&self, name: &str, sql: &str, rows: Value) {
+    pub(super) fn wait_for_answer(&self, name: &str, sql: &str, rows: Value) {
         wait_for(&rows.to_string(), || {
             let (_, answer, _) = self.run(&["query", name, sql, "--output", "json"]);
             (serde_json::from_str::<Value>(&answer).ok()?["rows"] == rows).then_some(())

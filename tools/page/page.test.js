@@ -129,6 +129,40 @@ test("late and refused rows are shown as text", async () => {
   assert.ok((await fetch(url, { method: "DELETE" })).ok);
 });
 
+test("a view is added, seen in a diff, submitted, and has the whole past", async () => {
+  appendFileSync(join(folder, "orders.jsonl"), '{"who":"ann","n":100}\n{"who":"ann","n":5}\n{"who":"<b>bob</b>","n":7}\n');
+  const definition = `SET 'checkpoint_interval' = '200 ms';
+    CREATE TABLE orders (who STRING, n BIGINT) WITH ('connector' = 'file', 'path' = 'orders.jsonl', 'format' = 'json', 'scan.follow' = 'true');
+    CREATE MATERIALIZED VIEW totals AS SELECT who, sum(n) AS spent FROM orders GROUP BY who;`;
+  const [url, headers] = [`${address}/api/v1/pipelines/shop`, { "Content-Type": "application/json" }];
+  assert.ok((await fetch(url, { method: "PUT", headers, body: JSON.stringify({ definition }) })).ok);
+  const page = await open("#/pipelines/shop");
+  const views = page.getByRole("region", { name: "Views" });
+  await views.getByRole("cell", { name: "<b>bob</b>" }).waitFor();
+  await page.getByRole("button", { name: "Restart shop" }).click();
+  await page.getByRole("link", { name: "Change it" }).click();
+  await page.getByLabel("Definition").fill(`${definition} CREATE MATERIALIZED VIEW most AS SELECT max(spent) AS m FROM totals;`);
+  await page.getByRole("button", { name: "Dry run" }).click();
+  await page.getByRole("region", { name: "Dry run" }).getByText('gets its past from the state of step "sum by who"').waitFor();
+  await page.getByRole("button", { name: "Diff" }).click();
+  await page.getByRole("group", { name: "Examples of most" }).getByRole("cell", { name: "105" }).waitFor();
+  await page.getByRole("button", { name: "Submit the new version" }).click();
+  await views.getByRole("button", { name: "most" }).waitFor();
+  await views.getByLabel("Query").fill("SELECT m + 1000 FROM most");
+  await page.keyboard.press("Enter");
+  await views.getByRole("cell", { name: "1105" }).waitFor();
+
+  await page.getByRole("button", { name: "Savepoint… shop" }).click();
+  await page.getByLabel("Name of the savepoint").fill("weekly");
+  await page.keyboard.press("Enter");
+  await page.getByText("weekly").waitFor();
+  await page.getByRole("button", { name: "Drain… shop" }).click();
+  await page.getByRole("button", { name: "Drain", exact: true }).click();
+  await page.locator(".status.finished").waitFor();
+  await page.close();
+  assert.ok((await fetch(url, { method: "DELETE" })).ok);
+});
+
 test("a rate is that of one process, and of two samples that follow each other", async () => {
   const page = await open("#/");
   const rates = await page.evaluate(async () => {

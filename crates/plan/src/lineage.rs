@@ -5,7 +5,7 @@
 
 use crate::expr::Expr;
 use crate::fingerprint::action;
-use crate::{Action, Aggregation, Grouping, JoinStep, OutputColumn, Plan, SourceStep, Step, StepId, Transform};
+use crate::{Action, Aggregation, Grouping, JoinStep, OutputColumn, Plan, SourceStep, Step, StepId, Transform, WEIGHT};
 use std::collections::BTreeMap;
 
 /// The digests of a step's rows.
@@ -115,7 +115,7 @@ impl Trace {
 
     fn of_join(spec: &JoinStep, step: &Step, inputs: [&Trace; 2]) -> Trace {
         let condition = spec.condition.iter().map(|condition| {
-            let columns = condition.reads.iter().map(|(side, column)| inputs[*side].columns[*column].clone());
+            let columns = condition.reads.iter().map(|(side, column)| inputs[*side].at(*column).to_owned());
             Trace { rows: String::new(), columns: columns.collect() }.value(&condition.expr)
         });
         let sides = [0, 1].map(|side| inputs[side].digest_of(spec.sides[side].keys.iter().copied()));
@@ -123,7 +123,7 @@ impl Trace {
         let rows = digest(condition.chain(sides).chain([kind]));
         let of_side = |side: usize| {
             let output = spec.sides[side].output.iter();
-            output.map(move |column| digest([&side.to_string(), &inputs[side].columns[*column]]))
+            output.map(move |column| digest([&side.to_string(), inputs[side].at(*column)]))
         };
         Trace { rows, columns: of_side(0).chain(of_side(1)).collect() }.widened(step.schema.fields().len())
     }
@@ -147,8 +147,8 @@ impl Trace {
                 return Trace { columns: values.iter().map(|value| self.value(value)).collect(), rows: self.rows };
             }
             Transform::Filter(keep) => self.value(keep),
-            Transform::Unnest { column, .. } => format!("unnest {}", self.columns[*column]),
-            Transform::AssignWindows { time, windows } => format!("{} {windows:?}", self.columns[*time]),
+            Transform::Unnest { column, .. } => format!("unnest {}", self.at(*column)),
+            Transform::AssignWindows { time, windows } => format!("{} {windows:?}", self.at(*time)),
         };
         Trace { rows: digest([self.rows, change]), columns: self.columns }.widened(width)
     }
@@ -156,9 +156,9 @@ impl Trace {
     fn grouped(&self, spec: &Aggregation, step: &Step) -> Trace {
         let keys: Vec<String> = spec.keys.iter().map(|(key, _)| self.value(key)).collect();
         let grouping = match spec.grouping {
-            Grouping::Windowed { time, windows } => format!("{} {windows:?}", self.columns[time]),
-            Grouping::Attached { start, end } => format!("{} {}", self.columns[start], self.columns[end]),
-            Grouping::Session { time, gap } => format!("{} {gap}", self.columns[time]),
+            Grouping::Windowed { time, windows } => format!("{} {windows:?}", self.at(time)),
+            Grouping::Attached { start, end } => format!("{} {}", self.at(start), self.at(end)),
+            Grouping::Session { time, gap } => format!("{} {gap}", self.at(time)),
             Grouping::Final | Grouping::Updating => "group".to_owned(),
         };
         let zone = step.zone.map(|zone| zone.0.to_string());
@@ -166,8 +166,9 @@ impl Trace {
         let column = |column: &OutputColumn| match column {
             OutputColumn::Key(key) => keys[*key].clone(),
             OutputColumn::Call(call) => {
-                let call = spec.calls[*call].with_display_columns(|index, name| self.column(index, name));
-                digest([call.expect(RENAMED).to_string()])
+                let call = &spec.calls[*call];
+                let renamed = call.with_display_columns(|index, _| self.reference(index));
+                digest([renamed.as_ref().unwrap_or(call).to_string()])
             }
             bound => format!("{bound:?}"),
         };
@@ -176,15 +177,22 @@ impl Trace {
 
     /// The digest of `expr` over these rows.
     fn value(&self, expr: &Expr) -> String {
-        match expr.as_column().and_then(|index| self.columns.get(index)) {
-            Some(column) => column.clone(),
-            None => digest([expr.replace_columns(|index, name| self.column(index, name)).expect(RENAMED).to_string()]),
+        match expr.as_column() {
+            Some(index) => self.at(index).to_owned(),
+            None => {
+                digest([expr.replace_columns(|index, _| self.reference(index)).as_ref().unwrap_or(expr).to_string()])
+            }
         }
     }
 
-    /// A reference to column `index` that is named by its digest. The weight has none.
-    fn column(&self, index: usize, name: &str) -> Expr {
-        Expr::column(self.columns.get(index).map_or(name, String::as_str), index)
+    /// A reference to column `index` that is named by its digest.
+    fn reference(&self, index: usize) -> Expr {
+        Expr::column(self.at(index), index)
+    }
+
+    /// The digest of column `index`. Some steps read the weight, which follows the columns.
+    fn at(&self, index: usize) -> &str {
+        self.columns.get(index).map_or(WEIGHT, String::as_str)
     }
 
     fn digest(&self) -> String {
@@ -192,11 +200,9 @@ impl Trace {
     }
 
     fn digest_of(&self, columns: impl Iterator<Item = usize>) -> String {
-        digest(columns.map(|column| &self.columns[column]).chain([&self.rows]))
+        digest(columns.map(|column| self.at(column)).chain([self.rows.as_str()]))
     }
 }
-
-const RENAMED: &str = "columns that were planned can be called by other names";
 
 /// The operator of `step` as text, without the numbers of other steps.
 fn operation(step: &Step) -> String {

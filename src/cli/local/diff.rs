@@ -3,7 +3,7 @@
 use super::definition::Definition;
 use super::replay::{begin, refuse_embedded_broker};
 use crate::cli::remote::client::{Output, ServerArguments};
-use crate::cli::remote::submit::submission_of;
+use crate::cli::remote::submit;
 use crate::cli::{exit_code, print_data, print_error, print_line};
 use clap::Args;
 use highwater_checkpoint::history::ReplayStart;
@@ -17,8 +17,7 @@ use highwater_runtime::StartFrom;
 use highwater_runtime::backfill::BackfillOptions;
 use highwater_server::attempt::child::{BROKER_ENV, watch_supervisor};
 use highwater_server::cluster::request::StartOptions;
-use highwater_server::definition::diff::{Diff, Example, TableDiff, compare_with_spool, write_spool};
-use reqwest::Method;
+use highwater_server::definition::diff::{Diff, DiffQuery, Example, TableDiff, compare_with_spool, write_spool};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -122,14 +121,9 @@ fn diff(arguments: &Arguments, connectors: &dyn Connectors) -> Result<Diff> {
     let mut new = Definition { file: arguments.new.clone(), set: set.clone() };
     if let Some((client, name)) = server.pipeline_named(&arguments.old, &[])? {
         let ChangeArguments { examples, recompute, from_now, accept_gap } = *change;
-        let (mut submission, _) = submission_of(&new)?;
-        submission.first_start = StartOptions { recompute, from_now, accept_gap, ..StartOptions::default() };
-        let query = [("from", epochs.from.map(name_of)), ("until", epochs.until.map(|until| until.to_string()))];
-        let query = query
-            .into_iter()
-            .filter_map(|(name, value)| Some((name, value?)))
-            .chain([("examples", examples.to_string())]);
-        return client.send_with(Method::POST, &["pipelines", &name, "diff"], &query.collect::<Vec<_>>(), &submission);
+        let options = StartOptions { recompute, from_now, accept_gap, ..StartOptions::default() };
+        let query = DiffQuery { from: epochs.from.map(name_of), until: epochs.until, examples };
+        return submit::diff(&client, &name, &new, options, query);
     }
     let old = Definition { file: arguments.old.clone(), set: set.clone() };
     let planned = old.planned(connectors)?;

@@ -8,6 +8,7 @@ use clap::Args;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::{Clock, SystemClock};
 use highwater_server::cluster::request::{StartOptions, Submission};
+use highwater_server::definition::diff::{Diff, DiffQuery};
 use highwater_server::definition::files::encoded;
 use highwater_server::definition::upgrade::DryRun;
 use highwater_server::model::view::{Details, Status, Summary};
@@ -89,8 +90,24 @@ fn note_files_from_server(client: &Client, submitted: &Summary, missing: &[Strin
     Ok(())
 }
 
+/// Asks how `definition`, if it were submitted with `first_start`, would differ from the present version of pipeline `name`.
+pub fn diff(
+    client: &Client,
+    name: &str,
+    definition: &Definition,
+    first_start: StartOptions,
+    query: DiffQuery,
+) -> Result<Diff> {
+    let DiffQuery { from, until, examples } = query;
+    let query =
+        [("from", from), ("until", until.map(|until| until.to_string())), ("examples", Some(examples.to_string()))];
+    let query: Vec<_> = query.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
+    let submission = Submission { first_start, ..submission_of(definition)?.0 };
+    client.send_with(Method::POST, &["pipelines", name, "diff"], &query, &submission)
+}
+
 /// The submission of `definition` without options, and the names of its files that cannot be read here.
-pub fn submission_of(Definition { file, set }: &Definition) -> Result<(Submission, Vec<String>)> {
+fn submission_of(Definition { file, set }: &Definition) -> Result<(Submission, Vec<String>)> {
     let (text, path) = (read(file)?, file.display().to_string());
     let files_of = if graph::is_graph(&path) { graph::files_of } else { sql::files_of };
     let parts = files_of(Text { name: &path, sql: &text });

@@ -1,7 +1,7 @@
 //! Decides which steps of a changed plan are filled, which keep rows of the former query, and which sinks are corrected.
 
-use super::supply::{Gone, Suppliers, Supplies, Supply, has_results_in_state};
-use super::{Backfill, KnownKeys, back_to_state, holds_rows};
+use super::roles::{Backfill, KnownKeys, back_to_state, holds_rows};
+use super::supply::{BackfillOptions, Gone, Suppliers, Supplies, Supply, has_results_in_state};
 use crate::checkpointing::restore_point::state_names;
 use crate::checkpointing::upgrade::Comparison;
 use highwater_checkpoint::decide::{Match, Verdict};
@@ -11,19 +11,6 @@ use highwater_core::error::{Error, Result};
 use highwater_plan::{Action, Emit, Lineage, Plan, SinkStep, StepId, is_volatile, upstream};
 use std::collections::{BTreeMap, BTreeSet};
 use tracing::{info, warn};
-
-/// What the user has allowed or asked for.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct BackfillOptions {
-    /// No source is read again, and new steps may begin without their past.
-    pub from_now: bool,
-    /// Steps that hold rows of a former query are computed again.
-    pub recompute: bool,
-    /// The part of the past that sources still have is enough.
-    pub accept_gap: bool,
-    /// Steps that take the place of dropped ones may begin without their past.
-    pub drop_state: bool,
-}
 
 /// The backfill of a plan that begins from a checkpoint.
 #[derive(Default)]

@@ -2,7 +2,7 @@
 //!
 //! Each worker ends its epochs itself, by their bytes. No watermark is ahead of the checkpoint's, so no window closes that is open there.
 
-use super::PastSplit;
+use super::roles::PastSplit;
 use crate::dataflow::exchange::Packet;
 use crate::dataflow::local::Local;
 use crate::epochs::metronome::worker_of;

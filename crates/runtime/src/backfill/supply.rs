@@ -1,6 +1,6 @@
 //! Finds where the rows come from that a step's inputs have given up to a checkpoint.
 
-use super::{BackfillOptions, PastSplit, holds_rows};
+use super::roles::{PastSplit, holds_rows};
 use highwater_checkpoint::manifest::{Manifest, SplitState};
 use highwater_connector::{Context, SplitStart};
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -9,6 +9,19 @@ use highwater_plan::{Action, Emit, Grouping, Plan, PresentEpochs, SourceStep, St
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use tracing::debug;
+
+/// What the user has allowed or asked for.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct BackfillOptions {
+    /// No source is read again, and new steps may begin without their past.
+    pub from_now: bool,
+    /// Steps that hold rows of a former query are computed again.
+    pub recompute: bool,
+    /// The part of the past that sources still have is enough.
+    pub accept_gap: bool,
+    /// Steps that take the place of dropped ones may begin without their past.
+    pub drop_state: bool,
+}
 
 /// The way in which a step gives its earlier output once more.
 #[derive(Debug, Clone)]

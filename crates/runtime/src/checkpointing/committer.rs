@@ -361,7 +361,7 @@ impl ManifestBuilder {
             spilled: beginning.spilled().to_vec(),
             outputs: beginning.outputs(),
             failing_rows: continued_failing_rows(beginning.manifest.as_ref(), plan),
-            lineages: beginning.lineages(plan),
+            lineages: beginning.backfill.lineages(plan, |step| beginning.state_name(&step.name).to_owned()),
             leaving_out: plan
                 .steps_leaving_out_changes()
                 .into_iter()

@@ -1,6 +1,6 @@
 //! The checkpoint that a run begins from and its store, shared by all workers. `startup.rs` chooses it.
 
-use crate::backfill::Backfill;
+use crate::backfill::roles::Backfill;
 use crate::process::io_thread::Offload;
 use crate::source::leftovers::Leftovers;
 use crate::source::suspect::{Skip, Suspect};

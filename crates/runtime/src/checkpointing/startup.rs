@@ -10,7 +10,8 @@ use super::restore_point::{Beginning, Checkpoints, retain_taken, skips, state_na
 use super::step_checkpoint::Staged;
 use super::sweeper::make_room;
 use super::upgrade::{Comparison, unpublished};
-use crate::backfill::{Backfill, BackfillOptions, Decision};
+use crate::backfill::roles::Backfill;
+use crate::backfill::{BackfillOptions, Decision};
 use crate::checkpointing::custom_state;
 use crate::dataflow::local::Local;
 use crate::process::spawn::start_ticks;

@@ -4,7 +4,7 @@ use super::operators::operator_of;
 use super::{Dataflow, Feed};
 use crate::backfill::edges::{OnlyInsertions, Undo, before};
 use crate::backfill::reread::reread;
-use crate::checkpointing::restore_point::Checkpoints;
+use crate::checkpointing::restore_point::{Beginning, Checkpoints};
 use crate::dataflow::local::Local;
 use crate::epochs::reports::{broadcast, first_receivers};
 use crate::metrics::StepCounters;
@@ -66,7 +66,11 @@ impl<'scope> Dataflow<'scope, '_> {
     /// Builds the last steps before each corrected sink a second time, over the state that the former query has left.
     pub(super) fn undo_former_rows(&mut self) -> Result<()> {
         let Some(checkpoints) = &self.local.checkpoints else { return Ok(()) };
-        let Some(beginning) = checkpoints.beginning.former(self.plan) else { return Ok(()) };
+        let Beginning { backfill, first, .. } = &checkpoints.beginning;
+        let Some((manifest, names)) = backfill.former.clone() else { return Ok(()) };
+        // its rows come before all others
+        let before_all = Beginning::for_replay(Some(manifest), names, backfill.state_times(*first).start, Vec::new());
+        let beginning = Beginning { backfill: backfill.of_former_rows(self.plan), ..before_all };
         let checkpoints = Checkpoints::for_reading(checkpoints.store.clone(), beginning);
         let local = Local { checkpoints: Some(Arc::new(checkpoints)), ..self.local.clone() };
         let mut former = Dataflow::new(self.scope, &local, self.orders.clone())?;

@@ -1,6 +1,6 @@
 //! The context that the operators of one worker share.
 
-use crate::backfill::Backfill;
+use crate::backfill::roles::Backfill;
 use crate::checkpointing::restore_point::Checkpoints;
 use crate::metrics::{Metrics, StepCounters};
 use crate::process::control::RunControl;

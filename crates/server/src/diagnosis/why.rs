@@ -325,6 +325,7 @@ impl Analyzer<'_> {
         let rows: u64 = self.0.steps.iter().map(|step| sum(step, |worker| worker.reread_rows)).sum();
         let progress = if rows > 0 { format!(": {rows} rows were read again so far") } else { String::new() };
         Cause::new(Reason::Backfill, format!("new steps get their past, and no new rows are read meanwhile{progress}"))
+            .help("wait; a submission with --from-now would start them without reading a table again")
     }
 
     /// Finds the slow step: `id`, or one `between` it and its inputs, which do not track epochs.

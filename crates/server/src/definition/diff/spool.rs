@@ -72,7 +72,8 @@ pub fn compare_with_spool(
     context: &Context,
 ) -> Result<Diff> {
     let mut file = BufReader::new(File::open(spool).map_err(cannot_spool)?);
-    let Header { recorded, tables } = read_line(&mut file)?.ok_or_else(|| Error::internal("the spool of a diff is empty"))?;
+    let Header { recorded, tables } =
+        read_line(&mut file)?.ok_or_else(|| Error::internal("the spool of a diff is empty"))?;
     let (first, last, records) = (recorded.first(), recorded.last(), recorded.records());
     let replaying = start_changed(plan.clone(), store, recorded, Change::After(options), context)?;
     let mut comparer = Comparer::new(&tables, &shapes(&plan, &replaying.tables));
@@ -89,8 +90,12 @@ pub fn compare_with_spool(
     catch_up(&mut comparer, Some(Epoch::MAX))?;
     let diff = Diff { first, last, records, tables: comparer.finish(examples) };
     if records == 0 && !options.recompute && !diff.differs() {
-        return Err(Error::invalid(format!("epochs {first} to {last} have no records, so they cannot show a difference"))
-            .help("'checkpoint_retain' sets how many checkpoints are kept with their epochs; --recompute compares all input"));
+        return Err(Error::invalid(format!(
+            "epochs {first} to {last} have no records, so they cannot show a difference"
+        ))
+        .help(
+            "'checkpoint_retain' sets how many checkpoints are kept with their epochs; --recompute compares all input",
+        ));
     }
     Ok(diff)
 }

@@ -1,0 +1,131 @@
+//! The part that each step has in a backfill, as worker 0 tells it to all workers.
+
+use highwater_checkpoint::manifest::{Manifest, StoredLineage};
+use highwater_connector::SplitStart;
+use highwater_core::time::{Epoch, Watermark};
+use highwater_plan::{Action, Lineage, Plan, Step, StepId, upstream};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// Epochs that a run leaves free before its first one, if it reads sources again or corrects sinks.
+const RESERVED_EPOCHS: Epoch = 100_000;
+
+/// Those of them in which state is read.
+const STATE_EPOCHS: Epoch = 10_000;
+
+/// A run's backfill. By default no step has a part in it.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Backfill {
+    /// The steps that take the rows before the first epoch, to fill their state or to pass them on.
+    pub(crate) takers: BTreeSet<StepId>,
+    /// The restored steps that emit all their rows.
+    pub(crate) from_state: BTreeSet<StepId>,
+    /// The restored steps whose earlier results are computed once more, by an operator beside their own.
+    pub(crate) repeated: BTreeSet<StepId>,
+    /// The sources that are read again.
+    pub(crate) rereads: BTreeMap<StepId, Vec<PastSplit>>,
+    /// The sinks from which the keys of the former query are deleted.
+    pub(crate) corrected: BTreeSet<StepId>,
+    /// The checkpoint with all its state, and the names of the steps' states in it; only if sinks are corrected.
+    pub(crate) former: Option<(Manifest, BTreeMap<String, String>)>,
+    /// The steps that hold other rows than their queries give, each with what is still known of them.
+    pub(super) outdated: BTreeMap<StepId, KnownKeys>,
+    /// True in the dataflow that computes the former rows of sinks.
+    pub(crate) is_former: bool,
+}
+
+/// Which [digests](Lineage) of an outdated sink are true all the same.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct KnownKeys {
+    pub keys: bool,
+    pub keys_of_state: bool,
+}
+
+/// A split to read again.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct PastSplit {
+    pub number: u32,
+    pub start: SplitStart,
+    /// The position at which the checkpoint goes on.
+    pub end: u64,
+    /// The watermark at that position.
+    pub watermark: Watermark,
+}
+
+impl Backfill {
+    /// No backfill.
+    pub(crate) const NONE: &Backfill = &Backfill {
+        takers: BTreeSet::new(),
+        from_state: BTreeSet::new(),
+        repeated: BTreeSet::new(),
+        rereads: BTreeMap::new(),
+        corrected: BTreeSet::new(),
+        former: None,
+        outdated: BTreeMap::new(),
+        is_former: false,
+    };
+
+    /// True if any step takes rows before the first epoch for it.
+    pub(crate) fn is_active(&self) -> bool {
+        !self.takers.is_empty() && !self.is_former
+    }
+
+    /// True if step `id` may emit rows before the first epoch for it.
+    pub(crate) fn emits(&self, id: StepId) -> bool {
+        [&self.takers, &self.from_state, &self.repeated].iter().any(|steps| steps.contains(&id))
+            || self.rereads.contains_key(&id)
+    }
+
+    /// The number of epochs that it needs between the checkpoint and the first epoch.
+    pub(crate) fn epochs(&self) -> Epoch {
+        if self.rereads.is_empty() && self.corrected.is_empty() { 0 } else { RESERVED_EPOCHS }
+    }
+
+    /// The times at which steps emit restored rows, in a run that begins with epoch `first`.
+    pub(crate) fn state_times(&self, first: Epoch) -> Range<Epoch> {
+        match self.epochs() {
+            0 => 0..first,
+            reserved => first - reserved..first - reserved + STATE_EPOCHS,
+        }
+    }
+
+    /// The times at which sources are read again.
+    pub(crate) fn reread_times(&self, first: Epoch) -> Range<Epoch> {
+        self.state_times(first).end..first
+    }
+
+    /// The backfill of a dataflow that gives the corrected sinks' former rows.
+    pub(crate) fn of_former_rows(&self, plan: &Plan) -> Backfill {
+        let steps = self.corrected.iter().flat_map(|sink| back_to_state(plan, *sink));
+        let (from_state, takers) = steps.partition(|id| holds_rows(&plan.steps[*id]));
+        Backfill { takers, from_state, is_former: true, ..Backfill::default() }
+    }
+
+    /// The lineages that the run's checkpoints have, by the `name` that each step has in them.
+    pub(crate) fn lineages(&self, plan: &Plan, name: impl Fn(&Step) -> String) -> BTreeMap<String, StoredLineage> {
+        let stored = |(id, Lineage { rows, keys, keys_of_state }): (StepId, Lineage)| {
+            let lineage = match self.outdated.get(&id) {
+                None => StoredLineage { rows, keys, keys_of_state },
+                Some(known) => StoredLineage {
+                    rows: String::new(),
+                    keys: if known.keys { keys } else { String::new() },
+                    keys_of_state: if known.keys_of_state { keys_of_state } else { String::new() },
+                },
+            };
+            (name(&plan.steps[id]), lineage)
+        };
+        plan.lineages(&name).into_iter().map(stored).collect()
+    }
+}
+
+/// True if the state of `step` is made of the rows that it has got. Late rows are those of their moment, and a sort keeps none.
+pub(super) fn holds_rows(step: &Step) -> bool {
+    step.has_state() && !matches!(step.action, Action::Sort(_) | Action::LateRows { .. })
+}
+
+/// The steps before step `id`, as far as the nearest ones that hold rows.
+pub(super) fn back_to_state(plan: &Plan, id: StepId) -> impl Iterator<Item = StepId> + '_ {
+    let before = |from| upstream(&plan.steps, from, |step| if holds_rows(step) { &[] } else { &step.inputs });
+    plan.steps[id].inputs.iter().flat_map(move |input| before(input.from))
+}

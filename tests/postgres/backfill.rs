@@ -1,0 +1,33 @@
+//! Queries that are added to a pipeline over a database, or changed in it. The oracle is the server's own answer.
+
+use super::changes::database;
+use super::server::sql;
+use super::sources::{Program, folder_with};
+use super::together::{define, table};
+
+#[test]
+fn a_new_query_gets_a_column_that_none_has_read_and_a_changed_one_corrects_its_table() {
+    let results =
+        ["counts", "sums"].map(|name| format!("CREATE TABLE {name} (id int PRIMARY KEY, x bigint);")).concat();
+    let rows =
+        "CREATE TABLE a (id int PRIMARY KEY, x bigint); INSERT INTO a SELECT n, n FROM generate_series(1, 100) n;";
+    let (url, folder) = (database("backfill", &format!("{rows} {results}")), folder_with(""));
+    let write = |name: &str, query: &str| format!("{} INSERT INTO {name} {query};", table(&url, name, ""));
+    let run = |more: &str, queries: &[(&str, &str)]| {
+        let writes: String = queries.iter().map(|(name, query)| write(name, query)).collect();
+        define(folder.path(), &format!("{} {writes}", table(&url, "a", "")));
+        Program::run(folder.path(), more, Some("commit.manifest@1:kill")).dies();
+        sql(&url, "UPDATE a SET x = x + 1 WHERE id % 7 = 0; DELETE FROM a WHERE id = (SELECT max(id) FROM a)");
+        let mut run = Program::run(folder.path(), more, None);
+        let is_right = |(name, query): &(&str, &str)| {
+            sql(&url, &format!("SELECT * FROM {name} ORDER BY 1")) == sql(&url, &format!("{query} ORDER BY 1"))
+        };
+        run.until(|_| queries.iter().all(is_right));
+        run.stop();
+    };
+    let counts = ("counts", "SELECT id / 10, count(*) FROM a WHERE id > 0 GROUP BY 1");
+    let sums = ("sums", "SELECT id % 3, sum(x) FROM a GROUP BY 1");
+    run("", &[counts]);
+    run("--workers 2", &[counts, sums]);
+    run("--recompute", &[("counts", &counts.1.replace("> 0", "> 55")), sums]);
+}

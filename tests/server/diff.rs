@@ -1,0 +1,89 @@
+//! A change of a running pipeline from its diff and its dry run to the totals afterwards; and recorded epochs as a test.
+
+use super::kafka::produce_texts;
+use super::{Machine, broker_with, topic};
+use serde_json::json;
+use std::fs;
+
+/// Orders of a topic or a file, their totals in a view, and the large ones in a table.
+fn shop(source: &str, least: i64) -> String {
+    format!(
+        "SET 'checkpoint_interval' = '100 ms'; SET 'checkpoint_retain' = '1000';
+         CREATE TABLE orders (who STRING NOT NULL, amount BIGINT) WITH ({source});
+         CREATE MATERIALIZED VIEW totals AS SELECT who, sum(amount) AS spent FROM orders WHERE amount >= {least} GROUP BY who;
+         CREATE TABLE large WITH ('connector' = 'blackhole') AS SELECT * FROM orders WHERE amount > 10 * {least};"
+    )
+}
+
+const ORDERS: [&str; 4] = [
+    r#"{"who":"ann","amount":100}"#,
+    r#"{"who":"ann","amount":5}"#,
+    r#"{"who":"bob","amount":20}"#,
+    r#"{"who":"eve","amount":2}"#,
+];
+
+#[test]
+fn a_change_is_seen_beforehand_and_a_new_view_has_the_whole_past() {
+    let (machine, broker) = (Machine::new(&[]), broker_with(&[("orders", 3)]));
+    let source = topic(&broker.address(), "orders");
+    ORDERS
+        .chunks(2)
+        .zip(0..)
+        .for_each(|(orders, partition)| produce_texts(&broker.address(), "orders", partition, orders));
+    machine.submit("shop", &shop(&source, 1), &["--workers", "2", "--wait"]);
+    machine.wait_for_answer("shop", "SELECT sum(spent) FROM totals", json!([[127]]));
+    machine.ask(&["stop", "shop"]);
+    let (code, same, _) = machine.run(&["diff", "shop", "shop.sql"]);
+    assert!(code == 0 && same.ends_with("with 4 records\nlarge: the same\ntotals: the same\n"), "{same}");
+
+    let changed = shop(&source, 6) + "CREATE MATERIALIZED VIEW seen AS SELECT count(*) AS n FROM orders;";
+    fs::write(machine.path("shop.sql"), &changed).unwrap();
+    let (code, diff, error) = machine.run(&["diff", "shop", "shop.sql"]);
+    let expected = "\
+large: 1 row vanishes
+     who  amount
+  -  bob  20
+seen: new, 1 row appears
+     n
+  +  4
+totals: 1 row vanishes, 1 row changes
+     who  spent
+  ~  ann  105 → 100
+  -  eve  2
+";
+    assert_eq!((code, diff.split_once('\n').map(|(_, tables)| tables)), (1, Some(expected)), "{error}");
+
+    let dry_run = machine.ask(&["submit", "shop.sql", "--dry-run"]);
+    let says = |step: &str, note: &str| dry_run.contains(&format!("step \"{step}\"\n             {note}"));
+    assert!(
+        says("sum by who", "holds rows of the old query") && says("count", "gets its past from table \"orders\""),
+        "{dry_run}"
+    );
+    machine.submit("shop", &changed, &["--recompute", "--wait"]);
+    machine.wait_for_answer("shop", "SELECT * FROM totals ORDER BY who", json!([["ann", 100], ["bob", 20]]));
+    produce_texts(&broker.address(), "orders", 2, &ORDERS[..1]);
+    machine.wait_for_answer("shop", "SELECT n, spent FROM seen, totals WHERE who = 'ann'", json!([[5, 200]]));
+    assert!(!machine.ask(&["submit", "shop.sql", "--dry-run"]).contains("holds rows"));
+}
+
+#[test]
+fn epochs_after_a_sweep_become_a_test_that_fails_once_the_query_changes() {
+    let machine = Machine::new(&[("in.jsonl", "")]);
+    let definition = |least| {
+        let shop = shop("'connector' = 'file', 'path' = 'in.jsonl', 'format' = 'json'", least);
+        let settings =
+            "SET 'checkpoint_store' = 'store'; SET 'tick' = '1 rows'; SET 'checkpoint_interval' = '1 epochs';";
+        format!("{settings} {}", shop.split_once('\n').unwrap().1)
+    };
+    machine.append_text("in.jsonl", &(ORDERS.join("\n") + "\n").repeat(10));
+    fs::write(machine.path("shop.sql"), definition(1)).unwrap();
+    machine.ask(&["run", "shop.sql"]);
+    machine.ask(&["replay", "shop.sql", "--as-test", "incident.sql"]);
+    assert!(
+        fs::read_to_string(machine.path("incident.sql")).unwrap().contains("It begins without the state of checkpoint")
+    );
+    machine.ask(&["test", "incident.sql"]);
+    assert_eq!(machine.run(&["replay", "shop.sql", "--as-test", "incident.sql"]).0, 2, "a file was overwritten");
+    fs::write(machine.path("shop.sql"), definition(6)).unwrap();
+    assert_eq!(machine.run(&["test", "incident.sql"]).0, 1);
+}
