@@ -149,6 +149,9 @@ impl Subject {
                 Action::Source(source) => {
                     if let Some(given) = tables.source(sql::table_of_source(&source.table), source)? {
                         source.source = given;
+                        // rows with processing time get theirs only in the run
+                        let follows_rows = source.by_processing_time();
+                        source.time.iter_mut().for_each(|time| time.follows_rows = follows_rows);
                     }
                 }
                 Action::Sink(sink) => {
@@ -207,6 +210,7 @@ fn write_instead_of_serving(plan: &mut Plan, view: &str) {
         connector: "memory".to_owned(),
         sink: Arc::new(ChangelogSink(Arc::new(MemorySink::new()))),
         key: Vec::new(),
+        options: Default::default(),
         key_trusted: false,
         delivery: Delivery::AtLeastOnce,
     });

@@ -1,7 +1,7 @@
 //! A change of a running pipeline from its diff and its dry run to the totals afterwards; and recorded epochs as a test.
 
 use super::kafka::produce_texts;
-use super::{Machine, broker_with, topic};
+use super::{Machine, broker_with, topic, wait_for};
 use serde_json::json;
 use std::fs;
 
@@ -34,7 +34,7 @@ fn a_change_is_seen_beforehand_and_a_new_view_has_the_whole_past() {
     machine.wait_for_answer("shop", "SELECT sum(spent) FROM totals", json!([[127]]));
     machine.ask(&["stop", "shop"]);
     let (code, same, _) = machine.run(&["diff", "shop", "shop.sql"]);
-    assert!(code == 0 && same.ends_with("with 4 records\nlarge: the same\ntotals: the same\n"), "{same}");
+    assert!(code == 0 && same.contains("with 4 records\nlarge: the same\ntotals: the same\n"), "{same}");
 
     let changed = shop(&source, 6) + "CREATE MATERIALIZED VIEW seen AS SELECT count(*) AS n FROM orders;";
     fs::write(machine.path("shop.sql"), &changed).unwrap();
@@ -50,6 +50,7 @@ totals: 1 row vanishes, 1 row changes
      who  spent
   ~  ann  105 → 100
   -  eve  2
+note: these are the pipeline's first epochs, so all results are computed anew, as --recompute would
 ";
     assert_eq!((code, diff.split_once('\n').map(|(_, tables)| tables)), (1, Some(expected)), "{error}");
 
@@ -64,6 +65,11 @@ totals: 1 row vanishes, 1 row changes
     produce_texts(&broker.address(), "orders", 2, &ORDERS[..1]);
     machine.wait_for_answer("shop", "SELECT n, spent FROM seen, totals WHERE who = 'ann'", json!([[5, 200]]));
     assert!(!machine.ask(&["submit", "shop.sql", "--dry-run"]).contains("holds rows"));
+    // the epochs before the change would give the old side other totals than it has
+    fs::write(machine.path("back.sql"), changed.replace(">= 6", ">= 1")).unwrap();
+    machine.ask(&["stop", "shop"]);
+    let (_, back, error) = machine.run(&["diff", "shop", "back.sql", "--recompute"]);
+    assert!(back.contains("~  ann  200 → 205"), "{back}{error}");
 }
 
 #[test]
@@ -86,4 +92,29 @@ fn epochs_after_a_sweep_become_a_test_that_fails_once_the_query_changes() {
     assert_eq!(machine.run(&["replay", "shop.sql", "--as-test", "incident.sql"]).0, 2, "a file was overwritten");
     fs::write(machine.path("shop.sql"), definition(6)).unwrap();
     assert_eq!(machine.run(&["test", "incident.sql"]).0, 1);
+}
+
+#[test]
+fn no_difference_hides_behind_open_windows_texts_of_arrays_or_a_lack_of_rows() {
+    let old = "SET 'checkpoint_store' = 'store';
+        CREATE TABLE t (n BIGINT, ts AS to_timestamp_seconds(n), WATERMARK FOR ts AS ts - INTERVAL '5' SECOND)
+          WITH ('connector' = 'file', 'path' = 'in.jsonl', 'format' = 'json', 'scan.follow' = 'true');
+        CREATE TABLE hours WITH ('connector' = 'blackhole') AS SELECT sum(n) AS s FROM tumble(t, ts, INTERVAL '1' HOUR) GROUP BY window_start;
+        CREATE TABLE lists WITH ('connector' = 'file', 'path' = 'out/', 'format' = 'json') AS SELECT ARRAY['a, b'] AS l FROM t WHERE n = 1;
+        CREATE TABLE rare WITH ('connector' = 'blackhole') AS SELECT n FROM t WHERE n > 1000;";
+    let machine = Machine::new(&[("in.jsonl", "")]);
+    machine.append(0..4);
+    machine.submit("p", old, &["--wait"]);
+    wait_for("rows", || machine.run(&["diff", "p", "p.sql"]).1.contains("with 4 records").then_some(()));
+    for (from, to, code, expected) in [
+        ("sum(n)", "sum(n * 100)", 1, "6 → 600"),
+        ("'a, b'", "'a', 'b'", 1, "lists: 1 row appears, 1 row vanishes"),
+        ("> 1000", "> 2000", 1, "rare: its query changes, but there were no rows to compare"),
+        ("'out/'", "'other/'", 1, "lists: option 'path' changes"),
+        ("'5' SECOND", "'30' SECOND", 0, "hours: the same"),
+    ] {
+        fs::write(machine.path("new.sql"), old.replace(from, to)).unwrap();
+        let found = machine.run(&["diff", "p", "new.sql"]);
+        assert!(found.0 == code && found.1.contains(expected), "{to}: {found:?}");
+    }
 }

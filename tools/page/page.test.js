@@ -148,9 +148,9 @@ test("a view is added, seen in a diff, submitted, and has the whole past", async
   await page.getByRole("group", { name: "Examples of most" }).getByRole("cell", { name: "105" }).waitFor();
   await page.getByRole("button", { name: "Submit the new version" }).click();
   await views.getByRole("button", { name: "most" }).waitFor();
-  await views.getByLabel("Query").fill("SELECT m + 1000 FROM most");
+  await views.getByLabel("Query").fill("SELECT m + 9007199254740888 FROM most");
   await page.keyboard.press("Enter");
-  await views.getByRole("cell", { name: "1105" }).waitFor();
+  await views.getByRole("cell", { name: "9007199254740993" }).waitFor();
 
   await page.getByRole("button", { name: "Savepoint… shop" }).click();
   await page.getByLabel("Name of the savepoint").fill("weekly");

@@ -248,6 +248,7 @@ fn exchange(case: &Case, sink: Arc<dyn Sink>) -> Plan {
         connector: "memory".into(),
         sink,
         key: Vec::new(),
+        options: Default::default(),
         key_trusted: false,
         delivery: Delivery::AtLeastOnce,
     };

@@ -10,7 +10,7 @@ use crate::store::Store;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The point at which a range begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -22,7 +22,10 @@ pub enum ReplayStart {
     Start,
     /// After this checkpoint.
     Checkpoint(Epoch),
-    /// As early as the same definition has run, while the range has no more than so many records; but it has some, if any are recorded.
+    /// After the newest checkpoint, with one made-up epoch that has no records.
+    Present,
+    /// As early as the same queries have run, while the range has no more than so many records. It has some if those queries have read any;
+    /// it may be the [present](ReplayStart::Present).
     Newest {
         /// The number of records.
         records: u64,
@@ -42,6 +45,8 @@ pub struct RecordedEpochs {
     pub names: BTreeMap<String, BTreeMap<u32, String>>,
     /// Fingerprints of the plans that ran these epochs, each once.
     pub fingerprints: Vec<String>,
+    /// True if queries were added, changed or computed again after the checkpoint. Their past is in no recorded epoch.
+    pub has_changes: bool,
 }
 
 impl RecordedEpochs {
@@ -63,6 +68,7 @@ impl RecordedEpochs {
                 let at = chain.iter().position(|committed| committed.epoch == epoch);
                 after(at.ok_or_else(|| place(checkpoint_not_found(&log, &chain, epoch)))?)?
             }
+            ReplayStart::Present => after(chain.len() - 1)?,
             ReplayStart::Newest { records } => match first_of_newest(store, &chain, &last, records)? {
                 0 if whole => (None, &chain[..]),
                 first => after(first.saturating_sub(1))?,
@@ -76,6 +82,9 @@ impl RecordedEpochs {
         bindings.retain(|binding| until.is_none_or(|until| binding.epoch <= until));
         if bindings.windows(2).any(|two| two[0].epoch >= two[1].epoch) {
             return Err(place(Error::corrupt("the epochs recorded in the log are out of order")));
+        }
+        if bindings.is_empty() && matches!(begin, ReplayStart::Present | ReplayStart::Newest { .. }) {
+            bindings.push(Binding { epoch: last.epoch + 1, wall: last.created, sources: Vec::new() });
         }
         if bindings.is_empty() {
             let first_epoch = checkpoint.as_ref().map_or(0, |manifest| manifest.epoch);
@@ -99,10 +108,11 @@ impl RecordedEpochs {
             note(&Manifest::read(store, &committed.manifest_ref())?);
         }
         checkpoint.iter().for_each(note);
+        let has_changes = checkpoint.as_ref().is_some_and(|first| first.lineages != last.lineages);
         let mut fingerprints = vec![last.fingerprint];
         fingerprints.extend(generations(&log, records));
         fingerprints.dedup();
-        Ok(RecordedEpochs { checkpoint, bindings, ended, names, fingerprints })
+        Ok(RecordedEpochs { checkpoint, bindings, ended, names, fingerprints, has_changes })
     }
 
     /// First recorded epoch of the range.
@@ -127,16 +137,12 @@ fn records_of(bindings: &[Binding]) -> u64 {
 
 /// The index in `chain` of the first checkpoint whose epochs [`ReplayStart::Newest`] has. `last` is the manifest of the chain's end.
 fn first_of_newest(store: &Store, chain: &[Committed<'_>], last: &Manifest, records_max: u64) -> Result<usize> {
-    let tables =
-        |manifest: &Manifest| manifest.sources.iter().map(|source| source.table.clone()).collect::<BTreeSet<_>>();
     let mut records = 0;
     for (at, committed) in chain.iter().enumerate().rev() {
         let before =
             at.checked_sub(1).map(|before| Manifest::read(store, &chain[before].manifest_ref())).transpose()?;
-        let fits = records + records_of(committed.bindings) <= records_max
-            && before.as_ref().is_none_or(|before| before.fingerprint == last.fingerprint);
-        // a table that is first read in the range would seem to have ended until then
-        if before.is_some_and(|before| tables(&before) != tables(last)) || (records > 0 && !fits) {
+        let is_too_many = records > 0 && records + records_of(committed.bindings) > records_max;
+        if is_too_many || before.is_some_and(|before| before.lineages != last.lineages) {
             return Ok(at + 1);
         }
         records += records_of(committed.bindings);

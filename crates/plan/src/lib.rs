@@ -61,6 +61,7 @@ use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Micros, Watermark};
 use highwater_format::bad_records::OnBad;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use views::ViewPlanner;
@@ -426,6 +427,8 @@ pub struct TimeAttribute {
     pub column: usize,
     /// Expression over the step's schema for the watermark that follows from a row.
     pub watermark: Expr,
+    /// False if only the source itself advances the watermark, as in a test that has worked it out.
+    pub follows_rows: bool,
 }
 
 /// A stateless stage and its output columns.
@@ -642,6 +645,8 @@ pub struct SinkStep {
     pub sink: Arc<dyn Sink>,
     /// The columns of the table's PRIMARY KEY; empty if it has none.
     pub key: Vec<usize>,
+    /// A digest of each of the table's options, without its passwords. The fingerprint does not depend on them.
+    pub options: BTreeMap<String, String>,
     /// See [`Table::key_trusted`](highwater_connector::Table::key_trusted).
     pub key_trusted: bool,
     /// Delivery guarantee over restarts.

@@ -10,7 +10,7 @@
 mod changed;
 mod inputs;
 
-pub use changed::{Change, start_changed};
+pub use changed::{Change, start_changed, unrepeatable_table};
 pub use inputs::EpochInput;
 
 use crate::checkpointing::restore_point::{Beginning, Checkpoints, skips, state_names};
@@ -30,7 +30,7 @@ use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, Epoch, Watermark};
 use highwater_plan::{Action, Emit, Plan, Route, Step, StepId};
 use inputs::Inputs;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tracing::warn;
@@ -59,6 +59,10 @@ pub struct Replay {
 pub(crate) struct Extras {
     /// True if views count as tables.
     pub views: bool,
+    /// True if all input counts as ended with the last epoch, so that open windows show their rows.
+    pub drains: bool,
+    /// True if the definition may make other watermarks of the same rows.
+    pub has_own_watermarks: bool,
     /// Collects what the sources read, on one worker.
     pub inputs: Option<Arc<Mutex<Inputs>>>,
 }
@@ -100,6 +104,10 @@ pub struct RunningReplay {
     pub tables: Vec<Written>,
     /// The number that the first recorded epoch has in it. Results of earlier ones are made of the past.
     pub first: Epoch,
+    /// The steps that get the rows from before that epoch.
+    pub with_past: BTreeSet<StepId>,
+    /// The steps that hold other rows than their queries give, each with that in words.
+    pub outdated: BTreeMap<StepId, String>,
     extras: Extras,
     running: Running,
     results: Receiver<EpochResults>,
@@ -161,10 +169,11 @@ fn launch(plan: Plan, replay: impl FnOnce(Sender<EpochResults>) -> Replay, conte
     let (sender, results) = bounded(WAITING);
     let replay = replay(sender);
     let (tables, first, extras) = (outputs(&plan, replay.extras.views), replay.beginning.first, replay.extras.clone());
+    let with_past = replay.beginning.backfill.takers.clone();
     let (embedded_broker, replay) = (context.embedded_broker.clone(), Some(Arc::new(replay)));
     let environment = Environment { embedded_broker, replay, ..Environment::new(Arc::clone(&context.clock)) };
     let running = start_with(plan, Workers::Threads(context.workers), environment)?;
-    Ok(RunningReplay { tables, first, extras, running, results })
+    Ok(RunningReplay { tables, first, with_past, outdated: BTreeMap::new(), extras, running, results })
 }
 
 /// A table with all its rows.
@@ -254,7 +263,7 @@ fn fit(plan: &Plan, recorded: &RecordedEpochs) -> Result<BTreeMap<String, String
         return Err(error.help(hint));
     }
     let fingerprint = blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();
-    if recorded.fingerprints.iter().any(|known| *known != fingerprint) {
+    if recorded.has_changes || recorded.fingerprints.iter().any(|known| *known != fingerprint) {
         warn!("the definition or a setting is not what it was when these epochs were recorded: rows may differ");
     }
     Ok(states)

@@ -6,6 +6,7 @@ use crate::cli::remote::client::{Output, ServerArguments};
 use crate::cli::remote::submit;
 use crate::cli::{exit_code, print_data, print_error, print_line};
 use clap::Args;
+use comfy_table::{ContentArrangement, Table, presets};
 use highwater_checkpoint::history::ReplayStart;
 use highwater_checkpoint::store::Store;
 use highwater_connector::Context;
@@ -190,9 +191,10 @@ fn context() -> Context {
     Context { embedded_broker: std::env::var(BROKER_ENV).ok(), clock: Arc::new(SystemClock::default()), workers: 1 }
 }
 
-fn text(Diff { first, last, records, tables }: &Diff) -> String {
+fn text(Diff { first, last, records, notes, tables }: &Diff) -> String {
     let head = format!("epochs {first} to {last}, with {records} record{}", if *records == 1 { "" } else { "s" });
-    tables.iter().flat_map(lines_of).fold(head, |text, line| format!("{text}\n{}", line.trim_end()))
+    let lines = tables.iter().flat_map(lines_of).chain(notes.iter().map(|note| format!("note: {note}")));
+    lines.fold(head, |text, line| format!("{text}\n{line}"))
 }
 
 fn lines_of(table: &TableDiff) -> Vec<String> {
@@ -203,37 +205,53 @@ fn lines_of(table: &TableDiff) -> Vec<String> {
         1 => format!("1 row {verb}{}", if verb == "vanish" { "es" } else { "s" }),
         _ => format!("{count} rows {verb}"),
     });
-    let only = [(!table.in_old, "new"), (!table.in_new, "removed"), (!table.differs(), "the same")];
-    let only = only.into_iter().filter(|(applies, _)| *applies).map(|(_, word)| word.to_owned());
-    let columns = [("loses", &table.old_columns), ("gets", &table.new_columns)].into_iter();
-    let columns =
-        columns.flat_map(|(verb, columns)| columns.iter().map(move |column| format!("{verb} column {column}")));
-    let mut lines = vec![format!("{name}: {}", only.chain(columns).chain(counts).collect::<Vec<_>>().join(", "))];
+    let verdicts = [
+        (!table.in_old, "new"),
+        (!table.in_new, "removed"),
+        (table.untested, "its query changes, but there were no rows to compare"),
+        (!table.differs(), "the same"),
+    ];
+    let verdicts = verdicts.into_iter().filter(|(applies, _)| *applies).map(|(_, words)| words.to_owned());
+    let facts: Vec<String> = verdicts.chain(table.changes.iter().cloned()).chain(counts).collect();
+    let mut lines = vec![format!("{name}: {}", facts.join(", "))];
     if !table.examples.is_empty() {
-        let rows: Vec<Vec<String>> = std::iter::once([&[String::new()], &table.columns[..]].concat())
-            .chain(table.examples.iter().map(cells_of))
-            .collect();
-        let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-        let line = |row: &Vec<String>| {
-            row.iter().enumerate().map(|(column, cell)| format!("  {cell:0$}", width(column))).collect::<String>()
-        };
-        lines.extend(rows.iter().map(line));
+        let mut rows = Table::new();
+        rows.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
+        rows.set_header(std::iter::once("".into()).chain(table.columns.iter().map(|name| visible(name))));
+        rows.add_rows(table.examples.iter().map(cells_of));
+        lines.extend(rows.lines().map(|line| format!(" {}", line.trim_end())));
     }
     lines
 }
 
-/// The sign of the example's kind, and its values. One that changes has both.
+/// The sign of the example's kind, and its values. One that changes has both, from near their first difference.
 fn cells_of(Example { old, new }: &Example) -> Vec<String> {
-    let cell = |value: &Option<String>| {
-        let text = visible(value.as_deref().unwrap_or("NULL"));
-        let cut = (text.chars().count() > VALUE_WIDTH).then_some('…');
-        text.chars().take(VALUE_WIDTH - usize::from(cut.is_some())).chain(cut).collect::<String>()
+    let changed = |(old, new): (&Option<String>, &Option<String>)| {
+        let letters = old.iter().flat_map(|old| old.chars()).zip(new.iter().flat_map(|new| new.chars()));
+        let shared = letters.take_while(|(old, new)| old == new).count();
+        let skipped = if shared < VALUE_WIDTH - 2 { 0 } else { shared - VALUE_WIDTH / 4 };
+        if old == new { cell(old, 0) } else { format!("{} → {}", cell(old, skipped), cell(new, skipped)) }
     };
-    let changed = |(old, new)| if old == new { cell(old) } else { format!("{} → {}", cell(old), cell(new)) };
+    let whole = |row: &Vec<Option<String>>| row.iter().map(|value| cell(value, 0)).collect();
     let (sign, cells): (&str, Vec<String>) = match (old, new) {
         (Some(old), Some(new)) => ("~", old.iter().zip(new).map(changed).collect()),
-        (Some(old), None) => ("-", old.iter().map(cell).collect()),
-        (None, new) => ("+", new.iter().flatten().map(cell).collect()),
+        (Some(old), None) => ("-", whole(old)),
+        (None, new) => ("+", new.as_ref().map(whole).unwrap_or_default()),
     };
     [vec![sign.to_owned()], cells].concat()
+}
+
+/// `value` after its `skipped` first characters. It has quotes where it could be taken for another.
+fn cell(value: &Option<String>, skipped: usize) -> String {
+    let Some(value) = value else { return "NULL".to_owned() };
+    let part: String = value.chars().skip(skipped).take(VALUE_WIDTH).collect();
+    let ellipsis = |is_cut: bool| if is_cut { "…" } else { "" };
+    let is_unclear = value.is_empty() || value == "NULL" || value.trim() != value;
+    let text = format!(
+        "{}{}{}",
+        ellipsis(skipped > 0),
+        visible(&part),
+        ellipsis(value.chars().count() > skipped + VALUE_WIDTH)
+    );
+    if is_unclear { format!("'{text}'") } else { text }
 }

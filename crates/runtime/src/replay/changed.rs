@@ -11,7 +11,7 @@ use highwater_checkpoint::manifest::Manifest;
 use highwater_checkpoint::store::Store;
 use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
-use highwater_plan::Plan;
+use highwater_plan::{Plan, SourceStep};
 use std::collections::BTreeMap;
 
 /// The way in which a definition is replayed.
@@ -25,7 +25,8 @@ pub enum Change {
     Stateless,
 }
 
-/// Starts to replay the epochs `recorded` of the pipeline in `store` with `plan`, on one worker. Its views count as tables.
+/// Starts to replay the epochs `recorded` of the pipeline in `store` with `plan`, on one worker. Its views count as tables. Unless it is
+/// stateless, open windows close at the end.
 ///
 /// # Errors
 /// [`ErrorKind::Invalid`](highwater_core::error::ErrorKind::Invalid) if `plan` reads what the epochs do not have, or its new steps cannot get
@@ -37,10 +38,20 @@ pub fn start_changed(
     change: Change,
     context: &Context,
 ) -> Result<RunningReplay> {
+    if recorded.has_changes && !matches!(change, Change::Stateless) {
+        let error = Error::invalid("the pipeline's queries were changed or computed again within these epochs");
+        return Err(error.help("begin with a later checkpoint"));
+    }
+    let reads = recorded.bindings.iter().any(|binding| !binding.sources.is_empty());
     if let Some(newest) = checkpoint_to_restore(store, &StartFrom::Latest)? {
         expect_recorded(&plan, &newest, context)?;
+        if let Some(table) = unrepeatable_table(&plan, &newest).filter(|_| reads) {
+            return Err(Error::invalid(format!("table \"{table}\" cannot be read again"))
+                .help("recorded epochs need topics, files or generators"));
+        }
     }
-    let splits = splits(&plan, &recorded, context)?;
+    let splits = if reads { splits(&plan, &recorded, context)? } else { BTreeMap::new() };
+    let mut outdated = BTreeMap::new();
     let mut beginning = Beginning::for_replay(None, BTreeMap::new(), recorded.first(), skips(&Log::read(store)?));
     let options = match change {
         Change::Before => Some(BackfillOptions { drop_state: true, ..BackfillOptions::default() }),
@@ -52,34 +63,45 @@ pub fn start_changed(
         let shows_keyed_sinks = matches!(change, Change::Before);
         let mut decision = Decision::showing(&manifest, &plan, &comparison, options, context, shows_keyed_sinks)?;
         decision.expect_possible()?;
+        if let Some(table) = decision.snapshots.first() {
+            return Err(Error::invalid(format!(
+                "the state of table \"{table}\" lacks a column that only a new snapshot would give"
+            ))
+            .help("a preview shows a definition on its live input"));
+        }
         let mut matches = comparison.matches;
         decision.apply(&plan, &manifest, &mut matches);
         beginning.states = state_names(&manifest, &matches);
         retain_taken(&mut manifest, &matches);
-        (beginning.manifest, beginning.backfill) = (Some(manifest), decision.backfill);
+        (beginning.manifest, beginning.backfill, outdated) = (Some(manifest), decision.backfill, decision.outdated);
     }
     let shift = beginning.backfill.epochs();
     beginning.first += shift;
     recorded.bindings.iter_mut().for_each(|binding| binding.epoch += shift);
-    let extras = Extras { views: true, inputs: matches!(change, Change::Stateless).then(Default::default) };
+    let is_stateless = matches!(change, Change::Stateless);
+    let has_own_watermarks = matches!(change, Change::After(_));
+    let extras =
+        Extras { views: true, drains: !is_stateless, has_own_watermarks, inputs: is_stateless.then(Default::default) };
     let replay = |results| Replay { recorded, splits, results, beginning, extras, store: store.clone() };
-    launch(plan, replay, context)
+    Ok(RunningReplay { outdated, ..launch(plan, replay, context)? })
 }
 
-/// Refuses a plan with a source whose rows the recorded epochs cannot give. `newest` is the pipeline's last checkpoint.
+/// A table of `plan` that cannot give the rows again which checkpoint `newest` has read of it.
+pub fn unrepeatable_table<'a>(plan: &'a Plan, newest: &Manifest) -> Option<&'a str> {
+    let is_unrepeatable = |step: &&SourceStep| {
+        let saved = newest.sources.iter().filter(|saved| saved.table == step.table);
+        saved.flat_map(|saved| &saved.splits).any(|split| !step.source.can_reread(split.start.id()))
+    };
+    plan.sources().map(|(_, step)| step).find(is_unrepeatable).map(|step| step.table.as_str())
+}
+
+/// Refuses a plan that reads other input than the pipeline, whose last checkpoint is `newest`.
 fn expect_recorded(plan: &Plan, newest: &Manifest, context: &Context) -> Result<()> {
-    for (_, step) in plan.sources() {
-        let table = &step.table;
-        let Some(saved) = newest.sources.iter().find(|saved| saved.table == *table) else {
-            return Err(Error::invalid(format!(
-                "the pipeline has not read table \"{table}\", so no recorded epoch has its rows"
-            ))
-            .help("a preview shows a definition on its live input"));
-        };
-        if !saved.splits.iter().all(|split| step.source.can_reread(split.start.id())) {
-            return Err(Error::invalid(format!("table \"{table}\" cannot be read again"))
-                .help("recorded epochs need topics, files or generators"));
-        }
+    let mut tables = plan.sources().map(|(_, step)| &step.table);
+    if let Some(table) = tables.find(|table| newest.sources.iter().all(|saved| saved.table != **table)) {
+        let error =
+            Error::invalid(format!("the pipeline has not read table \"{table}\", so no recorded epoch has its rows"));
+        return Err(error.help("a preview shows a definition on its live input"));
     }
     let advice = "the recorded epochs have only the rows of what was read";
     Comparison::new(newest, plan, context)?.expect_same_inputs().map_err(|error| error.help(advice))

@@ -253,6 +253,7 @@ impl Reader {
             return Ok(Step::Complete);
         };
         let Some(goal) = &follow.goal else { return Ok(Step::Complete) };
+        let has_own_watermarks = self.local.replay.as_ref().is_some_and(|replay| replay.extras.has_own_watermarks);
         let position = open.split.position();
         let reached = match &follow.ahead {
             Some(_) => position > goal.position,
@@ -266,7 +267,7 @@ impl Reader {
             }
             match goal.watermark {
                 Watermark::END => open.end(&mut self.reached),
-                mark if mark != open.watermark => {
+                mark if mark != open.watermark && !has_own_watermarks => {
                     return Err(changed(format!("its watermark was {mark}, and is {} now", open.watermark)));
                 }
                 _ => {}
@@ -310,6 +311,10 @@ impl Reader {
     fn close_recorded_epoch(&mut self, cursor: &mut ReplayCursor) -> Report {
         let recorded = &cursor.replay.recorded;
         let last = cursor.at + 1 == recorded.bindings.len();
+        let drains = last && cursor.replay.extras.drains;
+        if drains {
+            self.splits.iter_mut().flatten().for_each(|open| open.end(&mut self.reached));
+        }
         let splits = self.splits.iter_mut().flatten().zip(&mut cursor.splits).map(|(open, follow)| {
             follow.goal = None;
             SplitReport {
@@ -323,12 +328,16 @@ impl Reader {
         let splits: Vec<SplitReport> = splits.collect();
         let grows = self.step.source.discovery_interval().is_some();
         // a source that looks for new splits ends only with the run
-        let ends = !grows || (last && recorded.ended);
+        let ends = !grows || drains || (last && recorded.ended);
         let bound = cursor.of(&self.step.table);
         let report = Report {
             source: self.id as u32,
             worker: self.worker as u32,
-            reached: bound.map_or(Watermark::NONE, |bound| bound.reached),
+            reached: bound.map_or(Watermark::NONE, |bound| bound.reached).max(if drains {
+                self.reached
+            } else {
+                Watermark::NONE
+            }),
             floor: bound.map(|bound| bound.floor),
             grows,
             waits: bound.is_some_and(|bound| bound.waits),

@@ -181,7 +181,7 @@ impl RowBuilder {
 
     /// The highest watermark that `rows` give; `None` without rows or event time.
     pub fn watermark(&self, rows: &Batch) -> Result<Option<Watermark>> {
-        let Some(time) = &self.step.time else { return Ok(None) };
+        let Some(time) = self.step.time.as_ref().filter(|time| time.follows_rows) else { return Ok(None) };
         let timed;
         let rows = match self.weights(rows) {
             Some(weights) => {

@@ -51,6 +51,8 @@ pub struct Diff {
     pub last: Epoch,
     /// Number of records in these epochs
     pub records: u64,
+    /// What a reader has to know about the comparison
+    pub notes: Vec<String>,
     /// The tables and views of both definitions, by name
     pub tables: Vec<TableDiff>,
 }
@@ -68,10 +70,10 @@ pub struct TableDiff {
     pub columns: Vec<String>,
     /// Those of them that tell a changed row from another one; empty if none do
     pub key: Vec<String>,
-    /// Columns, with their types, that only the old definition has so
-    pub old_columns: Vec<String>,
-    /// Columns, with their types, that only the new definition has so
-    pub new_columns: Vec<String>,
+    /// Its differences other than rows, in words: of its columns, its key and its options
+    pub changes: Vec<String>,
+    /// True if its query has changed, but neither definition gave it a row to compare
+    pub untested: bool,
     /// Number of rows that only the new definition gives
     pub appear: u64,
     /// Number of rows that only the old definition gives
@@ -99,10 +101,12 @@ impl Diff {
 }
 
 impl TableDiff {
-    /// True if its rows or columns differ, or only one definition has it.
+    /// True unless both definitions have it alike, with the same rows.
     pub fn differs(&self) -> bool {
-        let has_same_columns = self.old_columns.is_empty() && self.new_columns.is_empty();
-        self.in_old != self.in_new || !has_same_columns || self.appear + self.vanish + self.change > 0
+        self.in_old != self.in_new
+            || self.untested
+            || !self.changes.is_empty()
+            || self.appear + self.vanish + self.change > 0
     }
 }
 
@@ -112,6 +116,9 @@ impl Server {
         let options = &submission.first_start;
         if query.examples > EXAMPLES_MAX {
             return Err(Error::invalid(format!("'examples' must be at most {EXAMPLES_MAX}")));
+        }
+        if query.from.as_ref().is_some_and(|from| from != "start" && from.parse::<Epoch>().is_err()) {
+            return Err(Error::invalid("'from' must be the epoch of a checkpoint, or `start`"));
         }
         if options.from_savepoint.is_some() || options.reprocess.is_some() {
             return Err(Error::invalid(

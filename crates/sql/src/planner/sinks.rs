@@ -59,6 +59,11 @@ impl Planner<'_> {
             connector,
             sink,
             key: table.primary_key.clone(),
+            options: table
+                .options
+                .all()
+                .map(|(name, value)| (name.to_owned(), digest_of_option(name, &value.text)))
+                .collect(),
             key_trusted: table.key_trusted,
             delivery,
         });
@@ -131,4 +136,8 @@ impl Planner<'_> {
             _ => Ok(Delivery::AtLeastOnce),
         }
     }
+}
+
+fn digest_of_option(name: &str, value: &str) -> String {
+    blake3::hash(connector::passwords::mask_passwords(&format!("'{name}' = '{value}'")).as_bytes()).to_string()
 }

@@ -85,7 +85,7 @@ impl Planner<'_> {
             Some((time, watermark)) => {
                 let column = places[*time].expect("the event-time column is always read");
                 let row = DFSchema::try_from(Arc::clone(&schema)).map_err(from_datafusion)?;
-                Some(TimeAttribute { column, watermark: compile(watermark, &row, &schema)? })
+                Some(TimeAttribute { column, watermark: compile(watermark, &row, &schema)?, follows_rows: true })
             }
             None => None,
         };

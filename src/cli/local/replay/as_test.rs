@@ -56,15 +56,16 @@ pub(super) fn statements(plan: &Plan, mut replaying: RunningReplay) -> Result<St
             text.push_str(&format!("\n-- epoch {}\n{statements}", of_epoch[0].epoch));
         }
     }
+    // a test has no bad records
+    tables.retain(|content| !plan.is_behind_dead_letters(content.table.step));
     Ok(tables.iter().fold(text, |text, table| format!("{text}\n{}", table.assertion())))
 }
 
 /// The reason why the test in `text` does not pass, if there is one.
 pub(super) fn failure(text: Text, connectors: &dyn Connectors) -> Option<String> {
     match testing::run(text, &Options { seed: 1, workers: NonZeroUsize::MIN, variants: false }, connectors) {
-        Ok(outcome) => {
-            (!outcome.holds()).then(|| "its results depend on the clock, on a lookup, or on an idle table".to_owned())
-        }
+        Ok(outcome) => (!outcome.holds())
+            .then(|| "an assertion does not hold, as when results depend on the clock or on an idle table".to_owned()),
         Err(error) => Some(error.to_string()),
     }
 }

@@ -50,10 +50,11 @@ async function request(path, options, timeout) {
 /** What the server says at `path`. */
 export const get = async (path) => (await request(path, {}, GET_TIMEOUT_MS)).json();
 
-/** Sends `body` to `path` with `method`, and returns the answer. */
-export async function send(method, path, body = {}, signal = undefined) {
+/** Sends `body` to `path` with `method`, and returns the answer. `reviver` is as for `JSON.parse`. */
+export async function send(method, path, body = {}, signal = undefined, reviver = undefined) {
   const headers = { "Content-Type": "application/json" };
-  return (await request(path, { method, headers, body: JSON.stringify(body), signal }, CHANGE_TIMEOUT_MS)).json();
+  const response = await request(path, { method, headers, body: JSON.stringify(body), signal }, CHANGE_TIMEOUT_MS);
+  return JSON.parse(await response.text(), reviver);
 }
 
 /** Hands `take` the pieces of a text that may never end. */

@@ -32,13 +32,13 @@ const cell = ({ old, now }) =>
     ? html`<${Value} value=${now} />`
     : html`<del><${Value} value=${old} /></del> → <${Value} value=${now} />`;
 
-function TableDiff({ table: { name, in_old, in_new, columns, old_columns, new_columns, appear, vanish, change, examples } }) {
+function TableDiff({ table: { name, in_old, in_new, columns, changes, untested, appear, vanish, change, examples } }) {
   const rows = (count, one, many) => count > 0 && `${counted(count, "row")} ${count === 1 ? one : many}`;
   const facts = [
     !in_old && "new",
     !in_new && "removed",
-    ...old_columns.map((column) => `loses column ${column}`),
-    ...new_columns.map((column) => `gets column ${column}`),
+    untested && "its query changes, but there were no rows to compare",
+    ...changes,
     rows(appear, "appears", "appear"),
     rows(vanish, "vanishes", "vanish"),
     rows(change, "changes", "change"),
@@ -55,10 +55,11 @@ function TableDiff({ table: { name, in_old, in_new, columns, old_columns, new_co
 }
 
 /** The answer of `/diff`. */
-export const Diff = ({ result: { first, last, records, tables }, stale }) => html`
+export const Diff = ({ result: { first, last, records, notes, tables }, stale }) => html`
   <section id="result" aria-label="Diff">
     <h2>Diff <${Stale} stale=${stale} /></h2>
     <p class="soft">Both versions ran over epochs ${first} to ${last}, with ${counted(records, "record")}, and wrote nothing.</p>
+    ${notes.map((note) => html`<p class="soft">Note: ${note}.</p>`)}
     ${tables.map((table) => html`<${TableDiff} table=${table} />`)}
   </section>
 `;

@@ -11,6 +11,10 @@ const ROWS_MAX = 1000;
 
 const rowsOf = ({ name }) => `SELECT * FROM ${/^[a-z_][a-z0-9_]*$/.test(name) ? name : `"${name.replaceAll('"', '""')}"`} LIMIT 100`;
 
+/** Keeps the text of a number that JavaScript would round or shorten, such as a large BIGINT. */
+const exact = (_, value, context) =>
+  typeof value === "number" && context && context.source !== String(value) ? JSON.rawJSON(context.source) : value;
+
 export class Views extends Component {
   state = { views: [], typed: null, asked: null, answer: null, problem: null };
 
@@ -31,7 +35,7 @@ export class Views extends Component {
 
   async query(sql) {
     this.newest = sql;
-    const result = await send("POST", pipelinePath(this.props.name, "/query"), { sql }).then(
+    const result = await send("POST", pipelinePath(this.props.name, "/query"), { sql }, undefined, exact).then(
       (answer) => ({ answer, problem: null }),
       (error) => ({ answer: null, problem: error.problem ?? { detail: error.message } }),
     );

@@ -7,8 +7,8 @@ use super::{Example, TableDiff};
 use crate::model::rows::Column;
 use highwater_core::batch::display::shortened;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The values of a row as texts; `None` is NULL.
 type Row = Vec<Option<String>>;
@@ -23,8 +23,14 @@ pub(super) struct Shape {
     pub columns: Vec<Column>,
     /// Columns in which no two rows are equal, if some are known.
     pub key: Option<Vec<usize>>,
+    pub primary_key: Vec<usize>,
+    /// Digests of the table's options, and of the query that writes it.
+    pub options: BTreeMap<String, String>,
+    pub lineage: String,
     /// True if a row replaces the one with its key.
     pub replaces: bool,
+    /// True if it gets its rows from before the epochs that are compared.
+    pub has_past: bool,
     pub is_view: bool,
 }
 
@@ -34,7 +40,15 @@ pub(super) enum Side {
     /// The old definition, before the epochs that are compared.
     Before,
     Old,
+    /// The new definition, before these epochs.
+    NewPast,
     New,
+}
+
+impl Side {
+    fn is_new(self) -> bool {
+        matches!(self, Side::NewPast | Side::New)
+    }
 }
 
 /// Collects the changes of both definitions.
@@ -50,6 +64,10 @@ struct Table {
     /// Indexes into the compared columns.
     key: Option<Vec<usize>>,
     is_view: bool,
+    has_other_query: bool,
+    /// True once it has got a row in the epochs that are compared, and a row of the new definition before them.
+    has_rows: bool,
+    has_new_past: bool,
     rows: Rows,
 }
 
@@ -72,16 +90,16 @@ impl Comparer {
     /// Adds the changes of one epoch, which are by the tables of their definition.
     pub(super) fn add(&mut self, side: Side, mut tables: Vec<Changes>) {
         for table in &mut self.tables {
-            let Some((index, columns)) = &table.places[usize::from(side == Side::New)] else { continue };
+            let Some((index, columns)) = &table.places[usize::from(side.is_new())] else { continue };
             let compared = |(row, weight): (Row, i64)| (pick(&row, columns), weight);
             let changes = std::mem::take(&mut tables[*index]).into_iter().map(compared).collect();
             table.add(side, changes);
         }
     }
 
-    /// The differences, with up to `examples` of each kind.
-    pub(super) fn finish(self, examples: usize) -> Vec<TableDiff> {
-        self.tables.into_iter().map(|table| table.finish(examples)).collect()
+    /// The differences, with up to `examples` of each kind. If the past `is_recomputed`, its rows test the new query, too.
+    pub(super) fn finish(self, examples: usize, is_recomputed: bool) -> Vec<TableDiff> {
+        self.tables.into_iter().map(|table| table.finish(examples, is_recomputed)).collect()
     }
 }
 
@@ -101,17 +119,16 @@ impl Table {
                 .collect()
         };
         let key = present().map(key_of).reduce(|old, new| old.filter(|old| Some(old) == new.as_ref())).flatten();
-        let only_in = |side: usize| {
-            let (Some((_, own)), Some((_, other))) = (shapes[side], shapes[1 - side]) else { return Vec::new() };
-            let own = own.columns.iter().filter(|column| !other.columns.contains(column));
-            own.map(|column| format!("{} {}", column.name, column.data_type)).collect()
-        };
+        let both = shapes[0].zip(shapes[1]).map(|((_, old), (_, new))| (old, new));
         let place = |(index, shape): (usize, &Shape)| {
             (index, columns.iter().filter_map(|name| index_in(shape, name)).collect())
         };
         Table {
             places: shapes.map(|shape| shape.map(place)),
             is_view: present().all(|shape| shape.is_view),
+            has_other_query: both.is_some_and(|(old, new)| old.lineage != new.lineage),
+            has_rows: false,
+            has_new_past: false,
             rows: match key.is_some() && present().all(|shape| shape.replaces) {
                 true => Rows::ByKey(BTreeMap::new()),
                 false => Rows::Counted(BTreeMap::new()),
@@ -121,8 +138,7 @@ impl Table {
                 in_old: shapes[0].is_some(),
                 in_new: shapes[1].is_some(),
                 key: key.iter().flatten().map(|column| columns[*column].clone()).collect(),
-                old_columns: only_in(0),
-                new_columns: only_in(1),
+                changes: both.map(|(old, new)| changes_between(old, new)).unwrap_or_default(),
                 columns: columns.clone(),
                 ..TableDiff::default()
             },
@@ -131,13 +147,15 @@ impl Table {
     }
 
     fn add(&mut self, side: Side, mut changes: Changes) {
+        self.has_rows |= matches!(side, Side::Old | Side::New) && !changes.is_empty();
+        self.has_new_past |= side == Side::NewPast && !changes.is_empty();
         match &mut self.rows {
             Rows::ByKey(rows) => {
                 // a table that goes on has its earlier rows with the new definition, too
                 let sides = match side {
                     Side::Before if self.diff.in_new => 0..2,
                     Side::Before | Side::Old => 0..1,
-                    Side::New => 1..2,
+                    Side::NewPast | Side::New => 1..2,
                 };
                 changes.sort_by_key(|(_, weight)| *weight > 0);
                 for (row, weight) in changes {
@@ -149,7 +167,7 @@ impl Table {
             Rows::Counted(_) if side == Side::Before && !self.is_view => {}
             Rows::Counted(counts) => {
                 for (row, weight) in changes {
-                    let weight = if side == Side::New { weight } else { -weight };
+                    let weight = if side.is_new() { weight } else { -weight };
                     match counts.entry(row) {
                         Entry::Occupied(count) if *count.get() == -weight => _ = count.remove(),
                         count => *count.or_default() += weight,
@@ -159,12 +177,14 @@ impl Table {
         }
     }
 
-    fn finish(self, examples: usize) -> TableDiff {
+    fn finish(self, examples: usize, is_recomputed: bool) -> TableDiff {
         let mut diff = self.diff;
         let differences: Vec<([Option<Row>; 2], u64)> = match self.rows {
             Rows::ByKey(rows) => rows.into_values().filter(|[old, new]| old != new).map(|rows| (rows, 1)).collect(),
             Rows::Counted(counts) => paired(counts, self.key.as_deref()),
         };
+        let is_tested = self.has_rows || (is_recomputed && self.has_new_past) || !differences.is_empty();
+        diff.untested = self.has_other_query && !is_tested;
         let mut shown = [0; 3];
         for ([old, new], count) in differences {
             let (kind, total) = match (&old, &new) {
@@ -181,6 +201,25 @@ impl Table {
         }
         diff
     }
+}
+
+/// The differences between the declarations of a table, in words.
+fn changes_between(old: &Shape, new: &Shape) -> Vec<String> {
+    let only_in = |verb: &str, own: &Shape, other: &Shape| -> Vec<String> {
+        let columns = own.columns.iter().filter(|column| !other.columns.contains(column));
+        columns.map(|column| format!("{verb} column {} {}", column.name, column.data_type)).collect()
+    };
+    let shared = |own: &Shape, other: &Shape| -> Vec<Column> {
+        own.columns.iter().filter(|column| other.columns.contains(column)).cloned().collect()
+    };
+    let key = |shape: &Shape| shape.primary_key.iter().map(|key| shape.columns[*key].name.clone()).collect::<Vec<_>>();
+    let mut changes = [only_in("loses", old, new), only_in("gets", new, old)].concat();
+    changes.extend((shared(old, new) != shared(new, old)).then(|| "its columns change places".to_owned()));
+    changes.extend((key(old) != key(new)).then(|| "its key changes".to_owned()));
+    let options: BTreeSet<&String> = old.options.keys().chain(new.options.keys()).collect();
+    let options = options.into_iter().filter(|name| old.options.get(*name) != new.options.get(*name));
+    changes.extend(options.map(|name| format!("option '{name}' changes")));
+    changes
 }
 
 /// The rows that only one definition gives, each with its number. Where a `key` has just one of each, they are a pair.

@@ -1,7 +1,7 @@
 //! Replays the two definitions of a diff. The results of the old one wait in a file, as a line of JSON for each epoch.
 
-use super::Diff;
 use super::compare::{Changes, Comparer, Shape, Side};
+use super::{Diff, TableDiff};
 use crate::model::rows::columns_of;
 use arrow::array::Array;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
@@ -14,7 +14,8 @@ use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
 use highwater_plan::{Action, Plan, unique_key};
 use highwater_runtime::backfill::BackfillOptions;
-use highwater_runtime::replay::{Change, EpochResults, RunningReplay, Written, start_changed};
+use highwater_runtime::replay::{Change, EpochResults, RunningReplay, Written, start_changed, unrepeatable_table};
+use highwater_runtime::{StartFrom, checkpoint_to_restore};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -29,6 +30,8 @@ const RECORDS: u64 = 1_000_000;
 struct Header {
     /// The log may have dropped them by the time of the second replay.
     recorded: RecordedEpochs,
+    /// The reason why there are no records, if that is not plain.
+    note: Option<String>,
     tables: Vec<Shape>,
 }
 
@@ -51,10 +54,16 @@ pub fn write_spool(
     spool: &Path,
     context: &Context,
 ) -> Result<()> {
-    let recorded = RecordedEpochs::read(store, from.unwrap_or(ReplayStart::Newest { records: RECORDS }), until)?;
+    let newest = checkpoint_to_restore(store, &StartFrom::Latest)?;
+    let unrepeatable =
+        newest.and_then(|newest| unrepeatable_table(&plan, &newest)).filter(|_| from.is_none() && until.is_none());
+    let preset = if unrepeatable.is_some() { ReplayStart::Present } else { ReplayStart::Newest { records: RECORDS } };
+    let recorded = RecordedEpochs::read(store, from.unwrap_or(preset), until)?;
+    let note = unrepeatable
+        .map(|table| format!("table \"{table}\" cannot be read again, so only what follows from state is compared"));
     let replaying = start_changed(plan.clone(), store, recorded.clone(), Change::Before, context)?;
     let mut file = BufWriter::new(File::create(spool).map_err(cannot_spool)?);
-    write_line(&mut file, &Header { recorded, tables: shapes(&plan, &replaying.tables) })?;
+    write_line(&mut file, &Header { recorded, note, tables: shapes(&plan, &replaying) })?;
     each_epoch(replaying, |line| write_line(&mut file, &line))?;
     file.flush().map_err(cannot_spool)
 }
@@ -72,11 +81,19 @@ pub fn compare_with_spool(
     context: &Context,
 ) -> Result<Diff> {
     let mut file = BufReader::new(File::open(spool).map_err(cannot_spool)?);
-    let Header { recorded, tables } =
+    let Header { recorded, note, tables } =
         read_line(&mut file)?.ok_or_else(|| Error::internal("the spool of a diff is empty"))?;
     let (first, last, records) = (recorded.first(), recorded.last(), recorded.records());
+    let is_from_start = recorded.checkpoint.is_none();
     let replaying = start_changed(plan.clone(), store, recorded, Change::After(options), context)?;
-    let mut comparer = Comparer::new(&tables, &shapes(&plan, &replaying.tables));
+    let mut notes = Vec::from_iter(note);
+    if is_from_start && !options.recompute {
+        notes.push(
+            "these are the pipeline's first epochs, so all results are computed anew, as --recompute would".to_owned(),
+        );
+    }
+    notes.extend(replaying.outdated.iter().map(|(id, rows)| format!("step \"{}\" {rows}", plan.steps[*id].name)));
+    let mut comparer = Comparer::new(&tables, &shapes(&plan, &replaying));
     let mut next: Option<Line> = read_line(&mut file)?;
     // in step with each other, equal rows cancel out before they take memory
     let mut catch_up = |comparer: &mut Comparer, epoch: Option<Epoch>| -> Result<()> {
@@ -86,34 +103,48 @@ pub fn compare_with_spool(
         }
         Ok(())
     };
-    each_epoch(replaying, |line| catch_up(&mut comparer, line.epoch).map(|()| comparer.add(Side::New, line.tables)))?;
+    each_epoch(replaying, |line| {
+        catch_up(&mut comparer, line.epoch)?;
+        comparer.add(if line.epoch.is_some() { Side::New } else { Side::NewPast }, line.tables);
+        Ok(())
+    })?;
     catch_up(&mut comparer, Some(Epoch::MAX))?;
-    let diff = Diff { first, last, records, tables: comparer.finish(examples) };
-    if records == 0 && !options.recompute && !diff.differs() {
-        return Err(Error::invalid(format!(
-            "epochs {first} to {last} have no records, so they cannot show a difference"
-        ))
-        .help(
-            "'checkpoint_retain' sets how many checkpoints are kept with their epochs; --recompute compares all input",
+    let lacks_past =
+        |table: &TableDiff| tables.iter().any(|old| old.name == table.name && old.replaces && !old.has_past);
+    let diffs = comparer.finish(examples, options.recompute || is_from_start);
+    for table in diffs
+        .iter()
+        .filter(|table| !is_from_start && table.in_new && table.appear + table.vanish > 0 && lacks_past(table))
+    {
+        notes.push(format!(
+            "no state has the earlier rows of table \"{}\", so a row that appears or vanishes may replace one",
+            table.name
         ));
     }
-    Ok(diff)
+    Ok(Diff { first, last, records, notes, tables: diffs })
 }
 
-fn shapes(plan: &Plan, tables: &[Written]) -> Vec<Shape> {
+fn shapes(plan: &Plan, replaying: &RunningReplay) -> Vec<Shape> {
+    let lineages = plan.lineages(|_| String::new());
     let shape = |table: &Written| {
         let step = &plan.steps[table.step];
         let sink = if let Action::Sink(sink) = &step.action { Some(sink) } else { None };
-        let declared = sink.map(|sink| sink.key.clone()).filter(|key| !key.is_empty());
+        let primary_key = sink.map(|sink| sink.key.clone()).unwrap_or_default();
         Shape {
             name: table.table.clone(),
             columns: columns_of(&table.schema),
-            key: declared.or_else(|| unique_key(&plan.steps, step.inputs[0].from)),
+            key: Some(primary_key.clone())
+                .filter(|key| !key.is_empty())
+                .or_else(|| unique_key(&plan.steps, step.inputs[0].from)),
+            primary_key,
+            options: sink.map(|sink| sink.options.clone()).unwrap_or_default(),
+            lineage: lineages[&table.step].rows.clone(),
             replaces: sink.is_some_and(|sink| sink.replaces_by_key()),
+            has_past: replaying.with_past.contains(&table.step),
             is_view: sink.is_none(),
         }
     };
-    tables.iter().map(shape).collect()
+    replaying.tables.iter().map(shape).collect()
 }
 
 /// Gives `take` the results of each epoch, and ends the replay.
@@ -137,10 +168,11 @@ fn line_of(EpochResults { epoch, rows }: EpochResults, replaying: &RunningReplay
 
 /// The first `width` columns of `rows` as texts, with their weights.
 fn changes_of(rows: &Batch, width: usize) -> Result<Changes> {
-    let options = FormatOptions::new().with_null("NULL");
     let weight = |row: usize| if rows.num_columns() > width { weights(rows)[row] } else { 1 };
     let mut changes: Changes = (0..rows.num_rows()).map(|row| (Vec::with_capacity(width), weight(row))).collect();
     for column in &rows.columns()[..width] {
+        // without quotes, ['a, b'] would equal ['a', 'b']
+        let options = FormatOptions::new().with_null("NULL").with_quoted_strings(column.data_type().is_nested());
         let (formatter, nulls) =
             (ArrayFormatter::try_new(column, &options).map_err(from_arrow)?, column.logical_nulls());
         for (row, (values, _)) in changes.iter_mut().enumerate() {
