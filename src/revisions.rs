@@ -95,7 +95,7 @@ fn best_fit(newest: Plan, from: &StartFrom, earlier: impl FnOnce(Option<&Plan>) 
     }
     let is_allowed = |plan: &Plan| settings.plan_revision.is_none_or(|asked| asked == plan.settings.revision());
     let stored = |plan: &Plan| plan.identities().iter().map(|identity| identity.stored()).collect::<Vec<_>>();
-    let own = stored(&newest);
+    let (own, settings_ask_for_it) = (stored(&newest), settings.plan_revision.is_some());
     let earlier: Vec<Plan> =
         earlier(Some(&newest)).into_iter().filter(|plan| is_allowed(plan) && stored(plan) != own).collect();
     // most definitions have the same state in all revisions, and are planned without a request to the store
@@ -105,7 +105,10 @@ fn best_fit(newest: Plan, from: &StartFrom, earlier: impl FnOnce(Option<&Plan>) 
     let Some(checkpoint) = checkpoint_of(&newest, from) else { return newest };
     let better =
         |best: Plan, plan: Plan| if misfit(&plan, &checkpoint) < misfit(&best, &checkpoint) { plan } else { best };
-    earlier.into_iter().fold(newest, better)
+    // a change of the definition may fit an earlier revision by chance
+    let is_not_behind =
+        |plan: &Plan| checkpoint.revision.is_none_or(|stored| plan.settings.revision().number() >= stored);
+    earlier.into_iter().filter(|plan| settings_ask_for_it || is_not_behind(plan)).fold(newest, better)
 }
 
 /// The checkpoint `from` with which a run of `plan` begins.

@@ -392,3 +392,39 @@ fn a_renamed_table_without_a_key_gets_no_row_twice() {
     let renamed = "CREATE TABLE out (k BIGINT, v BIGINT) WITH ('connector' = 'memory'); INSERT INTO out SELECT id, 2 * amount FROM events;";
     assert_eq!(world.run(renamed, StartOptions::default(), &[(1, 2)]).stop(), ["1 4"]);
 }
+
+#[test]
+fn a_column_that_no_query_has_read_is_never_null_for_one_that_is_new_or_computed_again() {
+    let by_age = "SELECT age, 100 / coalesce(age, 0) * count(*) FROM users GROUP BY age";
+    for is_new in [true, false] {
+        let mut world = World::new();
+        world.change_users(&[(1, Some((1, 10))), (2, Some((1, 10))), (3, Some((1, 50)))]);
+        let old = keyed("t", "SELECT id, team FROM users");
+        let run = world.start(&old, StartOptions::default());
+        wait_for_rows(&run, "source users", 3);
+        run.stop();
+        let changed = old.replace("team FROM", "age FROM");
+        if !is_new {
+            world.start(&changed, StartOptions::default()).stop();
+        }
+        let statements = if is_new { old + &keyed("t2", by_age) } else { changed };
+        world.start(&statements, with(|options| options.recompute = !is_new)).stop();
+        let (table, expected) =
+            if is_new { ("t2", &["10 20", "50 2"][..]) } else { ("t", &["1 10", "2 10", "3 50"][..]) };
+        assert_eq!(world.tables[table].rows(), expected);
+    }
+}
+
+#[test]
+fn a_new_table_takes_neither_the_state_of_a_query_that_stays_nor_the_results_of_one_that_goes() {
+    let count =
+        |table: &str, rows: &str| keyed(table, &format!("SELECT user_id, count(*) FROM {rows} GROUP BY user_id"));
+    let mut world = World::new();
+    let old = count("t", "events");
+    world.run(&old, StartOptions::default(), &[(1, 1), (1, 9)]).stop();
+    let twin = count("t2", "(SELECT user_id, id FROM events)");
+    world.run(&format!("{twin}{old}"), with(|options| options.from_now = true), &[(1, 9)]).stop();
+    assert_eq!(world.tables["t"].rows(), ["1 3"]);
+    world.run(&count("t3", "events WHERE amount > 5"), with(|options| options.drop_state = true), &[]).stop();
+    assert_eq!(world.tables["t3"].rows(), ["1 2"]);
+}

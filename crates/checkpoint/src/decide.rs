@@ -100,15 +100,25 @@ pub struct Match {
 /// A step takes the state that was made of the same rows, whatever its name is now. If there is none, the name decides; steps that differ
 /// only in the number at the end of their names match in order. Last, a step that keeps rows takes the state that is left if only one fits.
 pub fn match_steps(old: &[StepState], new: &[Identity]) -> Vec<Match> {
+    match_steps_preferring(old, new, |_| false)
+}
+
+/// As [`match_steps`]. Where several steps fit a state equally well, one that `is_preferred` takes it.
+pub fn match_steps_preferring(
+    old: &[StepState],
+    new: &[Identity],
+    is_preferred: impl Fn(&Identity) -> bool,
+) -> Vec<Match> {
     let mut takes: Vec<Option<usize>> = vec![None; new.len()];
     let matchers: [fn(&Identity, &StepState) -> bool; 3] = [
         |new, old| new.name == old.name && new.continues(&old.identity),
         |new, old| new.continues(&old.identity),
         |new, old| new.may_be(&old.name) && new.takes(&old.identity),
     ];
-    for alike in matchers {
+    for (matcher, only_preferred) in [(0, true), (1, true), (0, false), (1, false), (2, true), (2, false)] {
+        let alike = matchers[matcher];
         for (place, step) in new.iter().enumerate() {
-            if takes[place].is_none() {
+            if takes[place].is_none() && (!only_preferred || is_preferred(step)) {
                 takes[place] = (0..old.len()).find(|of| !takes.contains(&Some(*of)) && alike(step, &old[*of]));
             }
         }

@@ -48,6 +48,9 @@ pub struct Manifest {
     /// What the rows of each state, sink and view were made by. Empty where an older program has written the manifest.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lineages: BTreeMap<String, StoredLineage>,
+    /// The number of the plan's revision. None where an older program has written the manifest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u32>,
     /// Time of the checkpoint, by the wall clock.
     pub created: Micros,
 }
@@ -63,6 +66,9 @@ pub struct StoredLineage {
     /// Of a sink: digest of the way in which its keys follow from state.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub keys_of_state: String,
+    /// Of the newest rows of a table: the columns that are NULL in some, because no query had read them then.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub null_columns: BTreeSet<String>,
 }
 
 /// What became of the rows for which an expression failed, if they may still be retracted. A retraction must be treated as its row was.

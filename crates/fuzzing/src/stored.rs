@@ -208,6 +208,7 @@ fn some_manifest(object: &[u8]) -> Manifest {
         }],
         sinks: vec![SinkState { step: "out".into(), table: "out".into(), shards: vec![Some(3), None] }],
         lineages: Default::default(),
+        revision: None,
         failing_rows: Default::default(),
         state: vec![reference(object, true, (0, 64)), reference(object, false, (0, 256))],
         spilled: Vec::new(),

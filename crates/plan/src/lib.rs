@@ -731,6 +731,11 @@ impl Plan {
         })
     }
 
+    /// The steps of the sinks and the views.
+    pub fn outputs(&self) -> impl Iterator<Item = StepId> {
+        self.sinks().map(|(id, _)| id).chain(self.views().map(|(id, _)| id))
+    }
+
     /// The sources, by their steps.
     pub fn sources(&self) -> impl Iterator<Item = (StepId, &SourceStep)> {
         self.steps.iter().enumerate().filter_map(|(id, step)| match &step.action {

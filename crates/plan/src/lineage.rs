@@ -3,15 +3,18 @@
 //! Checkpoints store it for each step with state, and for each sink and view. A step whose lineage has changed holds rows that its query no
 //! longer gives. Each column has a digest of its own, so the lineage depends neither on the columns that other queries read, nor on names.
 
-use crate::expr::Expr;
+use crate::expr::{AggregateCall, Expr};
 use crate::fingerprint::action;
 use crate::{Action, Aggregation, Grouping, JoinStep, OutputColumn, Plan, SourceStep, Step, StepId, Transform, WEIGHT};
 use std::collections::BTreeMap;
 
+/// The options that say which table outside a sink writes. Its address may change with a failover.
+const TARGET_OPTIONS: [&str; 4] = ["path", "topic", "table-name", "table"];
+
 /// The digests of a step's rows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Lineage {
-    /// Of the rows with all their columns.
+    /// Of the rows with all their columns, and of the table outside that a sink writes.
     pub rows: String,
     /// Of the keys that a sink gets. Without a key, each row is its own.
     pub keys: String,
@@ -36,7 +39,13 @@ impl Plan {
                 let key =
                     || (0..step.schema.fields().len()).filter(|n| !sink.replaces_by_key() || sink.key.contains(n));
                 let (keys, keys_of_state) = (whole[id].digest_of(key()), from_state[id].digest_of(key()));
-                Some((id, Lineage { rows: whole[id].digest(), keys, keys_of_state }))
+                let target = TARGET_OPTIONS.iter().filter_map(|option| sink.options.get(*option).cloned());
+                Some((id, Lineage { rows: digest(target.chain([whole[id].digest()])), keys, keys_of_state }))
+            }
+            // its output depends on how many queries share it, its state does not
+            Action::Aggregate(spec) => {
+                let calls = spec.calls.iter().map(|call| whole[step.inputs[0].from].call(call));
+                Some((id, Lineage { rows: digest(calls.chain([whole[id].rows.clone()])), ..Lineage::default() }))
             }
             // its columns are those that any query reads
             Action::Upsert { .. } => Some((id, Lineage { rows: whole[id].rows.clone(), ..Lineage::default() })),
@@ -165,14 +174,15 @@ impl Trace {
         let rows = digest([&self.rows, &grouping].into_iter().chain(&keys).chain(&zone));
         let column = |column: &OutputColumn| match column {
             OutputColumn::Key(key) => keys[*key].clone(),
-            OutputColumn::Call(call) => {
-                let call = &spec.calls[*call];
-                let renamed = call.with_display_columns(|index, _| self.reference(index));
-                digest([renamed.as_ref().unwrap_or(call).to_string()])
-            }
+            OutputColumn::Call(call) => self.call(&spec.calls[*call]),
             bound => format!("{bound:?}"),
         };
         Trace { columns: spec.output.iter().map(column).collect(), rows }
+    }
+
+    /// The digest of `call` over these rows.
+    fn call(&self, call: &AggregateCall) -> String {
+        digest([call.with_display_columns(|index, _| self.reference(index)).as_ref().unwrap_or(call).to_string()])
     }
 
     /// The digest of `expr` over these rows.

@@ -13,6 +13,11 @@ pub enum Revision {
 }
 
 impl Revision {
+    /// Its number, from 1.
+    pub fn number(self) -> u32 {
+        self as u32 + 1
+    }
+
     /// True for [`Revision::First`].
     pub fn is_first(self) -> bool {
         self == Revision::First

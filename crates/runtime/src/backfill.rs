@@ -8,6 +8,7 @@
 
 mod decide;
 pub(crate) mod edges;
+pub(crate) mod incomplete_rows;
 pub(crate) mod reread;
 pub(crate) mod roles;
 mod supply;

@@ -220,7 +220,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             true => drop_replayed(self.output(from), first),
             false => self.output(from),
         };
-        self.with_corrections(id, rows)
+        self.with_corrections(id, self.without_incomplete_rows(id, from, rows))
     }
 
     /// The rows of the only input of step `id`, ready to take its route.
@@ -334,7 +334,9 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let past = (self.local.backfill().takers.contains(&id) && !is_sink).then(|| self.past_reports_of(&sources));
         let reports = self.scope.concatenate(live.chain(past));
         let feed = Feed { rows, reports, watermarks: self.watermarks(id, &sources).from(mark) };
-        let built = self.operator(id, feed, state, checkpointer, Prelude::Replay(self.replay_rounds.clone()));
+        // a sink has nothing to replay, and its corrections come before those rounds
+        let rounds = if is_sink { 0..0 } else { self.replay_rounds.clone() };
+        let built = self.operator(id, feed, state, checkpointer, Prelude::Replay(rounds));
         self.step_deltas.push(built.step_deltas);
         built.rows
     }

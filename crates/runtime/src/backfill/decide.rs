@@ -58,20 +58,27 @@ impl Decision {
         let taken =
             comparison.matches.iter().filter_map(|matched| Some((id_of(&matched.step)?, matched.takes.clone()?)));
         let states: BTreeMap<StepId, String> = taken.collect();
+        let null_columns = null_columns(manifest, plan, comparison, &states);
         if manifest.lineages.is_empty() {
-            return Ok(Decision::without_lineages(plan, &states, options));
+            let mut decision = Decision::without_lineages(plan, &states, options);
+            decision.backfill.null_columns = null_columns;
+            return Ok(decision);
         }
-        let null_columns =
-            comparison.null_columns.iter().filter_map(|(step, columns)| Some((id_of(step)?, columns.clone())));
         let manifest = &comparison.without_former_inputs(manifest);
         let (empty, known) = Default::default();
-        let suppliers =
-            Suppliers { plan, manifest, options, context, null_columns: null_columns.collect(), empty, known };
+        let suppliers = Suppliers { plan, manifest, options, context, null_columns, empty, known };
         let lineages =
             plan.lineages(|step| id_of(&step.name).and_then(|id| states.get(&id).cloned()).unwrap_or_default());
         let stored = stored_lineages(manifest, plan, &states, &lineages);
-        let mut decider =
-            Decider { plan, options, suppliers, stored, filled: BTreeSet::new(), decision: Decision::default() };
+        let mut decider = Decider {
+            plan,
+            options,
+            suppliers,
+            stored,
+            filled: BTreeSet::new(),
+            completed: BTreeSet::new(),
+            decision: Decision::default(),
+        };
         for (id, lineage) in &lineages {
             match &plan.steps[*id].action {
                 Action::Sink(sink) => decider.sink(*id, sink, lineage)?,
@@ -89,7 +96,7 @@ impl Decision {
                 decider.fill(id, &supplies, "is shown");
             }
         }
-        Ok(decider.decision)
+        Ok(decider.finish())
     }
 
     /// A checkpoint without lineages does not tell a new sink from an old one, nor a new query from a step that a release has added.
@@ -141,7 +148,31 @@ impl Decision {
         for (id, rows) in self.outdated.iter().filter(|_| is_changed) {
             warn!(step = plan.steps[*id].name, "{rows}");
         }
+        for (id, columns) in self.backfill.null_columns.iter().filter(|_| is_changed) {
+            let (step, columns) =
+                (&plan.steps[*id].name, Vec::from_iter(columns.iter().map(String::as_str)).join(", "));
+            warn!(step, columns, "no query has read these columns before: they are NULL in the rows already in state");
+        }
     }
+}
+
+/// The columns that the states of `plan` lack in some rows: since this change, or an earlier one. `states` has their names in `manifest`.
+fn null_columns(
+    manifest: &Manifest,
+    plan: &Plan,
+    comparison: &Comparison,
+    states: &BTreeMap<StepId, String>,
+) -> BTreeMap<StepId, BTreeSet<String>> {
+    let of_step = |(id, state): (&StepId, &String)| {
+        let step = &plan.steps[*id];
+        let earlier = manifest.lineages.get(state).into_iter().flat_map(|lineage| &lineage.null_columns);
+        let new =
+            comparison.null_columns.iter().filter(|(name, _)| *name == step.name).flat_map(|(_, columns)| columns);
+        let columns: BTreeSet<String> =
+            earlier.chain(new).filter(|name| step.schema.index_of(name).is_ok()).cloned().collect();
+        (!columns.is_empty()).then_some((*id, columns))
+    };
+    states.iter().filter_map(of_step).collect()
 }
 
 /// The lineages that `manifest` has of the steps of `plan`, whose own are `lineages`. `states` has the names of the states that they restore.
@@ -151,8 +182,7 @@ fn stored_lineages(
     states: &BTreeMap<StepId, String>,
     lineages: &BTreeMap<StepId, Lineage>,
 ) -> BTreeMap<StepId, StoredLineage> {
-    let outputs = plan.sinks().map(|(id, _)| id).chain(plan.views().map(|(id, _)| id));
-    let names = outputs.map(|id| (id, &plan.steps[id].name)).chain(states.iter().map(|(id, name)| (*id, name)));
+    let names = plan.outputs().map(|id| (id, &plan.steps[id].name)).chain(states.iter().map(|(id, name)| (*id, name)));
     let mut stored: BTreeMap<StepId, StoredLineage> =
         names.filter_map(|(id, name)| Some((id, manifest.lineages.get(name)?.clone()))).collect();
     // a table may have been renamed, and one without a key must not get its rows twice
@@ -179,6 +209,8 @@ struct Decider<'a> {
     stored: BTreeMap<StepId, StoredLineage>,
     /// The steps that get some past.
     filled: BTreeSet<StepId>,
+    /// The steps whose state gets the columns that it lacks.
+    completed: BTreeSet<StepId>,
     decision: Decision,
 }
 
@@ -188,7 +220,9 @@ impl Decider<'_> {
         let Some(stored) = self.stored.get(&id) else { return self.new_step(id) };
         let (is_outdated, follows_new_changelog) = (stored.rows != lineage.rows, self.follows_new_changelog(id));
         let is_asked = is_outdated && self.options.recompute;
-        if is_asked || follows_new_changelog {
+        // it has the state of a query that is gone
+        let serves_only_new = is_outdated && self.outputs_of(id).all(|output| self.is_new(output));
+        if is_asked || follows_new_changelog || serves_only_new {
             let supplies = self.suppliers.of_inputs(id)?;
             match supplies.gone() {
                 None => {
@@ -210,6 +244,8 @@ impl Decider<'_> {
         let Some(stored) = self.stored.get(&id).cloned() else { return self.new_step(id) };
         // rows that were appended are history, whatever the query is now
         if !sink.replaces_by_key() && self.plan.steps[id].emit != Emit::Updating {
+            let note = "has another query or target: it gets the rows to come, and no earlier ones";
+            self.decision.outdated.extend((stored.rows != lineage.rows).then(|| (id, note.to_owned())));
             return Ok(());
         }
         let (is_outdated, follows_new_changelog) = (stored.rows != lineage.rows, self.follows_new_changelog(id));
@@ -244,7 +280,8 @@ impl Decider<'_> {
         let supplies = self.suppliers.of_inputs(id)?;
         self.fill(id, &supplies, "gets its past");
         let Some(Gone { reason, is_gap }) = supplies.gone() else { return Ok(()) };
-        let is_allowed = self.options.from_now || (self.options.drop_state && !self.leads_to_new_output(id));
+        let is_allowed = self.options.from_now
+            || (self.options.drop_state && !self.outputs_of(id).any(|output| self.is_new(output)));
         let is_reported = |before: &StepId| self.decision.incomplete.contains(before);
         if !is_allowed && !supplies.0.keys().any(is_reported) {
             let name = &self.plan.steps[id].name;
@@ -284,16 +321,17 @@ impl Decider<'_> {
         self.filled.insert(id);
         backfill.takers.insert(id);
         for (from, supply) in &supplies.0 {
+            let completes = matches!(supply, Supply::StateAndSnapshot(_) | Supply::StateAndInput);
+            self.completed.extend(completes.then_some(*from));
+            if completes || matches!(supply, Supply::State | Supply::PartOfState(_)) {
+                backfill.from_state.insert(*from);
+            }
             match supply {
-                Supply::Nothing | Supply::Gone(_) => {}
-                Supply::Passed => _ = backfill.takers.insert(*from),
-                Supply::State => _ = backfill.from_state.insert(*from),
-                Supply::StateAndSnapshot(table) => {
-                    _ = (backfill.from_state.insert(*from), snapshots.insert(table.clone()))
-                }
-                Supply::StateAndInput => _ = (backfill.from_state.insert(*from), backfill.takers.insert(*from)),
+                Supply::Passed | Supply::StateAndInput => _ = backfill.takers.insert(*from),
+                Supply::StateAndSnapshot(table) => _ = snapshots.insert(table.clone()),
                 Supply::Repeated => _ = backfill.repeated.insert(*from),
-                Supply::Reread(splits) => _ = backfill.rereads.insert(*from, splits.clone()),
+                Supply::Reread { splits, .. } => _ = backfill.rereads.insert(*from, splits.clone()),
+                Supply::Nothing | Supply::State | Supply::PartOfState(_) | Supply::Gone(_) => {}
             }
         }
     }
@@ -301,6 +339,7 @@ impl Decider<'_> {
     fn keep_outdated(&mut self, id: StepId, known: KnownKeys) {
         let what = match self.stored[&id].rows.is_empty() {
             true => "holds rows of an older query, or has begun without its past",
+            false if known.keys => "holds rows of the old query, or is another target",
             false => "holds rows of the old query",
         };
         let remedy = match self.plan.steps[id].action {
@@ -336,11 +375,41 @@ impl Decider<'_> {
         can_delete && self.plan.steps[id].emit == Emit::Updating && back_to_state(self.plan, id).all(gives_former_rows)
     }
 
-    /// True if rows of step `id` reach a sink or view that the checkpoint does not have.
-    fn leads_to_new_output(&self, id: StepId) -> bool {
-        let outputs = self.plan.sinks().map(|(id, _)| id).chain(self.plan.views().map(|(id, _)| id));
-        let mut new = outputs.filter(|output| !self.stored.contains_key(output));
-        new.any(|output| upstream(&self.plan.steps, output, |step| &step.inputs).any(|before| before == id))
+    /// The sinks and views that the rows of step `id` reach.
+    fn outputs_of(&self, id: StepId) -> impl Iterator<Item = StepId> {
+        let reads_it =
+            move |output: &StepId| upstream(&self.plan.steps, *output, |step| &step.inputs).any(|before| before == id);
+        self.plan.outputs().filter(reads_it)
+    }
+
+    fn is_new(&self, id: StepId) -> bool {
+        !self.stored.contains_key(&id)
+    }
+
+    /// Notes which states get their missing columns, and which steps have to wait for those.
+    fn finish(mut self) -> Decision {
+        let backfill = &self.decision.backfill;
+        let (mut awaited, mut null_columns) = (BTreeMap::new(), self.suppliers.null_columns.clone());
+        null_columns.retain(|id, _| !self.suppliers.empty.contains(id) && !self.completed.contains(id));
+        for (id, step) in self.plan.steps.iter().enumerate().filter(|(id, _)| backfill.takers.contains(id)) {
+            let [input] = step.inputs.as_slice() else { continue };
+            let columns = self.suppliers.lacking_columns(id, input.from);
+            // a step with its state would take rows that come later for new ones
+            let has_its_state = |later: StepId| {
+                !self.filled.contains(&later) && back_to_state(self.plan, later).any(|before| before == id)
+            };
+            let mut with_state = (0..self.plan.steps.len())
+                .filter(|later| holds_rows(&self.plan.steps[*later]))
+                .chain(self.plan.sinks().map(|(id, _)| id));
+            if self.completed.contains(&input.from)
+                && !columns.is_empty()
+                && (self.filled.contains(&id) || !with_state.any(has_its_state))
+            {
+                awaited.insert(id, columns);
+            }
+        }
+        (self.decision.backfill.awaited_columns, self.decision.backfill.null_columns) = (awaited, null_columns);
+        self.decision
     }
 
     fn refuse_recomputing(&mut self, id: StepId, Gone { reason, is_gap }: &Gone) {
@@ -358,7 +427,7 @@ impl Decider<'_> {
         let error =
             format!("table \"{table}\" cannot be corrected: no state tells which rows the old query has written to it");
         self.decision.refusals.push(Error::invalid(error).help(
-            "write to an empty table of another name, which is filled like any new one; without --recompute this one keeps its rows",
+            "declare an empty table under another name in the definition, and it is filled like any new one; without --recompute this one keeps its rows",
         ));
     }
 }

@@ -25,6 +25,10 @@ pub struct Backfill {
     pub(crate) repeated: BTreeSet<StepId>,
     /// The sources that are read again.
     pub(crate) rereads: BTreeMap<StepId, Vec<PastSplit>>,
+    /// The new steps that read a table whose state lacks some of its columns until they are filled in, each with these.
+    pub(crate) awaited_columns: BTreeMap<StepId, Vec<usize>>,
+    /// The steps whose state goes on lacking columns, each with their names.
+    pub(super) null_columns: BTreeMap<StepId, BTreeSet<String>>,
     /// The sinks from which the keys of the former query are deleted.
     pub(crate) corrected: BTreeSet<StepId>,
     /// The checkpoint with all its state, and the names of the steps' states in it; only if sinks are corrected.
@@ -60,6 +64,8 @@ impl Backfill {
         from_state: BTreeSet::new(),
         repeated: BTreeSet::new(),
         rereads: BTreeMap::new(),
+        awaited_columns: BTreeMap::new(),
+        null_columns: BTreeMap::new(),
         corrected: BTreeSet::new(),
         former: None,
         outdated: BTreeMap::new(),
@@ -105,12 +111,14 @@ impl Backfill {
     /// The lineages that the run's checkpoints have, by the `name` that each step has in them.
     pub(crate) fn lineages(&self, plan: &Plan, name: impl Fn(&Step) -> String) -> BTreeMap<String, StoredLineage> {
         let stored = |(id, Lineage { rows, keys, keys_of_state }): (StepId, Lineage)| {
+            let null_columns = self.null_columns.get(&id).cloned().unwrap_or_default();
             let lineage = match self.outdated.get(&id) {
-                None => StoredLineage { rows, keys, keys_of_state },
+                None => StoredLineage { rows, keys, keys_of_state, null_columns },
                 Some(known) => StoredLineage {
                     rows: String::new(),
                     keys: if known.keys { keys } else { String::new() },
                     keys_of_state: if known.keys_of_state { keys_of_state } else { String::new() },
+                    null_columns,
                 },
             };
             (name(&plan.steps[id]), lineage)

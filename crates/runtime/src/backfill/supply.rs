@@ -5,8 +5,7 @@ use highwater_checkpoint::manifest::{Manifest, SplitState};
 use highwater_connector::{Context, SplitStart};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Watermark;
-use highwater_plan::{Action, Emit, Grouping, Plan, PresentEpochs, SourceStep, Step, StepId};
-use std::collections::btree_map::Entry;
+use highwater_plan::{Action, Emit, Grouping, Plan, PresentEpochs, SourceStep, Step, StepId, Transform};
 use std::collections::{BTreeMap, BTreeSet};
 use tracing::debug;
 
@@ -36,10 +35,16 @@ pub(super) enum Supply {
     StateAndSnapshot(String),
     /// Its state has the rows but for some columns, which its input adds.
     StateAndInput,
+    /// Its state has only some of the rows, or of their columns.
+    PartOfState(Gone),
     /// A second operator computes it from what its inputs give.
     Repeated,
     /// It is a source, and reads these splits again.
-    Reread(Vec<PastSplit>),
+    Reread {
+        splits: Vec<PastSplit>,
+        /// True if some rows are gone, which the user has accepted.
+        has_gap: bool,
+    },
     /// It cannot.
     Gone(Gone),
 }
@@ -69,17 +74,24 @@ pub(super) struct Supplies(pub BTreeMap<StepId, Supply>);
 impl Supplies {
     /// The first part of the past that is gone.
     pub(super) fn gone(&self) -> Option<&Gone> {
-        self.0.values().find_map(|supply| if let Supply::Gone(gone) = supply { Some(gone) } else { None })
+        self.0.values().find_map(|supply| match supply {
+            Supply::Gone(gone) | Supply::PartOfState(gone) => Some(gone),
+            _ => None,
+        })
     }
 
     /// The places from which rows come, in words.
     pub(super) fn origins(&self, plan: &Plan) -> Vec<String> {
         let origin = |(id, supply): (&StepId, &Supply)| match (supply, &plan.steps[*id]) {
-            (Supply::State | Supply::StateAndInput, step) => Some(format!("the state of step \"{}\"", step.name)),
-            (Supply::StateAndSnapshot(table), _) => Some(format!("a new snapshot of table \"{table}\"")),
-            (Supply::Reread(_), Step { action: Action::Source(source), .. }) => {
-                Some(format!("table \"{}\", read again", source.table))
+            (Supply::State | Supply::StateAndInput | Supply::PartOfState(_), step) => {
+                Some(format!("the state of step \"{}\"", step.name))
             }
+            (Supply::StateAndSnapshot(table), _) => Some(format!("a new snapshot of table \"{table}\"")),
+            (Supply::Reread { has_gap, .. }, Step { action: Action::Source(source), .. }) => Some(format!(
+                "{}table \"{}\", read again",
+                if *has_gap { "what is left of " } else { "" },
+                source.table
+            )),
             _ => None,
         };
         self.0.iter().filter_map(origin).collect()
@@ -93,24 +105,36 @@ pub(super) struct Suppliers<'a> {
     pub options: BackfillOptions,
     pub context: &'a Context,
     /// For the steps that keep the newest rows of a table: the columns that their state lacks.
-    pub null_columns: BTreeMap<StepId, String>,
+    pub null_columns: BTreeMap<StepId, BTreeSet<String>>,
     /// The steps that begin without state. All of those before a step have to be known when its supplies are asked for.
     pub empty: BTreeSet<StepId>,
     pub known: BTreeMap<StepId, Supply>,
 }
 
-impl Suppliers<'_> {
+impl<'a> Suppliers<'a> {
     /// The supplies of the inputs of step `id`.
     pub(super) fn of_inputs(&mut self, id: StepId) -> Result<Supplies> {
         let (mut supplies, mut readers) = (BTreeMap::new(), vec![id]);
         while let Some(reader) = readers.pop() {
             for from in self.plan.steps[reader].inputs.iter().map(|input| input.from) {
-                if let Entry::Vacant(entry) = supplies.entry(from) {
-                    readers.extend(entry.insert(self.supply(from)?).reads_inputs().then_some(from));
+                let needs_columns = !self.lacking_columns(reader, from).is_empty();
+                // another reader may have been content with fewer columns
+                if needs_columns || !supplies.contains_key(&from) {
+                    let supply = if needs_columns { self.with_all_columns(from)? } else { self.supply(from)? };
+                    readers.extend(supply.reads_inputs().then_some(from));
+                    supplies.insert(from, supply);
                 }
             }
         }
         Ok(Supplies(supplies))
+    }
+
+    /// The columns that step `reader` reads of step `from`, and that the state of that lacks.
+    pub(super) fn lacking_columns(&self, reader: StepId, from: StepId) -> Vec<usize> {
+        let (schema, names) =
+            (&self.plan.steps[from].schema, self.null_columns.get(&from).filter(|_| !self.empty.contains(&from)));
+        let lacking = names.into_iter().flatten().filter_map(|name| schema.index_of(name).ok());
+        lacking.filter(|column| reads_column(&self.plan.steps[reader], *column)).collect()
     }
 
     fn supply(&mut self, id: StepId) -> Result<Supply> {
@@ -126,6 +150,12 @@ impl Suppliers<'_> {
             Action::DeadLetters | Action::LateRows { .. } => Supply::Nothing,
             Action::OfTouchedKeys => Supply::gone(format!("step \"{}\" keeps no results", step.name)),
             _ if !holds_rows(step) || self.empty.contains(&id) => Supply::Passed,
+            Action::Upsert { .. } | Action::Aggregate(_) | Action::Top(_)
+                if step.forgets() && has_results_in_state(step) =>
+            {
+                let reason = format!("step \"{}\" forgets rows, under 'table.exec.state.ttl'", step.name);
+                Supply::PartOfState(Gone { reason, is_gap: false })
+            }
             Action::Upsert { every, .. } => self.of_newest_rows(id, *every)?,
             _ if has_results_in_state(step) => Supply::State,
             // later retractions would have to match the repeated rows
@@ -149,30 +179,41 @@ impl Suppliers<'_> {
         self.plan.sources().find(|(id, source)| read.contains(id) && source.by_processing_time()).map(|(_, step)| step)
     }
 
+    /// The source whose newest rows step `id` keeps.
+    fn table_of(&self, id: StepId) -> Option<&'a SourceStep> {
+        let from = self.plan.steps[id].inputs[0].from;
+        self.plan.sources().find(|(id, _)| *id == from).map(|(_, source)| source)
+    }
+
     /// The supply of step `id`, which keeps the newest row of each key. Its readers may need `every` earlier row, too.
     fn of_newest_rows(&mut self, id: StepId, every: bool) -> Result<Supply> {
-        let Action::Source(source) = &self.plan.steps[self.plan.steps[id].inputs[0].from].action else {
-            return Ok(Supply::State);
-        };
-        let (table, is_database) = (&source.table, source.source.log().is_some());
-        if source.source.keeps_only_keys() {
-            return Ok(Supply::gone(format!("table \"{table}\" has 'scan.keep' = 'keys'")));
-        }
-        // rows that are read again get other positions, so they would not match those that later steps hold
-        let can_reread = !is_database && !source.positions;
-        Ok(match self.null_columns.get(&id).cloned() {
+        let Some(step @ SourceStep { table, source, .. }) = self.table_of(id) else { return Ok(Supply::State) };
+        Ok(match every {
+            _ if source.keeps_only_keys() => Supply::gone(format!("table \"{table}\" has 'scan.keep' = 'keys'")),
             // a database's snapshot has no earlier rows either
-            None if is_database || !every => Supply::State,
-            None if can_reread => self.if_inputs_are_whole(id, Supply::Repeated)?,
-            None => Supply::gone(format!("the state of table \"{table}\" has only the newest row of each key")),
-            Some(_) if is_database && !source.source.skips_earlier_rows() && !self.options.from_now => {
-                Supply::StateAndSnapshot(table.clone())
-            }
-            Some(_) if can_reread && !every && self.of_inputs(id)?.gone().is_none() => Supply::StateAndInput,
-            // without any rows, their retractions would find nothing to retract
-            Some(_) if self.options.from_now => Supply::State,
-            Some(columns) => Supply::gone(format!("the state of table \"{table}\" lacks columns ({columns})")),
+            _ if !every || source.log().is_some() => Supply::State,
+            _ if gives_the_same_rows(step) => self.if_inputs_are_whole(id, Supply::Repeated)?,
+            _ => Supply::gone(format!("the state of table \"{table}\" has only the newest row of each key")),
         })
+    }
+
+    /// The supply of step `id`, which keeps the newest row of each key, for a reader of a column that its state lacks.
+    fn with_all_columns(&mut self, id: StepId) -> Result<Supply> {
+        let (Some(step), Supply::State) = (self.table_of(id), self.supply(id)?) else {
+            return Ok(Supply::gone(format!("step \"{}\" lacks columns", self.plan.steps[id].name)));
+        };
+        let SourceStep { table, source, .. } = step;
+        if source.log().is_some() && !source.skips_earlier_rows() && !self.options.from_now {
+            return Ok(Supply::StateAndSnapshot(table.clone()));
+        }
+        if gives_the_same_rows(step) && self.of_inputs(id)?.gone().is_none() {
+            return Ok(Supply::StateAndInput);
+        }
+        let columns = Vec::from_iter(self.null_columns[&id].iter().map(String::as_str)).join(", ");
+        Ok(Supply::PartOfState(Gone {
+            reason: format!("the state of table \"{table}\" lacks columns ({columns})"),
+            is_gap: false,
+        }))
     }
 
     fn reread(&self, SourceStep { table, source, .. }: &SourceStep) -> Result<Supply> {
@@ -202,12 +243,14 @@ impl Suppliers<'_> {
         let is_gap = |error: &Error| {
             error.kind() == ErrorKind::Invalid || (source.has_consecutive_splits() && resume(true).is_ok())
         };
-        let starts = match resume(self.options.accept_gap) {
+        let (starts, has_gap) = match resume(false) {
+            Ok(starts) => (starts, has_forgotten),
+            Err(_) if self.options.accept_gap => (resume(true)?, true),
             Err(error) if is_gap(&error) => {
                 debug!(table, %error, "cannot be read again from its start");
                 return Ok(gap);
             }
-            starts => starts?,
+            Err(error) => return Err(error),
         };
         // a split of another name has taken the place of the one that was read
         let (same, replaced): (Vec<_>, Vec<_>) =
@@ -224,8 +267,30 @@ impl Suppliers<'_> {
             // an idle split did not hold the others back
             watermark: if split.idle { split.watermark.max(reached) } else { split.watermark },
         };
-        Ok(Supply::Reread(same.into_iter().map(past).collect()))
+        Ok(Supply::Reread { splits: same.into_iter().map(past).collect(), has_gap: has_gap || !replaced.is_empty() })
     }
+}
+
+/// True if the rows of a table with a key can be read again as later steps hold them. They would get other positions.
+fn gives_the_same_rows(step: &SourceStep) -> bool {
+    step.source.log().is_none() && !step.positions
+}
+
+/// True if `step` may read `column` of its input.
+fn reads_column(step: &Step, column: usize) -> bool {
+    let Action::Transform(stages) = &step.action else { return true };
+    let mut read = Vec::new();
+    for stage in stages {
+        match &stage.transform {
+            Transform::Filter(keep) => keep.collect_columns(&mut read),
+            Transform::Project(values) => {
+                values.iter().for_each(|value| value.collect_columns(&mut read));
+                return read.contains(&column);
+            }
+            Transform::Unnest { .. } | Transform::AssignWindows { .. } => break,
+        }
+    }
+    true
 }
 
 fn end_of(split: &SplitState) -> u64 {

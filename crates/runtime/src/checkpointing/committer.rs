@@ -327,6 +327,7 @@ struct ManifestBuilder {
     outputs: Vec<ObjectRef>,
     failing_rows: FailingRows,
     lineages: BTreeMap<String, StoredLineage>,
+    revision: u32,
     /// For each step that leaves out changes: the digest of its expressions, and its name.
     leaving_out: BTreeMap<StepId, (String, String)>,
     watermarks: Watermarks,
@@ -362,6 +363,7 @@ impl ManifestBuilder {
             outputs: beginning.outputs(),
             failing_rows: continued_failing_rows(beginning.manifest.as_ref(), plan),
             lineages: beginning.backfill.lineages(plan, |step| beginning.state_name(&step.name).to_owned()),
+            revision: plan.settings.revision().number(),
             leaving_out: plan
                 .steps_leaving_out_changes()
                 .into_iter()
@@ -554,6 +556,7 @@ impl ManifestBuilder {
             outputs: self.outputs.clone(),
             failing_rows: self.failing_rows.clone(),
             lineages: self.lineages.clone(),
+            revision: Some(self.revision),
             created: wall,
         }
     }

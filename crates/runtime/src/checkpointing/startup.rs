@@ -183,6 +183,7 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         let comparison = Comparison::new(&found.manifest, plan, context)?;
         if found.ended {
             comparison.expect_same_inputs()?;
+            expect_no_new_output(plan, &found.manifest)?;
         }
         comparison.report();
         if !start_options.drop_state {
@@ -274,6 +275,14 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         new_snapshots,
         backfill,
     })
+}
+
+/// Refuses a sink or view that a pipeline did not have when it finished with `manifest`: it would stay empty.
+fn expect_no_new_output(plan: &Plan, manifest: &Manifest) -> Result<()> {
+    let mut names = plan.outputs().map(|id| &plan.steps[id].name).filter(|_| !manifest.lineages.is_empty());
+    let Some(new) = names.find(|name| !manifest.lineages.contains_key(*name)) else { return Ok(()) };
+    Err(Error::invalid(format!("the pipeline has finished, so the new step \"{new}\" would get no rows"))
+        .help("run it as a pipeline of its own, or write all tables anew with --reprocess beginning"))
 }
 
 /// Sets the start time of `starter` and the number of takeovers in a row that led to it. A run may take over from one

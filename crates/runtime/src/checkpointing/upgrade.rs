@@ -1,13 +1,13 @@
 //! A changed plan over an old checkpoint: which state it keeps, and which would be lost.
 
 use super::changed_inputs::ChangedInput;
-use highwater_checkpoint::decide::{Match, Verdict, match_steps};
+use highwater_checkpoint::decide::{Match, Verdict, match_steps_preferring};
 use highwater_checkpoint::manifest::{FailingRows, Manifest};
 use highwater_checkpoint::object::SectionKind;
 use highwater_connector::{Context, Delivery};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
-use highwater_plan::{LeavingOut, Plan};
+use highwater_plan::{LeavingOut, Plan, StepId, upstream};
 use std::collections::BTreeSet;
 use tracing::{info, warn};
 
@@ -18,7 +18,7 @@ pub struct Comparison {
     /// Descriptions of the state that would be lost, those of `changed_inputs` last.
     pub dropped: Vec<String>,
     /// Steps that keep rows, each with the columns that those rows lack.
-    pub(crate) null_columns: Vec<(String, String)>,
+    pub(crate) null_columns: Vec<(String, Vec<String>)>,
     /// True if some state is dropped because its rows lack a NOT NULL column.
     lacks_columns: bool,
     /// The entries of `dropped` about failing rows whose retractions would not match them.
@@ -35,7 +35,12 @@ impl Comparison {
     /// Those of a source that is asked whether its input was only renamed.
     pub fn new(manifest: &Manifest, plan: &Plan, context: &Context) -> Result<Comparison> {
         let identities = plan.identities();
-        let matches = match_steps(&manifest.steps, &identities);
+        // of two steps that are alike, the state goes to the one whose sink or view has had its results
+        let known = plan.outputs().filter(|output| manifest.lineages.contains_key(&plan.steps[*output].name));
+        let established: BTreeSet<StepId> =
+            known.flat_map(|output| upstream(&plan.steps, output, |step| &step.inputs)).collect();
+        let matches =
+            match_steps_preferring(&manifest.steps, &identities, |identity| established.contains(&identity.step));
         let (mut dropped, mut null_columns, mut lacks_columns) = (Vec::new(), Vec::new(), false);
         for Match { step, takes, verdict } in &matches {
             let planned = identities.iter().find(|identity| identity.name == *step);
@@ -43,13 +48,14 @@ impl Comparison {
             let unread = |nullable| {
                 let columns =
                     planned.zip(stored).map(|(planned, stored)| planned.new_columns(&stored.identity, nullable));
-                columns.unwrap_or_default().join(", ")
+                columns.unwrap_or_default().into_iter().map(str::to_owned).collect::<Vec<_>>()
             };
             match verdict {
                 Verdict::Kept if !unread(true).is_empty() => null_columns.push((step.clone(), unread(true))),
                 Verdict::Changed if !unread(false).is_empty() => {
                     lacks_columns = true;
-                    dropped.push(format!("step \"{step}\", which lacks NOT NULL columns ({})", unread(false)));
+                    dropped
+                        .push(format!("step \"{step}\", which lacks NOT NULL columns ({})", unread(false).join(", ")));
                 }
                 Verdict::Dropped | Verdict::Changed => dropped.push(format!("step \"{step}\"")),
                 Verdict::Kept | Verdict::New => {}
@@ -124,9 +130,6 @@ impl Comparison {
                 Verdict::Changed => "dropped: the step has changed",
             };
             info!(step = matched.step, "state {effect}");
-        }
-        for (step, columns) in &self.null_columns {
-            warn!(step, columns, "no query has read these columns before: they are NULL in the rows already in state");
         }
     }
 

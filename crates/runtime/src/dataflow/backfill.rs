@@ -3,6 +3,7 @@
 use super::operators::operator_of;
 use super::{Dataflow, Feed};
 use crate::backfill::edges::{OnlyInsertions, Undo, before};
+use crate::backfill::incomplete_rows::hold_incomplete;
 use crate::backfill::reread::reread;
 use crate::checkpointing::restore_point::{Beginning, Checkpoints};
 use crate::dataflow::local::Local;
@@ -108,6 +109,17 @@ impl<'scope> Dataflow<'scope, '_> {
             false => rows,
         };
         self.scope.concatenate([corrections.clone(), rows])
+    }
+
+    /// The `rows` that step `id` reads of step `from`. Those that lack a column wait until it is filled in.
+    pub(super) fn without_incomplete_rows(&self, id: StepId, from: StepId, rows: Rows<'scope>) -> Rows<'scope> {
+        let Some(columns) = self.local.backfill().awaited_columns.get(&id) else {
+            return rows;
+        };
+        let source = self.plan.steps[from].inputs[0].from;
+        let has_snapshot =
+            self.plan.sources().any(|(id, step)| id == source && self.local.takes_new_snapshot(&step.table));
+        hold_incomplete(rows, self.reports[&source].clone(), columns.clone(), has_snapshot, self.uncounted_site(id))
     }
 
     /// The site of step `id` for a further operator, whose rows the step would otherwise count twice.

@@ -58,7 +58,11 @@ pub fn serve<'scope>(
         }
         inputs.push((builder.new_input(rows, DistributorPact(|_| router)), site, schema));
     }
-    if local.may_begin_in_transaction() {
+    let awaits_columns = !local.backfill().awaited_columns.is_empty();
+    if awaits_columns {
+        local.partial_epochs.watch();
+    }
+    if awaits_columns || local.may_begin_in_transaction() {
         local.partial_epochs.insert(local.first_epoch() - 1);
     }
     let mut reports = builder.new_input(reports, Pipeline);

@@ -1,0 +1,70 @@
+//! Keeps rows from a new query while they lack its columns.
+//!
+//! The state of a table has NULL in the columns that no query has read before. A new snapshot, or the table read again, then updates these
+//! rows. A query that saw them in between could fail on a NULL which the table never had.
+
+use crate::source::Reports;
+use crate::steps::epoch_buffer::{EpochBuffer, EpochInput};
+use crate::steps::{RowOutput, Rows, Site, send};
+use highwater_core::batch::changes::{consolidated, with_unit_weights};
+use highwater_core::batch::{BATCH_ROWS, Batch, take_rows};
+use highwater_core::error::Result;
+use highwater_core::time::{Epoch, Reset};
+use highwater_plan::operator::Output;
+use timely::dataflow::Stream;
+use timely::dataflow::channels::pact::Pipeline;
+use timely::dataflow::operators::generic::OutputBuilder;
+use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
+
+/// Holds the changes of `rows` that have NULL in all of `columns`, and passes on what is left of them when the table is complete: at the end of
+/// its snapshot if it `has_snapshot`, else with the first epoch. `reports` are those of the table.
+pub fn hold_incomplete<'scope>(
+    rows: Rows<'scope>,
+    reports: Stream<'scope, Epoch, Reports>,
+    columns: Vec<usize>,
+    has_snapshot: bool,
+    site: Site,
+) -> Rows<'scope> {
+    let mut builder = OperatorBuilder::new("incomplete rows".into(), rows.scope());
+    let mut batches = builder.new_input(rows, Pipeline);
+    let mut reports = builder.new_input(reports, Pipeline);
+    let (output, stream) = builder.new_output();
+    let mut output: RowOutput = OutputBuilder::from(output);
+    builder.build(move |_| {
+        let (mut stash, mut out) = (EpochBuffer::new(), Output::default());
+        let mut held = Some(Vec::new());
+        move |frontiers| {
+            batches
+                .for_each(|message, packet| stash.of(&message).items.extend(site.attempt(|| packet.take(&site.input))));
+            reports.for_each(|message, batch| {
+                stash.of(&message).reports.extend(batch.drain(..).map(|(_, report)| report))
+            });
+            while let Some((_, EpochInput { capability, reports, items })) = stash.complete(frontiers) {
+                let is_complete = reports.iter().any(|report| !has_snapshot || report.reset == Some(Reset::Snapshot));
+                site.attempt(|| {
+                    items.into_iter().try_for_each(|changes| sort_out(changes, &columns, held.as_mut(), &mut out))?;
+                    let Some(held) = held.take_if(|_| is_complete) else { return Ok(()) };
+                    let left = with_unit_weights(consolidated(&held, &site.input)?)?;
+                    let starts = (0..left.num_rows()).step_by(BATCH_ROWS);
+                    starts.for_each(|start| out.push(left.slice(start, BATCH_ROWS.min(left.num_rows() - start))));
+                    Ok(())
+                });
+                send(&mut output, &capability, &mut out, &site.counters);
+            }
+        }
+    });
+    stream
+}
+
+/// Adds those of `changes` that have NULL in all of `columns` to `held`, if there is one, and the others to `out`.
+fn sort_out(changes: Batch, columns: &[usize], held: Option<&mut Vec<Batch>>, out: &mut Output) -> Result<()> {
+    let Some(held) = held else {
+        out.push(changes);
+        return Ok(());
+    };
+    let is_incomplete = |row: &u32| columns.iter().all(|column| changes.column(*column).is_null(*row as usize));
+    let (incomplete, whole): (Vec<u32>, Vec<u32>) = (0..changes.num_rows() as u32).partition(is_incomplete);
+    held.push(take_rows(&changes, incomplete)?);
+    out.push(take_rows(&changes, whole)?);
+    Ok(())
+}
