@@ -107,7 +107,7 @@ fn no_difference_hides_behind_open_windows_texts_of_arrays_or_a_lack_of_rows() {
     machine.submit("p", old, &["--wait"]);
     wait_for("rows", || machine.run(&["diff", "p", "p.sql"]).1.contains("with 4 records").then_some(()));
     for (from, to, code, expected) in [
-        ("sum(n)", "sum(n * 100)", 1, "6 → 600"),
+        ("sum(n)", "sum(n * 100)", 1, "  +  600"),
         ("'a, b'", "'a', 'b'", 1, "lists: 1 row appears, 1 row vanishes"),
         ("> 1000", "> 2000", 1, "rare: its query changes, but there were no rows to compare"),
         ("'out/'", "'other/'", 1, "lists: option 'path' changes"),

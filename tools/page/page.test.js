@@ -141,9 +141,9 @@ test("a view is added, seen in a diff, submitted, and has the whole past", async
   await views.getByRole("cell", { name: "<b>bob</b>" }).waitFor();
   await page.getByRole("button", { name: "Restart shop" }).click();
   await page.getByRole("link", { name: "Change it" }).click();
-  await page.getByLabel("Definition").fill(`${definition} CREATE MATERIALIZED VIEW most AS SELECT max(spent) AS m FROM totals;`);
+  await page.getByRole("textbox", { name: "Definition" }).fill(`${definition} CREATE MATERIALIZED VIEW most AS SELECT max(spent) AS m FROM totals;`);
   await page.getByRole("button", { name: "Dry run" }).click();
-  await page.getByRole("region", { name: "Dry run" }).getByText('gets its past from the state of step "sum by who"').waitFor();
+  await page.getByRole("region", { name: "Dry run" }).getByText('gets its past from the state of step "sum by who"').first().waitFor();
   await page.getByRole("button", { name: "Diff" }).click();
   await page.getByRole("group", { name: "Examples of most" }).getByRole("cell", { name: "105" }).waitFor();
   await page.getByRole("button", { name: "Submit the new version" }).click();

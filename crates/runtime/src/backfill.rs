@@ -7,11 +7,12 @@
 //! dies meanwhile leaves nothing, and the next one begins again.
 
 mod decide;
+mod decision;
 pub(crate) mod edges;
 pub(crate) mod incomplete_rows;
 pub(crate) mod reread;
 pub(crate) mod roles;
 mod supply;
 
-pub use decide::Decision;
+pub use decision::Decision;
 pub use supply::BackfillOptions;

@@ -1,34 +1,14 @@
 //! Decides which steps of a changed plan are filled, which keep rows of the former query, and which sinks are corrected.
 
-use super::roles::{Backfill, KnownKeys, back_to_state, holds_rows};
+use super::decision::Decision;
+use super::roles::{KnownKeys, back_to_state, holds_rows};
 use super::supply::{BackfillOptions, Gone, Suppliers, Supplies, Supply, has_results_in_state};
-use crate::checkpointing::restore_point::state_names;
 use crate::checkpointing::upgrade::Comparison;
-use highwater_checkpoint::decide::{Match, Verdict};
 use highwater_checkpoint::manifest::{Manifest, StoredLineage};
 use highwater_connector::{Changes, Context};
 use highwater_core::error::{Error, Result};
 use highwater_plan::{Action, Emit, Lineage, Plan, SinkStep, StepId, is_volatile, upstream};
 use std::collections::{BTreeMap, BTreeSet};
-use tracing::{info, warn};
-
-/// The backfill of a plan that begins from a checkpoint.
-#[derive(Default)]
-pub struct Decision {
-    /// The new steps, sinks among them, and those that are computed again; each with the origin of its past, in words.
-    pub pasts: BTreeMap<StepId, String>,
-    /// The steps whose stored state is replaced.
-    recomputed: BTreeSet<StepId>,
-    /// The steps that go on with other rows than their queries give, each with that in words.
-    pub outdated: BTreeMap<StepId, String>,
-    /// The reasons why the plan may not run.
-    refusals: Vec<Error>,
-    /// The new steps that lack a part of their past.
-    incomplete: BTreeSet<StepId>,
-    pub(crate) backfill: Backfill,
-    /// The tables that have to take a new snapshot.
-    pub(crate) snapshots: BTreeSet<String>,
-}
 
 impl Decision {
     /// Decides for `plan`, which `comparison` has compared with `manifest`.
@@ -119,40 +99,6 @@ impl Decision {
                 .push(error.help("run the unchanged definition until it has a checkpoint, then change it"));
         }
         decision
-    }
-
-    /// Refuses a plan whose steps cannot get the past that they need.
-    pub fn expect_possible(&self) -> Result<()> {
-        Error::join(self.refusals.clone()).map_or(Ok(()), Err)
-    }
-
-    /// Takes their state from those of `matches` that are computed again. The sinks to correct need it once more, from `manifest`.
-    pub fn apply(&mut self, plan: &Plan, manifest: &Manifest, matches: &mut [Match]) {
-        let former = || (manifest.clone(), state_names(manifest, matches));
-        self.backfill.former = (!self.backfill.corrected.is_empty()).then(former);
-        for matched in matches.iter_mut().filter(|matched| matched.verdict == Verdict::Kept) {
-            if self.recomputed.iter().any(|id| plan.steps[*id].name == matched.step) {
-                (matched.takes, matched.verdict) = (None, Verdict::Changed);
-            }
-        }
-    }
-
-    /// Logs the decision. Outdated steps are named only if the plan `is_changed`.
-    pub(crate) fn report(&self, plan: &Plan, is_changed: bool) {
-        for (id, past) in &self.pasts {
-            match self.incomplete.contains(id) {
-                true => warn!(step = plan.steps[*id].name, "{past}"),
-                false => info!(step = plan.steps[*id].name, "{past}"),
-            }
-        }
-        for (id, rows) in self.outdated.iter().filter(|_| is_changed) {
-            warn!(step = plan.steps[*id].name, "{rows}");
-        }
-        for (id, columns) in self.backfill.null_columns.iter().filter(|_| is_changed) {
-            let (step, columns) =
-                (&plan.steps[*id].name, Vec::from_iter(columns.iter().map(String::as_str)).join(", "));
-            warn!(step, columns, "no query has read these columns before: they are NULL in the rows already in state");
-        }
     }
 }
 
@@ -394,22 +340,20 @@ impl Decider<'_> {
         for (id, step) in self.plan.steps.iter().enumerate().filter(|(id, _)| backfill.takers.contains(id)) {
             let [input] = step.inputs.as_slice() else { continue };
             let columns = self.suppliers.lacking_columns(id, input.from);
-            // a step with its state would take rows that come later for new ones
-            let has_its_state = |later: StepId| {
-                !self.filled.contains(&later) && back_to_state(self.plan, later).any(|before| before == id)
-            };
-            let mut with_state = (0..self.plan.steps.len())
-                .filter(|later| holds_rows(&self.plan.steps[*later]))
-                .chain(self.plan.sinks().map(|(id, _)| id));
-            if self.completed.contains(&input.from)
-                && !columns.is_empty()
-                && (self.filled.contains(&id) || !with_state.any(has_its_state))
-            {
+            if self.completed.contains(&input.from) && !columns.is_empty() && self.feeds_only_filled(id) {
                 awaited.insert(id, columns);
             }
         }
         (self.decision.backfill.awaited_columns, self.decision.backfill.null_columns) = (awaited, null_columns);
         self.decision
+    }
+
+    /// True if the rows of step `id` reach no step that has kept its own. That would take rows of the past for new ones, if they were held back.
+    fn feeds_only_filled(&self, id: StepId) -> bool {
+        let with_rows = (0..self.plan.steps.len()).filter(|later| holds_rows(&self.plan.steps[*later]));
+        let mut kept =
+            with_rows.chain(self.plan.sinks().map(|(id, _)| id)).filter(|later| !self.filled.contains(later));
+        self.filled.contains(&id) || !kept.any(|later| back_to_state(self.plan, later).any(|before| before == id))
     }
 
     fn refuse_recomputing(&mut self, id: StepId, Gone { reason, is_gap }: &Gone) {

@@ -1,0 +1,64 @@
+//! The outcome of comparing a changed plan with its checkpoint: what is filled from where, and what is refused.
+
+use super::roles::Backfill;
+use crate::checkpointing::restore_point::state_names;
+use highwater_checkpoint::decide::{Match, Verdict};
+use highwater_checkpoint::manifest::Manifest;
+use highwater_core::error::{Error, Result};
+use highwater_plan::{Plan, StepId};
+use std::collections::{BTreeMap, BTreeSet};
+use tracing::{info, warn};
+
+/// The backfill of a plan that begins from a checkpoint.
+#[derive(Default)]
+pub struct Decision {
+    /// The new steps, sinks among them, and those that are computed again; each with the origin of its past, in words.
+    pub pasts: BTreeMap<StepId, String>,
+    /// The steps whose stored state is replaced.
+    pub(super) recomputed: BTreeSet<StepId>,
+    /// The steps that go on with other rows than their queries give, each with that in words.
+    pub outdated: BTreeMap<StepId, String>,
+    /// The reasons why the plan may not run.
+    pub(super) refusals: Vec<Error>,
+    /// The new steps that lack a part of their past.
+    pub(super) incomplete: BTreeSet<StepId>,
+    pub(crate) backfill: Backfill,
+    /// The tables that have to take a new snapshot.
+    pub(crate) snapshots: BTreeSet<String>,
+}
+
+impl Decision {
+    /// Refuses a plan whose steps cannot get the past that they need.
+    pub fn expect_possible(&self) -> Result<()> {
+        Error::join(self.refusals.clone()).map_or(Ok(()), Err)
+    }
+
+    /// Takes their state from those of `matches` that are computed again. The sinks to correct need it once more, from `manifest`.
+    pub fn apply(&mut self, plan: &Plan, manifest: &Manifest, matches: &mut [Match]) {
+        let former = || (manifest.clone(), state_names(manifest, matches));
+        self.backfill.former = (!self.backfill.corrected.is_empty()).then(former);
+        for matched in matches.iter_mut().filter(|matched| matched.verdict == Verdict::Kept) {
+            if self.recomputed.iter().any(|id| plan.steps[*id].name == matched.step) {
+                (matched.takes, matched.verdict) = (None, Verdict::Changed);
+            }
+        }
+    }
+
+    /// Logs the decision. Outdated steps are named only if the plan `is_changed`.
+    pub(crate) fn report(&self, plan: &Plan, is_changed: bool) {
+        for (id, past) in &self.pasts {
+            match self.incomplete.contains(id) {
+                true => warn!(step = plan.steps[*id].name, "{past}"),
+                false => info!(step = plan.steps[*id].name, "{past}"),
+            }
+        }
+        for (id, rows) in self.outdated.iter().filter(|_| is_changed) {
+            warn!(step = plan.steps[*id].name, "{rows}");
+        }
+        for (id, columns) in self.backfill.null_columns.iter().filter(|_| is_changed) {
+            let (step, columns) =
+                (&plan.steps[*id].name, Vec::from_iter(columns.iter().map(String::as_str)).join(", "));
+            warn!(step, columns, "no query has read these columns before: they are NULL in the rows already in state");
+        }
+    }
+}
