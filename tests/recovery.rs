@@ -88,7 +88,9 @@ pub fn run_in_changing_lives(
             }
             running.wait().1
         });
-        match result {
+        // a query that is added after the end is refused, once all else is published
+        let has_finished = |error: &Error| error.to_string().starts_with("the pipeline has finished");
+        match result.or_else(|error| if has_finished(&error) { Ok(()) } else { Err(error) }) {
             Ok(()) => {
                 let mut rows: Vec<String> = outside.published("out").iter().flat_map(texts).collect();
                 rows.sort_unstable();

@@ -183,7 +183,6 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         let comparison = Comparison::new(&found.manifest, plan, context)?;
         if found.ended {
             comparison.expect_same_inputs()?;
-            expect_no_new_output(plan, &found.manifest)?;
         }
         comparison.report();
         if !start_options.drop_state {
@@ -191,7 +190,10 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
         }
         if found.ended {
             info!(epoch = found.manifest.epoch, "the input had ended: nothing is left to do");
-            return end(local, store, &mut log, workers, found.manifest, start_options).map_err(within);
+            let has_all_outputs = expect_no_new_output(plan, &found.manifest);
+            // what it has committed is published in any case
+            let beginning = end(local, store, &mut log, workers, found.manifest, start_options).map_err(within)?;
+            return has_all_outputs.map(|()| beginning);
         }
         Decision::new(&found.manifest, plan, &comparison, start_options.of_backfill(), context)?.expect_possible()?;
     }
