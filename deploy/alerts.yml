@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. The metrics are those of a server, http://127.0.0.1:7420/metrics; docs/metrics.md describes them.
+# Alert rules for Prometheus. The metrics are those of a server, http://127.0.0.1:7420/metrics; docs/reference/metrics.md describes them.
 groups:
   - name: highwater
     rules:

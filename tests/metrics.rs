@@ -1,4 +1,4 @@
-//! What `--metrics-port` serves, read as Prometheus would: it is all that docs/metrics.md lists, and it is right.
+//! What `--metrics-port` serves, read as Prometheus would: it is all that docs/reference/metrics.md lists, and it is right.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -127,7 +127,7 @@ fn in_full_swing(metrics: &Metrics) -> bool {
 fn the_documents_list_what_is_served() {
     let running = Running::start(&["--metrics-port", "0"], 1);
     let metrics = running.metrics(0, in_full_swing);
-    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/metrics.md")).unwrap();
+    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/metrics.md")).unwrap();
     let rows = page.lines().filter_map(|line| {
         let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
         let [name, kind, about] = cells.as_slice() else { return None };

@@ -2,12 +2,12 @@
 //!
 //! A section between `<!-- options: NAME -->` and `<!-- end -->` is generated; `UPDATE_DOCS=1` writes it.
 
+use crate::support::documents;
 use highwater::connector::builtin::CONNECTORS;
 use highwater::connector::{ConnectorSpec, FORMATS, OptionSpec, Preset, Side, TABLE_OPTIONS, Takes, registry};
 use highwater::plan::type_name;
 use highwater::sql::SETTINGS;
 use std::fs;
-use std::path::Path;
 
 /// What the section `name` must say.
 fn section(name: &str) -> Option<String> {
@@ -88,11 +88,9 @@ fn table(specs: &[&OptionSpec], two_sides: bool) -> String {
 
 #[test]
 fn documents_say_what_is_declared() {
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
     let mut found = Vec::new();
-    for entry in fs::read_dir(docs).expect("the folder is in the repository") {
-        let path = entry.expect("the folder can be read").path();
-        let Ok(text) = fs::read_to_string(&path) else { continue };
+    for path in documents::pages() {
+        let text = fs::read_to_string(&path).expect("pages are UTF-8");
         let mut written = String::new();
         let mut rest = text.as_str();
         while let Some((before, after)) = rest.split_once("<!-- options: ") {

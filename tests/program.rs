@@ -3,7 +3,10 @@
 mod bench;
 mod broker;
 mod cli;
+#[path = "support/documents.rs"]
+mod documents;
 mod flink_programs;
+mod links;
 mod memory;
 mod page;
 #[path = "support/ports.rs"]

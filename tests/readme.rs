@@ -1,4 +1,4 @@
-//! The documents keep their word: every snippet is run or checked, every link leads somewhere.
+//! The documents keep their word: every snippet is run or checked.
 //!
 //! What a fenced block is for stands after its language:
 //!
@@ -17,8 +17,9 @@
 //! | `rust FILE` | its lines stand together in that file, or in examples/embedding.rs |
 //! | `text`, `mermaid` | pictures |
 
+use crate::documents::{pages, root};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 const HIGHWATER: &str = env!("CARGO_BIN_EXE_highwater");
@@ -31,22 +32,7 @@ pub struct Block {
     pub text: String,
 }
 
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-}
-
-fn pages() -> Vec<PathBuf> {
-    let markdown = |folder: &str| -> Vec<PathBuf> {
-        let entries = fs::read_dir(root().join(folder)).expect("the folder is in the repository");
-        let paths = entries.map(|entry| entry.expect("the folder can be read").path());
-        paths.filter(|path| path.extension().is_some_and(|extension| extension == "md")).collect()
-    };
-    let mut pages = [markdown("."), markdown("docs"), markdown("docs/adr")].concat();
-    pages.sort();
-    pages
-}
-
-fn name(page: &Path) -> String {
+pub fn name(page: &Path) -> String {
     page.strip_prefix(root()).expect("pages lie in the repository").display().to_string()
 }
 
@@ -248,20 +234,4 @@ fn every_pipeline_in_the_repository_is_accepted() {
             }
         }
     }
-}
-
-#[test]
-fn every_link_leads_somewhere() {
-    let mut dead = Vec::new();
-    for page in pages() {
-        let text = fs::read_to_string(&page).expect("pages are UTF-8");
-        for (at, _) in text.match_indices("](") {
-            let target = text[at + 2..].split(')').next().unwrap_or_default().split('#').next().unwrap_or_default();
-            let outside = target.is_empty() || target.contains("://");
-            if !outside && !page.parent().expect("a page lies in a folder").join(target).exists() {
-                dead.push(format!("{}: {target}", name(&page)));
-            }
-        }
-    }
-    assert!(dead.is_empty(), "dead links:\n{}", dead.join("\n"));
 }

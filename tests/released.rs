@@ -7,6 +7,7 @@
 pub mod archive;
 mod stores;
 
+use crate::documents;
 use crate::readme::{Block, blocks, check, is_like, run, split_commands, workplace};
 use archive::releases;
 use std::collections::{BTreeMap, BTreeSet};
@@ -157,11 +158,12 @@ fn table_rows(page: &Path) -> BTreeMap<String, Vec<String>> {
 /// The current documents list every option, setting and metric: tests/options.rs and tests/metrics.rs hold them to the program.
 #[test]
 fn options_settings_and_metrics_keep_their_names_and_defaults() {
-    let now = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
+    let reference = documents::pages_in("docs/reference");
+    let page_called = |name: &str| reference.iter().find(|page| page.ends_with(format!("{name}.md"))).unwrap();
     let connectors =
         "connectors formats json csv avro protobuf parquet debezium schema-registry kafka files http generators";
     for (page, successors) in [("connectors.md", connectors), ("sql.md", "sql"), ("metrics.md", "metrics")] {
-        let successors: Vec<_> = successors.split(' ').map(|name| now.join(format!("{name}.md"))).collect();
+        let successors: Vec<_> = successors.split(' ').map(page_called).collect();
         let old = table_rows(&first().join("docs").join(page));
         let new: BTreeMap<_, _> = successors.iter().flat_map(|page| table_rows(page)).collect();
         let text: String = successors.iter().map(|page| archive::read(page)).collect();
@@ -198,7 +200,7 @@ fn listed_options(page: &Path) -> BTreeMap<(String, String), String> {
 /// options.md has the first three columns of all tables of options in the documents of f470350.
 #[test]
 fn the_options_and_metrics_of_f470350_keep_their_names_and_defaults() {
-    let pages = files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("docs"), "md");
+    let pages = documents::pages_in("docs");
     let new: BTreeMap<_, _> = pages.iter().flat_map(|page| listed_options(page)).collect();
     let text: String = pages.iter().map(|page| archive::read(page)).collect();
     let old = listed_options(&second().join("options.md"));

@@ -1,4 +1,4 @@
-//! Tests of pipelines, as SQL: those of the repository's own pipelines hold, the statements do what docs/testing.md says of them, what
+//! Tests of pipelines, as SQL: those of the repository's own pipelines hold, the statements do what docs/guides/testing.md says of them, what
 //! is wrong is told, and the runs in other orders, on other workers and after crashes find what they are for.
 
 use arrow::array::{ArrayRef, Int64Array};

@@ -1,4 +1,4 @@
-//! The SQL reference as sqllogictest files, tests/slt: what docs/sql.md says of SQL, on rows that end.
+//! The SQL reference as sqllogictest files, tests/slt: what docs/reference/sql.md says of SQL, on rows that end.
 //!
 //! `CREATE TABLE` makes a table in memory, `INSERT INTO … VALUES` adds rows to it, and a query is a pipeline over all rows so far,
 //! whose changes are summed up. Each query is run twice, on one worker in one epoch and on several in many, and must say the same.

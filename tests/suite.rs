@@ -67,6 +67,7 @@ mod windowed;
 /// What several of them use.
 mod support {
     pub mod clock;
+    pub mod documents;
     pub mod functions;
     #[allow(dead_code)] // the tests of the connector use the rest
     pub mod kafka;

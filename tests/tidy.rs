@@ -395,7 +395,7 @@ fn files_that_the_architecture_names_exist() {
 fn metrics_that_deploy_names_are_documented() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let read = |path: &str| fs::read_to_string(root.join(path)).expect("it is in the repository");
-    let documented = read("docs/metrics.md");
+    let documented = read("docs/reference/metrics.md");
     for file in ["deploy/grafana.json", "deploy/alerts.yml"] {
         let text = read(file);
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
@@ -404,7 +404,7 @@ fn metrics_that_deploy_names_are_documented() {
         assert!(!metrics.is_empty(), "{file}");
         for metric in metrics {
             let name = metric.strip_suffix("_bucket").unwrap_or(metric);
-            assert!(documented.contains(&format!("`{name}`")), "{file}: docs/metrics.md has no {metric}");
+            assert!(documented.contains(&format!("`{name}`")), "{file}: docs/reference/metrics.md has no {metric}");
         }
     }
 }
@@ -423,11 +423,12 @@ fn prose_uses_the_words_of_the_glossary() {
         ("upkeep", "maintenance"),
     ];
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let folders = [".", "docs", "docs/adr", "pipelines", "pipelines/nexmark"];
+    let folders = ["pipelines", "pipelines/nexmark"];
     let paths = folders.iter().flat_map(|folder| fs::read_dir(root.join(folder)).unwrap());
     let documents = paths
         .map(|entry| entry.unwrap().path())
-        .filter(|path| path.extension().is_some_and(|extension| extension == "md" || extension == "sql"))
+        .filter(|path| path.extension().is_some_and(|extension| extension == "sql"))
+        .chain(crate::support::documents::pages())
         .map(|path| (path.display().to_string(), fs::read_to_string(path).unwrap()));
     for (path, text) in documents.chain(files_with_text()) {
         for (number, line) in text.lines().enumerate() {

@@ -1,4 +1,4 @@
--- The functions are the .wat files beside this one, compiled with `wat2wasm`; docs/functions.md says how they are called.
+-- The functions are the .wat files beside this one, compiled with `wat2wasm`; docs/guides/functions.md says how they are called.
 CREATE FUNCTION fee(cents BIGINT, per_mille BIGINT) RETURNS BIGINT RETURNS NULL ON NULL INPUT LANGUAGE wasm AS 'fee.wasm';
 CREATE FUNCTION shout(text STRING) RETURNS STRING LANGUAGE wasm AS 'shout.wasm';
 CREATE AGGREGATE FUNCTION squares(n BIGINT) RETURNS BIGINT RETURNS NULL ON NULL INPUT STATE (sum BIGINT)

@@ -17,9 +17,9 @@ CREATE TABLE "Odd Name" ("select" int, "a b" text, PRIMARY KEY ("a b", "select")
 CREATE TABLE part PARTITION OF "Odd Name" FOR VALUES WITH (MODULUS 1, REMAINDER 0); INSERT INTO "Odd Name" VALUES (1, 'x');
 CREATE TABLE "a.""b" (id int PRIMARY KEY, at timestamp(0)); INSERT INTO "a.""b" VALUES (1, now());"#;
 
-/// The pipeline of docs/mirror.md.
+/// The pipeline of docs/guides/mirror.md.
 fn documented(from: &str, into: &str) -> String {
-    let block = include_str!("../../docs/mirror.md").split("```").nth(1).unwrap().strip_prefix("text").unwrap();
+    let block = include_str!("../../docs/guides/mirror.md").split("```").nth(1).unwrap().strip_prefix("text").unwrap();
     let block = block.replace("postgres://db.example.com/shop", &format!("{from}?sslmode=disable"));
     block.replace("postgres://reports.example.com/copies", &format!("{into}?sslmode=disable"))
 }

@@ -1,4 +1,4 @@
-//! Runs docs/operations.md, step by step.
+//! Runs docs/operations/operations.md, step by step.
 
 use super::{PATIENCE, own_network};
 use crate::readme::{blocks, is_like, shell, split_commands};
@@ -43,7 +43,7 @@ fn the_walk_from_one_server_to_three_holds() {
         shell
     };
     let printed = |command: &str| String::from_utf8(shell(command).output().unwrap().stdout).unwrap();
-    for block in blocks(&Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations.md")) {
+    for block in blocks(&Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations/operations.md")) {
         if block.info[0] == "sql" {
             std::fs::write(folder.path().join(&block.info[1]), &block.text).unwrap();
         }

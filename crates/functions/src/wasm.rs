@@ -1,4 +1,4 @@
-//! Functions in WebAssembly, which CREATE FUNCTION loads from a file. docs/functions.md describes the protocol.
+//! Functions in WebAssembly, which CREATE FUNCTION loads from a file. docs/guides/functions.md describes the protocol.
 //!
 //! ```text
 //! columns ─ buffers (or one Arrow IPC message) ─▶ the guest's memory ─ call ─▶ its answer ─ checked ─▶ a column

@@ -9,7 +9,7 @@ use arrow::datatypes::{DataType, Field, Fields, TimeUnit};
 use highwater_connector::MetadataSpec;
 use std::sync::Arc;
 
-/// METADATA columns that a table of topics may declare, see `docs/kafka.md`.
+/// METADATA columns that a table of topics may declare, see `docs/reference/connectors/kafka.md`.
 pub const METADATA: &[MetadataSpec] = &[
     MetadataSpec { name: "topic", data_type: || DataType::Utf8, writable: false, about: "the record's topic" },
     MetadataSpec { name: "partition", data_type: || DataType::Int32, writable: false, about: "its partition" },

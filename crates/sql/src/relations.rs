@@ -111,7 +111,7 @@ impl<'a> Relations<'a> {
         let error = Error::invalid(format!("unknown operator '{name}'"));
         let error = match nearest(&name, names()) {
             Some(near) => error.help(format!("did you mean '{near}'?")),
-            None if names().next().is_none() => error.help("operators come from the program: see docs/rust.md"),
+            None if names().next().is_none() => error.help("operators come from the program: see docs/guides/rust.md"),
             None => error.help(format!("the program's operators are {}", names().collect::<Vec<_>>().join(", "))),
         };
         Err(self.session.text.wrong(error, call))
@@ -199,7 +199,7 @@ impl<'a> Relations<'a> {
     }
 
     /// Writes the rows of `query` into `columns` of `table`; into all if there are none. `ending` has the clauses after the query: see
-    /// docs/graph.md.
+    /// docs/reference/graph.md.
     pub fn insert(
         &mut self,
         table: &Fragment,

@@ -39,7 +39,7 @@ pub struct Arguments {
 /// A value of the setting `dialect`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Dialect {
-    /// As docs/sql.md has them
+    /// As docs/reference/sql.md has them
     Highwater,
     /// As in Flink SQL
     Flink,

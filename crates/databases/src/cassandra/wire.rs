@@ -187,7 +187,7 @@ pub(super) fn mismatch(arrow_type: &DataType, cql_type: &ColumnType) -> Error {
         type_name(arrow_type),
         cql_name(cql_type)
     ));
-    error.help("docs/cassandra.md lists which types go together")
+    error.help("docs/reference/connectors/cassandra.md lists which types go together")
 }
 
 pub(super) fn cql_name(cql_type: &ColumnType) -> String {

@@ -125,8 +125,9 @@ impl Address {
                 "ssl-ca" | "serverSslCert" => tls.authorities = Some(value.into_owned()),
                 _ if jdbc.read(&name, &value)? => {}
                 _ => {
-                    return Err(Error::invalid(format!("there is no parameter '{name}'"))
-                        .help("there are ssl-mode, ssl-ca, and those of JDBC that docs/mysql.md names"));
+                    return Err(Error::invalid(format!("there is no parameter '{name}'")).help(
+                        "there are ssl-mode, ssl-ca, and those of JDBC that docs/reference/connectors/mysql.md names",
+                    ));
                 }
             }
         }

@@ -9,7 +9,8 @@ use highwater_core::error::{Error, Result, nearest};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const MYSQL: Dialect = Dialect { name: "MySQL", docs: "docs/mysql.md", has_booleans: false, first_unsupported };
+const MYSQL: Dialect =
+    Dialect { name: "MySQL", docs: "docs/reference/connectors/mysql.md", has_booleans: false, first_unsupported };
 
 const COLUMNS: &str = "\
 SELECT column_name, column_type, data_type, character_maximum_length, numeric_precision, numeric_scale, is_nullable = 'NO', \

@@ -10,8 +10,12 @@ use highwater_core::error::{Error, Result, nearest};
 use std::sync::Arc;
 use tokio_postgres::Row;
 
-const POSTGRES: Dialect =
-    Dialect { name: "PostgreSQL", docs: "docs/postgres.md", has_booleans: true, first_unsupported: first_with_nul };
+const POSTGRES: Dialect = Dialect {
+    name: "PostgreSQL",
+    docs: "docs/reference/connectors/postgres.md",
+    has_booleans: true,
+    first_unsupported: first_with_nul,
+};
 
 /// The name of a table, perhaps with that of its schema.
 #[derive(Debug, Clone, PartialEq, Eq)]

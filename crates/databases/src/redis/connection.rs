@@ -199,7 +199,9 @@ pub(super) fn server_error(error: &ServerError) -> Error {
     match error.code() {
         "WRONGTYPE" => Error::data(text).help("look at 'redis.type', or delete the key"),
         "NOAUTH" | "WRONGPASS" | "DENIED" => Error::invalid(text).help("look at 'username' and 'password'"),
-        "NOPERM" => Error::invalid(text).help("docs/redis.md lists the commands that the user needs"),
+        "NOPERM" => {
+            Error::invalid(text).help("docs/reference/connectors/redis.md lists the commands that the user needs")
+        }
         // the server would quote the arguments, and a password with them
         "ERR" if text.contains("unknown command") => Error::invalid(text.split(',').next().unwrap_or_default()),
         "ERR" if !text.contains("max number of clients") => Error::invalid(text),

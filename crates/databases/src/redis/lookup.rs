@@ -20,7 +20,7 @@ use std::time::Duration;
 /// Maximum number of keys that are looked up at once.
 const KEYS_MAX: usize = 500;
 
-const TYPES_HELP: &str = "docs/redis.md says how values are read";
+const TYPES_HELP: &str = "docs/reference/connectors/redis.md says how values are read";
 
 /// Validates the options of `table`. The rows that are found have `columns` and the key columns.
 pub(super) fn new(table: &Table, columns: &[usize]) -> Result<Arc<dyn Lookup>> {

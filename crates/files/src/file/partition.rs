@@ -27,7 +27,7 @@ const NAME_BYTES_MAX: usize = 255;
 pub(crate) const NULL: &str = "__HIVE_DEFAULT_PARTITION__";
 const FLINK_NULL: &str = "__DEFAULT_PARTITION__";
 
-/// METADATA columns that a table of files may declare, see `docs/files.md`.
+/// METADATA columns that a table of files may declare, see `docs/reference/connectors/files.md`.
 pub const METADATA: &[MetadataSpec] = &[
     MetadataSpec {
         name: "path",

@@ -184,7 +184,7 @@ impl Guest {
             (_, false, false) => {
                 let error = declared.wrong("it exports neither 'call_raw' nor 'call'");
                 Err(error.help(instead(&module, "call_raw").unwrap_or_else(|| {
-                    "docs/functions.md says what a function exports; call_raw is the simple one".to_owned()
+                    "docs/guides/functions.md says what a function exports; call_raw is the simple one".to_owned()
                 })))
             }
         }
@@ -308,10 +308,10 @@ impl Guest {
             (Some(trap), None) => {
                 let trap = trap.to_string();
                 Error::data(format!("{called} failed: {}", trap.strip_prefix("wasm trap: ").unwrap_or(&trap)))
-                    .help("a function that exports 'error' can say why; see docs/functions.md")
+                    .help("a function that exports 'error' can say why; see docs/guides/functions.md")
             }
             (None, None) => Error::data(format!("{called} failed: {cause}"))
-                .help("a function that exports 'error' can say why; see docs/functions.md"),
+                .help("a function that exports 'error' can say why; see docs/guides/functions.md"),
         }
     }
 }

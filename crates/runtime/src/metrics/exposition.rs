@@ -1,4 +1,4 @@
-//! The counters in Prometheus' format. docs/metrics.md lists them; a test compares it with what is served.
+//! The counters in Prometheus' format. docs/reference/metrics.md lists them; a test compares it with what is served.
 
 use super::{Metrics, Role, SplitProgress, StepCounters};
 use crate::process::usage;

@@ -1,4 +1,4 @@
-//! The fields of a definition: what the parser takes, the JSON Schema lists and docs/graph.md explains.
+//! The fields of a definition: what the parser takes, the JSON Schema lists and docs/reference/graph.md explains.
 
 use super::shape::{Field, Object, Shape};
 use crate::SETTINGS;
