@@ -12,7 +12,7 @@ use crate::text::{Kind, include, nesting, statements};
 use arrow::datatypes::DataType;
 use datafusion_expr::Documentation;
 use datafusion_expr::planner::ContextProvider;
-use descriptions::{DESCRIPTIONS, EXAMPLES};
+use descriptions::{DESCRIPTIONS, EXAMPLES, UNLISTED};
 use highwater_core::error::Result;
 use highwater_plan::Connectors;
 use highwater_plan::type_name;
@@ -103,8 +103,8 @@ pub fn functions(connectors: &dyn Connectors) -> Vec<FunctionInfo> {
         .collect::<Vec<_>>();
     functions.extend(listed);
     let mut add = |kind, name: &str, aliases: &[String], documentation: Option<&Documentation>| {
-        if functions.iter().any(|known| known.name == name) || (kind != FunctionKind::Over && !callable(name, &catalog))
-        {
+        let is_listed = functions.iter().any(|known| known.name == name);
+        if is_listed || UNLISTED.contains(&name) || (kind != FunctionKind::Over && !callable(name, &catalog)) {
             return;
         }
         functions.push(FunctionInfo {

@@ -104,6 +104,21 @@ pub(super) const DESCRIPTIONS: &[(FunctionKind, &str, &str, &str, &str)] = &[
         "The value of the row with the least order; also called min_by",
         "arg_min(bidder, price)",
     ),
+    (Aggregate, "bool_or", "bool_or(condition)", "True if the condition is true for any row", "bool_or(paid)"),
+    (
+        Aggregate,
+        "covar_pop",
+        "covar_pop(x, y)",
+        "The population covariance of pairs of numbers",
+        "covar_pop(price, amount)",
+    ),
+    (
+        Over,
+        "any_value",
+        "any_value(value) OVER (ORDER BY …)",
+        "One of the frame's values that are not NULL; refused with GROUP BY, where min does the same",
+        "any_value(price) OVER (ORDER BY ts)",
+    ),
     (
         Aggregate,
         "listagg",
@@ -235,13 +250,14 @@ pub(super) const DESCRIPTIONS: &[(FunctionKind, &str, &str, &str, &str)] = &[
     ),
 ];
 
+/// Functions that only DataFusion's own scans of files can evaluate. They are not listed.
+pub(super) const UNLISTED: [&str; 2] = ["file_row_index", "input_file_name"];
+
 /// Examples for functions whose description has none.
 pub(super) const EXAMPLES: &[&str] = &[
     "bit_and(flags)",
     "bit_or(flags)",
     "bit_xor(flags)",
-    "bool_or(paid)",
-    "covar_pop(price, amount)",
     "decode('6869', 'hex')",
     "encode('hi', 'hex') = '6869'",
     "get_field(address, 'city')",
