@@ -13,6 +13,7 @@ mod page;
 mod ports;
 mod processes;
 mod readme;
+mod references;
 mod released;
 mod server;
 mod shell;
