@@ -12,7 +12,7 @@
 //! | `yaml NAME.yaml`, `yaml refused` | the same for operator graphs |
 //! | `json NAME` | a file for the page's `console` blocks |
 //! | `console` | what follows `$ ` is run, the rest is what it prints; `…` stands for anything |
-//! | `console cluster` | the same with servers as jobs of the shell, by tests/server/operations.rs |
+//! | `console cluster` | the same with servers as jobs of the shell, by tests/server/walks.rs |
 //! | `sh` | not run, but each `make` target exists and each `highwater` call has arguments that it knows |
 //! | `rust FILE` | its lines stand together in that file, or in examples/embedding.rs |
 //! | `text`, `mermaid` | pictures |

@@ -8,7 +8,6 @@ mod guards;
 mod kafka;
 mod kills;
 mod live;
-mod operations;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod preview;
@@ -21,6 +20,7 @@ mod stored_state;
 mod telemetry;
 mod upgrades;
 mod versions;
+mod walks;
 mod why;
 
 use highwater::broker::{Broker, Config};
