@@ -215,6 +215,10 @@ pub trait Source: Send + Sync {
     fn can_reread(&self, split: &str) -> bool {
         self.wrapped().is_some_and(|source| source.can_reread(split))
     }
+    /// True if one of `splits` is compacted: read again, it may lack rows that later ones with their key have replaced.
+    fn is_compacted(&self, splits: &[SplitStart], context: &Context) -> Result<bool> {
+        self.wrapped().map_or(Ok(false), |source| source.is_compacted(splits, context))
+    }
     /// As [`Source::open`], for splits that are [read again](Source::can_reread), without delay. No row is needed from the positions `ends` on:
     /// a batch that takes the position beyond its end is read once more, row by row.
     fn reopen(&self, splits: &[SplitStart], ends: &[u64], context: &Context) -> Result<Vec<Box<dyn Split>>> {

@@ -42,6 +42,11 @@ pub(crate) struct RecordSummary {
     pub(crate) timestamp: Option<i64>,
 }
 
+/// True if a topic with these `settings` is compacted.
+pub(crate) fn compacts(settings: &HashMap<String, String>) -> bool {
+    settings.get("cleanup.policy").is_some_and(|policies| policies.split(',').any(|policy| policy.trim() == "compact"))
+}
+
 impl Limits {
     /// Limits for a client that sends records of `client` bytes at most to a topic with these `settings`; none if they are
     /// unknown.
@@ -56,11 +61,10 @@ impl Limits {
             Some("LogAppendTime") => (ANY, ANY),
             _ => (side("message.timestamp.before.max.ms"), side("message.timestamp.after.max.ms")),
         };
-        let policies = setting("cleanup.policy").unwrap_or_default();
         Limits {
             client,
             topic: number("max.message.bytes").and_then(|most| usize::try_from(most).ok()),
-            keyed: policies.split(',').any(|policy| policy.trim() == "compact"),
+            keyed: settings.is_some_and(compacts),
             behind,
             ahead,
         }

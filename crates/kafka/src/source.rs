@@ -491,6 +491,10 @@ impl Source for KafkaSource {
         true
     }
 
+    fn is_compacted(&self, splits: &[SplitStart], context: &Context) -> Result<bool> {
+        reread::is_compacted(self, splits, context)
+    }
+
     fn reopen(&self, splits: &[SplitStart], ends: &[u64], context: &Context) -> Result<Vec<Box<dyn Split>>> {
         reread::reopen(self, splits, ends, context)
     }

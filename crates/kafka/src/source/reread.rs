@@ -1,8 +1,22 @@
 //! Reads partitions again, up to the offsets of a checkpoint.
 
 use super::{KafkaSource, PartitionRange};
+use crate::limits::compacts;
+use crate::settings::settings_of;
 use highwater_connector::{Context, Polled, Source, Split, SplitStart};
 use highwater_core::error::Result;
+use std::collections::BTreeSet;
+
+/// See [`Source::is_compacted`]. A topic whose settings this user may not read counts as not compacted.
+pub(super) fn is_compacted(source: &KafkaSource, splits: &[SplitStart], context: &Context) -> Result<bool> {
+    let topics = splits.iter().map(|start| PartitionRange::named(&start.name).map(|range| range.topic));
+    for topic in topics.collect::<Result<BTreeSet<_>>>()? {
+        if settings_of(&topic, &source.connection, context)?.as_ref().is_some_and(compacts) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
 
 /// See [`Source::reopen`].
 pub(super) fn reopen(

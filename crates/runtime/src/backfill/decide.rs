@@ -243,7 +243,7 @@ impl Decider<'_> {
 
     /// Lets step `id` take its `supplies`. `what` says what that means for it.
     fn fill(&mut self, id: StepId, supplies: &Supplies, what: &str) {
-        let Decision { pasts, incomplete, backfill, snapshots, .. } = &mut self.decision;
+        let Decision { pasts, incomplete, lossy, backfill, snapshots, .. } = &mut self.decision;
         self.suppliers.empty.insert(id);
         let origins = supplies.origins(self.plan);
         let past = match (supplies.gone(), origins.join(" and ")) {
@@ -254,6 +254,7 @@ impl Decider<'_> {
         };
         pasts.insert(id, past);
         incomplete.extend(supplies.gone().map(|_| id));
+        lossy.extend(supplies.has_loss().then_some(id));
         let is_outdated = |(from, supply): (&StepId, &Supply)| {
             backfill.outdated.contains_key(from) && !matches!(supply, Supply::Repeated)
         };

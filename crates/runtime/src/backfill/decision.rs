@@ -22,6 +22,8 @@ pub struct Decision {
     pub(super) refusals: Vec<Error>,
     /// The new steps that lack a part of their past.
     pub(super) incomplete: BTreeSet<StepId>,
+    /// The steps whose past is what is left in a source.
+    pub(super) lossy: BTreeSet<StepId>,
     pub(crate) backfill: Backfill,
     /// The tables that have to take a new snapshot.
     pub(crate) snapshots: BTreeSet<String>,
@@ -47,7 +49,7 @@ impl Decision {
     /// Logs the decision. Outdated steps are named only if the plan `is_changed`.
     pub(crate) fn report(&self, plan: &Plan, is_changed: bool) {
         for (id, past) in &self.pasts {
-            match self.incomplete.contains(id) {
+            match self.incomplete.contains(id) || self.lossy.contains(id) {
                 true => warn!(step = plan.steps[*id].name, "{past}"),
                 false => info!(step = plan.steps[*id].name, "{past}"),
             }

@@ -2,7 +2,7 @@
 
 use super::roles::{PastSplit, holds_rows};
 use highwater_checkpoint::manifest::{Manifest, SplitState};
-use highwater_connector::{Context, SplitStart};
+use highwater_connector::{Context, Gives, SplitStart};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Watermark;
 use highwater_plan::{Action, Emit, Grouping, Plan, PresentEpochs, SourceStep, Step, StepId, Transform};
@@ -40,13 +40,18 @@ pub(super) enum Supply {
     /// A second operator computes it from what its inputs give.
     Repeated,
     /// It is a source, and reads these splits again.
-    Reread {
-        splits: Vec<PastSplit>,
-        /// True if some rows are gone, which the user has accepted.
-        has_gap: bool,
-    },
+    Reread { splits: Vec<PastSplit>, loss: Option<Loss> },
     /// It cannot.
     Gone(Gone),
+}
+
+/// The reason why a source that is read again gives only some of its earlier rows.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Loss {
+    /// Rows are gone, which the user has accepted.
+    Gap,
+    /// Rows may have been replaced by later ones with their key.
+    Compaction,
 }
 
 /// The reason why earlier rows cannot be given again.
@@ -80,6 +85,11 @@ impl Supplies {
         })
     }
 
+    /// True if a source gives only some of its earlier rows.
+    pub(super) fn has_loss(&self) -> bool {
+        self.0.values().any(|supply| matches!(supply, Supply::Reread { loss: Some(_), .. }))
+    }
+
     /// The places from which rows come, in words.
     pub(super) fn origins(&self, plan: &Plan) -> Vec<String> {
         let origin = |(id, supply): (&StepId, &Supply)| match (supply, &plan.steps[*id]) {
@@ -87,11 +97,14 @@ impl Supplies {
                 Some(format!("the state of step \"{}\"", step.name))
             }
             (Supply::StateAndSnapshot(table), _) => Some(format!("a new snapshot of table \"{table}\"")),
-            (Supply::Reread { has_gap, .. }, Step { action: Action::Source(source), .. }) => Some(format!(
-                "{}table \"{}\", read again",
-                if *has_gap { "what is left of " } else { "" },
-                source.table
-            )),
+            (Supply::Reread { loss, .. }, Step { action: Action::Source(source), .. }) => {
+                let part = match loss {
+                    Some(Loss::Gap) => "what is left of ",
+                    Some(Loss::Compaction) => "what compaction has left of ",
+                    None => "",
+                };
+                Some(format!("{part}table \"{}\", read again", source.table))
+            }
             _ => None,
         };
         self.0.iter().filter_map(origin).collect()
@@ -252,6 +265,8 @@ impl<'a> Suppliers<'a> {
             }
             Err(error) => return Err(error),
         };
+        // the newest row of each key is all that upserts need
+        let loses_rows = source.gives() != Gives::Upserts && source.is_compacted(&starts, self.context)?;
         // a split of another name has taken the place of the one that was read
         let (same, replaced): (Vec<_>, Vec<_>) =
             read.into_iter().zip(starts).partition(|(split, start)| split.start.id() == start.id());
@@ -267,7 +282,8 @@ impl<'a> Suppliers<'a> {
             // an idle split did not hold the others back
             watermark: if split.idle { split.watermark.max(reached) } else { split.watermark },
         };
-        Ok(Supply::Reread { splits: same.into_iter().map(past).collect(), has_gap: has_gap || !replaced.is_empty() })
+        let loss = (has_gap || !replaced.is_empty()).then_some(Loss::Gap).or(loses_rows.then_some(Loss::Compaction));
+        Ok(Supply::Reread { splits: same.into_iter().map(past).collect(), loss })
     }
 }
 
