@@ -214,14 +214,30 @@ fn lines_of(table: &TableDiff) -> Vec<String> {
     let verdicts = verdicts.into_iter().filter(|(applies, _)| *applies).map(|(_, words)| words.to_owned());
     let facts: Vec<String> = verdicts.chain(table.changes.iter().cloned()).chain(counts).collect();
     let mut lines = vec![format!("{name}: {}", facts.join(", "))];
-    if !table.examples.is_empty() {
-        let mut rows = Table::new();
-        rows.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
-        rows.set_header(std::iter::once("".into()).chain(table.columns.iter().map(|name| visible(name))));
-        rows.add_rows(table.examples.iter().map(cells_of));
-        lines.extend(rows.lines().map(|line| format!(" {}", line.trim_end())));
-    }
+    lines.extend(examples_of(table));
     lines
+}
+
+/// The examples of `table` in columns. Where the terminal is too narrow for that, each has a line for each value.
+fn examples_of(TableDiff { columns, examples, .. }: &TableDiff) -> Vec<String> {
+    if examples.is_empty() {
+        return Vec::new();
+    }
+    let names: Vec<String> = columns.iter().map(|name| visible(name).into_owned()).collect();
+    let mut rows = Table::new();
+    rows.load_preset(presets::NOTHING).set_header(std::iter::once("").chain(names.iter().map(String::as_str)));
+    rows.add_rows(examples.iter().map(cells_of));
+    // each cell has a space on either side
+    let needed: usize = rows.column_max_content_widths().iter().map(|width| usize::from(*width) + 2).sum();
+    if rows.width().is_some_and(|width| needed >= usize::from(width)) {
+        rows = Table::new();
+        rows.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
+        for cells in examples.iter().map(cells_of) {
+            let signs = std::iter::once(cells[0].as_str()).chain(std::iter::repeat(""));
+            rows.add_rows(signs.zip(&names).zip(&cells[1..]).map(|((sign, name), value)| [sign, name, value]));
+        }
+    }
+    rows.lines().map(|line| format!(" {}", line.trim_end())).collect()
 }
 
 /// The sign of the example's kind, and its values. One that changes has both, from near their first difference.
