@@ -50,7 +50,7 @@ impl Planner<'_> {
         {
             self.warnings.push(format!(
                 "table '{}' gets changes at least once: a row that was written before a crash stays if the restart finds its change undone. Leave \
-                 the delivery option out, and only committed changes are written",
+                 the delivery option out, and only committed changes are written; a shorter 'checkpoint_interval' lets them come sooner",
                 table.name
             ));
         }
