@@ -188,7 +188,7 @@ pub fn main_with(extensions: &Extensions) -> ExitCode {
             Err(error) => Err(error),
         },
         Command::Verify(arguments) => verify::run(&arguments, extensions),
-        Command::Server(arguments) => server::run(arguments),
+        Command::Server(arguments) => server::run(arguments, extensions),
         Command::Inspect(arguments) => inspect::inspect(&arguments, extensions),
         Command::Preview(arguments) => inspect::preview(&arguments, extensions),
         Command::Compare(arguments) => inspect::compare(&arguments, extensions),

@@ -3,6 +3,7 @@
 mod commands;
 mod diff;
 mod guards;
+mod insight;
 #[allow(dead_code)] // these tests use a part of it
 #[path = "support/kafka.rs"]
 mod kafka;

@@ -277,6 +277,44 @@ fn whoever_asks_sees_one_epoch_and_the_total_never_changes() {
 }
 
 #[test]
+fn a_query_with_constants_for_columns_reads_only_their_rows() {
+    for_seeds(2, |rng| {
+        let bank = Bank::random(rng);
+        let running = bank.start(2, "");
+        let (views, _ends) = (running.views(), Ends(running.control()));
+        bank.let_through(TICK as u64);
+        while !running.finished() {
+            let [a, b, c] = [(); 3].map(|()| rng.random_range(0..ACCOUNTS));
+            let balance = views.query(&format!("SELECT balance FROM balances WHERE account = {a}")).unwrap();
+            assert_eq!((numbers(&balance), balance.rows_read), (vec![vec![bank.balances(balance.epoch)[&a]]], 1));
+            let conditions: [(String, bool, &dyn Fn(i64, i64) -> bool); 6] = [
+                (format!("{a} = dst AND src = {b}"), true, &|src, dst| (src, dst) == (b, a)),
+                (format!("src IN ({a}, {b}, 77, 78) AND (dst = {b} OR dst = {c})"), true, &|src, dst| {
+                    [a, b].contains(&src) && [b, c].contains(&dst)
+                }),
+                (format!("CAST(src AS STRING) = '{a}'"), true, &|src, _| src == a),
+                (format!("CAST(src AS STRING) = '0{a}'"), false, &|_, _| false),
+                (format!("src = {a} OR dst = {b}"), false, &|src, dst| src == a || dst == b),
+                (format!("src NOT IN ({a}, {b}, 77, 78)"), false, &|src, _| src != a && src != b),
+            ];
+            for (condition, is_lookup, passes) in conditions {
+                let found = views.query(&format!("SELECT src, dst, amount FROM log WHERE {condition}")).unwrap();
+                let rows = bank.up_to(found.epoch).filter(|(src, dst, _)| passes(*src, *dst));
+                let mut expected: Vec<_> = rows.map(|(src, dst, amount)| vec![*src, *dst, *amount]).collect();
+                expected.sort();
+                assert!(!is_lookup || found.rows_read == expected.len(), "{condition}: {}", found.rows_read);
+                assert_eq!(numbers(&found), expected, "{condition}");
+            }
+            bank.let_through(rng.random_range(50..300));
+        }
+        running.wait().1.unwrap();
+        assert_eq!(views.query("SELECT * FROM owned WHERE owner = 'owner 1'").unwrap().rows_read, 3);
+        let both = "SELECT a.account FROM balances a, balances b WHERE b.account = 3 AND a.account < b.account";
+        assert_eq!(numbers(&views.query(both).unwrap()), [[0], [1], [2]]);
+    });
+}
+
+#[test]
 fn after_a_restart_a_view_is_what_it_would_be_without_one() {
     within(2 * MINUTE, "the bank is open", || {
         for_seeds(3, |rng| {

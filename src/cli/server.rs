@@ -7,14 +7,18 @@ pub(super) mod network;
 use super::server::network::NetworkArguments;
 use super::signals::{DEBOUNCE_INTERVAL, FORCED_EXIT_CODE};
 use clap::Args;
+use highwater_builtin::extensions::Extensions;
 use highwater_core::access::{Policy, resolve};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Clock, SystemClock};
+use highwater_plan::Connectors;
 use highwater_server::api;
 use highwater_server::attempt::supervisor;
 use highwater_server::cluster::record::Name;
+use highwater_server::model::vocabulary::{Function, LazyVocabulary, Vocabulary};
 use highwater_server::node::{NodeOptions, Notification, Places, Server, local_path};
 use highwater_server::postgres;
+use highwater_sql as sql;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use std::net::TcpListener;
@@ -110,7 +114,7 @@ impl AccessArguments {
 }
 
 /// Runs the server until it is stopped by a signal.
-pub fn run(arguments: Arguments) -> Result<()> {
+pub fn run(arguments: Arguments, extensions: &Extensions) -> Result<()> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let network = arguments.network.open(arguments.store.as_deref())?;
     let no_home = || Error::invalid("there is no home directory for the server's data").help("--dir names a folder");
@@ -159,12 +163,22 @@ pub fn run(arguments: Arguments) -> Result<()> {
     if let Some(listener) = sql_listener {
         postgres::serve(Arc::clone(&server), listener, postgres::access_of(&network))?;
     }
-    api::serve(Arc::clone(&server), listener, arguments.max_connections.into())?;
+    let extensions = extensions.clone();
+    let vocabulary = LazyVocabulary::new(Box::new(move || vocabulary_of(&extensions)));
+    api::serve(Arc::clone(&server), vocabulary, listener, arguments.max_connections.into())?;
     tracing::info!("server at {address}, store in {}", places.store);
     for root in &places.policy.files {
         tracing::info!("pipelines may use files below {}", root.display());
     }
     supervisor::run(server, &notifications)
+}
+
+fn vocabulary_of(connectors: &dyn Connectors) -> Vocabulary {
+    let functions = sql::functions(connectors).into_iter().flat_map(|function| {
+        let names = [function.name].into_iter().chain(function.aliases);
+        names.map(move |name| Function { name, about: function.about.clone() })
+    });
+    Vocabulary::new(functions.collect(), sql::SETTINGS, connectors.specs())
 }
 
 /// This program's folder in an XDG base directory: the one that `variable` names, or `preset` in the home directory.

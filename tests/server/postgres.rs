@@ -3,6 +3,7 @@
 mod access;
 mod oracle;
 mod sessions;
+mod subscriptions;
 
 use super::{Machine, PATIENCE, wait_for};
 use std::path::{Path, PathBuf};

@@ -237,6 +237,10 @@ fn a_pipeline_on_several_nodes_outlives_each_of_them_with_the_same_workers() {
     assert!(nodes(&machines[1]).iter().all(|node| node["workers"] == 2));
     wait_for("metrics", || machines[2].http("GET /metrics", &[], "").body.contains("process=\"2\"").then_some(()));
     assert_eq!(machines[1].http("GET /api/v1/pipelines/copy/samples", &[], "").json()["late"], json!([]));
+    for machine in &machines {
+        assert_eq!(machine.get("pipelines/copy/sinks")[0]["rows"][0], json!([9]));
+        wait_for("history", || machine.get("pipelines/copy/history")["points"].get(0).cloned());
+    }
     machines[2].end(Signal::SIGKILL);
     runs_on(&machines[0], json!(["a", "b"]), 20);
     machines[0].ask(&["node", "drain", "b"]);

@@ -239,6 +239,7 @@ fn exchange(case: &Case, sink: Arc<dyn Sink>) -> Plan {
         emit: Emit::Append,
         lateness: 0,
         zone: None,
+        view: None,
         expiry: None,
     };
     let read = step("source rows", Action::Source(source), Vec::new());

@@ -9,9 +9,11 @@ mod procedures;
 
 use crate::error::{Result, SqlError, code};
 use crate::settings::Settings;
+use crate::syntax::is_word;
 use crate::types::{Column, Type};
 use crate::value::{Row, Value};
 use names::{parse_ident, quote_ident};
+use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -23,6 +25,7 @@ pub const INFORMATION_SCHEMA: &str = "information_schema";
 const SCHEMAS: [(u32, &str); 3] = [(11, PG_CATALOG), (2200, PUBLIC), (13_000, INFORMATION_SCHEMA)];
 
 const ROLE_OID: u32 = 10;
+pub const UTF8_ENCODING: i32 = 6;
 
 /// OIDs below this are those of PostgreSQL's own objects.
 const FIRST_USER_OID: u32 = 16_384;
@@ -34,7 +37,7 @@ static SYSTEM_TABLES: LazyLock<Vec<Table>> = LazyLock::new(|| {
 
 /// A table of the catalog, or a view of the pipeline.
 pub struct Table {
-    oid: u32,
+    pub oid: u32,
     schema: &'static str,
     name: String,
     pub columns: Vec<Column>,
@@ -95,6 +98,23 @@ pub fn views_missing() -> SqlError {
     SqlError::new(code::INTERNAL_ERROR, "the views have not been listed")
 }
 
+/// True for the query of psql's `\dm`, which sees the views as materialized ones. To all others they are tables: many tools offer nothing
+/// else, and those that also ask for materialized views would list them twice.
+pub fn lists_materialized_views(tokens: &[TokenWithSpan]) -> bool {
+    let kinds = |at: usize| {
+        let list = tokens[at + 2..].iter().take_while(|next| next.token != Token::RParen);
+        let kinds = list.filter_map(|next| match &next.token {
+            Token::SingleQuotedString(kind) => Some(kind.as_str()),
+            _ => None,
+        });
+        kinds.collect::<Vec<_>>()
+    };
+    let is_list = |pair: &[TokenWithSpan]| is_word(&pair[0].token, &["relkind"]) && is_word(&pair[1].token, &["in"]);
+    // psql ends its list with an empty kind
+    let kinds = tokens.windows(2).position(is_list).map(kinds).unwrap_or_default();
+    kinds.last() == Some(&"") && kinds.contains(&"m") && !kinds.contains(&"r")
+}
+
 /// The catalog as one statement sees it.
 pub struct Catalog<'a> {
     pub user: &'a str,
@@ -105,6 +125,8 @@ pub struct Catalog<'a> {
     pub now: i64,
     pub settings: &'a RefCell<Settings>,
     pub views: Option<Vec<Table>>,
+    /// See [`lists_materialized_views`].
+    pub lists_materialized: bool,
     /// The rows of the tables that were read, by OID.
     pub cache: RefCell<HashMap<u32, Rc<Vec<Row>>>>,
 }

@@ -1,7 +1,7 @@
 //! A pipeline as a database: fetches Arrow results from its process, on whichever node that runs.
 
 use crate::error::{Result, SqlError, code};
-use crate::pipelines::{Pipelines, QueryError, ResultKind};
+use crate::pipelines::{Change, ChangeStream, Pipelines, QueryError, ResultKind};
 use crate::rows::{MemoryPool, Reservation, Rows};
 use crate::template::Translation;
 use crate::types::Column;
@@ -85,21 +85,69 @@ impl Database {
         self.exchange(wanted, query).await.map(|(batch, memory)| Rows::of_batch(batch, memory))
     }
 
-    async fn exchange(&self, wanted: ResultKind, query: &Translation) -> Result<(RecordBatch, Reservation)> {
-        let pipeline = self.pipeline.as_ref().ok_or_else(|| {
+    /// Subscribes to the changes of `query`. Returns them with a result of its columns that has no rows.
+    pub async fn subscribe(&self, query: Translation) -> Result<(Rows, Changes)> {
+        let stream = self.pipelines.subscribe(self.pipeline()?, &query.sql).await;
+        let stream = stream.map_err(|error| error_of(error, &query))?;
+        let mut changes = Changes { stream, query, memory: self.memory.clone() };
+        let Update::Rows { mut rows, .. } = changes.next().await? else { return Err(unavailable("no columns came")) };
+        // the weight
+        rows.columns.pop();
+        Ok((*rows, changes))
+    }
+
+    fn pipeline(&self) -> Result<&str> {
+        self.pipeline.as_deref().ok_or_else(|| {
             let message = format!("database \"{MAINTENANCE_DATABASE}\" only answers catalog queries");
             SqlError::new(code::UNDEFINED_TABLE, message).hint("connect to a pipeline; `\\l` lists them")
-        })?;
+        })
+    }
+
+    async fn exchange(&self, wanted: ResultKind, query: &Translation) -> Result<(RecordBatch, Reservation)> {
         let failed = |error| error_of(error, query);
-        let mut chunks = self.pipelines.query(pipeline, wanted, &query.sql).await.map_err(failed)?;
+        let mut chunks = self.pipelines.query(self.pipeline()?, wanted, &query.sql).await.map_err(failed)?;
         let (mut bytes, mut memory) = (Vec::new(), self.memory.reserve(0)?);
         while let Some(chunk) = chunks.next().await.transpose().map_err(failed)? {
             memory.merge(self.memory.reserve(chunk.len())?);
             bytes.extend_from_slice(&chunk);
         }
-        let batch = StreamReader::try_new(bytes.as_slice(), None)?.next().ok_or_else(|| unavailable("no rows came"))?;
-        Ok((batch?, memory))
+        Ok((batch_in(&bytes)?, memory))
     }
+}
+
+/// The messages of a subscription.
+pub struct Changes {
+    stream: ChangeStream,
+    query: Translation,
+    memory: MemoryPool,
+}
+
+/// A [`Change`] that was decoded.
+pub enum Update {
+    Rows { epoch: u64, rows: Box<Rows> },
+    Progress(u64),
+}
+
+impl Changes {
+    /// Waits for the next message. The end is an error: a client must not take it for a view that no longer changes.
+    pub async fn next(&mut self) -> Result<Update> {
+        match self.stream.next().await.transpose().map_err(|error| error_of(error, &self.query))? {
+            Some(Change::Rows { epoch, arrow }) => {
+                let rows = Rows::of_batch(batch_in(&arrow)?, self.memory.reserve(arrow.len())?);
+                Ok(Update::Rows { epoch, rows: rows.into() })
+            }
+            Some(Change::Progress(epoch)) => Ok(Update::Progress(epoch)),
+            None => Err(SqlError::new(
+                code::OBJECT_NOT_IN_PREREQUISITE_STATE,
+                "the subscription has ended, because the pipeline has stopped or restarts",
+            )
+            .hint("subscribe again: a new subscription begins with the view's current rows")),
+        }
+    }
+}
+
+fn batch_in(arrow: &[u8]) -> Result<RecordBatch> {
+    Ok(StreamReader::try_new(arrow, None)?.next().ok_or_else(|| unavailable("no rows came"))??)
 }
 
 fn unavailable(cause: impl std::fmt::Display) -> SqlError {

@@ -9,6 +9,8 @@ use crate::login::Login;
 use crate::pipelines::ResultKind;
 use crate::rows::Rows;
 use crate::settings::Settings;
+use crate::statement;
+use crate::subscription::{self, Subscription};
 use crate::syntax::{self, is_word};
 use crate::template::Template;
 use crate::types::{COLUMNS_MAX, Column, Type};
@@ -36,6 +38,8 @@ pub enum Query {
     Views {
         template: Template,
         names: Vec<Option<String>>,
+        /// Set if the changes of the query are wanted.
+        subscribed: Option<subscription::Options>,
     },
 }
 
@@ -53,7 +57,8 @@ impl Engine {
         Engine { shared, settings: RefCell::new(settings), login, deadline: Cell::default() }
     }
 
-    fn now(&self) -> Duration {
+    /// The time of the monotonic clock.
+    pub fn now(&self) -> Duration {
         self.login.database.clock().monotonic()
     }
 
@@ -61,6 +66,11 @@ impl Engine {
     pub fn begin_statement(&self) -> Result<()> {
         self.login.key.canceled.store(false, Ordering::Relaxed);
         self.deadline.set(self.now().saturating_add(self.settings.borrow().statement_timeout()));
+        self.check_password()
+    }
+
+    /// Fails if the token with which the client has logged in was withdrawn.
+    pub fn check_password(&self) -> Result<()> {
         self.shared.access.check(&self.login.user, &self.login.password)
     }
 
@@ -96,6 +106,19 @@ impl Engine {
 
     /// Prepares a query, and infers the types of those `parameters` that are `unknown`, as far as it can.
     pub fn prepare(&self, tokens: &[TokenWithSpan], parameters: &mut [Type]) -> Result<Query> {
+        let Some((options, query)) = statement::subscription(tokens)? else {
+            return self.prepare_select(tokens, parameters);
+        };
+        match self.prepare_select(&query, parameters)? {
+            Query::Views { template, names, .. } => Ok(Query::Views { template, names, subscribed: Some(options) }),
+            Query::Catalog { .. } => {
+                Err(SqlError::new(code::FEATURE_NOT_SUPPORTED, "SUBSCRIBE needs a materialized view")
+                    .hint("\\dm in psql lists them"))
+            }
+        }
+    }
+
+    fn prepare_select(&self, tokens: &[TokenWithSpan], parameters: &mut [Type]) -> Result<Query> {
         let mut names = Vec::new();
         let described = self.interpret(&self.catalog(None), &[], |context| {
             let query = syntax::parse_query(tokens)?;
@@ -115,7 +138,7 @@ impl Engine {
                 template.resolve(parameters, |query| {
                     Ok(self.wait(self.login.database.fetch(ResultKind::Parameters, query))??.columns)
                 })?;
-                Ok(Query::Views { template, names })
+                Ok(Query::Views { template, names, subscribed: None })
             }
         }
     }
@@ -124,19 +147,27 @@ impl Engine {
     pub fn describe(&self, query: &Query, types: &[Type]) -> Result<Vec<Column>> {
         match query {
             Query::Catalog { columns, .. } => Ok(columns.clone()),
-            Query::Views { template, names } => {
+            Query::Views { template, names, subscribed } => {
                 let rows =
                     self.wait(self.login.database.fetch(ResultKind::Columns, &template.fill(types, &[], 0)?))??;
-                Ok(renamed(rows, names)?.columns)
+                let columns = renamed(rows, names)?.columns;
+                Ok(subscribed.iter().fold(columns, |columns, options| options.columns(columns)))
             }
         }
     }
 
     pub fn run(&self, query: &Query, types: &[Type], values: &[Value]) -> Result<Rows> {
         match query {
-            Query::Views { template, names } => {
+            Query::Views { template, names, subscribed } => {
                 let query = template.fill(types, values, self.login.database.clock().wall())?;
-                renamed(self.wait(self.login.database.fetch(ResultKind::Rows, &query))??, names)
+                let Some(options) = subscribed else {
+                    return renamed(self.wait(self.login.database.fetch(ResultKind::Rows, &query))??, names);
+                };
+                let (no_rows, changes) = self.wait(self.login.database.subscribe(query))??;
+                let no_rows = renamed(no_rows, names)?;
+                let subscription = Subscription::new(changes, *options, no_rows.columns.len());
+                let columns = options.columns(no_rows.columns.clone());
+                Ok(no_rows.subscribed(columns, subscription))
             }
             Query::Catalog { tokens, .. } => {
                 let run = |context: &Context| interpreter::run(&*syntax::parse_query(tokens)?, types, context);
@@ -144,7 +175,8 @@ impl Engine {
                 let (columns, rows) = match self.interpret(&self.catalog(None), values, run) {
                     Err(error) if error == catalog::views_missing() => {
                         let views = self.wait(self.login.database.views())??;
-                        self.interpret(&self.catalog(Some(views)), values, run)?
+                        let lists_materialized = catalog::lists_materialized_views(tokens);
+                        self.interpret(&Catalog { lists_materialized, ..self.catalog(Some(views)) }, values, run)?
                     }
                     result => result?,
                 };
@@ -163,6 +195,7 @@ impl Engine {
             now: database.clock().wall(),
             settings: &self.settings,
             views: views.map(catalog::Table::of_views),
+            lists_materialized: false,
             cache: RefCell::default(),
         }
     }

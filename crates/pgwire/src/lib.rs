@@ -19,13 +19,14 @@ mod rows;
 mod session;
 mod settings;
 mod statement;
+mod subscription;
 mod syntax;
 mod template;
 mod types;
 mod value;
 mod wire;
 
-pub use pipelines::{ArrowStream, Pipelines, QueryError, ResultKind};
+pub use pipelines::{ArrowStream, Change, ChangeStream, Pipelines, QueryError, ResultKind};
 
 use axum::serve::Listener;
 use cancel::CancelKeys;

@@ -19,6 +19,25 @@ pub trait Pipelines: Send + Sync {
         wanted: ResultKind,
         sql: &'a str,
     ) -> BoxFuture<'a, Result<ArrowStream, QueryError>>;
+    /// Subscribes to the changes of the query `sql`. Dropping the stream ends the subscription.
+    fn subscribe<'a>(&'a self, pipeline: &'a str, sql: &'a str) -> BoxFuture<'a, Result<ChangeStream, QueryError>>;
+}
+
+/// The messages of a subscription, until the pipeline's run ends. The first has no rows, and tells the columns.
+pub type ChangeStream = BoxStream<'static, Result<Change, QueryError>>;
+
+/// A message of a subscription.
+#[derive(Debug)]
+pub enum Change {
+    /// Changes of an epoch.
+    Rows {
+        /// The epoch.
+        epoch: u64,
+        /// One batch in Arrow's stream format. Its last column is 1 for an insertion and -1 for a retraction.
+        arrow: Vec<u8>,
+    },
+    /// All changes up to the end of this epoch have been sent.
+    Progress(u64),
 }
 
 /// A result in Arrow's stream format, in chunks, so that its memory can be reserved as it arrives.

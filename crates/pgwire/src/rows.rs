@@ -1,6 +1,7 @@
 //! The rows of a result, until the client has fetched them.
 
 use crate::error::{Result, SqlError, code};
+use crate::subscription::Subscription;
 use crate::types::{Column, Type};
 use crate::value::{Row, Value};
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
@@ -48,22 +49,36 @@ pub struct Rows {
     converted: VecDeque<Row>,
     /// The rows after those that are converted.
     rest: Option<RecordBatch>,
+    /// Set if all rows come from a subscription.
+    subscription: Option<Box<Subscription>>,
     _memory: Reservation,
 }
 
 impl Rows {
     pub fn new(columns: Vec<Column>, rows: Vec<Row>, pool: &MemoryPool) -> Result<Rows> {
         let _memory = pool.reserve(rows.iter().map(|row| crate::value::bytes_of(row)).sum())?;
-        Ok(Rows { columns, converted: rows.into(), rest: None, _memory })
+        Ok(Rows { columns, converted: rows.into(), rest: None, subscription: None, _memory })
     }
 
     pub fn of_batch(batch: RecordBatch, memory: Reservation) -> Rows {
         let columns = batch.schema().fields().iter().map(|field| Column::of(field)).collect();
-        Rows { columns, converted: VecDeque::new(), rest: Some(batch), _memory: memory }
+        Rows { columns, converted: VecDeque::new(), rest: Some(batch), subscription: None, _memory: memory }
     }
 
-    /// Takes the next row.
+    /// Turns an empty result into one of `subscription`, which has `columns`.
+    pub fn subscribed(self, columns: Vec<Column>, subscription: Subscription) -> Rows {
+        Rows { columns, subscription: Some(subscription.into()), ..self }
+    }
+
+    pub fn subscription(&mut self) -> Option<&mut Subscription> {
+        self.subscription.as_deref_mut()
+    }
+
+    /// Takes the next row; of a subscription, if it has come.
     pub fn fetch(&mut self) -> Result<Option<Row>> {
+        if let Some(subscription) = &mut self.subscription {
+            return subscription.fetch();
+        }
         if let Some(batch) = self.rest.take_if(|batch| self.converted.is_empty() && batch.num_rows() > 0) {
             let count = batch.num_rows().min(CHUNK_ROWS);
             self.converted.resize(count, Row::new());

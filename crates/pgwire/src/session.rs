@@ -1,6 +1,7 @@
 //! A session: the simple and the extended query protocol, with prepared statements and portals.
 
 mod execute;
+mod waiting;
 
 use crate::engine::{Engine, Query};
 use crate::error::{Result, SqlError, code};
@@ -155,10 +156,20 @@ impl Session<'_> {
             if let Some(columns) = self.open(&mut portal)? {
                 self.connection.send(Reply::RowDescription(&columns, &portal.formats));
             }
+            self.warn_of_endless_result(&mut portal);
             self.execute(&mut portal, usize::MAX)?;
             self.flush_if_full()?;
         }
         Ok(())
+    }
+
+    /// Tells the user of psql, which prints a result when it is complete, how to see a subscription.
+    fn warn_of_endless_result(&mut self, portal: &mut Portal) {
+        let is_psql = self.engine.settings.borrow().get("application_name").is_ok_and(|(_, name)| name == "psql");
+        if is_psql && portal.rows.as_mut().and_then(Rows::subscription).is_some() {
+            let warning = SqlError::new(code::WARNING, "psql shows a result when it ends, and a subscription does not");
+            self.connection.send(Reply::Warning(&warning.hint("press Ctrl-C, and write COPY (SUBSCRIBE …) TO STDOUT")));
+        }
     }
 
     /// Prepares a statement from a message of `bytes`.

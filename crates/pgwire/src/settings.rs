@@ -128,6 +128,7 @@ impl Settings {
     }
 }
 
-fn duration(text: &str) -> Option<Duration> {
+/// A time in milliseconds, or with a unit.
+pub fn duration(text: &str) -> Option<Duration> {
     text.parse().map(Duration::from_millis).ok().or_else(|| humantime::parse_duration(text).ok())
 }

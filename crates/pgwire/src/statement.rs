@@ -1,12 +1,16 @@
 //! Splits a client's text into statements, and reads those that are no queries.
 
 mod copy;
+mod subscribe;
+
+pub use subscribe::subscription;
 
 use crate::copy::CopyFormat;
 use crate::error::{Result, SqlError, code};
 use crate::syntax::{self, is_word};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 use std::borrow::Cow;
+use std::time::Duration;
 
 /// The first words of statements that write.
 const WRITES: &[&str] = &[
@@ -30,6 +34,8 @@ pub enum Command {
     Fetch {
         cursor: String,
         count: usize,
+        /// The longest wait for the first row of a subscription.
+        timeout: Option<Duration>,
     },
     Close(Option<String>),
     Begin {
@@ -56,7 +62,7 @@ pub fn split(tokens: &[TokenWithSpan]) -> impl Iterator<Item = &[TokenWithSpan]>
     tokens.split(|token| token.token == Token::SemiColon).filter(|tokens| !tokens.is_empty())
 }
 
-/// Reads a statement. A SELECT, COPY or DECLARE comes with the tokens of its query.
+/// Reads a statement. A SELECT, SUBSCRIBE, COPY or DECLARE comes with the tokens of its query.
 pub fn parse(tokens: &[TokenWithSpan]) -> Result<(Command, Option<Cow<'_, [TokenWithSpan]>>)> {
     let Some(first) = tokens.first() else { return Ok((Command::Empty, None)) };
     if begins_query(first) {
@@ -79,7 +85,7 @@ pub fn parse(tokens: &[TokenWithSpan]) -> Result<(Command, Option<Cow<'_, [Token
 }
 
 fn begins_query(first: &TokenWithSpan) -> bool {
-    first.token == Token::LParen || is_word(&first.token, &["select", "with", "values"])
+    first.token == Token::LParen || is_word(&first.token, &["select", "with", "values", "subscribe"])
 }
 
 fn read_only(statement: &str) -> SqlError {
@@ -192,7 +198,9 @@ impl Words<'_> {
         let count = if self.take("all") { usize::MAX } else { number.unwrap_or(1) };
         self.skip(&["from", "in"]);
         match self.0 {
-            [_] => Ok(Command::Fetch { cursor: self.name()?, count }),
+            [_, rest @ ..] if rest.first().is_none_or(|next| is_word(&next.token, &["with"])) => {
+                Ok(Command::Fetch { cursor: self.name()?, count, timeout: self.fetch_timeout()? })
+            }
             _ => Err(self.unexpected().hint("cursors only go forward: FETCH [count | ALL] FROM name")),
         }
     }

@@ -3,7 +3,7 @@
 use crate::error::{Result, SqlError, code};
 use crate::types::{Column, Type};
 use crate::value::{Value, binary, text};
-use bytes::BufMut;
+use bytes::{Buf, BufMut, BytesMut};
 use highwater_core::tls::Stream;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -13,6 +13,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Output is sent when there is this much of it, and otherwise when the client waits for it.
 const OUTPUT_BYTES: usize = 64 << 10;
+
+/// Limit for the messages that are read ahead while a statement runs.
+const AHEAD_BYTES_MAX: usize = 64 << 10;
 
 pub fn violation(message: impl Into<String>) -> SqlError {
     SqlError::new(code::PROTOCOL_VIOLATION, message)
@@ -215,32 +218,58 @@ fn write_error(severity: &str, error: &SqlError, out: &mut Vec<u8>) {
     out.put_u8(0);
 }
 
-/// A connection to a client. It never reads ahead, so no plaintext can be left over when TLS begins.
+/// A connection to a client. It reads ahead only in [`Connection::closed`], so no plaintext can be left over when TLS begins.
 pub struct Connection {
     pub stream: Box<dyn Stream>,
+    /// Input that was read ahead.
+    ahead: BytesMut,
     output: Vec<u8>,
 }
 
 impl Connection {
     pub fn new(stream: impl Stream + 'static) -> Connection {
-        Connection { stream: Box::new(stream), output: Vec::new() }
+        Connection { stream: Box::new(stream), ahead: BytesMut::new(), output: Vec::new() }
     }
 
     /// Reads a message without a tag, as the first ones are.
     pub async fn read_untagged(&mut self, bytes_max: usize) -> Result<Vec<u8>> {
-        let length = self.stream.read_u32().await? as usize;
+        let length = u32::from_be_bytes(self.read_array().await?) as usize;
         let length = length.checked_sub(4).ok_or_else(|| violation("invalid message length"))?;
         if length > bytes_max {
             return Err(SqlError::limit("bytes in a message", bytes_max));
         }
         let mut body = vec![0; length];
-        self.stream.read_exact(&mut body).await?;
+        self.read_exact(&mut body).await?;
         Ok(body)
     }
 
     /// Reads the tag and the body of a message.
     pub async fn read(&mut self, bytes_max: usize) -> Result<(u8, Vec<u8>)> {
-        Ok((self.stream.read_u8().await?, self.read_untagged(bytes_max).await?))
+        let [tag] = self.read_array().await?;
+        Ok((tag, self.read_untagged(bytes_max).await?))
+    }
+
+    async fn read_array<const N: usize>(&mut self) -> Result<[u8; N]> {
+        let mut bytes = [0; N];
+        self.read_exact(&mut bytes).await.map(|()| bytes)
+    }
+
+    async fn read_exact(&mut self, bytes: &mut [u8]) -> Result<()> {
+        let (known, rest) = bytes.split_at_mut(self.ahead.len().min(bytes.len()));
+        self.ahead.copy_to_slice(known);
+        Ok(self.stream.read_exact(rest).await.map(drop)?)
+    }
+
+    /// Waits until the client has gone. Messages that it sends meanwhile are kept for [`Connection::read`].
+    pub async fn closed(&mut self) -> SqlError {
+        while self.ahead.len() < AHEAD_BYTES_MAX {
+            match self.stream.read_buf(&mut self.ahead).await {
+                Ok(0) => return std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into(),
+                Ok(_) => {}
+                Err(error) => return error.into(),
+            }
+        }
+        std::future::pending().await
     }
 
     /// Adds `reply` to the output.

@@ -595,7 +595,7 @@ fn kind(action: &Action) -> &'static str {
 }
 
 /// `a, b`
-fn names(schema: &Schema, columns: &[usize]) -> String {
+pub(crate) fn names(schema: &Schema, columns: &[usize]) -> String {
     columns.iter().map(|column| schema.field(*column).name().as_str()).collect::<Vec<_>>().join(", ")
 }
 
@@ -657,7 +657,7 @@ fn aggregation_text(aggregation: &Aggregation) -> Vec<String> {
     lines
 }
 
-fn sorts_text(order: &[SortColumn], schema: &Schema) -> String {
+pub(crate) fn sorts_text(order: &[SortColumn], schema: &Schema) -> String {
     let sorts = order.iter().map(|sort| {
         let name = schema.field(sort.column).name();
         let nulls = match (sort.descending, sort.nulls_first) {

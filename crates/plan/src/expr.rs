@@ -6,6 +6,7 @@
 mod aggregate;
 pub mod decimal;
 mod deep;
+mod equalities;
 mod exact;
 mod failures;
 mod frames;
@@ -20,6 +21,7 @@ pub mod tree;
 mod wide_sums;
 
 pub use aggregate::{Accumulate, AggregateFunction};
+pub use equalities::AllowedValues;
 pub use exact::of_frame;
 pub use failures::{GUARD_ADVICE, first_failure};
 pub use frames::{Frame, FrameCall, FrameFunction, FrameStart, Totals};

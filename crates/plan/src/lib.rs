@@ -3,6 +3,7 @@
 //! A plan is a list of steps in an order in which each step's inputs come before it. It holds no closure over machine
 //! state and no secret: every process makes it from the same text, and they compare [`Plan::fingerprint`] before a row moves.
 
+mod captions;
 mod collections;
 mod connectors;
 pub mod copies;
@@ -28,6 +29,7 @@ mod upstream;
 pub mod views;
 mod zone;
 
+pub use captions::Caption;
 pub use collections::{
     CollectionInputStep, PresentEpochs, ReduceStep, Reduction, Ttl, bound_on_last_column, is_fully_recomputed,
     is_in_recursion, is_recomputed, is_volatile,
@@ -218,6 +220,8 @@ pub struct Step {
     pub expiry: Option<Expiry>,
     /// The zone whose local time the bounds of the step's windows are in. None: they are compared with the watermark as they are.
     pub zone: Option<Zone>,
+    /// The innermost view or named subquery that the step is part of, for its [`Caption`].
+    pub view: Option<String>,
 }
 
 impl Step {

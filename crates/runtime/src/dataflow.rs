@@ -496,5 +496,6 @@ fn staging(
         let outbox_of_shard = Outbox::new(shard as u32, &stored, parts, checkpoints.maintenance.part_bytes);
         outbox = Some(Rc::new(RefCell::new(outbox_of_shard)));
     }
-    Ok((Box::new(Staging::new(stager, only_insertions, Arc::clone(&step.schema))), outbox))
+    let clock = Arc::clone(&local.context.clock);
+    Ok((Box::new(Staging::new(stager, only_insertions, Arc::clone(&step.schema), local.counters(id), clock)), outbox))
 }

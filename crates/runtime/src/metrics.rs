@@ -6,11 +6,14 @@
 mod exposition;
 pub mod facts;
 mod lag_trend;
+pub mod newest_rows;
 pub mod samples;
 
+use arrow::datatypes::SchemaRef;
 use facts::{BusyShare, CheckpointFacts, Publishing, RecentWindow, Release, Retry};
 use highwater_core::time::{Clock, Epoch, Micros, Watermark};
-use highwater_plan::{Action, Plan, StepId, Zone};
+use highwater_plan::{Action, Caption, Plan, StepId, Zone};
+use newest_rows::NewestRows;
 use prometheus_client::metrics::histogram::Histogram;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
@@ -56,6 +59,9 @@ pub struct Metrics {
 /// The counters of one step.
 struct StepMetrics {
     name: String,
+    caption: Caption,
+    /// For sinks: the table's name and columns.
+    written: Option<(String, SchemaRef)>,
     role: Role,
     inputs: Vec<StepId>,
     release: Release,
@@ -109,6 +115,8 @@ pub struct StepCounters {
     /// For sinks: the error after which writing is retried, until it succeeds.
     retry: Mutex<Option<Retry>>,
     publishing: Mutex<Publishing>,
+    /// For sinks only.
+    pub(crate) newest_rows: NewestRows,
     share: Mutex<BusyShare>,
     recent: Mutex<RecentWindow>,
 }
@@ -198,6 +206,7 @@ impl StepCounters {
             splits: Mutex::default(),
             retry: Mutex::default(),
             publishing: Mutex::default(),
+            newest_rows: NewestRows::default(),
             share: Mutex::default(),
             recent: Mutex::default(),
         }
@@ -350,8 +359,13 @@ impl Drop for Busy<'_> {
 impl Metrics {
     /// Counters for `plan`, all zero, on a process with `workers` workers. `first` is the number of the first of them.
     pub(crate) fn new(plan: &Plan, first: usize, workers: usize, clock: Arc<dyn Clock>) -> Self {
-        let steps = plan.steps.iter().enumerate().map(|(id, step)| StepMetrics {
+        let steps = plan.steps.iter().enumerate().zip(plan.captions()).map(|((id, step), caption)| StepMetrics {
             name: step.name.clone(),
+            caption,
+            written: match &step.action {
+                Action::Sink(sink) => Some((sink.table.clone(), Arc::clone(&step.schema))),
+                _ => None,
+            },
             inputs: step.inputs.iter().map(|input| input.from).collect(),
             release: Release::of(plan, id),
             waits_for_watermark: facts::waits_for_watermark(&plan.steps[id].action),

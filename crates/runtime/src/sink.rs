@@ -83,6 +83,7 @@ pub fn sink<'scope>(
                     }
                     refuse_null(&rows, &schema)?;
                     site.counters.count_input(rows.num_rows());
+                    site.counters.newest_rows.add(&rows, site.local.context.clock.wall());
                     shard.write(rows)?;
                     site.counters.wrote(shard.take_bytes());
                     Ok(())

@@ -8,8 +8,10 @@
 //! continues with the old one. The pipeline waits for a query only during the moment in which that takes a reference to
 //! the state.
 
+mod layer;
 pub(crate) mod partial_epochs;
 mod query;
+mod reading;
 pub(crate) mod serve;
 mod subscription;
 mod view_store;
@@ -92,12 +94,12 @@ impl Views {
     /// The columns of a query's result, without running it.
     pub fn describe(&self, sql: &str) -> Result<Schema> {
         self.expect_views()?;
-        query::columns(&QueryConnectors::new(self, &self.list(), None)?.plan(sql)?)
+        query::columns(&QueryConnectors::new(self, &self.list())?.plan(sql)?)
     }
 
     /// A field for each placeholder of a query, such as `$1`, whose type follows from its context.
     pub fn parameters(&self, sql: &str) -> Schema {
-        QueryConnectors::new(self, &self.list(), None).map_or_else(|_| Schema::empty(), |given| given.parameters(sql))
+        QueryConnectors::new(self, &self.list()).map_or_else(|_| Schema::empty(), |given| given.parameters(sql))
     }
 
     /// Subscribes to the changes of a view from now on, beginning with its current rows. `what` is the view's name, or a SELECT

@@ -31,7 +31,9 @@ use crate::cluster::record::Name;
 use crate::cluster::request::{Change, StartOptions, StopOptions, Submission};
 use crate::cluster::state::find_pipeline;
 use crate::model::audit::Caller;
+use crate::model::history;
 use crate::model::view::{Details, Summary};
+use crate::model::vocabulary::LazyVocabulary;
 use crate::node::Server;
 use axum::body::{Body, Bytes};
 use axum::extract::rejection::QueryRejection;
@@ -41,7 +43,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Router, middleware};
+use axum::{Extension, Router, middleware};
 use futures_util::stream;
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::tasks::local_runtime;
@@ -347,16 +349,22 @@ fn routes(server: Arc<Server>) -> Router {
 ///
 /// # Errors
 /// [`ErrorKind::Unavailable`] if the port or a thread is not available.
-pub fn serve(server: Arc<Server>, listener: TcpListener, connections_max: usize) -> Result<()> {
+pub fn serve(
+    server: Arc<Server>,
+    vocabulary: LazyVocabulary,
+    listener: TcpListener,
+    connections_max: usize,
+) -> Result<()> {
     let failed = |error: std::io::Error| {
         Error::new(ErrorKind::Unavailable, format!("the API cannot be served: {error}")).caused_by(error)
     };
     listener.set_nonblocking(true).map_err(failed)?;
     let runtime = local_runtime()?;
-    let router = routes(Arc::clone(&server));
+    let router = routes(Arc::clone(&server)).layer(Extension(Arc::new(vocabulary)));
     let tls = server.network.tls.clone();
     let serve = move || {
         let served = runtime.block_on(async {
+            tokio::spawn(history::record(Arc::clone(&server)));
             tokio::spawn(peers::send_heartbeats(server));
             connections::serve(tokio::net::TcpListener::from_std(listener)?, router, connections_max, tls).await;
             std::io::Result::Ok(())

@@ -7,6 +7,7 @@ use crate::cluster::log::ClusterLog;
 use crate::cluster::record::{Name, Node};
 use crate::cluster::state::{Attempt, State};
 use crate::diagnosis::cause::StartTimes;
+use crate::model::history::Histories;
 use highwater_broker::{self as broker, Broker};
 use highwater_checkpoint::seal::checksum;
 use highwater_core::access::Policy;
@@ -87,6 +88,7 @@ pub struct Server {
     pub(crate) appended: Notify,
     pub(crate) store_errors: Mutex<StoreErrors>,
     pub(crate) start_times: Mutex<StartTimes>,
+    pub(crate) histories: Mutex<Histories>,
     pub(crate) places: Places,
     pub(crate) network: Network,
     pub(crate) mesh_secret: Secret,
@@ -162,6 +164,7 @@ impl Server {
             appended: Notify::new(),
             store_errors: Mutex::default(),
             start_times: Mutex::default(),
+            histories: Mutex::default(),
             places,
             network,
             mesh_secret,

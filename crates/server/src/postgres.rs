@@ -4,16 +4,23 @@ pub use highwater_pgwire::Access;
 
 use crate::api::forward;
 use crate::api::problem::Problem;
-use crate::attempt::admin_socket::ArrowQuery;
+use crate::attempt::admin_socket::{ArrowQuery, ChangeLine, SubscriptionQuery};
 use crate::cluster::record::Name;
 use crate::node::{Network, Server};
+use axum::body::{Body, BodyDataStream};
 use axum::http::Method;
 use axum::response::IntoResponse;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::BytesMut;
 use futures_util::future::BoxFuture;
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use highwater_core::error::Result;
 use highwater_core::time::Clock;
-use highwater_pgwire::{ArrowStream, PasswordCheck, Pipelines, QueryError, ResultKind, TlsSource};
+use highwater_pgwire::{
+    ArrowStream, Change, ChangeStream, PasswordCheck, Pipelines, QueryError, ResultKind, TlsSource,
+};
+use serde::Serialize;
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -57,19 +64,61 @@ impl Pipelines for ClusterPipelines {
         sql: &'a str,
     ) -> BoxFuture<'a, Result<ArrowStream, QueryError>> {
         Box::pin(async move {
-            let pipeline = Name::new(pipeline).map_err(unanswered)?;
-            let request = serde_json::to_string(&ArrowQuery { wanted, sql: sql.to_owned() }).map_err(unanswered)?;
-            let response = forward(&self.0, &pipeline, Method::POST, "/arrow", request).await.into_response();
-            let status = response.status();
-            if status.is_success() {
-                return Ok(response.into_body().into_data_stream().map_err(unanswered).boxed());
-            }
-            let body = axum::body::to_bytes(response.into_body(), PROBLEM_BYTES_MAX).await.map_err(unanswered)?;
-            let problem: Problem = serde_json::from_slice(&body).map_err(|_| unanswered(status))?;
-            let position = problem.place.map(|place| (place.line as u64, place.column as u64));
-            Err(QueryError::Failed { kind: problem.title, message: problem.detail, help: problem.help, position })
+            let body = self.post(pipeline, "/arrow", ArrowQuery { wanted, sql: sql.to_owned() }).await?;
+            Ok(body.into_data_stream().map_err(unanswered).boxed())
         })
     }
+
+    fn subscribe<'a>(&'a self, pipeline: &'a str, sql: &'a str) -> BoxFuture<'a, Result<ChangeStream, QueryError>> {
+        Box::pin(async move {
+            let body = self.post(pipeline, "/changes", SubscriptionQuery { sql: sql.to_owned() }).await?;
+            Ok(stream::try_unfold((body.into_data_stream(), BytesMut::new()), next_change).boxed())
+        })
+    }
+}
+
+impl ClusterPipelines {
+    /// Sends `request` to the process of `pipeline`, and returns the body of a successful response.
+    async fn post(&self, pipeline: &str, path: &str, request: impl Serialize) -> Result<Body, QueryError> {
+        let pipeline = Name::new(pipeline).map_err(unanswered)?;
+        let request = serde_json::to_string(&request).map_err(unanswered)?;
+        let response = forward(&self.0, &pipeline, Method::POST, path, request).await.into_response();
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response.into_body());
+        }
+        let body = axum::body::to_bytes(response.into_body(), PROBLEM_BYTES_MAX).await.map_err(unanswered)?;
+        Err(failed(serde_json::from_slice(&body).map_err(|_| unanswered(status))?))
+    }
+}
+
+/// A response of [`ChangeLine`]s, and the bytes that were read beyond the last line.
+type Lines = (BodyDataStream, BytesMut);
+
+/// Reads the next line. A body that breaks off has ended, as it does when the pipeline's process exits.
+async fn next_change((mut body, mut buffer): Lines) -> Result<Option<(Change, Lines)>, QueryError> {
+    let mut searched = 0;
+    let line = loop {
+        if let Some(end) = buffer[searched..].iter().position(|byte| *byte == b'\n') {
+            break buffer.split_to(searched + end + 1);
+        }
+        searched = buffer.len();
+        let Some(Ok(chunk)) = body.next().await else { return Ok(None) };
+        buffer.extend_from_slice(&chunk);
+    };
+    let change = match serde_json::from_slice(&line).map_err(unanswered)? {
+        ChangeLine::Rows { epoch, arrow } => {
+            Change::Rows { epoch, arrow: BASE64_STANDARD.decode(arrow).map_err(unanswered)? }
+        }
+        ChangeLine::Epoch(epoch) => Change::Progress(epoch),
+        ChangeLine::Problem(problem) => return Err(failed(*problem)),
+    };
+    Ok(Some((change, (body, buffer))))
+}
+
+fn failed(problem: Problem) -> QueryError {
+    let position = problem.place.map(|place| (place.line as u64, place.column as u64));
+    QueryError::Failed { kind: problem.title, message: problem.detail, help: problem.help, position }
 }
 
 fn unanswered(cause: impl Display) -> QueryError {

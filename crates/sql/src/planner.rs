@@ -345,8 +345,13 @@ impl<'a> Planner<'a> {
         };
         let lateness =
             inputs.iter().map(|input| self.watermark_lag(input.from)).fold(self.window_options.lateness, Micros::max);
-        self.steps.push(Step { name, action, inputs, schema, emit, lateness, zone: None, expiry: None });
+        self.steps.push(Step { name, action, inputs, schema, emit, lateness, zone: None, expiry: None, view: None });
         self.steps.len() - 1
+    }
+
+    /// Makes the steps from `first` on part of `view`, but for those of a view that it reads.
+    fn assign_to_view(&mut self, first: StepId, view: &str) {
+        self.steps[first..].iter_mut().for_each(|step| _ = step.view.get_or_insert_with(|| view.to_owned()));
     }
 
     /// Lag of event time after step `id`, compared with that of its sources: its rows may be so much older than their epoch's watermark.
@@ -377,7 +382,15 @@ impl<'a> Planner<'a> {
     fn lower_node(&mut self, plan: &LogicalPlan, emit_final: bool) -> Result<Stream> {
         match plan {
             LogicalPlan::TableScan(scan) => self.scan(scan, emit_final),
-            LogicalPlan::SubqueryAlias(alias) => self.lower(&alias.input, emit_final),
+            LogicalPlan::SubqueryAlias(alias) => {
+                let first = self.steps.len();
+                let stream = self.lower(&alias.input, emit_final)?;
+                // DataFusion's own names of subqueries
+                if !alias.alias.table().starts_with("__") {
+                    self.assign_to_view(first, alias.alias.table());
+                }
+                Ok(stream)
+            }
             LogicalPlan::Join(join) => self.join(join, emit_final),
             LogicalPlan::Window(window) => self.rank(window, None, emit_final),
             LogicalPlan::Filter(filter) => {

@@ -176,6 +176,8 @@ async fn psql_prints_the_same_as_for_postgresql() {
     let printed = psql(&shop.url("shop"), "session.psql");
     assert!(printed.contains("numeric(38,9)"), "{printed}");
     assert_eq!(printed, psql(oracle, "session.psql"));
+    let listed = psql(&shop.url("shop"), "materialized.psql");
+    assert_eq!(listed, "public|totals|materialized view|highwater\npublic|totals|table|highwater\n");
 }
 
 #[tokio::test]

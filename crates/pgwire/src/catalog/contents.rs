@@ -1,7 +1,9 @@
 //! The rows of the catalog's tables. A column that is not named here is NULL if it may be, and else zero, false or empty.
 
 use super::procedures;
-use super::{Catalog, INFORMATION_SCHEMA, PG_CATALOG, PUBLIC, ROLE_OID, SCHEMAS, Table, assign_oid, schema_oid};
+use super::{
+    Catalog, INFORMATION_SCHEMA, PG_CATALOG, PUBLIC, ROLE_OID, SCHEMAS, Table, UTF8_ENCODING, assign_oid, schema_oid,
+};
 use crate::error::Result;
 use crate::types::{Type, precision_and_scale};
 use crate::value::{Row, Value};
@@ -11,7 +13,6 @@ const HEAP_OID: u32 = 2;
 const BTREE_OID: u32 = 403;
 const COLLATION_OID: u32 = 100;
 const TABLESPACE_OID: u32 = 1663;
-const UTF8_ENCODING: i32 = 6;
 
 /// Some columns of a row, by name.
 type Record = Vec<(&'static str, Value)>;
@@ -48,7 +49,7 @@ fn records(catalog: &Catalog, table: &str) -> Result<Vec<Record>> {
             .map(|tables| tables.flat_map(|table| (0..table.columns.len()).map(move |index| (table, index))))
     };
     Ok(match table {
-        "pg_class" => catalog.tables()?.map(class).collect(),
+        "pg_class" => catalog.tables()?.map(|table| class(table, catalog.lists_materialized)).collect(),
         "pg_attribute" => columns()?.map(attribute).collect(),
         "pg_type" => Type::all().map(data_type).collect(),
         "pg_database" => databases(&catalog.databases),
@@ -87,10 +88,15 @@ fn records(catalog: &Catalog, table: &str) -> Result<Vec<Record>> {
     })
 }
 
-fn class(table: &Table) -> Record {
+fn class(table: &Table, lists_materialized: bool) -> Record {
+    let kind = match table.schema {
+        INFORMATION_SCHEMA => "v",
+        PUBLIC if lists_materialized => "m",
+        _ => "r",
+    };
     record! {
         oid: table.oid, relname: table.name.as_str(), relnamespace: schema_oid(table.schema), relowner: ROLE_OID,
-        relkind: if table.schema == INFORMATION_SCHEMA { "v" } else { "r" }, relnatts: table.columns.len(),
+        relkind: kind, relnatts: table.columns.len(),
         relam: HEAP_OID, reltuples: -1.0, relpersistence: "p", relispopulated: true, relreplident: "d",
     }
 }

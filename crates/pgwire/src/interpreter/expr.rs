@@ -140,7 +140,8 @@ impl Scope<'_> {
     }
 
     fn column(&self, parts: &[Ident]) -> Result<Expr> {
-        self.resolve(parts).map(|(levels, index, data_type)| Expr::column(data_type, levels, index))
+        let column = self.resolve(parts).map(|(levels, index, data_type)| Expr::column(data_type, levels, index));
+        column.or_else(|error| self.table_oid(parts).ok_or(error))
     }
 
     fn literal(&self, literal: &ValueWithSpan) -> Result<Expr> {

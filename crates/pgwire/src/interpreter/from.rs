@@ -125,8 +125,13 @@ impl Scope<'_> {
                 let (relation, name, alias) = self.factor(factor)?;
                 let (relation, table) =
                     (relation.aliased(alias), Rc::from(alias.map_or(name, |alias| normal(&alias.name))));
-                let bind =
-                    |column: &Column| Binding { table: Rc::clone(&table), column: column.clone(), merged: false };
+                let mut table_oid = catalog_table(factor).map(|table| table.oid);
+                let bind = |column: &Column| Binding {
+                    table: Rc::clone(&table),
+                    column: column.clone(),
+                    merged: false,
+                    table_oid: table_oid.take(),
+                };
                 let bindings = relation.columns.iter().map(bind).collect();
                 (relation, bindings)
             }
@@ -296,4 +301,11 @@ fn extend(inputs: &[(&Input, Option<Scan>)], outer: &Frame, row: &mut Row, joine
         row.truncate(input.offset);
     }
     Ok(())
+}
+
+/// The table of the catalog that `factor` names.
+fn catalog_table(factor: &TableFactor) -> Option<&'static Table> {
+    let TableFactor::Table { name, args: None, .. } = factor else { return None };
+    let name = QualifiedName::of(name);
+    Table::system(name.schema.as_deref(), &name.name)
 }

@@ -3,7 +3,7 @@
 use super::cast::convert;
 use super::{Context, strings};
 use crate::catalog::names::{parse_ident, quote_ident};
-use crate::catalog::{PG_CATALOG, PUBLIC, Table};
+use crate::catalog::{PG_CATALOG, PUBLIC, Table, UTF8_ENCODING};
 use crate::error::Result;
 use crate::settings::SERVER_VERSION;
 use crate::types::Type;
@@ -50,12 +50,15 @@ functions! {
     "pg_is_in_recovery" () -> BOOL = |_, _| Ok(false.into());
     "pg_my_temp_schema" () -> OID = |_, _| Ok(0.into());
     "pg_advisory_unlock_all" () -> VOID = |_, _| Ok("".into());
-    "pg_encoding_to_char" | "pg_client_encoding" (; INT4) -> NAME = |_, _| Ok("UTF8".into());
+    "pg_encoding_to_char" | "pg_client_encoding" | "getdatabaseencoding" (; INT4) -> NAME = |_, _| Ok("UTF8".into());
+    "pg_char_to_encoding" (NAME) -> INT4 = |_, values| Ok(if values[0].text() == "UTF8" { UTF8_ENCODING } else { -1 }.into());
 
     // objects of the catalog
     "pg_get_userbyid" (OID) -> NAME = user;
     "pg_table_is_visible" (OID) -> BOOL = table_is_visible;
-    "pg_type_is_visible" | "pg_function_is_visible" | "pg_collation_is_visible" (OID) -> BOOL = |_, _| Ok(true.into());
+    "pg_type_is_visible" | "pg_function_is_visible" | "pg_collation_is_visible" | "pg_opclass_is_visible"
+        | "pg_opfamily_is_visible" | "pg_operator_is_visible" | "pg_conversion_is_visible" | "pg_ts_config_is_visible"
+        | "pg_statistics_obj_is_visible" (OID) -> BOOL = |_, _| Ok(true.into());
     "pg_relation_is_publishable" | "pg_is_other_temp_schema" (OID) -> BOOL = |_, _| Ok(false.into());
     "to_regclass" (TEXT) -> REGCLASS = |context, values| look_up(context, values, Type::REGCLASS);
     "to_regtype" (TEXT) -> REGTYPE = |context, values| look_up(context, values, Type::REGTYPE);

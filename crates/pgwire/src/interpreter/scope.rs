@@ -158,6 +158,8 @@ pub struct Binding {
     pub column: Column,
     /// True if USING has merged it with a column on the left: it is only found by its table's name.
     pub merged: bool,
+    /// For the first column of a catalog's table: the table's OID.
+    pub table_oid: Option<u32>,
 }
 
 /// The names that a part of a query sees.
@@ -213,6 +215,20 @@ impl<'a> Scope<'a> {
         let table = table.map_or_else(String::new, |table| table + ".");
         let error = SqlError::new(code::UNDEFINED_COLUMN, format!("column \"{table}{name}\" does not exist"));
         Err(SqlError { hint: near.map(|near| format!("did you mean \"{near}\"?")), ..error }.at(position))
+    }
+
+    /// The system column `tableoid`, if `parts` name that of a table in this scope. It is NULL where an outer join has found no row.
+    pub fn table_oid(&self, parts: &[Ident]) -> Option<Expr> {
+        let table = parts.iter().nth_back(1).map(normal);
+        parts.last().filter(|name| normal(name) == "tableoid")?;
+        let (index, oid) = self.bindings.iter().enumerate().find_map(|(index, binding)| {
+            let is_named = table.as_deref().is_none_or(|table| *table == *binding.table);
+            binding.table_oid.filter(|_| is_named).map(|oid| (index, oid))
+        })?;
+        self.columns_needed.set(self.columns_needed.get().max(index + 1));
+        self.references.update(|count| count + 1);
+        let first = Expr::column(self.bindings[index].column.data_type, 0, index);
+        Some(Expr::strict(Type::OID, vec![first], move |_, _| Ok(oid.into())))
     }
 
     /// Binds an expression, which is evaluated only once if it uses nothing of this scope and those around it.

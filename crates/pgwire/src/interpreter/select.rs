@@ -163,6 +163,7 @@ impl Scope<'_> {
             table: "".into(),
             column: column.clone(),
             merged: false,
+            table_oid: None,
         }));
         let keys = scope.order_by(order, &scope.wildcard(None))?;
         Ok(Relation::new(relation.columns.clone(), move |outer| {

@@ -1,5 +1,6 @@
 //! The effect and the result of each statement.
 
+use super::waiting::Patience;
 use super::{Portal, Prepared, Session, Transaction, no_cursor, reserve_name};
 use crate::copy::CopyFormat;
 use crate::error::{Result, SqlError, code};
@@ -8,6 +9,7 @@ use crate::statement::Command;
 use crate::types::{Column, Type};
 use crate::wire::{Formats, Reply};
 use std::rc::Rc;
+use std::time::Duration;
 
 impl Prepared {
     /// Fails if `columns` have other types than the client was told before: it would misread binary values.
@@ -65,7 +67,7 @@ impl Session<'_> {
     /// Executes a portal that is open, and sends up to `rows_max` rows.
     pub(super) fn execute(&mut self, portal: &mut Portal, rows_max: usize) -> Result<()> {
         let tag = match (&mut portal.rows, &portal.statement.command) {
-            (Some(rows), command) => match self.send_rows(rows, &portal.formats, rows_max)? {
+            (Some(rows), command) => match self.send_rows(rows, &portal.formats, rows_max, Patience::Endless)? {
                 sent if sent == rows_max => {
                     self.connection.send(Reply::PortalSuspended);
                     return Ok(());
@@ -73,9 +75,11 @@ impl Session<'_> {
                 _ if matches!(command, Command::Show(_)) => "SHOW".to_owned(),
                 sent => format!("SELECT {sent}"),
             },
-            (None, Command::Fetch { cursor, count }) => self.with_portal(cursor, |session, source| {
+            (None, Command::Fetch { cursor, count, timeout }) => self.with_portal(cursor, |session, source| {
                 let rows = source.rows.as_mut().ok_or_else(|| no_cursor(cursor))?;
-                Ok(format!("FETCH {}", session.send_rows(rows, &portal.formats, *count)?))
+                let deadline = session.engine.now().saturating_add(timeout.unwrap_or(Duration::MAX));
+                let sent = session.send_rows(rows, &portal.formats, *count, Patience::FirstRow { deadline })?;
+                Ok(format!("FETCH {sent}"))
             })?,
             (None, Command::Copy(format)) => {
                 let Prepared { query, parameters, .. } = &*portal.statement;
@@ -88,10 +92,15 @@ impl Session<'_> {
         Ok(())
     }
 
-    fn send_rows(&mut self, rows: &mut Rows, formats: &Formats, rows_max: usize) -> Result<usize> {
+    fn send_rows(
+        &mut self,
+        rows: &mut Rows,
+        formats: &Formats,
+        rows_max: usize,
+        mut patience: Patience,
+    ) -> Result<usize> {
         for sent in 0..rows_max {
-            let Some(row) = rows.fetch()? else { return Ok(sent) };
-            self.engine.check_canceled()?;
+            let Some(row) = self.next_row(rows, &mut patience)? else { return Ok(sent) };
             self.connection.send(Reply::DataRow(&row, &rows.columns, formats));
             self.flush_if_full()?;
         }
@@ -108,8 +117,7 @@ impl Session<'_> {
         if !is_binary {
             self.send_copy_data(&mut data)?;
         }
-        while let Some(row) = rows.fetch()? {
-            self.engine.check_canceled()?;
+        while let Some(row) = self.next_row(&mut rows, &mut Patience::Endless)? {
             format.write_row(&row, &rows.columns, &mut data);
             self.send_copy_data(&mut data)?;
             sent += 1;

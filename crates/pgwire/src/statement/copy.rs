@@ -42,7 +42,7 @@ impl Words<'_> {
     }
 
     /// Consumes a pair of parentheses if it comes next, and returns what is in it.
-    fn parenthesized(&mut self) -> Result<Option<Self>> {
+    pub(super) fn parenthesized(&mut self) -> Result<Option<Self>> {
         if !self.take_token(&Token::LParen) {
             return Ok(None);
         }
@@ -57,12 +57,12 @@ impl Words<'_> {
         Ok(Some(inner))
     }
 
-    /// Reads `table [(columns)]` as a query. Its keywords get the place of `copy`.
-    fn query_of_table(&mut self, copy: &TokenWithSpan) -> Result<Vec<TokenWithSpan>> {
+    /// Reads `table [(columns)]` as a query. Its keywords get the place of `first`.
+    pub(super) fn query_of_table(&mut self, first: &TokenWithSpan) -> Result<Vec<TokenWithSpan>> {
         let start = self.0;
         self.parameter()?;
         let table = &start[..start.len() - self.0.len()];
-        let added = |token| vec![TokenWithSpan::new(token, copy.span)];
+        let added = |token| vec![TokenWithSpan::new(token, first.span)];
         let columns = match self.parenthesized()? {
             Some(columns) => { columns }.whole(Self::names).map(|_| columns.0.to_vec())?,
             None => added(Token::Mul),
@@ -71,7 +71,7 @@ impl Words<'_> {
     }
 
     /// The result of `read`, which must consume all tokens.
-    fn whole<T>(&mut self, read: fn(&mut Self) -> Result<T>) -> Result<T> {
+    pub(super) fn whole<T>(&mut self, read: fn(&mut Self) -> Result<T>) -> Result<T> {
         let result = read(self)?;
         if self.0.is_empty() { Ok(result) } else { Err(self.unexpected()) }
     }
@@ -118,7 +118,7 @@ impl Words<'_> {
         Ok(given)
     }
 
-    fn option_value(&mut self) -> Option<String> {
+    pub(super) fn option_value(&mut self) -> Option<String> {
         match &self.0.first()?.token {
             Token::SingleQuotedString(text) | Token::Number(text, _) => self.0.split_off_first().map(|_| text.clone()),
             _ => self.name().ok(),

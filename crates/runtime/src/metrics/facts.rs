@@ -66,6 +66,12 @@ pub struct CheckpointFacts {
 pub struct StepFacts {
     /// The step's name in the plan.
     pub name: String,
+    /// See [`Caption::clause`](highwater_plan::Caption::clause).
+    #[serde(default)]
+    pub clause: String,
+    /// See [`Caption::relations`](highwater_plan::Caption::relations).
+    #[serde(default)]
+    pub relations: Vec<String>,
     /// The kind of the step.
     pub role: Role,
     /// The steps that it reads.
@@ -142,6 +148,9 @@ pub struct WorkerFacts {
     pub lag_growth: f64,
     /// Rows in memory, of a materialized view.
     pub state_rows: Option<u64>,
+    /// Size of the step's state, in memory and on disk.
+    #[serde(default)]
+    pub state_bytes: u64,
     /// Seconds spent in the step.
     pub busy: f64,
     /// True while the step works on its first batch: it has input, and cannot have output yet.
@@ -396,6 +405,7 @@ impl StepCounters {
             lag: self.lag(),
             lag_growth: self.lag_growth(now),
             state_rows: (role == Role::View).then(|| self.held_rows()),
+            state_bytes: read(&self.held_bytes) + read(&self.spilled_bytes),
             busy: self.busy_until(now) as f64 / 1e9,
             in_first_batch: read(&self.batches_in) == 1 && read(&self.turn_since) != UNKNOWN,
             share: self.busy_share(now),
@@ -442,6 +452,8 @@ impl Metrics {
             }
             let mut facts = StepFacts {
                 name: step.name.clone(),
+                clause: step.caption.clause.clone(),
+                relations: step.caption.relations.clone(),
                 role: step.role,
                 inputs: step.inputs.clone(),
                 release: step.release.clone(),

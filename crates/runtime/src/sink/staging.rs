@@ -1,15 +1,17 @@
 //! The operator of an exactly-once sink. It turns rows into final records; its delta are the records to publish.
 
 use super::refuse_null;
+use crate::metrics::StepCounters;
 use arrow::array::{Array, ArrayRef};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::Stager;
 use highwater_core::batch::Batch;
 use highwater_core::error::Result;
 use highwater_core::state::{Delta, Table};
-use highwater_core::time::{Epoch, Watermark};
+use highwater_core::time::{Clock, Epoch, Watermark};
 use highwater_operator::transform::insertions;
 use highwater_plan::operator::{MultiInputOperator, Output};
+use std::sync::Arc;
 
 /// The operator.
 pub struct Staging {
@@ -21,12 +23,20 @@ pub struct Staging {
     table: SchemaRef,
     staged: Vec<Batch>,
     staged_bytes: usize,
+    counters: Arc<StepCounters>,
+    clock: Arc<dyn Clock>,
 }
 
 impl Staging {
     /// An operator that turns rows into records by `stager`.
-    pub fn new(stager: Option<Box<dyn Stager>>, only_insertions: Option<SchemaRef>, table: SchemaRef) -> Self {
-        Staging { stager, only_insertions, table, staged: Vec::new(), staged_bytes: 0 }
+    pub fn new(
+        stager: Option<Box<dyn Stager>>,
+        only_insertions: Option<SchemaRef>,
+        table: SchemaRef,
+        counters: Arc<StepCounters>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        Staging { stager, only_insertions, table, staged: Vec::new(), staged_bytes: 0, counters, clock }
     }
 }
 
@@ -38,6 +48,7 @@ impl MultiInputOperator for Staging {
             None => rows,
         };
         refuse_null(&rows, &self.table)?;
+        self.counters.newest_rows.add(&rows, self.clock.wall());
         let records = stager.stage(rows)?;
         if records.num_rows() > 0 {
             let bytes = |column: &ArrayRef| {

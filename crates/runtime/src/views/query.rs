@@ -1,5 +1,6 @@
 //! A query: a SELECT over the views as of one epoch. It is planned and run like a pipeline, on a worker of its own.
 
+use super::reading::read_view;
 use super::view_store::Snapshot;
 use super::{ViewInfo, Views};
 use crate::{Workers, start};
@@ -8,8 +9,6 @@ use arrow::datatypes::{Schema, SchemaRef};
 use arrow::row::{RowConverter, SortField};
 use highwater_connector::memory::{self, MemorySink, MemorySource};
 use highwater_connector::{ConnectorSpec, Sink, SinkInput, Source, Table};
-use highwater_core::batch::changes::{consolidated, present_rows};
-use highwater_core::batch::with_weight;
 use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, Watermark};
@@ -39,6 +38,8 @@ pub struct Answer {
     pub schema: SchemaRef,
     /// The rows of the result, sorted by ORDER BY, and rows that are equal in that by all columns. Empty if there are none.
     pub batches: Vec<Batch>,
+    /// Number of the views' rows that the query has read: where it compares columns with constants, only those with these values.
+    pub rows_read: usize,
 }
 
 impl Answer {
@@ -62,10 +63,17 @@ pub(super) fn answer(views: &Views, sql: &str, canceled: &AtomicBool) -> Result<
         (snapshot, ended || canceled.load(Ordering::Relaxed))
     })?;
     let list = views.list();
-    let given = QueryConnectors::new(views, &list, Some(&snapshot))?;
-    let planned = given.plan(sql)?;
+    let given = QueryConnectors::new(views, &list)?;
+    let mut planned = given.plan(sql)?;
     let read = given.read.borrow().clone();
     let watermark = read.iter().map(|view| snapshot.views[*view].1).min().unwrap_or(Watermark::NONE);
+    let mut rows_read = 0;
+    for view in read {
+        let sources = planned.plan.sources().filter(|(_, source)| source.table == list[view].name);
+        for id in sources.map(|(id, _)| id).collect::<Vec<_>>() {
+            rows_read += read_view(&mut planned.plan, id, &list[view], &snapshot.views[view].0)?;
+        }
+    }
     let running = start(planned.plan.clone(), Workers::Threads(1), None, Arc::clone(&views.clock))?;
     while !running.finished() {
         if canceled.load(Ordering::Relaxed) {
@@ -78,7 +86,7 @@ pub(super) fn answer(views: &Views, sql: &str, canceled: &AtomicBool) -> Result<
     let rows = arranged(&planned, &given.answer.batches())?;
     let schema = rows.schema();
     let batches = if rows.num_rows() == 0 { Vec::new() } else { vec![rows] };
-    Ok(Answer { epoch: snapshot.epoch, watermark, schema, batches })
+    Ok(Answer { epoch: snapshot.epoch, watermark, schema, batches, rows_read })
 }
 
 /// Calls `take` until it returns a snapshot, which it does once an epoch is complete.
@@ -140,13 +148,11 @@ fn arranged(planned: &ViewQuery, rows: &[Batch]) -> Result<Batch> {
     batch_of(named, visible, count)
 }
 
-/// The connectors that a query is planned with: the program's functions, the views as tables, and a sink for the result.
+/// The connectors that a query is planned with: the program's functions, the views as empty tables, and a sink for the result.
 pub(super) struct QueryConnectors<'a> {
     planner: &'a dyn ViewPlanner,
     known: &'a dyn Connectors,
     views: &'a [ViewInfo],
-    /// `None` if only the plan is needed.
-    snapshot: Option<&'a Snapshot>,
     answer: MemorySink,
     /// The indexes of the views that the query reads.
     pub read: RefCell<BTreeSet<usize>>,
@@ -154,12 +160,11 @@ pub(super) struct QueryConnectors<'a> {
 
 impl<'a> QueryConnectors<'a> {
     /// For queries over `list`, the list of `views`.
-    pub fn new(views: &'a Views, list: &'a [ViewInfo], snapshot: Option<&'a Snapshot>) -> Result<Self> {
+    pub fn new(views: &'a Views, list: &'a [ViewInfo]) -> Result<Self> {
         Ok(QueryConnectors {
             planner: views.planner()?,
             known: views.known.as_ref(),
             views: list,
-            snapshot,
             answer: MemorySink::new(),
             read: RefCell::default(),
         })
@@ -194,25 +199,10 @@ impl Connectors for QueryConnectors<'_> {
         let place = place.ok_or_else(|| Error::internal(format!("'{}' is no view", table.name)))?;
         self.read.borrow_mut().insert(place);
         let schema = Arc::new(self.views[place].schema.project(columns).map_err(from_arrow)?);
-        let rows = match self.snapshot {
-            Some(snapshot) => {
-                let all = rows_of(&snapshot.views[place].0, &self.views[place].schema)?;
-                vec![all.project(columns).map_err(from_arrow)?]
-            }
-            None => Vec::new(),
-        };
-        Ok(Arc::new(MemorySource::new(schema, rows, 1)))
+        Ok(Arc::new(MemorySource::new(schema, Vec::new(), 1)))
     }
 
     fn sink(&self, _: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
         Ok(Arc::new(self.answer.clone()))
-    }
-}
-
-/// The rows that are the sum of `layers`.
-fn rows_of(layers: &[Batch], schema: &SchemaRef) -> Result<Batch> {
-    match layers {
-        [one] => present_rows(one),
-        layers => present_rows(&consolidated(layers, &with_weight(schema))?),
     }
 }

@@ -67,7 +67,8 @@ pub(super) fn subscribe(views: &Views, what: &str) -> Result<Subscription> {
     let mut subscription =
         Subscription { view_store, control, view, projection, since, ready: VecDeque::new(), ended: false };
     let (layers, mark) = &snapshot.views[view];
-    subscription.push(since, *mark, layers)?;
+    let layers: Vec<Batch> = layers.iter().map(|layer| layer.rows.clone()).collect();
+    subscription.push(since, *mark, &layers)?;
     Ok(subscription)
 }
 
@@ -176,7 +177,7 @@ impl Projection {
             None => what,
         };
         let list = views.list();
-        let given = QueryConnectors::new(views, &list, None)?;
+        let given = QueryConnectors::new(views, &list)?;
         let planned = given.plan(text)?;
         if !planned.order.is_empty() || planned.skip > 0 || planned.limit.is_some() {
             return Err(Error::invalid("changes come as they happen: a subscription has no ORDER BY and no LIMIT")

@@ -8,6 +8,7 @@
 //! Changes of the last epochs are kept for subscriptions, one copy for all of them, up to a limit in bytes. A subscription that
 //! falls further behind gets an error and ends. The pipeline never waits for a subscriber.
 
+use super::layer::Layer;
 use crate::metrics::StepCounters;
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::Batch;
@@ -56,7 +57,7 @@ struct State {
 
 /// The rows of one view, and its recent changes.
 struct Held {
-    layers: Vec<Batch>,
+    layers: Vec<Layer>,
     mark: Watermark,
     recent: VecDeque<Recent>,
     recent_bytes: usize,
@@ -81,7 +82,7 @@ pub struct Snapshot {
     /// The epoch.
     pub epoch: Epoch,
     /// The layers and the watermark of each view.
-    pub views: Vec<(Vec<Batch>, Watermark)>,
+    pub views: Vec<(Vec<Layer>, Watermark)>,
 }
 
 /// The next changes for a subscription.
@@ -256,7 +257,7 @@ impl ViewStore {
 /// The effect of an epoch on one view.
 pub struct ViewUpdate {
     /// All rows of the view, as layers; `None` if they have not changed.
-    pub layers: Option<Vec<Batch>>,
+    pub layers: Option<Vec<Layer>>,
     /// The consolidated changes; `None` if there are none.
     pub changes: Option<Batch>,
     /// The watermark at the epoch's end.
@@ -267,9 +268,9 @@ pub struct ViewUpdate {
 pub struct Layers {
     /// The view's columns and the weight.
     schema: SchemaRef,
-    layers: Vec<Batch>,
+    layers: Vec<Layer>,
     /// The layers of the changes since the last update.
-    unpublished: Vec<Batch>,
+    unpublished: Vec<Layer>,
     mark: Watermark,
 }
 
@@ -291,26 +292,26 @@ impl Layers {
     /// The effect of the epochs that were added since the last call.
     pub fn take_update(&mut self, cells: &StepCounters) -> Result<ViewUpdate> {
         let mark = self.mark;
-        let changes = match std::mem::take(&mut self.unpublished).as_slice() {
+        let changes = match self.unpublished.drain(..).map(|layer| layer.rows).collect::<Vec<_>>().as_slice() {
             [] => None,
             [only] => Some(only.clone()),
             several => Some(consolidated(several, &self.schema)?).filter(|changes| changes.num_rows() > 0),
         };
         let Some(changes) = changes else { return Ok(ViewUpdate { layers: None, changes: None, mark }) };
         push_layer(&mut self.layers, changes.clone(), &self.schema)?;
-        let rows = self.layers.iter().map(Batch::num_rows).sum();
-        let bytes = self.layers.iter().map(Batch::get_array_memory_size).sum();
+        let rows = self.layers.iter().map(|layer| layer.rows.num_rows()).sum();
+        let bytes = self.layers.iter().map(|layer| layer.rows.get_array_memory_size()).sum();
         cells.set_view_size(rows, bytes);
         Ok(ViewUpdate { layers: Some(self.layers.clone()), changes: Some(changes), mark })
     }
 }
 
 /// Appends a consolidated `layer` unless it is empty, and merges layers of similar size.
-fn push_layer(layers: &mut Vec<Batch>, mut layer: Batch, schema: &SchemaRef) -> Result<()> {
-    while let Some(larger) = layers.pop_if(|larger| larger.num_rows() < 2 * layer.num_rows()) {
-        layer = consolidated(&[larger, layer], schema)?;
+fn push_layer(layers: &mut Vec<Layer>, mut layer: Batch, schema: &SchemaRef) -> Result<()> {
+    while let Some(larger) = layers.pop_if(|larger| larger.rows.num_rows() < 2 * layer.num_rows()) {
+        layer = consolidated(&[larger.rows, layer], schema)?;
     }
-    layers.extend(Some(layer).filter(|layer| layer.num_rows() > 0));
+    layers.extend(Some(layer).filter(|layer| layer.num_rows() > 0).map(Layer::new));
     Ok(())
 }
 
@@ -356,6 +357,7 @@ mod tests {
                 emit: highwater_plan::Emit::Updating,
                 lateness: 0,
                 zone: None,
+                view: None,
                 expiry: None,
             };
             let plan = Plan {
@@ -383,8 +385,9 @@ mod tests {
         }
     }
 
-    fn rows(layers: &[Batch]) -> Vec<i64> {
-        let rows = present_rows(&consolidated(layers, &schema()).unwrap()).unwrap();
+    fn rows(layers: &[Layer]) -> Vec<i64> {
+        let layers: Vec<Batch> = layers.iter().map(|layer| layer.rows.clone()).collect();
+        let rows = present_rows(&consolidated(&layers, &schema()).unwrap()).unwrap();
         rows.column(0).as_primitive::<Int64Type>().values().to_vec()
     }
 
@@ -427,9 +430,12 @@ mod tests {
                 expected.iter().flat_map(|(n, times)| std::iter::repeat_n(*n, *times as usize)).collect();
             assert_eq!(one.rows(), (epoch, all), "seed {seed}");
             let layers = &one.layers.layers;
-            assert!(layers.windows(2).all(|pair| pair[0].num_rows() >= 2 * pair[1].num_rows()), "seed {seed}");
+            assert!(
+                layers.windows(2).all(|pair| pair[0].rows.num_rows() >= 2 * pair[1].rows.num_rows()),
+                "seed {seed}"
+            );
             let held = one.cells.held_rows();
-            assert_eq!(held, layers.iter().map(Batch::num_rows).sum::<usize>() as u64, "seed {seed}");
+            assert_eq!(held, layers.iter().map(|layer| layer.rows.num_rows() as u64).sum::<u64>(), "seed {seed}");
         }
     }
 

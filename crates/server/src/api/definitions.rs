@@ -8,10 +8,13 @@ use crate::definition::diff::{Diff, DiffQuery};
 use crate::definition::inspect::PlanFormat;
 use crate::definition::preview::{Preview, PreviewLimits};
 use crate::definition::upgrade::DryRun;
+use crate::model::vocabulary::{LazyVocabulary, Vocabulary};
 use crate::node::Server;
+use axum::Extension;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use highwater_core::error::{Error, Result};
 use serde::Deserialize;
 use std::sync::Arc;
@@ -31,6 +34,7 @@ static PREVIEWS: Semaphore = Semaphore::const_new(PREVIEWS_MAX);
 pub fn routes() -> OpenApiRouter<Arc<Server>> {
     OpenApiRouter::new()
         .routes(routes!(check))
+        .routes(routes!(vocabulary))
         .routes(routes!(dry_run))
         .routes(routes!(preview))
         .routes(routes!(diff))
@@ -54,6 +58,12 @@ pub async fn planning<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send
     (status = 200, description = "Its mistakes, or its plan", body = Checked)))]
 async fn check(State(server): Shared, request: JsonRequest<CheckRequest>) -> Result<Json<Checked>, Failure> {
     planning(move || server.check(request.body)).await.map(Json)
+}
+
+/// List the functions, settings, connectors and options that definitions can use
+#[utoipa::path(get, path = "/vocabulary", responses((status = 200, description = "Their names and descriptions", body = Vocabulary)))]
+async fn vocabulary(Extension(vocabulary): Extension<Arc<LazyVocabulary>>) -> Result<Response, Failure> {
+    blocking(move || Ok(Json::<&Vocabulary>(&vocabulary).into_response())).await
 }
 
 #[derive(Debug, Deserialize, IntoParams)]

@@ -7,8 +7,10 @@ use crate::attempt::admin_socket::{SubscriptionQuery, View, ViewQuery};
 use crate::cluster::record::Name;
 use crate::cluster::state::{Attempt, find_pipeline};
 use crate::diagnosis::why::Cause;
+use crate::model::history::History;
 use crate::model::live::Live;
 use crate::model::samples::Samples;
+use crate::model::sinks::Sinks;
 use crate::node::Server;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
@@ -37,7 +39,9 @@ pub fn routes() -> OpenApiRouter<Arc<Server>> {
     OpenApiRouter::new()
         .routes(routes!(live))
         .routes(routes!(why))
+        .routes(routes!(history))
         .routes(routes!(samples))
+        .routes(routes!(sinks))
         .routes(routes!(views))
         .routes(routes!(query))
         .routes(routes!(subscribe))
@@ -78,6 +82,17 @@ async fn live(State(server): Shared, Named(name): Named, headers: HeaderMap) -> 
     (status = 404, description = "There is no such pipeline", body = Problem, content_type = "application/problem+json")))]
 async fn why(State(server): Shared, Named(name): Named) -> Result<Json<Vec<Cause>>, Failure> {
     Ok(Json(server.why(&name).await?))
+}
+
+/// Show the last hour of a pipeline's rates, lag, state and checkpoints
+///
+/// The server that leads keeps it in memory, so it begins anew when another one takes over.
+#[utoipa::path(get, path = "/pipelines/{name}/history", params(("name" = String, Path, description = "Name of the pipeline")), responses(
+    (status = 200, description = "Its history", body = History),
+    (status = 404, description = "There is no such pipeline", body = Problem, content_type = "application/problem+json")))]
+async fn history(State(server): Shared, Named(name): Named) -> Result<Json<History>, Failure> {
+    find_pipeline(&server.state(), &name)?;
+    Ok(Json(server.history(&name).await))
 }
 
 /// True if the process of `attempt` answers, and has not failed.
@@ -147,6 +162,24 @@ async fn samples(State(server): Shared, Named(name): Named) -> Result<Response, 
         Some(spread) => Ok(Json(server.samples_of_members(&name, spread).await).into_response()),
         None => forward(&server, &name, Method::GET, "/samples", String::new()).await,
     }
+}
+
+/// Show the newest rows that each sink was given since the pipeline's process began
+///
+/// For each sink `{table, columns: [{name, type}], rows: [[…]], diff: […], at: […]}`, with up to 20 rows, the newest first. `diff` is -1
+/// for a retraction. Readers of a table that is written exactly once see a row only after the next checkpoint.
+#[utoipa::path(get, path = "/pipelines/{name}/sinks", params(("name" = String, Path, description = "Name of the pipeline")), responses(
+    (status = 200, description = "The rows of each sink", body = [Object]),
+    (status = 404, description = "There is no such pipeline", body = Problem, content_type = "application/problem+json"),
+    (status = 409, description = "It does not run", body = Problem, content_type = "application/problem+json")))]
+async fn sinks(State(server): Shared, Named(name): Named) -> Result<Response, Failure> {
+    let state = server.state();
+    let Some(spread) = find_pipeline(&state, &name)?.open().filter(|open| !open.members.is_empty()) else {
+        return forward(&server, &name, Method::GET, "/sinks", String::new()).await;
+    };
+    let all = server.ask_members(&name, spread, "/sinks/own").await.into_iter().reduce(Sinks::merge);
+    let all = all.ok_or_else(|| Error::unavailable("the pipeline's processes do not answer"))?;
+    Ok(([(CONTENT_TYPE, JSON)], all.to_json()).into_response())
 }
 
 /// List the materialized views of a pipeline

@@ -7,6 +7,7 @@ use crate::cluster::contacts::{Heartbeat, HeartbeatReply};
 use crate::cluster::peers::{FROM, HEARTBEAT_PATH};
 use crate::cluster::record::Name;
 use crate::model::audit::AuditEntry;
+use crate::model::history::History;
 use crate::model::members::NodeView;
 use crate::node::Server;
 use axum::Router;
@@ -59,6 +60,7 @@ async fn audit(State(server): Shared) -> Json<Vec<AuditEntry>> {
 pub fn between() -> Router<Arc<Server>> {
     Router::new()
         .route("/node/v1/nodes", get(own_list))
+        .route("/node/v1/history/{name}", get(own_history))
         .route(HEARTBEAT_PATH, post(heartbeat))
         .route("/node/v1/facts/{name}/{attempt}", get(facts))
         .route("/node/v1/door/{name}/{attempt}/{*path}", any(pass))
@@ -72,6 +74,10 @@ async fn heartbeat(State(server): Shared, request: JsonRequest<Heartbeat>) -> Re
 
 async fn own_list(State(server): Shared) -> Json<Vec<NodeView>> {
     Json(server.nodes())
+}
+
+async fn own_history(State(server): Shared, Named(name): Named) -> Json<History> {
+    Json(server.own_history(&name))
 }
 
 async fn facts(State(server): Shared, Path((name, attempt)): Path<(Name, u64)>) -> Response {

@@ -6,81 +6,67 @@
 //! GET /facts                the facts of this process
 //! GET /transactions         answers when the facts have the open transactions of this moment
 //! GET /samples              late rows and refused records of all processes; /samples/own those of this one
+//! GET /sinks                the newest rows of the sinks of all processes; /sinks/own those of this one
 //! GET /views                the materialized views
 //! POST /query               {sql}: the rows of one epoch
 //! POST /arrow               {wanted, sql}: rows, or only their schema, as an Arrow IPC stream of one batch
 //! GET /subscribe?sql=…      the rows of a view and then its changes, as server-sent events
+//! POST /changes             {sql}: the same in Arrow's format, a ChangeLine on each line
 //! ```
 //! A run of several processes has an admin socket for each. The views are in process 0.
-//!
-//! Clients never block the pipeline. A subscriber that leaves pending events unread for too long is disconnected, and
-//! its buffered changes are dropped.
 
-use crate::api::http::{Failure, Json, JsonRequest, blocking, failure};
-use crate::api::problem::Problem;
+mod subscriptions;
+
+pub use subscriptions::ChangeLine;
+
+use crate::api::http::{Failure, Json, JsonRequest, blocking};
 use crate::diagnosis::transactions::TransactionMonitor;
-use crate::model::rows::{Column, columns_of, diff_of, rows_json};
+use crate::model::rows::{Column, columns_of, rows_json};
 use crate::model::samples::Samples;
+use crate::model::sinks::Sinks;
 use arrow::datatypes::{Field, Schema};
 use arrow::ipc::writer::StreamWriter;
 use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{Method, Request, StatusCode};
-use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::http::{Method, Request};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use futures_util::stream;
+use futures_util::future::join_all;
 use highwater_core::batch::{Batch, from_arrow};
-use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_core::tasks::local_runtime;
-use highwater_core::time::{Clock, SystemClock, format_micros};
+use highwater_core::time::format_micros;
 use highwater_pgwire::ResultKind;
 use highwater_runtime::Running;
 use highwater_runtime::metrics::Metrics;
 use highwater_runtime::metrics::facts::Facts;
-use highwater_runtime::views::{self, Subscription, Views};
+use highwater_runtime::views::Views;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::convert::Infallible;
 use std::fs;
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use subscriptions::{STALL_MAX, SUBSCRIPTIONS_MAX};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use utoipa::{IntoParams, ToSchema};
 
 /// Queries that run at the same time; others wait.
 const QUERIES_MAX: usize = 4;
 
-/// Subscriptions that are open at the same time; others are refused.
-const SUBSCRIPTIONS_MAX: usize = 64;
-
 /// Largest number of rows in a response.
 const ROWS_MAX: usize = 100_000;
 
 /// Largest response in Arrow's format.
 const ARROW_BYTES_MAX: usize = 128 << 20;
-
-/// Largest number of rows in an event of a subscription.
-const EVENT_ROWS_MAX: usize = 5_000;
-
-/// Events that wait for a subscriber before the next one is made.
-const EVENTS_MAX: usize = 4;
-
-/// Maximum time for which a subscriber may leave pending events unread.
-const STALL_MAX: Duration = Duration::from_secs(20);
-
-/// Interval at which a closed connection is detected, and at which an idle subscription reports its epoch.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Timeout for facts and metrics, which a process has in memory.
 const FACTS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -167,7 +153,8 @@ impl AdminState {
             .route("/views", get(list))
             .route("/query", post(query))
             .route("/arrow", post(query_arrow))
-            .route("/subscribe", get(subscribe))
+            .route("/subscribe", get(subscriptions::events))
+            .route("/changes", post(subscriptions::lines))
             .with_state(self)
     }
 }
@@ -205,20 +192,33 @@ pub fn open(
     serve(path, AdminState::new(views, STALL_MAX).routes().merge(routes))
 }
 
-/// The routes for samples. Process 0, whose admin socket is at `path`, collects the samples of the other processes.
+/// The routes for samples and for the rows of sinks. Process 0, whose admin socket is at `path`, collects those of the other processes.
 fn sample_routes(path: &Path, processes: usize, metrics: Arc<Metrics>) -> Router {
+    type Sampled = State<(Arc<Metrics>, Arc<[PathBuf]>)>;
     metrics.samples.enable_late_rows();
-    let others: Vec<PathBuf> = (1..processes).map(|process| path_of(path, process)).collect();
-    let own = |State(metrics): State<Arc<Metrics>>| std::future::ready(Json(metrics.samples.lock().clone()));
-    let all = move |State(metrics): State<Arc<Metrics>>| async move {
+    let own_samples = |State((metrics, _)): Sampled| std::future::ready(Json(metrics.samples.lock().clone()));
+    let samples = |State((metrics, others)): Sampled| async move {
         let mut all = metrics.samples.lock().clone();
-        for other in others {
-            let result = read(&other, "/samples/own").await;
-            all.merge(result.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default());
-        }
+        read_all(&others, "/samples/own").await.into_iter().for_each(|samples| all.merge(samples));
         Json(Samples::from(all))
     };
-    Router::new().route("/samples", get(all)).route("/samples/own", get(own)).with_state(metrics)
+    let own_sinks = |State((metrics, _)): Sampled| async move { Ok::<_, Failure>(Json(Sinks::of(&metrics)?)) };
+    let sinks = |State((metrics, others)): Sampled| async move {
+        let all = read_all(&others, "/sinks/own").await.into_iter().fold(Sinks::of(&metrics)?, Sinks::merge);
+        Ok::<_, Failure>(([(CONTENT_TYPE, "application/json")], all.to_json()))
+    };
+    Router::new()
+        .route("/samples", get(samples))
+        .route("/samples/own", get(own_samples))
+        .route("/sinks", get(sinks))
+        .route("/sinks/own", get(own_sinks))
+        .with_state((metrics, (1..processes).map(|process| path_of(path, process)).collect()))
+}
+
+/// The answers to a GET of `uri` from those processes behind `sockets` that respond in time.
+async fn read_all<T: DeserializeOwned>(sockets: &[PathBuf], uri: &str) -> Vec<T> {
+    let answers = join_all(sockets.iter().map(|socket| read(socket, uri))).await;
+    answers.into_iter().filter_map(|bytes| serde_json::from_slice(&bytes?).ok()).collect()
 }
 
 /// Serves requests at `path` until the process ends.
@@ -298,101 +298,6 @@ fn arrow_stream(rows: &Batch) -> Result<Vec<u8>> {
         return Err(Error::invalid(message).help("add a WHERE or a LIMIT, or select fewer columns"));
     }
     Ok(bytes)
-}
-
-async fn subscribe(
-    State(admin): State<AdminState>,
-    request: Result<Query<SubscriptionQuery>, QueryRejection>,
-) -> Result<Response, Failure> {
-    let Query(SubscriptionQuery { sql }) = request?;
-    let permit = admin.subscriptions.try_acquire_owned().map_err(|_| {
-        let error = Error::unavailable(format!(
-            "{SUBSCRIPTIONS_MAX} subscriptions of the pipeline are open, which is the limit"
-        ));
-        failure(&error.help("close one, or query the view instead"), StatusCode::TOO_MANY_REQUESTS)
-    })?;
-    let views = admin.views;
-    let subscription = blocking(move || views.subscribe(&sql)).await?;
-    let (events, taken) = mpsc::channel(EVENTS_MAX);
-    let last = Arc::new(Mutex::new(None));
-    tokio::spawn(stream_events(subscription, events, Arc::clone(&last), admin.stall_max, permit));
-    let events = stream::unfold((taken, last), |(mut taken, last)| async {
-        let event = match taken.recv().await {
-            Some(event) => event,
-            None => lock(&last).take()?,
-        };
-        Some((Ok::<Event, Infallible>(event), (taken, last)))
-    });
-    Ok(Sse::new(events).keep_alive(KeepAlive::default()).into_response())
-}
-
-/// Sends the events of `subscription` until it or its subscriber ends. `last` takes an error, which is sent after the buffered events.
-async fn stream_events(
-    mut subscription: Subscription,
-    events: mpsc::Sender<Event>,
-    last: Arc<Mutex<Option<Event>>>,
-    stall_max: Duration,
-    _permit: OwnedSemaphorePermit,
-) {
-    let clock = SystemClock::default();
-    let (mut changed, mut last_sent) = (true, clock.monotonic());
-    while !subscription.ended() && !events.is_closed() {
-        let wait = move || {
-            let event = subscription.poll(PROGRESS_INTERVAL);
-            (subscription, event)
-        };
-        let Ok((back, event)) = tokio::task::spawn_blocking(wait).await else { return };
-        subscription = back;
-        let ready: Result<Vec<Event>> = match event {
-            Ok(None) => continue,
-            Ok(Some(views::Event::Changes { epoch, rows })) => {
-                changed = true;
-                let chunks = (0..rows.num_rows()).step_by(EVENT_ROWS_MAX);
-                let chunks = chunks.map(|from| rows.slice(from, EVENT_ROWS_MAX.min(rows.num_rows() - from)));
-                chunks.map(|chunk| changes(epoch, &chunk)).collect()
-            }
-            Ok(Some(views::Event::Progress { epoch, watermark })) => {
-                let now = clock.monotonic();
-                if !changed && !subscription.ended() && now.saturating_sub(last_sent) < PROGRESS_INTERVAL {
-                    continue;
-                }
-                (changed, last_sent) = (false, now);
-                json(&watermark.moment().map(format_micros)).map(|watermark| {
-                    let data = format!("{{\"epoch\":{epoch},\"watermark\":{watermark}}}");
-                    vec![Event::default().event("epoch").data(data)]
-                })
-            }
-            Err(error) => Err(error),
-        };
-        let failed = match ready {
-            Ok(ready) => send_events(&events, ready, stall_max).await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = failed {
-            let text = json(&Problem::of(&error)).unwrap_or_default();
-            *lock(&last) = Some(Event::default().event("problem").data(text));
-            return;
-        }
-    }
-}
-
-/// Sends events to a subscriber. A closed connection is no error.
-async fn send_events(events: &mpsc::Sender<Event>, ready: Vec<Event>, stall_max: Duration) -> Result<()> {
-    for event in ready {
-        if timeout(stall_max, events.send(event)).await.is_err() {
-            let waited = humantime::format_duration(stall_max);
-            return Err(Error::unavailable(format!("the subscriber has read nothing for {waited}"))
-                .help("subscribe again: a new subscription begins with the view's current rows"));
-        }
-    }
-    Ok(())
-}
-
-fn changes(epoch: u64, rows: &Batch) -> Result<Event> {
-    let (columns, diff) = (json(&columns_of(&rows.schema()))?, json(&diff_of(rows))?);
-    let rows = rows_json(rows, true)?;
-    let data = format!("{{\"epoch\":{epoch},\"columns\":{columns},\"rows\":{rows},\"diff\":{diff}}}");
-    Ok(Event::default().event("rows").data(data))
 }
 
 fn json(value: &impl Serialize) -> Result<String> {
@@ -490,6 +395,7 @@ pub async fn read(path: &Path, uri: &str) -> Option<Bytes> {
 mod tests {
     use super::*;
     use highwater_builtin::Builtin;
+    use highwater_core::time::SystemClock;
     use highwater_runtime::{self as runtime, Workers};
     use highwater_sql::{self as sql, Text};
 

@@ -6,6 +6,7 @@
 //! …    /node/v1/door/NAME/ATTEMPT/PATH     a request to the process of an attempt, passed on as it is
 //! GET  /node/v1/output/NAME/ATTEMPT?from=  a chunk of its output
 //! GET  /node/v1/nodes                      the nodes in the receiver's view
+//! GET  /node/v1/history/NAME               the points that the receiver has of a pipeline
 //! ```
 //! Unknown fields are ignored, so that adjacent versions are compatible.
 
@@ -14,6 +15,7 @@ use super::record::{Name, Node};
 use super::state::Attempt;
 use crate::attempt::admin_socket::{self, NoFacts};
 use crate::attempt::output::{self, Chunk};
+use crate::model::history::History;
 use crate::model::members::NodeView;
 use crate::model::samples::Samples;
 use crate::node::{Notification, Server};
@@ -35,7 +37,7 @@ use tokio_rustls::TlsConnector;
 /// The route of heartbeats.
 pub const HEARTBEAT_PATH: &str = "/node/v1/heartbeat";
 
-/// Timeout of a heartbeat, and of a request for the list of nodes.
+/// Timeout of a heartbeat, and of a question to the leader.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Connect timeout, and timeout until the response about a pipeline starts.
@@ -199,15 +201,20 @@ impl Server {
 
     /// The leader's view of the nodes, or this server's if the leader does not respond.
     pub async fn known_nodes(&self) -> Vec<NodeView> {
+        self.ask_leader("/node/v1/nodes".to_owned()).await.unwrap_or_else(|| self.nodes())
+    }
+
+    /// The leader's history of pipeline `name`, or this server's if the leader does not respond.
+    pub(crate) async fn history(&self, name: &Name) -> History {
+        self.ask_leader(format!("/node/v1/history/{name}")).await.unwrap_or_else(|| self.own_history(name))
+    }
+
+    /// The leader's answer to a GET of `path`. None if this server leads, or the leader does not respond.
+    async fn ask_leader<T: DeserializeOwned>(&self, path: String) -> Option<T> {
         let leader = self.state().leading().map(|leader| (leader.joined, leader.node.clone()));
-        if let Some((_, leader)) = leader.filter(|(joined, _)| *joined != self.me().joined)
-            && let Ok(request) = get("/node/v1/nodes".to_owned())
-            && let Ok(Ok(response)) = timeout(HEARTBEAT_TIMEOUT, send(self, &leader, request)).await
-            && let Some(nodes) = json(response).await
-        {
-            return nodes;
-        }
-        self.nodes()
+        let (_, leader) = leader.filter(|(joined, _)| *joined != self.me().joined)?;
+        let pending = async { json(send(self, &leader, get(path).ok()?).await.ok()?).await };
+        timeout(HEARTBEAT_TIMEOUT, pending).await.ok()?
     }
 
     /// Facts of the run of `attempt`, if all of its processes respond.
@@ -225,13 +232,19 @@ impl Server {
     /// Collects samples from the responsive processes of an `attempt` on several nodes.
     pub(crate) async fn samples_of_members(&self, name: &Name, attempt: &Attempt) -> Samples {
         let mut all = highwater_runtime::metrics::samples::Samples::default();
-        for index in 0..attempt.members.len() {
-            let pending = async {
-                json(self.request_member(name, attempt, index, get("/samples/own".to_owned()).ok()?).await.ok()?).await
-            };
-            all.merge(timeout(FACTS_TIMEOUT, pending).await.ok().flatten().unwrap_or_default());
-        }
+        self.ask_members(name, attempt, "/samples/own").await.into_iter().for_each(|samples| all.merge(samples));
         all.into()
+    }
+
+    /// The answers of the responsive processes of an `attempt` on several nodes to a GET of `path`.
+    pub(crate) async fn ask_members<T: DeserializeOwned>(&self, name: &Name, attempt: &Attempt, path: &str) -> Vec<T> {
+        let mut answers = Vec::new();
+        for index in 0..attempt.members.len() {
+            let pending =
+                async { json(self.request_member(name, attempt, index, get(path.to_owned()).ok()?).await.ok()?).await };
+            answers.extend(timeout(FACTS_TIMEOUT, pending).await.ok().flatten());
+        }
+        answers
     }
 
     async fn facts_of_member(&self, name: &Name, attempt: &Attempt, index: usize) -> Result<Facts, NoFacts> {

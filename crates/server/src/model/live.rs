@@ -62,6 +62,12 @@ pub struct Step {
     pub id: usize,
     /// Name of the step in the plan
     pub name: String,
+    /// The step as a part of a query, such as `GROUP BY customer`
+    #[serde(default)]
+    pub clause: String,
+    /// The view that it is part of, then the tables and materialized views that get its rows; of a source or a sink, its own name
+    #[serde(default)]
+    pub relations: Vec<String>,
     /// Kind of the step
     pub kind: Kind,
     /// The steps that it reads
@@ -80,6 +86,9 @@ pub struct Step {
     pub lag: Option<u64>,
     /// Of a materialized view: rows in memory
     pub state_rows: Option<u64>,
+    /// Size of its state, in memory and on local disks
+    #[serde(default)]
+    pub state_bytes: u64,
 }
 
 /// Kind of a step
@@ -141,6 +150,8 @@ fn step((id, facts): (usize, &StepFacts)) -> Step {
     Step {
         id,
         name: facts.name.clone(),
+        clause: facts.clause.clone(),
+        relations: facts.relations.clone(),
         kind: match facts.role {
             Role::Source => Kind::Source,
             Role::Sink | Role::View => Kind::Sink,
@@ -154,6 +165,7 @@ fn step((id, facts): (usize, &StepFacts)) -> Step {
         watermark: facts.watermark().map(format_micros),
         lag: some(|worker| worker.lag),
         state_rows: some(|worker| worker.state_rows),
+        state_bytes: sum(|worker| worker.state_bytes),
     }
 }
 
@@ -179,7 +191,7 @@ fn checkpoint(facts: &CheckpointFacts) -> Checkpoint {
 }
 
 /// Watermark of the whole pipeline: the least of the steps that have finished epochs, else of the sources.
-fn watermark(facts: &Facts) -> Option<Micros> {
+pub(super) fn watermark(facts: &Facts) -> Option<Micros> {
     let least = |sources: bool| {
         let steps = facts.steps.iter().filter(|step| matches!(step.release, Release::Source { .. }) == sources);
         steps.filter_map(StepFacts::watermark).min()

@@ -29,6 +29,11 @@ pub fn columns_of(schema: &Schema) -> Vec<Column> {
 
 /// The rows of a batch as the text of a JSON list of lists. With `changes` the last column is a weight and is left out.
 pub fn rows_json(rows: &Batch, changes: bool) -> Result<String> {
+    Ok(format!("[{}]", row_texts(rows, changes)?.join(",")))
+}
+
+/// Each row as the text of a JSON list; `changes` as in [`rows_json`].
+pub fn row_texts(rows: &Batch, changes: bool) -> Result<Vec<String>> {
     let width = rows.num_columns() - usize::from(changes);
     let mut lines = vec![String::new(); rows.num_rows()];
     for column in 0..width {
@@ -39,7 +44,7 @@ pub fn rows_json(rows: &Batch, changes: bool) -> Result<String> {
             line.push_str(only_value(&object));
         }
     }
-    Ok(format!("[{}]", lines.iter().map(|line| format!("[{line}]")).collect::<Vec<_>>().join(",")))
+    Ok(lines.iter().map(|line| format!("[{line}]")).collect())
 }
 
 /// For each row of a changelog, 1 for an insertion and -1 for a retraction.

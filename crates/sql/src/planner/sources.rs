@@ -196,6 +196,7 @@ impl Planner<'_> {
     ) -> Result<()> {
         self.error_location = None;
         self.window_options.append_only = self.append_only.contains(name);
+        let first = self.steps.len();
         for emit_final in final_modes {
             self.emits_at_end = *emit_final;
             let carry = self.demands.of_readers(name);
@@ -203,6 +204,7 @@ impl Planner<'_> {
             let mut stream = stream.map_err(|error| locate(error, self.error_location))?;
             assign_windows(self, &mut stream).map_err(|error| locate(error, self.error_location))?;
             self.materialize(&mut stream)?;
+            self.assign_to_view(first, name);
             let mut columns = vec![None; width];
             for (column, row) in needed.iter().zip(stream.row_places()) {
                 columns[*column] = Some(row);

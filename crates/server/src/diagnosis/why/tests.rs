@@ -36,6 +36,8 @@ fn step(name: &str, role: Role, inputs: &[usize], release: Release) -> StepFacts
     };
     let waits_for_watermark = matches!(release, Release::Window { .. });
     StepFacts {
+        clause: String::new(),
+        relations: Vec::new(),
         name: name.to_owned(),
         role,
         inputs: inputs.to_vec(),

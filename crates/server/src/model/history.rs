@@ -1,0 +1,212 @@
+//! The last hour of each pipeline: rates, lag, state and checkpoints. The server that leads keeps it in memory.
+
+use super::live::watermark;
+use super::view::time;
+use crate::cluster::record::Name;
+use crate::node::Server;
+use futures_util::future::join_all;
+use highwater_core::error::poison::lock;
+use highwater_core::time::Micros;
+use highwater_runtime::metrics::Role;
+use highwater_runtime::metrics::facts::{Facts, WorkerFacts};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::MissedTickBehavior;
+use utoipa::ToSchema;
+
+/// Time between two points.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Age at which a point is dropped.
+const RETENTION: Duration = Duration::from_secs(3600);
+
+/// The last hour of a pipeline
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct History {
+    /// Seconds between two points
+    pub interval: u64,
+    /// The oldest first. There are none for a time in which the pipeline did not run or did not answer
+    pub points: Vec<Point>,
+}
+
+/// A pipeline at one time. Rates are rows a second since the point before, and null in the first point of an attempt
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Point {
+    /// Time of the point, in RFC 3339
+    pub at: String,
+    /// Number of the attempt that ran
+    pub attempt: u64,
+    /// Rate of the rows that sources have read
+    pub read: Option<f64>,
+    /// Rate of the rows that sinks and materialized views were given
+    pub written: Option<f64>,
+    /// Rate of late rows
+    pub late: Option<f64>,
+    /// Rate of bad records
+    pub refused: Option<f64>,
+    /// Rows that wait to be read, if a source knows it
+    pub lag: Option<u64>,
+    /// Seconds by which the watermark is behind the wall clock
+    pub watermark_delay: Option<f64>,
+    /// Size of all state, in memory and on local disks
+    pub state_bytes: u64,
+    /// Seconds that the slowest checkpoint since the point before has taken
+    pub checkpoint_duration: Option<f64>,
+    /// Bytes that were written for the largest one
+    pub checkpoint_bytes: Option<u64>,
+}
+
+/// The counters of an attempt at one time.
+#[derive(Clone, Copy)]
+struct Counts {
+    at: Micros,
+    attempt: u64,
+    read: u64,
+    written: u64,
+    late: u64,
+    refused: u64,
+}
+
+impl Counts {
+    fn of(attempt: u64, facts: &Facts) -> Counts {
+        let sum = |has_role: fn(Role) -> bool, count: fn(&WorkerFacts) -> u64| {
+            facts.steps.iter().filter(|step| has_role(step.role)).flat_map(|step| &step.workers).map(count).sum()
+        };
+        Counts {
+            at: facts.at,
+            attempt,
+            read: sum(|role| role == Role::Source, |worker| worker.rows_out),
+            written: sum(|role| matches!(role, Role::Sink | Role::View), |worker| worker.rows_in),
+            late: sum(|_| true, |worker| worker.late_rows),
+            refused: sum(|_| true, |worker| worker.refused_rows),
+        }
+    }
+}
+
+/// The points of each pipeline, with the counters that they were made of.
+#[derive(Default)]
+pub(crate) struct Histories(BTreeMap<Name, VecDeque<(Counts, Point)>>);
+
+impl Histories {
+    fn add(&mut self, name: &Name, attempt: u64, facts: &Facts) {
+        let points = self.0.entry(name.clone()).or_default();
+        let counts = Counts::of(attempt, facts);
+        let before = points.back().map(|(before, _)| *before).filter(|before| before.attempt == attempt);
+        let rate = |count: fn(&Counts) -> u64| {
+            let before = before.filter(|before| before.at < counts.at)?;
+            Some(count(&counts).checked_sub(count(&before))? as f64 / seconds(counts.at - before.at))
+        };
+        let workers = || facts.steps.iter().flat_map(|step| &step.workers);
+        let since = before.map_or(Micros::MIN, |before| before.at);
+        let checkpoints = || facts.checkpoints.iter().filter(|checkpoint| checkpoint.at > since);
+        let point = Point {
+            at: time(facts.at),
+            attempt,
+            read: rate(|counts| counts.read),
+            written: rate(|counts| counts.written),
+            late: rate(|counts| counts.late),
+            refused: rate(|counts| counts.refused),
+            lag: workers().filter_map(|worker| worker.lag).reduce(|sum, lag| sum + lag),
+            watermark_delay: watermark(facts).map(|mark| seconds(facts.at.saturating_sub(mark))),
+            state_bytes: workers().map(|worker| worker.state_bytes).sum(),
+            checkpoint_duration: checkpoints().map(|checkpoint| checkpoint.duration).reduce(f64::max),
+            checkpoint_bytes: checkpoints().map(|checkpoint| checkpoint.bytes).max(),
+        };
+        points.push_back((counts, point));
+    }
+
+    /// Drops the points that are too old at `now`, and all of the pipelines that are not listed any more.
+    fn expire(&mut self, now: Micros, is_listed: impl Fn(&Name) -> bool) {
+        let oldest = now.saturating_sub(RETENTION.as_micros() as Micros);
+        self.0.retain(|name, points| {
+            points.retain(|(counts, _)| counts.at >= oldest);
+            is_listed(name) && !points.is_empty()
+        });
+    }
+
+    fn of(&self, name: &Name) -> History {
+        let points = self.0.get(name).into_iter().flatten().map(|(_, point)| point.clone()).collect();
+        History { interval: INTERVAL.as_secs(), points }
+    }
+}
+
+fn seconds(micros: Micros) -> f64 {
+    micros as f64 / 1e6
+}
+
+/// Adds a point for each pipeline that runs, while this server leads. Never returns.
+pub(crate) async fn record(server: Arc<Server>) {
+    let mut ticks = tokio::time::interval(INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let state = server.state();
+        if server.contacts().is_leader(&state) {
+            let server = &server;
+            let running = state.listed().filter_map(|(name, pipeline)| Some((name, pipeline.open()?)));
+            // all at once, so that a process that hangs delays no other pipeline's point
+            let points = running.map(|(name, attempt)| async move {
+                if let Ok(facts) = server.facts(name, attempt).await {
+                    lock(&server.histories).add(name, attempt.number, &facts);
+                }
+            });
+            join_all(points).await;
+        }
+        lock(&server.histories).expire(server.clock.wall(), |name| state.listed().any(|(listed, _)| listed == name));
+    }
+}
+
+impl Server {
+    /// The points that this server has of pipeline `name`.
+    pub(crate) fn own_history(&self, name: &Name) -> History {
+        lock(&self.histories).of(name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use highwater_runtime::metrics::facts::{CheckpointFacts, Release, StepFacts};
+
+    fn facts(second: i64, read: u64) -> Facts {
+        let source = StepFacts {
+            name: "source".into(),
+            clause: String::new(),
+            relations: Vec::new(),
+            role: Role::Source,
+            inputs: Vec::new(),
+            release: Release::AtOnce,
+            waits_for_watermark: false,
+            workers: vec![WorkerFacts { rows_out: read, ..WorkerFacts::default() }; 2],
+        };
+        let checkpoint = CheckpointFacts { epoch: 1, at: 7_000_000, duration: 0.5, bytes: 9, confirmed: 0 };
+        let checkpoints = (second >= 7).then_some(checkpoint).into_iter().collect();
+        Facts { at: second * 1_000_000, steps: vec![source], checkpoints, ..Facts::default() }
+    }
+
+    #[test]
+    fn rates_are_of_one_attempt_and_a_checkpoint_counts_once() {
+        let (mut histories, name) = (Histories::default(), Name::new("shop").unwrap());
+        for (attempt, second, read) in [(1, 5, 100), (1, 10, 150), (1, 20, 150), (2, 25, 400)] {
+            histories.add(&name, attempt, &facts(second, read));
+        }
+        let points = histories.of(&name).points;
+        assert_eq!(points.iter().map(|point| point.read).collect::<Vec<_>>(), [None, Some(20.0), Some(0.0), None]);
+        let bytes: Vec<_> = points[..3].iter().map(|point| point.checkpoint_bytes).collect();
+        assert_eq!(bytes, [None, Some(9), None]);
+    }
+
+    #[test]
+    fn an_hour_is_kept_of_pipelines_that_are_listed() {
+        let (mut histories, name) = (Histories::default(), Name::new("shop").unwrap());
+        for second in (0..=7200).step_by(60) {
+            histories.add(&name, 1, &facts(second, 0));
+            histories.expire(second * 1_000_000, |_| true);
+        }
+        assert_eq!(histories.of(&name).points.len(), 61);
+        histories.expire(7_200_000_000, |_| false);
+        assert!(histories.0.is_empty());
+    }
+}
