@@ -162,7 +162,9 @@ fn options_settings_and_metrics_keep_their_names_and_defaults() {
     let page_called = |name: &str| reference.iter().find(|page| page.ends_with(format!("{name}.md"))).unwrap();
     let connectors =
         "connectors formats json csv avro protobuf parquet debezium schema-registry kafka files http generators";
-    for (page, successors) in [("connectors.md", connectors), ("sql.md", "sql sql-functions"), ("metrics.md", "metrics")] {
+    for (page, successors) in
+        [("connectors.md", connectors), ("sql.md", "sql sql-functions"), ("metrics.md", "metrics")]
+    {
         let successors: Vec<_> = successors.split(' ').map(page_called).collect();
         let old = table_rows(&first().join("docs").join(page));
         let new: BTreeMap<_, _> = successors.iter().flat_map(|page| table_rows(page)).collect();
