@@ -1,13 +1,21 @@
 // The buttons that start, stop, drain, restart and remove a pipeline, and take its savepoints.
 
-import { pipelinePath, send } from "./api.js";
+import { Controls } from "./advice.js";
+import { pipelinePath, problemOf, send } from "./api.js";
 import { Component, createRef, html } from "./dom.js";
 import { isActive, Problem } from "./parts.js";
-import { StartOptions } from "./start.js";
+import { focusOption, OptionFields, withOption } from "./start.js";
 
 const ACTIONS = [
   { label: "Start", method: "POST", path: "/start", fits: (status) => !isActive(status) },
-  { label: "Start with…", method: "POST", path: "/start", fits: (status) => !isActive(status), asks: true, isRare: true },
+  {
+    label: "Start with…",
+    method: "POST",
+    path: "/start",
+    fits: (status) => !isActive(status),
+    asks: true,
+    isRare: true,
+  },
   { label: "Stop", method: "POST", path: "/stop", fits: (status) => isActive(status) && status !== "stopping" },
   { label: "Restart", method: "POST", path: "/restart", fits: (status) => status === "running" },
   { label: "Savepoint…", method: "PUT", path: "/savepoints", fits: () => true, asks: true, isRare: true },
@@ -15,13 +23,29 @@ const ACTIONS = [
   { label: "Remove", method: "DELETE", path: "", fits: () => true, asks: true },
 ];
 
+/** `handle` is a ref that gets this component, for `press` and `offer`. */
 export class Actions extends Component {
   dialog = createRef();
-  state = { busy: false, problem: null, chosen: null };
+  state = { busy: false, problem: null, chosen: null, options: {} };
+
+  componentDidMount() {
+    if (this.props.handle) this.props.handle.current = this;
+  }
+
+  /** Does what the button with `label` does. */
+  press = (label) => this.choose(ACTIONS.find((action) => action.label === label));
+
+  /** Shows the options of a start, with `flag` set to `value`. */
+  offer = (flag, value) => {
+    this.press("Start with…");
+    this.setState({ options: withOption(this.state.options, flag, value) }, () => focusOption(flag));
+  };
+
+  show = () => this.dialog.current?.open || this.dialog.current?.showModal();
 
   choose(action) {
     if (!action.asks) return this.act(action);
-    this.setState({ problem: null, chosen: action }, () => this.dialog.current.showModal());
+    this.setState({ problem: null, chosen: action }, this.show);
   }
 
   async act(action, body = {}) {
@@ -31,19 +55,32 @@ export class Actions extends Component {
       this.dialog.current?.close();
       this.props.done(action.label);
     } catch (error) {
-      const problem = error.problem ?? { detail: error.message };
-      this.setState({ problem }, () => this.dialog.current?.open || this.dialog.current?.showModal());
+      this.setState({ problem: problemOf(error) }, this.show);
     }
     this.setState({ busy: false });
   }
 
   /** The content of the dialog: a refusal, or the question that the chosen action has. */
-  question({ name, error }, { busy, problem, chosen }) {
+  question({ name, error }, { busy, problem, chosen, options }) {
     const close = () => this.dialog.current.close();
-    if (problem) return html`<${Problem} problem=${problem} /><p class="choice"><button onClick=${close}>Close</button></p>`;
+    if (problem)
+      return html`<${Problem} problem=${problem} /><p class="choice"><button onClick=${close}>Close</button></p>`;
     if (chosen?.path === "/start") {
-      const last = error && html`<${Problem} problem=${error} />`;
-      return html`<${StartOptions} name=${name} error=${last} busy=${busy} close=${close} start=${(options) => this.act(chosen, options)} />`;
+      const start = (event) => {
+        event.preventDefault();
+        this.act(chosen, options);
+      };
+      return html`
+        <form onSubmit=${start}>
+          <h2>Start ${name} with options</h2>
+          ${error && html`<${Problem} problem=${error} />`}
+          <${OptionFields} options=${options} change=${(options) => this.setState({ options })} />
+          <p class="choice">
+            <button type="button" onClick=${close}>Cancel</button>
+            <button class="main" disabled=${busy}>Start</button>
+          </p>
+        </form>
+      `;
     }
     if (chosen?.path === "/savepoints") {
       const save = (event) => {
@@ -98,8 +135,10 @@ export class Actions extends Component {
             </button>
           `,
         )}
-        <dialog ref=${this.dialog} aria-label=${problem ? "Refused" : `${chosen?.label} ${name}`} onClose=${() => this.setState({ chosen: null })}>
-          ${(problem || chosen) && this.question(pipeline, this.state)}
+        <dialog ref=${this.dialog} aria-label=${problem ? "Refused" : `${chosen?.label} ${name}`} onClose=${() => this.setState({ chosen: null, problem: null, options: {} })}>
+          <${Controls.Provider} value=${isActive(status) ? {} : { option: this.offer }}>
+            ${(problem || chosen) && this.question(pipeline, this.state)}
+          <//>
         </dialog>
       </span>
     `;

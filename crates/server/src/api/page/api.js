@@ -15,6 +15,9 @@ export class Refused extends Error {
 /** The server did not answer. */
 export class Silent extends Error {}
 
+/** The problem details of any error of a request. */
+export const problemOf = (error) => error.problem ?? { detail: error.message };
+
 const listeners = new Set();
 let silentSince = null;
 
@@ -47,8 +50,13 @@ async function request(path, options, timeout) {
   throw new Refused(response.status, problem);
 }
 
-/** What the server says at `path`. */
-export const get = async (path) => (await request(path, {}, GET_TIMEOUT_MS)).json();
+/** A reviver that keeps the text of a number that JavaScript would round or shorten, such as a large BIGINT. */
+export const exact = (_, value, context) =>
+  typeof value === "number" && context && context.source !== String(value) ? JSON.rawJSON(context.source) : value;
+
+/** What the server says at `path`. `reviver` is as for `JSON.parse`. */
+export const get = async (path, reviver = undefined) =>
+  JSON.parse(await (await request(path, {}, GET_TIMEOUT_MS)).text(), reviver);
 
 /** Sends `body` to `path` with `method`, and returns the answer. `reviver` is as for `JSON.parse`. */
 export async function send(method, path, body = {}, signal = undefined, reviver = undefined) {

@@ -1,18 +1,18 @@
-// The frame of the page: which of its three pages the address names, and whether the server answers.
+// The frame of the page: which of its pages the address names, and whether the server answers.
 
 import { onContact } from "./api.js";
 import { Component, html, render } from "./dom.js";
 import { duration } from "./format.js";
 import { NewPipeline } from "./new.js";
+import { NodeList } from "./nodes.js";
 import { PipelinePage } from "./pipeline.js";
 import { PipelineList } from "./pipelines.js";
-
-/** `#/pipelines/words` → ["pipelines", "words"] */
-const route = () => location.hash.split("/").slice(1).map(decodeURIComponent);
+import { route } from "./route.js";
 
 function page([first = "", name]) {
   if (first === "new") return { title: name ? `New version of ${name}` : "New pipeline", view: NewPipeline, name };
   if (first === "pipelines" && name) return { title: name, view: PipelinePage, name };
+  if (first === "nodes") return { title: "Nodes", view: NodeList };
   return { title: "Pipelines", view: PipelineList };
 }
 
@@ -31,7 +31,7 @@ class App extends Component {
   }
 
   render(_, { route, silentSince }) {
-    const { title, view, name } = page(route);
+    const { title, view, name } = page(route.path);
     document.title = `${title} · Highwater`;
     const current = (views) => (views.includes(view) ? "page" : null);
     return html`
@@ -39,6 +39,7 @@ class App extends Component {
         <a class="brand" href="#/"><img src="page/icon.svg" alt="" width="18" height="18" />Highwater</a>
         <nav>
           <a href="#/" aria-current=${current([PipelineList])}>Pipelines</a>
+          <a href="#/nodes" aria-current=${current([NodeList])}>Nodes</a>
           <a href="#/new" aria-current=${current([NewPipeline])}>New</a>
         </nav>
         <span class="soft">Times are in UTC</span>

@@ -1,13 +1,15 @@
-// The dataflow as a graph, and as a table with all numbers.
+// The dataflow as a graph in the words of the definition, and as a table with the plan's names and all numbers.
 
-import { html } from "./dom.js";
+import { boxesOf, figuresOf } from "./boxes.js";
+import { Component, html } from "./dom.js";
+import { draw } from "./drawing.js";
 import { amount, duration, secondsBetween, share, UNKNOWN } from "./format.js";
-import { layout } from "./layout.js";
+import { Measured } from "./measured.js";
 import { Table } from "./parts.js";
 import { skew } from "./samples.js";
+import { Coloured } from "./sql.js";
 import { trouble } from "./why.js";
-
-const [WIDTH, HEIGHT, GAP_X, GAP_Y] = [180, 102, 28, 16];
+import { Zoom } from "./zoom.js";
 
 /** Workers whose shares are drawn; of more there is only the table. */
 const BARS_MAX = 16;
@@ -16,7 +18,7 @@ const BARS_MAX = 16;
 const SKEWED = 2;
 
 const STEP_HEADS = {
-  Step: "",
+  "Step in the plan": "",
   "Rows/s": "number",
   "Rows in": "number",
   "Rows out": "number",
@@ -27,92 +29,41 @@ const STEP_HEADS = {
   "Rows in state": "number",
 };
 
-const NAME_LENGTH = 22;
-
-/** A name on two lines, the second cut if it is too long. */
-function lines(name) {
-  if (name.length <= NAME_LENGTH) return [name];
-  const space = name.lastIndexOf(" ", NAME_LENGTH);
-  const end = space > 0 ? space : NAME_LENGTH;
-  const rest = name.slice(end).trim();
-  return [name.slice(0, end), rest.length > NAME_LENGTH ? `…${rest.slice(1 - NAME_LENGTH)}` : rest];
+/** True for a source all of whose splits are at their end. */
+function hasEnded({ kind, relations: [table] }, live) {
+  const splits = live.splits.filter((split) => split.table === table);
+  return kind === "source" && splits.length > 0 && splits.every(({ ended }) => ended);
 }
 
-/** A line through the places of `way`. */
-function curve(way) {
-  const x = (place) => place.layer * (WIDTH + GAP_X);
-  const y = (place) => place.row * (HEIGHT + GAP_Y) + HEIGHT / 2;
-  const parts = way.slice(1).map((place, at) => {
-    const before = way[at];
-    const [start, end] = [x(before) + WIDTH, x(place)];
-    const middle = (start + end) / 2;
-    return `C${middle},${y(before)} ${middle},${y(place)} ${end},${y(place)}${place.bend ? `h${WIDTH}` : ""}`;
-  });
-  return `M${x(way[0]) + WIDTH},${y(way[0])}${parts.join("")}`;
-}
-
-function Step({ step, place, rates, live, holds }) {
-  const uneven = skew(rates.busy);
-  const busiest = rates.busy && Math.max(...rates.busy);
-  const behind = secondsBetween(step.watermark, live.at);
-  const bars = rates.busy?.slice(0, BARS_MAX) ?? [];
-  const bar = (WIDTH - 20) / Math.max(bars.length, 1);
+function Box({ box, rectangle, figures: { rows, busy, epoch, watermark }, now, hasEnded, holds, chosen, choose }) {
+  const uneven = skew(busy);
+  const behind = secondsBetween(watermark, now);
+  const load =
+    uneven >= SKEWED
+      ? html`<span class="skew">skew ${uneven.toFixed(1)}</span>`
+      : html`<span>busy ${share(busy && Math.max(...busy))}</span>`;
+  // a source that has ended takes no part in later epochs
+  const progress = hasEnded
+    ? ["ended"]
+    : [behind !== null && `${duration(behind)} behind`, epoch !== undefined && `epoch ${epoch}`];
+  const bar = (part) => html`<span><span style=${{ width: `${part * 100}%` }} /></span>`;
   return html`
-    <g class=${`step ${holds ? "holds" : ""}`} transform=${`translate(${place.layer * (WIDTH + GAP_X)},${place.row * (HEIGHT + GAP_Y)})`}>
-      <title>${step.name}</title>
-      <rect class="box" width=${WIDTH} height=${HEIGHT} rx="3" />
-      ${lines(step.name).map((line, at) => html`<text x="10" y=${18 + at * 15} class="name">${line}</text>`)}
-      ${
-        rates.busy &&
-        html`
-          <text x="10" y="51">${amount(rates.rows)} rows/s</text>
-          <text x=${WIDTH - 10} y="51" text-anchor="end">busy ${share(busiest)}</text>
-        `
-      }
-      ${behind !== null && html`<text x="10" y="67" class="soft">${duration(behind)} behind</text>`}
-      ${step.epoch !== null && html`<text x="10" y="83" class="soft">epoch ${step.epoch}</text>`}
-      ${uneven >= SKEWED && html`<text x=${WIDTH - 10} y="83" text-anchor="end" class="skew">skew ${uneven.toFixed(1)}</text>`}
-      ${bars.map(
-        (part, at) => html`
-        <rect class="rail" x=${10 + at * bar} y="91" width=${bar - (bars.length > 1 ? 2 : 0)} height="4" />
-        <rect class="busy" x=${10 + at * bar} y="91" width=${(bar - (bars.length > 1 ? 2 : 0)) * part} height="4" />
-      `,
-      )}
-    </g>
+    <button class=${`box ${box.kind} ${holds ? "holds" : ""}`} style=${rectangle} title=${box.clause} aria-pressed=${chosen} onClick=${choose}>
+      <span class="relation">${box.relations[0]}</span>
+      <span class="clause">${box.clause}</span>
+      <span class="pair">${busy ? html`<span>${amount(rows)} rows/s</span>${load}` : html`<span class="soft">${UNKNOWN}</span>`}</span>
+      <span class="pair soft">${progress.map((text) => text && html`<span>${text}</span>`)}</span>
+      <span class="load">${busy?.slice(0, BARS_MAX).map(bar)}</span>
+    </button>
   `;
 }
 
-function Graph({ live, samples, holding }) {
-  const { places, ways, columns, rows } = layout(live.steps);
-  const [width, height] = [columns * (WIDTH + GAP_X) - GAP_X, rows * (HEIGHT + GAP_Y) - GAP_Y];
-  const byId = new Map(live.steps.map((step) => [step.id, step]));
-  return html`
-    <div class="wide" tabindex="0" role="group" aria-label="Dataflow">
-      <svg class="dataflow" width=${width + 4} height=${height + 4} viewBox=${`-2 -2 ${width + 4} ${height + 4}`}>
-        ${ways.map(({ from, to, way }) => html`<path key=${`${from} ${to}`} d=${curve(way)} />`)}
-        ${places.map(
-          (place) => html`
-          <${Step}
-            key=${place.id}
-            step=${byId.get(place.id)}
-            place=${place}
-            rates=${samples.step(place.id)}
-            live=${live}
-            holds=${place.id === holding}
-          />
-        `,
-        )}
-      </svg>
-    </div>
-  `;
-}
-
-function Steps({ live, samples, holding }) {
+function Steps({ steps, live, samples }) {
   const row = (step) => {
     const { rows, busy } = samples.step(step.id);
     return html`
-      <tr key=${step.id} class=${step.id === holding ? "holds" : ""}>
-        <th scope="row">${step.name}</th>
+      <tr key=${step.id} class=${step.id === trouble(live)?.step ? "holds" : ""}>
+        <th scope="row" title=${step.clause}>${step.name}</th>
         <td class="number">${amount(rows)}</td>
         <td class="number">${amount(step.rows_in)}</td>
         <td class="number">${amount(step.rows_out)}</td>
@@ -124,24 +75,59 @@ function Steps({ live, samples, holding }) {
       </tr>
     `;
   };
-  return html`
-    <details>
-      <summary>Steps in numbers</summary>
-      <${Table} heads=${STEP_HEADS}>${live.steps.map(row)}<//>
-    </details>
-  `;
+  return html`<${Table} heads=${STEP_HEADS}>${steps.map(row)}<//>`;
 }
 
-export function Dataflow({ live, samples }) {
-  const holding = trouble(live)?.step;
-  return html`
-    <section>
-      <h2>Dataflow</h2>
-      ${
-        live?.steps?.length
-          ? [Graph, Steps].map((view) => html`<${view} live=${live} samples=${samples} holding=${holding} />`)
-          : html`<p class="soft">Unknown.</p>`
-      }
-    </section>
-  `;
+/** The whole clause of a box, and its steps under the names that metrics have for them. */
+const Details = ({ box, live, samples, close }) => html`
+  <div class="chosen" role="group" aria-label="Details of the box">
+    <button onClick=${close}>Close</button>
+    <p><code><${Coloured} text=${box.clause} /></code> ${box.relations.length > 0 && html`<span class="soft">in ${box.relations.join(", ")}</span>`}</p>
+    <${Steps} steps=${box.steps} live=${live} samples=${samples} />
+  </div>
+`;
+
+export class Dataflow extends Component {
+  /** The id of a step whose box has its details shown. */
+  state = { chosen: null };
+
+  render({ live, samples }, { chosen }) {
+    if (!live?.steps?.length)
+      return html`<section id="dataflow" tabindex="-1"><h2>Dataflow</h2><p class="soft">Unknown.</p></section>`;
+    const boxes = boxesOf(live.steps);
+    const boxOf = (step) => boxes.find(({ steps }) => steps.some(({ id }) => id === step));
+    const [detailed, holding] = [boxOf(chosen), boxOf(trouble(live)?.step)];
+    const graph = (room) => {
+      const { width, height, rectangles, paths } = draw(boxes, room);
+      const shown = (box) => html`
+        <${Box}
+          key=${box.id}
+          box=${box}
+          rectangle=${rectangles.get(box.id)}
+          figures=${figuresOf(box, samples)}
+          now=${live.at}
+          hasEnded=${hasEnded(box, live)}
+          holds=${box === holding}
+          chosen=${box === detailed}
+          choose=${() => this.setState({ chosen: box === detailed ? null : box.id })}
+        />
+      `;
+      return html`
+        <${Zoom} title="Dataflow" width=${width} height=${height} room=${room}>
+          <svg class="edges" width=${width} height=${height} aria-hidden="true"><path d=${paths.join("")} /></svg>
+          ${boxes.map(shown)}
+        <//>
+      `;
+    };
+    return html`
+      <section id="dataflow" tabindex="-1" aria-label="Dataflow">
+        <${Measured} draw=${graph} />
+        ${detailed && html`<${Details} box=${detailed} live=${live} samples=${samples} close=${() => this.setState({ chosen: null })} />`}
+        <details>
+          <summary>Steps in numbers</summary>
+          <${Steps} steps=${live.steps} live=${live} samples=${samples} />
+        </details>
+      </section>
+    `;
+  }
 }

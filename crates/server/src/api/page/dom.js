@@ -3,5 +3,5 @@
 import { h } from "./vendor/preact.js";
 import htm from "./vendor/htm.js";
 
-export { Component, createRef, render } from "./vendor/preact.js";
+export { Component, createContext, createRef, render } from "./vendor/preact.js";
 export const html = htm.bind(h);

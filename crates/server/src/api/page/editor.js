@@ -2,6 +2,8 @@
 //
 // Three layers lie on each other: the colours, the underlines, and the text area, whose own text cannot be seen.
 
+import { Advice } from "./advice.js";
+import { Completion } from "./completion.js";
 import { Component, createRef, html } from "./dom.js";
 import { Prose } from "./parts.js";
 import { Coloured } from "./sql.js";
@@ -44,24 +46,15 @@ export class Editor extends Component {
     const number = (_, at) => html`<span class=${places(at).length ? "wrong" : ""}>${at + 1}${"\n"}</span>`;
     const underlined = (line, at) =>
       places(at).length ? html`<${Underlined} line=${line} places=${places(at)} />` : line;
+    const area = (attributes) =>
+      html`<textarea ...${attributes} ref=${this.area} value=${text} aria-label="Definition" aria-describedby="mistakes" wrap="off"></textarea>`;
     return html`
-      <div class="editor">
+      <div class="editor" onKeyDown=${onKeyDown}>
         <pre class="numbers" aria-hidden="true">${lines.map(number)}</pre>
         <div class="layers">
           <pre aria-hidden="true"><${Coloured} text=${text} kind=${kind} />${"\n"}</pre>
           <pre class="marks" aria-hidden="true">${lines.map((line, at) => [underlined(line, at), "\n"])}</pre>
-          <textarea
-            ref=${this.area}
-            value=${text}
-            onInput=${(event) => onText(event.target.value)}
-            onKeyDown=${onKeyDown}
-            aria-label="Definition"
-            aria-describedby="mistakes"
-            spellcheck=${false}
-            autocapitalize="off"
-            autocomplete="off"
-            wrap="off"
-          ></textarea>
+          <${Completion} id="editor-suggestions" field=${area} onText=${onText} off=${kind !== "sql"} />
         </div>
       </div>
       <ol id="mistakes" class="mistakes">
@@ -73,7 +66,7 @@ export class Editor extends Component {
                 html`<button type="button" onClick=${() => this.go(mistake.place)}>Line ${mistake.place.line}</button> `
               }
               <${Prose} text=${mistake.detail} />
-              ${mistake.help && html` <span class="soft"><${Prose} text=${mistake.help} /></span>`}
+              ${mistake.help && html` <span class="soft"><${Advice} text=${mistake.help} /></span>`}
             </li>
           `,
         )}

@@ -1,5 +1,6 @@
 // What a new version would do: to the pipeline's state, and to the rows of its tables.
 
+import { Advice } from "./advice.js";
 import { html } from "./dom.js";
 import { counted } from "./format.js";
 import { Problem, Table } from "./parts.js";
@@ -14,7 +15,7 @@ export function DryRun({ result: { checkpoint, kept, new: added, dropped, pasts,
   const rows = Object.entries({ kept, new: added, dropped, written: sinks }).flatMap(([verdict, steps]) =>
     steps.map((step) => {
       const notes = verdict === "dropped" ? [] : [pasts[step], outdated[step]].filter(Boolean);
-      return html`<tr><td>${verdict}</td><td class="text">${step}</td><td class="text">${notes.join("; ")}</td></tr>`;
+      return html`<tr><td>${verdict}</td><td class="text">${step}</td><td class="text"><${Advice} text=${notes.join("; ")} /></td></tr>`;
     }),
   );
   return html`
@@ -22,7 +23,7 @@ export function DryRun({ result: { checkpoint, kept, new: added, dropped, pasts,
       <h2>Dry run <${Stale} stale=${stale} /></h2>
       <p class="soft">${checkpoint === null ? "There is no checkpoint: it begins without state." : `Compared with checkpoint ${checkpoint}.`}</p>
       ${refusal && html`<div class="why"><${Problem} problem=${refusal} /></div>`}
-      ${rows.length > 0 && html`<${Table} heads=${{ State: "", Of: "", Past: "" }}>${rows}<//>`}
+      ${rows.length > 0 && html`<${Table} kind="verdicts" heads=${{ State: "", Of: "", Past: "" }}>${rows}<//>`}
     </section>
   `;
 }
@@ -59,7 +60,7 @@ export const Diff = ({ result: { first, last, records, notes, tables }, stale })
   <section id="result" aria-label="Diff">
     <h2>Diff <${Stale} stale=${stale} /></h2>
     <p class="soft">Both versions ran over epochs ${first} to ${last}, with ${counted(records, "record")}, and wrote nothing.</p>
-    ${notes.map((note) => html`<p class="soft">Note: ${note}.</p>`)}
+    ${notes.map((note) => html`<p class="soft">Note: <${Advice} text=${note} />.</p>`)}
     ${tables.map((table) => html`<${TableDiff} table=${table} />`)}
   </section>
 `;

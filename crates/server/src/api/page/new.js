@@ -1,12 +1,14 @@
 // The page "New": a definition is checked while one types, explained, tried, and submitted. It also changes the definition of a pipeline.
 
-import { get, pipelinePath, send } from "./api.js";
+import { Controls } from "./advice.js";
+import { get, pipelinePath, problemOf, send } from "./api.js";
 import { Component, html } from "./dom.js";
 import { Editor } from "./editor.js";
 import { Diff, DryRun } from "./effects.js";
 import { Preview } from "./preview.js";
+import { address, route } from "./route.js";
 import { kindOf } from "./sql.js";
-import { OptionFields, optionsOf } from "./start.js";
+import { focusOption, OptionFields, OPTIONS, withOption } from "./start.js";
 
 const EXAMPLE = `-- Counts the words of generated texts in windows of ten seconds. The output shows the counts.
 SET 'pipeline.name' = 'example';
@@ -84,10 +86,24 @@ export class NewPipeline extends Component {
     checked: "",
     busy: false,
     options: {},
+    showsOptions: false,
     workers: "",
     trying: null,
     tried: null,
   };
+
+  /** What an advice can do here. */
+  controls = {
+    option: (flag, value) =>
+      this.setState({ options: withOption(this.state.options, flag, value) }, () => this.reveal(flag)),
+    reveal: (id) => this.reveal(id),
+  };
+
+  /** Moves the focus to a field: that of a flag, or that with an id. */
+  reveal(field) {
+    if (Object.hasOwn(OPTIONS, field)) this.setState({ showsOptions: true }, () => focusOption(field));
+    else document.getElementById(field)?.focus();
+  }
 
   async componentDidMount() {
     get("pipelines").then(
@@ -100,9 +116,12 @@ export class NewPipeline extends Component {
         const before = details.versions.find(({ version }) => version === details.version);
         const [kind, directory] = [kindOf(before?.file), before?.directory ?? ""];
         const text = sessionStorage.getItem(draftKey(this.props.name, before)) ?? details.definition;
-        this.setState({ text, before, kind, directory, workers: details.workers }, () => this.check());
+        this.setState({ text, before, kind, directory, workers: details.workers }, () => {
+          this.reveal(route().query.get("field"));
+          this.check();
+        });
       } catch (error) {
-        this.setState({ mistakes: [error.problem ?? { detail: error.message }] });
+        this.setState({ mistakes: [problemOf(error)] });
       }
     } else {
       this.check();
@@ -164,7 +183,7 @@ export class NewPipeline extends Component {
       const reveal = () => document.getElementById("result")?.scrollIntoView({ block: "nearest" });
       this.setState({ trying: null, tried: { view: trial.view, result, asked } }, reveal);
     } catch (error) {
-      this.setState({ trying: null, mistakes: each(error.problem ?? { detail: error.message }), checked: "" });
+      this.setState({ trying: null, mistakes: each(problemOf(error)), checked: "" });
     }
   }
 
@@ -181,16 +200,20 @@ export class NewPipeline extends Component {
     try {
       const { name } = await send("PUT", pipelinePath(this.name), this.submission);
       sessionStorage.removeItem(draftKey(this.props.name, this.state.before));
-      location.hash = `#/pipelines/${encodeURIComponent(name)}`;
+      location.hash = address(["pipelines", name]);
     } catch (error) {
-      this.setState({ busy: false, mistakes: each(error.problem ?? { detail: error.message }), checked: "" });
+      this.setState({ busy: false, mistakes: each(problemOf(error)), checked: "" });
     }
   };
 
-  render({ name: changes, silent }, { text, kind, directory, others, mistakes, explained, checked, busy }) {
+  render(props, state) {
+    return html`<${Controls.Provider} value=${this.controls}>${this.content(props, state)}<//>`;
+  }
+
+  content({ name: changes, silent }, { text, kind, directory, others, mistakes, explained, checked, busy }) {
     const title = html`<h1 tabindex="-1">${changes ? `New version of ${changes}` : "New pipeline"}</h1>`;
     if (text === null) return html`${title}<p class="soft">${mistakes[0]?.detail ?? "Asking the server …"}</p>`;
-    const { trying, tried, workers } = this.state;
+    const { trying, tried, workers, options, showsOptions } = this.state;
     const replaces = !changes && others.has(this.name);
     return html`
       ${title}
@@ -222,7 +245,7 @@ export class NewPipeline extends Component {
           }
           <label>
             Workers
-            <input type="number" min="1" max="1024" placeholder="1" value=${workers} onInput=${(event) => this.setState({ workers: event.target.value })} />
+            <input id="workers" type="number" min="1" max="1024" placeholder="1" value=${workers} onInput=${(event) => this.setState({ workers: event.target.value })} />
           </label>
           <label class="long">
             Runs in
@@ -236,10 +259,10 @@ export class NewPipeline extends Component {
         </p>
         <${Editor} text=${text} kind=${kind} mistakes=${mistakes} onText=${(text) => this.change({ text })} />
         ${
-          changes &&
-          html`<details class="options" onInput=${(event) => this.setState({ options: optionsOf(event.target.form) })}>
+          (changes || showsOptions || Object.keys(options).length > 0) &&
+          html`<details class="options" open=${showsOptions} onToggle=${(event) => this.setState({ showsOptions: event.target.open })}>
             <summary>What becomes of its state</summary>
-            <${OptionFields} />
+            <${OptionFields} options=${options} change=${(options) => this.setState({ options })} />
           </details>`
         }
         <p class="choice">

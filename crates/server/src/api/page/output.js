@@ -74,7 +74,7 @@ export class Output extends Component {
 
   render({ attempt, newest }, { lines, first, refused }) {
     return html`
-      <section>
+      <section id="output" tabindex="-1">
         <h2>
           Output
           ${attempt && html`<span class="soft">of attempt ${attempt}</span><button onClick=${newest}>Follow the newest</button>`}

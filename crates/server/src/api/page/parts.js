@@ -1,9 +1,10 @@
 // Small pieces that several pages have.
 
+import { Advice } from "./advice.js";
 import { html } from "./dom.js";
 import { duration, time } from "./format.js";
 
-/** The status of a pipeline. While the server is silent nobody knows it. */
+/** The status of a pipeline or a node. While the server is silent nobody knows it. */
 export const Status = ({ status, silent }) =>
   silent
     ? html`<span class="status unknown" title=${`${status} when the server last answered`}>unknown</span>`
@@ -28,9 +29,13 @@ export const NOTES = {
   "Rows/s": "Rows that the sources read",
   Lag: "Rows that wait to be read",
   "Event time behind": "How far the watermark is behind the clock",
+  Workers: "Worker threads that run there, of those for which it has room",
+  "Step in the plan": "The name by which metrics and messages know it",
   Epoch: "The last one that is complete everywhere",
   "Late rows": "Rows behind the watermark, since the process started",
   "Refused rows": "Records that could not be read, since the process started",
+  Late: "Rows behind the watermark, since the process started",
+  Refused: "Records that could not be read, since the process started",
 };
 
 /** A table with `heads`: their names, and the class of each, such as `number`. It scrolls by itself in a narrow window. */
@@ -63,7 +68,7 @@ export const Problem = ({ problem }) => html`
       <div class="problem">
         <p><${Prose} text=${detail} /></p>
         ${place && html`<${Excerpt} place=${place} />`}
-        ${help && html`<p class="soft"><${Prose} text=${help} /></p>`}
+        ${help && html`<p class="soft"><${Advice} text=${help} /></p>`}
       </div>
     `,
   )}

@@ -1,15 +1,19 @@
 // The page of one pipeline: what holds it up, then what it does, then what it did.
 
 import { Actions } from "./actions.js";
+import { Controls } from "./advice.js";
 import { get, pipelinePath, repeat } from "./api.js";
 import { Attempts, Checkpoints } from "./past.js";
 import { Dataflow } from "./dataflow.js";
-import { Component, html } from "./dom.js";
+import { Component, createRef, html } from "./dom.js";
 import { DroppedRows } from "./dropped.js";
 import { amount, counted, duration, secondsBetween, UNKNOWN } from "./format.js";
+import { History } from "./history.js";
 import { Output } from "./output.js";
 import { isActive, NOTES, Problem, Status, Table, Time, Waiting } from "./parts.js";
+import { address } from "./route.js";
 import { Samples } from "./samples.js";
+import { Sinks } from "./sinks.js";
 import { Splits } from "./splits.js";
 import { Coloured, kindOf } from "./sql.js";
 import { Views } from "./views.js";
@@ -17,21 +21,6 @@ import { explains, Why } from "./why.js";
 
 const LIVE_PAUSE_MS = 1000;
 const DETAILS_PAUSE_MS = 3000;
-
-/** Rows per second since the page was opened, as a line. */
-function Trend({ history }) {
-  const [width, height] = [120, 26];
-  const top = Math.max(...history.map((point) => point.rate ?? 0), 1);
-  const oldest = history[0]?.at ?? 0;
-  let open = false;
-  const path = history.map(({ at, rate }) => {
-    const step =
-      rate === null ? "" : `${open ? "L" : "M"}${(at - oldest) / 1000},${height - 1 - (rate / top) * (height - 2)}`;
-    open = rate !== null;
-    return step;
-  });
-  return html`<svg class="trend" width=${width} height=${height} aria-hidden="true"><path d=${path.join("")} /></svg>`;
-}
 
 function Figures({ samples, live }) {
   const figure = (name, value, more) => html`
@@ -45,7 +34,7 @@ function Figures({ samples, live }) {
   const open = live?.epochs_in_flight;
   return html`
     <dl class="figures">
-      ${figure("Rows/s", live ? amount(samples.rate) : UNKNOWN, live && html`<${Trend} history=${samples.history} />`)}
+      ${figure("Rows/s", live ? amount(samples.rate) : UNKNOWN)}
       ${figure("Lag", live ? samples.lagText : UNKNOWN, catchUp && html`<small>${duration(catchUp)} to catch up</small>`)}
       ${figure("Event time behind", duration(behind))}
       ${figure("Epoch", live?.epoch ?? UNKNOWN, open > 0 && html`<small>${open} in flight</small>`)}
@@ -60,7 +49,7 @@ function Definition({ details }) {
   const { file } = versions.find((known) => known.version === version) ?? {};
   return html`
     <section>
-      <h2>Definition <a href=${`#/new/${encodeURIComponent(name)}`}>Change it</a></h2>
+      <h2>Definition <a href=${address(["new", name])}>Change it</a></h2>
       <pre tabindex="0"><${Coloured} text=${definition} kind=${kindOf(file)} /></pre>
       <${Table} heads=${{ Version: "", Submitted: "", File: "", "Runs in": "" }}>
         ${versions.map(
@@ -82,6 +71,20 @@ function Definition({ details }) {
 export class PipelinePage extends Component {
   state = { details: null, refused: null, output: null };
   samples = new Samples();
+  actions = createRef();
+
+  /** What an advice can do here. A pipeline that runs gets other options or workers with a submission, so those lead to the editor. */
+  controls = {
+    action: (label) => this.actions.current.press(label),
+    option: (flag, value) => {
+      if (isActive(this.state.details.status)) location.hash = address(["new", this.props.name], { field: flag });
+      else this.actions.current.offer(flag, value);
+    },
+    reveal: (id) => {
+      if (id === "workers") location.hash = address(["new", this.props.name], { field: id });
+      else document.getElementById(id)?.focus();
+    },
+  };
 
   componentDidMount() {
     this.polling = [repeat(() => this.describe(), DETAILS_PAUSE_MS), repeat(() => this.measure(), LIVE_PAUSE_MS)];
@@ -109,14 +112,19 @@ export class PipelinePage extends Component {
     else this.polling.forEach((polling) => polling.now());
   }
 
-  render({ name, silent }, { details, refused, output }) {
+  render(props, state) {
+    return html`<${Controls.Provider} value=${this.controls}>${this.content(props, state)}<//>`;
+  }
+
+  content({ name, silent }, { details, refused, output }) {
     if (!details || refused) {
       return html`
         <h1 tabindex="-1">${name}</h1>
         ${refused ? html`<${Problem} problem=${refused} />` : html`<${Waiting} silent=${silent} />`}
       `;
     }
-    const { status, since_ms, version, workers, processes, nodes, rollback, error, attempts, checkpoint, savepoints } = details;
+    const { status, since_ms, version, workers, processes, nodes, rollback, error, attempts, checkpoint, savepoints } =
+      details;
     const live = silent || !isActive(status) ? null : this.samples.live;
     const isExplained = error && explains(live) && live.why[0].text.endsWith(error.detail);
     const numbers = [
@@ -130,15 +138,19 @@ export class PipelinePage extends Component {
         <h1 tabindex="-1">${name}</h1>
         <${Status} status=${status} silent=${silent} />
         <span class="soft">${numbers.filter(Boolean).join(", ")}</span>
-        <${Actions} pipeline=${details} silent=${silent} done=${(action) => this.changed(action)} />
+        <${Actions} handle=${this.actions} pipeline=${details} silent=${silent} done=${(action) => this.changed(action)} />
       </div>
-      ${rollback && html`<section class="why" aria-label="Rollback">
+      ${
+        rollback &&
+        html`<section class="why" aria-label="Rollback">
         <${Problem} problem=${{ ...rollback.error, detail: `Version ${rollback.failed.version} was rolled back: ${rollback.error.detail}` }} />
-      </section>`}
+      </section>`
+      }
       ${!silent && error && !isExplained && html`<section class="why" aria-label="Last error"><${Problem} problem=${error} /></section>`}
       ${explains(live) && html`<${Why} live=${live} />`}
       ${isActive(status) && [Figures, Dataflow].map((view) => html`<${view} samples=${this.samples} live=${live} />`)}
-      ${status === "running" && !silent && html`<${Views} key=${version} name=${name} />`}
+      <${History} name=${name} />
+      ${status === "running" && !silent && [Views, Sinks].map((view) => html`<${view} key=${`${view.name} ${version}`} name=${name} />`)}
       <div class="columns">
         ${isActive(status) && html`<${Splits} live=${live} />`}
         <${Checkpoints} live=${live} silent=${silent} last=${checkpoint} savepoints=${savepoints} />

@@ -5,7 +5,9 @@ import { get, pipelinePath, repeat } from "./api.js";
 import { Component, html } from "./dom.js";
 import { amount, duration, secondsBetween, UNKNOWN } from "./format.js";
 import { isActive, Problem, Status, Table, Waiting } from "./parts.js";
+import { address } from "./route.js";
 import { Samples } from "./samples.js";
+import { passes, Search } from "./search.js";
 import { Health, trouble } from "./why.js";
 
 const PAUSE_MS = 2000;
@@ -17,10 +19,15 @@ const HEADS = {
   "Rows/s": "number",
   Lag: "number",
   "Event time behind": "number",
+  Late: "number",
+  Refused: "number",
   Node: "",
   "Last error": "",
   Actions: "unnamed",
 };
+
+const leftOut = (name, rows) =>
+  html`<td class=${`number ${rows > 0 ? "behind" : ""}`} data-name=${name}>${amount(rows)}</td>`;
 
 export class PipelineList extends Component {
   state = { pipelines: null, refused: null };
@@ -59,12 +66,13 @@ export class PipelineList extends Component {
     const behind = live && secondsBetween(live.watermark, live.at);
     return html`
       <tr key=${name}>
-        <th scope="row"><a href=${`#/pipelines/${encodeURIComponent(name)}`}>${name}</a></th>
+        <th scope="row"><a href=${address(["pipelines", name])}>${name}</a></th>
         <td><${Status} status=${status} silent=${silent} /> <span class="soft">${silent ? "" : duration(since_ms / 1000)}</span></td>
         <td data-name="Health">${isActive(status) ? html`<${Health} live=${live} />` : UNKNOWN}</td>
         <td class="number" data-name="Rows/s">${live ? amount(samples.rate) : UNKNOWN}</td>
         <td class="number" data-name="Lag">${live ? samples.lagText : UNKNOWN}</td>
         <td class=${`number ${cause ? "behind" : ""}`} data-name="Behind" title=${cause?.text}>${duration(behind)}</td>
+        ${leftOut("Late", live?.late_rows)} ${leftOut("Refused", live?.refused_rows)}
         <td data-name="Node">${pipeline.nodes.join(", ") || UNKNOWN}</td>
         <td class="error" title=${error?.detail}>${error?.detail}</td>
         <td class="last"><${Actions} inList pipeline=${pipeline} silent=${silent} done=${() => this.polling.now()} /></td>
@@ -73,18 +81,17 @@ export class PipelineList extends Component {
   }
 
   render({ silent }, { pipelines, refused }) {
+    const shown = pipelines?.filter((pipeline) => passes(pipeline, this.samples.get(pipeline.name)?.live?.health));
     return html`
-      <h1 tabindex="-1">Pipelines</h1>
+      <div class="title">
+        <h1 tabindex="-1">Pipelines</h1>
+        ${pipelines?.length > 0 && html`<${Search} shown=${shown.length} all=${pipelines.length} changed=${() => this.forceUpdate()} />`}
+      </div>
       ${refused && html`<${Problem} problem=${refused} />`}
       ${!pipelines && !refused && html`<${Waiting} silent=${silent} />`}
-      ${
-        pipelines?.length === 0 &&
-        html`<p>There are none yet. <a href="#/new">Write one here</a>, or submit a file: <code>highwater submit words.sql</code></p>`
-      }
-      ${
-        pipelines?.length > 0 &&
-        html`<${Table} kind="pipelines" heads=${HEADS}>${pipelines.map((pipeline) => this.row(pipeline, silent))}<//>`
-      }
+      ${pipelines?.length === 0 && html`<p>There are none yet. <a href="#/new">Write one</a></p>`}
+      ${pipelines?.length > 0 && shown.length === 0 && html`<p>No pipeline matches. <a href="#/">Show all</a></p>`}
+      ${shown?.length > 0 && html`<${Table} kind="list" heads=${HEADS}>${shown.map((pipeline) => this.row(pipeline, silent))}<//>`}
     `;
   }
 }

@@ -3,7 +3,7 @@
 import { html } from "./dom.js";
 import { counted } from "./format.js";
 import { Problem } from "./parts.js";
-import { Grid } from "./rows.js";
+import { Grid, signsOf } from "./rows.js";
 
 const ENDS = {
   input: "The input has ended.",
@@ -13,10 +13,9 @@ const ENDS = {
 };
 
 function Rows({ table: { name, columns, rows, diff, truncated } }) {
-  const signs = diff.some((weight) => weight < 0) ? diff.map((weight) => (weight < 0 ? "−" : "+")) : null;
   return html`
     <h3>${name} <span class="soft">${truncated && "the first "}${counted(rows.length, "row")}</span></h3>
-    <${Grid} label=${`Rows of ${name}`} columns=${columns} rows=${rows} signs=${signs} />
+    <${Grid} label=${`Rows of ${name}`} columns=${columns} rows=${rows} signs=${signsOf(diff)} />
   `;
 }
 

@@ -11,7 +11,7 @@ const STALE_MS = 6000;
 /** Time over which lag is seen to shrink. */
 const TREND_MS = 30_000;
 
-const HISTORY_POINTS = 120;
+const LAGS_KEPT = 120;
 
 const difference = (now, before) => (now == null || before == null || now < before ? null : now - before);
 
@@ -27,8 +27,8 @@ const partialSum = (values) => {
 export class Samples {
   #kept = [];
   #changed = 0;
-  /** Rows per second that were read, by the time of measuring; null where that was not known. */
-  history = [];
+  /** The lag by the time of measuring; null where that was not known. */
+  #lags = [];
 
   /** Takes `live`, as the server says it, or null if it says nothing. */
   add(live) {
@@ -45,7 +45,7 @@ export class Samples {
     this.#kept.push({ at, live });
     // one sample from before the window stays, so that it is always covered
     while (this.#kept.length > 2 && at - this.#kept[1].at >= WINDOW_MS) this.#kept.shift();
-    this.history = [...this.history, { at, rate: this.rate, lag: this.lag?.sum ?? null }].slice(-HISTORY_POINTS);
+    this.#lags = [...this.#lags, { at, lag: this.lag?.sum ?? null }].slice(-LAGS_KEPT);
   }
 
   /** The newest sample; null if there is none, or only an old one. */
@@ -71,8 +71,8 @@ export class Samples {
 
   /** Seconds until there is no lag if it goes on to shrink as it did of late; null if it does not. */
   get catchUp() {
-    const now = this.history.at(-1);
-    const before = this.history.find((point) => point.lag !== null && now.at - point.at <= TREND_MS);
+    const now = this.#lags.at(-1);
+    const before = this.#lags.find((point) => point.lag !== null && now.at - point.at <= TREND_MS);
     if (!this.live || !now?.lag || !before || now.at - before.at < TREND_MS / 3) return null;
     const seconds = (now.lag * (now.at - before.at)) / (before.lag - now.lag) / 1000;
     return seconds > 0 && seconds < 30 * 86400 ? seconds : null;

@@ -1,53 +1,45 @@
-// Starts a pipeline with the flags that errors advise.
+// The options of a start, which errors advise as flags, and the fields that set them.
 
 import { html } from "./dom.js";
 
-const SWITCHES = {
-  "--accept-gap": "Leave out input that is gone",
-  "--allow-dropped-state": "Drop the state of steps that the definition has no more",
-  "--from-now": "Let new queries begin with the rows to come, without their past",
-  "--recompute": "Compute steps again that hold rows of an older query",
-  "--skip-refused": "Leave out records that a sink's target refuses for good",
-  "--take-over": "Take it over from another server",
-};
-
-const TEXTS = {
-  "--from-savepoint": "Begin at this savepoint",
-  "--reprocess": "Drop all state and read again from “beginning”, or a time",
+/** For each flag the name that the page has for it, and its meaning. One with an `example` takes a text; the others are switches. */
+export const OPTIONS = {
+  "--accept-gap": { label: "Accept gap", about: "leave out input that is gone" },
+  "--allow-dropped-state": {
+    label: "Allow dropped state",
+    about: "drop the state of steps that the definition has no more",
+  },
+  "--from-now": { label: "From now", about: "let new queries begin with the rows to come, without their past" },
+  "--recompute": { label: "Recompute", about: "compute steps again that hold rows of an older query" },
+  "--skip-refused": { label: "Skip refused", about: "leave out records that a sink's target refuses for good" },
+  "--take-over": { label: "Take over", about: "take it over from another server" },
+  "--from-savepoint": { label: "From savepoint", about: "begin at this savepoint", example: "its name, or its URL" },
+  "--reprocess": {
+    label: "Reprocess",
+    about: "drop all state and read the input again",
+    example: "beginning, or a time: 2026-01-31T12:00:00Z",
+  },
 };
 
 /** The name that the API has for a flag. */
 const nameOf = (flag) => flag.slice(2).replaceAll("-", "_");
 
-/** The options that the fields of `form` have, as the API takes them. */
-export function optionsOf(form) {
-  const given = [...new FormData(form)].filter(([flag, value]) => flag.startsWith("--") && value !== "");
-  return Object.fromEntries(given.map(([flag, value]) => [nameOf(flag), flag in SWITCHES || value]));
+/** `options`, as the API takes them, with `flag` set to `value`; false or an empty text leaves it out. */
+export function withOption(options, flag, value) {
+  const { [nameOf(flag)]: _, ...others } = options;
+  return value ? { ...others, [nameOf(flag)]: value } : others;
 }
 
-const labelled = (flag, about) => html`${about} <code class="soft">${flag}</code>`;
+/** Moves the focus to the field of `flag`. */
+export const focusOption = (flag) => document.querySelector(`input[name="${flag}"]`)?.focus();
 
-/** A field for each flag. */
-export const OptionFields = () => html`
-  ${Object.entries(SWITCHES).map(([flag, about]) => html`<label><input type="checkbox" name=${flag} /> ${labelled(flag, about)}</label>`)}
-  ${Object.entries(TEXTS).map(([flag, about]) => html`<label>${labelled(flag, about)}<br /><input name=${flag} /></label>`)}
-`;
-
-/** A form with the flags; `start` gets those that were chosen. */
-export function StartOptions({ name, error, busy, start, close }) {
-  const submit = (event) => {
-    event.preventDefault();
-    start(optionsOf(event.target));
-  };
-  return html`
-    <form onSubmit=${submit}>
-      <h2>Start ${name} with options</h2>
-      ${error}
-      <${OptionFields} />
-      <p class="choice">
-        <button type="button" onClick=${close}>Cancel</button>
-        <button class="main" disabled=${busy}>Start</button>
-      </p>
-    </form>
-  `;
-}
+/** A field for each option. `change` gets all options whenever one changes. */
+export const OptionFields = ({ options, change }) =>
+  Object.entries(OPTIONS).map(([flag, { label, about, example }]) => {
+    const value = options[nameOf(flag)];
+    const set = ({ target }) => change(withOption(options, flag, example ? target.value : target.checked));
+    const text = html`${label}<span class="soft">: ${about}</span>`;
+    return example
+      ? html`<label>${text}<br /><input class="option" name=${flag} value=${value ?? ""} placeholder=${example} onInput=${set} /></label>`
+      : html`<label><input type="checkbox" name=${flag} checked=${Boolean(value)} onInput=${set} /> ${text}</label>`;
+  });

@@ -1,6 +1,7 @@
 // The rows of a pipeline's materialized views, and a box for queries over them. The answer follows the pipeline.
 
-import { get, pipelinePath, repeat, send } from "./api.js";
+import { exact, get, pipelinePath, problemOf, repeat, send } from "./api.js";
+import { Completion } from "./completion.js";
 import { Component, html } from "./dom.js";
 import { counted } from "./format.js";
 import { Problem } from "./parts.js";
@@ -9,11 +10,16 @@ import { Grid } from "./rows.js";
 const PAUSE_MS = 2000;
 const ROWS_MAX = 1000;
 
-const rowsOf = ({ name }) => `SELECT * FROM ${/^[a-z_][a-z0-9_]*$/.test(name) ? name : `"${name.replaceAll('"', '""')}"`} LIMIT 100`;
+const quoted = (name) => (/^[a-z_][a-z0-9_]*$/.test(name) ? name : `"${name.replaceAll('"', '""')}"`);
 
-/** Keeps the text of a number that JavaScript would round or shorten, such as a large BIGINT. */
-const exact = (_, value, context) =>
-  typeof value === "number" && context && context.source !== String(value) ? JSON.rawJSON(context.source) : value;
+const rowsOf = ({ name }) => `SELECT * FROM ${quoted(name)} LIMIT 100`;
+
+/** A view as completion knows it. */
+const relationOf = ({ name, columns }) => ({
+  name: quoted(name),
+  kind: "view",
+  columns: columns.map(({ name, type }) => ({ name: quoted(name), type })),
+});
 
 export class Views extends Component {
   state = { views: [], typed: null, asked: null, answer: null, problem: null };
@@ -37,7 +43,7 @@ export class Views extends Component {
     this.newest = sql;
     const result = await send("POST", pipelinePath(this.props.name, "/query"), { sql }, undefined, exact).then(
       (answer) => ({ answer, problem: null }),
-      (error) => ({ answer: null, problem: error.problem ?? { detail: error.message } }),
+      (error) => ({ answer: null, problem: problemOf(error) }),
     );
     // the answer to an earlier query may come after that to a later one
     if (this.newest === sql) this.setState(result);
@@ -57,15 +63,15 @@ export class Views extends Component {
     };
     const choice = (view) =>
       html`<button aria-pressed=${rowsOf(view) === (asked ?? rowsOf(views[0]))} onClick=${() => this.ask(rowsOf(view))}>${view.name}</button>`;
+    const field = (attributes) => html`<input ...${attributes} class="query" value=${text} aria-label="Query" />`;
     const more = answer?.rows.length > ROWS_MAX ? `, of which ${ROWS_MAX} are shown` : "";
     return html`
       <section aria-label="Views">
-        <h2>Views <span class="actions">${views.map(choice)}</span></h2>
+        <h2>Views ${views.map(choice)}</h2>
         <form class="fields" onSubmit=${submit}>
-          <label class="long">
-            Query
-            <input class="query" value=${text} spellcheck=${false} onInput=${(event) => this.setState({ typed: event.target.value })} />
-          </label>
+          <div class="long">
+            <${Completion} id="query-suggestions" field=${field} known=${views.map(relationOf)} onText=${(typed) => this.setState({ typed })} />
+          </div>
           <button>Ask</button>
         </form>
         ${problem && html`<div class="why"><${Problem} problem=${problem} /></div>`}

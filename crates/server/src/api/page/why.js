@@ -1,5 +1,6 @@
 // Why a pipeline is not further, as the server explains it.
 
+import { Advice } from "./advice.js";
 import { html } from "./dom.js";
 import { Prose, Time } from "./parts.js";
 
@@ -31,7 +32,7 @@ export function Why({ live }) {
   const [nearest, ...more] = live.why;
   const cause = ({ text, since, since_first_seen, help }) => html`
     <p><${Prose} text=${text} />${since && html` <span class="soft">since <${Time} at=${since} />${since_first_seen && " or earlier"}</span>`}</p>
-    ${help && html`<p class="soft"><${Prose} text=${help} /></p>`}
+    ${help && html`<p class="soft"><${Advice} text=${help} /></p>`}
   `;
   return html`
     <section class=${`why ${trouble(live) ? "" : "expected"}`} aria-label="What it waits for">

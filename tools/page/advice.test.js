@@ -1,0 +1,147 @@
+// The server's advice names flags and commands; the page offers its own controls in their place.
+
+import assert from "node:assert/strict";
+import { rmSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+import { ordersIn } from "./definitions.js";
+import { api, folder, hasFocus, open, stop, submit, until } from "./harness.js";
+
+const TOTALS = "CREATE MATERIALIZED VIEW totals AS SELECT who, sum(n) AS spent FROM orders GROUP BY who;";
+
+const write = (file, ...numbers) =>
+  writeFileSync(join(folder, file), numbers.map((n) => `{"who":"ann","n":${n}}\n`).join(""));
+
+const assertNoFlags = async (page) =>
+  assert.doesNotMatch(await page.locator(".why, .mistakes, #result").allInnerTexts().then(String), /--\w|highwater /);
+
+const shows = (page, value) =>
+  page.getByRole("region", { name: "Views" }).getByRole("cell", { name: value, exact: true }).waitFor();
+
+/** Runs `definition` until a checkpoint has its rows, then opens the editor with `changed` in it. */
+async function change(name, definition, changed) {
+  await submit(name, definition);
+  await until(async () => (await api("GET", `pipelines/${name}/live`)).steps.some(({ rows_out }) => rows_out > 0));
+  await stop(name);
+  await submit(name, definition);
+  const page = await open(`#/new/${name}`);
+  await page.getByRole("combobox", { name: "Definition" }).fill(changed);
+  await page.getByText("No mistakes found.").waitFor();
+  return page;
+}
+
+const submitVersion = (page) => page.getByRole("button", { name: "Submit the new version" }).click();
+
+/** Clicks the control that an advice offers, and finds the focus on the field that it stands for. */
+async function follow(page, control, field) {
+  await page.getByRole("button", { name: control, exact: true }).first().waitFor();
+  await assertNoFlags(page);
+  await page.getByRole("button", { name: control, exact: true }).first().click();
+  await until(() => hasFocus(field));
+}
+
+test("state that would be dropped", async () => {
+  write("dropped.jsonl", 100, 5);
+  const before = ordersIn("dropped.jsonl") + TOTALS;
+  const page = await change("dropped", before, before.replace("who, sum(n)", "n, count(*)").replace("BY who", "BY n"));
+  await submitVersion(page);
+  await follow(page, "Allow dropped state", page.getByRole("checkbox", { name: "Allow dropped state", checked: true }));
+  await submitVersion(page);
+  await shows(page, "100");
+});
+
+test("a table that names another input", async () => {
+  write("staging.jsonl", 1);
+  write("production.jsonl", 20, 22);
+  const page = await change("moved", ordersIn("staging.jsonl") + TOTALS, ordersIn("production.jsonl") + TOTALS);
+  await submitVersion(page);
+  await follow(page, "Reprocess from the beginning", page.getByRole("textbox", { name: "Reprocess" }));
+  await submitVersion(page);
+  await shows(page, "42");
+});
+
+test("a step that holds rows of the old query", async () => {
+  write("old.jsonl", 100, 5);
+  const before = ordersIn("old.jsonl") + TOTALS;
+  const page = await change("old", before, before.replace("GROUP BY", "WHERE n > 10 GROUP BY"));
+  await page.getByRole("button", { name: "Dry run" }).click();
+  await follow(page, "Recompute", page.getByRole("checkbox", { name: "Recompute", checked: true }));
+  await submitVersion(page);
+  await shows(page, "100");
+});
+
+test("a past that is gone, and a gap in the input of a pipeline that does not run", async () => {
+  write("gap.jsonl", 100, 5);
+  const before = ordersIn("gap.jsonl") + TOTALS;
+  const page = await change("gap", before, `${before} CREATE MATERIALIZED VIEW most AS SELECT max(n) FROM orders;`);
+  await stop("gap");
+  rmSync(join(folder, "gap.jsonl"));
+  await page.getByRole("button", { name: "Dry run" }).click();
+  await follow(page, "From now", page.getByRole("checkbox", { name: "From now", checked: true }));
+
+  write("gap.jsonl", 7);
+  await page.getByRole("link", { name: "Pipelines" }).click();
+  await page.getByRole("link", { name: "gap" }).click();
+  await page.getByRole("heading", { name: "gap" }).waitFor();
+  await page.getByRole("button", { name: "Start gap" }).click();
+  await page.locator(".status.failed").waitFor();
+  await follow(page, "Accept gap", page.getByRole("checkbox", { name: "Accept gap", checked: true }));
+  await page.getByRole("dialog").getByRole("button", { name: "Start", exact: true }).click();
+  await shows(page, "112");
+});
+
+test("what a pipeline waits for", async () => {
+  write("waits.jsonl", 1);
+  const timed = ordersIn("waits.jsonl").replace(
+    "n BIGINT",
+    "n BIGINT, ts AS to_timestamp_millis(n), WATERMARK FOR ts AS ts",
+  );
+  await submit(
+    "waits",
+    `${timed} SELECT count(*) FROM session(orders, ts, INTERVAL '1' HOUR) GROUP BY window_start, window_end;`,
+  );
+  const page = await open("#/pipelines/waits");
+  await page.getByRole("region", { name: "What it waits for" }).getByRole("button", { name: "Drain…" }).click();
+  await assertNoFlags(page);
+  await page.getByRole("button", { name: "Drain", exact: true }).click();
+  await page.locator(".status.finished").waitFor();
+});
+
+test("an option that is advised for a running pipeline leads to its field in the editor", async () => {
+  write("runs.jsonl", 1);
+  await submit("runs", ordersIn("runs.jsonl") + TOTALS);
+  const page = await open("#/pipelines/runs");
+  // no pipeline of a test is slow for long enough to get this advice
+  const why = [
+    { cause: "slow_step", text: "it is slow", help: "--from-now helps; so does `highwater submit FILE --workers N`" },
+  ];
+  await page.route("**/live", async (route) =>
+    route.fulfill({ json: { ...(await api("GET", "pipelines/runs/live")), why } }),
+  );
+  await follow(page, "From now", page.getByRole("checkbox", { name: "From now" }));
+  await page.goBack();
+  await follow(page, "Workers", page.getByRole("spinbutton", { name: "Workers" }));
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+});
+
+test("only flags and commands that have a counterpart are replaced, and no name of the user", async () => {
+  const cases = {
+    "change it back, or say --allow-dropped-state": "change it back, or choose Allow dropped state",
+    "with --reprocess, or with --set plan_revision=2": "with Reprocess, or with SET 'plan_revision' = '2';",
+    "`highwater logs a` shows it; then `highwater start a`": "Output shows it; then Start",
+    "`highwater submit FILE --workers N` gives it more": "Workers gives it more",
+    "`highwater node ls` shows them; use the same --store": "Nodes shows them; use the same --store",
+    "`highwater stop NAME` stops it there": "highwater stop NAME stops it there",
+    'step "a --recompute b" has --recomputed <b>rows</b>': 'step "a --recompute b" has --recomputed <b>rows</b>',
+  };
+  const page = await open("#/");
+  const shown = await page.evaluate(async (texts) => {
+    const [{ Advice }, { html, render }] = [await import("/page/advice.js"), await import("/page/dom.js")];
+    return texts.map((text) => {
+      const place = document.createElement("p");
+      render(html`<${Advice} text=${text} />`, place);
+      return place.textContent;
+    });
+  }, Object.keys(cases));
+  assert.deepEqual(shown, Object.values(cases));
+});

@@ -1,0 +1,132 @@
+// The page of a pipeline: its dataflow, its rows and its history.
+
+import assert from "node:assert/strict";
+import { appendFileSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+import { ordersIn, SHOP } from "./definitions.js";
+import { api, folder, open, stop, submit, tabTo, until } from "./harness.js";
+
+test("late and refused rows are shown as text", async () => {
+  const input = join(folder, "in.jsonl");
+  appendFileSync(input, '{"n": 60000}\n<b>no JSON</b>\n');
+  const definition = `CREATE TABLE t (n BIGINT, ts AS to_timestamp_millis(n), WATERMARK FOR ts AS ts) WITH (
+    'connector' = 'file', 'path' = 'in.jsonl', 'format' = 'json', 'scan.follow' = 'true', 'on_error' = 'skip');
+    SELECT sum(n) FROM tumble(t, ts, INTERVAL '1' SECOND) GROUP BY window_start;`;
+  await submit("drops", definition);
+  const page = await open("#/pipelines/drops");
+  await page.getByRole("region", { name: "Refused rows" }).getByText("<b>no JSON</b>", { exact: true }).waitFor();
+  await page.getByText("is over when the watermark reaches").waitFor();
+  appendFileSync(input, '{"n": 7}\n');
+  await page.getByRole("region", { name: "Late rows" }).getByText("n=7").waitFor();
+});
+
+test("the dataflow has the definition's words, and its details have the plan's", async () => {
+  await submit("shop", SHOP);
+  const page = await open("#/pipelines/shop");
+  const dataflow = page.getByRole("region", { name: "Dataflow" });
+  await dataflow.getByRole("button", { name: "by_region JOIN ON customer_id = id" }).waitFor();
+  await until(async () => (await dataflow.locator(".box").allInnerTexts()).every((text) => /\d rows\/s/.test(text)));
+  assert.doesNotMatch((await dataflow.locator(".box").allInnerTexts()).join(), /partial|project|kept|#\d/);
+  await tabTo(page, dataflow.getByRole("button", { name: /GROUP BY region/ }));
+  await page.keyboard.press("Enter");
+  const details = dataflow.getByRole("group", { name: "Details of the box" });
+  await details.getByRole("rowheader", { name: "count, sum by region", exact: true }).waitFor();
+  await details.getByRole("rowheader", { name: "count, sum by region, partial" }).waitFor();
+});
+
+test("a source that has ended says so, in place of its last epoch", async () => {
+  await submit("ends", SHOP.replace("'rows-per-second' = '5'", "'number-of-rows' = '20'"));
+  const page = await open("#/pipelines/ends");
+  await page.getByRole("button", { name: /FROM customers.* ended/ }).waitFor();
+  await page.getByRole("button", { name: /FROM orders.* epoch \d/ }).waitFor();
+  await api("DELETE", "pipelines/ends");
+});
+
+test("the dataflow fits the width legibly, and zooms and pans", async () => {
+  await submit("shop", SHOP);
+  for (const width of [1366, 390]) {
+    const page = await open("#/pipelines/shop", { viewport: { width, height: 768 } });
+    const view = page.getByRole("group", { name: /^Dataflow/ });
+    await view.waitFor();
+    const boxes = () =>
+      page.locator(".box").evaluateAll((boxes) => boxes.map((box) => box.getBoundingClientRect().toJSON()));
+    const fits = async () => (await boxes()).every(({ left, right }) => left >= 0 && right <= width);
+    const panned = () => view.evaluate((element) => element.scrollLeft);
+    assert.ok(await fits());
+    assert.ok(
+      (await boxes()).every(({ height }) => height >= 75),
+      "the text is too small",
+    );
+
+    await page.getByRole("button", { name: "Zoom in" }).click();
+    await tabTo(page, view);
+    await page.keyboard.press("+");
+    await until(async () => !(await fits()));
+
+    await view.scrollIntoViewIfNeeded();
+    const [{ x, y, height }, before] = [await view.boundingBox(), await panned()];
+    await page.mouse.move(x + 150, y + height / 2);
+    await page.mouse.down();
+    await page.mouse.move(x + 190, y + height / 2, { steps: 4 });
+    await page.mouse.up();
+    assert.equal(await panned(), before - 40);
+    assert.equal(
+      await page.getByRole("group", { name: "Details of the box" }).count(),
+      0,
+      "a drag was taken for a click",
+    );
+    await page.keyboard.press("ArrowRight");
+    await until(async () => (await panned()) > before - 40);
+    await page.keyboard.press("0");
+    await until(fits);
+  }
+});
+
+test("the newest rows of a sink come first, with retractions marked, and can be paused", async () => {
+  const order = (n) => appendFileSync(join(folder, "sunk.jsonl"), `{"who":"<b>ann</b>","n":${n}}\n`);
+  order("9007199254740993");
+  await submit(
+    "sunk",
+    `${ordersIn("sunk.jsonl")} CREATE TABLE totals (who STRING, n BIGINT) WITH ('connector' = 'print');
+    INSERT INTO totals SELECT who, sum(n) FROM orders GROUP BY who;`,
+  );
+  const page = await open("#/pipelines/sunk");
+  const rows = page.getByRole("group", { name: "Newest rows of totals" }).locator("tbody tr");
+  await rows.getByText("9007199254740993").waitFor();
+  await page.getByRole("button", { name: "Pause" }).click();
+  order(2);
+  await page.getByRole("log").getByText("9007199254740995").waitFor();
+  await page.waitForTimeout(1500);
+  assert.equal(await rows.count(), 1);
+  await page.getByRole("button", { name: "Pause" }).click();
+  await rows.getByText("9007199254740995").waitFor();
+  assert.deepEqual(
+    (await rows.allInnerTexts()).map((row) => row.split("\t").slice(1).join(" ")),
+    ["+ <b>ann</b> 9007199254740995", "− <b>ann</b> 9007199254740993", "+ <b>ann</b> 9007199254740993"],
+  );
+  assert.equal(await rows.and(page.locator(".retracted")).count(), 1);
+});
+
+test("the history is there when the page opens, is read by keyboard and mouse, and outlives a stop", async () => {
+  await submit("shop", SHOP);
+  const measured = async () => (await api("GET", "pipelines/shop/history")).points.filter(({ read }) => read > 0);
+  await until(async () => (await measured()).length >= 3);
+  await stop("shop");
+  const page = await open("#/pipelines/shop");
+  const chart = page.getByRole("slider", { name: "Rows/s" });
+  const { points } = await api("GET", "pipelines/shop/history");
+  const shows = (point) =>
+    until(async () => (await chart.getAttribute("aria-valuetext")).includes(point.at.slice(11, 19)));
+  await tabTo(page, chart);
+  await page.keyboard.press("ArrowLeft");
+  await shows(points.at(-2));
+  assert.match(await chart.getAttribute("aria-valuetext"), /read [\d.]+, written [\d.]+$/);
+  await page.keyboard.press("Home");
+  await shows(points[0]);
+  await page.getByRole("slider", { name: "State" }).getByText(points[0].at.slice(11, 19)).waitFor();
+
+  await page.getByRole("button", { name: "1 h" }).click();
+  await chart.hover();
+  await until(async () => (await chart.getAttribute("aria-valuetext")).endsWith("read –, written –"));
+});
