@@ -73,6 +73,23 @@ note: these are the pipeline's first epochs, so all results are computed anew, a
 }
 
 #[test]
+fn a_diff_does_not_replay_across_a_reprocess() {
+    let (machine, broker) = (Machine::new(&[]), broker_with(&[("orders", 1)]));
+    let source = topic(&broker.address(), "orders");
+    produce_texts(&broker.address(), "orders", 0, &ORDERS);
+    machine.submit("shop", &shop(&source, 1), &["--wait"]);
+    machine.wait_for_answer("shop", "SELECT sum(spent) FROM totals", json!([[127]]));
+    machine.ask(&["stop", "shop"]);
+    machine.ask(&["start", "shop", "--reprocess", "beginning"]);
+    produce_texts(&broker.address(), "orders", 0, &ORDERS[..1]);
+    machine.wait_for_answer("shop", "SELECT sum(spent) FROM totals", json!([[227]]));
+    machine.ask(&["stop", "shop"]);
+    fs::write(machine.path("new.sql"), shop(&source, 6)).unwrap();
+    let (_, diff, error) = machine.run(&["diff", "shop", "new.sql", "--recompute"]);
+    assert!(diff.contains("~  ann  205 → 200"), "{diff}{error}");
+}
+
+#[test]
 fn epochs_after_a_sweep_become_a_test_that_fails_once_the_query_changes() {
     let machine = Machine::new(&[("in.jsonl", "")]);
     let definition = |least| {

@@ -56,6 +56,27 @@ fn sinks_of_all_processes_show_their_newest_rows_and_steps_their_clauses() {
 }
 
 #[test]
+fn clauses_have_quantifiers_and_time_bounds_and_no_columns_of_the_planner() {
+    let machine = Machine::new(&[]);
+    let definition = "SET 'unbounded_state' = 'true';
+        CREATE TABLE t (id INT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen', 'rows-per-second' = '1');
+        CREATE MATERIALIZED VIEW a AS SELECT id FROM t GROUP BY id HAVING count(*) > 3;
+        CREATE MATERIALIZED VIEW b AS SELECT x.id FROM t x JOIN t y ON x.id = y.id AND y.ts BETWEEN x.ts AND x.ts + INTERVAL '5' SECOND;
+        CREATE MATERIALIZED VIEW c AS SELECT id, count(*) AS n FROM t GROUP BY ROLLUP (id);
+        CREATE MATERIALIZED VIEW d AS SELECT * FROM t MATCH_RECOGNIZE (ORDER BY ts MEASURES p.id AS one
+          PATTERN (p q+? r{2,} s) WITHIN INTERVAL '1' MINUTE DEFINE q AS q.id < 0, r AS r.id = 0, s AS s.id > 0);";
+    machine.submit("shop", definition, &["--wait"]);
+    let steps =
+        wait_for("steps", || machine.live("shop")["steps"].as_array().filter(|steps| !steps.is_empty()).cloned());
+    let clauses: Vec<&str> = steps.iter().map(|step| step["clause"].as_str().unwrap()).collect();
+    let join = "JOIN ON left.id = right.id AND left.ts BETWEEN right.ts - 5s AND right.ts";
+    for expected in ["HAVING count(*) > 3", join, "MATCH_RECOGNIZE PATTERN (p q+? r{2,} s)"] {
+        assert!(clauses.contains(&expected), "no {expected} in {clauses:#?}");
+    }
+    assert!(clauses.iter().all(|clause| !clause.contains("__")), "{clauses:#?}");
+}
+
+#[test]
 fn the_history_has_the_rows_that_were_read_and_outlasts_a_stop() {
     let machine = Machine::new(&[]);
     machine.append(0..0);

@@ -1,7 +1,7 @@
 //! A server with TLS and tokens, as curl and the commands see it.
 
 use super::guards::{reading, writing};
-use super::{COPY, Machine, folder_with};
+use super::{COPY, Machine, folder_with, wait_for};
 use serde_json::Value;
 use std::fs;
 use std::process::Command;
@@ -108,6 +108,15 @@ fn role_read_sees_no_password() {
         let [read, operate] = [0, 1].map(|role| curl(&machine, path, &["--oauth2-bearer", &tokens[role]]).1);
         assert!(!read.contains("hunter") && read.contains("ann:******@localhost"), "{read}");
         assert!(operate.contains("hunter1") && operate.contains("hunter2"), "{operate}");
+    }
+
+    let view = "CREATE TABLE ticks (s STRING) WITH ('connector' = 'datagen', 'rows-per-second' = '1');
+        CREATE MATERIALIZED VIEW n AS SELECT count(*) AS n FROM ticks WHERE s <> 'postgres://ann:hunter3@db/shop';";
+    machine.submit("literal", view, &[]);
+    for path in ["live", "plan", "plan?format=json"] {
+        let read = || curl(&machine, &format!("/api/v1/pipelines/literal/{path}"), &["--oauth2-bearer", &tokens[0]]).1;
+        let read = wait_for("the steps", || Some(read()).filter(|text| text.contains("ann:")));
+        assert!(!read.contains("hunter"), "{read}");
     }
 }
 

@@ -5,7 +5,7 @@ import { appendFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { MARKUP } from "./definitions.js";
-import { api, folder, open, submit, tabTo } from "./harness.js";
+import { api, folder, open, submit, tabTo, until } from "./harness.js";
 
 test("a definition is written, mended, submitted, stopped and removed by keyboard", async () => {
   const page = await open("#/new");
@@ -74,6 +74,7 @@ test("a view is added, seen in a diff, submitted, and has the whole past", async
     .getByText('gets its past from the state of step "sum by who"')
     .first()
     .waitFor();
+  await page.getByRole("region", { name: "Dry run" }).getByText(/totals.*: GROUP BY who/).waitFor();
   await page.getByRole("button", { name: "Diff" }).click();
   await page.getByRole("group", { name: "Examples of most" }).getByRole("cell", { name: "105" }).waitFor();
   await page.getByRole("button", { name: "Submit the new version" }).click();
@@ -89,4 +90,49 @@ test("a view is added, seen in a diff, submitted, and has the whole past", async
   await page.getByRole("button", { name: "Drain… shop" }).click();
   await page.getByRole("button", { name: "Drain", exact: true }).click();
   await page.locator(".status.finished").waitFor();
+});
+
+const ticks = (view) => `CREATE TABLE ticks (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '1');
+  CREATE MATERIALIZED VIEW ${view} AS SELECT count(*) AS n FROM ticks;`;
+
+test("a draft outlives the version that it began from, says so, and can be discarded", async () => {
+  await submit("drafted", ticks("first"));
+  const page = await open("#/new/drafted");
+  const editor = page.getByRole("combobox", { name: "Definition" });
+  await editor.fill(ticks("mine"));
+  await page.getByLabel("Workers").fill("3");
+  await submit("drafted", ticks("theirs"));
+  await page.reload();
+  await page.getByText("It began from version 1, and lacks the changes up to version 2.").waitFor();
+  assert.deepEqual([await editor.inputValue(), await page.getByLabel("Workers").inputValue()], [ticks("mine"), "3"]);
+  await page.getByRole("button", { name: "Discard it" }).click();
+  await until(async () => (await editor.inputValue()) === ticks("theirs"));
+});
+
+test("the error of a diff is not replaced by the check of the last edit", async () => {
+  await submit("raced", ticks("first"));
+  const page = await open("#/new/raced");
+  await page.getByText("No mistakes found.").waitFor();
+  const problem = { status: 503, contentType: "application/problem+json", json: { detail: "no diff today" } };
+  await page.route("**/diff", (route) => route.fulfill(problem));
+  await page.clock.install();
+  await page.clock.pauseAt(Date.now() + 10_000);
+  await page.getByRole("combobox", { name: "Definition" }).fill(ticks("second"));
+  await page.getByRole("button", { name: "Diff" }).dispatchEvent("click");
+  await until(() => page.getByText("no diff today").isVisible());
+  await page.clock.runFor(1000);
+  assert.equal(await page.getByRole("status").innerText(), "");
+  assert.ok(await page.getByText("no diff today").isVisible());
+});
+
+test("the query of a view whose name is a keyword outlives a stop", async () => {
+  await submit("asked", ticks('"table"'));
+  const page = await open("#/pipelines/asked");
+  await page.getByText(/1 row at epoch/).waitFor();
+  await page.getByRole("combobox", { name: "Query" }).fill(`SELECT 'a   b' AS spaced FROM "table" LIMIT 1`);
+  await page.keyboard.press("Enter");
+  await page.getByRole("button", { name: "Stop asked" }).click();
+  await page.getByRole("button", { name: "Start asked" }).click();
+  await page.getByText(/the first 1 row at epoch/).waitFor();
+  assert.equal(await page.getByRole("group", { name: "Answer" }).getByRole("cell").innerText(), "a   b");
 });

@@ -196,7 +196,7 @@ enum Before<'a> {
     Checkpoint(Committed<'a>),
     /// `committed` has the pipeline's first epoch.
     Nothing,
-    /// The checkpoint before is not kept.
+    /// The checkpoint before is not kept, or the epochs do not go on from it.
     Unknown,
 }
 
@@ -216,8 +216,8 @@ fn before<'a>(store: &Store, log: &'a Log, committed: Committed<'a>) -> Before<'
             Record::Checkpoint { generation, epoch, .. } if *generation == committed.generation => {
                 return of(*epoch, number + 1).map_or(Before::Unknown, Before::Checkpoint);
             }
-            Record::Start { generation, restores, .. } if *generation == committed.generation => {
-                if imported(store, committed) {
+            Record::Start { generation, restores, reprocesses, .. } if *generation == committed.generation => {
+                if *reprocesses || imported(store, committed) {
                     return Before::Unknown;
                 }
                 return match restores {

@@ -27,6 +27,9 @@ pub enum Record {
         fingerprint: String,
         /// The checkpoint that it restores; none if it begins with empty state.
         restores: Option<Epoch>,
+        /// True if it reads the input again with empty state. `restores` is then what a successor takes if it leaves no checkpoint.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        reprocesses: bool,
         /// Version of the program.
         version: String,
         /// The process that started it; older programs did not record it.
@@ -236,6 +239,8 @@ pub struct Log {
     journal: Journal<Record>,
     /// Recorded in each `Start` that this log appends.
     starter: Option<Starter>,
+    /// See [`Log::reprocess`].
+    reprocesses: bool,
     order: Order,
 }
 
@@ -245,7 +250,7 @@ impl Log {
     /// # Errors
     /// `Corrupt` if one of them is missing or is not what was written.
     pub fn read(store: &Store) -> Result<Log> {
-        Ok(Log { journal: Journal::read(store)?, starter: None, order: Order::default() })
+        Ok(Log { journal: Journal::read(store)?, starter: None, reprocesses: false, order: Order::default() })
     }
 
     /// The records that are kept, in order, with their numbers.
@@ -286,6 +291,11 @@ impl Log {
     /// Sets the process that the next [`Record::Start`] names.
     pub fn started_by(&mut self, starter: Starter) {
         self.starter = Some(starter);
+    }
+
+    /// Says of the generation that is started next that it reads the input again, with empty state.
+    pub fn reprocess(&mut self) {
+        self.reprocesses = true;
     }
 
     /// Sets the initiator of the next [`Record::Start`].
@@ -485,6 +495,7 @@ impl Log {
                 // all earlier records are known here: otherwise the number would be taken
                 restores: restores(log),
                 version: version.to_owned(),
+                reprocesses: log.reprocesses,
                 by: log.starter.clone(),
                 attempt,
             })

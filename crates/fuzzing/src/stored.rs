@@ -101,6 +101,7 @@ fn some_records() -> Vec<Record> {
         workers: 2,
         fingerprint: "ab".repeat(32),
         restores,
+        reprocesses: false,
         version: "0.1.0".into(),
         by: None,
         attempt: None,

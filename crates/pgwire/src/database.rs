@@ -139,9 +139,9 @@ impl Changes {
             Some(Change::Progress(epoch)) => Ok(Update::Progress(epoch)),
             None => Err(SqlError::new(
                 code::OBJECT_NOT_IN_PREREQUISITE_STATE,
-                "the subscription has ended, because the pipeline has stopped or restarts",
+                "the subscription has ended, because the pipeline has finished, stopped or restarts",
             )
-            .hint("subscribe again: a new subscription begins with the view's current rows")),
+            .hint("once it runs, subscribe again: a new subscription begins with the view's current rows")),
         }
     }
 }

@@ -53,12 +53,30 @@ struct Portal {
     rows: Option<Rows>,
     /// True if it outlives its transaction.
     hold: bool,
+    /// True after an error, with which rows may be lost. It can only be closed then.
+    has_failed: bool,
     _memory: Option<Reservation>,
 }
 
 impl Portal {
     fn new(statement: Rc<Prepared>) -> Portal {
-        Portal { statement, values: Vec::new(), formats: Formats::default(), rows: None, hold: false, _memory: None }
+        Portal {
+            statement,
+            values: Vec::new(),
+            formats: Formats::default(),
+            rows: None,
+            hold: false,
+            has_failed: false,
+            _memory: None,
+        }
+    }
+
+    fn check_usable(&self, name: &str) -> Result<()> {
+        if !self.has_failed {
+            return Ok(());
+        }
+        Err(SqlError::new(code::OBJECT_NOT_IN_PREREQUISITE_STATE, format!("portal \"{name}\" cannot be run"))
+            .hint("an earlier use of it failed or was canceled: close it, and declare it again"))
     }
 }
 
@@ -259,12 +277,15 @@ impl Session<'_> {
         self.statements.get(name).cloned().ok_or_else(missing)
     }
 
-    /// Lends portal `name` to `work`. A portal that fails is closed.
+    /// Lends portal `name` to `work`.
     fn with_portal<T>(&mut self, name: &str, work: impl FnOnce(&mut Self, &mut Portal) -> Result<T>) -> Result<T> {
         let mut portal = self.portals.remove(name).ok_or_else(|| no_cursor(name))?;
-        let done = work(self, &mut portal)?;
+        let done = portal.check_usable(name).and_then(|()| work(self, &mut portal));
+        if done.is_err() {
+            (portal.rows, portal.has_failed) = (None, true);
+        }
         self.portals.entry(name.to_owned()).or_insert(portal);
-        Ok(done)
+        done
     }
 }
 

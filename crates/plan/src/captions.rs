@@ -2,8 +2,8 @@
 
 use crate::explain::{names, sorts_text};
 use crate::{
-    Action, Aggregation, Grouping, JoinScope, JoinStep, LookupStep, Plan, Reduction, SortColumn, Stage, Step, StepId,
-    Transform, WindowShape, Windows,
+    Action, Aggregation, Grouping, JoinKind, JoinScope, JoinStep, LookupStep, Plan, Reduction, SortColumn, Stage, Step,
+    StepId, TimeBounds, Transform, Variable, WindowShape, Windows,
 };
 use arrow::datatypes::Schema;
 use highwater_core::time::Micros;
@@ -43,7 +43,7 @@ impl Plan {
             }
             step.inputs.iter().for_each(|input| add_relations(&mut outputs[input.from], &fed));
             let relations = relations.into_iter().map(str::to_owned).collect();
-            captions[id] = Caption { clause: cut(self.clause(id)), relations };
+            captions[id] = Caption { clause: cut(in_sql_terms(self.clause(id))), relations };
         }
         captions
     }
@@ -55,7 +55,14 @@ impl Plan {
             Action::Source(source) => format!("FROM {}", source.table),
             Action::Sink(sink) => format!("INSERT INTO {}", sink.table),
             Action::View(name) => format!("MATERIALIZED VIEW {name}"),
-            Action::Transform(stages) => stages_clause(input(0), stages),
+            Action::Transform(stages) => match &self.steps[inputs[0].from].action {
+                Action::Join(join) if join.kind == JoinKind::Mark => "the condition with the subquery".to_owned(),
+                Action::Aggregate(_) => stages_clause(input(0), stages, "HAVING"),
+                Action::Reduce(reduce) if matches!(reduce.reduction, Reduction::Aggregate(_)) => {
+                    stages_clause(input(0), stages, "HAVING")
+                }
+                _ => stages_clause(input(0), stages, "WHERE"),
+            },
             Action::PreAggregate(spec) => format!("{}, on each worker", aggregation_clause(spec)),
             Action::Aggregate(spec) => aggregation_clause(spec),
             Action::Join(join) => join_clause(join, [input(0), input(1)]),
@@ -70,7 +77,7 @@ impl Plan {
             Action::Rank(rank) => first_clause(&rank.keys, &rank.order, rank.limit, schema) + " in each window",
             Action::OverTime(over) => format!("OVER ({})", window(&over.keys, &over.order, schema)),
             Action::Match(spec) => {
-                let variables: Vec<&str> = spec.pattern.iter().map(|variable| variable.name.as_str()).collect();
+                let variables: Vec<String> = spec.pattern.iter().map(quantified).collect();
                 format!("MATCH_RECOGNIZE PATTERN ({})", variables.join(" "))
             }
             Action::AssignSessions(sessions) => session(schema.field(sessions.time).name(), sessions.gap),
@@ -109,15 +116,52 @@ fn cut(clause: String) -> String {
     }
 }
 
+/// Arrow's names of types in casts, and SQL's.
+const TYPE_NAMES: [(&str, &str); 10] = [
+    ("Int8", "TINYINT"),
+    ("Int16", "SMALLINT"),
+    ("Int32", "INT"),
+    ("Int64", "BIGINT"),
+    ("Float32", "FLOAT"),
+    ("Float64", "DOUBLE"),
+    ("Decimal128", "DECIMAL"),
+    ("Date32", "DATE"),
+    ("Utf8View", "STRING"),
+    ("Utf8", "STRING"),
+];
+
+/// `clause` with SQL's names of types. Of one with columns that the planner has made up, only the keywords are left.
+fn in_sql_terms(clause: String) -> String {
+    if [" __", "(__", "(WHERE set = "].iter().any(|made_up| clause.contains(made_up)) {
+        let keywords = clause.split(' ').take_while(|word| word.chars().all(|letter| letter.is_ascii_uppercase()));
+        return keywords.chain(["…"]).collect::<Vec<_>>().join(" ");
+    }
+    TYPE_NAMES
+        .iter()
+        .fold(clause, |clause, (arrow, sql)| clause.replace(&format!(" AS {arrow}"), &format!(" AS {sql}")))
+}
+
+fn quantified(Variable { name, min, max, greedy, .. }: &Variable) -> String {
+    let quantifier = match (*min, *max) {
+        (1, Some(1)) => return name.clone(),
+        (min, Some(max)) if min == max => return format!("{name}{{{min}}}"),
+        (0, None) => "*".to_owned(),
+        (1, None) => "+".to_owned(),
+        (0, Some(1)) => "?".to_owned(),
+        (min, max) => format!("{{{min},{}}}", list(max)),
+    };
+    format!("{name}{quantifier}{}", if *greedy { "" } else { "?" })
+}
+
 fn list(items: impl IntoIterator<Item = impl ToString>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// The stages that change the number of rows; without any, the columns that the last one gives.
-fn stages_clause(input: &Schema, stages: &[Stage]) -> String {
+/// The stages that change the number of rows; without any, the columns that the last one gives. `filter` is the keyword of conditions.
+fn stages_clause(input: &Schema, stages: &[Stage], filter: &str) -> String {
     let inputs = std::iter::once(input).chain(stages.iter().map(|stage| stage.schema.as_ref()));
     let clause = |(before, stage): (&Schema, &Stage)| match &stage.transform {
-        Transform::Filter(keep) => Some(format!("WHERE {keep}")),
+        Transform::Filter(keep) => Some(format!("{filter} {keep}")),
         Transform::Unnest { column, .. } => Some(format!("UNNEST {}", stage.schema.field(*column).name())),
         Transform::AssignWindows { time, windows } => Some(window_call(before.field(*time).name(), windows)),
         Transform::Project(_) => None,
@@ -182,14 +226,29 @@ fn on(join: String, conditions: impl Iterator<Item = String>) -> String {
 }
 
 fn join_clause(join: &JoinStep, [left, right]: [&Schema; 2]) -> String {
-    let keys = join.sides[0].keys.iter().zip(&join.sides[1].keys);
-    let keys = keys.map(|(first, second)| format!("{} = {}", left.field(*first).name(), right.field(*second).name()));
-    let kind = join.kind.name().to_uppercase();
+    let pair = |first: usize, second: usize| match (left.field(first).name(), right.field(second).name()) {
+        (first, second) if first == second => (format!("left.{first}"), format!("right.{second}")),
+        (first, second) => (first.clone(), second.clone()),
+    };
+    let keys = join.sides[0].keys.iter().zip(&join.sides[1].keys).map(|(first, second)| pair(*first, *second));
+    let keys = keys.map(|(first, second)| format!("{first} = {second}"));
+    let kind = if join.kind == JoinKind::Mark { "IN or EXISTS".to_owned() } else { join.kind.name().to_uppercase() };
+    let bounds = match join.scope {
+        JoinScope::Interval(TimeBounds { least, most, times }) => {
+            let (first, second) = pair(times[0], times[1]);
+            let bound = |micros: Micros| match micros {
+                0 => second.clone(),
+                _ => format!("{second} {} {}", if micros < 0 { '-' } else { '+' }, span(micros)),
+            };
+            Some(format!("{first} BETWEEN {} AND {}", bound(least), bound(most)))
+        }
+        _ => None,
+    };
     let kind = match join.scope {
         JoinScope::AsOf(as_of) => format!("{kind} AS OF {}", left.field(as_of.times[0]).name()),
         _ => kind,
     };
-    on(kind, keys.chain(join.condition.iter().map(|condition| condition.expr.to_string())))
+    on(kind, keys.chain(bounds).chain(join.condition.iter().map(|condition| condition.expr.to_string())))
 }
 
 fn lookup_clause(step: &LookupStep, input: &Schema) -> String {

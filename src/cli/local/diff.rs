@@ -1,30 +1,27 @@
 //! `highwater diff`: the rows that appear, vanish and change if a pipeline gets another definition. Nothing is written.
 
+mod text;
+
 use super::definition::Definition;
 use super::replay::{begin, refuse_embedded_broker};
 use crate::cli::remote::client::{Output, ServerArguments};
 use crate::cli::remote::submit;
 use crate::cli::{exit_code, print_data, print_error, print_line};
 use clap::Args;
-use comfy_table::{ContentArrangement, Table, presets};
 use highwater_checkpoint::history::ReplayStart;
 use highwater_checkpoint::store::Store;
 use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
-use highwater_core::terminal::visible;
 use highwater_core::time::{Epoch, SystemClock};
 use highwater_plan::{Connectors, Plan};
 use highwater_runtime::StartFrom;
 use highwater_runtime::backfill::BackfillOptions;
 use highwater_server::attempt::child::{BROKER_ENV, watch_supervisor};
 use highwater_server::cluster::request::StartOptions;
-use highwater_server::definition::diff::{Diff, DiffQuery, Example, TableDiff, compare_with_spool, write_spool};
+use highwater_server::definition::diff::{Diff, DiffQuery, compare_with_spool, write_spool};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
-
-/// Characters of a value beyond which the text form cuts it.
-const VALUE_WIDTH: usize = 32;
 
 /// Arguments of `diff`.
 #[derive(Debug, Args)]
@@ -105,7 +102,7 @@ struct Side {
 /// Prints the difference. Exit code 0 if there is none, 1 if there is.
 pub fn run(arguments: &Arguments, connectors: &dyn Connectors) -> ExitCode {
     let show = |diff: &Diff| match arguments.server.output {
-        Output::Text => print_line(text(diff)),
+        Output::Text => print_line(text::text(diff)),
         Output::Json => print_data(format!("{:#}", serde_json::json!(diff))),
     };
     match diff(arguments, connectors).and_then(|diff| show(&diff).map(|()| diff.differs())) {
@@ -189,85 +186,4 @@ fn checked(definition: &Definition, connectors: &dyn Connectors) -> Result<Plan>
 
 fn context() -> Context {
     Context { embedded_broker: std::env::var(BROKER_ENV).ok(), clock: Arc::new(SystemClock::default()), workers: 1 }
-}
-
-fn text(Diff { first, last, records, notes, tables }: &Diff) -> String {
-    let head = format!("epochs {first} to {last}, with {records} record{}", if *records == 1 { "" } else { "s" });
-    let lines = tables.iter().flat_map(lines_of).chain(notes.iter().map(|note| format!("note: {note}")));
-    lines.fold(head, |text, line| format!("{text}\n{line}"))
-}
-
-fn lines_of(table: &TableDiff) -> Vec<String> {
-    let TableDiff { name, appear, vanish, change, .. } = table;
-    let counts =
-        [(appear, "appear"), (vanish, "vanish"), (change, "change")].into_iter().filter(|(count, _)| **count > 0);
-    let counts = counts.map(|(count, verb)| match count {
-        1 => format!("1 row {verb}{}", if verb == "vanish" { "es" } else { "s" }),
-        _ => format!("{count} rows {verb}"),
-    });
-    let verdicts = [
-        (!table.in_old, "new"),
-        (!table.in_new, "removed"),
-        (table.untested, "its query changes, but there were no rows to compare"),
-        (!table.differs(), "the same"),
-    ];
-    let verdicts = verdicts.into_iter().filter(|(applies, _)| *applies).map(|(_, words)| words.to_owned());
-    let facts: Vec<String> = verdicts.chain(table.changes.iter().cloned()).chain(counts).collect();
-    let mut lines = vec![format!("{name}: {}", facts.join(", "))];
-    lines.extend(examples_of(table));
-    lines
-}
-
-/// The examples of `table` in columns. Where the terminal is too narrow for that, each has a line for each value.
-fn examples_of(TableDiff { columns, examples, .. }: &TableDiff) -> Vec<String> {
-    if examples.is_empty() {
-        return Vec::new();
-    }
-    let names: Vec<String> = columns.iter().map(|name| visible(name).into_owned()).collect();
-    let mut rows = Table::new();
-    rows.load_preset(presets::NOTHING).set_header(std::iter::once("").chain(names.iter().map(String::as_str)));
-    rows.add_rows(examples.iter().map(cells_of));
-    // each cell has a space on either side
-    let needed: usize = rows.column_max_content_widths().iter().map(|width| usize::from(*width) + 2).sum();
-    if rows.width().is_some_and(|width| needed >= usize::from(width)) {
-        rows = Table::new();
-        rows.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
-        for cells in examples.iter().map(cells_of) {
-            let signs = std::iter::once(cells[0].as_str()).chain(std::iter::repeat(""));
-            rows.add_rows(signs.zip(&names).zip(&cells[1..]).map(|((sign, name), value)| [sign, name, value]));
-        }
-    }
-    rows.lines().map(|line| format!(" {}", line.trim_end())).collect()
-}
-
-/// The sign of the example's kind, and its values. One that changes has both, from near their first difference.
-fn cells_of(Example { old, new }: &Example) -> Vec<String> {
-    let changed = |(old, new): (&Option<String>, &Option<String>)| {
-        let letters = old.iter().flat_map(|old| old.chars()).zip(new.iter().flat_map(|new| new.chars()));
-        let shared = letters.take_while(|(old, new)| old == new).count();
-        let skipped = if shared < VALUE_WIDTH - 2 { 0 } else { shared - VALUE_WIDTH / 4 };
-        if old == new { cell(old, 0) } else { format!("{} → {}", cell(old, skipped), cell(new, skipped)) }
-    };
-    let whole = |row: &Vec<Option<String>>| row.iter().map(|value| cell(value, 0)).collect();
-    let (sign, cells): (&str, Vec<String>) = match (old, new) {
-        (Some(old), Some(new)) => ("~", old.iter().zip(new).map(changed).collect()),
-        (Some(old), None) => ("-", whole(old)),
-        (None, new) => ("+", new.as_ref().map(whole).unwrap_or_default()),
-    };
-    [vec![sign.to_owned()], cells].concat()
-}
-
-/// `value` after its `skipped` first characters. It has quotes where it could be taken for another.
-fn cell(value: &Option<String>, skipped: usize) -> String {
-    let Some(value) = value else { return "NULL".to_owned() };
-    let part: String = value.chars().skip(skipped).take(VALUE_WIDTH).collect();
-    let ellipsis = |is_cut: bool| if is_cut { "…" } else { "" };
-    let is_unclear = value.is_empty() || value == "NULL" || value.trim() != value;
-    let text = format!(
-        "{}{}{}",
-        ellipsis(skipped > 0),
-        visible(&part),
-        ellipsis(value.chars().count() > skipped + VALUE_WIDTH)
-    );
-    if is_unclear { format!("'{text}'") } else { text }
 }

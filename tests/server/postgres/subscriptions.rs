@@ -4,6 +4,7 @@ use super::{PATIENCE, Shop, answer, connect, pause, state_of, text_rows};
 use futures_util::StreamExt;
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::time::Duration;
 use tokio::time::timeout;
 use tokio_postgres::NoTls;
 
@@ -76,6 +77,22 @@ async fn a_subscription_streams_until_it_is_canceled() {
     };
     assert_eq!(state_of(&error), "57014");
     assert_eq!(answer(&client, "SELECT count(*) FROM totals").await, "4");
+}
+
+#[tokio::test]
+async fn a_cursor_whose_fetch_was_canceled_can_only_be_closed() {
+    let (_shop, client) = Shop::start().await;
+    client.batch_execute("DECLARE c CURSOR WITH HOLD FOR SUBSCRIBE totals WITH (SNAPSHOT = 'FALSE')").await.unwrap();
+    let mut fetch = pin!(answer(&client, "FETCH ALL c"));
+    let canceled = loop {
+        match timeout(Duration::from_millis(500), &mut fetch).await {
+            Ok(state) => break state,
+            Err(_) => client.cancel_token().cancel_query(NoTls).await.unwrap(),
+        }
+    };
+    assert_eq!(canceled, "57014");
+    assert_eq!(answer(&client, "FETCH ALL c").await, "55000");
+    client.batch_execute("CLOSE c").await.unwrap();
 }
 
 #[tokio::test]

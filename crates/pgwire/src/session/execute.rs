@@ -40,8 +40,9 @@ impl Session<'_> {
             (Command::Select, Some(query)) => self.engine.describe(query, &statement.parameters)?,
             (Command::Show(name), _) => self.show(name.as_deref())?.columns,
             (Command::Fetch { cursor, .. }, _) => {
-                let rows = self.portals.get(cursor).and_then(|portal| portal.rows.as_ref());
-                return Ok(Some(rows.ok_or_else(|| no_cursor(cursor))?.columns.clone()));
+                let portal = self.portals.get(cursor).ok_or_else(|| no_cursor(cursor))?;
+                portal.check_usable(cursor)?;
+                return Ok(Some(portal.rows.as_ref().ok_or_else(|| no_cursor(cursor))?.columns.clone()));
             }
             _ => return Ok(None),
         };

@@ -33,7 +33,7 @@ impl Words<'_> {
     fn subscribe_options(&mut self) -> Result<Options> {
         let mut options = Options { progress: false, snapshot: true };
         for (name, value) in self.with_options()? {
-            let flag = match value.as_deref() {
+            let flag = match value.map(|value| value.to_lowercase()).as_deref() {
                 None | Some("true" | "on" | "1") => Ok(true),
                 Some("false" | "off" | "0") => Ok(false),
                 Some(_) => Err(SqlError::new(code::SYNTAX_ERROR, format!("{name} requires a Boolean value"))),

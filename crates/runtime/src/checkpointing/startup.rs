@@ -200,6 +200,9 @@ fn begin(local: &Local, store: &Store, workers: usize, start_options: &StartOpti
     let fingerprint = blake3::Hash::from_bytes(plan.fingerprint()).to_hex().to_string();
     let version = env!("CARGO_PKG_VERSION");
     let is_stuck = matches!(log.records().last(), Some((_, Record::Start { .. })));
+    if matches!(start_options.from, StartFrom::Input(_)) {
+        log.reprocess();
+    }
     let generation = match start_options.from {
         StartFrom::Checkpoint(epoch) => log.start_from(workers as u32, &fingerprint, version, Some(epoch)),
         _ => log.start(workers as u32, &fingerprint, version),

@@ -16,6 +16,7 @@ use base64::prelude::BASE64_STANDARD;
 use highwater_connector::passwords::mask_passwords;
 use highwater_core::error::Error;
 use highwater_core::tls::is_valid_for;
+use serde_json::Value;
 use std::convert::Infallible;
 
 /// Passes a request on if its sender is authorized. Handlers find the [`Principal`] among its extensions.
@@ -52,6 +53,24 @@ impl Masking {
         if self.is_needed {
             *text = mask_passwords(text);
         }
+    }
+
+    /// Masks each string of a JSON text by itself, so that the text stays JSON.
+    pub fn apply_to_json(&self, text: &mut String) {
+        if self.is_needed {
+            let mut value = serde_json::from_str(text).unwrap_or_default();
+            mask_strings(&mut value);
+            *text = format!("{value:#}");
+        }
+    }
+}
+
+fn mask_strings(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = mask_passwords(text),
+        Value::Array(values) => values.iter_mut().for_each(mask_strings),
+        Value::Object(fields) => fields.values_mut().for_each(mask_strings),
+        _ => {}
     }
 }
 

@@ -187,11 +187,17 @@ async fn plan(
     State(server): Shared,
     Named(name): Named,
     query: Result<Query<PlanQuery>, QueryRejection>,
+    masking: Masking,
 ) -> Result<String, Failure> {
     let Query(PlanQuery { version, format }) = query?;
     let explain = move || {
         let (definition, draft) = server.submitted(&name, version)?;
-        Ok(server.inspect_as(&draft.placed(&name, &definition), format)?.explain + "\n")
+        let mut text = server.inspect_as(&draft.placed(&name, &definition), format)?.explain;
+        match format {
+            PlanFormat::Json => masking.apply_to_json(&mut text),
+            PlanFormat::Text | PlanFormat::Mermaid => masking.apply(&mut text),
+        }
+        Ok(text + "\n")
     };
     planning(explain).await
 }

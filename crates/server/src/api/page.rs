@@ -30,6 +30,7 @@ const FILES: &[(&str, &[u8])] = &files![
     "dataflow.js",
     "declared.js",
     "dom.js",
+    "draft.js",
     "drawing.js",
     "dropped.js",
     "editor.js",

@@ -14,7 +14,7 @@ use highwater_checkpoint::manifest::Manifest;
 use highwater_connector::Context;
 use highwater_core::error::Result;
 use highwater_core::time::Epoch;
-use highwater_plan::{Plan, StepId};
+use highwater_plan::{Caption, Plan, StepId};
 use highwater_runtime::backfill::{BackfillOptions, Decision};
 use highwater_runtime::checkpointing::upgrade::Comparison;
 use serde::{Deserialize, Serialize};
@@ -40,6 +40,9 @@ pub struct DryRun {
     /// The steps and sinks that go on with rows of an older query, each with what can be done about it
     #[serde(default)]
     pub outdated: BTreeMap<String, String>,
+    /// For each step above that the new definition has: its clause, and the views and tables that it is for
+    #[serde(default)]
+    pub captions: BTreeMap<String, String>,
     /// The error that the submission would get; null if it would be taken
     pub refusal: Option<Problem>,
 }
@@ -59,6 +62,14 @@ impl DryRun {
         let by_name = |texts: &BTreeMap<StepId, String>| {
             texts.iter().map(|(id, text)| (named(&plan.steps[*id].name), text.clone())).collect()
         };
+        let is_listed = |id: &StepId, name: &str| {
+            matches.iter().any(|matched| matched.step == name)
+                || decision.pasts.contains_key(id)
+                || decision.outdated.contains_key(id)
+        };
+        let listed = (0..).zip(plan.captions()).filter(|(id, _)| is_listed(id, &plan.steps[*id].name));
+        let captions =
+            listed.map(|(id, Caption { clause, relations })| (id, format!("{}: {clause}", relations.join(", "))));
         let of_state = comparison.expect_nothing_dropped().err().filter(|_| !options.drop_state);
         Ok(DryRun {
             name: plan.settings.name.clone(),
@@ -67,6 +78,7 @@ impl DryRun {
             new: steps(&[Verdict::New, Verdict::Changed]),
             pasts: by_name(&decision.pasts),
             outdated: by_name(&decision.outdated),
+            captions: by_name(&captions.collect()),
             refusal: of_state.or(decision.expect_possible().err()).as_ref().map(Problem::of),
             dropped: comparison.dropped,
         })

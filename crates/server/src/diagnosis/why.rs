@@ -476,6 +476,7 @@ impl Analyzer<'_> {
                 && !step.workers.iter().any(|worker| worker.in_first_batch)
                 && readers().next().is_some()
                 && readers().all(|(_, reader)| sum(reader, |worker| worker.rows_in) == 0)
+                && self.starves_an_output(*id)
         });
         let cause = |(id, step): (usize, &StepFacts)| {
             let rows = sum(step, |worker| worker.rows_in);
@@ -484,6 +485,15 @@ impl Analyzer<'_> {
             Cause::new(Reason::NothingPasses, text).since(self.ago(self.1)).step(id).help(help)
         };
         stuck.map(cause).collect()
+    }
+
+    /// True if a sink or a view behind step `id` has no rows. Those behind the subquery of a NOT IN, for one, get theirs without any.
+    fn starves_an_output(&self, id: usize) -> bool {
+        self.steps().any(|(output, step)| {
+            matches!(step.role, Role::Sink | Role::View)
+                && sum(step, |worker| worker.rows_in) == 0
+                && self.reads(output, id)
+        })
     }
 
     /// Sources most of whose recent records were bad, and steps for which most recent rows came too late.

@@ -22,6 +22,9 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// Age at which a point is dropped.
 const RETENTION: Duration = Duration::from_secs(3600);
 
+/// Age of an attempt up to which its first point has rates. A server that has begun to lead knows no more than the sum of an older one.
+const FIRST_POINT_AGE_MAX: Micros = 60_000_000;
+
 /// The last hour of a pipeline
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct History {
@@ -31,7 +34,7 @@ pub struct History {
     pub points: Vec<Point>,
 }
 
-/// A pipeline at one time. Rates are rows a second since the point before, and null in the first point of an attempt
+/// A pipeline at one time. Rates are rows a second since the point before, or since the start of the attempt; null if that is long ago
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Point {
     /// Time of the point, in RFC 3339
@@ -59,7 +62,7 @@ pub struct Point {
 }
 
 /// The counters of an attempt at one time.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Counts {
     at: Micros,
     attempt: u64,
@@ -90,10 +93,13 @@ impl Counts {
 pub(crate) struct Histories(BTreeMap<Name, VecDeque<(Counts, Point)>>);
 
 impl Histories {
-    fn add(&mut self, name: &Name, attempt: u64, facts: &Facts) {
+    /// Adds a point of `attempt`, which has `started` at that time.
+    fn add(&mut self, name: &Name, attempt: u64, started: Micros, facts: &Facts) {
         let points = self.0.entry(name.clone()).or_default();
         let counts = Counts::of(attempt, facts);
         let before = points.back().map(|(before, _)| *before).filter(|before| before.attempt == attempt);
+        let start = Counts { at: started, attempt, ..Counts::default() };
+        let before = before.or((facts.at - started <= FIRST_POINT_AGE_MAX).then_some(start));
         let rate = |count: fn(&Counts) -> u64| {
             let before = before.filter(|before| before.at < counts.at)?;
             Some(count(&counts).checked_sub(count(&before))? as f64 / seconds(counts.at - before.at))
@@ -117,12 +123,13 @@ impl Histories {
         points.push_back((counts, point));
     }
 
-    /// Drops the points that are too old at `now`, and all of the pipelines that are not listed any more.
-    fn expire(&mut self, now: Micros, is_listed: impl Fn(&Name) -> bool) {
+    /// Drops the points that are too old at `now`, and those of removed pipelines. `created` tells since when a name is in use.
+    fn expire(&mut self, now: Micros, created: impl Fn(&Name) -> Option<Micros>) {
         let oldest = now.saturating_sub(RETENTION.as_micros() as Micros);
         self.0.retain(|name, points| {
+            let oldest = created(name).map_or(Micros::MAX, |created| created.max(oldest));
             points.retain(|(counts, _)| counts.at >= oldest);
-            is_listed(name) && !points.is_empty()
+            !points.is_empty()
         });
     }
 
@@ -149,12 +156,16 @@ pub(crate) async fn record(server: Arc<Server>) {
             // all at once, so that a process that hangs delays no other pipeline's point
             let points = running.map(|(name, attempt)| async move {
                 if let Ok(facts) = server.facts(name, attempt).await {
-                    lock(&server.histories).add(name, attempt.number, &facts);
+                    lock(&server.histories).add(name, attempt.number, attempt.at, &facts);
                 }
             });
             join_all(points).await;
         }
-        lock(&server.histories).expire(server.clock.wall(), |name| state.listed().any(|(listed, _)| listed == name));
+        let created = |name: &Name| {
+            let (_, pipeline) = state.listed().find(|(listed, _)| *listed == name)?;
+            pipeline.versions.values().next().map(|version| version.at)
+        };
+        lock(&server.histories).expire(server.clock.wall(), created);
     }
 }
 
@@ -189,11 +200,14 @@ mod tests {
     #[test]
     fn rates_are_of_one_attempt_and_a_checkpoint_counts_once() {
         let (mut histories, name) = (Histories::default(), Name::new("shop").unwrap());
-        for (attempt, second, read) in [(1, 5, 100), (1, 10, 150), (1, 20, 150), (2, 25, 400)] {
-            histories.add(&name, attempt, &facts(second, read));
+        for (attempt, second, read) in [(1, 5, 100), (1, 10, 150), (1, 20, 150), (2, 25, 400), (3, 200, 9)] {
+            histories.add(&name, attempt, if attempt == 1 { 0 } else { 21_000_000 }, &facts(second, read));
         }
         let points = histories.of(&name).points;
-        assert_eq!(points.iter().map(|point| point.read).collect::<Vec<_>>(), [None, Some(20.0), Some(0.0), None]);
+        assert_eq!(
+            points.iter().map(|point| point.read).collect::<Vec<_>>(),
+            [Some(40.0), Some(20.0), Some(0.0), Some(200.0), None]
+        );
         let bytes: Vec<_> = points[..3].iter().map(|point| point.checkpoint_bytes).collect();
         assert_eq!(bytes, [None, Some(9), None]);
     }
@@ -202,11 +216,13 @@ mod tests {
     fn an_hour_is_kept_of_pipelines_that_are_listed() {
         let (mut histories, name) = (Histories::default(), Name::new("shop").unwrap());
         for second in (0..=7200).step_by(60) {
-            histories.add(&name, 1, &facts(second, 0));
-            histories.expire(second * 1_000_000, |_| true);
+            histories.add(&name, 1, 0, &facts(second, 0));
+            histories.expire(second * 1_000_000, |_| Some(0));
         }
         assert_eq!(histories.of(&name).points.len(), 61);
-        histories.expire(7_200_000_000, |_| false);
+        histories.expire(7_200_000_000, |_| Some(7_100_000_000));
+        assert_eq!(histories.of(&name).points.len(), 2);
+        histories.expire(7_200_000_000, |_| None);
         assert!(histories.0.is_empty());
     }
 }

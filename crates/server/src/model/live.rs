@@ -9,6 +9,7 @@ use crate::diagnosis::why::{Cause, why};
 use crate::node::Server;
 use axum::body::Body;
 use axum::http::Request;
+use highwater_connector::passwords::mask_passwords;
 use highwater_core::error::Result;
 use highwater_core::error::poison::lock;
 use highwater_core::time::{Epoch, Micros, format_micros};
@@ -65,7 +66,7 @@ pub struct Step {
     /// The step as a part of a query, such as `GROUP BY customer`
     #[serde(default)]
     pub clause: String,
-    /// The view that it is part of, then the tables and materialized views that get its rows; of a source or a sink, its own name
+    /// The view that it is part of, unless that only filters and computes columns, then the tables and materialized views that get its rows; of a source or a sink, its own name
     #[serde(default)]
     pub relations: Vec<String>,
     /// Kind of the step
@@ -150,7 +151,7 @@ fn step((id, facts): (usize, &StepFacts)) -> Step {
     Step {
         id,
         name: facts.name.clone(),
-        clause: facts.clause.clone(),
+        clause: mask_passwords(&facts.clause),
         relations: facts.relations.clone(),
         kind: match facts.role {
             Role::Source => Kind::Source,

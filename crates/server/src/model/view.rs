@@ -232,6 +232,7 @@ impl Server {
         let end = last.and_then(|last| last.end.as_ref());
         let since = match (status, last, end) {
             (Status::Starting, ..) | (_, None, _) => recorded.at,
+            (Status::Stopping | Status::Restarting, Some(last), None) => last.at.max(recorded.at),
             (_, Some(last), None) => last.at,
             (_, _, Some((_, at, _))) => *at,
         };

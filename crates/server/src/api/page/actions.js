@@ -53,6 +53,8 @@ export class Actions extends Component {
     try {
       await send(action.method, pipelinePath(this.props.pipeline.name, action.path), body);
       this.dialog.current?.close();
+      // the button may be gone with the next status
+      if (action.path !== "/savepoints" && !this.props.inList) document.querySelector("h1")?.focus();
       this.props.done(action.label);
     } catch (error) {
       this.setState({ problem: problemOf(error) }, this.show);
@@ -127,9 +129,10 @@ export class Actions extends Component {
           (action) => html`
             <button
               key=${action.label}
-              disabled=${busy || silent}
+              disabled=${silent}
+              aria-disabled=${busy}
               aria-label=${`${action.label} ${name}`}
-              onClick=${() => this.choose(action)}
+              onClick=${() => busy || this.choose(action)}
             >
               ${action.label}
             </button>

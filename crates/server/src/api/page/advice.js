@@ -36,6 +36,9 @@ const COMMANDS = [
 ];
 
 function code(text, controls) {
+  // the API's name of an option
+  const option = `--${text.replaceAll("_", "-")}`;
+  if (Object.hasOwn(OPTIONS, option)) return flag(option, controls);
   const command = text.match(/^highwater (.*)/)?.[1] ?? "";
   const [pattern, counterpart] = COMMANDS.find(([pattern]) => pattern.test(command)) ?? [];
   return pattern ? counterpart(controls, ...command.match(pattern).slice(1)) : html`<code>${text}</code>`;

@@ -87,9 +87,10 @@ function Plot({ width, series, format, points, interval, from, to, cursor, point
 /**
  * `series` are {field, label}, `points` have these fields and their time `ms`, from `from` to `to`.
  * `cursor` is the chosen time, or null for the newest values; `point` is called with the next one.
+ * `isCurrent` is false if the newest values may be old.
  */
 export function Chart(props) {
-  const { title, series, format, points, interval, from, to, cursor, point } = props;
+  const { title, series, format, points, interval, from, to, cursor, point, isCurrent } = props;
   const wanted = cursor ?? points.at(-1).ms;
   const nearest = points.reduce((best, next) =>
     Math.abs(next.ms - wanted) < Math.abs(best.ms - wanted) ? next : best,
@@ -120,7 +121,7 @@ export function Chart(props) {
       onBlur=${() => point(null)}
       onPointerLeave=${({ pointerType }) => pointerType === "mouse" && point(null)}
     >
-      <p><span class="soft">${title}${cursor !== null && ` at ${clock}`}</span> ${series.map(value)}</p>
+      <p><span class="soft">${title}${(cursor !== null || !isCurrent) && ` at ${clock}`}</span> ${series.map(value)}</p>
       <${Measured} draw=${(width) => html`<${Plot} ...${props} width=${width} cursor=${cursor && Math.max(shown.ms, from)} />`} />
     </div>
   `;

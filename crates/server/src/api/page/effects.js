@@ -9,13 +9,16 @@ import { Grid, Value } from "./rows.js";
 const Stale = ({ stale }) => stale && html`<span class="soft">of the definition before your last change</span>`;
 
 /** The answer of `/dry-run`. */
-export function DryRun({ result: { checkpoint, kept, new: added, dropped, pasts, outdated, refusal }, stale }) {
+export function DryRun({ result, stale }) {
+  const { checkpoint, kept, new: added, dropped, pasts, outdated, captions, refusal } = result;
   const hasState = (step) => kept.includes(step) || added.includes(step);
   const sinks = Object.keys({ ...pasts, ...outdated }).filter((step) => !hasState(step));
   const rows = Object.entries({ kept, new: added, dropped, written: sinks }).flatMap(([verdict, steps]) =>
     steps.map((step) => {
       const notes = verdict === "dropped" ? [] : [pasts[step], outdated[step]].filter(Boolean);
-      return html`<tr><td>${verdict}</td><td class="text">${step}</td><td class="text"><${Advice} text=${notes.join("; ")} /></td></tr>`;
+      const caption = verdict !== "dropped" && captions[step];
+      const name = caption ? html`${caption}<br /><span class="soft">${step}</span>` : step;
+      return html`<tr><td>${verdict}</td><td class="text">${name}</td><td class="text"><${Advice} text=${notes.join("; ")} /></td></tr>`;
     }),
   );
   return html`

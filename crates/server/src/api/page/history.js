@@ -31,7 +31,7 @@ const CHARTS = [
   { title: "Event time behind", format: duration, series: [{ field: "watermark_delay" }] },
   { title: "State", format: bytes, series: [{ field: "state_bytes" }] },
   { title: "Checkpoint took", format: duration, series: [{ field: "checkpoint_duration" }] },
-  { title: "Checkpoint size", format: bytes, series: [{ field: "checkpoint_bytes" }] },
+  { title: "Written for a checkpoint", format: bytes, series: [{ field: "checkpoint_bytes" }] },
 ];
 
 export class History extends Component {
@@ -46,8 +46,8 @@ export class History extends Component {
     this.polling.end();
   }
 
-  shouldComponentUpdate(_, state) {
-    return state !== this.state;
+  shouldComponentUpdate({ isCurrent }, state) {
+    return state !== this.state || isCurrent !== this.props.isCurrent;
   }
 
   async refresh() {
@@ -55,7 +55,7 @@ export class History extends Component {
     this.setState({ interval, points: points.map((point) => ({ ...point, ms: Date.parse(point.at) })) });
   }
 
-  render(_, { interval, points, span: chosen, cursor }) {
+  render({ isCurrent }, { interval, points, span: chosen, cursor }) {
     const charts = CHARTS.filter(({ series }) =>
       series.some(({ field }) => points.some((point) => point[field] !== null)),
     );
@@ -64,7 +64,7 @@ export class History extends Component {
     const to = points.at(-1).ms;
     const span = chosen ?? SPANS.find((seconds) => to - seconds * 1000 <= points[0].ms) ?? SPANS.at(-1);
     const from = to - span * 1000;
-    const shared = { points: points.filter(({ ms }) => ms >= from), interval, from, to, cursor };
+    const shared = { points: points.filter(({ ms }) => ms >= from), interval, from, to, cursor, isCurrent };
     const choice = (seconds) =>
       html`<button aria-pressed=${seconds === span} onClick=${() => this.setState({ span: seconds })}>${duration(seconds)}</button>`;
     return html`

@@ -3,6 +3,7 @@
 import { Controls } from "./advice.js";
 import { get, pipelinePath, problemOf, send } from "./api.js";
 import { Component, html } from "./dom.js";
+import { dropDraft, loadDraft, saveDraft } from "./draft.js";
 import { Editor } from "./editor.js";
 import { Diff, DryRun } from "./effects.js";
 import { Preview } from "./preview.js";
@@ -34,9 +35,6 @@ FROM (
 )
 GROUP BY window_start, word;
 `;
-
-/** What was typed outlives a reload of the page: that for a new pipeline, and that for each version that is changed. */
-const draftKey = (name, before) => (name ? `highwater.draft.${name}.${before.version}` : "highwater.draft");
 
 /** The ways to try a definition without submitting it. */
 const TRIALS = [
@@ -73,9 +71,20 @@ const filesOf = (version) =>
 /** A problem and those beside it, one after the other. */
 const each = (problem) => (problem ? [problem, ...(problem.also ?? [])] : []);
 
+/** Says that the editor has a draft, which began `from` a version that may not be the `present` one any more. */
+const Restored = ({ from, present, discard }) => html`
+  <p class=${from === present ? "soft" : "why"} role="note">
+    This is the draft that you left.
+    ${from !== present && ` It began from version ${from}, and lacks the changes up to version ${present}.`}
+    ${" "}<button type="button" onClick=${discard}>Discard it</button>
+  </p>
+`;
+
 export class NewPipeline extends Component {
   state = {
-    text: this.props.name ? null : (sessionStorage.getItem(draftKey()) ?? EXAMPLE),
+    text: null,
+    /** The draft that the fields were filled from, if any. */
+    restored: null,
     name: this.props.name ?? null,
     kind: "sql",
     directory: "",
@@ -110,32 +119,45 @@ export class NewPipeline extends Component {
       (others) => this.setState({ others: new Map(others.map(({ name, version }) => [name, version])) }),
       () => {},
     );
-    if (this.props.name) {
-      try {
-        const details = await get(pipelinePath(this.props.name));
-        const before = details.versions.find(({ version }) => version === details.version);
-        const [kind, directory] = [kindOf(before?.file), before?.directory ?? ""];
-        const text = sessionStorage.getItem(draftKey(this.props.name, before)) ?? details.definition;
-        this.setState({ text, before, kind, directory, workers: details.workers }, () => {
-          this.reveal(route().query.get("field"));
-          this.check();
-        });
-      } catch (error) {
-        this.setState({ mistakes: [problemOf(error)] });
-      }
-    } else {
-      this.check();
-    }
+    await this.load();
   }
 
-  componentWillUnmount() {
+  /** Fills the fields from the draft, or else from the pipeline's present version. */
+  async load() {
+    let fields = { text: EXAMPLE, name: null, kind: "sql", directory: "", workers: "" };
+    if (this.props.name) {
+      try {
+        const { name, versions, version, definition: text, workers } = await get(pipelinePath(this.props.name));
+        const before = versions.find((known) => known.version === version);
+        fields = { text, name, kind: kindOf(before?.file), directory: before?.directory ?? "", workers, before };
+      } catch (error) {
+        return this.setState({ mistakes: [problemOf(error)] });
+      }
+    }
+    const restored = loadDraft(this.props.name);
+    this.setState({ ...fields, ...restored?.fields, restored }, () => {
+      this.reveal(route().query.get("field"));
+      this.check();
+    });
+  }
+
+  discard = () => {
+    dropDraft(this.props.name);
+    this.load();
+  };
+
+  cancelCheck() {
     clearTimeout(this.due);
     this.checking?.abort();
   }
 
+  componentWillUnmount() {
+    this.cancelCheck();
+  }
+
   change(changed) {
-    this.setState({ ...changed, checked: "" });
-    if (changed.text !== undefined) sessionStorage.setItem(draftKey(this.props.name, this.state.before), changed.text);
+    const version = this.state.restored?.version ?? this.state.before?.version;
+    this.setState({ ...changed, checked: "" }, () => saveDraft(this.props.name, this.state, version));
     clearTimeout(this.due);
     this.due = setTimeout(() => this.check(), CHECK_PAUSE_MS);
   }
@@ -183,6 +205,8 @@ export class NewPipeline extends Component {
       const reveal = () => document.getElementById("result")?.scrollIntoView({ block: "nearest" });
       this.setState({ trying: null, tried: { view: trial.view, result, asked } }, reveal);
     } catch (error) {
+      // a check that is due would replace this error by its own verdict
+      this.cancelCheck();
       this.setState({ trying: null, mistakes: each(problemOf(error)), checked: "" });
     }
   }
@@ -194,12 +218,11 @@ export class NewPipeline extends Component {
   submit = async (event) => {
     event.preventDefault();
     if (this.state.busy) return;
-    this.checking?.abort();
-    clearTimeout(this.due);
+    this.cancelCheck();
     this.setState({ busy: true, checked: "Submitting …" });
     try {
       const { name } = await send("PUT", pipelinePath(this.name), this.submission);
-      sessionStorage.removeItem(draftKey(this.props.name, this.state.before));
+      dropDraft(this.props.name);
       location.hash = address(["pipelines", name]);
     } catch (error) {
       this.setState({ busy: false, mistakes: each(problemOf(error)), checked: "" });
@@ -213,10 +236,11 @@ export class NewPipeline extends Component {
   content({ name: changes, silent }, { text, kind, directory, others, mistakes, explained, checked, busy }) {
     const title = html`<h1 tabindex="-1">${changes ? `New version of ${changes}` : "New pipeline"}</h1>`;
     if (text === null) return html`${title}<p class="soft">${mistakes[0]?.detail ?? "Asking the server …"}</p>`;
-    const { trying, tried, workers, options, showsOptions } = this.state;
+    const { trying, tried, workers, options, showsOptions, restored, before } = this.state;
     const replaces = !changes && others.has(this.name);
     return html`
       ${title}
+      ${restored && html`<${Restored} from=${restored.version} present=${before?.version} discard=${this.discard} />`}
       <form onSubmit=${this.submit}>
         <p class="fields">
           ${
@@ -245,7 +269,7 @@ export class NewPipeline extends Component {
           }
           <label>
             Workers
-            <input id="workers" type="number" min="1" max="1024" placeholder="1" value=${workers} onInput=${(event) => this.setState({ workers: event.target.value })} />
+            <input id="workers" type="number" min="1" max="1024" placeholder="1" value=${workers} onInput=${(event) => this.change({ workers: event.target.value })} />
           </label>
           <label class="long">
             Runs in

@@ -149,8 +149,8 @@ export class PipelinePage extends Component {
       ${!silent && error && !isExplained && html`<section class="why" aria-label="Last error"><${Problem} problem=${error} /></section>`}
       ${explains(live) && html`<${Why} live=${live} />`}
       ${isActive(status) && [Figures, Dataflow].map((view) => html`<${view} samples=${this.samples} live=${live} />`)}
-      <${History} name=${name} />
-      ${status === "running" && !silent && [Views, Sinks].map((view) => html`<${view} key=${`${view.name} ${version}`} name=${name} />`)}
+      <${History} name=${name} isCurrent=${status === "running" && !silent} />
+      ${status === "running" && !silent && [Views, Sinks].map((view) => html`<${view} key=${view.name} name=${name} />`)}
       <div class="columns">
         ${isActive(status) && html`<${Splits} live=${live} />`}
         <${Checkpoints} live=${live} silent=${silent} last=${checkpoint} savepoints=${savepoints} />

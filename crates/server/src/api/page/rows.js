@@ -8,7 +8,8 @@ const alignment = ({ type }) => (/^(\w*INT\b|DOUBLE|FLOAT|REAL|DECIMAL)/.test(ty
 /** A value of a row: a text, anything that JSON has, or null. */
 export function Value({ value }) {
   if (value === null) return html`<span class="soft">NULL</span>`;
-  return typeof value === "object" ? JSON.stringify(value) : String(value);
+  const text = typeof value === "object" ? JSON.stringify(value) : String(value);
+  return html`<span class="value">${text}</span>`;
 }
 
 const plain = (value) => html`<${Value} value=${value} />`;

@@ -6,11 +6,14 @@ import { Component, html } from "./dom.js";
 import { counted } from "./format.js";
 import { Problem } from "./parts.js";
 import { Grid } from "./rows.js";
+import { KEYWORDS } from "./sql.js";
 
 const PAUSE_MS = 2000;
 const ROWS_MAX = 1000;
 
-const quoted = (name) => (/^[a-z_][a-z0-9_]*$/.test(name) ? name : `"${name.replaceAll('"', '""')}"`);
+const isPlain = (name) => /^[a-z_][a-z0-9_]*$/.test(name) && !KEYWORDS.includes(name.toUpperCase());
+
+const quoted = (name) => (isPlain(name) ? name : `"${name.replaceAll('"', '""')}"`);
 
 const rowsOf = ({ name }) => `SELECT * FROM ${quoted(name)} LIMIT 100`;
 
@@ -21,8 +24,11 @@ const relationOf = ({ name, columns }) => ({
   columns: columns.map(({ name, type }) => ({ name: quoted(name), type })),
 });
 
+/** The query of each pipeline, as it was typed and as it was asked. It outlives a restart, in which there are no views. */
+const queries = new Map();
+
 export class Views extends Component {
-  state = { views: [], typed: null, asked: null, answer: null, problem: null };
+  state = { views: [], typed: null, asked: null, ...queries.get(this.props.name), answer: null, problem: null };
 
   componentDidMount() {
     this.polling = repeat(() => this.refresh(), PAUSE_MS);
@@ -30,6 +36,7 @@ export class Views extends Component {
 
   componentWillUnmount() {
     this.polling.end();
+    queries.set(this.props.name, { typed: this.state.typed, asked: this.state.asked });
   }
 
   async refresh() {
@@ -42,7 +49,7 @@ export class Views extends Component {
   async query(sql) {
     this.newest = sql;
     const result = await send("POST", pipelinePath(this.props.name, "/query"), { sql }, undefined, exact).then(
-      (answer) => ({ answer, problem: null }),
+      (answer) => ({ answer: { ...answer, limit: Number(sql.match(/\bLIMIT\s+(\d+)\W*$/i)?.[1]) }, problem: null }),
       (error) => ({ answer: null, problem: problemOf(error) }),
     );
     // the answer to an earlier query may come after that to a later one
@@ -79,7 +86,7 @@ export class Views extends Component {
           answer &&
           html`
             <${Grid} label="Answer" columns=${answer.columns} rows=${answer.rows.slice(0, ROWS_MAX)} />
-            <p class="soft">${counted(answer.rows.length, "row")} at epoch ${answer.epoch}${more}</p>
+            <p class="soft">${answer.rows.length === answer.limit && "the first "}${counted(answer.rows.length, "row")} at epoch ${answer.epoch}${more}</p>
           `
         }
       </section>

@@ -1,7 +1,7 @@
 //! Subscriptions of views: as server-sent events for the API, and as lines with Arrow's format for SQL clients.
 //!
-//! Clients never block the pipeline. A subscriber that leaves pending events unread for too long is disconnected, and its buffered changes
-//! are dropped.
+//! Clients never block the pipeline. A subscriber of the API that leaves pending events unread for too long is disconnected, and its
+//! buffered changes are dropped.
 
 use super::{AdminState, SubscriptionQuery, arrow_stream, json};
 use crate::api::http::{Failure, JsonRequest, blocking, failure};
@@ -69,12 +69,12 @@ pub(super) async fn events(
     Ok(Sse::new(encoded(events, event_of, problem)).keep_alive(KeepAlive::default()).into_response())
 }
 
-/// Serves `POST /changes`.
+/// Serves `POST /changes`. A cursor may take longer for one event than any limit, so the SQL port decides when its client has stalled.
 pub(super) async fn lines(
     State(admin): State<AdminState>,
     request: JsonRequest<SubscriptionQuery>,
 ) -> Result<Response, Failure> {
-    let (no_rows, events) = subscribe(admin, request.body.sql).await?;
+    let (no_rows, events) = subscribe(AdminState { stall_max: Duration::MAX, ..admin }, request.body.sql).await?;
     let events = stream::iter([Ok(Event::Changes { epoch: 0, rows: no_rows })]).chain(events);
     let problem = |error| json(&ChangeLine::Problem(Problem::of(&error).into())).unwrap_or_default() + "\n";
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(encoded(events, line_of, problem))).into_response())

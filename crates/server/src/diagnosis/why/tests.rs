@@ -276,6 +276,11 @@ fn dropped_and_buffered_rows_are_reported() {
         facts.steps[1].workers[0].in_first_batch = true;
     };
     check(not_yet, &[]);
+    let written_anyway = |facts: &mut Facts| {
+        filtered(facts);
+        every(facts.steps.last_mut().unwrap(), |worker| worker.rows_in = 5);
+    };
+    check(written_anyway, &[]);
     let late =
         |facts: &mut Facts| every(&mut facts.steps[2], |worker| worker.recent = RowCounts { all: 9, dropped: 5 });
     check(late, &[Reason::LateRows]);
