@@ -7,7 +7,8 @@
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync } from "node:fs";
+import { rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { after, afterEach, before } from "node:test";
@@ -60,7 +61,13 @@ afterEach(async () => {
 after(async () => {
   await browser?.close();
   servers.forEach((child) => child.kill("SIGKILL"));
-  rmSync(folder, { recursive: true, force: true, maxRetries: 10, retryDelay: 200 });
+  // pipelines write a last checkpoint when their server is gone
+  await until(() =>
+    rm(folder, { recursive: true, force: true }).then(
+      () => true,
+      () => false,
+    ),
+  );
 });
 
 /** Answers the requests of `page` for its own files from the working tree, under the server's security policy. */

@@ -17,6 +17,7 @@ const VIEWS = {
       await page.getByText("No mistakes found.").waitFor();
       await page.getByRole("combobox", { name: "Definition" }).press("Control+Home");
       await page.keyboard.type("SET '");
+      await page.getByRole("listbox", { name: "Suggestions" }).waitFor();
       await page.keyboard.press("ArrowDown");
       await page.getByRole("option", { selected: true }).and(page.locator("li")).waitFor();
     },

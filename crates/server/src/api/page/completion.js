@@ -54,6 +54,8 @@ export class Completion extends Component {
   async componentDidMount() {
     addEventListener("scroll", this.onScroll, true);
     this.vocabulary = await get("vocabulary").catch(() => this.vocabulary);
+    // one may have begun to type meanwhile
+    if (this.field === document.activeElement && !this.state.offer) this.open(this.field, false);
   }
 
   componentWillUnmount() {
