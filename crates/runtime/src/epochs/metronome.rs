@@ -94,7 +94,7 @@ const EARLY: u32 = 4;
 /// While a source is behind, an epoch lasts [`GROWTH`] times as long as the last one took to finish, but at most [`TICKS_MAX`] ticks.
 /// Otherwise an epoch that takes longer than a tick to finish would leave the next one no time to read.
 const GROWTH: u32 = 4;
-const TICKS_MAX: u32 = 10;
+const TICKS_MAX: u32 = 30;
 
 /// Interval at which a tick that waits for a commit looks for a stall. The sources wake it when they are there.
 const CUT_POLL: Duration = Duration::from_millis(10);
