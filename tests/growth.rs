@@ -78,7 +78,10 @@ const QUERIES: [&str; 20] = [
 ];
 
 /// More such queries, which show their growth with fewer rows.
-const SHORT_QUERIES: [&str; 9] = [
+const SHORT_QUERIES: [&str; 10] = [
+    // with so many variables each visit of an attempt allocates
+    "SELECT * FROM t MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts MEASURES a.v AS v PATTERN (a p*? q*? r*? x*? b) WITHIN INTERVAL '1' DAY
+     DEFINE p AS p.v < -1, q AS q.v < -1, r AS r.v < -1, b AS b.v < -1)",
     "SELECT * FROM t MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts MEASURES c.v AS v PATTERN (a b+ c) DEFINE a AS a.i < 5, b AS avg(b.v) > 0)",
     "SELECT * FROM t MATCH_RECOGNIZE (PARTITION BY k ORDER BY ts MEASURES b.v AS v AFTER MATCH SKIP PAST LAST ROW PATTERN (a+ b) DEFINE a AS a.v > 0)",
     "SELECT i FROM (SELECT *, rank() OVER (PARTITION BY k ORDER BY v % 5) AS n FROM t) WHERE n <= 3",

@@ -46,6 +46,17 @@ struct Attempt {
     start: usize,
     place: Place,
     state: State,
+    /// If it [rests](Resting): the position of the first row that its threads have not counted.
+    rests_from: usize,
+}
+
+/// The first attempts of a partition, for as long as each row only adds to the current variable of all their threads, as in a long run of
+/// `A+`. Such a row does not visit them, so it costs the same however many are open.
+#[derive(Debug, Default)]
+struct Resting {
+    attempts: usize,
+    /// One thread for each state that they are in.
+    samples: Vec<Thread>,
 }
 
 #[derive(Debug)]
@@ -53,6 +64,16 @@ enum State {
     /// The threads, in the order in which they are preferred. None is complete.
     Open(SmallVec<[Thread; 1]>),
     Complete(Thread),
+}
+
+impl State {
+    /// The threads that are not complete.
+    fn threads(&mut self) -> &mut [Thread] {
+        match self {
+            State::Open(threads) => threads,
+            State::Complete(_) => &mut [],
+        }
+    }
 }
 
 /// Rows and attempts of a partition.
@@ -65,6 +86,7 @@ pub struct Partition {
     needed: usize,
     /// The attempts, in the order of their starts.
     attempts: VecDeque<Attempt>,
+    resting: Resting,
     newest: Option<Place>,
     /// After a restore: the place of the first row that may start an attempt.
     begin: Option<Place>,
@@ -95,21 +117,71 @@ impl Partition {
             found.dropped.push(row);
             return Ok(());
         }
+        if !self.resting.samples.iter().all(|thread| thread.only_repeats(&spec.pattern, met)) {
+            self.wake();
+        }
         self.push(row, time, spec, found)?;
         self.advance(std::iter::repeat(met), spec, found)?;
         let end = self.base + self.rows.len();
         if end - self.needed >= PRUNE_ROWS && end.is_multiple_of(PRUNE_ROWS) {
             self.remove_redundant_threads(spec);
+            if !merges_attempts(spec) {
+                self.rest(met, spec);
+            }
         }
         Ok(())
+    }
+
+    /// Lets the next attempts rest, up to the first that another row like the last, which met the conditions of `met`, would change.
+    fn rest(&mut self, met: Variables, Matching { pattern, .. }: &Matching) {
+        let Resting { attempts: resting, samples } = &mut self.resting;
+        for attempt in self.attempts.range_mut(*resting..) {
+            let threads = attempt.state.threads();
+            if !threads.iter().all(|thread| thread.only_repeats(pattern, met)) {
+                return;
+            }
+            for thread in threads {
+                if samples.iter().all(|sample| sample.state(pattern) != thread.state(pattern)) {
+                    samples.push(thread.clone());
+                }
+            }
+            attempt.rests_from = self.base + self.rows.len();
+            *resting += 1;
+        }
+    }
+
+    /// Brings the resting attempts up to date.
+    fn wake(&mut self) {
+        let end = self.base + self.rows.len();
+        for attempt in self.attempts.range_mut(..std::mem::take(&mut self.resting).attempts) {
+            let rows = end - attempt.rests_from;
+            attempt.state.threads().iter_mut().for_each(|thread| thread.repeat(rows));
+        }
+    }
+
+    /// Keeps those of the attempts that do not rest for which `keeps` holds.
+    fn retain_awake(&mut self, mut keeps: impl FnMut(&mut Attempt) -> bool) {
+        let mut kept = self.resting.attempts;
+        for at in self.resting.attempts..self.attempts.len() {
+            if keeps(&mut self.attempts[at]) {
+                self.attempts.swap(kept, at);
+                kept += 1;
+            }
+        }
+        self.attempts.truncate(kept);
+    }
+
+    fn remove_first(&mut self, attempts: usize) {
+        self.attempts.drain(..attempts);
+        self.resting.attempts = self.resting.attempts.saturating_sub(attempts);
     }
 
     /// Removes the threads that cannot become a match, because a preferred one is in the same state: one of the same attempt, or of an
     /// earlier one whose match would end theirs. Without this `PATTERN (A+ B)` has a thread for each row of A.
     fn remove_redundant_threads(&mut self, spec: &Matching) {
-        let mut ends_later_attempts = spec.skip == Skip::PastLastRow && spec.within.is_none();
+        let mut ends_later_attempts = merges_attempts(spec);
         let mut states = FastSet::default();
-        self.attempts.retain_mut(|attempt| {
+        self.retain_awake(|attempt| {
             if !ends_later_attempts {
                 states.clear();
             }
@@ -139,7 +211,7 @@ impl Partition {
         let start = self.base + self.rows.len();
         self.rows.push(row);
         let state = State::Open(smallvec![Thread::new(&spec.pattern)]);
-        self.attempts.push_back(Attempt { start, place, state });
+        self.attempts.push_back(Attempt { start, place, state, rests_from: start });
         Ok(())
     }
 
@@ -148,11 +220,7 @@ impl Partition {
         let (rows, base) = (self.rows.as_slice(), self.base);
         self.attempts.iter_mut().flat_map(move |attempt| {
             let rows = &rows[attempt.start - base..];
-            let threads = match &mut attempt.state {
-                State::Open(threads) => threads.as_mut_slice(),
-                State::Complete(_) => &mut [],
-            };
-            threads.iter_mut().map(move |thread| (rows, thread))
+            attempt.state.threads().iter_mut().map(move |thread| (rows, thread))
         })
     }
 
@@ -164,7 +232,7 @@ impl Partition {
         found: &mut Found,
     ) -> Result<()> {
         let Some(Place { time, .. }) = self.newest else { return Ok(()) };
-        self.attempts.retain_mut(|attempt| {
+        self.retain_awake(|attempt| {
             let State::Open(threads) = &mut attempt.state else { return true };
             let (mut next, mut complete) = (SmallVec::new(), None);
             for thread in threads.drain(..) {
@@ -195,7 +263,7 @@ impl Partition {
             if expired >= time {
                 break;
             }
-            self.attempts.pop_front();
+            self.remove_first(1);
             self.settle(expired, spec, found)?;
         }
         Ok(())
@@ -210,7 +278,7 @@ impl Partition {
             let rows = self.rows[start - self.base..][..length].to_vec();
             found.matches.push(Match { rows, counts, time });
             let ended = self.attempts.partition_point(|attempt| attempt.start < next);
-            self.attempts.drain(..ended);
+            self.remove_first(ended);
         }
         let needed = self.attempts.front().map_or(self.base + self.rows.len(), |attempt| attempt.start);
         found.dropped.extend(&self.rows[self.needed - self.base..needed - self.base]);
@@ -221,6 +289,11 @@ impl Partition {
         }
         Ok(())
     }
+}
+
+/// True if an attempt makes all later ones in the same state redundant. With WITHIN they would outlast it.
+fn merges_attempts(spec: &Matching) -> bool {
+    spec.skip == Skip::PastLastRow && spec.within.is_none()
 }
 
 /// The number of rows from the start of a match to the row at which the next one may start.

@@ -52,6 +52,18 @@ impl Thread {
         (self.at, self.counts[self.at].min(max.unwrap_or(min)))
     }
 
+    /// True if a row that meets the conditions of `met` does nothing but add to its current variable, and so leaves its state as it is.
+    pub fn only_repeats(&self, pattern: &[Variable], met: Variables) -> bool {
+        let mut next = self.with_row(pattern, met);
+        next.next().is_some_and(|(thread, ends)| !ends && thread.state(pattern) == self.state(pattern))
+            && next.next().is_none()
+    }
+
+    /// Maps `rows` further rows to its current variable.
+    pub fn repeat(&mut self, rows: usize) {
+        self.counts[self.at] += rows as u32;
+    }
+
     /// The `rows` of its attempt, with the last one, at `time`, mapped to `variable` on trial.
     pub fn mapped<'a>(&'a self, rows: &'a [u32], variable: usize, time: Micros) -> Mapped<'a> {
         Mapped { rows, counts: &self.counts, current: Some(variable), time, prefixes: Some(&self.prefixes) }
