@@ -287,7 +287,8 @@ fn a_query_with_constants_for_columns_reads_only_their_rows() {
             let [a, b, c] = [(); 3].map(|()| rng.random_range(0..ACCOUNTS));
             let balance = views.query(&format!("SELECT balance FROM balances WHERE account = {a}")).unwrap();
             assert_eq!((numbers(&balance), balance.rows_read), (vec![vec![bank.balances(balance.epoch)[&a]]], 1));
-            let conditions: [(String, bool, &dyn Fn(i64, i64) -> bool); 6] = [
+            type Passes<'a> = &'a dyn Fn(i64, i64) -> bool;
+            let conditions: [(String, bool, Passes); 6] = [
                 (format!("{a} = dst AND src = {b}"), true, &|src, dst| (src, dst) == (b, a)),
                 (format!("src IN ({a}, {b}, 77, 78) AND (dst = {b} OR dst = {c})"), true, &|src, dst| {
                     [a, b].contains(&src) && [b, c].contains(&dst)

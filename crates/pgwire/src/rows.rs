@@ -1,7 +1,6 @@
 //! The rows of a result, until the client has fetched them.
 
 use crate::error::{Result, SqlError, code};
-use crate::subscription::Subscription;
 use crate::types::{Column, Type};
 use crate::value::{Row, Value};
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
@@ -9,6 +8,7 @@ use arrow::compute::cast;
 use arrow::datatypes::{
     DataType, FieldRef, Float64Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit, TimeUnit,
 };
+use futures_util::future::LocalBoxFuture;
 use highwater_format::json::objects_of;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -43,6 +43,18 @@ impl MemoryPool {
     }
 }
 
+/// Rows that come over time, without an end.
+pub trait RowFeed {
+    /// Takes the next row, if it has come.
+    fn fetch(&mut self) -> Result<Option<Row>>;
+
+    /// Waits for the next message of the pipeline, once all rows are fetched. Dropping the future loses nothing.
+    fn receive(&mut self) -> LocalBoxFuture<'_, Result<()>>;
+
+    /// True if more changes of the last row's epoch may follow.
+    fn is_in_epoch(&self) -> bool;
+}
+
 /// A result.
 pub struct Rows {
     pub columns: Vec<Column>,
@@ -50,7 +62,7 @@ pub struct Rows {
     /// The rows after those that are converted.
     rest: Option<RecordBatch>,
     /// Set if all rows come from a subscription.
-    subscription: Option<Box<Subscription>>,
+    subscription: Option<Box<dyn RowFeed>>,
     _memory: Reservation,
 }
 
@@ -66,11 +78,11 @@ impl Rows {
     }
 
     /// Turns an empty result into one of `subscription`, which has `columns`.
-    pub fn subscribed(self, columns: Vec<Column>, subscription: Subscription) -> Rows {
-        Rows { columns, subscription: Some(subscription.into()), ..self }
+    pub fn subscribed(self, columns: Vec<Column>, subscription: impl RowFeed + 'static) -> Rows {
+        Rows { columns, subscription: Some(Box::new(subscription)), ..self }
     }
 
-    pub fn subscription(&mut self) -> Option<&mut Subscription> {
+    pub fn subscription(&mut self) -> Option<&mut (dyn RowFeed + 'static)> {
         self.subscription.as_deref_mut()
     }
 

@@ -2,9 +2,10 @@
 
 use crate::database::{Changes, Update};
 use crate::error::Result;
-use crate::rows::Rows;
+use crate::rows::{RowFeed, Rows};
 use crate::types::{Column, Type};
 use crate::value::{Row, Value};
+use futures_util::future::LocalBoxFuture;
 
 /// The options of a `SUBSCRIBE`.
 #[derive(Clone, Copy)]
@@ -50,14 +51,14 @@ impl Subscription {
             is_in_epoch: false,
         }
     }
+}
 
-    /// True if more changes of the last row's epoch may follow.
-    pub fn is_in_epoch(&self) -> bool {
+impl RowFeed for Subscription {
+    fn is_in_epoch(&self) -> bool {
         self.is_in_epoch
     }
 
-    /// Takes the next row, if it has come.
-    pub fn fetch(&mut self) -> Result<Option<Row>> {
+    fn fetch(&mut self) -> Result<Option<Row>> {
         if let Some(epoch) = self.progress.take() {
             let own = [Value::Int(epoch as i64), true.into()];
             return Ok(Some(own.into_iter().chain(std::iter::repeat_n(Value::Null, 1 + self.width)).collect()));
@@ -71,16 +72,17 @@ impl Subscription {
         Ok(Some(own.chain(values.pop()).chain(values).collect()))
     }
 
-    /// Waits for the next message of the pipeline, once all rows are fetched. Dropping the future loses nothing.
-    pub async fn receive(&mut self) -> Result<()> {
-        match self.changes.next().await? {
-            Update::Rows { .. } if self.is_in_snapshot && !self.options.snapshot => {}
-            Update::Rows { epoch, rows } => (self.pending, self.is_in_epoch) = (Some((epoch, *rows)), true),
-            Update::Progress(epoch) => {
-                self.progress = self.options.progress.then_some(epoch);
-                (self.is_in_snapshot, self.is_in_epoch) = (false, false);
+    fn receive(&mut self) -> LocalBoxFuture<'_, Result<()>> {
+        Box::pin(async {
+            match self.changes.next().await? {
+                Update::Rows { .. } if self.is_in_snapshot && !self.options.snapshot => {}
+                Update::Rows { epoch, rows } => (self.pending, self.is_in_epoch) = (Some((epoch, *rows)), true),
+                Update::Progress(epoch) => {
+                    self.progress = self.options.progress.then_some(epoch);
+                    (self.is_in_snapshot, self.is_in_epoch) = (false, false);
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 }

@@ -364,7 +364,7 @@ pub fn serve(
     let tls = server.network.tls.clone();
     let serve = move || {
         let served = runtime.block_on(async {
-            tokio::spawn(history::record(Arc::clone(&server)));
+            tokio::spawn(history::recorder::record(Arc::clone(&server)));
             tokio::spawn(peers::send_heartbeats(server));
             connections::serve(tokio::net::TcpListener::from_std(listener)?, router, connections_max, tls).await;
             std::io::Result::Ok(())

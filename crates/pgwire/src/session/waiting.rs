@@ -57,7 +57,7 @@ impl Session<'_> {
             let wait = left.clamp(NEXT_EPOCH_WAIT, POLL_INTERVAL);
             let connection = &mut self.connection;
             let received = Handle::current().block_on(async {
-                match timeout(wait, select(pin!(subscription.receive()), pin!(connection.closed()))).await {
+                match timeout(wait, select(subscription.receive(), pin!(connection.closed()))).await {
                     Ok(Either::Left((received, _))) => received.map(|()| true),
                     Ok(Either::Right((closed, _))) => Err(closed),
                     Err(_) => Ok(false),

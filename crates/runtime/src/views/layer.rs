@@ -17,12 +17,15 @@ const INDEXES_MAX: usize = 4;
 /// The upper half of each row's hash with the row's number, in ascending order.
 type Index = Arc<[(u32, u32)]>;
 
+/// Indexes, each with its columns.
+type Indexes = VecDeque<(Vec<usize>, Index)>;
+
 /// Changes with weights. Clones share the indexes.
 #[derive(Clone)]
 pub struct Layer {
     /// The changes.
     pub rows: Batch,
-    indexes: Arc<Mutex<VecDeque<(Vec<usize>, Index)>>>,
+    indexes: Arc<Mutex<Indexes>>,
 }
 
 /// The keys that a query looks for.

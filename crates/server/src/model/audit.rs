@@ -1,6 +1,6 @@
 //! The audit: who has changed which pipeline or node, and when. It is a view of the cluster's log.
 
-use super::view::time;
+use super::time;
 use crate::cluster::record::{DesiredStatus, Event, Record, Request, Spec};
 use crate::cluster::state::State;
 use crate::node::{Notification, Server};

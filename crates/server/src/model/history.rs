@@ -1,19 +1,15 @@
 //! The last hour of each pipeline: rates, lag, state and checkpoints. The server that leads keeps it in memory.
 
-use super::live::watermark;
-use super::view::time;
+pub(crate) mod recorder;
+
+use super::{time, watermark};
 use crate::cluster::record::Name;
-use crate::node::Server;
-use futures_util::future::join_all;
-use highwater_core::error::poison::lock;
 use highwater_core::time::Micros;
 use highwater_runtime::metrics::Role;
 use highwater_runtime::metrics::facts::{Facts, WorkerFacts};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::MissedTickBehavior;
 use utoipa::ToSchema;
 
 /// Time between two points.
@@ -141,39 +137,6 @@ impl Histories {
 
 fn seconds(micros: Micros) -> f64 {
     micros as f64 / 1e6
-}
-
-/// Adds a point for each pipeline that runs, while this server leads. Never returns.
-pub(crate) async fn record(server: Arc<Server>) {
-    let mut ticks = tokio::time::interval(INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        let state = server.state();
-        if server.contacts().is_leader(&state) {
-            let server = &server;
-            let running = state.listed().filter_map(|(name, pipeline)| Some((name, pipeline.open()?)));
-            // all at once, so that a process that hangs delays no other pipeline's point
-            let points = running.map(|(name, attempt)| async move {
-                if let Ok(facts) = server.facts(name, attempt).await {
-                    lock(&server.histories).add(name, attempt.number, attempt.at, &facts);
-                }
-            });
-            join_all(points).await;
-        }
-        let created = |name: &Name| {
-            let (_, pipeline) = state.listed().find(|(listed, _)| *listed == name)?;
-            pipeline.versions.values().next().map(|version| version.at)
-        };
-        lock(&server.histories).expire(server.clock.wall(), created);
-    }
-}
-
-impl Server {
-    /// The points that this server has of pipeline `name`.
-    pub(crate) fn own_history(&self, name: &Name) -> History {
-        lock(&self.histories).of(name)
-    }
 }
 
 #[cfg(test)]

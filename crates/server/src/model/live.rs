@@ -1,6 +1,7 @@
 //! The current state of a pipeline as the API shows it: the statistics of its run, and the reasons why it waits.
 
 use super::view::{Status, Summary};
+use super::watermark;
 use crate::attempt::admin_socket::NoFacts;
 use crate::cluster::record::Name;
 use crate::cluster::state::find_pipeline;
@@ -14,7 +15,7 @@ use highwater_core::error::Result;
 use highwater_core::error::poison::lock;
 use highwater_core::time::{Epoch, Micros, format_micros};
 use highwater_runtime::metrics::Role;
-use highwater_runtime::metrics::facts::{CheckpointFacts, Facts, Release, SplitFacts, StepFacts, WorkerFacts};
+use highwater_runtime::metrics::facts::{CheckpointFacts, Facts, SplitFacts, StepFacts, WorkerFacts};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use utoipa::ToSchema;
@@ -189,15 +190,6 @@ fn split(facts: &Facts, split: &SplitFacts) -> Split {
 fn checkpoint(facts: &CheckpointFacts) -> Checkpoint {
     let CheckpointFacts { epoch, at, duration, bytes, .. } = *facts;
     Checkpoint { epoch, at: format_micros(at), duration, bytes }
-}
-
-/// Watermark of the whole pipeline: the least of the steps that have finished epochs, else of the sources.
-pub(super) fn watermark(facts: &Facts) -> Option<Micros> {
-    let least = |sources: bool| {
-        let steps = facts.steps.iter().filter(|step| matches!(step.release, Release::Source { .. }) == sources);
-        steps.filter_map(StepFacts::watermark).min()
-    };
-    least(false).or_else(|| least(true))
 }
 
 impl Live {

@@ -1,7 +1,7 @@
 //! The nodes of the cluster as the API shows them, and how one is drained.
 
 use super::audit::Caller;
-use super::view::time;
+use super::time;
 use crate::cluster::contacts::Health;
 use crate::cluster::record::{Event, Name};
 use crate::cluster::state::{self, State};

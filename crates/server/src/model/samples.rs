@@ -1,6 +1,6 @@
 //! Samples of late rows and bad records (`refused`): the response types of the API.
 
-use super::view::time;
+use super::time;
 use highwater_runtime::metrics::samples;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

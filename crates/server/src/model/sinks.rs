@@ -1,7 +1,7 @@
 //! The newest rows of sinks: as processes report them, and as the API shows them.
 
 use super::rows::{Column, columns_of, diff_of, row_texts};
-use super::view::time;
+use super::time;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Micros;
 use highwater_runtime::metrics::Metrics;

@@ -1,5 +1,6 @@
 //! Pipelines as the API shows them.
 
+use super::time;
 use crate::api::problem::Problem;
 use crate::attempt::ending::store_of;
 use crate::cluster::record::{Name, Outcome, Rollback};
@@ -7,7 +8,7 @@ use crate::cluster::state::{Pipeline, State, find_pipeline};
 use crate::node::Server;
 use highwater_checkpoint::log::Log;
 use highwater_core::error::Result;
-use highwater_core::time::{Epoch, Micros, format_micros};
+use highwater_core::time::Epoch;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
@@ -165,11 +166,6 @@ pub struct Attempt {
     /// Why it has ended
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Problem>,
-}
-
-/// Formats a time with millisecond precision.
-pub(crate) fn time(at: Micros) -> String {
-    format_micros(at - at.rem_euclid(1000)).replace("000Z", "Z")
 }
 
 impl Server {
