@@ -8,7 +8,7 @@ cargo := cargo
 debug := $(or $(CARGO_TARGET_DIR),target)/debug/highwater
 release := $(or $(CARGO_TARGET_DIR),target)/release/highwater
 
-.PHONY: help build demo demo-kafka check unit profiling test test-connectors page api-fuzz kills trial alerts sim soak fuzz bench bench-everyday bench-connectors bench-updating install dist deny
+.PHONY: help build demo demo-kafka check unit profiling test test-connectors page api-fuzz kills trial alerts sim soak fuzz bench bench-everyday bench-connectors bench-updating install dist wheel deny
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -117,6 +117,10 @@ install: ## Build for speed and install `highwater`, its completions and its man
 dist: ## An archive that runs on a bare Debian, with its checksum, in dist/
 	@tools/need.sh dist
 	@tools/dist.sh
+
+wheel: ## A wheel for pip with the program inside, in dist/; needs Python
+	@tools/need.sh dist
+	"$$(tools/python.sh)" -m pip wheel --verbose --no-deps --disable-pip-version-check --wheel-dir dist .
 
 deny: ## Licences, sources and advisories of all dependencies
 	@command -v cargo-deny >/dev/null || { echo "cargo-deny is missing: cargo install --locked cargo-deny" >&2; exit 1; }

@@ -170,6 +170,16 @@ fn nested_schema() -> SchemaRef {
 }
 
 #[test]
+fn a_map_takes_the_last_value_of_a_repeated_key() {
+    let decoded = |records: [&str; 2]| {
+        let records = BinaryArray::from_iter_values(records);
+        decoder(&format("json", &[]), &nested_schema()).decode(&records).unwrap()
+    };
+    let repeated = [r#"{"n":1,"m":{"a":1,"b":2,"\u0061":3,"c":4}}"#, r#"{"n":2,"m":{"b":5,"b":6}}"#];
+    assert_eq!(decoded(repeated), decoded([r#"{"n":1,"m":{"a":3,"b":2,"c":4}}"#, r#"{"n":2,"m":{"b":6}}"#]));
+}
+
+#[test]
 fn the_first_bad_record_is_the_first_that_fails_alone() {
     const ROWS: [&str; 16] = [
         r#"{"n":1}"#,

@@ -10,9 +10,10 @@
 //! | `sql refused` | it is refused, and the `text` block below is what is said |
 //! | `sql test NAME.sql` | tests of a pipeline: what they assert holds; `sql test failing …` does not, `sql test wrong …` cannot be read |
 //! | `yaml NAME.yaml`, `yaml refused` | the same for operator graphs |
-//! | `json NAME` | a file for the page's `console` blocks |
+//! | `json NAME`, `python NAME` | a file for the page's `console` blocks |
 //! | `console` | what follows `$ ` is run, the rest is what it prints; `…` stands for anything |
 //! | `console cluster` | the same with servers as jobs of the shell, by tests/server/walks.rs |
+//! | `console wheel` | the same in a virtual environment with the wheel, by python/tests/test_guide.py |
 //! | `sh` | not run, but each `make` target exists and each `highwater` call has arguments that it knows |
 //! | `rust FILE` | its lines stand together in that file, or in examples/embedding.rs |
 //! | `text`, `mermaid` | pictures |
@@ -197,7 +198,9 @@ fn every_snippet_holds() {
                         wrong.push(format!("{place}: {said}"));
                     }
                 }
-                ["json", file] => fs::write(folder.path().join(file), text).expect("the folder can be written to"),
+                ["json" | "python", file] => {
+                    fs::write(folder.path().join(file), text).expect("the folder can be written to")
+                }
                 ["console"] => run_console(block, folder.path(), &mut wrong),
                 ["sh"] => wrong.extend(text.lines().filter_map(|line| {
                     check_command(line, &makefile).err().map(|reason| format!("{place}: `{line}`: {reason}"))
@@ -209,7 +212,7 @@ fn every_snippet_holds() {
                         wrong.push(format!("{place}: it does not stand in {file}"));
                     }
                 }
-                ["text" | "mermaid"] | ["console", "cluster"] => {}
+                ["text" | "mermaid"] | ["console", "cluster" | "wheel"] => {}
                 other => wrong.push(format!("{place}: nobody checks blocks of {other:?}")),
             }
         }

@@ -42,8 +42,9 @@ mapfile -t skipped < <(grep -E '^--  [0-9]+ skipped' "$log")
 if python3 -c 'import ensurepip' 2>/dev/null; then
   step tools/foreign/check.sh
   step benches/everyday/check.sh
+  step python/check.sh
 else
-  skipped+=("--  tools/foreign/check.sh and benches/everyday/check.sh skipped, need Python: apt-get install -y python3-venv")
+  skipped+=("--  tools/foreign/check.sh, benches/everyday/check.sh and python/check.sh skipped, need Python: apt-get install -y python3-venv")
 fi
 step tools/demo.sh
 if command -v java >/dev/null && command -v mvn >/dev/null; then

@@ -1,4 +1,4 @@
-# A tag such as v0.1.0 becomes a draft release with the archives of `make dist`.
+# A tag such as v0.1.0 becomes a draft release with the archives of `make dist` and the wheels of `make wheel`.
 name: release
 
 on:
@@ -26,8 +26,39 @@ jobs:
           name: ${{ matrix.runner }}
           path: dist/
 
+  # Untried: no tag has run these jobs, and the program has never been built for macOS.
+  wheel-linux:
+    strategy:
+      matrix:
+        include:
+          - { runner: ubuntu-24.04, machine: x86_64 }
+          - { runner: ubuntu-24.04-arm, machine: aarch64 }
+    runs-on: ${{ matrix.runner }}
+    # glibc 2.28, the oldest that the wheel is meant for
+    container: almalinux:8
+    steps:
+      - run: dnf install -y git gcc-c++ make perl python3.12-pip zlib-devel
+      - uses: actions/checkout@v4
+      - uses: dtolnay/rust-toolchain@stable
+      - run: python3.12 -m pip wheel --no-deps --wheel-dir dist . && ls dist/*manylinux_2_*_${{ matrix.machine }}.whl
+      - uses: actions/upload-artifact@v4
+        with:
+          name: wheel-${{ matrix.machine }}
+          path: dist/
+
+  wheel-macos:
+    runs-on: macos-14
+    continue-on-error: true
+    steps:
+      - uses: actions/checkout@v4
+      - run: python3 -m pip wheel --no-deps --wheel-dir dist .
+      - uses: actions/upload-artifact@v4
+        with:
+          name: wheel-macos
+          path: dist/
+
   release:
-    needs: archive
+    needs: [archive, wheel-linux, wheel-macos]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

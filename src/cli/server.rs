@@ -72,6 +72,9 @@ struct AccessArguments {
     /// An environment variable for ${env:…}, or several as 'KAFKA_*'; may be repeated
     #[arg(long, value_name = "NAME", help_heading = "Access of pipelines")]
     env: Vec<String>,
+    /// The interpreter for functions in Python, which can do all that the server's user can [default: none, and they are refused]
+    #[arg(long, value_name = "PATH", help_heading = "Access of pipelines")]
+    python: Option<PathBuf>,
 }
 
 impl AccessArguments {
@@ -108,9 +111,18 @@ impl AccessArguments {
             private,
             cluster: network.cluster_files(),
             variables: self.env.clone(),
+            python: self.python.as_deref().map(interpreter).transpose()?,
             read_only: false,
         })
     }
+}
+
+/// The absolute form of `--python`. Links stay, because a virtual environment's interpreter is one.
+fn interpreter(path: &Path) -> Result<PathBuf> {
+    std::path::absolute(path).ok().filter(|path| path.is_file()).ok_or_else(|| {
+        Error::invalid(format!("--python {}: there is no such file", path.display()))
+            .help("give the path of an interpreter that has pyarrow, such as .venv/bin/python")
+    })
 }
 
 /// Runs the server until it is stopped by a signal.

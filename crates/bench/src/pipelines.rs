@@ -239,6 +239,7 @@ fn exchange(case: &Case, sink: Arc<dyn Sink>) -> Plan {
         emit: Emit::Append,
         lateness: 0,
         zone: None,
+        begins_with_result: false,
         view: None,
         expiry: None,
     };

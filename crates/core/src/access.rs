@@ -41,6 +41,9 @@ pub struct Policy {
     pub cluster: ClusterFiles,
     /// Names of variables for `${env:…}`. A `*` at the end matches any suffix.
     pub variables: Vec<String>,
+    /// The interpreter for functions in Python, which no list here confines. Without one they are refused.
+    #[serde(default)]
+    pub python: Option<PathBuf>,
     /// True while a definition is checked or previewed: reading must have no side effects.
     pub read_only: bool,
 }
@@ -195,6 +198,19 @@ pub fn check_secret(path: &Path) -> Result<()> {
 /// Refuses an environment variable that definitions may not read in this process.
 pub fn check_variable(name: &str) -> Result<()> {
     policy().map_or(Ok(()), |policy| policy.check_variable(name))
+}
+
+/// The interpreter that the policy names for functions in Python; none without a policy.
+///
+/// # Errors
+/// If the policy does not allow Python.
+pub fn python() -> Result<Option<PathBuf>> {
+    let refusal = || {
+        Error::invalid("the server does not let pipelines run Python").help(
+            "start it with `--python PATH`, if whoever may submit a pipeline may run any program as the server's user",
+        )
+    };
+    policy().map(|policy| policy.python.clone().ok_or_else(refusal)).transpose()
 }
 
 /// True if this process checks or previews a definition, so that sources must have no side effects.

@@ -1,4 +1,4 @@
-//! SQL's function library: what DataFusion lacks, what it computes differently from SQL or Flink, and functions in WebAssembly.
+//! SQL's function library: what DataFusion lacks, what it computes differently from SQL or Flink, and functions in WebAssembly and Python.
 //!
 //! Each file has one family, and lists it in `all`, `of_flink` or `hidden`. The functions here gather those lists for the planner.
 
@@ -12,6 +12,7 @@ mod json;
 mod nested;
 pub mod numeric;
 pub mod opaque;
+pub mod python;
 mod rowwise;
 pub mod temporal;
 mod text;

@@ -1,4 +1,4 @@
-//! Functions whose values do not follow from their arguments: random ones, and `current_watermark`.
+//! Functions whose values do not follow from their arguments: random ones, external ones, and `current_watermark`.
 //!
 //! They are volatile, so the optimiser does not fold them. Only filters, projections and computed columns can call them.
 
@@ -11,6 +11,7 @@ use arrow::error::ArrowError;
 use datafusion_common::{Result, internal_err, plan_err};
 use datafusion_expr::{Expr, ScalarUDF, Volatility};
 use highwater_core::error::Error;
+use highwater_plan::expr::ScalarFunction;
 use highwater_plan::expr::tree::Tree;
 use std::sync::Arc;
 
@@ -49,7 +50,7 @@ fn scaled(columns: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     Ok(Arc::new(numbers))
 }
 
-/// A user-defined function may have one of these names, but is never volatile.
+/// A user-defined function may have one of these names, but is not volatile then.
 fn is_call(expr: &Expr, name: &str) -> bool {
     matches!(expr, Expr::ScalarFunction(call) if call.name() == name && call.func.signature().volatility == Volatility::Volatile)
 }
@@ -63,9 +64,28 @@ pub fn is_volatile_call(expr: &Expr) -> bool {
     RANDOM.into_iter().chain([WATERMARK]).any(|name| is_call(expr, name))
 }
 
-/// The name of a random function that `expr` calls.
-pub fn random_function(expr: &Expr) -> Option<&'static str> {
-    RANDOM.into_iter().find(|name| calls(expr, name))
+/// True if `expr` itself is a call of an [external](ScalarFunction::external) function.
+pub fn is_external_call(expr: &Expr) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if ScalarFunction::is_external(&call.func))
+}
+
+/// The name of a random or external function that `expr` calls.
+pub fn random_function(expr: &Expr) -> Option<String> {
+    let mut name = None;
+    let _ = expr.exists(|part| {
+        if let Expr::ScalarFunction(call) = part
+            && (is_external_call(part) || RANDOM.iter().any(|random| is_call(part, random)))
+        {
+            name = Some(call.name().to_owned());
+        }
+        Ok(name.is_some())
+    });
+    name
+}
+
+/// True if `expr` calls `random` or `uuid`.
+pub fn calls_random(expr: &Expr) -> bool {
+    RANDOM.iter().any(|name| calls(expr, name))
 }
 
 /// True if `expr` calls `current_watermark`.

@@ -153,6 +153,14 @@ impl Expr {
         deep::with_stack(&self.0, || self.0.exists(|part| Ok(part.is_volatile_node())).unwrap_or_default())
     }
 
+    /// True if it calls an [external](ScalarFunction::external) function.
+    pub fn calls_external(&self) -> bool {
+        let is_call = |part: &Arc<dyn PhysicalExpr>| {
+            Ok(part.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| ScalarFunction::is_external(call.fun())))
+        };
+        deep::with_stack(&self.0, || self.0.exists(is_call).unwrap_or_default())
+    }
+
     /// Adds the columns that this expression reads to `found`, in order. A column that is read twice is added twice.
     pub fn collect_columns(&self, found: &mut Vec<usize>) {
         found.extend(self.as_column());

@@ -2,7 +2,9 @@
 
 use crate::expr::{Expr, OverCall};
 use crate::identity::unguarded::any_unguarded;
-use crate::{Action, BadRecords, Emit, ExpressionErrors, Plan, Reduction, StepId, stateless_inputs, upstream};
+use crate::{
+    Action, BadRecords, Emit, ExpressionErrors, Plan, Reduction, Stage, StepId, Transform, stateless_inputs, upstream,
+};
 use highwater_core::batch::Batch;
 use highwater_core::error::Result;
 use std::collections::BTreeSet;
@@ -123,13 +125,27 @@ impl Plan {
     /// True if all input rows of step `id` come from sources without state, and these can try its expressions.
     fn is_rehearsed(&self, id: StepId) -> bool {
         let step = &self.steps[id];
+        let can_be_tried = |action: &Action| {
+            matches!(action, Action::Source(_) | Action::Transform(_) | Action::Union) && !action.calls_external()
+        };
         matches!(step.action, Action::Transform(_) | Action::PreAggregate(_))
+            && !step.action.calls_external()
             && upstream(&self.steps, step.inputs[0].from, stateless_inputs)
-                .all(|id| matches!(self.steps[id].action, Action::Source(_) | Action::Transform(_) | Action::Union))
+                .all(|id| can_be_tried(&self.steps[id].action))
     }
 }
 
 impl Action {
+    /// True if its stages call an [external](crate::expr::ScalarFunction::external) function, so that they cannot be tried beforehand.
+    pub fn calls_external(&self) -> bool {
+        let calls = |stage: &Stage| match &stage.transform {
+            Transform::Filter(keep) => keep.calls_external(),
+            Transform::Project(columns) => columns.iter().any(Expr::calls_external),
+            Transform::Unnest { .. } | Transform::AssignWindows { .. } => false,
+        };
+        matches!(self, Action::Transform(stages) if stages.iter().any(calls))
+    }
+
     /// Fails if a key, an argument or a filter of its aggregate or window functions does for one of the input `rows`.
     pub fn try_arguments(&self, rows: &Batch) -> Result<()> {
         match self {

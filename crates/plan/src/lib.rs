@@ -220,6 +220,8 @@ pub struct Step {
     pub expiry: Option<Expiry>,
     /// The zone whose local time the bounds of the step's windows are in. None: they are compared with the watermark as they are.
     pub zone: Option<Zone>,
+    /// For an updating aggregate without keys: true if it emits the result of no rows in its first epoch, and not only with its first row.
+    pub begins_with_result: bool,
     /// The innermost view or named subquery that the step is part of, for its [`Caption`].
     pub view: Option<String>,
 }

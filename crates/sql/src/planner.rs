@@ -323,6 +323,7 @@ impl<'a> Planner<'a> {
     /// The finished plan, not yet checked.
     pub fn finish(mut self) -> Plan {
         self.apply_expression_errors();
+        self.begin_joined_aggregates_with_results();
         let warnings = [self.steps_beyond_state_ttl(), self.warnings].concat();
         Plan { settings: self.settings.clone(), steps: self.steps, notes: Vec::new(), warnings, view_planner: None }
     }
@@ -345,7 +346,18 @@ impl<'a> Planner<'a> {
         };
         let lateness =
             inputs.iter().map(|input| self.watermark_lag(input.from)).fold(self.window_options.lateness, Micros::max);
-        self.steps.push(Step { name, action, inputs, schema, emit, lateness, zone: None, expiry: None, view: None });
+        self.steps.push(Step {
+            name,
+            action,
+            inputs,
+            schema,
+            emit,
+            lateness,
+            zone: None,
+            expiry: None,
+            begins_with_result: false,
+            view: None,
+        });
         self.steps.len() - 1
     }
 

@@ -4,6 +4,7 @@ pub(crate) mod casing;
 pub(crate) mod functions;
 pub(crate) mod inserts;
 pub(crate) mod mirrors;
+mod python_functions;
 pub(crate) mod schema_inference;
 pub(crate) mod steps;
 pub(crate) mod tables;
@@ -25,12 +26,14 @@ use casing::NameCasing;
 use functions::{CompiledFunctions, FunctionDef};
 use highwater_connector::{self as connector, OptionText};
 use highwater_core::error::{Error, Result};
+use highwater_functions::python::Pool;
 use highwater_plan::Connectors;
 use highwater_plan::Settings;
 use sqlparser::ast::Ident;
 use sqlparser::tokenizer::Location;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// The state of planning: what the statements so far have declared and set.
 pub(crate) struct Session<'a> {
@@ -48,6 +51,8 @@ pub(crate) struct Session<'a> {
     pub functions: Vec<FunctionDef>,
     /// The functions of CREATE FUNCTION, compiled.
     pub loaded: CompiledFunctions,
+    /// The processes for its functions in Python, once it has one.
+    pub python: Option<Arc<Pool>>,
     /// Number of readers of each name in all queries.
     pub reads: BTreeMap<String, usize>,
     /// The names of columns with the capitals that the text gives them.
@@ -104,6 +109,7 @@ impl<'a> Session<'a> {
             views: Vec::new(),
             functions: Vec::new(),
             loaded: CompiledFunctions::default(),
+            python: None,
             reads,
             casing: NameCasing::default(),
             notes: Vec::new(),

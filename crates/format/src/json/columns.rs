@@ -22,6 +22,7 @@ use base64::prelude::BASE64_STANDARD;
 use highwater_core::batch::type_name;
 use std::borrow::Cow;
 use std::cell::Cell;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 const YEAR_MICROS: i64 = 365 * 86_400_000_000;
@@ -370,12 +371,14 @@ impl ColumnReader {
     ) -> Result<ArrayRef, Mismatch> {
         let (mut keys, mut inner, mut lengths) = (Vec::new(), Vec::new(), Vec::with_capacity(values.len()));
         let objects: Vec<Option<&str>> = objects(values, lenient)?;
+        let mut places = HashMap::new();
         for object in &objects {
             let before = keys.len();
             for_fields(*object, |name, value| {
                 keys.push(Some(name));
                 inner.push(non_null(value));
             });
+            keep_last_of_repeated(&mut keys, &mut inner, before, &mut places);
             lengths.push(keys.len() - before);
         }
         let of_entry = |mismatch: Mismatch| mismatch.of_element(&lengths);
@@ -474,6 +477,27 @@ fn for_fields<'a>(object: Option<&'a str>, mut each: impl FnMut(&'a str, &'a str
         Ok(())
     });
     read.expect("its form was checked when the record was split into values");
+}
+
+/// Leaves one entry for each key among those from `start` on: the first, with the value of the last. `places` is only a buffer.
+fn keep_last_of_repeated<'a>(
+    keys: &mut Values<'a>,
+    values: &mut Values<'a>,
+    start: usize,
+    places: &mut HashMap<Cow<'a, str>, usize>,
+) {
+    if keys.len() - start < 2 {
+        return;
+    }
+    places.clear();
+    for at in start..keys.len() {
+        let quoted = keys[at].unwrap_or_default();
+        let next = start + places.len();
+        let place = *places.entry(unquoted(quoted).unwrap_or(Cow::Borrowed(quoted))).or_insert(next);
+        (keys[place], values[place]) = (keys[at], values[at]);
+    }
+    keys.truncate(start + places.len());
+    values.truncate(start + places.len());
 }
 
 /// Parses each value that is there with `read`. If `lenient`, a value that cannot be parsed becomes None.

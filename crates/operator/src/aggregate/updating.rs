@@ -51,8 +51,8 @@ pub struct UpdatingAggregate {
     forgets: Option<ChangeOrder>,
     /// The changes of the open epoch, if they may be such retractions.
     arrived: Vec<Batch>,
-    /// True if it emits a result at the end of an input that had no rows.
-    emits_empty_result: bool,
+    /// The watermark from which it emits the result of no rows, if it has had none.
+    empty_result_from: Option<Watermark>,
 }
 
 impl UpdatingAggregate {
@@ -69,7 +69,7 @@ impl UpdatingAggregate {
             gone: 0,
             forgets: None,
             arrived: Vec::new(),
-            emits_empty_result: false,
+            empty_result_from: None,
             spec,
         })
     }
@@ -80,12 +80,28 @@ impl UpdatingAggregate {
         UpdatingAggregate { forgets, ..self }
     }
 
-    /// Gives an aggregate of changes without keys its result also if all of them have cancelled out before it, if this is the `only`
-    /// worker whose operator does so.
-    pub fn with_empty_result(self, only: bool) -> Self {
-        let reads_changes = self.spec.input.index_of(WEIGHT).is_ok();
-        let always_has_result = self.spec.keys.is_empty() && self.spec.present.is_none();
-        UpdatingAggregate { emits_empty_result: only && reads_changes && always_has_result, ..self }
+    /// Gives an aggregate without keys its result also without rows, if this is the `only` worker whose operator does so: `at_once`, or
+    /// else at the end of changes that have all cancelled out before it.
+    pub fn with_empty_result(self, only: bool, at_once: bool) -> Self {
+        let has_result = only && self.spec.keys.is_empty() && self.spec.present.is_none();
+        let from = if at_once { Some(Watermark::NONE) } else { self.reads_changes().then_some(Watermark::END) };
+        UpdatingAggregate { empty_result_from: from.filter(|_| has_result), ..self }
+    }
+
+    fn reads_changes(&self) -> bool {
+        self.spec.input.index_of(WEIGHT).is_ok()
+    }
+
+    /// Gives the open epoch the one group of an aggregate without keys, with no rows.
+    fn add_empty_group(&mut self) -> Result<()> {
+        if !self.reads_changes() {
+            self.changes = GroupedAccumulators::of_nothing(&self.spec)?;
+            return Ok(());
+        }
+        // all its calls are weighted sums
+        let schema = self.spec.partial_schema()?;
+        let zeros = vec![Arc::new(Int64Array::from(vec![0])) as ArrayRef; schema.fields().len()];
+        self.changes.merge(&[], &with_types(&zeros, &schema)?, 1)
     }
 
     /// For each of `groups` groups with these `results`: true if it has rows.
@@ -194,11 +210,8 @@ impl Operator for UpdatingAggregate {
     }
 
     fn on_epoch(&mut self, _: Epoch, mark: Watermark, out: &mut Output) -> Result<()> {
-        if self.emits_empty_result && mark == Watermark::END && self.keys.is_empty() && self.changes.is_empty() {
-            // all its calls are weighted sums
-            let schema = self.spec.partial_schema()?;
-            let zeros = vec![Arc::new(Int64Array::from(vec![0])) as ArrayRef; schema.fields().len()];
-            self.changes.merge(&[], &with_types(&zeros, &schema)?, 1)?;
+        if self.empty_result_from.is_some_and(|from| mark >= from) && self.keys.is_empty() && self.changes.is_empty() {
+            self.add_empty_group()?;
         }
         if self.changes.is_empty() {
             return Ok(());

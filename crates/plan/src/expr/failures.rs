@@ -50,6 +50,10 @@ impl Expr {
         evaluation: impl Fn(&Batch) -> Result<T, DataFusionError>,
     ) -> Result<T> {
         evaluation(batch).map_err(|error| {
+            // an external function names its row itself, and a search would repeat its effects and its timeout
+            if matches!(error.find_root(), DataFusionError::External(_)) && self.calls_external() {
+                return from_datafusion(error);
+            }
             let first = first_failure(batch, |rows| evaluation(rows).map(drop));
             if let Some(error) =
                 first.as_ref().and_then(|(row, _)| failure_without_weight(&self.0, &batch.slice(*row, 1)))

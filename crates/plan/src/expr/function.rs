@@ -14,7 +14,7 @@ type Compute = dyn Fn(&[ArrayRef]) -> Result<ArrayRef> + Send + Sync;
 
 /// A scalar function of SQL: it computes a column of values from columns of arguments, one batch at a time.
 ///
-/// It must be deterministic: the same arguments always give the same value, because a replay calls it again.
+/// Unless it is [external](ScalarFunction::external) it must be deterministic: the same arguments always give the same value, because a replay calls it again.
 ///
 /// ```
 /// use arrow::array::{ArrayRef, AsArray, BooleanArray};
@@ -58,6 +58,17 @@ impl ScalarFunction {
     pub fn with_digest(mut self, digest: [u8; 32]) -> Self {
         self.digest = Some(digest);
         self
+    }
+
+    /// Makes it an external function: one that may be dear, have effects, or answer differently the next time. It is called once for a row
+    /// unless that fails, and never while a query is planned. Its input must be append-only.
+    pub fn external(self) -> Self {
+        ScalarFunction { signature: Signature::user_defined(Volatility::Volatile), ..self }
+    }
+
+    /// True if `function` is an [external](ScalarFunction::external) one.
+    pub fn is_external(function: &ScalarUDF) -> bool {
+        function.inner().is::<ScalarFunction>() && function.signature().volatility == Volatility::Volatile
     }
 
     /// The name in SQL.

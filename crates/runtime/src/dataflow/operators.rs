@@ -179,7 +179,7 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
                 }
                 Grouping::Updating => Box::new(
                     UpdatingAggregate::new(spec, feed, &step.schema)?
-                        .with_empty_result(worker == 0)
+                        .with_empty_result(worker == 0, step.begins_with_result)
                         .with_forgetting(step.forgets().then(|| order_of_changes(plan, step.inputs[0].from))),
                 ),
                 Grouping::Session { .. } => Box::new(SessionAggregate::new(spec, feed, Arc::clone(&step.schema))?),

@@ -22,19 +22,26 @@ pub struct Rehearsal {
     plan: Arc<Plan>,
     source: StepId,
     context: Context,
+    /// The steps with external functions, whose answer to a trial would say nothing of the next. They find their failing rows themselves.
+    skipped: BTreeSet<StepId>,
     /// For each sink that rows have reached, a stager whose records are thrown away; `None` if the sink has none.
     stagers: RefCell<BTreeMap<StepId, Option<Box<dyn Stager>>>>,
 }
 
 impl Rehearsal {
     pub fn new(plan: &Arc<Plan>, source: StepId, context: &Context) -> Self {
-        Rehearsal { plan: Arc::clone(plan), source, context: context.clone(), stagers: RefCell::default() }
+        let skipped = (0..plan.steps.len()).filter(|id| plan.steps[*id].action.calls_external()).collect();
+        Rehearsal { plan: Arc::clone(plan), source, context: context.clone(), skipped, stagers: RefCell::default() }
     }
 
-    /// As [`Rehearsal::new`], after `failed` has failed. It connects to no other sink.
+    /// As [`Rehearsal::new`], after `failed` has failed. It connects to no other sink, and calls external functions again to find the record.
     pub fn after_failure(plan: &Arc<Plan>, source: StepId, failed: StepId, context: &Context) -> Self {
         let others = plan.sinks().filter(|(id, _)| *id != failed).map(|(id, _)| (id, None));
-        Rehearsal { stagers: RefCell::new(others.collect()), ..Rehearsal::new(plan, source, context) }
+        Rehearsal {
+            stagers: RefCell::new(others.collect()),
+            skipped: BTreeSet::new(),
+            ..Rehearsal::new(plan, source, context)
+        }
     }
 
     /// Fails if an expression or a sink will for one of `rows`, which the source is about to emit.
@@ -73,6 +80,7 @@ impl Rehearsal {
         let step = &self.plan.steps[id];
         let is_updating = self.plan.steps[from].emit == Emit::Updating;
         Ok(match &step.action {
+            _ if self.skipped.contains(&id) => Vec::new(),
             Action::Transform(stages) => {
                 let mut out = Output::default();
                 Transforms::new(stages, is_updating).on_batch(rows.clone(), &mut out)?;

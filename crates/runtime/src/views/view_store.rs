@@ -357,6 +357,7 @@ mod tests {
                 emit: highwater_plan::Emit::Updating,
                 lateness: 0,
                 zone: None,
+                begins_with_result: false,
                 view: None,
                 expiry: None,
             };

@@ -28,7 +28,7 @@ fn read_sql_files(text: Text) -> Vec<String> {
     nesting::with_stack(|| {
         for statement in statements::parse(Text { sql: &sql, ..text }) {
             if let Kind::CreateFunction(function) = statement.kind {
-                let _ = bundle::read(Path::new(&function.file.0), &folder.join(&function.file.0));
+                let _ = function.file().map(|file| bundle::read(Path::new(file), &folder.join(file)));
             }
         }
     });

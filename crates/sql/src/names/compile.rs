@@ -52,8 +52,8 @@ pub(crate) fn compile_call(expr: &Logical, schema: &DFSchema) -> Result<Aggregat
 
 /// Refuses calls of random functions and of `current_watermark`.
 pub(crate) fn refuse_volatile(expr: &Logical) -> Result<()> {
-    let function = random_function(expr).or_else(|| reads_watermark(expr).then_some("current_watermark"));
-    function.map_or(Ok(()), |function| Err(unsupported_context(function)))
+    let function = random_function(expr).or_else(|| reads_watermark(expr).then(|| "current_watermark".to_owned()));
+    function.map_or(Ok(()), |function| Err(unsupported_context(&function)))
 }
 
 /// A typed NULL, for a column that an INSERT leaves out.

@@ -8,7 +8,7 @@ use arrow::datatypes::{DataType as ArrowType, FieldRef};
 use highwater_format::declared::DeclaredField;
 use sqlparser::ast::{
     AccessExpr, BinaryOperator, DataType, Expr, Function, FunctionArguments, Ident, Select, SelectItem, Subscript,
-    Value, Visitor,
+    TableFactor, Value, Visitor,
 };
 use sqlparser::tokenizer::Span;
 use std::collections::BTreeMap;
@@ -140,6 +140,19 @@ fn declared_digits(declared: &DeclaredField, data_type: &ArrowType) -> Option<u8
 /// Records the aliases of times, so that a time keeps its precision under another name.
 impl Visitor for Precisions {
     type Break = ();
+
+    fn post_visit_table_factor(&mut self, table: &TableFactor) -> ControlFlow<()> {
+        if let TableFactor::UNNEST { alias: Some(alias), array_exprs, .. } = table
+            && self.looks_inside
+            && let Some(digits) = array_exprs.iter().filter_map(|list| self.of(list)).min()
+        {
+            alias
+                .columns
+                .iter()
+                .for_each(|column| _ = self.columns.entry(normal(&column.name)).or_insert(Some(digits)));
+        }
+        ControlFlow::Continue(())
+    }
 
     fn post_visit_select(&mut self, select: &Select) -> ControlFlow<()> {
         for item in &select.projection {

@@ -1,4 +1,4 @@
-//! The result of an aggregate of changes without GROUP BY while it has no rows: 0 for a count, NULL for most others.
+//! The result of an aggregate without GROUP BY while it has no rows: 0 for a count, NULL for most others.
 //!
 //! A reduction has no result for a key without rows. A count of changes has, so the reduction is joined to one.
 
@@ -11,10 +11,26 @@ use datafusion_expr::{Expr as Logical, LogicalPlanBuilder, lit, when};
 use datafusion_functions_aggregate::expr_fn::count;
 use highwater_core::error::Result;
 use highwater_plan::expr::from_datafusion;
-use highwater_plan::{Revision, is_in_recursion};
+use highwater_plan::{Action, Grouping, Revision, is_in_recursion};
 use std::sync::Arc;
 
 impl Planner<'_> {
+    /// Lets the aggregates without keys that a join reads, as those of scalar subqueries are, have their row from the start. Otherwise the
+    /// rows of the other side would find none while nothing is counted. In Flink they find none.
+    pub(super) fn begin_joined_aggregates_with_results(&mut self) {
+        if self.settings.revision() < Revision::Third || self.dialect == Dialect::Flink {
+            return;
+        }
+        let mut is_joined = vec![false; self.steps.len()];
+        for (id, step) in self.steps.iter_mut().enumerate().rev() {
+            let joins = is_joined[id] || matches!(step.action, Action::Join(_));
+            step.inputs.iter().for_each(|input| is_joined[input.from] |= joins);
+            step.begins_with_result = is_joined[id]
+                && !step.forgets()
+                && matches!(&step.action, Action::Aggregate(spec) if spec.keys.is_empty() && spec.grouping == Grouping::Updating);
+        }
+    }
+
     /// True if `aggregate`, a reduction of `stream`, has a result without rows. In Flink it has none.
     pub(super) fn needs_empty_result(&self, stream: &Stream, aggregate: &Aggregate) -> bool {
         aggregate.group_expr.is_empty()

@@ -298,7 +298,7 @@ fn read_columns(
                 Expr::column(field.name(), index)
             }
             ColumnDef::Computed(value) => match random_function(value) {
-                Some(function) if gives != Gives::Rows => return Err(over_changelog(function)),
+                Some(function) if gives != Gives::Rows => return Err(over_changelog(&function)),
                 _ => compile_with_random(value, &known_df, &known)?,
             },
         });

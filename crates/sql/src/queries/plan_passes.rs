@@ -7,6 +7,7 @@ pub(crate) mod arrival;
 mod coalesce;
 mod computed_columns;
 mod deferred_columns;
+mod external_calls;
 mod grouping_sets;
 mod guards;
 mod limited_queries;
@@ -44,7 +45,11 @@ pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
     // Operations that are NULL where they fail become nullable. In this half, so that a view's columns say so.
     let plan = if catalog.failures_are_null { nullable_failures::make_failures_nullable(plan)? } else { plan };
     // Scalar subqueries that may have no row become nullable, for the same reason.
-    let plan = if catalog.revision < Revision::Third { plan } else { single_rows::make_missing_rows_nullable(plan)? };
+    let plan = if catalog.revision < Revision::Third {
+        plan
+    } else {
+        single_rows::make_missing_rows_nullable(plan, catalog.dialect())?
+    };
     // A cast between ROWs with different field names matches them by position.
     let plan = row_casts::cast_rows_by_position(plan, catalog)?;
     // Joins that `mark_temporal_joins` has marked become nodes that the optimiser pushes no filter through.
@@ -75,6 +80,8 @@ pub(super) fn optimize_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
     let plan = time_zone::localize_times(plan, options)?;
     // Each call of random() and the like becomes a column. Before any pass that copies or moves expressions.
     let lifted = volatile_calls::lift_volatile_calls(plan)?;
+    // So does each call of a function in Python. After the pass before, since the conditions around such a call are copied.
+    let lifted = lifted.transform_data(external_calls::lift_external_calls)?;
     // Expressions that DataFusion would simplify wrongly are wrapped, and constant arithmetic is checked for overflow.
     let plan = simplifier::guard_expressions(lifted.data)?;
     // Constants that Arrow would compare or cast wrongly are wrapped. Before the rules evaluate them.

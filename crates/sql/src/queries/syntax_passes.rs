@@ -31,12 +31,14 @@ pub(super) fn rewrite_query(query: &mut Query, catalog: &Catalog) {
     named_windows::inline_named_windows(query);
     // GROUP BY TUMBLE(…) becomes the window function in FROM.
     group_windows::move_windows_to_from(query);
+    // Before the next pass hides which lists the elements of UNNEST are from.
+    let precisions = expressions::precisions_in(query, catalog);
     // A join with UNNEST or a table function becomes a hidden table function over the relations before it.
     unnest::wrap_unnest_joins(query, catalog);
     // FOR SYSTEM_TIME AS OF and ASOF JOIN become plain joins with a marker in ON, for `build_temporal_joins`.
     temporal::mark_temporal_joins(query, catalog);
     // Expressions that DataFusion refuses or misreads become others. Last, to reach those that the passes above have written.
-    expressions::rewrite_expressions(query, catalog);
+    expressions::rewrite_expressions(query, catalog, precisions);
 }
 
 /// As [`rewrite_query`], with the one pass that can fail.
@@ -52,7 +54,8 @@ pub(super) fn rewrite_query_with_hints(
 
 /// The only pass that applies to an expression outside of a query.
 pub(super) fn rewrite_value(value: &mut Expr, catalog: &Catalog) {
-    expressions::rewrite_expressions(value, catalog);
+    let precisions = expressions::precisions_in(value, catalog);
+    expressions::rewrite_expressions(value, catalog, precisions);
 }
 
 /// Plans `query` by `plan`, with the passes that run only after a failure: they need types, or change the names of columns.

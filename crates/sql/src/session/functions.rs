@@ -1,10 +1,10 @@
-//! `CREATE FUNCTION`: compiles functions whose code is in a WebAssembly file next to the definition.
+//! `CREATE FUNCTION`: declares a function, and compiles those in WebAssembly. The code is in a file next to the definition.
 //!
 //! Every process reads and checks the file itself when it plans the definition. The plan's fingerprint contains the file's digest.
 
-use super::Session;
+use super::{Session, python_functions};
 use crate::queries::refuse;
-use crate::text::create_function::CreateFunction;
+use crate::text::create_function::{Body, CreateFunction, Language};
 use crate::text::dialect::normal;
 use crate::text::place::Text;
 use crate::text::{Kind, include, nesting, statements};
@@ -15,6 +15,7 @@ use highwater_functions::wasm::{DeclaredFunction, Limits};
 use highwater_plan::Connectors;
 use highwater_plan::expr::{AggregateFunction, ScalarFunction};
 use highwater_plan::type_name;
+use sqlparser::tokenizer::Location;
 use std::path::Path;
 
 const FUEL: OptionSpec = OptionSpec::both(
@@ -26,7 +27,7 @@ const FUEL: OptionSpec = OptionSpec::both(
 const MEMORY: OptionSpec =
     OptionSpec::both("memory", Takes::Bytes, Preset::Is("64 MiB"), "memory that the function may have, on each worker");
 
-/// The options of CREATE FUNCTION.
+/// The options of a function in WebAssembly.
 const OPTIONS: [&OptionSpec; 2] = [&FUEL, &MEMORY];
 
 /// Limit of the option `memory`: the address space of 32 bits.
@@ -75,11 +76,16 @@ impl Session<'_> {
         let name = normal(&function.name);
         let at = function.name.span.start;
         let options = Options::new(std::mem::take(&mut function.options));
-        let declared: Vec<NamedOption> = OPTIONS.iter().map(|spec| NamedOption::from(*spec)).collect();
+        let specs: &[&OptionSpec] = match function.language {
+            Language::Wasm => &OPTIONS,
+            Language::Python => &python_functions::OPTIONS,
+        };
+        let declared: Vec<NamedOption> = specs.iter().map(|spec| NamedOption::from(*spec)).collect();
         let mut wrong = std::mem::take(&mut function.wrong);
+        let text = self.text;
         let located = |error: Error| match error.excerpt() {
             Some(_) => error,
-            None => self.text.error_at(error, at),
+            None => text.error_at(error, at),
         };
         wrong.extend(options.check(&declared).into_iter().map(located));
         if let Some(error) = Error::join(wrong) {
@@ -98,52 +104,74 @@ impl Session<'_> {
                 .text
                 .error_at(error.help("give it another name; `highwater functions` lists those that are taken"), at));
         }
+        let arguments = function.arguments.iter().map(|(name, data_type)| format!("{name} {}", type_name(data_type)));
+        let signature =
+            format!("{name}({}) {}", arguments.collect::<Vec<_>>().join(", "), type_name(&function.returns));
+        let aggregate = function.aggregate;
+        let about = match function.language {
+            Language::Wasm => self.add_wasm_function(function, &options, connectors).map_err(located)?,
+            Language::Python => {
+                let (loaded, about) = self.python_function(function, &options, connectors).map_err(located)?;
+                self.add_scalar(loaded);
+                about
+            }
+        };
+        self.functions.push(FunctionDef { name, aggregate, signature, about });
+        Ok(())
+    }
+
+    fn add_scalar(&mut self, function: ScalarFunction) {
+        self.catalog.add_function(&function);
+        self.loaded.scalars.push(function);
+    }
+
+    /// Returns a description of the code.
+    fn add_wasm_function(
+        &mut self,
+        function: CreateFunction,
+        options: &Options,
+        connectors: &dyn Connectors,
+    ) -> Result<String> {
         let memory = options.bytes(&MEMORY)?;
         if !(1 << 16..=MEMORY_MAX).contains(&memory) {
-            return Err(located(options.wrong(&MEMORY, "a function's memory must be from 64 KiB to 4 GiB")));
+            return Err(options.wrong(&MEMORY, "a function's memory must be from 64 KiB to 4 GiB"));
         }
         let limits = Limits { fuel: options.whole(&FUEL)?, memory };
-        let (file, file_at) = &function.file;
-        let directory = Path::new(self.text.name).parent().unwrap_or(Path::new(""));
-        let path = connectors.folder().unwrap_or(directory).join(file);
-        let code = bundle::read(Path::new(file), &path).map_err(|error| self.text.error_at(error, *file_at))?;
-        let code = code.map_err(|error| {
-            let error = Error::invalid(format!("'{}' cannot be read: {error}", path.display()));
-            let help = "the path of a function's file is relative to the folder of the definition";
-            self.text.error_at(error.help(help), *file_at)
-        })?;
-        let signature = {
-            let arguments =
-                function.arguments.iter().map(|(name, data_type)| format!("{name} {}", type_name(data_type)));
-            let arguments = arguments.collect::<Vec<_>>().join(", ");
-            format!("{name}({arguments}) {}", type_name(&function.returns))
+        let (text, at) = (self.text, function.body.1);
+        let Body::File(file) = function.body.0 else {
+            let error = Error::invalid("the code of a function in WebAssembly is in a file");
+            return Err(text.error_at(error.help("write AS 'f.wasm'"), at));
         };
         let declared = DeclaredFunction {
-            name: name.clone(),
+            name: normal(&function.name),
             arguments: function.arguments,
             states: function.states.into_iter().map(|(_, data_type)| data_type).collect(),
             returns: function.returns,
             strict: function.strict,
-            file: file.clone(),
-            code,
+            code: self.code_in(&file, at, connectors)?,
+            file,
             limits,
         };
-        let located = |error: Error| self.text.error_at(error, *file_at);
-        match function.aggregate {
-            true => {
-                let loaded = declared.aggregate().map_err(located)?;
-                self.catalog.add_aggregate(&loaded);
-                self.loaded.aggregates.push(loaded);
-            }
-            false => {
-                let loaded = declared.scalar().map_err(located)?;
-                self.catalog.add_function(&loaded);
-                self.loaded.scalars.push(loaded);
-            }
+        let located = |error: Error| text.error_at(error, at);
+        if function.aggregate {
+            let loaded = declared.aggregate().map_err(located)?;
+            self.catalog.add_aggregate(&loaded);
+            self.loaded.aggregates.push(loaded);
+        } else {
+            self.add_scalar(declared.scalar().map_err(located)?);
         }
-        let digest = blake3::Hash::from(declared.digest()).to_hex();
-        let about = format!("WebAssembly of {file}, {}", &digest[..12]);
-        self.functions.push(FunctionDef { name, aggregate: function.aggregate, signature, about });
-        Ok(())
+        Ok(format!("WebAssembly of {}, {}", declared.file, &blake3::Hash::from(declared.digest()).to_hex()[..12]))
+    }
+
+    /// The content of a function's `file`, which the definition names `at` that place.
+    pub(super) fn code_in(&self, file: &str, at: Location, connectors: &dyn Connectors) -> Result<Vec<u8>> {
+        let directory = Path::new(self.text.name).parent().unwrap_or(Path::new(""));
+        let path = connectors.folder().unwrap_or(directory).join(file);
+        let code = bundle::read(Path::new(file), &path).map_err(|error| self.text.error_at(error, at))?;
+        code.map_err(|error| {
+            let error = Error::invalid(format!("'{}' cannot be read: {error}", path.display()));
+            let help = "the path of a function's file is relative to the folder of the definition";
+            self.text.error_at(error.help(help), at)
+        })
     }
 }

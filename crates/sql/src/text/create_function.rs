@@ -1,9 +1,9 @@
-//! `CREATE FUNCTION`: arguments, result, and the file with the code.
+//! `CREATE FUNCTION`: arguments, result, and the code or its file.
 
 use super::dialect::normal;
 use super::parts::{Failure, parse_name, parse_options, parse_type};
 use super::place::Text;
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Field};
 use highwater_connector::OptionText;
 use highwater_core::error::{Error, Result, nearest};
 use sqlparser::ast::Ident;
@@ -22,10 +22,44 @@ pub(crate) struct CreateFunction {
     pub states: Vec<(String, DataType)>,
     pub returns: DataType,
     pub strict: bool,
-    /// The name of the file, and its place in the text.
-    pub file: (String, Location),
+    pub language: Language,
+    /// What follows AS, and its place in the text.
+    pub body: (Body, Location),
     pub options: BTreeMap<String, OptionText>,
     pub wrong: Vec<Error>,
+}
+
+impl CreateFunction {
+    /// The file with the code, unless that is inline.
+    pub fn file(&self) -> Option<&str> {
+        let Body::File(written) = &self.body.0 else { return None };
+        Some(self.file_and_entry().map_or(written, |(file, _)| file))
+    }
+
+    /// The name that the function has in Python.
+    pub fn entry(&self) -> &str {
+        self.file_and_entry().map_or(&self.name.value, |(_, entry)| entry)
+    }
+
+    /// The parts of `'file.py:function'`.
+    fn file_and_entry(&self) -> Option<(&str, &str)> {
+        let (Body::File(written), Language::Python) = (&self.body.0, self.language) else { return None };
+        written.rsplit_once(':').filter(|(file, _)| file.ends_with(".py"))
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Language {
+    Wasm,
+    Python,
+}
+
+/// The place of a function's code.
+#[derive(Debug)]
+pub(crate) enum Body {
+    File(String),
+    /// The code itself, between `$$` and `$$`.
+    Inline(String),
 }
 
 /// The name of a function among those of tables and views: with `()` after it.
@@ -50,8 +84,8 @@ pub(super) fn parse_create_function(
     };
     let found = parser.peek_token();
     if matches!(&found.token, Token::Word(word) if word.keyword == Keyword::AS) {
-        let error = Error::invalid("functions in Java and Python are not supported");
-        let help = format!("write it in a language that compiles to WebAssembly, and declare its arguments: {form}");
+        let error = Error::invalid("Flink's functions in Java and PyFlink are not supported");
+        let help = format!("write it in plain Python or compile it to WebAssembly, and declare its arguments: {form}");
         return wrong_at(error.help(help), at);
     }
     if found.token != Token::LParen {
@@ -59,13 +93,13 @@ pub(super) fn parse_create_function(
         return wrong_at(error.help(format!("write {form}")), at);
     }
     let arguments = parse_typed(text, parser, &mut wrong)?;
-    let Clauses { returns, states, file, language, strict, options } = parse_clauses(text, parser, &mut wrong)?;
+    let Clauses { returns, states, body, language, strict, options } = parse_clauses(text, parser, &mut wrong)?;
     let absent = |what: &str| {
         Failure::Located(
             text.error_at(Error::invalid(format!("this function has no {what}")).help(format!("write {form}")), at),
         )
     };
-    if !language && file.is_some() {
+    if language.is_none() && body.is_some() {
         return Err(absent("LANGUAGE"));
     }
     let found = parser.peek_token();
@@ -90,8 +124,20 @@ pub(super) fn parse_create_function(
         }
     };
     let returns = returns.ok_or_else(|| absent("RETURNS"))?;
-    let file = file.ok_or_else(|| absent("file"))?;
-    Ok(CreateFunction { name, if_not_exists, aggregate, arguments, states, returns, strict, file, options, wrong })
+    let (body, language) = body.zip(language).ok_or_else(|| absent("file"))?;
+    Ok(CreateFunction {
+        name,
+        if_not_exists,
+        aggregate,
+        arguments,
+        states,
+        returns,
+        strict,
+        language,
+        body,
+        options,
+        wrong,
+    })
 }
 
 /// The clauses after the arguments, as far as they are there.
@@ -100,8 +146,8 @@ struct Clauses {
     returns: Option<DataType>,
     /// The columns of STATE, and its place.
     states: Option<(Vec<(String, DataType)>, Location)>,
-    file: Option<(String, Location)>,
-    language: bool,
+    body: Option<(Body, Location)>,
+    language: Option<Language>,
     strict: bool,
     options: BTreeMap<String, OptionText>,
 }
@@ -118,6 +164,10 @@ fn parse_clauses(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Res
                 if parser.parse_keywords(&[Keyword::NULL, Keyword::ON, Keyword::NULL, Keyword::INPUT]) {
                     clauses.strict = true;
                     true
+                } else if parser.parse_keyword(Keyword::TABLE) {
+                    let columns = parse_typed(text, parser, wrong)?.into_iter();
+                    let row = DataType::Struct(columns.map(|(name, of)| Field::new(name, of, true)).collect());
+                    clauses.returns.replace(DataType::new_list(row, true)).is_none()
                 } else {
                     clauses.returns.replace(parse_type(text, parser, wrong)?.1).is_none()
                 }
@@ -129,13 +179,19 @@ fn parse_clauses(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Res
             }
             Keyword::LANGUAGE => {
                 parser.next_token();
-                check_language(text, &parser.parse_identifier()?)?;
-                !std::mem::replace(&mut clauses.language, true)
+                clauses.language.replace(language_named(text, &parser.parse_identifier()?)?).is_none()
             }
             Keyword::AS => {
                 parser.next_token();
-                let at = parser.peek_token().span.start;
-                clauses.file.replace((parser.parse_literal_string()?, at)).is_none()
+                let found = parser.peek_token();
+                let body = match found.token {
+                    Token::DollarQuotedString(code) => {
+                        parser.next_token();
+                        Body::Inline(code.value)
+                    }
+                    _ => Body::File(parser.parse_literal_string()?),
+                };
+                clauses.body.replace((body, found.span.start)).is_none()
             }
             Keyword::WITH => {
                 parser.next_token();
@@ -155,18 +211,16 @@ fn parse_clauses(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Res
     }
 }
 
-/// Refuses functions in another language than WebAssembly.
-fn check_language(text: Text, name: &Ident) -> Result<(), Failure> {
-    if name.value.eq_ignore_ascii_case("wasm") {
-        return Ok(());
-    }
-    let error = Error::invalid(format!("functions in {} are not supported", name.value));
-    let help = match nearest(&name.value.to_lowercase(), ["wasm"]) {
-        Some(near) => format!("did you mean '{near}'?"),
-        None => "use LANGUAGE wasm: many languages compile to it; a Rust program can also register functions of its \
-                 own"
-        .to_owned(),
+fn language_named(text: Text, name: &Ident) -> Result<Language, Failure> {
+    let help = match name.value.to_lowercase().as_str() {
+        "wasm" => return Ok(Language::Wasm),
+        "python" => return Ok(Language::Python),
+        other => match nearest(other, ["wasm", "python"]) {
+            Some(near) => format!("did you mean '{near}'?"),
+            None => "use LANGUAGE python, or wasm: many languages compile to it; a Rust program can also register functions of its own".to_owned(),
+        },
     };
+    let error = Error::invalid(format!("functions in {} are not supported", name.value));
     Err(Failure::Located(text.error_at(error.help(help), name.span.start)))
 }
 

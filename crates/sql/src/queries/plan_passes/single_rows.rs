@@ -5,6 +5,7 @@
 
 use crate::names::fallible::{nullable, nullable_operation};
 use crate::names::simplifier::changed;
+use crate::text::settings::Dialect;
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, Result};
 use datafusion_expr::expr::{Exists, InSubquery, SetComparison, SetQuantifier};
@@ -137,7 +138,9 @@ fn comparison_for(expr: &Expr, outer: &DFSchema) -> Result<Option<Expr>> {
 }
 
 /// Makes scalar subqueries nullable that may have no row. DataFusion types them as their column, and folds `IS NULL` and `coalesce` by that.
-pub(super) fn make_missing_rows_nullable(plan: LogicalPlan) -> Result<LogicalPlan> {
+/// In Flink's dialect all of them may: an aggregate has no row before its first input.
+pub(super) fn make_missing_rows_nullable(plan: LogicalPlan, dialect: Dialect) -> Result<LogicalPlan> {
+    let is_wrongly_not_null = |expr: &Expr| is_wrongly_not_null(expr, dialect);
     let wrap = |expr: Expr, _: &DFSchema| {
         expr.transform_up(|part| {
             if let Some(wrapped) = nullable_operation(&part).filter(|inner| nullable_operation(inner).is_some()) {
@@ -159,8 +162,10 @@ pub(super) fn make_missing_rows_nullable(plan: LogicalPlan) -> Result<LogicalPla
     Ok(rewrite_plan(plan, rewrite)?.data)
 }
 
-fn is_wrongly_not_null(expr: &Expr) -> Result<bool> {
+fn is_wrongly_not_null(expr: &Expr, dialect: Dialect) -> Result<bool> {
     let Expr::ScalarSubquery(Subquery { subquery, .. }) = expr else { return Ok(false) };
     let is_not_null = subquery.schema().fields().first().is_some_and(|field| !field.is_nullable());
-    Ok(is_not_null && SingleRow::of(subquery)?.is_none_or(|row| !row.conditions.is_empty()))
+    let may_lack_row =
+        dialect == Dialect::Flink || SingleRow::of(subquery)?.is_none_or(|row| !row.conditions.is_empty());
+    Ok(is_not_null && may_lack_row)
 }

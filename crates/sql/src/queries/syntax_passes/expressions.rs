@@ -20,12 +20,17 @@ use sqlparser::ast::{
 use sqlparser::tokenizer::Span;
 use std::ops::ControlFlow;
 
-/// Rewrites all such expressions in `tree`.
-pub(super) fn rewrite_expressions(tree: &mut (impl Visit + VisitMut), catalog: &Catalog) {
-    let mut precisions = catalog.precisions_for(&*tree);
+/// The precisions of the times that `tree` reads or names.
+pub(super) fn precisions_in(tree: &impl Visit, catalog: &Catalog) -> flink::Precisions {
+    let mut precisions = catalog.precisions_for(tree);
     if catalog.dialect() == Dialect::Flink {
         let _ = walk(tree, &mut precisions);
     }
+    precisions
+}
+
+/// Rewrites all such expressions in `tree`, whose times have these `precisions`.
+pub(super) fn rewrite_expressions(tree: &mut impl VisitMut, catalog: &Catalog, precisions: flink::Precisions) {
     let _ = walk_mut(tree, &mut Syntax { catalog, precisions });
 }
 

@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# Lints the Python of the product, packs the program $HIGHWATER into a wheel, and tests that in a virtual environment outside the checkout.
+# Arguments go to pytest.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+python=$(tools/python.sh)
+worker=crates/functions/src/python/worker.py
+
+"$python" -m ruff format --no-cache --check python "$worker"
+"$python" -m ruff check --no-cache python "$worker"
+"$python" -m mypy --strict --ignore-missing-imports --allow-subclassing-any --cache-dir /dev/null \
+  python/highwater_sql python/build_hook.py "$worker"
+
+folder=$(mktemp -d)
+trap 'rm -rf "$folder"' EXIT
+strip -o "$folder/highwater" "$HIGHWATER"
+python3 -m venv "$folder/venv"
+pip=("$folder/venv/bin/pip" -q --disable-pip-version-check)
+HIGHWATER_PROGRAM=$folder/highwater "${pip[@]}" wheel --no-deps --wheel-dir "$folder" .
+"${pip[@]}" install "$folder"/*.whl pyarrow==27.0.0 pytest==9.2.0
+"$folder/venv/bin/python" -B -m pytest -q -p no:cacheprovider --basetemp "$folder/tests" python/tests "$@"
