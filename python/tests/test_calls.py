@@ -117,6 +117,27 @@ def test_a_generator_makes_a_table(project):
     assert project.rows(declarations, query) == [[0, "to"], [1, "be"]]
 
 
+@pytest.mark.parametrize(
+    ("returns", "body", "values"),
+    [
+        ("TABLE (i INT)", "yield from [n, 1]", [1, 2]),
+        ("TABLE (i INT, j INT)", "row = {}; yield from (row.update(i=i) or row for i in (n, 1))", [1, 2]),
+        ("TABLE (i INT, j INT)", "import dataclasses; yield dataclasses.make_dataclass('R', ['j', 'i'])(0, n)", [2]),
+    ],
+)
+def test_rows_count_as_they_were_when_they_were_yielded(project, returns, body, values):
+    function = f"CREATE FUNCTION f(n BIGINT) RETURNS {returns} LANGUAGE python AS $$def f(n): {body}$$;"
+    query = f"SELECT i + 0 AS i FROM t CROSS JOIN LATERAL TABLE(f(n)) AS u ({'i, j' if 'j' in returns else 'i'})"
+    assert project.rows(project.table("n BIGINT", [{"n": 2}]) + function, query) == [[value] for value in values]
+
+
+def test_the_readers_of_a_view_share_its_results(project):
+    view = "CREATE VIEW v AS SELECT n, inverse(n) AS i, window_start FROM tumble(t, ts, INTERVAL '1' HOUR) WHERE n > 1;"
+    query = "SELECT i FROM v UNION ALL SELECT i + n FROM v WHERE n > 2"
+    assert project.rows(project.table(COLUMNS, NUMBERS) + INVERSE + view, query) == [[2], [4], [6]]
+    assert project.lines("calls") == ["2", "4"]
+
+
 def test_a_computed_column_calls_a_function(project):
     declarations = INVERSE + project.table("n BIGINT, i AS inverse(n)", [{"n": 2}])
     assert project.rows(declarations, "SELECT i, i + 1 AS j FROM t WHERE i > 1") == [[4, 5]]
@@ -128,6 +149,8 @@ def test_a_computed_column_calls_a_function(project):
     [
         ("SELECT inverse(count(*)) FROM t GROUP BY n", "inverse() cannot be called over updating rows"),
         ("SELECT a.n FROM t a JOIN t b ON inverse(a.n) = b.n", "inverse() cannot be called here"),
+        ("WITH c AS (SELECT n, inverse(n) AS i FROM t) SELECT a.i, b.i AS j FROM c a JOIN c b ON a.n = b.n", "its query is read twice"),
+        ("SELECT inverse(n * 1.5) FROM t", "argument 1 of inverse() is an integer"),
         ("SELECT sum(inverse(n)) OVER (ORDER BY ts) FROM t", "inverse() cannot be called here"),
         ("CREATE AGGREGATE FUNCTION f(n INT) RETURNS INT STATE (s INT) LANGUAGE python AS 'f.py'", "aggregate functions in Python are not"),
     ],

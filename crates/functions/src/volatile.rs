@@ -8,8 +8,9 @@ use arrow::array::{ArrayRef, AsArray, Int32Array};
 use arrow::compute::try_binary;
 use arrow::datatypes::{DataType, Float64Type, Int64Type};
 use arrow::error::ArrowError;
+use datafusion_common::tree_node::TreeNodeRecursion;
 use datafusion_common::{Result, internal_err, plan_err};
-use datafusion_expr::{Expr, ScalarUDF, Volatility};
+use datafusion_expr::{Expr, LogicalPlan, ScalarUDF, Volatility};
 use highwater_core::error::Error;
 use highwater_plan::expr::ScalarFunction;
 use highwater_plan::expr::tree::Tree;
@@ -67,6 +68,16 @@ pub fn is_volatile_call(expr: &Expr) -> bool {
 /// True if `expr` itself is a call of an [external](ScalarFunction::external) function.
 pub fn is_external_call(expr: &Expr) -> bool {
     matches!(expr, Expr::ScalarFunction(call) if ScalarFunction::is_external(&call.func))
+}
+
+/// True if `plan` or one of its subqueries calls an external function.
+pub fn calls_external(plan: &LogicalPlan) -> bool {
+    let calls = |expr: &Expr| expr.exists(|part| Ok(is_external_call(part))).map(stop_if);
+    plan.apply_with_subqueries(|node| node.apply_expressions(calls)).is_ok_and(|end| end == TreeNodeRecursion::Stop)
+}
+
+fn stop_if(is_found: bool) -> TreeNodeRecursion {
+    if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }
 }
 
 /// The name of a random or external function that `expr` calls.

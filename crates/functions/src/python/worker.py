@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 import json
 import linecache
+import math
 import os
 import reprlib
 import resource
@@ -15,7 +17,8 @@ import sys
 import threading
 import traceback
 import types
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
 from importlib.util import decode_source
 from itertools import chain
 from numbers import Integral
@@ -28,6 +31,7 @@ RESULT, BAD_ROW, INVALID, PROGRESS = b"R", b"E", b"I", b"P"
 # How often memory is checked and progress is reported.
 WATCH_MILLISECONDS = 100
 RESULT_BYTES_MAX = 1 << 30
+FLOAT_MAX = 3.4028235e38
 FRAMES_MAX = 8
 MESSAGE_CHARACTERS_MAX = 1000
 OWN_FILE = "<string>"
@@ -98,34 +102,88 @@ def values_of(column: pa.Array) -> list[Any]:
     return values
 
 
+class Misfit(Exception):
+    """A result that is not of the declared type."""
+
+
+def is_missing(kind: type) -> bool:
+    """True for the types of None, and of pandas' NA and NaT."""
+    return kind is NONE or kind.__name__ in ("NAType", "NaTType")
+
+
+def copier(of: pa.DataType) -> Callable[[Any], Any]:
+    """Makes plain lists, dicts and tuples of a result. They are copies, since a function may change what it has returned or yielded."""
+    if not of.num_fields:
+        return lambda value: None if is_missing(type(value)) else value
+    names = [of.field(index).name for index in range(of.num_fields)]
+    parts = [copier(of.field(index).type) for index in range(of.num_fields)]
+
+    def copy_list(value: Any) -> list[Any]:
+        if isinstance(value, (str, bytes, Mapping)) or not isinstance(value, Iterable):
+            raise Misfit(f"{reprlib.repr(value)} is no list")
+        is_numpy = getattr(value, "ndim", 0) == 1 and not of.value_type.num_fields
+        elements: list[Any] = value.tolist() if is_numpy else list(map(parts[0], value))  # type: ignore[attr-defined]
+        return elements
+
+    def copy_map(value: Any) -> list[Any]:
+        if not isinstance(value, (Mapping, list)):
+            raise Misfit(f"{reprlib.repr(value)} is no dict")
+        return list(map(parts[0], dict(value).items()))
+
+    def copy_row(value: Any) -> tuple[Any, ...]:
+        if dataclasses.is_dataclass(value):
+            value = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+        if isinstance(value, Mapping):
+            if unknown := value.keys() - names:
+                raise Misfit(f"the ROW has no field {unknown.pop()!r}")
+            value = [value.get(name) for name in names]
+        if not isinstance(value, (tuple, list)) or len(value) != len(names):
+            raise Misfit(f"{reprlib.repr(value)} is no dict, dataclass or tuple of {len(names)}")
+        return tuple(copy(part) for copy, part in zip(parts, value))
+
+    copy = copy_map if pa.types.is_map(of) else copy_row if pa.types.is_struct(of) else copy_list
+    return lambda value: None if is_missing(type(value)) else copy(value)
+
+
 def check(values: Sequence[Any], of: pa.DataType) -> None:
-    """Refuses what pyarrow would take silently as another value: 1.5 as 1, a text as a list of letters, a misspelled field as NULL."""
+    """Refuses what pyarrow would take silently as another value, such as 1.5 as 1. Nested `values` come from the `copier`."""
     kinds = set(map(type, values)) - {NONE}
+    given = (value for value in values if value is not None)
     if pa.types.is_integer(of) and not all(issubclass(kind, Integral) for kind in kinds):
-        if any(value is not None and value != int(value) for value in values):
-            raise ValueError("it is no whole number")
+        if any(value != int(value) for value in given):
+            raise Misfit("it is no whole number")
+    elif pa.types.is_float32(of):
+        if any(FLOAT_MAX < abs(value) < math.inf for value in given):
+            raise Misfit("it is too large")
     elif pa.types.is_temporal(of) and any(issubclass(kind, (int, float)) for kind in kinds):
-        raise TypeError("it is a number, and no value of the module datetime")
-    elif pa.types.is_map(of):
-        entries = [entry for value in values if value is not None for entry in dict(value).items()]
-        check([key for key, _ in entries], of.key_type)
-        check([item for _, item in entries], of.item_type)
-    elif pa.types.is_list(of):
-        if any(issubclass(kind, (str, bytes, Mapping)) for kind in kinds):
-            raise TypeError("it is no list")
-        check(list(chain.from_iterable(value for value in values if value is not None)), of.value_type)
+        raise Misfit("it is a number, and no value of the module datetime")
+    elif pa.types.is_date(of) and any(issubclass(kind, datetime) for kind in kinds):
+        raise Misfit("it has a time of day")
+    elif pa.types.is_timestamp(of):
+        if any((getattr(value, "tzinfo", None) is None) != (of.tz is None) for value in given):
+            raise Misfit("it has a time zone" if of.tz is None else "it has no time zone")
     elif pa.types.is_struct(of):
-        names = [field.name for field in of]
-        rows = [row if isinstance(row, Mapping) else dict(zip(names, row)) for row in values if row is not None]
-        if unknown := set(chain.from_iterable(rows)).difference(names):
-            raise ValueError(f"the ROW has no field {unknown.pop()!r}")
-        for field in of:
-            check([row.get(field.name) for row in rows], field.type)
+        for field, column in zip(of, zip(*given)):
+            check(column, field.type)
+    elif of.num_fields:
+        check(list(chain.from_iterable(given)), of.field(0).type)
 
 
 def array_of(values: Sequence[Any], of: pa.DataType) -> pa.Array:
+    if any(kind is not NONE and is_missing(kind) for kind in set(map(type, values))):
+        values = [None if is_missing(type(value)) else value for value in values]
     check(values, of)
     return pa.array(values, of)
+
+
+def is_plain_cast(given: pa.DataType, to: pa.DataType) -> bool:
+    """True if Arrow's cast keeps each value or fails. Others round decimals, and make times and booleans of numbers."""
+    families = [
+        (pa.types.is_integer(given), pa.types.is_integer(to) or pa.types.is_floating(to)),
+        (pa.types.is_floating(given), pa.types.is_integer(to) or pa.types.is_float64(to)),
+        (pa.types.is_large_string(given) or pa.types.is_string_view(given), pa.types.is_string(to)),
+    ]
+    return bool(given == to) or any(map(all, families))
 
 
 class Modules:
@@ -154,6 +212,7 @@ class Function:
         declared = {key.decode(): value.decode() for key, value in schema.metadata.items()}
         self.name, self.returns, self.takes_arrays = declared["name"], declared["returns"], declared["call"] == "arrow"
         self.type = schema.field(0).type
+        self.copy = copier(self.type)
         # The results of the open batch so far. Their number tells the progress, and the row that has failed.
         self.results: list[Any] = []
         self.call = self.load(declared["file"], declared["entry"], code, modules)
@@ -170,7 +229,7 @@ class Function:
             advice = f"install it for {sys.executable}; of a definition's own files only the named one is loaded"
             raise self.invalid(described(error), advice) from None
         except (Exception, SystemExit) as error:
-            raise self.invalid(described(error), f"correct {file}") from None
+            raise self.invalid(described(error), "correct its code") from None
         if not callable(function):
             advice = f"define it with `def {entry}(…)`, or as a class with `__call__`"
             raise self.invalid(f"{file} has no function '{entry}'", advice)
@@ -208,12 +267,14 @@ class Function:
             return f"{self.name}({', '.join(arguments)})"
 
         calls: Iterator[Any] = map(self.call, *columns)
-        if pa.types.is_list(self.type):
-            calls = (list(result) if isinstance(result, Iterator) else result for result in calls)
+        if self.type.num_fields:
+            calls = map(self.copy, calls)
         try:
             # unlike `extend`, a loop does not take a function's StopIteration for the end
             for _ in columns[0]:
                 results.append(next(calls))
+        except Misfit as error:
+            raise self.mismatch(f"the result of {call_of(len(results))} is", error) from None
         except (Exception, SystemExit) as error:
             raise Failure(BAD_ROW, f"{call_of(len(results))} raised {described(error)}", BAD_ROW_HELP) from None
         try:
@@ -231,14 +292,18 @@ class Function:
             result = self.call(*batch.columns)
         except (Exception, SystemExit) as error:
             raise Failure(BAD_ROW, f"{self.name}() raised {described(error)}", BAD_ROW_HELP) from None
-        if isinstance(result, (str, bytes)) or not hasattr(result, "__len__") or len(result) != len(batch):
+        if isinstance(result, (str, bytes, Mapping, set)) or not hasattr(result, "__len__") or len(result) != len(batch):
             message = f"{self.name}() has returned {reprlib.repr(result)} for {len(batch)} rows"
             raise Failure(INVALID, message, "with 'call' = 'arrow' it returns an array with a value for each row")
         try:
-            if isinstance(result, (list, tuple)) or getattr(result, "ndim", 1) > 1:
-                return array_of(list(result), self.type)
-            column = pa.chunked_array(result) if hasattr(result, "__arrow_c_stream__") else pa.chunked_array([pa.array(result)])
-            return column.cast(self.type).combine_chunks()
+            is_of_objects = getattr(result, "dtype", None) == "O"
+            if hasattr(result, "__arrow_c_stream__") and not is_of_objects:
+                result = pa.chunked_array(result).combine_chunks()
+            elif getattr(result, "ndim", 0) == 1 and not is_of_objects:
+                result = pa.array(result)
+            if isinstance(result, pa.Array) and is_plain_cast(result.type, self.type):
+                return result.cast(self.type)
+            return array_of(list(map(self.copy, values_of(result) if isinstance(result, pa.Array) else result)), self.type)
         except Exception as error:
             raise self.mismatch(f"a result of {self.name}() is", error) from None
 

@@ -132,7 +132,14 @@ impl ScalarUDFImpl for ScalarFunction {
     }
 
     fn coerce_types(&self, given: &[DataType]) -> datafusion_common::Result<Vec<DataType>> {
-        coerce_arguments(&self.name, given, &self.arguments)
+        let loses_fraction = |(given, wanted): (&DataType, &DataType)| given.is_numeric() && !given.is_integer() && wanted.is_integer();
+        match given.iter().zip(&self.arguments).position(loses_fraction) {
+            // the other kinds of functions have always taken such an argument
+            Some(at) if self.signature.volatility == Volatility::Volatile => {
+                plan_err!("argument {} of {}() is an integer: CAST or round the value", at + 1, self.name)
+            }
+            _ => coerce_arguments(&self.name, given, &self.arguments),
+        }
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> datafusion_common::Result<ColumnarValue> {

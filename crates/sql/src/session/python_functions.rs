@@ -76,9 +76,9 @@ impl Session<'_> {
     }
 }
 
-/// `code` without the indentation that all its lines have, which comes from the SQL around it.
+/// `code` without the indentation of its first line, which comes from the SQL around it. The lines of a string may have less.
 fn dedented(code: &str) -> String {
     let indentation = |line: &str| line.len() - line.trim_start_matches([' ', '\t']).len();
-    let common = code.lines().filter(|line| !line.trim().is_empty()).map(indentation).min().unwrap_or(0);
+    let common = code.lines().find(|line| !line.trim().is_empty()).map_or(0, indentation);
     code.lines().flat_map(|line| [&line[common.min(indentation(line))..], "\n"]).collect()
 }

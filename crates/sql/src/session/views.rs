@@ -17,6 +17,7 @@ use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::planner::ContextProvider;
 use highwater_connector as connector;
 use highwater_core::error::{Error, Result};
+use highwater_functions::volatile::calls_external;
 use sqlparser::ast::{self, Ident};
 use sqlparser::tokenizer::{Location, Span};
 use std::collections::BTreeSet;
@@ -71,7 +72,8 @@ impl Session<'_> {
             && !self.catalog.revision.is_first()
             && arrival::event_time(&plan).is_none()
             && is_repeatable(&plan);
-        let shared = self.reads.get(&name).is_some_and(|reads| *reads > 1) && !has_open_windows(&plan) && !needs_time;
+        let is_read_twice = self.reads.get(&name).is_some_and(|reads| *reads > 1);
+        let shared = is_read_twice && ((!has_open_windows(&plan) && !needs_time) || calls_external(&plan));
         self.catalog.views.insert(name.clone(), Arc::new(ViewDef { plan, schema, shared, start }));
         self.views.retain(|known| *known != name);
         self.views.push(name);

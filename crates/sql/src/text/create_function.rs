@@ -165,8 +165,10 @@ fn parse_clauses(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Res
                     clauses.strict = true;
                     true
                 } else if parser.parse_keyword(Keyword::TABLE) {
-                    let columns = parse_typed(text, parser, wrong)?.into_iter();
-                    let row = DataType::Struct(columns.map(|(name, of)| Field::new(name, of, true)).collect());
+                    let row = match parse_typed(text, parser, wrong)?.as_slice() {
+                        [(_, only)] => only.clone(),
+                        all => DataType::Struct(all.iter().map(|(name, of)| Field::new(name, of.clone(), true)).collect()),
+                    };
                     clauses.returns.replace(DataType::new_list(row, true)).is_none()
                 } else {
                     clauses.returns.replace(parse_type(text, parser, wrong)?.1).is_none()

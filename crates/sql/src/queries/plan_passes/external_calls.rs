@@ -3,22 +3,46 @@
 //! The optimiser copies and moves expressions, but no column that a volatile function has computed. So a row gets one result, whichever
 //! steps read it. A call behind a condition stays behind it: its column is NULL for the rows that would not have reached it.
 
+use crate::names::errors::to_datafusion;
 use crate::queries::{columns_of, project};
-use datafusion_common::tree_node::Transformed;
+use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, Result};
 use datafusion_expr::expr::{Case, ScalarFunction};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::{BinaryExpr, Expr, Operator, when};
-use highwater_functions::volatile::is_external_call;
+use highwater_core::error::Error;
+use highwater_functions::volatile::{calls_external, is_external_call};
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use std::sync::Arc;
 
 /// Rewrites all filters, projections and aggregates of `plan` that have such calls.
 pub(super) fn lift_external_calls(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    if !calls_external(&plan) {
+        return Ok(Transformed::no(plan));
+    }
+    refuse_copies(&plan)?;
     rewrite_plan(plan, |node| match &node {
         LogicalPlan::Filter(_) | LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) => lifted(node),
         _ => Ok(Transformed::no(node)),
     })
+}
+
+/// A query of WITH is planned into each of its readers, which would get different results for a row.
+fn refuse_copies(plan: &LogicalPlan) -> Result<()> {
+    let mut seen = Vec::new();
+    let check = |node: &LogicalPlan| match node {
+        LogicalPlan::SubqueryAlias(alias) if calls_external(&alias.input) => {
+            if !seen.contains(&alias.input) {
+                seen.push(Arc::clone(&alias.input));
+                return Ok(TreeNodeRecursion::Continue);
+            }
+            let error = Error::invalid(format!("'{}' calls a function in Python, and its query is read twice", alias.alias));
+            Err(to_datafusion(error.help("make it a view, whose readers share its rows: CREATE VIEW name AS …")))
+        }
+        _ => Ok(TreeNodeRecursion::Continue),
+    };
+    plan.apply_with_subqueries(check).map(drop)
 }
 
 fn has_call(expr: &Expr) -> Result<bool> {
