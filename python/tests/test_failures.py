@@ -48,7 +48,7 @@ def test_an_exception_is_null_or_a_bad_record_by_the_setting(project):
         ("import datetime; return datetime.datetime(2026, 1, 1)", "TIMESTAMP_LTZ", "it has no time zone"),
         ("import datetime; return datetime.datetime(2026, 1, 1, 12)", "DATE", "it has a time of day"),
         ("return 1e300", "FLOAT", "it is too large"),
-        ("return n", "TIMESTAMP(3) WITH ('call' = 'arrow')", "it is a number"),
+        ("return n", "TIMESTAMP(3) CALLED ON NULL INPUT WITH ('call' = 'arrow')", "it is a number"),
         ("return n.cast('double')", "DECIMAL(10, 2) WITH ('call' = 'arrow')", "a result of f() is no DECIMAL(10, 2)"),
         ("return n", "BOOLEAN WITH ('call' = 'arrow')", "a result of f() is no BOOLEAN"),
         ("return next(iter([]))", "BIGINT", "StopIteration"),

@@ -132,7 +132,8 @@ impl ScalarUDFImpl for ScalarFunction {
     }
 
     fn coerce_types(&self, given: &[DataType]) -> datafusion_common::Result<Vec<DataType>> {
-        let loses_fraction = |(given, wanted): (&DataType, &DataType)| given.is_numeric() && !given.is_integer() && wanted.is_integer();
+        let loses_fraction =
+            |(given, wanted): (&DataType, &DataType)| given.is_numeric() && !given.is_integer() && wanted.is_integer();
         match given.iter().zip(&self.arguments).position(loses_fraction) {
             // the other kinds of functions have always taken such an argument
             Some(at) if self.signature.volatility == Volatility::Volatile => {

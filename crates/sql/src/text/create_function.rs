@@ -167,7 +167,9 @@ fn parse_clauses(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Res
                 } else if parser.parse_keyword(Keyword::TABLE) {
                     let row = match parse_typed(text, parser, wrong)?.as_slice() {
                         [(_, only)] => only.clone(),
-                        all => DataType::Struct(all.iter().map(|(name, of)| Field::new(name, of.clone(), true)).collect()),
+                        all => {
+                            DataType::Struct(all.iter().map(|(name, of)| Field::new(name, of.clone(), true)).collect())
+                        }
                     };
                     clauses.returns.replace(DataType::new_list(row, true)).is_none()
                 } else {

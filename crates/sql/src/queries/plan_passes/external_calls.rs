@@ -37,7 +37,8 @@ fn refuse_copies(plan: &LogicalPlan) -> Result<()> {
                 seen.push(Arc::clone(&alias.input));
                 return Ok(TreeNodeRecursion::Continue);
             }
-            let error = Error::invalid(format!("'{}' calls a function in Python, and its query is read twice", alias.alias));
+            let error =
+                Error::invalid(format!("'{}' calls a function in Python, and its query is read twice", alias.alias));
             Err(to_datafusion(error.help("make it a view, whose readers share its rows: CREATE VIEW name AS …")))
         }
         _ => Ok(TreeNodeRecursion::Continue),
