@@ -293,7 +293,7 @@ impl Log {
         self.starter = Some(starter);
     }
 
-    /// Says of the generation that is started next that it reads the input again, with empty state.
+    /// Marks the next [`Record::Start`] as a reprocess: it reads the input again, with empty state.
     pub fn reprocess(&mut self) {
         self.reprocesses = true;
     }

@@ -81,7 +81,7 @@ fn stop_if(is_found: bool) -> TreeNodeRecursion {
 }
 
 /// The name of a random or external function that `expr` calls.
-pub fn random_function(expr: &Expr) -> Option<String> {
+pub fn nondeterministic_function(expr: &Expr) -> Option<String> {
     let mut name = None;
     let _ = expr.exists(|part| {
         if let Expr::ScalarFunction(call) = part

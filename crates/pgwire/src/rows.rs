@@ -61,7 +61,7 @@ pub struct Rows {
     converted: VecDeque<Row>,
     /// The rows after those that are converted.
     rest: Option<RecordBatch>,
-    /// Set if all rows come from a subscription.
+    /// For `SUBSCRIBE`: the source of all rows, in place of `converted` and `rest`.
     subscription: Option<Box<dyn RowFeed>>,
     _memory: Reservation,
 }

@@ -10,7 +10,7 @@ use futures_util::future::LocalBoxFuture;
 /// The options of a `SUBSCRIBE`.
 #[derive(Clone, Copy)]
 pub struct Options {
-    /// True if a row marks the end of each epoch.
+    /// `PROGRESS`: true if a progress row follows each complete epoch.
     pub progress: bool,
     /// False if the rows that the view has at the start are left out.
     pub snapshot: bool,

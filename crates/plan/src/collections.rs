@@ -133,11 +133,7 @@ pub fn is_recomputed(steps: &[Step], id: StepId) -> bool {
 
 /// True if `stage` may make other rows of the same ones each time.
 pub fn is_volatile(stage: &Stage) -> bool {
-    match &stage.transform {
-        Transform::Filter(keep) => keep.is_volatile(),
-        Transform::Project(columns) => columns.iter().any(Expr::is_volatile),
-        Transform::Unnest { .. } | Transform::AssignWindows { .. } => false,
-    }
+    stage.expressions().iter().any(Expr::is_volatile)
 }
 
 /// True if collections compute all rows of step `id` again after a restore, not only those that can still find a match.

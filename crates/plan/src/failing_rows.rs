@@ -2,9 +2,7 @@
 
 use crate::expr::{Expr, OverCall};
 use crate::identity::unguarded::any_unguarded;
-use crate::{
-    Action, BadRecords, Emit, ExpressionErrors, Plan, Reduction, Stage, StepId, Transform, stateless_inputs, upstream,
-};
+use crate::{Action, BadRecords, Emit, ExpressionErrors, Plan, Reduction, Stage, StepId, stateless_inputs, upstream};
 use highwater_core::batch::Batch;
 use highwater_core::error::Result;
 use std::collections::BTreeSet;
@@ -138,12 +136,7 @@ impl Plan {
 impl Action {
     /// True if its stages call an [external](crate::expr::ScalarFunction::external) function, so that they cannot be tried beforehand.
     pub fn calls_external(&self) -> bool {
-        let calls = |stage: &Stage| match &stage.transform {
-            Transform::Filter(keep) => keep.calls_external(),
-            Transform::Project(columns) => columns.iter().any(Expr::calls_external),
-            Transform::Unnest { .. } | Transform::AssignWindows { .. } => false,
-        };
-        matches!(self, Action::Transform(stages) if stages.iter().any(calls))
+        matches!(self, Action::Transform(stages) if stages.iter().flat_map(Stage::expressions).any(Expr::calls_external))
     }
 
     /// Fails if a key, an argument or a filter of its aggregate or window functions does for one of the input `rows`.

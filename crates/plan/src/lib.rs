@@ -220,7 +220,7 @@ pub struct Step {
     pub expiry: Option<Expiry>,
     /// The zone whose local time the bounds of the step's windows are in. None: they are compared with the watermark as they are.
     pub zone: Option<Zone>,
-    /// For an updating aggregate without keys: true if it emits the result of no rows in its first epoch, and not only with its first row.
+    /// For a global updating aggregate: true if it emits its result for empty input in the first epoch.
     pub begins_with_result: bool,
     /// The innermost view or named subquery that the step is part of, for its [`Caption`].
     pub view: Option<String>,
@@ -444,6 +444,17 @@ pub struct Stage {
     pub transform: Transform,
     /// Columns of the output.
     pub schema: SchemaRef,
+}
+
+impl Stage {
+    /// The predicate of a filter, or the expressions of a projection.
+    pub fn expressions(&self) -> &[Expr] {
+        match &self.transform {
+            Transform::Filter(keep) => std::slice::from_ref(keep),
+            Transform::Project(values) => values,
+            Transform::Unnest { .. } | Transform::AssignWindows { .. } => &[],
+        }
+    }
 }
 
 /// A stateless operation that turns one batch into one batch.

@@ -479,7 +479,7 @@ fn for_fields<'a>(object: Option<&'a str>, mut each: impl FnMut(&'a str, &'a str
     read.expect("its form was checked when the record was split into values");
 }
 
-/// Leaves one entry for each key among those from `start` on: the first, with the value of the last. `places` is only a buffer.
+/// Deduplicates the keys from `start` on; the last value wins. `places` is scratch space.
 fn keep_last_of_repeated<'a>(
     keys: &mut Values<'a>,
     values: &mut Values<'a>,

@@ -74,7 +74,7 @@ impl Process {
         })
     }
 
-    /// The results of `function` for the rows of `arguments`. After any error but one of data the process is of no use.
+    /// Evaluates `function` over a batch of `arguments`. The process can be reused after a `Data` error, but after no other.
     pub fn call(&mut self, function: &PythonFunction, arguments: &[ArrayRef]) -> Result<ArrayRef> {
         if !self.loaded.contains(&function.name) {
             self.load(function)?;

@@ -80,8 +80,8 @@ impl UpdatingAggregate {
         UpdatingAggregate { forgets, ..self }
     }
 
-    /// Gives an aggregate without keys its result also without rows, if this is the `only` worker whose operator does so: `at_once`, or
-    /// else at the end of changes that have all cancelled out before it.
+    /// Lets a global aggregate emit its result for empty input, such as a count of 0: in the first epoch if `at_once`, else at the end of
+    /// a changelog. `only` must be true on one worker alone.
     pub fn with_empty_result(self, only: bool, at_once: bool) -> Self {
         let has_result = only && self.spec.keys.is_empty() && self.spec.present.is_none();
         let from = if at_once { Some(Watermark::NONE) } else { self.reads_changes().then_some(Watermark::END) };

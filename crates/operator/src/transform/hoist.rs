@@ -39,7 +39,7 @@ fn hoist(stages: &[Stage], parent: &Schema, list: usize, numbered: bool) -> Resu
             && !part.is_volatile()
     };
     let mut computed = vec![Expr::column("list", list)];
-    for value in stages.iter().flat_map(expressions) {
+    for value in stages.iter().flat_map(Stage::expressions) {
         value.replace_parts(|part| {
             is_of_parent(part).then(|| part.clone()).inspect(|part| computed.push(part.clone()))
         })?;
@@ -77,18 +77,10 @@ fn hoist(stages: &[Stage], parent: &Schema, list: usize, numbered: bool) -> Resu
                 Stage { transform: Transform::Filter(moved(keep)?), schema: Arc::clone(&schema) }
             }
             _ => {
-                let values = expressions(stage).iter().map(&mut moved).collect::<Result<_>>()?;
+                let values = stage.expressions().iter().map(&mut moved).collect::<Result<_>>()?;
                 Stage { transform: Transform::Project(values), schema: Arc::clone(&stage.schema) }
             }
         });
     }
     Ok(Some(rewritten))
-}
-
-fn expressions(stage: &Stage) -> &[Expr] {
-    match &stage.transform {
-        Transform::Filter(keep) => std::slice::from_ref(keep),
-        Transform::Project(values) => values,
-        Transform::Unnest { .. } | Transform::AssignWindows { .. } => &[],
-    }
 }

@@ -60,7 +60,7 @@ impl ScalarFunction {
         self
     }
 
-    /// Makes it an external function: one that may be dear, have effects, or answer differently the next time. It is called once for a row
+    /// Makes it an external function: one that may be expensive, non-deterministic, or have side effects. It is called once for a row
     /// unless that fails, and never while a query is planned. Its input must be append-only.
     pub fn external(self) -> Self {
         ScalarFunction { signature: Signature::user_defined(Volatility::Volatile), ..self }

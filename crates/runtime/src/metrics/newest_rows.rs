@@ -11,7 +11,7 @@ use std::sync::Mutex;
 /// Number of rows that are kept of a sink.
 pub const NEWEST_ROWS_MAX: usize = 20;
 
-/// The last batches of a sink on one worker, the oldest first, each with its time. They are slices, so keeping them copies no row.
+/// The tail of a sink's input on one worker: zero-copy slices with their arrival times, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct NewestRows(Mutex<VecDeque<(Micros, Batch)>>);
 
@@ -35,9 +35,9 @@ impl NewestRows {
 pub struct SinkRows {
     /// The table's name.
     pub table: String,
-    /// The table's columns. Batches of changes have a weight behind them.
+    /// The table's columns. Batches of a changelog have the weight as a further column.
     pub schema: SchemaRef,
-    /// Batches with the times at which the sink got them. Those of one worker are in their order.
+    /// Batches with their arrival times, ordered within each worker only.
     pub batches: Vec<(Micros, Batch)>,
 }
 

@@ -22,7 +22,7 @@ pub struct Rehearsal {
     plan: Arc<Plan>,
     source: StepId,
     context: Context,
-    /// The steps with external functions, whose answer to a trial would say nothing of the next. They find their failing rows themselves.
+    /// Steps that call external functions, which must not be evaluated twice. They screen their own input.
     skipped: BTreeSet<StepId>,
     /// For each sink that rows have reached, a stager whose records are thrown away; `None` if the sink has none.
     stagers: RefCell<BTreeMap<StepId, Option<Box<dyn Stager>>>>,

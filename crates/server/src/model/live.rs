@@ -67,7 +67,7 @@ pub struct Step {
     /// The step as a part of a query, such as `GROUP BY customer`
     #[serde(default)]
     pub clause: String,
-    /// The view that it is part of, unless that only filters and computes columns, then the tables and materialized views that get its rows; of a source or a sink, its own name
+    /// The view that contains the step, if known, followed by the sinks and materialized views downstream. For a source or a sink: its table
     #[serde(default)]
     pub relations: Vec<String>,
     /// Kind of the step

@@ -9,7 +9,7 @@ use datafusion_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion_physical_expr::aggregate::LoweredAggregateBuilder;
 use datafusion_physical_expr::{create_physical_expr, expressions as physical};
 use highwater_core::error::{Error, Result};
-use highwater_functions::volatile::{random_function, reads_watermark, unsupported_context};
+use highwater_functions::volatile::{nondeterministic_function, reads_watermark, unsupported_context};
 use highwater_plan::expr::tree::Tree;
 use highwater_plan::expr::{AggregateCall, Expr, from_datafusion};
 use std::sync::Arc;
@@ -52,7 +52,8 @@ pub(crate) fn compile_call(expr: &Logical, schema: &DFSchema) -> Result<Aggregat
 
 /// Refuses calls of random functions and of `current_watermark`.
 pub(crate) fn refuse_volatile(expr: &Logical) -> Result<()> {
-    let function = random_function(expr).or_else(|| reads_watermark(expr).then(|| "current_watermark".to_owned()));
+    let function =
+        nondeterministic_function(expr).or_else(|| reads_watermark(expr).then(|| "current_watermark".to_owned()));
     function.map_or(Ok(()), |function| Err(unsupported_context(&function)))
 }
 

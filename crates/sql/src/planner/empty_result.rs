@@ -15,8 +15,8 @@ use highwater_plan::{Action, Grouping, Revision, is_in_recursion};
 use std::sync::Arc;
 
 impl Planner<'_> {
-    /// Lets the aggregates without keys that a join reads, as those of scalar subqueries are, have their row from the start. Otherwise the
-    /// rows of the other side would find none while nothing is counted. In Flink they find none.
+    /// Makes global aggregates upstream of a join, such as scalar subqueries, emit a row before their first input. Otherwise the join
+    /// would have no match until then, as it has in Flink.
     pub(super) fn begin_joined_aggregates_with_results(&mut self) {
         if self.settings.revision() < Revision::Third || self.dialect == Dialect::Flink {
             return;

@@ -18,7 +18,7 @@ use highwater_connector::bad::OnError;
 use highwater_connector::{self as connector, Gives, IDLE_TIMEOUT, MAX_FUTURE, Options, STATE_TTL, WHEN_ALL_IDLE};
 use highwater_core::batch::event_time_type;
 use highwater_core::error::{Error, Result};
-use highwater_functions::volatile::{over_changelog, random_function};
+use highwater_functions::volatile::{nondeterministic_function, over_changelog};
 use highwater_plan::expr::{Expr, from_datafusion};
 use highwater_plan::{Action, BadRecords, Emit, Position, Settings, SourceStep, TimeAttribute, WhenAllIdle};
 use sqlparser::tokenizer::Location;
@@ -297,7 +297,7 @@ fn read_columns(
                 let index = given.index_of(field.name()).map_err(|e| Error::internal(e.to_string()))?;
                 Expr::column(field.name(), index)
             }
-            ColumnDef::Computed(value) => match random_function(value) {
+            ColumnDef::Computed(value) => match nondeterministic_function(value) {
                 Some(function) if gives != Gives::Rows => return Err(over_changelog(&function)),
                 _ => compile_with_random(value, &known_df, &known)?,
             },

@@ -12,7 +12,7 @@ use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema};
 use datafusion_expr::{Expr as Logical, ExprSchemable};
 use highwater_core::error::{Error, Result};
-use highwater_functions::volatile::{calls_random, over_changelog, random_function, watermark_argument};
+use highwater_functions::volatile::{calls_random, nondeterministic_function, over_changelog, watermark_argument};
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::expr::tree::Tree;
 use highwater_plan::{Action, Emit, Input, Route, event_time_type};
@@ -21,7 +21,7 @@ use std::sync::Arc;
 impl Planner<'_> {
     /// Prepares `stream` for the random functions in `exprs`, if there are any.
     pub(super) fn prepare_random(&mut self, stream: &mut Stream, exprs: &[Logical]) -> Result<()> {
-        match exprs.iter().find_map(random_function) {
+        match exprs.iter().find_map(nondeterministic_function) {
             Some(function) if stream.emit == Emit::Updating => Err(over_changelog(&function)),
             // a row gets another value in each of its windows
             Some(_) if exprs.iter().any(calls_random) => assign_windows(self, stream),

@@ -22,7 +22,7 @@ use highwater_connector::{
 use highwater_core::error::{Error, Result, nearest};
 use highwater_format::declared::{mark_inferred, with_distinct_names};
 use highwater_functions::opaque::Opaque;
-use highwater_functions::volatile::random_function;
+use highwater_functions::volatile::nondeterministic_function;
 use highwater_plan::Connectors;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::expr::tree::Tree;
@@ -200,7 +200,7 @@ impl Session<'_> {
                     let (value, field) = self.computed(value, &name, &seen, *at)?;
                     let value = value.transform_up(|part| match &part {
                         Expr::Column(column) => match computed.get(column.name()) {
-                            Some(inner) if random_function(inner).is_some() => {
+                            Some(inner) if nondeterministic_function(inner).is_some() => {
                                 Err(to_datafusion(reads_random(column.name())))
                             }
                             Some(inner) => Ok(Transformed::yes(inner.clone())),

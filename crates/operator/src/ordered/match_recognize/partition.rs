@@ -46,14 +46,14 @@ struct Attempt {
     start: usize,
     place: Place,
     state: State,
-    /// If it [rests](Resting): the position of the first row that its threads have not counted.
-    rests_from: usize,
+    /// While it is [parked](Parked): the position of the first row that its threads have not counted.
+    parked_at: usize,
 }
 
-/// The first attempts of a partition, for as long as each row only adds to the current variable of all their threads, as in a long run of
-/// `A+`. Such a row does not visit them, so it costs the same however many are open.
+/// The oldest attempts, while all their threads are in a self-loop of the automaton, as in a long run of `A+`. Rows that take that loop
+/// skip them, and so cost the same however many attempts are open.
 #[derive(Debug, Default)]
-struct Resting {
+struct Parked {
     attempts: usize,
     /// One thread for each state that they are in.
     samples: Vec<Thread>,
@@ -86,7 +86,7 @@ pub struct Partition {
     needed: usize,
     /// The attempts, in the order of their starts.
     attempts: VecDeque<Attempt>,
-    resting: Resting,
+    parked: Parked,
     newest: Option<Place>,
     /// After a restore: the place of the first row that may start an attempt.
     begin: Option<Place>,
@@ -117,8 +117,8 @@ impl Partition {
             found.dropped.push(row);
             return Ok(());
         }
-        if !self.resting.samples.iter().all(|thread| thread.only_repeats(&spec.pattern, met)) {
-            self.wake();
+        if !self.parked.samples.iter().all(|thread| thread.self_loops(&spec.pattern, met)) {
+            self.unpark();
         }
         self.push(row, time, spec, found)?;
         self.advance(std::iter::repeat(met), spec, found)?;
@@ -126,18 +126,18 @@ impl Partition {
         if end - self.needed >= PRUNE_ROWS && end.is_multiple_of(PRUNE_ROWS) {
             self.remove_redundant_threads(spec);
             if !merges_attempts(spec) {
-                self.rest(met, spec);
+                self.park(met, spec);
             }
         }
         Ok(())
     }
 
-    /// Lets the next attempts rest, up to the first that another row like the last, which met the conditions of `met`, would change.
-    fn rest(&mut self, met: Variables, Matching { pattern, .. }: &Matching) {
-        let Resting { attempts: resting, samples } = &mut self.resting;
-        for attempt in self.attempts.range_mut(*resting..) {
+    /// Extends the parked prefix by the attempts whose threads all self-loop on a row that meets `met`.
+    fn park(&mut self, met: Variables, Matching { pattern, .. }: &Matching) {
+        let Parked { attempts: parked, samples } = &mut self.parked;
+        for attempt in self.attempts.range_mut(*parked..) {
             let threads = attempt.state.threads();
-            if !threads.iter().all(|thread| thread.only_repeats(pattern, met)) {
+            if !threads.iter().all(|thread| thread.self_loops(pattern, met)) {
                 return;
             }
             for thread in threads {
@@ -145,24 +145,24 @@ impl Partition {
                     samples.push(thread.clone());
                 }
             }
-            attempt.rests_from = self.base + self.rows.len();
-            *resting += 1;
+            attempt.parked_at = self.base + self.rows.len();
+            *parked += 1;
         }
     }
 
-    /// Brings the resting attempts up to date.
-    fn wake(&mut self) {
+    /// Unparks all attempts, and counts the rows that they have skipped.
+    fn unpark(&mut self) {
         let end = self.base + self.rows.len();
-        for attempt in self.attempts.range_mut(..std::mem::take(&mut self.resting).attempts) {
-            let rows = end - attempt.rests_from;
+        for attempt in self.attempts.range_mut(..std::mem::take(&mut self.parked).attempts) {
+            let rows = end - attempt.parked_at;
             attempt.state.threads().iter_mut().for_each(|thread| thread.repeat(rows));
         }
     }
 
-    /// Keeps those of the attempts that do not rest for which `keeps` holds.
-    fn retain_awake(&mut self, mut keeps: impl FnMut(&mut Attempt) -> bool) {
-        let mut kept = self.resting.attempts;
-        for at in self.resting.attempts..self.attempts.len() {
+    /// As `retain_mut`, over the attempts that are not parked.
+    fn retain_active(&mut self, mut keeps: impl FnMut(&mut Attempt) -> bool) {
+        let mut kept = self.parked.attempts;
+        for at in self.parked.attempts..self.attempts.len() {
             if keeps(&mut self.attempts[at]) {
                 self.attempts.swap(kept, at);
                 kept += 1;
@@ -173,7 +173,7 @@ impl Partition {
 
     fn remove_first(&mut self, attempts: usize) {
         self.attempts.drain(..attempts);
-        self.resting.attempts = self.resting.attempts.saturating_sub(attempts);
+        self.parked.attempts = self.parked.attempts.saturating_sub(attempts);
     }
 
     /// Removes the threads that cannot become a match, because a preferred one is in the same state: one of the same attempt, or of an
@@ -181,7 +181,7 @@ impl Partition {
     fn remove_redundant_threads(&mut self, spec: &Matching) {
         let mut ends_later_attempts = merges_attempts(spec);
         let mut states = FastSet::default();
-        self.retain_awake(|attempt| {
+        self.retain_active(|attempt| {
             if !ends_later_attempts {
                 states.clear();
             }
@@ -211,7 +211,7 @@ impl Partition {
         let start = self.base + self.rows.len();
         self.rows.push(row);
         let state = State::Open(smallvec![Thread::new(&spec.pattern)]);
-        self.attempts.push_back(Attempt { start, place, state, rests_from: start });
+        self.attempts.push_back(Attempt { start, place, state, parked_at: start });
         Ok(())
     }
 
@@ -232,7 +232,7 @@ impl Partition {
         found: &mut Found,
     ) -> Result<()> {
         let Some(Place { time, .. }) = self.newest else { return Ok(()) };
-        self.retain_awake(|attempt| {
+        self.retain_active(|attempt| {
             let State::Open(threads) = &mut attempt.state else { return true };
             let (mut next, mut complete) = (SmallVec::new(), None);
             for thread in threads.drain(..) {

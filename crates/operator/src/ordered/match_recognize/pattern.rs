@@ -52,8 +52,8 @@ impl Thread {
         (self.at, self.counts[self.at].min(max.unwrap_or(min)))
     }
 
-    /// True if a row that meets the conditions of `met` does nothing but add to its current variable, and so leaves its state as it is.
-    pub fn only_repeats(&self, pattern: &[Variable], met: Variables) -> bool {
+    /// True if the only transition on a row that meets `met` leads back to this state.
+    pub fn self_loops(&self, pattern: &[Variable], met: Variables) -> bool {
         let mut next = self.with_row(pattern, met);
         next.next().is_some_and(|(thread, ends)| !ends && thread.state(pattern) == self.state(pattern))
             && next.next().is_none()
