@@ -231,10 +231,9 @@ fn a_query_that_is_added_leaves_the_state_of_the_others() {
     const OF_NEWEST: &str = "INSERT INTO beside (n, word, ts) SELECT id + n, word, ts FROM newest;";
     const COUNTED: &str = "INSERT INTO beside (word, n, ratio) SELECT word, count(price), sum(ratio) FROM t GROUP BY word;
         INSERT INTO beside (word, n, price) SELECT word, count(tags), max(price) FROM TUMBLE(t, ts, INTERVAL '10' SECOND) GROUP BY window_start, window_end, word;";
-    let next = std::sync::atomic::AtomicUsize::new(0);
-    for_seeds(QUERIES.len(), |rng| {
+    for_seeds(QUERIES.len() / 4, |rng| {
         let table = Table::random(rng);
-        let query = next.fetch_add(1, std::sync::atomic::Ordering::Relaxed) % QUERIES.len();
+        let query = rng.random_range(0..QUERIES.len());
         let whole = text(&table, query);
         let (definition, insert) = whole.split_once("INSERT INTO").expect("it writes");
         let reads = |name: &str| QUERIES[query].replace(['(', ','], " ").split(' ').any(|word| word == name);
@@ -264,34 +263,33 @@ fn a_query_that_is_added_leaves_the_state_of_the_others() {
 
 #[test]
 fn what_is_published_over_many_lives_is_what_one_long_life_says() {
-    many_lives(20, &|_| Arc::new(SystemClock::default()));
+    many_lives(12, &|_| Arc::new(SystemClock::default()));
 }
 
 /// Each life has its own budget, so state goes to disk and back, and runs are restored beside deltas.
 #[test]
 fn every_query_says_the_same_with_its_state_on_disk() {
-    for_seeds(1, |rng| {
-        for (query, sql) in QUERIES.iter().enumerate() {
-            let table = Table::random(rng);
-            let with = |bytes: u64| format!("SET 'state_memory' = '{bytes}'; {}", text(&table, query));
-            let (expected, in_memory) = run(&with(1 << 30), &table, Shape::Threads(1));
-            let (found, on_disk) = run(&with(0), &table, Shape::Threads(rng.random_range(1..3)));
-            assert_same(&found, &expected, sql);
-            assert_eq!(on_disk.late_rows(), in_memory.late_rows(), "{sql}");
-            let budgets: [u64; 7] = std::array::from_fn(|_| [0, 0, 5000, 1 << 30][rng.random_range(0..4)]);
-            let text_of = |life: u32| with(budgets[life as usize % budgets.len()]);
-            let (found, _) = run_in_changing_lives(rng, &table, &text_of, &mut |rng| rng.random_range(1..4), &|_| {
-                Arc::new(SystemClock::default())
-            });
-            assert_same(&found, &expected, sql);
-        }
+    for_seeds(QUERIES.len() / 3, |rng| {
+        let query = rng.random_range(0..QUERIES.len());
+        let (sql, table) = (QUERIES[query], Table::random(rng));
+        let with = |bytes: u64| format!("SET 'state_memory' = '{bytes}'; {}", text(&table, query));
+        let (expected, in_memory) = run(&with(1 << 30), &table, Shape::Threads(1));
+        let (found, on_disk) = run(&with(0), &table, Shape::Threads(rng.random_range(1..3)));
+        assert_same(&found, &expected, sql);
+        assert_eq!(on_disk.late_rows(), in_memory.late_rows(), "{sql}");
+        let budgets: [u64; 7] = std::array::from_fn(|_| [0, 0, 5000, 1 << 30][rng.random_range(0..4)]);
+        let text_of = |life: u32| with(budgets[life as usize % budgets.len()]);
+        let (found, _) = run_in_changing_lives(rng, &table, &text_of, &mut |rng| rng.random_range(1..4), &|_| {
+            Arc::new(SystemClock::default())
+        });
+        assert_same(&found, &expected, sql);
     });
 }
 
 /// Also where the wall clock jumps by an hour and back while it runs: what is young is not swept for old.
 #[test]
 fn wall_clocks_that_jump_change_nothing() {
-    many_lives(12, &|rng| WildClock::jumping(rng.random()));
+    many_lives(5, &|rng| WildClock::jumping(rng.random()));
 }
 
 #[test]

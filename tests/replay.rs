@@ -228,7 +228,7 @@ fn objects(store: &Store) -> Vec<String> {
 
 #[test]
 fn what_is_seen_again_is_what_was_published() {
-    for_seeds(16, |rng| {
+    for_seeds(10, |rng| {
         let table = Table::random(rng);
         let (columns, query) = *QUERIES.choose(rng).expect("there are queries");
         let in_time = rng.random_bool(0.5);

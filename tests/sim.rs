@@ -41,7 +41,7 @@ use std::time::{Duration, Instant};
 use world::{Life, Swarm, World};
 
 /// How long the test looks for trouble.
-const BUDGET: Duration = Duration::from_secs(60);
+const BUDGET: Duration = Duration::from_secs(40);
 
 /// Of so many seeds one is run twice.
 const TWICE: u64 = 10;

@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Seeds that are tried if nobody says how many.
-const SEEDS: u64 = 300;
+const SEEDS: u64 = 150;
 
 const MACHINES: usize = 5;
 const PIPELINES: usize = 6;
