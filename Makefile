@@ -8,7 +8,7 @@ cargo := cargo
 debug := $(or $(CARGO_TARGET_DIR),target)/debug/highwater
 release := $(or $(CARGO_TARGET_DIR),target)/release/highwater
 
-.PHONY: help build demo demo-kafka check unit profiling test test-connectors page api-fuzz kills trial alerts sim soak fuzz bench bench-everyday bench-connectors bench-updating install dist wheel deny
+.PHONY: help build demo demo-kafka check unit profiling test test-connectors page api-fuzz kills trial alerts sim soak fuzz bench bench-everyday bench-python bench-connectors bench-updating install dist wheel deny
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -92,6 +92,11 @@ bench-everyday: ## Everyday jobs beside DuckDB, live with WITH=--live, beside Fl
 	@tools/need.sh build
 	$(cargo) build --locked --release --bin highwater
 	@benches/everyday/run.sh $(release) $(WITH)
+
+bench-python: ## A function in Python beside Bytewax, Pathway and a plain loop; installs 1.5 GB
+	@tools/need.sh build
+	$(cargo) build --locked --release --bin highwater
+	@benches/python/run.sh $(release)
 
 bench-connectors: ## Sinks and the change stream beside their bare clients, on servers of their own
 	@tools/need.sh test

@@ -4,12 +4,12 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 python=$(tools/python.sh)
-worker=crates/functions/src/python/worker.py
+worker=crates/functions/src/python/worker
 
-"$python" -m ruff format --no-cache --check python "$worker"
-"$python" -m ruff check --no-cache python "$worker"
+"$python" -m ruff format --no-cache --check python {examples,benches}/python "$worker"
+"$python" -m ruff check --no-cache python {examples,benches}/python "$worker"
 "$python" -m mypy --strict --ignore-missing-imports --allow-subclassing-any --cache-dir /dev/null \
-  python/highwater_sql python/build_hook.py "$worker"
+  python/highwater_sql python/build_hook.py "$worker" examples/python/{fraud,topics}.py benches/python/*.py
 
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
@@ -17,5 +17,5 @@ strip -o "$folder/highwater" "$HIGHWATER"
 python3 -m venv "$folder/venv"
 pip=("$folder/venv/bin/pip" -q --disable-pip-version-check)
 HIGHWATER_PROGRAM=$folder/highwater "${pip[@]}" wheel --no-deps --wheel-dir "$folder" .
-"${pip[@]}" install "$folder"/*.whl pyarrow==27.0.0 pytest==9.2.0
-"$folder/venv/bin/python" -B -m pytest -q -p no:cacheprovider --basetemp "$folder/tests" python/tests "$@"
+"${pip[@]}" install "$folder"/*.whl --no-compile -r python/tests/requirements.txt
+"$folder/venv/bin/python" -B -m pytest -q -p no:cacheprovider --basetemp "$folder/tests" -n 2 python/tests examples/python "$@"

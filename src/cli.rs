@@ -19,6 +19,7 @@ mod help;
 pub(crate) mod local;
 mod log_filter;
 mod log_lines;
+mod python_api;
 mod remote;
 mod server;
 mod shell;
@@ -155,6 +156,9 @@ enum Command {
     /// Tell a server how a definition differs from that
     #[command(hide = true)]
     DiffNew(diff::NewArguments),
+    /// Run a query or a pipeline for the Python module
+    #[command(hide = true)]
+    PythonApi,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -182,6 +186,7 @@ pub fn main_with(extensions: &Extensions) -> ExitCode {
         Command::Diff(arguments) => return diff::run(&arguments, extensions),
         Command::DiffOld(arguments) => diff::replay_old(&arguments, extensions),
         Command::DiffNew(arguments) => diff::replay_new(&arguments, extensions),
+        Command::PythonApi => python_api::run(extensions),
         Command::Run(arguments) => match verify::trial() {
             Ok(None) => run::run(arguments, extensions, extensions),
             Ok(Some(trial)) => run::run(arguments, &Redirected::new(extensions, trial), extensions),
@@ -233,8 +238,8 @@ pub fn main_with(extensions: &Extensions) -> ExitCode {
 
 /// Sends log lines to standard error; those of pipelines and servers also go to a collector, if the environment names one.
 fn start_logging(cli: &Cli) -> Telemetry {
-    // a test starts and kills many pipelines: their log lines would hide the results
-    let preset = if matches!(cli.command, Command::Test(_)) { "warn" } else { DEFAULT_LOG };
+    // tests and scripts start many pipelines: their log lines would hide the results
+    let preset = if matches!(cli.command, Command::Test(_) | Command::PythonApi) { "warn" } else { DEFAULT_LOG };
     let wanted = if cli.log == DEFAULT_LOG { preset } else { &cli.log };
     let parsed = || EnvFilter::try_new(log_filter::directives(wanted));
     let filter = || parsed().unwrap_or_else(|_| EnvFilter::new(preset));

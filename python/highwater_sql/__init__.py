@@ -1,16 +1,29 @@
-"""Highwater, a stream processor. This package installs the program `highwater`, and tells where it is."""
+"""Highwater, a stream processor: SQL over frames, pipelines for scripts and tests, and a client of its server."""
 
 from importlib import metadata
-from pathlib import Path
 
-__all__ = ["__version__", "program"]
+from ._client import Client
+from ._engine import program
+from ._errors import DataError, Error, InvalidError, UnavailableError
+from ._frames import Rows
+from ._functions import Context, function
+from ._pipeline import Pipeline, Subscription, sql, start
+
+__all__ = [
+    "Client",
+    "Context",
+    "DataError",
+    "Error",
+    "InvalidError",
+    "Pipeline",
+    "Rows",
+    "Subscription",
+    "UnavailableError",
+    "__version__",
+    "function",
+    "program",
+    "sql",
+    "start",
+]
 
 __version__ = metadata.version("highwater-sql")
-
-
-def program() -> Path:
-    """The program that was installed with this module, whether or not its folder is on the path."""
-    for file in metadata.files("highwater-sql") or []:
-        if file.name == "highwater" and (path := Path(file.locate()).resolve()).is_file():
-            return path
-    raise FileNotFoundError("the program of the package highwater-sql is gone: install its wheel again")

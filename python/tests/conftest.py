@@ -2,6 +2,8 @@
 
 import json
 import os
+import random
+import socket
 import subprocess
 import textwrap
 import time
@@ -35,6 +37,22 @@ class Project:
             self.jobs.append(subprocess.Popen([highwater_sql.program(), *arguments], cwd=self.folder, stdout=log, stderr=log))
         return self.jobs[-1]
 
+    def free_port(self):
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            return free.getsockname()[1]
+
+    def serve(self, service, *arguments, port=None):
+        """Starts the broker or a server, and returns its port when that is open."""
+        port = port or self.free_port()
+        self.start(service, *arguments, *(["--port", str(port)] if service == "server" else ["--listen", f"127.0.0.1:{port}"]))
+
+        def is_open():
+            with socket.socket() as probe:
+                return probe.connect_ex(("127.0.0.1", port)) == 0
+
+        self.wait_for(is_open)
+        return port
+
     def query(self, declarations, query, *arguments, **environment):
         sink = "CREATE TABLE o WITH ('connector' = 'file', 'path' = 'out/', 'format' = 'json') AS"
         self.write("p.sql", f"{textwrap.dedent(declarations)}\n{sink} {query};")
@@ -59,7 +77,7 @@ class Project:
     def wait_for(self, look):
         deadline = time.monotonic() + 120
         while not (found := look()):
-            assert time.monotonic() < deadline, (self.folder / "log").read_text()
+            assert time.monotonic() < deadline, self.lines("log")
             time.sleep(0.05)
         return found
 
@@ -80,3 +98,10 @@ def project(tmp_path):
     for job in project.jobs:
         job.terminate()
         job.wait()
+
+
+@pytest.fixture
+def rng():
+    seed = int(os.environ.get("HIGHWATER_SEED") or random.getrandbits(32))
+    print(f"HIGHWATER_SEED={seed}")
+    return random.Random(seed)

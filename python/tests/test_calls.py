@@ -147,12 +147,10 @@ def test_a_computed_column_calls_a_function(project):
 @pytest.mark.parametrize(
     ("query", "message"),
     [
-        ("SELECT inverse(count(*)) FROM t GROUP BY n", "inverse() cannot be called over updating rows"),
         ("SELECT a.n FROM t a JOIN t b ON inverse(a.n) = b.n", "inverse() cannot be called here"),
         ("WITH c AS (SELECT n, inverse(n) AS i FROM t) SELECT a.i, b.i AS j FROM c a JOIN c b ON a.n = b.n", "its query is read twice"),
         ("SELECT inverse(n * 1.5) FROM t", "function 'inverse' does not take DECIMAL"),
         ("SELECT sum(inverse(n)) OVER (ORDER BY ts) FROM t", "inverse() cannot be called here"),
-        ("CREATE AGGREGATE FUNCTION f(n INT) RETURNS INT STATE (s INT) LANGUAGE python AS 'f.py'", "aggregate functions in Python are not"),
     ],
 )
 def test_calls_that_could_not_keep_their_result_are_refused(project, query, message):

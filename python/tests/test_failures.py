@@ -1,7 +1,6 @@
 """Exceptions, wrong results, and processes that hang, grow or die."""
 
 import signal
-import socket
 import sys
 from collections import Counter
 
@@ -67,8 +66,8 @@ def test_no_result_is_silently_another_value(project, body, returns, message):
         ("import nothing_like_this", "", "No module named 'nothing_like_this'"),
         ("def g(n): pass", "", "f.py has no function 'f'"),
         ("def f(a, b): pass", "", "it is declared with 1 argument"),
-        ("async def f(n): pass", "", "async functions are not supported"),
-        ("def f(n): return [1]", "WITH ('call' = 'arrow')", "f() has returned [1] for 3 rows"),
+        ("async def f(n): pass", "", "it is async"),
+        ("def f(n): return [1, 2, 3, 4]", "WITH ('call' = 'arrow')", "f() has returned [1, 2, 3, 4] for"),
         ("import time\ndef f(n): x = b'x' * 400_000_000; time.sleep(50)", "WITH ('memory' = '200 MiB')", "its limit of 200 MiB"),
     ],
 )
@@ -131,10 +130,8 @@ def test_deaths_and_a_rescale_lose_and_double_nothing_although_answers_are_rando
 
 def test_a_server_runs_python_only_if_it_is_told_to_and_keeps_the_code(project, monkeypatch):
     def serve(*arguments):
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            port = free.getsockname()[1]
+        port = project.serve("server", "--dir", f"server{len(project.jobs)}", *arguments)
         monkeypatch.setenv("HIGHWATER_SERVER", f"http://127.0.0.1:{port}")
-        project.start("server", "--port", str(port), "--dir", f"server{port}", *arguments)
         project.wait_for(lambda: project.run("ls").returncode == 0)
 
     view = "CREATE MATERIALIZED VIEW total AS SELECT sum(f(n)) AS m FROM t;"

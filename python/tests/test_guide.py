@@ -1,26 +1,65 @@
-"""Follows docs/guides/python.md: saves its files, and runs its `console wheel` blocks."""
+"""Follows the guides: saves their files, and runs their `console wheel` blocks. Runs the example that needs a topic."""
 
 import os
 import re
+import shlex
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
-GUIDE = Path(__file__).parents[2] / "docs/guides/python.md"
+import highwater_sql as hw
+import pytest
+
+ROOT = Path(__file__).parents[2]
+BROKER = "127.0.0.1:9092"
 
 
-def test_the_guide_holds(tmp_path):
-    environment = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "HIGHWATER_LOG": "error"}
+@pytest.mark.parametrize("guide", ["python.md", "python-functions.md"])
+def test_the_guide_holds(project, guide):
+    ports = {"broker": project.free_port(), "server": project.free_port()}
+    environment = os.environ | {
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "HIGHWATER_LOG": "error",
+        "HIGHWATER_SERVER": f"http://127.0.0.1:{ports['server']}",
+    }
+    page = (ROOT / "docs/guides" / guide).read_text().replace(BROKER, f"127.0.0.1:{ports['broker']}")
     commands = 0
-    for language, name, text in re.findall(r"^```(\w+) (\S+)\n(.*?)^```", GUIDE.read_text(), re.DOTALL | re.MULTILINE):
+    for language, name, text in re.findall(r"^```(\w+) (\S+)\n(.*?)^```", page, re.DOTALL | re.MULTILINE):
         if language != "console":
-            (tmp_path / name).write_text(text)
+            (project.folder / name).write_text(text)
             continue
         for command, expected in re.findall(r"^\$ (.*)\n((?:[^$].*\n)*)", text, re.MULTILINE):
+            if command.endswith("&"):
+                _, service, *arguments = shlex.split(command.partition(" > ")[0].replace("$(which python)", sys.executable))
+                project.serve(service, *arguments, port=ports[service])
+                continue
             printed = subprocess.run(
-                f"{command} 2>&1", check=False, shell=True, cwd=tmp_path, env=environment, capture_output=True, text=True
+                f"{command} 2>&1", check=False, shell=True, cwd=project.folder, env=environment, capture_output=True, text=True, timeout=300
             ).stdout
             pattern = ".*".join(map(re.escape, expected.split("…")))
             assert re.fullmatch(pattern, re.sub(r" +\n", "\n", printed), re.DOTALL), f"{command} printed\n{printed}"
             commands += 1
     assert commands >= 3
+
+
+def test_a_real_model_sorts_the_texts_of_a_topic(project):
+    import huggingface_hub
+
+    try:
+        huggingface_hub.hf_hub_download("Xenova/all-MiniLM-L6-v2", "onnx/model.onnx")
+    except huggingface_hub.errors.LocalEntryNotFoundError:
+        pytest.skip("the model cannot be downloaded")
+    broker = f"127.0.0.1:{project.serve('broker')}"
+    shutil.copy(ROOT / "examples/python/topics.py", project.folder)
+    definition = (ROOT / "examples/python/topics.sql").read_text().replace(BROKER, broker)
+    project.write("topics.sql", definition)
+    table = re.search(r"CREATE TABLE.*?;", definition, re.DOTALL)[0]
+    sender = f"{table} CREATE TABLE texts (text STRING) WITH ('connector' = 'memory'); INSERT INTO messages SELECT * FROM texts;"
+    with hw.start(sender, write=["messages"]) as pipeline:
+        texts = ["I was charged twice", "Where is my package?", "I cannot sign in", "Please give me my money back"]
+        pipeline.feed("texts", {"text": texts})
+    with hw.start(project.folder / "topics.sql") as pipeline:
+        project.wait_for(lambda: pipeline.query("SELECT sum(messages) AS n FROM subjects") == [{"n": len(texts)}])
+        counts = {row["subject"]: row["messages"] for row in pipeline.query("SELECT * FROM subjects")}
+    assert counts == {"billing": 2, "delivery": 1, "account": 1}

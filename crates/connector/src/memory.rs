@@ -86,12 +86,23 @@ pub struct MemorySource {
     batches: Arc<[Batch]>,
     splits: usize,
     gives: Gives,
+    /// The name of all rows in messages, if each split is a piece of them.
+    whole: Option<Arc<str>>,
 }
 
 impl MemorySource {
     /// A source of `batches`, assigned to `splits` splits in turn.
     pub fn new(schema: SchemaRef, batches: Vec<Batch>, splits: usize) -> Self {
-        MemorySource { schema, batches: batches.into(), splits: splits.max(1), gives: Gives::Rows }
+        MemorySource { schema, batches: batches.into(), splits: splits.max(1), gives: Gives::Rows, whole: None }
+    }
+
+    /// A source of `rows`, cut into up to `pieces` splits. Messages call them `name`, and count them from 0.
+    pub fn in_pieces(name: &str, rows: &Batch, pieces: usize) -> Self {
+        let length = rows.num_rows().div_ceil(pieces.max(1)).max(1);
+        let piece = |start: usize| rows.slice(start, length.min(rows.num_rows() - start));
+        let batches: Vec<Batch> = (0..rows.num_rows()).step_by(length).map(piece).collect();
+        let splits = batches.len();
+        MemorySource { whole: Some(name.into()), ..MemorySource::new(rows.schema(), batches, splits) }
     }
 
     /// Turns the source into one of upserts: the last column of each batch is a weight, as [`Gives::Upserts`] has it, and is
@@ -118,6 +129,10 @@ impl Source for MemorySource {
         Ok((0..self.splits).map(|split| split.to_string()).collect())
     }
 
+    fn has_consecutive_splits(&self) -> bool {
+        self.whole.is_some()
+    }
+
     fn can_reread(&self, _split: &str) -> bool {
         true
     }
@@ -133,14 +148,21 @@ impl Source for MemorySource {
                 row -= batches[batch].num_rows();
                 batch += 1;
             }
-            Ok(Box::new(MemorySplit { split, batches, batch, row, position, polled: 0 }) as Box<dyn Split>)
+            let origin = match &self.whole {
+                Some(name) => {
+                    (name.to_string(), self.batches.iter().take(split).map(|rows| rows.num_rows() as u64).sum())
+                }
+                None => (format!("split {split}"), 0),
+            };
+            Ok(Box::new(MemorySplit { origin, batches, batch, row, position, polled: 0 }) as Box<dyn Split>)
         };
         splits.iter().map(open).collect()
     }
 }
 
 struct MemorySplit {
-    split: usize,
+    /// What messages call its rows, and the number that they give the first.
+    origin: (String, u64),
     batches: Vec<Batch>,
     /// The next row: the index of its batch, and its index there.
     batch: usize,
@@ -171,7 +193,7 @@ impl Split for MemorySplit {
     }
 
     fn place(&self, row: usize) -> String {
-        format!("split {}, row {}", self.split, self.position - self.polled as u64 + row as u64)
+        format!("{}, row {}", self.origin.0, self.origin.1 + self.position - self.polled as u64 + row as u64)
     }
 }
 

@@ -19,11 +19,27 @@ use std::sync::Arc;
 pub use crate::conversion::{Missing, find};
 
 /// The direction for records, which may be of any version of their schema.
-pub(crate) const FROM_RECORDS: Direction = Direction::Read { origin: "the record's schema", missing: Missing::Null };
+pub(crate) const FROM_RECORDS: Direction =
+    Direction::Read { origin: "the record's schema", missing: Missing::Null, is_loose: false };
 
 /// The direction for files.
 pub(crate) fn from_file(missing: Missing) -> Direction {
-    Direction::Read { origin: "the file", missing }
+    Direction::Read { origin: "the file", missing, is_loose: false }
+}
+
+/// The columns `read` of a `table`, from a data frame. Those that it lacks are NULL, unless it has others that may be misspelt.
+///
+/// # Errors
+/// For a column or the first value that does not fit. Rows count from 0, as in the frame.
+pub fn rows_of_frame(frame: &Batch, table: &SchemaRef, read: &SchemaRef) -> Result<Batch> {
+    let fields = frame.schema_ref().fields();
+    let declared = with_names(table);
+    let has_others = fields.iter().any(|field| find(declared.fields(), field.name()).is_none());
+    let missing = if has_others { Missing::Refused } else { Missing::Null };
+    let direction = Direction::Read { origin: "the frame", missing, is_loose: true };
+    let mapping = ColumnMapping::of_row(&Field::new_struct("", fields.clone(), true), read, direction)?;
+    let columns: Vec<ArrayRef> = mapping.reads.iter().map(|column| Arc::clone(frame.column(*column))).collect();
+    mapping.apply(&columns, frame.num_rows()).map_err(|bad| Error::data(format!("row {}: {}", bad.index, bad.reason)))
 }
 
 /// A mapping from the rows of one file to those of a table.

@@ -43,8 +43,8 @@ pub enum Missing {
 /// The direction of a conversion. `origin` names the schema in messages: `the file`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Direction {
-    /// From a schema to a table. Fields without a column are left out.
-    Read { origin: &'static str, missing: Missing },
+    /// From a schema to a table. Fields without a column are left out. If it `is_loose`, see [`ScalarConversion::for_frames`].
+    Read { origin: &'static str, missing: Missing, is_loose: bool },
     /// From a table to a schema. Fields without a column are NULL, and a column without a field is refused.
     Write,
 }
@@ -98,6 +98,7 @@ impl Conversion {
             }
             (_, kind) => {
                 let scalar = match direction {
+                    Direction::Read { is_loose: true, .. } => ScalarConversion::for_frames(from, kind),
                     Direction::Read { .. } => ScalarConversion::for_reading(from, kind),
                     Direction::Write => ScalarConversion::for_writing(from.data_type(), kind, None),
                 };
@@ -290,13 +291,14 @@ fn match_fields(
 
 /// Chooses how each of a union's `branches` is read. None if no branch can be.
 fn match_union(branches: &Fields, to: &FieldRef, path: &str, direction: Direction) -> Option<Step> {
-    let Direction::Read { origin, .. } = direction else { return None };
+    let Direction::Read { origin, is_loose, .. } = direction else { return None };
     let to = Arc::new(Field::clone(to).with_nullable(true));
     let match_branch = |branch: &FieldRef| {
         // records have fields of their own, and a STRING is the one type that scalars of all kinds have in common
         let kind = branch.data_type();
         let is_printed = to.data_type().is_string() && (kind.is_primitive() || *kind == DataType::Boolean);
-        let direction = if is_printed { Direction::Write } else { Direction::Read { origin, missing: Missing::Null } };
+        let direction =
+            if is_printed { Direction::Write } else { Direction::Read { origin, missing: Missing::Null, is_loose } };
         Conversion::new(branch, &to, path, direction).map_err(|error| error.to_string())
     };
     let branches: Vec<_> = branches.iter().map(match_branch).collect();

@@ -8,6 +8,7 @@ pub mod cast;
 mod conditions;
 mod constants;
 mod flink_calls;
+mod groups;
 mod json;
 mod nested;
 pub mod numeric;

@@ -1,24 +1,22 @@
-//! Functions in Python, which run in subprocesses of the user's interpreter. docs/guides/python.md describes them.
+//! Functions in Python, which run in subprocesses of the user's interpreter. docs/guides/python-functions.md describes them.
 //!
 //! ```text
-//! columns ─ Arrow IPC over a socket ─▶ python/worker.py ─ the function ─ checked, converted ─▶ a column
+//! columns ─ Arrow IPC over a socket ─▶ python/worker/ ─ the function ─ checked, converted ─▶ columns
 //! ```
 //! Types are declared in SQL, so planning runs no Python: a process starts with the first row. It remembers nothing that results depend
-//! on, so checkpoints do not know of it.
+//! on: the states of aggregates and of keyed functions are sent with each call. So checkpoints do not know of it.
 
+mod aggregate;
+mod keyed;
+mod message;
 mod pool;
 mod process;
+mod scalar;
 
 pub use pool::Pool;
 
-use arrow::array::{Array, ArrayRef, BooleanArray, UInt32Array, new_null_array};
-use arrow::buffer::NullBuffer;
-use arrow::compute::{filter, take};
-use arrow::datatypes::DataType;
-use highwater_core::batch::from_arrow;
-use highwater_core::error::Result;
-use highwater_plan::expr::ScalarFunction;
-use std::sync::Arc;
+use arrow::datatypes::{DataType, Field, Fields};
+use serde::Serialize;
 use std::time::Duration;
 
 /// A function that CREATE FUNCTION has declared, with its code.
@@ -27,10 +25,12 @@ pub struct PythonFunction {
     /// The name in SQL, in lower case.
     pub name: String,
     /// The names and types of its arguments.
-    pub arguments: Vec<(String, DataType)>,
-    /// The type of the result.
+    pub arguments: Fields,
+    /// The type of the result. A keyed function has a ROW with the columns of its table.
     pub returns: DataType,
-    /// True if it is not called for a row with a NULL argument, whose result is NULL.
+    /// The columns of the state of an aggregate or a keyed function.
+    pub state: Fields,
+    /// True if it is not called for a row with a NULL argument.
     pub strict: bool,
     /// The name of the file, as tracebacks show it.
     pub file: String,
@@ -38,44 +38,50 @@ pub struct PythonFunction {
     pub code: Vec<u8>,
     /// The name of the function or class in the file.
     pub entry: String,
-    /// True if a call takes the arrays of a batch, false if the values of a row.
-    pub takes_arrays: bool,
+    /// The way in which it is called.
+    pub kind: Kind,
     /// Longest time for one call.
     pub timeout: Duration,
+    /// True if the calls for other rows go on after one has failed.
+    pub is_tolerant: bool,
+}
+
+/// The way in which a function is called.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+#[serde(tag = "kind", rename_all = "lowercase")]
+pub enum Kind {
+    /// With the values of a row.
+    Row,
+    /// With the arrays of a batch.
+    Arrow,
+    /// With the values of a row, on an event loop that all workers of a process share.
+    Async {
+        /// The number of calls that may be open.
+        concurrency: usize,
+        /// How often a call that fails is repeated.
+        retries: u32,
+        /// The number of calls that may begin in a second.
+        rate: Option<f64>,
+    },
+    /// With a group's state.
+    Aggregate,
+    /// With a key's state and timers.
+    Keyed,
 }
 
 impl PythonFunction {
-    /// A hash of the code and of its declaration. The timeout is left out, so that it can be raised without a change of the plan.
+    /// A hash of the code and of its declaration. Limits are left out, so that they can be raised without a change of the plan.
     pub fn digest(&self) -> [u8; 32] {
-        let PythonFunction { arguments, returns, strict, entry, takes_arrays, code, .. } = self;
-        let types: Vec<&DataType> = arguments.iter().map(|(_, data_type)| data_type).collect();
-        let declared = format!("{types:?} {returns:?} {strict} {entry} {takes_arrays}\n");
+        let PythonFunction { arguments, returns, state, strict, entry, kind, code, .. } = self;
+        let declared = format!("{arguments:?} {returns:?} {state:?} {strict} {entry} {}\n", *kind == Kind::Arrow);
         *blake3::Hasher::new().update(declared.as_bytes()).update(code).finalize().as_bytes()
     }
 
-    /// The function of SQL, whose calls go to the processes of `pool`.
-    pub fn into_scalar(self, pool: Arc<Pool>) -> ScalarFunction {
-        let types: Vec<DataType> = self.arguments.iter().map(|(_, data_type)| data_type.clone()).collect();
-        let (name, returns, digest) = (self.name.clone(), self.returns.clone(), self.digest());
-        let compute = move |arguments: &[ArrayRef]| self.compute(&pool, arguments);
-        ScalarFunction::new(name, types, returns, compute).with_digest(digest).external()
+    fn argument_types(&self) -> Vec<DataType> {
+        self.arguments.iter().map(|argument| argument.data_type().clone()).collect()
     }
 
-    fn compute(&self, pool: &Pool, arguments: &[ArrayRef]) -> Result<ArrayRef> {
-        let rows = arguments.first().map_or(0, |column| column.len());
-        let nulls = arguments.iter().filter(|_| self.strict).map(|column| column.logical_nulls());
-        let nulls = nulls.fold(None, |all, nulls| NullBuffer::union(all.as_ref(), nulls.as_ref()));
-        match nulls {
-            _ if nulls.as_ref().map_or(0, NullBuffer::null_count) == rows => Ok(new_null_array(&self.returns, rows)),
-            None => pool.call(self, arguments),
-            Some(nulls) => {
-                let is_called = BooleanArray::new(nulls.inner().clone(), None);
-                let called = arguments.iter().map(|column| filter(column, &is_called).map_err(from_arrow));
-                let results = pool.call(self, &called.collect::<Result<Vec<_>>>()?)?;
-                let mut numbers = 0..;
-                let places: UInt32Array = nulls.iter().map(|is_called| is_called.then(|| numbers.next())?).collect();
-                take(&results, &places, None).map_err(from_arrow)
-            }
-        }
+    fn state_field(&self) -> Field {
+        Field::new("state", DataType::Struct(self.state.clone()), true)
     }
 }

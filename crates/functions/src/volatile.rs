@@ -67,7 +67,7 @@ pub fn is_volatile_call(expr: &Expr) -> bool {
 
 /// True if `expr` itself is a call of an [external](ScalarFunction::external) function.
 pub fn is_external_call(expr: &Expr) -> bool {
-    matches!(expr, Expr::ScalarFunction(call) if ScalarFunction::is_external(&call.func))
+    matches!(expr, Expr::ScalarFunction(call) if ScalarFunction::as_external(&call.func).is_some())
 }
 
 /// True if `plan` or one of its subqueries calls an external function.

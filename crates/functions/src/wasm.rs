@@ -8,12 +8,14 @@
 //! are canonical and vector instructions deterministic, so results are the same on every machine.
 
 #[cfg(feature = "wasm")]
-mod buffers;
+mod aggregate;
 #[cfg(feature = "wasm")]
-mod groups;
+mod buffers;
 #[cfg(feature = "wasm")]
 mod sandbox;
 
+#[cfg(feature = "wasm")]
+use crate::groups;
 #[cfg(feature = "wasm")]
 use arrow::array::{Array, ArrayRef, make_array, new_empty_array};
 #[cfg(feature = "wasm")]
@@ -134,7 +136,7 @@ impl DeclaredFunction {
         }
         let guest = Guest::load(self, &[Entry::Accumulate, Entry::Merge, Entry::Result])?;
         let shape = Arc::new(groups::Shape {
-            guest,
+            aggregator: Box::new(aggregate::GuestAggregator { guest, returns: self.returns.clone() }),
             states: self.states.clone(),
             returns: self.returns.clone(),
             strict: self.strict,

@@ -7,6 +7,7 @@ pub mod emit_at_end;
 pub mod emit_on_close;
 pub mod expire;
 pub mod held_rows;
+pub mod kept_results;
 pub mod match_retractions;
 pub mod net_changes;
 pub mod of_touched_keys;

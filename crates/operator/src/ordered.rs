@@ -1,8 +1,9 @@
-//! Operators whose result depends on an order of rows: rankings, sorts, window functions and patterns.
+//! Operators whose result depends on an order of rows: rankings, sorts, window functions, patterns and keyed functions.
 
 pub mod earliest;
 mod frames;
 pub mod group;
+pub mod keyed_function;
 pub mod match_recognize;
 pub mod over_time;
 pub mod rank;

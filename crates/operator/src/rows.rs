@@ -4,6 +4,7 @@ pub mod batch_buffer;
 pub(crate) mod encoded_changes;
 pub(crate) mod free_list;
 pub(crate) mod key_table;
+pub(crate) mod keyed_rows;
 pub(crate) mod multiset;
 pub(crate) mod partitions;
 pub(crate) mod ranked_rows;

@@ -96,6 +96,10 @@ impl Plan {
             Action::MatchRetractions => "rows that deletions are matched with".to_owned(),
             Action::Round => "rows of the previous round".to_owned(),
             Action::DeadLetters => "bad records".to_owned(),
+            Action::KeptResults(spec) => format!("kept results of {}", spec.call),
+            Action::Keyed(spec) => {
+                format!("{}(PARTITION BY {})", spec.function.name, names(schema, &Vec::from_iter(0..spec.keys)))
+            }
             Action::Custom(_) => self.steps[id].name.clone(),
         }
     }

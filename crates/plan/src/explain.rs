@@ -149,6 +149,16 @@ impl Plan {
             Action::PreAggregate(aggregation) => aggregation_text(aggregation),
             Action::LateRows { lateness, .. } => lateness_text(lateness, &self.steps[step.inputs[0].from].schema),
             Action::Aggregate(_) | Action::Union | Action::Custom(_) | Action::DeadLetters => Vec::new(),
+            Action::KeptResults(spec) => vec![format!("calls {}, once for equal arguments", spec.call)],
+            Action::Keyed(spec) => {
+                let input = &self.steps[step.inputs[0].from].schema;
+                vec![format!(
+                    "calls {}({}) by {}",
+                    spec.function.name,
+                    names(input, &spec.arguments),
+                    input.field(spec.keys).name()
+                )]
+            }
             Action::Match(spec) => vec![spec.to_string()],
             Action::AssignSessions(sessions) => {
                 vec![format!("rows {} by {}", describe_sessions(sessions.gap), step.schema.field(sessions.time).name())]
@@ -279,6 +289,8 @@ impl Plan {
                 Grouping::Updating => "by keys".into(),
             },
             Action::Custom(_) => "its own".into(),
+            Action::KeptResults(_) => "by arguments of rows that are not retracted".into(),
+            Action::Keyed(_) => format!("by keys with state or timers, and rows {}", self.window_bound(id)),
             Action::CollectionInput(input_spec) => self.kept_text(id, input_spec),
             Action::Reduce(_) => self.index_text(id),
             Action::Recurse { .. } => "indexes of its input and of all rows that it finds".into(),
@@ -566,6 +578,8 @@ fn kind(action: &Action) -> &'static str {
         Action::PreAggregate(_) => "pre-aggregate",
         Action::Aggregate(_) => "aggregate",
         Action::Custom(_) => "operator",
+        Action::KeptResults(_) => "kept results",
+        Action::Keyed(_) => "keyed function",
         Action::Match(_) => "match",
         Action::AssignSessions(_) => "sessions",
         Action::Rank(_) => "rank",

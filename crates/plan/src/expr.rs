@@ -155,10 +155,22 @@ impl Expr {
 
     /// True if it calls an [external](ScalarFunction::external) function.
     pub fn calls_external(&self) -> bool {
-        let is_call = |part: &Arc<dyn PhysicalExpr>| {
-            Ok(part.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| ScalarFunction::is_external(call.fun())))
+        self.find_call(|call| ScalarFunction::as_external(call.fun()).map(drop)).is_some()
+    }
+
+    /// The [concurrency](ScalarFunction::concurrency) of an asynchronous function that it calls.
+    pub fn concurrency(&self) -> Option<usize> {
+        self.find_call(|call| ScalarFunction::as_external(call.fun())?.concurrency())
+    }
+
+    /// The first answer of `test` for one of its calls.
+    fn find_call<T>(&self, test: impl Fn(&ScalarFunctionExpr) -> Option<T>) -> Option<T> {
+        let mut found = None;
+        let look = |part: &Arc<dyn PhysicalExpr>| {
+            found = part.downcast_ref::<ScalarFunctionExpr>().and_then(&test);
+            Ok(found.is_some())
         };
-        deep::with_stack(&self.0, || self.0.exists(is_call).unwrap_or_default())
+        deep::with_stack(&self.0, || self.0.exists(look)).ok().and(found)
     }
 
     /// Adds the columns that this expression reads to `found`, in order. A column that is read twice is added twice.
@@ -435,6 +447,11 @@ impl AggregateCall {
             Arc::new(field.as_ref().clone().with_name(name))
         };
         Ok(fields.into_iter().map(named).collect())
+    }
+
+    /// True for an [external](AggregateFunction::external) function.
+    pub fn is_external(&self) -> bool {
+        AggregateFunction::is_external(self.function.fun())
     }
 
     /// The column of the result.

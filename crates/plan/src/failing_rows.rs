@@ -2,7 +2,7 @@
 
 use crate::expr::{Expr, OverCall};
 use crate::identity::unguarded::any_unguarded;
-use crate::{Action, BadRecords, Emit, ExpressionErrors, Plan, Reduction, Stage, StepId, stateless_inputs, upstream};
+use crate::{Action, BadRecords, Emit, ExpressionErrors, Plan, Reduction, StepId, stateless_inputs, upstream};
 use highwater_core::batch::Batch;
 use highwater_core::error::Result;
 use std::collections::BTreeSet;
@@ -112,6 +112,8 @@ impl Plan {
         let step = &self.steps[id];
         let has = |test: fn(&Expr) -> bool| step.action.clone().expressions_mut().into_iter().any(|expr| test(expr));
         match &step.action {
+            // a row for which such a call fails has that as its result, and the next step fails for it
+            action if action.calls_external() && self.settings.expression_errors != ExpressionErrors::Fail => false,
             Action::Transform(_) | Action::PreAggregate(_) => has(Expr::computes) && !has(Expr::is_conflict_check),
             Action::Reduce(_) | Action::OverTime(_) => {
                 has(Expr::computes) || step.action.window_functions().iter().any(OverCall::computes_arguments)
@@ -134,11 +136,6 @@ impl Plan {
 }
 
 impl Action {
-    /// True if its stages call an [external](crate::expr::ScalarFunction::external) function, so that they cannot be tried beforehand.
-    pub fn calls_external(&self) -> bool {
-        matches!(self, Action::Transform(stages) if stages.iter().flat_map(Stage::expressions).any(Expr::calls_external))
-    }
-
     /// Fails if a key, an argument or a filter of its aggregate or window functions does for one of the input `rows`.
     pub fn try_arguments(&self, rows: &Batch) -> Result<()> {
         match self {

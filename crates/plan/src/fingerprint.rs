@@ -4,8 +4,8 @@
 //! change.
 
 use crate::{
-    Action, Aggregation, CollectionInputStep, EarliestStep, ExpressionErrors, NetChangesStep, OverTimeStep, Past, Plan,
-    Reduction, Settings, Stage, Step, TopStep, Transform,
+    Action, Aggregation, CollectionInputStep, EarliestStep, ExpressionErrors, KeyedStep, NetChangesStep, OverTimeStep,
+    Past, Plan, Reduction, Settings, Stage, Step, TopStep, Transform,
 };
 use highwater_connector::Gives;
 use std::fmt::{self, Write};
@@ -124,6 +124,11 @@ pub(crate) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
             }
         }
         Action::Custom(operator) => operator_named(operator.name(), out),
+        Action::KeptResults(spec) => writeln!(out, "  kept results of {:#}", spec.call),
+        Action::Keyed(spec) => {
+            let KeyedStep { function, keys, order, arguments } = spec.as_ref();
+            writeln!(out, "  keyed {} {keys} {order:?} {arguments:?}", blake3::Hash::from(function.digest))
+        }
         Action::Earliest(earliest) => {
             let EarliestStep { keys, order, limit } = earliest.as_ref();
             operator_named(&format!("the first {limit} rows by processing time, by {keys:?} {order:?}"), out)

@@ -17,7 +17,7 @@ pub(crate) mod unguarded;
 use crate::expr::{Expr, OverCall};
 use crate::fingerprint::{action, aggregation, fields, zone};
 use crate::{Action, Aggregation, Grouping, JoinScope, Plan, Revision, Step, StepId, Transform, upstream};
-use arrow::datatypes::FieldRef;
+use arrow::datatypes::{FieldRef, Schema};
 use first_release::FirstReleaseState;
 use highwater_core::error::Result;
 use std::cell::RefCell;
@@ -163,6 +163,18 @@ impl Plan {
                     text.push_str("  normalized\n");
                 }
             }
+            // new code goes on with the results and the states of the old
+            Action::KeptResults(spec) => {
+                let columns = spec.arguments.iter().copied().chain([step.schema.fields().len() - 1]);
+                let types: Vec<String> =
+                    columns.map(|column| step.schema.field(column).data_type().to_string()).collect();
+                written(writeln!(text, "  kept results of {} {types:?}", spec.call));
+            }
+            Action::Keyed(spec) => {
+                written(writeln!(text, "  keyed {:?} by {}", spec.function.name, spec.keys));
+                written(fields(&Schema::new(spec.function.state.clone()), &mut text));
+                written(fields(&self.steps[step.inputs[0].from].schema, &mut text));
+            }
             // other steps, and the watermarks that this one follows because of them, do not affect its identity
             Action::CollectionInput(input_spec) => {
                 written(writeln!(text, "  keep {:?} {:?}", input_spec.ttl, input_spec.presence));
@@ -217,6 +229,8 @@ pub(crate) fn has_state(action: &Action) -> bool {
         Action::Aggregate(_)
         | Action::LateRows { .. }
         | Action::Custom(_)
+        | Action::KeptResults(_)
+        | Action::Keyed(_)
         | Action::AssignSessions(_)
         | Action::Rank(_)
         | Action::Match(_)

@@ -18,8 +18,13 @@ pub fn net_changes_for(steps: &[Step], id: StepId, sink: &dyn Sink, primary: &[u
         let origin = &steps[retraction_origin(steps, id)].action;
         !crate::is_recomputed(steps, id) && matches!(origin, Action::Source(_) | Action::Aggregate(_) | Action::Top(_))
     };
+    // the changes of a key go through the workers of their arguments, and may overtake each other
+    let is_reordered = crate::upstream(steps, id, crate::stateless_inputs)
+        .any(|before| matches!(steps[before].action, Action::KeptResults(_)));
     let mode = match sink.changes() {
         _ if steps[id].emit != Emit::Updating || primary.is_empty() => None,
+        Changes::All if is_reordered => Some(ChangeMode::Changes),
+        Changes::Keyed | Changes::Upsert if is_reordered => Some(ChangeMode::Newest),
         Changes::Paired => Some(ChangeMode::Changes),
         // a reader that applies changes by this key needs the retraction of one row before the insertion of another
         Changes::All if !(gives_pairs() && key_fit(steps, id, primary) == KeyFit::Unique) => Some(ChangeMode::Changes),
@@ -77,6 +82,7 @@ pub fn keeps_order(steps: &[Step], id: StepId, key: &[usize]) -> bool {
         Action::Earliest(spec) => covers(key, &spec.keys),
         Action::OverTime(spec) => covers(key, &spec.keys),
         Action::Match(spec) => (0..spec.keys.len()).all(|column| key.contains(&column)),
+        Action::Keyed(spec) => (0..spec.keys).all(|column| key.contains(&column)),
         _ => key_fit(steps, id, key) == KeyFit::Unique,
     }
 }
@@ -139,7 +145,7 @@ fn unique_keys(steps: &[Step], id: StepId) -> Vec<Key> {
         Action::Source(source) if step.emit == Emit::Updating && !source.key.is_empty() => all(&source.key),
         Action::Upsert { key, .. } => all(key),
         Action::NetChanges(_) | Action::CollectionInput(_) | Action::Consolidate | Action::EmitAtEnd => of_input(),
-        Action::OfTouchedKeys => of_input(),
+        Action::OfTouchedKeys | Action::KeptResults(_) => of_input(),
         // a row may lie in several windows
         Action::EmitOnClose(_) => Vec::new(),
         Action::Reduce(reduce_spec) => match reduce_spec.reduction {
@@ -252,6 +258,7 @@ fn drops_keys(steps: &[Step], id: StepId) -> Option<StepId> {
     let mut before = crate::upstream(steps, id, |step| match step.action {
         _ if step.emit != Emit::Updating => &[],
         Action::Transform(_) | Action::Union | Action::NetChanges(_) | Action::Consolidate => &step.inputs,
+        Action::KeptResults(_) => &step.inputs,
         _ => &[],
     });
     before.find_map(|id| drops_keys_itself(steps, id))
@@ -289,6 +296,7 @@ pub fn retraction_origin(steps: &[Step], id: StepId) -> StepId {
         | Action::MatchRetractions
         | Action::Consolidate
         | Action::OfTouchedKeys
+        | Action::KeptResults(_)
         | Action::CollectionInput(_) => {
             let input = step.inputs.iter().find(|input| steps[input.from].emit == Emit::Updating);
             input.map_or(id, |input| retraction_origin(steps, input.from))
@@ -381,7 +389,9 @@ impl Plan {
             Step { action: Action::Reduce(reduce_spec), .. } => {
                 matches!(reduce_spec.reduction, Reduction::Aggregate(_))
             }
-            Step { action: Action::OfTouchedKeys, inputs, .. } => self.sources_of_groups(inputs[0].from),
+            Step { action: Action::OfTouchedKeys | Action::KeptResults(_), inputs, .. } => {
+                self.sources_of_groups(inputs[0].from)
+            }
             Step { action: Action::Transform(_) | Action::NetChanges(_) | Action::Consolidate, inputs, .. } => {
                 inputs.iter().any(|input| self.sources_of_groups(input.from))
             }

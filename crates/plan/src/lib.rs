@@ -3,6 +3,7 @@
 //! A plan is a list of steps in an order in which each step's inputs come before it. It holds no closure over machine
 //! state and no secret: every process makes it from the same text, and they compare [`Plan::fingerprint`] before a row moves.
 
+mod calls;
 mod captions;
 mod collections;
 mod connectors;
@@ -29,6 +30,7 @@ mod upstream;
 pub mod views;
 mod zone;
 
+pub use calls::{KeptResultsStep, KeyStates, KeyedFunction, KeyedInput, KeyedOutput, KeyedStep};
 pub use captions::Caption;
 pub use collections::{
     CollectionInputStep, PresentEpochs, ReduceStep, Reduction, Ttl, bound_on_last_column, is_fully_recomputed,
@@ -332,6 +334,10 @@ pub enum Action {
     },
     /// An operator defined by the program.
     Custom(Arc<dyn CustomOperator>),
+    /// Calls an external function over updating rows, and keeps its results for their retractions.
+    KeptResults(KeptResultsStep),
+    /// Calls a function with state and timers for each key. The input is partitioned by key and never retracts.
+    Keyed(Arc<KeyedStep>),
     /// Turns upserts into a changelog: a key's new row retracts the previous one. The input is a source of
     /// [`Gives::Upserts`](highwater_connector::Gives::Upserts), partitioned by key.
     Upsert {

@@ -26,6 +26,7 @@ use crate::dataflow::routes::route_of;
 use crate::epochs::metronome::{Orders, metronome};
 use crate::epochs::reports::{broadcast, first_receivers};
 use crate::epochs::watermarks::Watermarks;
+use crate::process::io_thread::Offload;
 use crate::sink::publisher::publisher;
 use crate::sink::staging::Staging;
 use crate::sink::tap::tap;
@@ -33,6 +34,7 @@ use crate::sink::{sink, takes_insertions_only};
 use crate::source::omitted_values::HeldEpochs;
 use crate::source::{Reports, source};
 use crate::spill::operator_state::OperatorState;
+use crate::steps::async_calls::async_calls;
 use crate::steps::async_lookup::async_lookup;
 use crate::steps::failing_rows::screen;
 use crate::steps::stateful::{Prelude, StepInput, StepOutputs, stateful};
@@ -176,6 +178,12 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             Action::Source(definition) => Some(self.source(id, definition)),
             Action::DeadLetters => {
                 self.dead_letters.remove(&step.inputs[0].from).map(|all| self.scope.concatenate(all))
+            }
+            Action::Transform(stages)
+                if let (Some(concurrency), Offload::Threads) =
+                    (step.action.concurrency(), &self.local.budget.offload) =>
+            {
+                Some(async_calls(self.input(id, 0), self.site(id), stages, concurrency))
             }
             Action::Transform(stages) => {
                 let updating = plan.steps[step.inputs[0].from].emit == Emit::Updating;

@@ -37,7 +37,7 @@ use dataflow::local::Local;
 use highwater_checkpoint::store::Store;
 use highwater_connector::Context;
 use highwater_core::error::{Error, Result};
-use highwater_core::time::Clock;
+use highwater_core::time::{Clock, Epoch};
 use highwater_plan::Plan;
 use mesh::{Guard, Mesh, Peers};
 use metrics::{Metrics, Snapshot};
@@ -254,6 +254,7 @@ fn work(worker: &mut timely::worker::Worker, shared: &ProcessContext, step: &imp
         behind: Rc::default(),
         backlogs: Rc::default(),
         lookup_room: Rc::default(),
+        async_load: Rc::default(),
         locators: Rc::default(),
         left_out: Rc::default(),
         workers: workers.clone(),
@@ -341,6 +342,11 @@ impl Running {
             shares[others.process].clear(); // its own counters are newer than its last report
         }
         self.metrics.snapshot(&shares)
+    }
+
+    /// The epochs that have begun and are not finished; the last one is open. Known in the process with worker 0.
+    pub fn open_epochs(&self) -> Range<Epoch> {
+        self.metrics.epochs_finished.load(Ordering::Relaxed)..self.metrics.epochs_opened.load(Ordering::Relaxed)
     }
 
     /// The counters of this process.

@@ -320,6 +320,11 @@ impl StepCounters {
         Busy { counters: self, clock, since }
     }
 
+    /// The time spent in the step so far.
+    pub(crate) fn busy_time(&self) -> Duration {
+        Duration::from_nanos(self.busy_nanos.load(Relaxed))
+    }
+
     fn cached_keys(&self) -> Option<u64> {
         Some(self.lookup_keys.load(Relaxed)).filter(|keys| *keys != UNKNOWN)
     }

@@ -11,6 +11,7 @@ pub(crate) mod follow;
 pub(crate) mod leftovers;
 pub(crate) mod logs;
 pub(crate) mod omitted_values;
+pub(crate) mod pacing;
 mod poison_row;
 mod preview;
 mod recorded;
@@ -39,6 +40,7 @@ use highwater_format::bad_records::OnBad;
 use highwater_plan::{ExpressionErrors, Interval, Position, SourceStep, StepId, Tick, WhenAllIdle};
 use logs::TurnEnd;
 use omitted_values::{HeldEpochs, Holder, Omissions};
+use pacing::Pacer;
 use preview::Previews;
 use recorded::ReplayCursor;
 use rehearsal::{Emitted, Rehearsal};
@@ -240,6 +242,7 @@ struct Reader {
     emitted: Vec<Emitted>,
     /// The lookup steps downstream of this source.
     lookups: Vec<StepId>,
+    pacer: Option<Pacer>,
     local: Local,
     counters: Arc<StepCounters>,
     worker: usize,
@@ -376,6 +379,7 @@ impl Reader {
             row_builder: row_builder_of(id, &step, &local),
             emitted: Vec::new(),
             lookups: lookups_of(&local.plan, id),
+            pacer: Pacer::new(id, &local),
             bad_counter: BadRecordCounter::default(),
             sampler: Sampler::new(id, &step, &local),
             order: step.row_order(),
@@ -542,6 +546,7 @@ impl Reader {
     }
 
     fn forget_finished(&mut self) {
+        self.pacer.iter_mut().for_each(|pacer| pacer.update(&self.local));
         if !self.local.takes_checkpoints() {
             self.local.acknowledgements.run(|epoch| !self.local.probe.less_equal(&epoch));
         }
@@ -574,13 +579,15 @@ impl Reader {
         let budget = self.budget().saturating_add(own.map_or(0, |(_, bytes)| *bytes));
         // with half of the budget left, the next epoch is read while this one is finished
         let half_full = self.in_flight.back().is_some_and(|(epoch, bytes)| *epoch == self.epoch && *bytes > budget / 2);
-        if half_full || self.in_flight_bytes >= budget {
+        let has_enough_calls = self.pacer.as_ref().is_some_and(|pacer| pacer.is_full(self.epoch));
+        if half_full || has_enough_calls || self.in_flight_bytes >= budget {
             self.local.early_tick.request();
         }
         // with twice the budget, every transaction that fits into the budget fits into the epoch
         let is_awaited = self.local.logs.begin_turn(self.id, self.epoch);
         let budget = if is_awaited { budget.saturating_mul(2) } else { budget };
-        let room = self.local.lookup_room.least(&self.lookups);
+        let room_for_calls = self.pacer.as_ref().filter(|_| !is_awaited).map_or(usize::MAX, Pacer::room);
+        let room = self.local.lookup_room.least(&self.lookups).min(room_for_calls);
         if self.in_flight_bytes >= budget || room == 0 {
             self.splits.iter_mut().flatten().for_each(|open| open.empty_since = None);
         }
@@ -735,6 +742,7 @@ impl Reader {
         let records = rows.num_rows() + if self.step.bad.on_bad == OnBad::LeaveOut { refused.len() } else { 0 };
         let first = Position::new(self.epoch, open.number, open.rows_in_epoch);
         open.rows_in_epoch += records as u64;
+        self.pacer.iter_mut().for_each(|pacer| pacer.record(self.epoch, records));
         open.empty_since = None;
         let polled = rows.num_rows();
         let (rows, omissions) = match self.row_builder.rows(rows, open.split.as_ref(), first, self.wall, refused) {

@@ -7,6 +7,7 @@
 //! - *Until the end*: one operator, which gives its last results when the input has ended.
 //! - *Stateful*: one operator for the whole run; see `stateful.rs`.
 
+pub(crate) mod async_calls;
 pub(crate) mod async_lookup;
 pub(crate) mod epoch_buffer;
 pub(crate) mod failing_rows;

@@ -94,7 +94,7 @@ impl Views {
     /// The columns of a query's result, without running it.
     pub fn describe(&self, sql: &str) -> Result<Schema> {
         self.expect_views()?;
-        query::columns(&QueryConnectors::new(self, &self.list())?.plan(sql)?)
+        QueryConnectors::new(self, &self.list())?.plan(sql)?.schema()
     }
 
     /// A field for each placeholder of a query, such as `$1`, whose type follows from its context.

@@ -15,7 +15,7 @@
 //! The folders are stages: `text`, `names`, `queries`, `planner`, `session`, and `describe` with descriptions for people and tools. Each
 //! imports only from those before it, which `tests/tidy.rs` checks. The files beside them are further entry points:
 //! [`relations`](mod@relations) and [`fragment`] for definitions that are not SQL text, [`scenario`] for tests, `view_query` for queries of
-//! a running pipeline.
+//! a running pipeline, `select` for one over tables that end.
 //!
 //! Planning is a function of the text, the overrides and the connectors' answers: every process does it for itself and comes to the same
 //! plan. Every error has its location in the text, as `file:line:column`.
@@ -28,6 +28,7 @@ mod planner;
 mod queries;
 pub mod relations;
 pub mod scenario;
+mod select;
 mod session;
 mod text;
 mod view_query;
@@ -39,13 +40,14 @@ pub use describe::functions::{FunctionInfo, FunctionKind, declared_functions, fu
 pub use describe::tables::{ColumnInfo, Relation, RelationKind, relations};
 pub use highwater_plan::views::ViewQuery;
 pub use names::tables::table_of_source;
+pub use select::{plan_select, with_prelude};
 pub use session::functions::{CompiledFunctions, compile_functions};
 pub use session::schema_inference::{avro_columns, json_columns};
 pub use session::views::all_rows;
 pub use text::place::Text;
 pub use text::settings::{SETTINGS, is_named, names_pipeline};
 pub use text::written::written_name;
-pub use view_query::plan_view_query;
+pub use view_query::{VIEW_PLANNER, plan_view_query};
 
 use arrow::datatypes::{DataType, Schema};
 use datafusion_common::DFSchema;
@@ -221,5 +223,5 @@ fn compiled(text: Text, schema: &Schema, connectors: &dyn Connectors) -> Result<
 
 /// Lets the views of `plan` be queried in SQL while it runs.
 fn with_view_planner(plan: Plan) -> Plan {
-    Plan { view_planner: Some(&view_query::SqlViewPlanner), ..plan }
+    Plan { view_planner: Some(VIEW_PLANNER), ..plan }
 }

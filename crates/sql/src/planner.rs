@@ -14,6 +14,7 @@ mod distinct;
 mod emit;
 mod empty_result;
 mod expression_errors;
+mod external;
 mod extremes;
 mod flink_windows;
 mod float_keys;
@@ -46,6 +47,7 @@ mod windows;
 
 use crate::names::custom::CustomCall;
 use crate::names::hints::StateTtl;
+use crate::names::keyed::KeyedCall;
 use crate::names::match_recognize::MatchRows;
 use crate::names::tables::WorkTable;
 use crate::names::windows::WindowAssign;
@@ -446,6 +448,7 @@ impl<'a> Planner<'a> {
                     (_, Some(call)) => self.custom(call, emit_final),
                     _ if let Some(hint) = node.downcast_ref::<StateTtl>() => self.hinted(hint, emit_final),
                     _ if let Some(node) = node.downcast_ref::<MatchRows>() => self.matches(plan, node, emit_final),
+                    _ if let Some(call) = node.downcast_ref::<KeyedCall>() => self.keyed(plan, call, emit_final),
                     _ if let Some(node) = Multiset::of(plan) => self.multiset(node, emit_final),
                     _ => Err(Error::internal(format!("no step for {}", extension.node.name()))),
                 }

@@ -45,8 +45,10 @@ const VIEWS: &str = "memory";
 /// The name of a query's text in errors.
 const QUERY_NAME: &str = "question";
 
-/// Queries of views in SQL.
-pub(crate) struct SqlViewPlanner;
+/// Translates queries of views in SQL.
+pub const VIEW_PLANNER: &dyn ViewPlanner = &SqlViewPlanner;
+
+struct SqlViewPlanner;
 
 impl ViewPlanner for SqlViewPlanner {
     fn plan(&self, sql: &str, views: &[(String, SchemaRef)], connectors: &dyn Connectors) -> Result<ViewQuery> {
@@ -71,7 +73,9 @@ impl ViewPlanner for SqlViewPlanner {
 /// As [`plan`](crate::plan); any statement but a SELECT is refused.
 pub fn plan_view_query(text: Text, views: &[(String, SchemaRef)], connectors: &dyn Connectors) -> Result<ViewQuery> {
     nesting::with_stack(|| {
-        with_query(text, views, connectors, |session, query, start| session.view_query(query, start, connectors))
+        with_query(text, views, connectors, |session, query, start| {
+            session.query_at_end(query, start, connectors, refuse_volatile_calls)
+        })
     })
 }
 
@@ -205,7 +209,14 @@ impl Session<'_> {
         self.catalog.tables.insert(name.to_owned(), Arc::new(table));
     }
 
-    fn view_query(&self, query: &ast::Query, start: Location, connectors: &dyn Connectors) -> Result<ViewQuery> {
+    /// Plans `query` to give its result when all input has ended. `check` may refuse its logical plan.
+    pub(crate) fn query_at_end(
+        &self,
+        query: &ast::Query,
+        start: Location,
+        connectors: &dyn Connectors,
+        check: fn(&LogicalPlan) -> datafusion_common::Result<()>,
+    ) -> Result<ViewQuery> {
         let mut query = query;
         while let ast::SetExpr::Query(inner) = query.body.as_ref()
             && query.with.is_none()
@@ -216,7 +227,7 @@ impl Session<'_> {
         // reports all errors but those in ORDER BY and LIMIT
         let bare = ast::Query { order_by: None, limit_clause: None, fetch: None, ..query.clone() };
         let mut plan = self.queries().plan(&bare, start)?;
-        refuse_volatile_calls(&plan).map_err(|error| self.queries().located(error, query, start))?;
+        check(&plan).map_err(|error| self.queries().located(error, query, start))?;
         if has_ttl_hint(&plan) {
             let error =
                 Error::invalid("the hint STATE_TTL is not allowed in a query of views: it sees the rows of one epoch");

@@ -234,6 +234,18 @@ impl Client {
         })
     }
 
+    /// Sends a request whose response is in Arrow's IPC format.
+    pub fn post_for_arrow(&self, path: &[&str], body: String) -> Result<Vec<u8>> {
+        self.runtime.block_on(async {
+            let query = [("arrow", true.to_string())];
+            let response = self.respond(Method::POST, path, &query, Some(body), Some(RESPONSE_TIMEOUT)).await?;
+            if response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == "application/json") {
+                return Err(Error::invalid("the server cannot answer in Arrow's format").help(OLDER_SERVER));
+            }
+            Ok(response.bytes().await.map_err(|error| self.failed(&error))?.into())
+        })
+    }
+
     /// Writes the lines at `path` to standard output as they come, until they end or the pipe is closed.
     pub fn copy(&self, path: &[&str], query: &[(&str, String)]) -> Result<()> {
         self.runtime.block_on(async {

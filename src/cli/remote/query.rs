@@ -5,11 +5,12 @@ use super::pipelines::PipelineArguments;
 use crate::cli::local::tables::table;
 use crate::cli::{print_data, print_styled};
 use clap::Args;
-use highwater_core::error::Result;
+use highwater_core::error::{Error, Result};
 use highwater_server::model::rows::Column;
 use reqwest::Method;
 use serde::Deserialize;
 use serde_json::json;
+use std::io::Write;
 
 /// Arguments of `query`.
 #[derive(Debug, Args)]
@@ -19,6 +20,12 @@ pub struct Arguments {
     /// The SELECT
     #[arg(value_name = "SQL")]
     sql: String,
+    /// Write the rows in Arrow's IPC format, for the Python module
+    #[arg(long, hide = true)]
+    arrow: bool,
+    /// Write the lines of a subscription in that format
+    #[arg(long, hide = true, conflicts_with = "arrow")]
+    changes: bool,
 }
 
 #[derive(Deserialize)]
@@ -31,6 +38,15 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let PipelineArguments { name, server } = &arguments.pipeline;
     let client = server.client()?;
     let body = json!({ "sql": arguments.sql }).to_string();
+    if arguments.changes {
+        let query = [("sql", arguments.sql.clone()), ("arrow", true.to_string())];
+        return client.copy(&["pipelines", name, "subscribe"], &query);
+    }
+    if arguments.arrow {
+        let rows = client.post_for_arrow(&["pipelines", name, "query"], body)?;
+        let written = std::io::stdout().write_all(&rows).and_then(|()| std::io::stdout().flush());
+        return written.map_err(|error| Error::unavailable(format!("standard output: {error}")));
+    }
     let text = client.request_text(Method::POST, &["pipelines", name, "query"], &[], Some(body))?;
     if server.output == Output::Json {
         return print_data(text);

@@ -66,6 +66,21 @@ impl ScalarConversion {
         Some(ScalarConversion { to: to.clone(), method })
     }
 
+    /// As [`ScalarConversion::for_reading`], for values that people write and data frames hold: times and decimals as text, whole numbers
+    /// and decimals as floating-point numbers.
+    pub fn for_frames(from: &Field, to: &DataType) -> Option<Self> {
+        use DataType as T;
+        let method = match (from.data_type(), to) {
+            (T::Dictionary(_, values), to) if values.as_ref() == to => Method::Cast,
+            (from, T::Date32 | T::Time64(_) | T::Timestamp(..) | T::Decimal128(..)) if from.is_string() => Method::Cast,
+            (from, T::Decimal128(..)) if from.is_floating() => Method::Cast,
+            (from, to) if from.is_floating() && to.is_integer() => Method::Whole,
+            (T::Float64, T::Float32) => Method::Float,
+            _ => return ScalarConversion::for_reading(from, to),
+        };
+        Some(ScalarConversion { to: to.clone(), method })
+    }
+
     /// The conversion from a column to a schema's field. None if there is no cast between the types.
     ///
     /// `precision` is the number of decimal places of seconds that a time column declares; further digits may be dropped.

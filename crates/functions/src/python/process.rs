@@ -1,45 +1,63 @@
 //! One Python process, and the protocol with it.
 //!
-//! A frame is a kind (1 byte), a length (8 bytes, little-endian) and a body. A request is an Arrow IPC stream, whose schema names the
-//! function. Before the one answer to it, the process reports progress, which begins the timeout anew.
+//! A frame is a kind (1 byte), the number of its request, a length (8 bytes each, little-endian) and a body. A request has a line that
+//! names the function and the method, then [tables](super::message). It gets one answer. Several requests may be open, and their answers
+//! come in any order. A frame with the number 0 is for all of them: a sign of progress, which begins their timeouts anew, or a last error.
 
-use super::PythonFunction;
-use arrow::array::{ArrayRef, new_empty_array};
-use arrow::datatypes::{Field, Schema};
-use arrow::ipc::reader::StreamReader;
-use arrow::ipc::writer::StreamWriter;
-use highwater_core::batch::{Batch, from_arrow, with_types};
+use super::message::Message;
+use super::{Kind, PythonFunction};
+use arrow::array::new_empty_array;
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_plan::type_name;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use serde::Deserialize;
+use serde_json::json;
 use std::collections::{HashMap, HashSet};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, Read, Write};
+use std::net::Shutdown;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
-use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// The program of the process. It is part of ours, so that both sides have one version, and the interpreter needs only pyarrow.
-const WORKER: &str = include_str!("worker.py");
+/// The program of the process, in the order of its imports. It is part of ours, so that both sides have one version, and the interpreter
+/// needs only pyarrow. [`BOOT`] reads it from the socket.
+const BOOT: &str = include_str!("worker/boot.py");
+const MODULES: [(&str, &str); 8] = [
+    ("link", include_str!("worker/link.py")),
+    ("values", include_str!("worker/values.py")),
+    ("function", include_str!("worker/function.py")),
+    ("scalar", include_str!("worker/scalar.py")),
+    ("asynchronous", include_str!("worker/asynchronous.py")),
+    ("aggregate", include_str!("worker/aggregate.py")),
+    ("keyed", include_str!("worker/keyed.py")),
+    ("main", include_str!("worker/main.py")),
+];
 
-/// Requests: the code of a function, which the next one loads; its declaration; a batch of arguments.
+/// Requests: the modules; the code of a function, which the next one loads; its declaration; a call.
+const PROGRAM: u8 = b'M';
 const CODE: u8 = b'S';
 const LOAD: u8 = b'L';
 const CALL: u8 = b'C';
 
-/// Answers: a column; a [`Failure`] that a row has caused; one that ends the run; and a sign of progress.
+/// Answers: tables; a [`Failure`] that a row has caused; one that ends the run; one that a restart may cure; and a sign of progress.
 const RESULT: u8 = b'R';
 const BAD_ROW: u8 = b'E';
 const INVALID: u8 = b'I';
+const UNAVAILABLE: u8 = b'U';
 const PROGRESS: u8 = b'P';
 
 /// Least time for running a function's file and making its object, which may load a model.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// An event loop times its calls itself. It counts as blocked if it is silent for so much longer.
+const LOOP_GRACE: Duration = Duration::from_secs(5);
 
 /// The body of an answer that is no result, as JSON.
 #[derive(Deserialize)]
@@ -48,13 +66,25 @@ struct Failure {
     help: String,
 }
 
+/// The kind and the body of a frame.
+type Frame = (u8, Vec<u8>);
+
 /// It is killed when it is dropped, and ends by itself if this process dies.
 pub(super) struct Process {
-    child: Child,
-    socket: UnixStream,
+    child: Mutex<(Child, Option<ExitStatus>)>,
+    socket: Mutex<UnixStream>,
+    requests: Arc<Mutex<Requests>>,
     /// The functions that it has loaded.
-    loaded: HashSet<String>,
-    status: Option<ExitStatus>,
+    loaded: Mutex<HashSet<String>>,
+}
+
+/// The requests that wait for an answer.
+#[derive(Default)]
+struct Requests {
+    open: HashMap<u64, Sender<Frame>>,
+    count: u64,
+    last_error: Option<Frame>,
+    is_closed: bool,
 }
 
 impl Process {
@@ -63,127 +93,166 @@ impl Process {
         let start = || {
             let (socket, theirs) = UnixStream::pair()?;
             let mut command = Command::new(interpreter);
-            command.args(["-u", "-c", WORKER, &memory_max.to_string()]).env("PYTHONHASHSEED", "0");
+            command.args(["-u", "-c", BOOT, &memory_max.to_string()]).env("PYTHONHASHSEED", "0");
             // what a function prints is no row, and Ctrl-C must leave it time for the last epoch
             command.stdin(OwnedFd::from(theirs)).stdout(io::stderr()).process_group(0);
-            io::Result::Ok(Process { child: command.spawn()?, socket, loaded: HashSet::new(), status: None })
+            let answers = socket.try_clone()?;
+            let process = Process {
+                child: Mutex::new((command.spawn()?, None)),
+                socket: Mutex::new(socket),
+                requests: Arc::default(),
+                loaded: Mutex::default(),
+            };
+            let requests = Arc::clone(&process.requests);
+            std::thread::Builder::new().name("python".into()).spawn(move || deliver(answers, &requests))?;
+            io::Result::Ok(process)
         };
-        start().map_err(|error| {
+        let process = start().map_err(|error| {
             Error::invalid(format!("Python cannot be started as '{}': {error}", interpreter.display()))
                 .help("name an interpreter with pyarrow in HIGHWATER_PYTHON, or in a server's --python")
-        })
+        })?;
+        // the first request reports a process that has ended
+        let _ = process.send(PROGRAM, 0, &[json!(MODULES).to_string().as_bytes()], LOAD_TIMEOUT);
+        Ok(process)
     }
 
-    /// Evaluates `function` over a batch of `arguments`. The process can be reused after a `Data` error, but after no other.
-    pub fn call(&mut self, function: &PythonFunction, arguments: &[ArrayRef]) -> Result<ArrayRef> {
-        if !self.loaded.contains(&function.name) {
-            self.load(function)?;
+    /// Returns the tables of `function`'s answer to `request`. The process can be reused after a `Data` error, but after no other.
+    pub fn call(&self, function: &PythonFunction, request: &Message) -> Result<Vec<u8>> {
+        self.load(function)?;
+        let line = json!({ "name": function.name, "method": request.method }).to_string() + "\n";
+        let grace = if matches!(function.kind, Kind::Async { .. }) { LOOP_GRACE } else { Duration::ZERO };
+        self.exchange(function, CALL, &[line.as_bytes(), &request.tables], function.timeout + grace)
+    }
+
+    fn load(&self, function: &PythonFunction) -> Result<()> {
+        let mut loaded = lock(&self.loaded);
+        let PythonFunction { name, file, entry, returns, kind, code, .. } = function;
+        if loaded.contains(name) {
+            return Ok(());
         }
-        let columns = function.arguments.iter().map(|(name, _)| name.as_str()).zip(arguments.iter().cloned());
-        let request = encode(columns, &[("name", &function.name)])?;
-        let answer = self.exchange(function, &[(CALL, &request)], function.timeout)?;
-        let batch = StreamReader::try_new(answer.as_slice(), None).map_err(from_arrow)?.next();
-        let batch = batch.ok_or_else(|| Error::internal("Python has sent no results"))?.map_err(from_arrow)?;
-        let declared = Schema::new(vec![Field::new("result", function.returns.clone(), true)]);
-        with_types(batch.columns(), &declared)?.pop().ok_or_else(|| Error::internal("Python has sent no column"))
-    }
-
-    fn load(&mut self, function: &PythonFunction) -> Result<()> {
-        let PythonFunction { name, file, entry, returns, .. } = function;
-        let declaration = [
-            ("name", name.as_str()),
-            ("file", file),
-            ("entry", entry),
-            ("returns", &type_name(returns)),
-            ("call", if function.takes_arrays { "arrow" } else { "row" }),
-            ("arguments", &function.arguments.len().to_string()),
-        ];
-        let request = encode([("result", new_empty_array(returns))].into_iter(), &declaration)?;
-        self.exchange(function, &[(CODE, &function.code), (LOAD, &request)], function.timeout.max(LOAD_TIMEOUT))?;
-        self.loaded.insert(name.clone());
+        let declaration = json!({
+            "name": name,
+            "file": file,
+            "entry": entry,
+            "call": kind,
+            "arguments": function.arguments.len(),
+            "returns": type_name(returns),
+            "state": Vec::from_iter(function.state.iter().map(|column| type_name(column.data_type()))),
+            "timeout": function.timeout.as_secs_f64(),
+            "tolerant": function.is_tolerant,
+        });
+        let state = function.state.iter().map(|column| (column.name().as_str(), new_empty_array(column.data_type())));
+        let types = Message::new("load").table([("result", new_empty_array(returns))].into_iter().chain(state))?;
+        let timeout = function.timeout.max(LOAD_TIMEOUT);
+        let _ = self.send(CODE, 0, &[code], timeout);
+        self.exchange(function, LOAD, &[format!("{declaration}\n").as_bytes(), &types.tables], timeout)?;
+        loaded.insert(name.clone());
         Ok(())
     }
 
-    /// Sends `frames`, and returns the body of the result.
-    fn exchange(&mut self, function: &PythonFunction, frames: &[(u8, &[u8])], timeout: Duration) -> Result<Vec<u8>> {
-        let sent = frames.iter().try_for_each(|(kind, body)| self.send(*kind, body, timeout));
-        // a process that has ended may have said why
-        let answer = match sent {
-            Err(error) if is_timeout(&error) => Err(error),
-            _ => self.receive(timeout),
+    /// Sends a request, and returns the body of its result.
+    fn exchange(&self, function: &PythonFunction, kind: u8, body: &[&[u8]], timeout: Duration) -> Result<Vec<u8>> {
+        let (sender, answers) = channel();
+        let number = lock(&self.requests).add(sender);
+        // a process that has ended may have said why, and one that does not read will not answer in time
+        let _ = self.send(kind, number, body, timeout);
+        let name = &function.name;
+        let (kind, body) = loop {
+            match answers.recv_timeout(timeout) {
+                Ok((PROGRESS, _)) => {}
+                Ok(answer) => break answer,
+                Err(RecvTimeoutError::Timeout) => return Err(timed_out(function)),
+                Err(RecvTimeoutError::Disconnected) => {
+                    let status = self.end().map_or_else(|error| error.to_string(), |status| status.to_string());
+                    let error = Error::unavailable(format!("Python has ended in {name}(), with {status}"));
+                    return Err(error.help("what it has printed is in the log"));
+                }
+            }
         };
-        let (kind, body) = answer.map_err(|error| self.lost(function, &error, timeout))?;
         if kind == RESULT {
             return Ok(body);
         }
         match (kind, serde_json::from_slice(&body)) {
             (BAD_ROW, Ok(Failure { message, help })) => Err(Error::data(message).help(help)),
             (INVALID, Ok(Failure { message, help })) => Err(Error::invalid(message).help(help)),
-            _ => Err(Error::internal(format!("the answer of Python to {}() cannot be read", function.name))),
+            (UNAVAILABLE, Ok(Failure { message, help })) => Err(Error::unavailable(message).help(help)),
+            _ => Err(Error::internal(format!("the answer of Python to {name}() cannot be read"))),
         }
     }
 
-    fn send(&mut self, kind: u8, body: &[u8], timeout: Duration) -> io::Result<()> {
-        self.socket.set_write_timeout(Some(timeout))?;
-        self.socket.write_all(&[&[kind][..], &(body.len() as u64).to_le_bytes()].concat())?;
-        self.socket.write_all(body)
-    }
-
-    /// The next frame that is no sign of progress.
-    fn receive(&mut self, timeout: Duration) -> io::Result<(u8, Vec<u8>)> {
-        self.socket.set_read_timeout(Some(timeout))?;
-        loop {
-            let mut header = [0; 9];
-            self.socket.read_exact(&mut header)?;
-            let [kind, length @ ..] = header;
-            let mut body = vec![0; u64::from_le_bytes(length) as usize];
-            self.socket.read_exact(&mut body)?;
-            if kind != PROGRESS {
-                return Ok((kind, body));
-            }
-        }
-    }
-
-    /// The error for a process that has not answered. A restart may help, so it is `Unavailable`.
-    fn lost(&mut self, PythonFunction { name, .. }: &PythonFunction, error: &io::Error, timeout: Duration) -> Error {
-        if is_timeout(error) {
-            return Error::unavailable(format!("{name}() has not returned within {timeout:?}"))
-                .help("if a call needs longer, raise the function's 'timeout'");
-        }
-        let status = self.end().map_or_else(|error| error.to_string(), |status| status.to_string());
-        Error::unavailable(format!("Python has ended in {name}(), with {status}"))
-            .help("what it has printed is in the log")
+    fn send(&self, kind: u8, number: u64, body: &[&[u8]], timeout: Duration) -> io::Result<()> {
+        let length = body.iter().map(|part| part.len() as u64).sum::<u64>();
+        let mut socket = lock(&self.socket);
+        socket.set_write_timeout(Some(timeout))?;
+        socket.write_all(&[&[kind][..], &number.to_le_bytes(), &length.to_le_bytes()].concat())?;
+        body.iter().try_for_each(|part| socket.write_all(part))
     }
 
     /// Kills the process and those that it has started.
-    fn end(&mut self) -> io::Result<ExitStatus> {
+    fn end(&self) -> io::Result<ExitStatus> {
+        let (child, status) = &mut *lock(&self.child);
         // once the process is reaped, the id of its group may be another's
-        if let Some(status) = self.status {
-            return Ok(status);
+        if let Some(status) = status {
+            return Ok(*status);
         }
-        let _ = killpg(Pid::from_raw(self.child.id().cast_signed()), Signal::SIGKILL);
-        Ok(*self.status.insert(self.child.wait()?))
+        let _ = killpg(Pid::from_raw(child.id().cast_signed()), Signal::SIGKILL);
+        Ok(*status.insert(child.wait()?))
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.end();
+        let _ = lock(&self.socket).shutdown(Shutdown::Both);
     }
 }
 
-fn is_timeout(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
+impl Requests {
+    /// Returns the number of a new request, whose answers go to `sender`.
+    fn add(&mut self, sender: Sender<Frame>) -> u64 {
+        self.count += 1;
+        if let Some(error) = &self.last_error {
+            let _ = sender.send(error.clone());
+        }
+        if !self.is_closed {
+            self.open.insert(self.count, sender);
+        }
+        self.count
+    }
 }
 
-/// An IPC stream with one batch of `columns`, and `metadata` in its schema.
-fn encode<'a>(columns: impl Iterator<Item = (&'a str, ArrayRef)>, metadata: &[(&str, &str)]) -> Result<Vec<u8>> {
-    let field = |(name, column): (&str, ArrayRef)| (Field::new(name, column.data_type().clone(), true), column);
-    let (fields, columns): (Vec<Field>, Vec<ArrayRef>) = columns.map(field).unzip();
-    let metadata: HashMap<_, _> =
-        metadata.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-    let schema = Arc::new(Schema::new_with_metadata(fields, metadata));
-    let mut writer = StreamWriter::try_new(Vec::new(), &schema).map_err(from_arrow)?;
-    writer.write(&Batch::try_new(schema, columns).map_err(from_arrow)?).map_err(from_arrow)?;
-    writer.into_inner().map_err(from_arrow)
+/// Hands the frames from `socket` to their `requests`, until it closes.
+fn deliver(mut socket: UnixStream, requests: &Mutex<Requests>) {
+    while let Ok((number, frame)) = receive(&mut socket) {
+        let mut requests = lock(requests);
+        if number != 0 {
+            // a request that has timed out takes no answer
+            let _ = requests.open.remove(&number).map(|sender| sender.send(frame));
+            continue;
+        }
+        requests.open.retain(|_, sender| sender.send(frame.clone()).is_ok());
+        if frame.0 != PROGRESS {
+            requests.last_error = Some(frame);
+        }
+    }
+    let mut requests = lock(requests);
+    requests.is_closed = true;
+    requests.open.clear();
+}
+
+fn receive(socket: &mut UnixStream) -> io::Result<(u64, Frame)> {
+    let mut header = [0; 17];
+    socket.read_exact(&mut header)?;
+    let field = |at: usize| u64::from_le_bytes(std::array::from_fn(|byte| header[at + byte]));
+    let mut body = vec![0; field(9) as usize];
+    socket.read_exact(&mut body)?;
+    Ok((field(1), (header[0], body)))
+}
+
+/// A restart may help, so the error is `Unavailable`.
+fn timed_out(PythonFunction { name, kind, timeout, .. }: &PythonFunction) -> Error {
+    Error::unavailable(format!("{name}() has not returned within {timeout:?}")).help(match kind {
+        Kind::Async { .. } => "it blocks the event loop: await what waits, or hand it to asyncio.to_thread",
+        _ => "if a call needs longer, raise the function's 'timeout'",
+    })
 }

@@ -118,6 +118,7 @@ pub struct AggregateFunction {
     returns: DataType,
     make: Arc<Make>,
     digest: Option<[u8; 32]>,
+    is_external: bool,
 }
 
 impl AggregateFunction {
@@ -138,7 +139,18 @@ impl AggregateFunction {
             returns,
             make: Arc::new(make),
             digest: None,
+            is_external: false,
         }
+    }
+
+    /// Makes it an external function: one that may be expensive, and may not give the same state twice. Its input must be append-only.
+    pub fn external(self) -> Self {
+        AggregateFunction { is_external: true, ..self }
+    }
+
+    /// True if `function` is an [external](AggregateFunction::external) one.
+    pub fn is_external(function: &AggregateUDF) -> bool {
+        function.inner().downcast_ref::<AggregateFunction>().is_some_and(|function| function.is_external)
     }
 
     /// Adds `digest`, the hash of the function's code, to the plan's fingerprint, so that all processes must have the same code.

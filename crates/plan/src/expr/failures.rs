@@ -3,6 +3,7 @@
 //! A batch is evaluated whole, and halved only if that fails. So rows that have values pay nothing.
 
 use super::decimal::Division;
+use super::function::VALUE_OF;
 use super::guards::{COALESCE, TRUE_OR_FAILING};
 use super::negation::Negation;
 use super::tree::Tree;
@@ -51,7 +52,9 @@ impl Expr {
     ) -> Result<T> {
         evaluation(batch).map_err(|error| {
             // an external function names its row itself, and a search would repeat its effects and its timeout
-            if matches!(error.find_root(), DataFusionError::External(_)) && self.calls_external() {
+            let names_row =
+                self.calls_external() || self.find_call(|call| (call.name() == VALUE_OF).then_some(())).is_some();
+            if matches!(error.find_root(), DataFusionError::External(_)) && names_row {
                 return from_datafusion(error);
             }
             let first = first_failure(batch, |rows| evaluation(rows).map(drop));

@@ -1,13 +1,20 @@
 //! Custom scalar functions, which an embedding program provides.
 
-use arrow::array::ArrayRef;
-use arrow::datatypes::DataType;
+use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::compute::{is_null, nullif};
+use arrow::datatypes::{DataType, Field, Fields};
 use datafusion_common::{DataFusionError, plan_err};
 use datafusion_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use highwater_core::batch::from_arrow;
 use highwater_core::error::{Error, Result};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
+
+/// The name of the function that gives the value of an outcome.
+pub(super) const VALUE_OF: &str = "value_of";
+
+const FAILURE_ADVICE: &str = "catch it in the function, or SET 'expression_errors' to 'null' or 'bad_record'";
 
 /// Computes a column of results from the columns of arguments. All have the same length.
 type Compute = dyn Fn(&[ArrayRef]) -> Result<ArrayRef> + Send + Sync;
@@ -37,6 +44,14 @@ pub struct ScalarFunction {
     returns: DataType,
     compute: Arc<Compute>,
     digest: Option<[u8; 32]>,
+    external: Option<External>,
+}
+
+/// The properties of an external function.
+#[derive(Clone)]
+struct External {
+    outcomes: Arc<Compute>,
+    concurrency: Option<usize>,
 }
 
 impl ScalarFunction {
@@ -51,7 +66,7 @@ impl ScalarFunction {
         let arguments: Vec<DataType> = arguments.into_iter().collect();
         let signature = Signature::user_defined(Volatility::Immutable);
         let (name, compute) = (name.into().to_lowercase(), Arc::new(compute));
-        ScalarFunction { name, signature, arguments, returns, compute, digest: None }
+        ScalarFunction { name, signature, arguments, returns, compute, digest: None, external: None }
     }
 
     /// Adds `digest`, the hash of the function's code, to the plan's fingerprint, so that all processes must have the same code.
@@ -60,15 +75,45 @@ impl ScalarFunction {
         self
     }
 
-    /// Makes it an external function: one that may be expensive, non-deterministic, or have side effects. It is called once for a row
-    /// unless that fails, and never while a query is planned. Its input must be append-only.
-    pub fn external(self) -> Self {
-        ScalarFunction { signature: Signature::user_defined(Volatility::Volatile), ..self }
+    /// Makes an external function: one that may be expensive, non-deterministic, or have side effects. It is called once for a row, and never
+    /// while a query is planned. `outcomes` gives a column of [`ScalarFunction::outcome_fields`]. An asynchronous function has a
+    /// `concurrency`: the number of calls that may be open at a time.
+    pub fn external(
+        name: impl Into<String>,
+        arguments: impl IntoIterator<Item = DataType>,
+        returns: DataType,
+        concurrency: Option<usize>,
+        outcomes: impl Fn(&[ArrayRef]) -> Result<ArrayRef> + Send + Sync + 'static,
+    ) -> Self {
+        let outcomes: Arc<Compute> = Arc::new(outcomes);
+        let external = Some(External { outcomes: Arc::clone(&outcomes), concurrency });
+        let plain = ScalarFunction::new(name, arguments, returns, move |arguments| values_of(&outcomes(arguments)?));
+        ScalarFunction { signature: Signature::user_defined(Volatility::Volatile), external, ..plain }
     }
 
-    /// True if `function` is an [external](ScalarFunction::external) one.
-    pub fn is_external(function: &ScalarUDF) -> bool {
-        function.inner().is::<ScalarFunction>() && function.signature().volatility == Volatility::Volatile
+    /// The outcome of a call of an external function: its value, or the text of its failure.
+    pub fn outcome_fields(returns: &DataType) -> Fields {
+        vec![Field::new("value", returns.clone(), true), Field::new("failure", DataType::Utf8, true)].into()
+    }
+
+    /// `function`, if it is an [external](ScalarFunction::external) one.
+    pub fn as_external(function: &ScalarUDF) -> Option<&ScalarFunction> {
+        function.inner().downcast_ref::<ScalarFunction>().filter(|function| function.external.is_some())
+    }
+
+    /// The number of calls that may be open at a time, if it is asynchronous.
+    pub fn concurrency(&self) -> Option<usize> {
+        self.external.as_ref()?.concurrency
+    }
+
+    /// An external function as two: one that gives its outcomes, and a deterministic one that gives their values or fails. The search for a
+    /// row that fails then repeats no call.
+    pub fn in_two_steps(&self) -> Option<[ScalarFunction; 2]> {
+        let outcome = DataType::Struct(ScalarFunction::outcome_fields(&self.returns));
+        let compute = Arc::clone(&self.external.as_ref()?.outcomes);
+        let value =
+            ScalarFunction::new(VALUE_OF, [outcome.clone()], self.returns.clone(), |given| values_of(&given[0]));
+        Some([ScalarFunction { returns: outcome, compute, ..self.clone() }, value])
     }
 
     /// The name in SQL.
@@ -95,6 +140,20 @@ impl ScalarFunction {
     pub fn planned(&self) -> ScalarUDF {
         ScalarUDF::from(self.clone())
     }
+}
+
+/// The values of `outcomes`, unless one of them is a failure.
+fn values_of(outcomes: &ArrayRef) -> Result<ArrayRef> {
+    let outcomes = outcomes.as_struct();
+    // a row that was not selected has any values below its NULL
+    let is_selected = |row: &usize| outcomes.is_valid(*row);
+    let failures = outcomes.column(1).as_string::<i32>();
+    if failures.null_count() < failures.len()
+        && let Some(row) = (0..failures.len()).filter(is_selected).find(|row| failures.is_valid(*row))
+    {
+        return Err(Error::data(failures.value(row)).help(FAILURE_ADVICE));
+    }
+    nullif(outcomes.column(0), &is_null(outcomes).map_err(from_arrow)?).map_err(from_arrow)
 }
 
 impl fmt::Debug for ScalarFunction {
@@ -136,7 +195,7 @@ impl ScalarUDFImpl for ScalarFunction {
             |(given, wanted): (&DataType, &DataType)| given.is_numeric() && !given.is_integer() && wanted.is_integer();
         match given.iter().zip(&self.arguments).position(loses_fraction) {
             // the other kinds of functions have always taken such an argument
-            Some(at) if self.signature.volatility == Volatility::Volatile => {
+            Some(at) if self.external.is_some() => {
                 plan_err!("argument {} of {}() is an integer: CAST or round the value", at + 1, self.name)
             }
             _ => coerce_arguments(&self.name, given, &self.arguments),

@@ -21,7 +21,7 @@ use highwater_core::state::groups_of;
 use highwater_core::time::Epoch;
 use highwater_plan::{Interval, Plan, StepId, Tick};
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -52,6 +52,8 @@ pub struct Local {
     pub backlogs: Rc<Backlogs>,
     /// How many more rows the lookups of this worker can take.
     pub lookup_room: Rc<LookupRoom>,
+    /// For each step of this worker that calls an asynchronous function, the time for which that has kept it busy.
+    pub async_load: Rc<RefCell<BTreeMap<StepId, Duration>>>,
     /// For each source of this worker, a search for the record that has caused an error.
     pub locators: Rc<RefCell<Vec<Locator>>>,
     /// The changes that steps of this worker have left out since its last checkpoint.

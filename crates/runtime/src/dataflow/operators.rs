@@ -20,6 +20,7 @@ use highwater_operator::changes::emit_at_end::EmitAtEnd;
 use highwater_operator::changes::emit_on_close::EmitOnClose;
 use highwater_operator::changes::expire::Expire;
 use highwater_operator::changes::held_rows::HeldRows;
+use highwater_operator::changes::kept_results::KeptResults;
 use highwater_operator::changes::match_retractions::MatchRetractions;
 use highwater_operator::changes::net_changes::NetChanges;
 use highwater_operator::changes::of_touched_keys::OfTouchedKeys;
@@ -35,6 +36,7 @@ use highwater_operator::join::interval_join::IntervalJoin;
 use highwater_operator::join::updating_join::UpdatingJoin;
 use highwater_operator::join::window_join::Join;
 use highwater_operator::ordered::earliest::Earliest;
+use highwater_operator::ordered::keyed_function::KeyedCalls;
 use highwater_operator::ordered::match_recognize::MatchRecognize;
 use highwater_operator::ordered::over_time::OverTime;
 use highwater_operator::ordered::rank::Rank;
@@ -119,11 +121,11 @@ fn is_forgotten_later(plan: &Plan, id: StepId) -> bool {
 /// The order in which a step that forgets applies the changes of step `id`.
 fn order_of_changes(plan: &Plan, id: StepId) -> ChangeOrder {
     let mut before = highwater_plan::upstream(&plan.steps, id, |step| match step.action {
-        Action::Transform(_) | Action::Union | Action::PreAggregate(_) => &step.inputs,
+        Action::Transform(_) | Action::Union | Action::PreAggregate(_) | Action::KeptResults(_) => &step.inputs,
         _ => &[],
     });
     let retracts_only_older_rows = before.all(|id| match &plan.steps[id].action {
-        Action::Transform(_) | Action::Union | Action::PreAggregate(_) => true,
+        Action::Transform(_) | Action::Union | Action::PreAggregate(_) | Action::KeptResults(_) => true,
         Action::Upsert { every, .. } => !every,
         Action::Aggregate(_) | Action::Top(_) | Action::OfTouchedKeys | Action::MatchRetractions => true,
         Action::Join(spec) if spec.scope == JoinScope::Remembered => true,
@@ -198,6 +200,11 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
         Action::Custom(custom) => {
             let schema = Arc::clone(&plan.steps[step.inputs[0].from].schema);
             one(custom.operator(&schema)?, schema)
+        }
+        Action::KeptResults(spec) => one(Box::new(KeptResults::new(spec, &step.schema)?), input(0)),
+        Action::Keyed(spec) => {
+            let operator = KeyedCalls::new(Arc::clone(spec), step.row_ttl(), input(0), Arc::clone(&step.schema))?;
+            one(Box::new(operator), input(0))
         }
         Action::Match(spec) => {
             let schema = input(0);

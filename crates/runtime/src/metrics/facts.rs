@@ -295,7 +295,7 @@ pub(super) fn waits_for_watermark(action: &Action) -> bool {
             matches!(join.scope, JoinScope::InWindows(_) | JoinScope::AsOf(_) | JoinScope::Interval(_))
         }
         Action::AssignSessions(_) | Action::Rank(_) | Action::EmitOnClose(_) => true,
-        Action::Match(_) | Action::Earliest(_) | Action::OverTime(_) | Action::Sort(_) => true,
+        Action::Match(_) | Action::Keyed(_) | Action::Earliest(_) | Action::OverTime(_) | Action::Sort(_) => true,
         _ => false,
     }
 }

@@ -34,12 +34,13 @@ impl Rehearsal {
         Rehearsal { plan: Arc::clone(plan), source, context: context.clone(), skipped, stagers: RefCell::default() }
     }
 
-    /// As [`Rehearsal::new`], after `failed` has failed. It connects to no other sink, and calls external functions again to find the record.
+    /// As [`Rehearsal::new`], after `failed` has failed. It connects to no other sink, and calls external functions again to find the record,
+    /// unless they are asynchronous: the source has read on meanwhile.
     pub fn after_failure(plan: &Arc<Plan>, source: StepId, failed: StepId, context: &Context) -> Self {
         let others = plan.sinks().filter(|(id, _)| *id != failed).map(|(id, _)| (id, None));
         Rehearsal {
             stagers: RefCell::new(others.collect()),
-            skipped: BTreeSet::new(),
+            skipped: (0..plan.steps.len()).filter(|id| plan.steps[*id].action.concurrency().is_some()).collect(),
             ..Rehearsal::new(plan, source, context)
         }
     }

@@ -16,6 +16,7 @@ use highwater_operator::aggregate::{expiring, session};
 use highwater_operator::changes::changelog;
 use highwater_operator::forgetting::FORGET_AT;
 use highwater_operator::join::{as_of, bounded_join, window_join};
+use highwater_operator::ordered::keyed_function;
 use highwater_plan::operator::MultiInputOperator;
 use highwater_plan::{
     Action, Aggregation, AsOf, CollectionInputStep, Grouping, JoinKind, JoinScope, Past, Plan, PresentEpochs, Route,
@@ -54,6 +55,8 @@ pub enum Timer {
     Versions { times: [usize; 2], ttl: Option<Micros> },
     /// The time at which each row of an interval join can find no more match, and then the time at which it expires.
     Interval(TimeBounds, JoinKind),
+    /// The times of the waiting rows and of the timers of a keyed function, which are in the column after the key.
+    AfterKey,
     /// The processing times at which rows are forgotten. They are reached by the epochs' processing time, not by the watermark.
     Forget,
 }
@@ -171,6 +174,10 @@ impl Scheme {
                 };
                 Ok(timers(time, 0)?.into_iter().filter_map(next).collect())
             }
+            Access::Keyed { timer: Some(Timer::AfterKey) } => Ok(timers(table.keys.len(), 0)?
+                .into_iter()
+                .filter(|(_, time)| *time != keyed_function::NEVER)
+                .collect()),
             Access::Keyed { timer: Some(Timer::Panes(keep)) } => timers(expiring::END, keep - 1),
             Access::Keyed { timer: Some(Timer::Versions { times, ttl }) } => match ttl {
                 _ if table.name == as_of::WAITING => timers(times[0], 0),
@@ -234,6 +241,8 @@ fn access(plan: &Plan, step: &Step) -> Option<Access> {
         Action::Top(_) | Action::Reduce(_) | Action::Earliest(_) | Action::Upsert { .. } | Action::MatchRetractions => {
             Access::Keyed { timer: None }
         }
+        Action::KeptResults(_) => Access::Keyed { timer: None },
+        Action::Keyed(_) => Access::Keyed { timer: Some(Timer::AfterKey) },
         Action::OverTime(spec) => {
             let span = match spec.past {
                 Past::Rows(_) | Past::All => spec.kept_rows(step.row_ttl().is_some()).span,

@@ -6,14 +6,12 @@ use super::{ViewInfo, Views};
 use crate::{Workers, start};
 use arrow::compute::concat_batches;
 use arrow::datatypes::{Schema, SchemaRef};
-use arrow::row::{RowConverter, SortField};
 use highwater_connector::memory::{self, MemorySink, MemorySource};
 use highwater_connector::{ConnectorSpec, Sink, SinkInput, Source, Table};
-use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows};
+use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::Connectors;
-use highwater_plan::compared;
 use highwater_plan::views::{ViewPlanner, ViewQuery};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -83,7 +81,7 @@ pub(super) fn answer(views: &Views, sql: &str, canceled: &AtomicBool) -> Result<
         std::thread::sleep(CANCEL_POLL_INTERVAL);
     }
     running.wait().1?;
-    let rows = arranged(&planned, &given.answer.batches())?;
+    let rows = planned.arranged(&given.answer.batches(), true)?;
     let schema = rows.schema();
     let batches = if rows.num_rows() == 0 { Vec::new() } else { vec![rows] };
     Ok(Answer { epoch: snapshot.epoch, watermark, schema, batches, rows_read })
@@ -108,44 +106,6 @@ pub(super) fn wait(views: &Views, mut take: impl FnMut(Duration) -> (Option<Snap
             (None, false) => {}
         }
     }
-}
-
-/// The schema of the rows that the sink takes: the result's columns, and those to sort by.
-fn sink_schema(planned: &ViewQuery) -> Result<&SchemaRef> {
-    let sink =
-        planned.plan.sinks().next().map(|(id, _)| id).ok_or_else(|| Error::internal("an answer goes nowhere"))?;
-    Ok(&planned.plan.steps[sink].schema)
-}
-
-/// The columns of the result.
-pub(super) fn columns(planned: &ViewQuery) -> Result<Schema> {
-    let named = sink_schema(planned)?.fields().iter().zip(&planned.columns);
-    Ok(Schema::new(named.map(|(field, name)| field.as_ref().clone().with_name(name)).collect::<Vec<_>>()))
-}
-
-/// Sorts the rows of the result, and names its columns.
-fn arranged(planned: &ViewQuery, rows: &[Batch]) -> Result<Batch> {
-    let schema = sink_schema(planned)?;
-    let rows = concat_batches(schema, rows).map_err(from_arrow)?;
-    let width = planned.columns.len();
-    let named = Arc::new(columns(planned)?);
-    let mut order: Vec<u32> = (0..rows.num_rows() as u32).collect();
-    if width > 0 && !order.is_empty() {
-        let (columns, fields): (Vec<_>, Vec<_>) = compared(&planned.order, width, &[])
-            .into_iter()
-            .map(|(column, options)| {
-                let field = SortField::new_with_options(schema.field(column).data_type().clone(), options);
-                (Arc::clone(rows.column(column)), field)
-            })
-            .unzip();
-        let converter = RowConverter::new(fields).map_err(from_arrow)?;
-        let keys = converter.convert_columns(&columns).map_err(from_arrow)?;
-        order.sort_unstable_by(|a, b| keys.row(*a as usize).cmp(&keys.row(*b as usize)));
-    }
-    let selected: Vec<u32> = order.into_iter().skip(planned.skip).take(planned.limit.unwrap_or(usize::MAX)).collect();
-    let count = selected.len();
-    let visible = take_rows(&rows, selected)?.columns()[..width].to_vec();
-    batch_of(named, visible, count)
 }
 
 /// The connectors that a query is planned with: the program's functions, the views as empty tables, and a sink for the result.

@@ -3,7 +3,7 @@
 
 use super::{Failure, JSON, Json, JsonRequest, Named, PROBLEM, Shared, failure};
 use crate::api::problem::Problem;
-use crate::attempt::admin_socket::{SubscriptionQuery, View, ViewQuery};
+use crate::attempt::admin_socket::{ArrowQuery, SubscriptionQuery, View, ViewQuery};
 use crate::cluster::record::Name;
 use crate::cluster::state::{Attempt, find_pipeline};
 use crate::diagnosis::why::Cause;
@@ -21,6 +21,8 @@ use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use highwater_core::error::Error;
+use highwater_pgwire::ResultKind;
+use serde::Deserialize;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -191,10 +193,36 @@ async fn views(State(server): Shared, Named(name): Named) -> Result<Response, Fa
     forward(&server, &name, Method::GET, "/views", String::new()).await
 }
 
+/// Parameters of a query.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct QueryParameters {
+    /// Send the rows in Arrow's IPC format
+    #[serde(default)]
+    arrow: bool,
+}
+
+/// Parameters of a subscription.
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+struct SubscriptionParameters {
+    /// The name of a view, or a SELECT of its columns with a WHERE
+    sql: String,
+    /// Send the rows in Arrow's IPC format
+    #[serde(default)]
+    arrow: bool,
+}
+
+fn json(request: &impl serde::Serialize) -> Result<String, Error> {
+    serde_json::to_string(request).map_err(|error| Error::internal(error.to_string()))
+}
+
 /// Query the materialized views of a pipeline, all as of the same epoch
 ///
-/// The answer is `{epoch, watermark, columns: [{name, type}], rows: [[…]]}`.
-#[utoipa::path(post, path = "/pipelines/{name}/query", params(("name" = String, Path, description = "Name of the pipeline")),
+/// The answer is `{epoch, watermark, columns: [{name, type}], rows: [[…]]}`, or with `arrow` a stream of the rows.
+#[utoipa::path(post, path = "/pipelines/{name}/query",
+    params(("name" = String, Path, description = "Name of the pipeline"), QueryParameters),
     request_body = ViewQuery, responses(
     (status = 200, description = "The rows, and the epoch at whose end they were there", body = Object),
     (status = 404, description = "There is no such pipeline", body = Problem, content_type = "application/problem+json"),
@@ -203,18 +231,23 @@ async fn views(State(server): Shared, Named(name): Named) -> Result<Response, Fa
 async fn query(
     State(server): Shared,
     Named(name): Named,
+    parameters: Result<Query<QueryParameters>, QueryRejection>,
     request: JsonRequest<ViewQuery>,
 ) -> Result<Response, Failure> {
-    let body = serde_json::to_string(&request.body).map_err(|error| Error::internal(error.to_string()))?;
-    forward(&server, &name, Method::POST, "/query", body).await
+    let (path, body) = match parameters?.arrow {
+        true => ("/arrow", json(&ArrowQuery { wanted: ResultKind::Rows, sql: request.body.sql })?),
+        false => ("/query", json(&request.body)?),
+    };
+    forward(&server, &name, Method::POST, path, body).await
 }
 
 /// Subscribe to a materialized view: its rows, then their changes
 ///
 /// Events: `rows` `{epoch, columns, rows, diff}`, where `diff` has 1 for each row that came and -1 for each that went; `epoch`
 /// `{epoch, watermark}` when all of an epoch was said; `problem` if it ends before the pipeline. Who reads too slowly is cut off.
+/// With `arrow` they are lines of JSON: `{rows: {epoch, arrow}}` with a stream in Base64 whose last column is `diff`, `{epoch}`, `{problem}`.
 #[utoipa::path(get, path = "/pipelines/{name}/subscribe",
-    params(("name" = String, Path, description = "Name of the pipeline"), SubscriptionQuery), responses(
+    params(("name" = String, Path, description = "Name of the pipeline"), SubscriptionParameters), responses(
     (status = 200, description = "The rows and their changes", body = String, content_type = "text/event-stream"),
     (status = 404, description = "There is no such pipeline", body = Problem, content_type = "application/problem+json"),
     (status = 422, description = "The query is wrong", body = Problem, content_type = "application/problem+json"),
@@ -222,9 +255,12 @@ async fn query(
 async fn subscribe(
     State(server): Shared,
     Named(name): Named,
-    request: Result<Query<SubscriptionQuery>, QueryRejection>,
+    request: Result<Query<SubscriptionParameters>, QueryRejection>,
 ) -> Result<Response, Failure> {
-    let Query(SubscriptionQuery { sql }) = request?;
+    let Query(SubscriptionParameters { sql, arrow }) = request?;
+    if arrow {
+        return forward(&server, &name, Method::POST, "/changes", json(&SubscriptionQuery { sql })?).await;
+    }
     let sql: String = form_urlencoded::Serializer::new(String::new()).append_pair("sql", &sql).finish();
     forward(&server, &name, Method::GET, &format!("/subscribe?{sql}"), String::new()).await
 }

@@ -57,7 +57,7 @@ use subscriptions::{STALL_MAX, SUBSCRIPTIONS_MAX};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
-use utoipa::{IntoParams, ToSchema};
+use utoipa::ToSchema;
 
 /// Queries that run at the same time; others wait.
 const QUERIES_MAX: usize = 4;
@@ -93,8 +93,7 @@ pub struct ArrowQuery {
 }
 
 /// Parameters of a subscription.
-#[derive(Debug, Serialize, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SubscriptionQuery {
     /// The name of a view, or a SELECT of its columns with a WHERE

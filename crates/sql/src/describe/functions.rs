@@ -47,7 +47,7 @@ pub enum FunctionKind {
     Scalar,
     /// A window function, called with OVER.
     Over,
-    /// An operator of the embedding program, called as a table function in FROM.
+    /// A keyed function, or an operator of the embedding program, called as a table function in FROM.
     Operator,
 }
 
@@ -151,8 +151,12 @@ pub fn declared_functions(text: Text, connectors: &dyn Connectors) -> Result<Vec
         }
     }
     let info = |function: FunctionDef| FunctionInfo {
+        kind: match function {
+            FunctionDef { keyed: true, .. } => FunctionKind::Operator,
+            FunctionDef { aggregate: true, .. } => FunctionKind::Aggregate,
+            _ => FunctionKind::Scalar,
+        },
         name: function.name,
-        kind: if function.aggregate { FunctionKind::Aggregate } else { FunctionKind::Scalar },
         signature: function.signature,
         about: function.about,
         example: String::new(),

@@ -3,8 +3,10 @@
 use super::arithmetic::Arithmetic;
 use super::custom::CustomFunctions;
 use super::errors::to_datafusion;
+use super::external_aggregates::ExternalAggregate;
 use super::flink::Precisions;
 use super::flink_casts;
+use super::keyed::KeyedPlanner;
 use super::tables::{TableDef, TableRead, ViewDef, ViewRead, WorkTable};
 use crate::text::calls;
 use crate::text::reads::Reads;
@@ -23,7 +25,7 @@ use highwater_core::error::{Error, nearest};
 use highwater_functions::{self as functions, FlinkCalls};
 use highwater_plan::expr::{AggregateFunction, ScalarFunction};
 use highwater_plan::operator::CustomOperator;
-use highwater_plan::{ExpressionErrors, Revision, Settings};
+use highwater_plan::{ExpressionErrors, KeyedFunction, Revision, Settings};
 use sqlparser::ast::{DataType as SqlType, Visit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,10 +39,12 @@ pub(crate) struct Catalog {
     windows: BTreeMap<String, Arc<WindowUDF>>,
     higher_order: BTreeMap<String, Arc<HigherOrderUDF>>,
     expr_planners: Vec<Arc<dyn ExprPlanner>>,
-    /// `operator_planner`, then those that `planners_of` gives for the revision.
+    /// `own_relation_planners`, then those that `planners_of` gives for the revision.
     relation_planners: Vec<Arc<dyn RelationPlanner>>,
-    /// Plans calls of the embedding program's operators.
-    operator_planner: Option<Arc<dyn RelationPlanner>>,
+    /// Plan calls of keyed functions, and of the embedding program's operators.
+    own_relation_planners: Vec<Arc<dyn RelationPlanner>>,
+    /// The names of the keyed functions.
+    pub keyed: BTreeSet<String>,
     planners_of: fn(Revision) -> Vec<Arc<dyn RelationPlanner>>,
     /// Finds functions that only rewritten syntax calls.
     marks: fn(&str) -> Option<Arc<ScalarUDF>>,
@@ -107,7 +111,7 @@ impl Catalog {
 
     fn choose_relation_planners(&mut self) {
         self.relation_planners =
-            self.operator_planner.iter().cloned().chain((self.planners_of)(self.revision)).collect();
+            self.own_relation_planners.iter().cloned().chain((self.planners_of)(self.revision)).collect();
     }
 
     /// Sets whether a number with a point is a DECIMAL, as it is by default, or a DOUBLE.
@@ -151,7 +155,8 @@ impl Catalog {
                 Arc::new(datafusion_functions_window::planner::WindowFunctionPlanner),
             ],
             relation_planners: planners_of(Revision::default()),
-            operator_planner: None,
+            own_relation_planners: Vec::new(),
+            keyed: BTreeSet::new(),
             planners_of,
             marks,
             options,
@@ -273,7 +278,7 @@ impl Catalog {
         functions.iter().for_each(|function| self.add_function(function));
         aggregates.iter().for_each(|function| self.add_aggregate(function));
         if !operators.is_empty() {
-            self.operator_planner = Some(Arc::new(CustomFunctions(operators.to_vec())));
+            self.own_relation_planners.push(Arc::new(CustomFunctions(operators.to_vec())));
             self.choose_relation_planners();
         }
     }
@@ -292,6 +297,20 @@ impl Catalog {
         self.higher_order.remove(function.name());
         self.own.insert(function.name().to_owned());
         self.aggregates.insert(function.name().to_owned(), Arc::new(function.planned()));
+    }
+
+    /// Adds an aggregate function whose results are those of `result` for its `states`.
+    pub fn add_external_aggregate(&mut self, states: &AggregateFunction, result: &ScalarFunction) {
+        self.add_aggregate(states);
+        self.expr_planners
+            .push(Arc::new(ExternalAggregate { name: states.name().to_owned(), result: result.planned() }));
+    }
+
+    /// Adds a keyed function.
+    pub fn add_keyed(&mut self, function: KeyedFunction) {
+        self.keyed.insert(function.name.clone());
+        self.own_relation_planners.push(Arc::new(KeyedPlanner(Arc::new(function))));
+        self.choose_relation_planners();
     }
 
     /// True if `name` is a function of any kind.

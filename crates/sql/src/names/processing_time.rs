@@ -1,10 +1,11 @@
 //! Processing time as event time, where a query uses it so: `TUMBLE(TABLE t, DESCRIPTOR(read_at), …)` with a column `read_at` that is
-//! `PROCTIME()`. The same holds in `OVER`, in joins of intervals and in `MATCH_RECOGNIZE`.
+//! `PROCTIME()`. The same holds in `OVER`, in joins of intervals, in `MATCH_RECOGNIZE` and in keyed functions.
 //!
 //! A source has one watermark, and such a query needs one that follows the clock. So its scans are replaced by scans of the table under
 //! another name, for which the planner adds a source whose event time is the clock's column.
 
 use super::clock;
+use super::keyed::KeyedCall;
 use super::match_recognize::MatchRows;
 use super::tables::{TableDef, TableRead, ViewRead, name_by_clock};
 use super::windows::WindowAssign;
@@ -67,7 +68,11 @@ fn times_of(node: &LogicalPlan) -> Vec<Vec<Column>> {
                 let rows = node.downcast_ref::<MatchRows>()?;
                 Some(Column::from(rows.input.schema().qualified_field(rows.spec.time)))
             };
-            of_windows.or_else(of_patterns).into_iter().map(|time| vec![time]).collect()
+            let of_function = || {
+                let call = node.downcast_ref::<KeyedCall>()?;
+                Some(Column::from(call.input.schema().qualified_field(call.keys)))
+            };
+            of_windows.or_else(of_patterns).or_else(of_function).into_iter().map(|time| vec![time]).collect()
         }
         LogicalPlan::Window(window) => window.window_expr.iter().filter_map(order_of).map(|time| vec![time]).collect(),
         LogicalPlan::Join(join) => join.filter.iter().flat_map(compared).collect(),

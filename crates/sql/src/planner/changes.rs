@@ -84,7 +84,9 @@ impl Planner<'_> {
                 format!("table '{}', which is a stream of changes,", source.table)
             }
             Step {
-                action: Action::Transform(_) | Action::Upsert { .. } | Action::MatchRetractions, inputs, ..
+                action: Action::Transform(_) | Action::Upsert { .. } | Action::MatchRetractions | Action::KeptResults(_),
+                inputs,
+                ..
             } => match inputs.first() {
                 Some(input) => self.changing(input.from),
                 None => "results that change".into(),

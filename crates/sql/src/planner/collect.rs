@@ -259,6 +259,17 @@ impl Planner<'_> {
     /// An aggregate over a changelog.
     pub(super) fn updating_aggregate(&mut self, mut stream: Stream, aggregate: &Aggregate) -> Result<Stream> {
         let schema = aggregate.input.schema();
+        for call in &aggregate.aggr_expr {
+            if let Logical::AggregateFunction(AggregateFunction { func, .. }) = unaliased(call)
+                && highwater_plan::expr::AggregateFunction::is_external(func)
+            {
+                let (name, changing) = (func.name(), self.changing(stream.base));
+                return Err(Error::invalid(format!(
+                    "{name}() over {changing} is not supported: an aggregate in Python cannot retract rows"
+                ))
+                .help("give the result of array_agg to a function in Python instead"));
+            }
+        }
         if let Some(split) = self.over_distinct(&mut stream, aggregate)? {
             return Ok(split);
         }

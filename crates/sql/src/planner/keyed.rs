@@ -85,7 +85,7 @@ impl Planner<'_> {
     fn read_in_sequence(&mut self, id: StepId) {
         let before = upstream(&self.steps, id, |step| match step.action {
             // their results have no order of arrival
-            Action::Aggregate(_) | Action::Match(_) | Action::Rank(_) => &[],
+            Action::Aggregate(_) | Action::Match(_) | Action::Keyed(_) | Action::Rank(_) => &[],
             _ => &step.inputs,
         });
         for id in before.collect::<Vec<_>>() {

@@ -46,6 +46,13 @@ impl Planner<'_> {
             stream.columns.pop();
             return Ok(());
         }
+        if self.needs_call_steps(stream, slice::from_ref(predicate)) {
+            let width = stream.columns.len();
+            let (predicates, schema) = self.with_call_steps(stream, slice::from_ref(predicate), schema, true)?;
+            self.filter(stream, &predicates[0], &schema)?;
+            stream.columns.truncate(width);
+            return Ok(());
+        }
         self.prepare_random(stream, slice::from_ref(predicate))?;
         if stream.reads_windows(predicate, schema) || stream.has_partitioned_sessions() {
             assign_windows(self, stream)?;
@@ -73,6 +80,10 @@ impl Planner<'_> {
     ) -> Result<()> {
         if exprs.iter().any(reads_watermark) {
             let (exprs, schema) = self.with_watermark(stream, exprs, schema)?;
+            return self.project(stream, &exprs, &schema, output);
+        }
+        if self.needs_call_steps(stream, exprs) {
+            let (exprs, schema) = self.with_call_steps(stream, exprs, schema, false)?;
             return self.project(stream, &exprs, &schema, output);
         }
         self.prepare_random(stream, exprs)?;

@@ -7,7 +7,7 @@ pub(crate) mod arrival;
 mod coalesce;
 mod computed_columns;
 mod deferred_columns;
-mod external_calls;
+pub(crate) mod external_calls;
 mod grouping_sets;
 mod guards;
 mod limited_queries;

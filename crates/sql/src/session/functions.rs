@@ -38,6 +38,7 @@ const MEMORY_MAX: u64 = 1 << 32;
 pub(crate) struct FunctionDef {
     pub name: String,
     pub aggregate: bool,
+    pub keyed: bool,
     /// Name, arguments and result: `score(price DOUBLE, n BIGINT) DOUBLE`.
     pub signature: String,
     /// The file and the start of its digest: `WebAssembly of score.wasm, 3f2a…`.
@@ -107,20 +108,16 @@ impl Session<'_> {
         let arguments = function.arguments.iter().map(|(name, data_type)| format!("{name} {}", type_name(data_type)));
         let signature =
             format!("{name}({}) {}", arguments.collect::<Vec<_>>().join(", "), type_name(&function.returns));
-        let aggregate = function.aggregate;
+        let (aggregate, keyed) = (function.aggregate, function.is_keyed());
         let about = match function.language {
             Language::Wasm => self.add_wasm_function(function, &options, connectors).map_err(located)?,
-            Language::Python => {
-                let (loaded, about) = self.python_function(function, &options, connectors).map_err(located)?;
-                self.add_scalar(loaded);
-                about
-            }
+            Language::Python => self.add_python_function(function, &options, connectors).map_err(located)?,
         };
-        self.functions.push(FunctionDef { name, aggregate, signature, about });
+        self.functions.push(FunctionDef { name, aggregate, keyed, signature, about });
         Ok(())
     }
 
-    fn add_scalar(&mut self, function: ScalarFunction) {
+    pub(super) fn add_scalar(&mut self, function: ScalarFunction) {
         self.catalog.add_function(&function);
         self.loaded.scalars.push(function);
     }

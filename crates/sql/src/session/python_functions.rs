@@ -3,27 +3,33 @@
 use super::Session;
 use crate::text::create_function::{Body, CreateFunction};
 use crate::text::dialect::normal;
+use arrow::datatypes::{DataType, Field, Fields};
 use highwater_connector::{OptionSpec, Options, Preset, Takes};
 use highwater_core::error::{Error, Result};
-use highwater_functions::python::{Pool, PythonFunction};
-use highwater_plan::Connectors;
-use highwater_plan::expr::ScalarFunction;
+use highwater_functions::python::{Kind, Pool, PythonFunction};
+use highwater_plan::{Connectors, ExpressionErrors};
 use std::sync::Arc;
 use std::time::Duration;
 
 const CALL: OptionSpec = OptionSpec::both(
     "call",
-    Takes::Choice(&["row", "arrow"]),
+    Takes::Choice(&["row", "arrow", "async"]),
     Preset::Is("row"),
-    "what a call takes and returns: the values of a row, or Arrow arrays of many rows",
+    "what a call takes and returns: the values of a row, Arrow arrays of many rows, or the values of a row while other calls wait",
 );
 const TIMEOUT: OptionSpec =
     OptionSpec::both("timeout", Takes::Duration, Preset::Is("1 min"), "longest time for one call");
 const MEMORY: OptionSpec =
     OptionSpec::both("memory", Takes::Bytes, Preset::Is("2 GiB"), "memory that Python may have, on each worker");
+const CONCURRENCY: OptionSpec =
+    OptionSpec::both("concurrency", Takes::Whole(1, 10_000), Preset::Is("10"), "open calls in each process");
+const RETRIES: OptionSpec =
+    OptionSpec::both("retries", Takes::Whole(0, 1000), Preset::Is("0"), "how often a call that fails is repeated");
+const RATE: OptionSpec =
+    OptionSpec::both("rate", Takes::Real, Preset::None("no limit"), "calls that each process begins in a second");
 
 /// The options of a function in Python.
-pub(super) const OPTIONS: [&OptionSpec; 3] = [&CALL, &TIMEOUT, &MEMORY];
+pub(super) const OPTIONS: [&OptionSpec; 6] = [&CALL, &TIMEOUT, &MEMORY, &CONCURRENCY, &RETRIES, &RATE];
 
 /// Python reports its progress several times within this.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -32,48 +38,98 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const CODE_BYTES_MAX: usize = 16 << 20;
 
 impl Session<'_> {
-    /// The function that `function` declares, and a description of its code.
-    pub(super) fn python_function(
+    /// Adds the function that `function` declares to the catalog, and returns a description of its code.
+    pub(super) fn add_python_function(
         &mut self,
         function: CreateFunction,
         options: &Options,
         connectors: &dyn Connectors,
-    ) -> Result<(ScalarFunction, String)> {
-        let (name, at, text) = (normal(&function.name), function.body.1, self.text);
-        if function.aggregate {
-            let error = Error::invalid("aggregate functions in Python are not supported");
-            let help = "write it in WebAssembly, or give the result of array_agg in a window to a scalar function";
-            return Err(text.error_at(error.help(help), function.name.span.start));
-        }
-        let timeout = options.duration(&TIMEOUT)?;
+    ) -> Result<String> {
+        let (kind, timeout) = (kind_of(&function, options)?, options.duration(&TIMEOUT)?);
         if timeout < TIMEOUT_MIN {
             return Err(options.wrong(&TIMEOUT, "it must be at least 1 s"));
         }
         let pool = match &self.python {
             Some(pool) => Arc::clone(pool),
-            None => Arc::clone(self.python.insert(Arc::new(Pool::new().map_err(|error| text.error_at(error, at))?))),
+            None => {
+                let pool = Pool::new().map_err(|error| self.text.error_at(error, function.body.1))?;
+                Arc::clone(self.python.insert(Arc::new(pool)))
+            }
         };
         pool.allow_memory(options.bytes(&MEMORY)?);
-        let file = function.file().map_or_else(|| format!("<{name}>"), str::to_owned);
+        let name = normal(&function.name);
+        let (file, table) =
+            (function.file().map_or_else(|| format!("<{name}>"), str::to_owned), fields(&function.table));
+        let declared = PythonFunction {
+            arguments: fields(&function.arguments),
+            returns: if kind == Kind::Keyed { DataType::Struct(table.clone()) } else { function.returns.clone() },
+            state: fields(&function.states),
+            strict: function.strict,
+            code: self.python_code(&function, &file, connectors)?,
+            entry: function.entry().to_owned(),
+            is_tolerant: self.settings.expression_errors != ExpressionErrors::Fail,
+            name,
+            file,
+            kind,
+            timeout,
+        };
+        let about = format!("Python of {}, {}", declared.file, &blake3::Hash::from(declared.digest()).to_hex()[..12]);
+        match kind {
+            Kind::Keyed => self.catalog.add_keyed(declared.into_keyed(table, pool)),
+            Kind::Aggregate => {
+                let (states, result) = declared.into_aggregate(pool);
+                self.catalog.add_external_aggregate(&states, &result);
+            }
+            Kind::Row | Kind::Arrow | Kind::Async { .. } => self.add_scalar(declared.into_scalar(pool)),
+        }
+        Ok(about)
+    }
+
+    fn python_code(&self, function: &CreateFunction, file: &str, connectors: &dyn Connectors) -> Result<Vec<u8>> {
+        let refuse = |message: String, help| self.text.error_at(Error::invalid(message).help(help), function.body.1);
         let code = match &function.body.0 {
             Body::Inline(code) => dedented(code).into_bytes(),
             Body::File(_) if file.contains('\n') => {
-                let error = Error::invalid("this is no name of a file");
-                return Err(text.error_at(error.help("write AS 'file.py:function', or the code between $$ and $$"), at));
+                return Err(refuse(
+                    "this is no name of a file".into(),
+                    "write AS 'file.py:function', or the code between $$ and $$",
+                ));
             }
-            Body::File(_) => self.code_in(&file, at, connectors)?,
+            Body::File(_) => self.code_in(file, function.body.1, connectors)?,
         };
-        let entry = function.entry().to_owned();
         if code.len() > CODE_BYTES_MAX {
-            let error = Error::invalid(format!("the code of {name}() has more than {} MiB", CODE_BYTES_MAX >> 20));
-            return Err(text.error_at(error.help("let it read its data from a file"), at));
+            let message = format!("the code of {}() has more than {} MiB", function.name, CODE_BYTES_MAX >> 20);
+            return Err(refuse(message, "let it read its data from a file"));
         }
-        let CreateFunction { arguments, returns, strict, .. } = function;
-        let takes_arrays = options.choice(&CALL)? == "arrow";
-        let declared = PythonFunction { name, arguments, returns, strict, file, code, entry, takes_arrays, timeout };
-        let about = format!("Python of {}, {}", declared.file, &blake3::Hash::from(declared.digest()).to_hex()[..12]);
-        Ok((declared.into_scalar(pool), about))
+        Ok(code)
     }
+}
+
+fn kind_of(function: &CreateFunction, options: &Options) -> Result<Kind> {
+    let call = options.choice(&CALL)?;
+    if let Some(option) =
+        [&CONCURRENCY, &RETRIES, &RATE].into_iter().find(|option| call != "async" && options.is_given(*option))
+    {
+        return Err(options
+            .wrong(option, "it is for async functions")
+            .help("add 'call' = 'async', and define it with `async def`"));
+    }
+    let rate = options.if_given(&RATE, Options::real)?;
+    Ok(match call {
+        _ if rate.is_some_and(|rate| rate <= 0.0) => return Err(options.wrong(&RATE, "it must be above 0")),
+        "row" if function.aggregate => Kind::Aggregate,
+        "row" if function.is_keyed() => Kind::Keyed,
+        "row" => Kind::Row,
+        _ if !function.states.is_empty() => {
+            return Err(options.wrong(&CALL, "a function with STATE is called row by row"));
+        }
+        "arrow" => Kind::Arrow,
+        _ => Kind::Async { concurrency: options.whole(&CONCURRENCY)?, retries: options.whole(&RETRIES)?, rate },
+    })
+}
+
+fn fields(columns: &[(String, DataType)]) -> Fields {
+    columns.iter().map(|(name, data_type)| Field::new(name, data_type.clone(), true)).collect()
 }
 
 /// `code` without the indentation of its first line, which comes from the SQL around it. The lines of a string may have less.

@@ -3,6 +3,7 @@
 use super::Session;
 use super::casing::NameCasing;
 use super::inserts::printed;
+use crate::names::keyed::KeyedCall;
 use crate::names::tables::ViewDef;
 use crate::names::{clock, temporal, time_zone};
 use crate::planner::Query;
@@ -129,7 +130,8 @@ fn has_open_windows(plan: &LogicalPlan) -> bool {
         LogicalPlan::Aggregate(_) | LogicalPlan::Join(_) => false,
         plan if temporal::is_temporal(plan) => false,
         plan if Multiset::of(plan).is_some() => false,
-        LogicalPlan::Extension(_) | LogicalPlan::Window(_) => true,
+        LogicalPlan::Extension(extension) => !extension.node.as_any().is::<KeyedCall>(),
+        LogicalPlan::Window(_) => true,
         other => other.inputs().into_iter().any(has_open_windows),
     }
 }

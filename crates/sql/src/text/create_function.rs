@@ -21,6 +21,8 @@ pub(crate) struct CreateFunction {
     pub arguments: Vec<(String, DataType)>,
     pub states: Vec<(String, DataType)>,
     pub returns: DataType,
+    /// The columns of RETURNS TABLE; empty for other results.
+    pub table: Vec<(String, DataType)>,
     pub strict: bool,
     pub language: Language,
     /// What follows AS, and its place in the text.
@@ -30,6 +32,11 @@ pub(crate) struct CreateFunction {
 }
 
 impl CreateFunction {
+    /// True for a function with state and timers for each key.
+    pub fn is_keyed(&self) -> bool {
+        !self.aggregate && !self.states.is_empty()
+    }
+
     /// The file with the code, unless that is inline.
     pub fn file(&self) -> Option<&str> {
         let Body::File(written) = &self.body.0 else { return None };
@@ -93,7 +100,7 @@ pub(super) fn parse_create_function(
         return wrong_at(error.help(format!("write {form}")), at);
     }
     let arguments = parse_typed(text, parser, &mut wrong)?;
-    let Clauses { returns, states, body, language, strict, options } = parse_clauses(text, parser, &mut wrong)?;
+    let Clauses { returns, table, states, body, language, strict, options } = parse_clauses(text, parser, &mut wrong)?;
     let absent = |what: &str| {
         Failure::Located(
             text.error_at(Error::invalid(format!("this function has no {what}")).help(format!("write {form}")), at),
@@ -113,15 +120,23 @@ pub(super) fn parse_create_function(
         let error = Error::invalid("a function takes at least one argument");
         return wrong_at(error.help("write a constant in the query itself"), at);
     }
-    let states = match (aggregate, states) {
-        (true, Some((states, _))) if !states.is_empty() => states,
-        (true, Some((_, at))) => return wrong_at(Error::invalid("STATE needs at least one column"), at),
-        (true, None) => return Err(absent("STATE")),
-        (false, None) => Vec::new(),
-        (false, Some((_, at))) => {
-            let error = Error::invalid("a scalar function has no STATE");
-            return wrong_at(error.help("for an aggregate, write CREATE AGGREGATE FUNCTION"), at);
+    let may_be_keyed = !table.is_empty() && language == Some(Language::Python);
+    let states = match states {
+        None if aggregate => return Err(absent("STATE")),
+        None => Vec::new(),
+        Some((_, at)) if !aggregate && !may_be_keyed => {
+            let help =
+                "for an aggregate, write CREATE AGGREGATE FUNCTION; a keyed function RETURNS TABLE (…), in Python";
+            return wrong_at(Error::invalid("a scalar function has no STATE").help(help), at);
         }
+        Some((states, at)) if states.is_empty() => {
+            return wrong_at(Error::invalid("STATE needs at least one column"), at);
+        }
+        Some((_, at)) if !aggregate && strict => {
+            let error = Error::invalid("a keyed function gets all rows of its table, also those with NULL");
+            return wrong_at(error.help("leave RETURNS NULL ON NULL INPUT out, and filter the table in a view"), at);
+        }
+        Some((states, _)) => states,
     };
     let returns = returns.ok_or_else(|| absent("RETURNS"))?;
     let (body, language) = body.zip(language).ok_or_else(|| absent("file"))?;
@@ -132,6 +147,7 @@ pub(super) fn parse_create_function(
         arguments,
         states,
         returns,
+        table,
         strict,
         language,
         body,
@@ -144,6 +160,7 @@ pub(super) fn parse_create_function(
 #[derive(Default)]
 struct Clauses {
     returns: Option<DataType>,
+    table: Vec<(String, DataType)>,
     /// The columns of STATE, and its place.
     states: Option<(Vec<(String, DataType)>, Location)>,
     body: Option<(Body, Location)>,
@@ -165,7 +182,8 @@ fn parse_clauses(text: Text, parser: &mut Parser, wrong: &mut Vec<Error>) -> Res
                     clauses.strict = true;
                     true
                 } else if parser.parse_keyword(Keyword::TABLE) {
-                    let row = match parse_typed(text, parser, wrong)?.as_slice() {
+                    clauses.table = parse_typed(text, parser, wrong)?;
+                    let row = match clauses.table.as_slice() {
                         [(_, only)] => only.clone(),
                         all => {
                             DataType::Struct(all.iter().map(|(name, of)| Field::new(name, of.clone(), true)).collect())

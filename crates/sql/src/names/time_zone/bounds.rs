@@ -8,6 +8,7 @@ use super::is_instant;
 use crate::names::by_type::map_columns;
 use crate::names::custom::CustomCall;
 use crate::names::errors::to_datafusion;
+use crate::names::keyed::KeyedCall;
 use crate::names::match_recognize::MatchRows;
 use crate::names::tables::ViewRead;
 use crate::names::windows::{WindowAssign, WindowKind};
@@ -74,7 +75,9 @@ pub(super) fn localize_node(node: LogicalPlan, zone: Tz) -> Result<LogicalPlan> 
         }
         // the expressions of these nodes cannot be rewritten
         LogicalPlan::Extension(Extension { node: inner })
-            if (inner.as_any().is::<MatchRows>() || inner.as_any().is::<CustomCall>())
+            if (inner.as_any().is::<MatchRows>()
+                || inner.as_any().is::<CustomCall>()
+                || inner.as_any().is::<KeyedCall>())
                 && !of_inputs(&node).is_empty() =>
         {
             let reason = format!(

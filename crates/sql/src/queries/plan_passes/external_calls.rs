@@ -51,7 +51,7 @@ fn has_call(expr: &Expr) -> Result<bool> {
 }
 
 fn lifted(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    let (names, mut calls) = (NamePreserver::new(&node), Calls::default());
+    let (names, mut calls) = (NamePreserver::new(&node), Calls::named("result"));
     let is_filter = matches!(node, LogicalPlan::Filter(_));
     let node = node.map_expressions(|expr| {
         if !has_call(&expr)? {
@@ -67,7 +67,7 @@ fn lifted(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         };
         Ok(Transformed::yes(lifted))
     })?;
-    if calls.0.is_empty() {
+    if calls.all.is_empty() {
         return Ok(node);
     }
     let output = columns_of(&node.data).map(Expr::Column).collect();
@@ -75,22 +75,45 @@ fn lifted(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if is_filter { project(node, output).map(Transformed::yes) } else { Ok(Transformed::yes(node)) }
 }
 
-/// The calls of one node, each with its conditions and the name of its column. A call may read the columns of earlier ones.
-#[derive(Default)]
-struct Calls(Vec<(Expr, String)>);
+/// The calls of one node. A call may read the columns of earlier ones.
+pub(crate) struct Calls {
+    pub all: Vec<Call>,
+    /// The first word of the names of their columns.
+    prefix: &'static str,
+}
+
+/// A call that has become a column.
+pub(crate) struct Call {
+    pub expr: Expr,
+    /// It is made for the rows that pass all these conditions, one after the other.
+    pub guards: Vec<Expr>,
+    pub name: String,
+}
+
+impl Call {
+    /// `value` for the rows that reach the call, and NULL for the others.
+    pub fn guarded(&self, value: Expr) -> Result<Expr> {
+        self.guards.iter().rev().try_fold(value, |value, guard| when(guard.clone(), value).end())
+    }
+}
 
 impl Calls {
+    pub fn named(prefix: &'static str) -> Self {
+        Calls { all: Vec::new(), prefix }
+    }
+
     /// `input` with the columns of all calls.
     fn below(&self, input: LogicalPlan) -> Result<LogicalPlan> {
-        self.0.iter().try_fold(input, |input, (call, name)| {
-            let columns = columns_of(&input).map(Expr::Column).chain([call.clone().alias(name)]).collect();
+        self.all.iter().try_fold(input, |input, call| {
+            let result = call.guarded(call.expr.clone())?.alias(&call.name);
+            let columns = columns_of(&input).map(Expr::Column).chain([result]).collect();
             project(input, columns)
         })
     }
 
     /// `expr` with columns in place of its calls. It is evaluated for the rows that pass all `guards`, one after the other. If it
     /// `is_condition`, NULL counts as false.
-    fn lift(&mut self, expr: Expr, guards: &[Expr], is_condition: bool) -> Result<Expr> {
+    pub fn lift(&mut self, expr: Expr, guards: &[Expr], is_condition: bool) -> Result<Expr> {
         if !has_call(&expr)? {
             return Ok(expr);
         }
@@ -121,7 +144,7 @@ impl Calls {
             }
             expr if is_external_call(&expr) => {
                 let call = self.lift_operands(expr, guards)?;
-                self.column_of(call, guards)?
+                self.column_of(call, guards)
             }
             expr => self.lift_operands(expr, guards)?,
         })
@@ -166,23 +189,16 @@ impl Calls {
     }
 
     /// The column with the results of `call`. Equal calls share one, if the earlier has results for all rows of the later.
-    fn column_of(&mut self, call: Expr, guards: &[Expr]) -> Result<Expr> {
-        let guarded = |guards: &[Expr]| {
-            guards.iter().rev().try_fold(call.clone(), |value, guard| when(guard.clone(), value).end())
-        };
-        for count in 0..=guards.len() {
-            let wanted = guarded(&guards[..count])?;
-            if let Some((_, name)) = self.0.iter().find(|(known, _)| *known == wanted) {
-                return Ok(Expr::Column(Column::from_name(name)));
-            }
+    fn column_of(&mut self, expr: Expr, guards: &[Expr]) -> Expr {
+        if let Some(known) = self.all.iter().find(|known| known.expr == expr && guards.starts_with(&known.guards)) {
+            return Expr::Column(Column::from_name(&known.name));
         }
-        let name = match call.schema_name().to_string() {
-            name if self.0.iter().any(|(_, known)| *known == format!("result of {name}")) => {
-                format!("result {} of {name}", self.0.len())
-            }
-            name => format!("result of {name}"),
-        };
-        self.0.push((guarded(guards)?, name.clone()));
-        Ok(Expr::Column(Column::from_name(name)))
+        let written = expr.schema_name().to_string();
+        let mut name = format!("{} of {written}", self.prefix);
+        if self.all.iter().any(|known| known.name == name) {
+            name = format!("{} {} of {written}", self.prefix, self.all.len());
+        }
+        self.all.push(Call { expr, guards: guards.to_vec(), name: name.clone() });
+        Expr::Column(Column::from_name(name))
     }
 }

@@ -323,6 +323,10 @@ impl SupportCheck<'_> {
             "unnest_outer" => {
                 return unsupported(&function.name, "unnest_outer is", "unnest drops rows without elements");
             }
+            name if self.catalog.keyed.contains(name) => {
+                let error = Error::invalid(format!("{name}() is a keyed function, which takes a table"));
+                return ControlFlow::Break((error.help(crate::names::keyed::usage(name)), function.name.span()));
+            }
             name if self.catalog.has_function(name) => return ControlFlow::Continue(()),
             name => {
                 let error = Error::invalid(format!("unknown function '{name}'"));

@@ -1,10 +1,9 @@
-//! Aggregate functions in WebAssembly. The guest keeps no state: states are columns on the host, and those that a batch needs are sent with
-//! it.
+//! The states of an aggregate function in WebAssembly or Python. Its code keeps none: they are columns here, and those that a batch needs are
+//! sent with it.
 //!
 //! A changed state is appended, and `places` points to the newest state of each group. Obsolete states are removed once they are as many as
 //! the others.
 
-use super::sandbox::{Entry, Failure, Guest, Instance};
 use arrow::array::{Array, ArrayRef, BooleanArray, UInt32Array, new_null_array};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::compute::{concat, filter, interleave};
@@ -19,17 +18,38 @@ const GROUPS_AT_ONCE: usize = 8192;
 /// Maximum number of appended chunks, because reading states has to go through all of them.
 const CHUNKS_MAX: usize = 64;
 
-/// The guest and the types that all accumulators of a function share.
-pub(super) struct Shape {
-    pub guest: Guest,
+/// The code of an aggregate function. A group without rows has NULL in all columns of its state.
+pub(crate) trait Aggregator: Send + Sync {
+    /// The `states` of some groups after row `r` of `rows` is added to group `groups[r]`. Groups are numbered by their first rows.
+    fn add(
+        &self,
+        addition: Addition,
+        states: &[ArrayRef],
+        groups: ArrayRef,
+        rows: &[ArrayRef],
+    ) -> Result<Vec<ArrayRef>>;
+    /// The results of `states`.
+    fn results(&self, states: &[ArrayRef]) -> Result<ArrayRef>;
+}
+
+/// What is added to the states of groups.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Addition {
+    Rows,
+    States,
+}
+
+/// The code and the types that all accumulators of a function share.
+pub(crate) struct Shape {
+    pub aggregator: Box<dyn Aggregator>,
     pub states: Vec<DataType>,
     pub returns: DataType,
     /// True if rows with a NULL argument are left out.
     pub strict: bool,
 }
 
-/// The states of all groups, on the host.
-pub(super) struct Groups {
+/// The states of all groups.
+pub(crate) struct Groups {
     shape: Arc<Shape>,
     /// For each group the chunk that has its state, and the row in it. New groups point to row 0 of chunk 0, which is NULL in all columns,
     /// over zeros.
@@ -54,8 +74,8 @@ impl Groups {
         (0..self.shape.states.len()).map(column).collect()
     }
 
-    /// Sends `columns` to the guest, row r for group `numbers[r]`, together with the groups' states, and stores the states that it returns.
-    fn add(&mut self, entry: Entry, columns: &[ArrayRef], numbers: &[usize], count: usize) -> Result<()> {
+    /// Sends `columns` to the function, row r for group `numbers[r]`, together with the groups' states, and stores the states that it returns.
+    fn add(&mut self, addition: Addition, columns: &[ArrayRef], numbers: &[usize], count: usize) -> Result<()> {
         self.places.resize(count.max(self.places.len()), (0, 0));
         if numbers.is_empty() {
             return Ok(());
@@ -70,18 +90,8 @@ impl Groups {
             })
         });
         let numbers: ArrayRef = Arc::new(numbers.collect::<UInt32Array>());
-        let rows = numbers.len();
         let places: Vec<(usize, usize)> = touched.iter().map(|number| self.places[*number]).collect();
-        let mut given = self.gather(&places)?;
-        given.push(numbers);
-        given.extend(columns.iter().cloned());
-        let states: Vec<(&DataType, usize)> =
-            self.shape.states.iter().map(|data_type| (data_type, touched.len())).collect();
-        let states = self.shape.guest.with(rows, |instance| {
-            let given = instance.copy_in(&given)?;
-            let answer = instance.call(entry, &[given.rows(touched.len())?, given.rows(rows)?, given.address()])?;
-            instance.copy_out(answer, &states)
-        })?;
+        let states = self.shape.aggregator.add(addition, &self.gather(&places)?, numbers, columns)?;
         let chunk = self.chunks.len();
         self.chunks.push(states);
         self.rows += touched.len();
@@ -99,7 +109,7 @@ impl Groups {
     /// As [`add`](Self::add), for the rows that are set in `chosen`.
     fn add_some(
         &mut self,
-        entry: Entry,
+        addition: Addition,
         columns: &[ArrayRef],
         chosen: &BooleanBuffer,
         numbers: &[usize],
@@ -109,14 +119,7 @@ impl Groups {
         let columns = columns.iter().map(|column| filter(column, &mask).map_err(internal));
         let columns = columns.collect::<Result<Vec<_>>>()?;
         let numbers: Vec<usize> = chosen.set_indices().map(|row| numbers[row]).collect();
-        self.add(entry, &columns, &numbers, count)
-    }
-
-    fn results_of(&self, instance: &mut Instance, places: &[(usize, usize)]) -> Result<ArrayRef, Failure> {
-        let given = instance.copy_in(&self.gather(places)?)?;
-        let answer = instance.call(Entry::Result, &[given.rows(places.len())?, given.address()])?;
-        let mut results = instance.copy_out(answer, &[(&self.shape.returns, places.len())])?;
-        results.pop().ok_or_else(|| Error::internal("a call gave no column").into())
+        self.add(addition, &columns, &numbers, count)
     }
 }
 
@@ -131,8 +134,8 @@ impl Accumulate for Groups {
             false => None,
         };
         match nulls {
-            None => self.add(Entry::Accumulate, arguments, groups, count),
-            Some(nulls) => self.add_some(Entry::Accumulate, arguments, nulls.inner(), groups, count),
+            None => self.add(Addition::Rows, arguments, groups, count),
+            Some(nulls) => self.add_some(Addition::Rows, arguments, nulls.inner(), groups, count),
         }
     }
 
@@ -140,12 +143,12 @@ impl Accumulate for Groups {
         // a state with only NULLs belongs to a group without rows, and adds nothing
         let mut seen: Option<BooleanBuffer> = None;
         for column in states {
-            let Some(nulls) = column.nulls() else { return self.add(Entry::Merge, states, groups, count) };
+            let Some(nulls) = column.nulls() else { return self.add(Addition::States, states, groups, count) };
             seen = Some(seen.map_or_else(|| nulls.inner().clone(), |seen| &seen | nulls.inner()));
         }
         match seen {
-            None => self.add(Entry::Merge, states, groups, count),
-            Some(seen) => self.add_some(Entry::Merge, states, &seen, groups, count),
+            None => self.add(Addition::States, states, groups, count),
+            Some(seen) => self.add_some(Addition::States, states, &seen, groups, count),
         }
     }
 
@@ -156,10 +159,8 @@ impl Accumulate for Groups {
     }
 
     fn results(&mut self) -> Result<ArrayRef> {
-        let results = self
-            .places
-            .chunks(GROUPS_AT_ONCE)
-            .map(|places| self.shape.guest.with(places.len(), |instance| self.results_of(instance, places)));
+        let results =
+            self.places.chunks(GROUPS_AT_ONCE).map(|places| self.shape.aggregator.results(&self.gather(places)?));
         let results = results.collect::<Result<Vec<_>>>()?;
         let results = match results.as_slice() {
             [] => arrow::array::new_empty_array(&self.shape.returns),

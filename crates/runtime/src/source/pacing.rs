@@ -1,0 +1,99 @@
+//! Lets a source read no more rows than the external functions behind it finish in about [`TARGET`].
+//!
+//! A source's budget is in bytes. Before a model or a service that is hours of calls, and until they have returned no epoch ends: there is no
+//! checkpoint and no stop. So a source divides the time that those steps have spent on its worker by the rows whose epochs are finished.
+//! That holds whatever filters, aggregates and exchanges lie between.
+
+use crate::dataflow::local::Local;
+use crate::process::io_thread::Offload;
+use highwater_core::time::Epoch;
+use highwater_plan::{Action, StepId, Tick, upstream};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// The time for the calls of all rows in flight.
+pub(crate) const TARGET: Duration = Duration::from_secs(2);
+
+/// Rounds of concurrent calls that are in flight however slow they are, so that one slow call does not leave the others idle.
+pub(crate) const ROUNDS_MIN: usize = 4;
+
+/// Limit for the factor by which the rows in flight grow with an epoch.
+const GROWTH_MAX: usize = 8;
+
+/// The pace of one source on one worker.
+pub(super) struct Pacer {
+    /// The steps behind the source that run external code.
+    steps: Vec<StepId>,
+    target: Duration,
+    rows_min: usize,
+    /// The number of rows that may be in flight.
+    allowed: usize,
+    /// The rows of each epoch that is not finished.
+    in_flight: VecDeque<(Epoch, usize)>,
+    /// The time in those steps until the last finished epoch.
+    spent: Duration,
+    /// Sums of the rows and the seconds of finished epochs, in which each counts half as much as the next.
+    recent: (f64, f64),
+}
+
+impl Pacer {
+    /// None if `source` has no such steps behind it, or if its epochs do not end by real time.
+    pub fn new(source: StepId, local: &Local) -> Option<Self> {
+        let plan = &local.plan;
+        let (Tick::Every(tick), Offload::Threads) = (plan.settings.tick, &local.budget.offload) else { return None };
+        let is_behind = |id: &StepId| upstream(&plan.steps, *id, |step| &step.inputs).any(|from| from == source);
+        let steps = (0..plan.steps.len()).filter(|id| plan.steps[*id].action.runs_external_code()).filter(is_behind);
+        let steps: Vec<StepId> = steps.collect();
+        let rows_min = ROUNDS_MIN * steps.iter().map(|id| plan.steps[*id].action.concurrency().unwrap_or(1)).max()?;
+        Some(Pacer {
+            steps,
+            target: TARGET.max(2 * tick),
+            rows_min,
+            allowed: rows_min,
+            in_flight: VecDeque::new(),
+            spent: Duration::ZERO,
+            recent: (0.0, 0.0),
+        })
+    }
+
+    /// The number of rows that the next batch may have. Several are in flight, so that calls go on while an epoch ends.
+    pub fn room(&self) -> usize {
+        let in_flight: usize = self.in_flight.iter().map(|(_, rows)| rows).sum();
+        self.allowed.saturating_sub(in_flight).min(self.allowed / ROUNDS_MIN)
+    }
+
+    /// True if the open `epoch` should end.
+    pub fn is_full(&self, epoch: Epoch) -> bool {
+        self.in_flight.back().is_some_and(|(last, rows)| *last == epoch && *rows >= self.allowed / 2)
+    }
+
+    pub fn record(&mut self, epoch: Epoch, rows: usize) {
+        match self.in_flight.back_mut() {
+            Some((last, sum)) if *last == epoch => *sum += rows,
+            _ => self.in_flight.push_back((epoch, rows)),
+        }
+    }
+
+    /// Learns from the epochs that have been finished since the last call.
+    pub fn update(&mut self, local: &Local) {
+        let is_finished = |(epoch, _): &mut (Epoch, usize)| !local.probe.less_equal(epoch);
+        let finished: usize =
+            std::iter::from_fn(|| self.in_flight.pop_front_if(is_finished)).map(|(_, rows)| rows).sum();
+        if finished == 0 {
+            return;
+        }
+        let time_in = |id: &StepId| match &local.plan.steps[*id].action {
+            action @ Action::Transform(_) if action.concurrency().is_some() => {
+                local.async_load.borrow().get(id).copied().unwrap_or_default()
+            }
+            _ => local.counters(*id).busy_time(),
+        };
+        let spent: Duration = self.steps.iter().map(time_in).sum();
+        let seconds = spent.saturating_sub(std::mem::replace(&mut self.spent, spent)).as_secs_f64();
+        self.recent = (self.recent.0 / 2.0 + finished as f64, self.recent.1 / 2.0 + seconds);
+        let affordable = (self.recent.0 / self.recent.1 * self.target.as_secs_f64()) as usize;
+        // few rows that were cheap say little about many
+        let proven = self.allowed.max(finished.saturating_mul(2 * GROWTH_MAX));
+        self.allowed = affordable.min(proven).min(self.allowed.saturating_mul(GROWTH_MAX)).max(self.rows_min);
+    }
+}

@@ -1,0 +1,79 @@
+//! A script that ends with a SELECT over tables that end. Its result is that of a [query of views](crate::view_query).
+
+use crate::session::Session;
+use crate::text::place::{Text, origin_line};
+use crate::text::written::written_name;
+use crate::text::{EmitClause, Kind, Statement, include, nesting, statements};
+use highwater_core::error::{Error, Result};
+use highwater_plan::Connectors;
+use highwater_plan::views::ViewQuery;
+
+/// The name in errors of statements that a program has put before a text.
+const PRELUDE_NAME: &str = "<declarations>";
+
+/// `text` after the statements of `prelude`. Errors still have their places in `text`.
+///
+/// # Errors
+/// If a file that `text` includes cannot be read.
+pub fn with_prelude(prelude: &str, text: Text) -> Result<String> {
+    let own = include::expanded(text, None)?;
+    Ok(format!("{}{prelude}\n{}{own}", origin_line(PRELUDE_NAME, 1), origin_line(text.name, 1)))
+}
+
+/// Plans the SELECT at the end of `text`, after its declarations. Those of the `tables` that it does not declare are of connector
+/// `memory`, which tells their columns.
+///
+/// # Errors
+/// As [`plan`](crate::plan), for the first statement that is wrong.
+pub fn plan_select(
+    text: Text,
+    tables: &[String],
+    overrides: &[(String, String)],
+    connectors: &dyn Connectors,
+) -> Result<ViewQuery> {
+    nesting::with_stack(|| {
+        let own = with_prelude("", text)?;
+        let own = Text { sql: &own, ..text };
+        let declared: Vec<String> =
+            statements::parse(own).iter().filter_map(|statement| statement.kind.declared_name()).collect();
+        let declare = |name: &String| {
+            let (table, name) = (written_name(name), name.replace('\'', "''"));
+            format!("CREATE TABLE {table} WITH ('connector' = 'memory', 'name' = '{name}');\n")
+        };
+        let prelude: String = tables.iter().filter(|name| !declared.contains(name)).map(declare).collect();
+        planned(Text { sql: &with_prelude(&prelude, own)?, ..text }, overrides, connectors)
+    })
+}
+
+fn planned(text: Text, overrides: &[(String, String)], connectors: &dyn Connectors) -> Result<ViewQuery> {
+    let statements = statements::parse(text);
+    let mut session = Session::new(text, &statements, connectors);
+    Error::join(session.set(&statements, overrides)).map_or(Ok(()), Err)?;
+    let mut statements = statements.into_iter().peekable();
+    while let Some(Statement { kind, start, .. }) = statements.next() {
+        match kind {
+            Kind::Set { .. } | Kind::Ignored(_) => {}
+            Kind::CreateTable(mut table) => {
+                session.infer_columns(&mut table, connectors)?;
+                session.create_table(*table, connectors)?;
+            }
+            Kind::CreateView(view) => drop(session.create_view(view, start)?),
+            Kind::CreateFunction(function) => session.create_function(*function, connectors)?,
+            Kind::Wrong(error, _) => return Err(error),
+            Kind::Insert(select) if select.table.is_none() && statements.peek().is_none() => {
+                let ending = &select.ending;
+                let emits_early = ending.emit.is_some_and(|(clause, _)| clause != EmitClause::Final);
+                if emits_early || ending.lateness.is_some() || ending.late.is_some() {
+                    let error = Error::invalid("this query gives its result once, when all rows are read");
+                    return Err(text.error_at(error.help("leave out EMIT, ALLOWED LATENESS and LATE INTO"), start));
+                }
+                return session.query_at_end(&select.query, start, connectors, |_| Ok(()));
+            }
+            _ => {
+                let error = Error::invalid("only declarations can come before the one SELECT");
+                return Err(text.error_at(error.help("start() runs a pipeline that writes tables"), start));
+            }
+        }
+    }
+    Err(Error::invalid("the text has no query").help("end it with a SELECT"))
+}

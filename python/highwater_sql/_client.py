@@ -1,0 +1,104 @@
+"""A client of `highwater server`. It runs the commands of the program, so it knows their contexts and has their errors."""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+import pyarrow as pa
+
+from ._engine import decoded, program
+from ._errors import EXIT_CODES, Error, error_of
+from ._frames import Rows, changes_of
+from ._pipeline import Definition, Settings, is_file, texts_of
+
+
+class Client:
+    """Without `url` and `context` it asks the server that the command line would ask. `ca` is the file of a certificate authority."""
+
+    def __init__(
+        self, url: str | None = None, *, context: str | None = None, token: str | None = None, ca: str | os.PathLike[str] | None = None
+    ) -> None:
+        self._server = flags(server=url, context=context)
+        secrets = {"HIGHWATER_TOKEN": token, "HIGHWATER_CA": ca}
+        self._environment = {"NO_COLOR": "1"} | {name: os.fspath(value) for name, value in secrets.items() if value}
+
+    def submit(self, definition: Definition, *, settings: Settings = None, **options: Any) -> Any:
+        """Submits a file or SQL, with the files that it names. `options` are those of `highwater submit`: `name`, `wait`, `dry_run` and so on."""
+        arguments = [*flags(**options), *(f"--set={key}={value}" for key, value in texts_of(settings))]
+        if is_file(definition):
+            return self._json("submit", *arguments, "--", os.fspath(definition))
+        return self._json("submit", *arguments, "-", text=str(definition))
+
+    def pipelines(self) -> Any:
+        return self._json("ls")
+
+    def describe(self, name: str) -> Any:
+        return self._json("describe", "--", name)
+
+    def start(self, name: str, **options: Any) -> Any:
+        return self._json("start", *flags(**options), "--", name)
+
+    def stop(self, name: str, **options: Any) -> Any:
+        return self._json("stop", *flags(**options), "--", name)
+
+    def remove(self, name: str, **options: Any) -> Any:
+        return self._json("rm", *flags(**options), "--", name)
+
+    def query(self, name: str, sql: str) -> Rows:
+        """Runs a SELECT over the materialized views of the pipeline `name`."""
+        return Rows(decoded(self._run("query", "--arrow", "--", name, sql)))
+
+    def subscribe(self, name: str, view: str) -> Iterator[tuple[int, Rows]]:
+        """As `Pipeline.subscribe`. It begins with the loop over it, and ends when the pipeline's process does."""
+        with self._start("query", "--changes", "--", name, view) as process:
+            try:
+                parts: list[pa.Table] = []
+                for line in map(json.loads, process.stdout or []):
+                    if problem := line.get("problem"):
+                        raise error_of(problem["title"], problem["detail"] + (f"\nhelp: {problem['help']}" if "help" in problem else ""))
+                    if "rows" in line:
+                        parts.append(decoded(base64.b64decode(line["rows"]["arrow"])))
+                    elif any(map(len, parts)):
+                        yield line["epoch"], changes_of(pa.concat_tables(parts))
+                        parts = []
+                finish(process)
+            finally:
+                process.kill()
+
+    def _start(self, command: str, *arguments: str) -> subprocess.Popen[bytes]:
+        pipe = subprocess.PIPE
+        return subprocess.Popen(
+            [program(), command, *self._server, *arguments], stdin=pipe, stdout=pipe, stderr=pipe, env=os.environ | self._environment
+        )
+
+    def _run(self, *arguments: str, text: str = "") -> bytes:
+        with self._start(*arguments) as process:
+            try:
+                return finish(process, text)
+            finally:
+                process.kill()
+
+    def _json(self, command: str, *arguments: str, text: str = "") -> Any:
+        return json.loads(self._run(command, "--output=json", *arguments, text=text) or "null")
+
+
+def flags(**options: Any) -> list[str]:
+    given = {f"--{name.replace('_', '-')}": value for name, value in options.items() if value is not None and value is not False}
+    return [flag if value is True else f"{flag}={value}" for flag, value in given.items()]
+
+
+def finish(process: subprocess.Popen[bytes], text: str = "") -> bytes:
+    """Gives `process` its input, and returns its output. Its notes are passed on."""
+    output, notes = process.communicate(text.encode())
+    if process.returncode < 0:
+        raise Error(f"Highwater's process was killed by signal {-process.returncode}")
+    if process.returncode:
+        raise error_of(EXIT_CODES.get(process.returncode, ""), notes.decode(errors="replace"))
+    sys.stderr.write(notes.decode(errors="replace"))
+    return output

@@ -1,0 +1,25 @@
+"""Highwater's errors as exceptions."""
+
+
+class Error(Exception):
+    """An error of Highwater, in the words of the command line."""
+
+
+class InvalidError(Error):
+    """The definition or the call is wrong."""
+
+
+class DataError(Error):
+    """The input holds something that the definition does not allow, or a function has raised an exception for a row."""
+
+
+class UnavailableError(Error):
+    """A service, a file or another process did not answer."""
+
+
+KINDS: dict[str, type[Error]] = {"invalid": InvalidError, "not_found": InvalidError, "data": DataError, "unavailable": UnavailableError}
+EXIT_CODES = {2: "invalid", 3: "data", 4: "unavailable"}
+
+
+def error_of(kind: str, report: str) -> Error:
+    return KINDS.get(kind, Error)(report.strip().removeprefix("error: "))

@@ -1,0 +1,92 @@
+//! A SELECT over frames and over tables that end.
+
+use super::{Definition, start};
+use highwater_builtin::extensions::Extensions;
+use highwater_connector::memory::{self, MemorySink, MemorySource};
+use highwater_connector::{Connector, ConnectorSpec, Context, Options, Sample, Sink, SinkInput, Source, Table};
+use highwater_core::batch::changes::{consolidated, with_unit_weights};
+use highwater_core::batch::{Batch, from_arrow, with_weight};
+use highwater_core::error::{Error, Result};
+use highwater_format::column_mapping::rows_of_frame;
+use highwater_plan::{Connectors, Emit, Plan, SourceStep, Tick};
+use highwater_sql::{self as sql, Text};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Runs the SELECT with which `definition` ends. Each of the `frames` is the table of its name.
+pub fn select(definition: &Definition, frames: BTreeMap<String, Batch>, known: &Extensions) -> Result<Batch> {
+    let (name, text) = definition.text()?;
+    let names: Vec<String> = frames.keys().cloned().collect();
+    let given = Frames { known, samples: Samples(frames), workers: definition.workers, result: MemorySink::new() };
+    let query = sql::plan_select(Text { name: &name, sql: &text }, &names, &definition.settings, &given)?;
+    let mut plan = query.plan.clone();
+    if let Some((_, endless)) = plan.sources().find(|(_, source)| !source.source.bounded()) {
+        return Err(Error::invalid(format!("table '{}' does not end, so the query would not either", endless.table))
+            .help("give the table an end, or use start() and query a materialized view"));
+    }
+    if is_one_epoch(&plan, &names) {
+        plan.settings.tick = Tick::Rows(u64::MAX);
+        plan.settings.inflight_bytes = usize::MAX / 2;
+    }
+    let (running, _broker) = start(plan, definition.workers)?;
+    running.wait().1?;
+    let mut rows = given.result.batches();
+    if let Some((sink, _)) = query.plan.sinks().find(|(id, _)| query.plan.steps[*id].emit == Emit::Updating) {
+        let schema = &query.plan.steps[sink].schema;
+        let left = with_unit_weights(consolidated(&rows, &with_weight(schema))?)?;
+        rows = vec![left.project(&Vec::from_iter(0..schema.fields().len())).map_err(from_arrow)?];
+    }
+    query.arranged(&rows, !query.order.is_empty())
+}
+
+/// True if all input is to be read in one epoch, so that no row of a frame is late. Other tables may be too large for that.
+fn is_one_epoch(plan: &Plan, frames: &[String]) -> bool {
+    let is_frame = |source: &SourceStep| frames.iter().any(|name| name == sql::table_of_source(&source.table));
+    plan.sources().all(|(_, source)| is_frame(source))
+        || plan.sources().any(|(_, source)| is_frame(source) && source.time.is_some())
+}
+
+/// The program's connectors, with frames in place of the tables of their names.
+struct Frames<'a> {
+    known: &'a Extensions,
+    samples: Samples,
+    workers: usize,
+    result: MemorySink,
+}
+
+impl Connectors for Frames<'_> {
+    fn wrapped(&self) -> Option<&dyn Connectors> {
+        Some(self.known)
+    }
+
+    fn find(&self, name: &str) -> Option<&dyn Connector> {
+        if name == memory::SPEC.name { Some(&self.samples) } else { self.known.find(name) }
+    }
+
+    fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
+        let Some(frame) = self.samples.0.get(&table.name) else { return self.known.source(table, columns) };
+        super::fed::own_source(self.known, table, columns)?;
+        let schema = Arc::new(table.schema.project(columns).map_err(from_arrow)?);
+        let name = format!("frame '{}'", table.name);
+        let rows = rows_of_frame(frame, &table.schema, &schema).map_err(|error| error.within(name.clone()))?;
+        Ok(Arc::new(MemorySource::in_pieces(&name, &rows, self.workers)))
+    }
+
+    fn sink(&self, _: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
+        Ok(Arc::new(self.result.clone()))
+    }
+}
+
+/// The connector `memory`, which tells the columns of the frames.
+struct Samples(BTreeMap<String, Batch>);
+
+impl Connector for Samples {
+    fn spec(&self) -> ConnectorSpec {
+        memory::SPEC
+    }
+
+    fn sample(&self, options: &Options, _: usize, _: &Context) -> Result<Sample> {
+        let frame = options.text(&memory::NAME).and_then(|name| self.0.get(name));
+        Ok(frame.map_or(Sample::Nameless, |frame| Sample::Columns(frame.schema())))
+    }
+}
