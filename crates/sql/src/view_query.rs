@@ -22,7 +22,7 @@ use datafusion_common::{DFSchema, ScalarValue, plan_err};
 use datafusion_expr::Expr;
 use datafusion_expr::ExprSchemable;
 use datafusion_expr::expr::Sort;
-use datafusion_expr::logical_plan::{LogicalPlan, Values};
+use datafusion_expr::logical_plan::{Distinct, DistinctOn, LogicalPlan, Values};
 use datafusion_expr::simplify::SimplifyContext;
 use datafusion_optimizer::simplify_expressions::ExprSimplifier;
 use highwater_connector::{self as connector, CONNECTOR, OptionText, Options};
@@ -302,15 +302,38 @@ impl SortAndLimit {
             visible = Some(projection.expr.clone());
             plan = projection.input.as_ref().clone();
         }
-        let LogicalPlan::Sort(sort) = plan else { return Ok((plan, found)) };
-        let plan = sort.input.as_ref().clone();
-        let mut exprs = visible.unwrap_or_else(|| columns_of(&plan).map(Expr::Column).collect());
-        for (n, Sort { expr, .. }) in sort.expr.iter().enumerate() {
-            let is_float = has_floats(&expr.get_type(plan.schema())?);
+        let plan = match plan {
+            LogicalPlan::Sort(sort) => {
+                let input = sort.input.as_ref().clone();
+                let visible = visible.unwrap_or_else(|| columns_of(&input).map(Expr::Column).collect());
+                found.sorted = sort.expr;
+                let exprs = found.with_sort_keys(visible, &input)?;
+                project(input, exprs)?
+            }
+            // its ORDER BY chooses the rows, and also sorts them
+            LogicalPlan::Distinct(Distinct::On(DistinctOn {
+                on_expr,
+                select_expr,
+                sort_expr: Some(sort),
+                input,
+                ..
+            })) => {
+                found.sorted.clone_from(&sort);
+                let exprs = found.with_sort_keys(select_expr, &input)?;
+                LogicalPlan::Distinct(Distinct::On(DistinctOn::try_new(on_expr, exprs, Some(sort), input)?))
+            }
+            other => other,
+        };
+        Ok((plan, found))
+    }
+
+    /// `exprs` over `input`, followed by those to sort by.
+    fn with_sort_keys(&self, mut exprs: Vec<Expr>, input: &LogicalPlan) -> datafusion_common::Result<Vec<Expr>> {
+        for (n, Sort { expr, .. }) in self.sorted.iter().enumerate() {
+            let is_float = has_floats(&expr.get_type(input.schema())?);
             let key = if is_float { normalized().call(vec![expr.clone()]) } else { expr.clone() };
             exprs.push(key.alias(format!("order {n}")));
         }
-        found.sorted = sort.expr;
-        Ok((project(plan, exprs)?, found))
+        Ok(exprs)
     }
 }

@@ -16,8 +16,9 @@ use datafusion_expr::{Expr as Logical, ExprSchemable};
 use highwater_core::error::{Error, Result};
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::expr::tree::Tree;
-use highwater_plan::{Action, Emit, Input, Past, Reduction, Route, SortColumn};
+use highwater_plan::{Action, Emit, Input, Past, Reduction, Revision, Route, SortColumn};
 use sqlparser::tokenizer::Location;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 /// Advice for ORDER BY over an unbounded table: the equivalent in windows.
@@ -133,6 +134,11 @@ impl Planner<'_> {
                     }
                 }
                 _ => {}
+            }
+            if self.settings.revision() >= Revision::Third {
+                // DataFusion's accumulators expect each key once
+                let mut seen = HashSet::new();
+                call.params.order_by.retain(|sort| seen.insert(sort.expr.clone().unalias_nested().data));
             }
             Ok(Transformed::yes(Logical::AggregateFunction(call)))
         });
