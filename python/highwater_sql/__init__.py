@@ -5,9 +5,9 @@ from importlib import metadata
 from ._client import Client
 from ._engine import program
 from ._errors import DataError, Error, InvalidError, UnavailableError
-from ._frames import Rows
 from ._functions import Context, function
 from ._pipeline import Pipeline, Subscription, sql, start
+from ._rows import Rows
 
 __all__ = [
     "Client",

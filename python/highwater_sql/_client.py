@@ -14,8 +14,8 @@ import pyarrow as pa
 
 from ._engine import decoded, program
 from ._errors import EXIT_CODES, Error, error_of
-from ._frames import Rows, changes_of
 from ._pipeline import Definition, Settings, is_file, texts_of
+from ._rows import Rows, changes_of
 
 
 class Client:

@@ -1,104 +1,95 @@
-"""Frames on their way in, and results on their way out."""
+"""Frames as Arrow tables, with the types that their values have. The program converts these, and refuses what would change."""
 
 from __future__ import annotations
 
-import importlib
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
+from itertools import chain
 from typing import Any
 
 import pyarrow as pa
 
 from ._errors import DataError
 
-ROWS_SHOWN = 20
-
-
-class Rows:
-    """A result. It compares equal to the list of its rows as dictionaries, and any library that takes Arrow takes it."""
-
-    def __init__(self, table: pa.Table) -> None:
-        self._table = table
-
-    def to_arrow(self) -> pa.Table:
-        return self._table
-
-    def to_pandas(self, **options: Any) -> Any:
-        """The options are those of `pyarrow.Table.to_pandas`. Integers with NULL among them stay exact, in pandas' nullable types."""
-        frame = self._table.to_pandas(**options)
-        for place, column in enumerate(self._table.columns):
-            if pa.types.is_integer(column.type) and column.null_count and "types_mapper" not in options:
-                exact = sys.modules["pandas"].api.types.pandas_dtype(str(column.type).replace("u", "U").replace("int", "Int"))
-                frame.isetitem(place, exact.__from_arrow__(column))
-        return frame
-
-    def to_polars(self) -> Any:
-        return importlib.import_module("polars").from_arrow(self._table)
-
-    def to_pylist(self) -> list[dict[str, Any]]:
-        return list(self._table.to_pylist(maps_as_pydicts="lossy"))
-
-    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
-        return self._table.__arrow_c_stream__(requested_schema)
-
-    def __len__(self) -> int:
-        return len(self._table)
-
-    def __iter__(self) -> Iterator[dict[str, Any]]:
-        return iter(self.to_pylist())
-
-    def __eq__(self, other: object) -> bool:
-        return self.to_pylist() == list(other) if isinstance(other, (Rows, list)) else NotImplemented
-
-    def __repr__(self) -> str:
-        shown = [repr(row) for row in Rows(self._table.slice(0, ROWS_SHOWN))]
-        rest = [f"… {len(self) - ROWS_SHOWN} more"] if len(self) > ROWS_SHOWN else []
-        return "[" + ",\n ".join(shown + rest) + "]"
-
-
-def changes_of(table: pa.Table) -> Rows:
-    """Changes whose last column is their weight: that becomes `diff`, and retractions come first."""
-    *names, _ = table.column_names
-    diff = "diff"
-    while diff in names:
-        diff = f"_{diff}"
-    return Rows(table.rename_columns([*names, diff]).sort_by(diff))
+FORMS = "a frame of pandas, polars or Arrow, a list of dictionaries, or a dictionary of lists"
 
 
 def table_of(frame: Any, schema: pa.Schema | None = None) -> pa.Table:
-    """`frame` in Arrow. `schema` has the columns that it is meant for, if they are known."""
-    pandas = sys.modules.get("pandas")
+    """`schema` has the columns that `frame` is meant for, if they are known."""
+    try:
+        if (columns := columns_of(frame)) is None:
+            table = pa.table(frame)
+        else:
+            arrays = [column_of(name, values, type_of(name, schema or [])) for name, values in columns]
+            table = pa.Table.from_arrays(arrays, [str(name) for name, _ in columns])
+    except pa.ArrowException as error:
+        raise DataError(f"the {type(frame).__name__} is no table of Arrow: {error}") from None
+    for field in table.schema:
+        if table.column_names.count(field.name) > 1:
+            raise DataError(f'the frame has two columns that are called "{field.name}"')
+        if (extension := getattr(field.type, "extension_name", "")).startswith(("pandas.", "polars.")):
+            raise DataError(f'column "{field.name}" is a {extension}, which SQL has no type for: convert it')
+    return table
+
+
+def columns_of(frame: Any) -> list[tuple[Any, Any]] | None:
+    """The names and values of the columns. None if Arrow takes `frame` as it is."""
+    pandas, polars = sys.modules.get("pandas"), sys.modules.get("polars")
     if pandas and isinstance(frame, pandas.DataFrame):
         named = [name for name in frame.index.names if name is not None and name not in frame.columns]
-        frame = frame.reset_index(named) if named else frame
-        if frame.columns.has_duplicates:
-            raise DataError(f"the frame has two columns that are called '{frame.columns[frame.columns.duplicated()][0]}'")
-        frame = dict(frame.items())
-    elif hasattr(frame, "__arrow_c_stream__") or hasattr(frame, "__arrow_c_array__"):
-        return pa.table(frame)
-    elif isinstance(frame, Sequence) and not isinstance(frame, str) and all(isinstance(row, Mapping) for row in frame):
-        names = dict.fromkeys(name for row in frame for name in row)
-        if frame and not names:
+        return list((frame.reset_index(named) if named else frame).items())
+    if polars and isinstance(frame, polars.LazyFrame):
+        raise TypeError("a LazyFrame has no rows yet: call its collect()")
+    if polars and isinstance(frame, polars.DataFrame) and polars.Object in frame.dtypes:
+        raise DataError(f'column "{frame.columns[frame.dtypes.index(polars.Object)]}" has objects, which SQL has no type for: convert them')
+    if hasattr(frame, "__arrow_c_stream__") or hasattr(frame, "__arrow_c_array__"):
+        return None
+    if isinstance(frame, Sequence) and not isinstance(frame, str) and all(isinstance(row, Mapping) for row in frame):
+        if frame and not any(frame):
             raise DataError("the rows have no columns")
-        frame = {name: [row.get(name) for row in frame] for name in names}
-    if not isinstance(frame, Mapping) or not all(is_column(values) for values in frame.values()):
-        forms = "a frame of pandas, polars or Arrow, a list of dictionaries, or a dictionary of lists"
-        raise TypeError(f"rows are {forms}, but this is a {type(frame).__name__}")
-    types = {field.name.lower(): field.type for field in schema or []}
-    return pa.table({str(name): column_of(name, values, types.get(str(name).lower())) for name, values in frame.items()})
+        return [(name, [row.get(name) for row in frame]) for name in dict.fromkeys(chain(*frame))]
+    if isinstance(frame, Mapping) and all(map(is_column, frame.values())):
+        return list(frame.items())
+    raise TypeError(f"rows are {FORMS}, but this is a {type(frame).__name__}")
 
 
 def is_column(values: Any) -> bool:
     return hasattr(values, "__len__") and not isinstance(values, (str, bytes, Mapping))
 
 
+def type_of(name: Any, fields: Iterable[pa.Field]) -> pa.DataType | None:
+    return next((field.type for field in fields if field.name.lower() == str(name).lower()), None)
+
+
 def column_of(name: str, values: Any, wanted: pa.DataType | None) -> pa.Array:
+    if isinstance(values, (list, tuple)):
+        values = [None if type(value).__name__ in ("NAType", "NaTType") else value for value in values]
     try:
-        # only its type tells a MAP from a ROW; all else is converted by the program, which refuses what would change
-        return pa.array(values, wanted if wanted is not None and has_map(wanted) else None)
-    except (pa.ArrowException, OverflowError) as error:
+        is_arrow = isinstance(values, (pa.Array, pa.ChunkedArray))
+        column = values if is_arrow else pa.array(values, with_maps(values, wanted) if has_map(wanted) else None)
+    except (pa.ArrowException, OverflowError, TypeError, ValueError) as error:
         raise DataError(f'column "{name}": {error}') from None
+    if pa.types.is_date(column.type) and not is_arrow and any(isinstance(value, datetime) for value in values):
+        raise DataError(f'column "{name}" has both dates and datetimes')
+    return column
 
 
-def has_map(of: pa.DataType) -> bool:
-    return pa.types.is_map(of) or any(has_map(of.field(index).type) for index in range(of.num_fields))
+def has_map(of: pa.DataType | None) -> bool:
+    return of is not None and (pa.types.is_map(of) or any(has_map(of.field(index).type) for index in range(of.num_fields)))
+
+
+def with_maps(values: Iterable[Any], wanted: Any) -> pa.DataType:
+    """The type of `values`. Only the `wanted` one tells which dictionaries are a MAP, and which a ROW."""
+    given = [value for value in values if value is not None]
+    if not given and wanted is not None:
+        return wanted
+    if not has_map(wanted):
+        return pa.array(given).type
+    if pa.types.is_map(wanted):
+        pairs = [pair for value in given for pair in dict(value).items()]
+        return pa.map_(with_maps([key for key, _ in pairs], wanted.key_type), with_maps([value for _, value in pairs], wanted.item_type))
+    if pa.types.is_struct(wanted):
+        names = dict.fromkeys(chain(*given))
+        return pa.struct({name: with_maps([dict(row).get(name) for row in given], type_of(name, wanted)) for name in names})
+    return pa.list_(with_maps(chain(*given), wanted.value_type))

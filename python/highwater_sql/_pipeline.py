@@ -4,22 +4,26 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator, Mapping
-from datetime import datetime, timedelta, timezone
+from datetime import date, datetime, timedelta, timezone
 from typing import Any
 
 from ._engine import Engine
-from ._errors import Error
-from ._frames import Rows, changes_of, table_of
+from ._errors import DataError, Error
+from ._frames import table_of
 from ._functions import statements_of
+from ._rows import Rows, changes_of
 
 Definition = str | os.PathLike[str]
 Settings = Mapping[str, object] | None
 
 WORKERS_MAX = 1024
+FILE_ENDINGS = (".sql", ".yaml", ".yml")
 
 
 def is_file(definition: Definition) -> bool:
-    return not isinstance(definition, str) or ("\n" not in definition and definition.endswith((".sql", ".yaml", ".yml")))
+    return not isinstance(definition, str) or (
+        definition.endswith(FILE_ENDINGS) and (len(definition.split()) == 1 or os.path.exists(definition))
+    )
 
 
 def texts_of(settings: Settings) -> list[tuple[str, str]]:
@@ -36,6 +40,8 @@ def described(definition: Definition, functions: Iterable[Any], settings: Settin
 def sql(query: Definition, /, *, functions: Iterable[Any] = (), settings: Settings = None, workers: int = 1, **frames: Any) -> Rows:
     """Runs a SELECT to its end. Each of the `frames` is a table, and declarations may come before the SELECT."""
     definition, tables = described(query, functions, settings, workers), [table_of(frame) for frame in frames.values()]
+    if empty := [name for name, table in zip(frames, tables) if not table.num_columns]:
+        raise DataError(f"frame '{empty[0]}' has no columns")
     engine = Engine()
     try:
         _, [result] = engine.ask("select", *tables, definition=definition, frames=[name.lower() for name in frames])
@@ -82,9 +88,9 @@ class Pipeline:
         """Deletes `rows` from a fed change stream. With a PRIMARY KEY only that is needed."""
         self._give(table, rows, -1)
 
-    def advance(self, time: datetime | str, table: str | None = None) -> None:
+    def advance(self, time: date | str, table: str | None = None) -> None:
         """Moves the watermark of all fed tables, or of one, to `time`. Without a zone that is in UTC."""
-        moment = datetime.fromisoformat(time.replace("Z", "+00:00")) if isinstance(time, str) else time
+        moment = time if isinstance(time, datetime) else datetime.fromisoformat(str(time).replace("Z", "+00:00"))
         origin = datetime(1970, 1, 1, tzinfo=timezone.utc if moment.tzinfo else None)
         self._ask("advance", table=table, time=(moment - origin) // timedelta(microseconds=1))
 

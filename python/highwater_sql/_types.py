@@ -7,6 +7,7 @@ import dataclasses
 import datetime
 import types
 import typing
+from collections.abc import Callable
 from typing import Annotated, Any, Union
 
 SCALARS: dict[Any, str] = {
@@ -28,11 +29,22 @@ def quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
+def name_in_sql(name: str) -> str:
+    """A name with capitals is not quoted, so that it is found in any case of letters. Others may be keywords."""
+    return name if name != name.lower() and name.isascii() and name.isidentifier() else quoted(name)
+
+
 def without_none(hint: Any) -> Any:
     if typing.get_origin(hint) in (Union, types.UnionType):
         others = [part for part in typing.get_args(hint) if part is not type(None)]
         return others[0] if len(others) == 1 else hint
     return hint
+
+
+def bare(hint: Any) -> Any:
+    """`hint` without what only tells whether there is a value."""
+    is_marked = getattr(typing.get_origin(hint), "_name", None) in ("Required", "NotRequired")
+    return without_none(typing.get_args(hint)[0] if is_marked else hint)
 
 
 def without_annotation(hint: Any) -> Any:
@@ -59,7 +71,7 @@ def row_of_table(hint: Any) -> Any:
 
 def sql_type(hint: Any, subject: str) -> str:
     """`subject` names what has the `hint`, for the error."""
-    hint = without_none(hint)
+    hint = bare(hint)
     origin, parts = typing.get_origin(hint), typing.get_args(hint)
     if origin is Annotated:
         return next((part for part in parts[1:] if isinstance(part, str)), None) or sql_type(parts[0], subject)
@@ -68,7 +80,30 @@ def sql_type(hint: Any, subject: str) -> str:
     if origin in MAPS and parts:
         return f"MAP<{sql_type(parts[0], subject)}, {sql_type(parts[1], subject)}>"
     if fields := fields_of(hint):
-        return f"ROW<{', '.join(f'{quoted(name)} {sql_type(field, subject)}' for name, field in fields.items())}>"
+        return f"ROW<{', '.join(f'{name_in_sql(name)} {sql_type(field, subject)}' for name, field in fields.items())}>"
     if hint in SCALARS:
         return SCALARS[hint]
     raise TypeError(f'{subject} has the hint {hint!r}, which is no type of SQL: name one, as in Annotated[Decimal, "DECIMAL(10, 2)"]')
+
+
+def builder_of(hint: Any) -> Callable[[Any], Any] | None:
+    """What turns a value from SQL into the one that `hint` names. None if that has no record, and so is the same."""
+    hint = bare(without_annotation(bare(hint)))
+    origin, parts = typing.get_origin(hint), typing.get_args(hint)
+    if origin in LISTS and parts and (element := builder_of(parts[0])):
+        return lambda values: values and list(map(element, values))
+    if origin in MAPS and parts and (entry := builder_of(parts[1])):
+        return lambda values: values and {key: entry(value) for key, value in values.items()}
+    if not (fields := fields_of(hint)):
+        return None
+    builders = [(name, builder_of(field) or (lambda value: value)) for name, field in fields.items()]
+    make = dict if typing.is_typeddict(hint) else hint
+    return lambda row: row and make(**{name: build(value) for (name, build), value in zip(builders, row.values())})
+
+
+def is_plain(hint: Any) -> bool:
+    """True if values of `hint` come back from a state as they went: as scalars, lists and dictionaries."""
+    hint = bare(without_annotation(bare(hint)))
+    if fields := fields_of(hint):
+        return typing.is_typeddict(hint) and all(name == name.lower() and is_plain(field) for name, field in fields.items())
+    return all(map(is_plain, typing.get_args(hint)))

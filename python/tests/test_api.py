@@ -1,5 +1,6 @@
 """The module: queries over frames, fed pipelines, functions from type hints, and the client."""
 
+import functools
 import os
 import signal
 import subprocess
@@ -10,7 +11,7 @@ from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
-from typing import Annotated, NamedTuple
+from typing import Annotated, NamedTuple, TypedDict
 
 import highwater_sql as hw
 import pandas as pd
@@ -91,6 +92,62 @@ def test_functions_are_declared_by_their_hints():
         CROSS JOIN LATERAL TABLE(words(line)) AS w (place, word) ORDER BY word LIMIT 2"""
     result = hw.sql(query, t={"line": ["to be", None]}, functions=[words, size, doubled, fallback])
     assert values(result) == [(2, {"letters": 6, "upper": ["BE"]}), (0, {"letters": 12, "upper": ["NONE"]})]
+
+
+class User(TypedDict):
+    userId: int
+    sizes: list[Size]
+
+
+@functools.cache
+def factorial(n):
+    return n * factorial(n - 1) if n else 1
+
+
+def test_records_arrive_as_their_hints_name_them_or_are_refused():
+    def grown(user: User) -> Iterator[User]:
+        yield user | {"userId": user["userId"] + factorial(user["sizes"][0].letters)}
+
+    query = "SELECT u.id FROM t CROSS JOIN LATERAL TABLE(grown(x)) AS u (id, sizes)"
+    user = {"sizes": [{"upper": ["A"], "letters": 3}], "userId": 7}
+    assert hw.sql(query, t={"x": [user]}, functions=[grown]) == [{"id": 13}]
+    with pytest.raises(hw.InvalidError, match="grown"):
+        hw.sql(query, t={"x": [{"sizes": user["sizes"], "user_id": 7}]}, functions=[grown])
+    with pytest.raises(TypeError, match="a record is a TypedDict"):
+        hw.function(state={"size": Size})(grown)
+
+
+@pytest.mark.parametrize(
+    ("query", "rows"),
+    [
+        ("SELECT DISTINCT ON (k) k, n FROM t ORDER BY k DESC, n LIMIT 2", [(3, 2), (2, 0)]),
+        ("SELECT k, first_value(n ORDER BY n, n DESC), array_agg(n ORDER BY k, k) FROM t WHERE k = 1 GROUP BY k", [(1, 1, [1, 3])]),
+        ("SELECT a.n, b.n FROM t a JOIN t b ON a.k = b.k AND a.n < b.n", [(1, 3)]),
+        (f"CREATE TABLE t (k INT, n INT, PRIMARY KEY (k) NOT ENFORCED) {UPSERTS}; SELECT count(*), sum(n) FROM t", [(3, 5)]),
+        ("SELECT max(ts + took) FROM t", [(START + timedelta(days=2),)]),
+        (
+            """CREATE TABLE t (WATERMARK FOR ts AS ts) WITH ('connector' = 'memory');
+            SELECT count(*) FROM tumble(t, ts, INTERVAL '1' HOUR) GROUP BY window_start""",
+            [(4,)],
+        ),
+    ],
+)
+def test_queries_over_a_frame(query, rows):
+    frame = pd.DataFrame({"k": [2, 1, 3, 1], "n": range(4), "ts": START, "took": timedelta(days=2)})
+    assert values(hw.sql(query, t=frame)) == rows
+
+
+def test_no_value_of_a_frame_is_silently_another():
+    definition = """CREATE TABLE t (k INT, d DATE, ts TIMESTAMP(3), r ROW<total INT, m MAP<STRING, INT>>) WITH ('connector' = 'memory');
+        CREATE TABLE o (k INT, d DATE, ts TIMESTAMP(3), r ROW<total INT, m MAP<STRING, INT>>, PRIMARY KEY (k) NOT ENFORCED)
+        WITH ('connector' = 'memory'); INSERT INTO o SELECT * FROM t;"""
+    wrong = [{"d": ["2026-01-01 05:00:00"]}, {"ts": [START.date(), START]}, {"r": [{"m": {"a": 1.5}}]}, {"r": [{"totl": 1}]}]
+    with hw.start(definition) as pipeline:
+        for frame in [*wrong, pd.DataFrame({"k": pd.period_range("2026-01", periods=1, freq="M")}), {"k": [1], "d": []}]:
+            with pytest.raises(hw.DataError):
+                pipeline.feed("t", frame)
+        pipeline.feed("t", [{"k": 1}, {"k": 1, "d": "1969-01-02", "ts": pd.NaT, "r": {"Total": 2, "m": {"a": 1.0}}}])
+        assert values(pipeline.query("SELECT * FROM o")) == [(1, date(1969, 1, 2), None, {"total": 2, "m": {"a": 1}})]
 
 
 def test_errors_are_exceptions_with_the_words_and_places_of_the_command_line():

@@ -146,6 +146,31 @@ def test_rows_come_before_the_timers_of_their_time_and_results_have_event_time()
         assert pipeline.query("SELECT n FROM minutes") == [{"n": 3}]
 
 
+def test_timers_in_the_past_fire_each_or_are_cancelled():
+    @hw.function(state={"unused": int})
+    class Past:
+        def on_row(self, context, n: int) -> Iterator[datetime]:
+            for seconds in (1, 2, 3):
+                context.set_timer(context.time - timedelta(seconds=seconds))
+            context.cancel_timer(context.time - timedelta(seconds=2))
+
+        def on_timer(self, context):
+            yield context.time
+
+    query = "SELECT past, rowtime FROM TABLE(past(TABLE t PARTITION BY (k, n) ORDER BY ts)) ORDER BY past"
+    result = hw.sql(FED + query, t=[{"k": 1, "n": 1, "ts": START}], functions=[Past])
+    assert result == [{"past": START - timedelta(seconds=seconds), "rowtime": START} for seconds in (3, 1)]
+
+
+def test_a_state_that_would_come_back_as_another_type_is_refused():
+    @hw.function(state={"seen": dict[int, int]})
+    def counted(context, n: int) -> Iterator[int]:
+        context.state.seen = Counter([n])
+
+    with pytest.raises(hw.InvalidError, match="a Counter in state.seen, which would come back as a dict"):
+        hw.sql(FED + "SELECT * FROM TABLE(counted(TABLE t ORDER BY ts))", t=[{"n": 1, "ts": START}], functions=[counted])
+
+
 def test_highwater_test_finds_an_aggregate_that_depends_on_order(project):
     code = (
         "class f:\n  def accumulate(_, s, n): s.n = {}\n  def merge(_, s, other): _.accumulate(s, other.n)\n  def result(_, s): return s.n"
@@ -172,12 +197,14 @@ def test_highwater_test_finds_an_aggregate_that_depends_on_order(project):
         ("SELECT spread(c) FROM (SELECT k, count(*) AS c FROM t GROUP BY k)", "spread"),
         ("SELECT spread(n) OVER (ORDER BY ts) FROM t", "spread"),
         ("SELECT * FROM TABLE(visits(TABLE t PARTITION BY k ORDER BY n))", "time"),
+        ("SET 'table.exec.state.ttl' = '1 h'; SET 'dialect' = 'flink'; SELECT draw(count(*)) FROM u GROUP BY k", "time to live"),
+        ("SELECT * FROM TABLE(visits(TABLE t PARTITION BY (k, k) ORDER BY ts))", "twice in PARTITION BY"),
         ("SELECT visits(n) FROM t", "PARTITION BY"),
     ],
 )
 def test_what_cannot_keep_its_state_is_refused(project, query, message):
     project.write("f.py", CODE)
-    project.write("p.sql", f"{project.table(EVENTS, [])} {FUNCTIONS}\n{query};")
+    project.write("p.sql", f"{project.table(EVENTS, [])} CREATE TABLE u (k INT) WITH ('connector' = 'datagen'); {FUNCTIONS}\n{query};")
     done = project.run("check", "p.sql")
     said = [line for line in done.stderr.splitlines() if "error:" in line or "help:" in line]
     assert done.returncode == 2 and message in json.dumps(said), done.stderr

@@ -6,7 +6,7 @@
 use crate::BadRecord;
 use crate::bad_records::Readable;
 use crate::conversion::{Conversion, Direction, IsUsed, join_columns};
-use crate::declared::with_names;
+use crate::declared::{parts, with_names};
 use arrow::array::{Array, ArrayRef, AsArray, ListArray, MapArray, StructArray};
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
@@ -33,13 +33,27 @@ pub(crate) fn from_file(missing: Missing) -> Direction {
 /// For a column or the first value that does not fit. Rows count from 0, as in the frame.
 pub fn rows_of_frame(frame: &Batch, table: &SchemaRef, read: &SchemaRef) -> Result<Batch> {
     let fields = frame.schema_ref().fields();
-    let declared = with_names(table);
-    let has_others = fields.iter().any(|field| find(declared.fields(), field.name()).is_none());
-    let missing = if has_others { Missing::Refused } else { Missing::Null };
+    let missing = if has_other_fields(fields, with_names(table).fields()) { Missing::Refused } else { Missing::Null };
     let direction = Direction::Read { origin: "the frame", missing, is_loose: true };
     let mapping = ColumnMapping::of_row(&Field::new_struct("", fields.clone(), true), read, direction)?;
     let columns: Vec<ArrayRef> = mapping.reads.iter().map(|column| Arc::clone(frame.column(*column))).collect();
     mapping.apply(&columns, frame.num_rows()).map_err(|bad| Error::data(format!("row {}: {}", bad.index, bad.reason)))
+}
+
+/// True if `given` has a field, at any depth, that is not among those that are `declared`.
+fn has_other_fields(given: &Fields, declared: &Fields) -> bool {
+    fn within(given: &DataType, declared: &DataType) -> bool {
+        match (given, declared) {
+            (DataType::Struct(given), DataType::Struct(declared)) => has_other_fields(given, declared),
+            _ => {
+                parts(given).iter().zip(parts(declared)).any(|(one, other)| within(one.data_type(), other.data_type()))
+            }
+        }
+    }
+    let is_other = |field: &Arc<Field>| {
+        find(declared, field.name()).is_none_or(|index| within(field.data_type(), declared[index].data_type()))
+    };
+    given.iter().any(is_other)
 }
 
 /// A mapping from the rows of one file to those of a table.

@@ -25,7 +25,7 @@ pub use equalities::AllowedValues;
 pub use exact::of_frame;
 pub use failures::{GUARD_ADVICE, first_failure};
 pub use frames::{Frame, FrameCall, FrameFunction, FrameStart, Totals};
-pub use function::ScalarFunction;
+pub use function::{ScalarFunction, missing_field};
 pub use groups::Groups;
 pub use guards::{COALESCE, TRUE_OR_FAILING, fill_nulls};
 pub use over::{BoundedFrame, OverCall};

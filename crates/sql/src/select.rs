@@ -1,9 +1,11 @@
 //! A script that ends with a SELECT over tables that end. Its result is that of a [query of views](crate::view_query).
 
 use crate::session::Session;
+use crate::text::dialect::normal;
 use crate::text::place::{Text, origin_line};
 use crate::text::written::written_name;
 use crate::text::{EmitClause, Kind, Statement, include, nesting, statements};
+use highwater_connector::{CONNECTOR, OptionText, memory};
 use highwater_core::error::{Error, Result};
 use highwater_plan::Connectors;
 use highwater_plan::views::ViewQuery;
@@ -36,10 +38,7 @@ pub fn plan_select(
         let own = Text { sql: &own, ..text };
         let declared: Vec<String> =
             statements::parse(own).iter().filter_map(|statement| statement.kind.declared_name()).collect();
-        let declare = |name: &String| {
-            let (table, name) = (written_name(name), name.replace('\'', "''"));
-            format!("CREATE TABLE {table} WITH ('connector' = 'memory', 'name' = '{name}');\n")
-        };
+        let declare = |name: &String| format!("CREATE TABLE {} WITH ('connector' = 'memory');\n", written_name(name));
         let prelude: String = tables.iter().filter(|name| !declared.contains(name)).map(declare).collect();
         planned(Text { sql: &with_prelude(&prelude, own)?, ..text }, overrides, connectors)
     })
@@ -54,6 +53,11 @@ fn planned(text: Text, overrides: &[(String, String)], connectors: &dyn Connecto
         match kind {
             Kind::Set { .. } | Kind::Ignored(_) => {}
             Kind::CreateTable(mut table) => {
+                // the connector tells the columns by this option
+                if table.options.get(CONNECTOR.name).is_some_and(|connector| connector.text == memory::SPEC.name) {
+                    let name = OptionText::from(normal(&table.name).as_str());
+                    table.options.entry(memory::NAME.name.to_owned()).or_insert(name);
+                }
                 session.infer_columns(&mut table, connectors)?;
                 session.create_table(*table, connectors)?;
             }

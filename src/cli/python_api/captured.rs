@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub fn capture(plan: &mut Plan, id: StepId) {
     let Step { action: Action::Sink(sink), inputs, .. } = &mut plan.steps[id] else { return };
     let (table, key, mut from) = (sink.table.clone(), sink.replaces_by_key().then(|| sink.key.clone()), inputs[0].from);
-    sink.sink = Arc::new(Discard);
+    sink.sink = Arc::new(Discard(Changes::All));
     if let Action::NetChanges(changes) = &mut plan.steps[from].action {
         // a view needs the retraction of a row that is replaced
         changes.mode = ChangeMode::Changes;
@@ -41,7 +41,8 @@ fn append(plan: &mut Plan, name: String, action: Action, input: Input) -> StepId
     plan.steps.len() - 1
 }
 
-struct Discard;
+/// A sink that takes these changes, and keeps nothing.
+pub struct Discard(pub Changes);
 
 impl Sink for Discard {
     fn single(&self) -> bool {
@@ -49,11 +50,11 @@ impl Sink for Discard {
     }
 
     fn open(&self, _: usize, _: usize, _: &Context) -> Result<Box<dyn Shard>> {
-        Ok(Box::new(Discard))
+        Ok(Box::new(Discard(self.0)))
     }
 
     fn changes(&self) -> Changes {
-        Changes::All
+        self.0
     }
 }
 

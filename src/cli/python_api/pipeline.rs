@@ -1,14 +1,13 @@
 //! A pipeline that runs for a script or a test: its tables can be fed, and its results queried.
 
-use super::captured::capture;
+use super::captured::{Discard, capture};
 use super::fed::{FedSource, Input, is_in_memory, own_source};
 use super::wire::Answer;
 use super::{Definition, start};
 use crate::cli::local::definition::all;
 use highwater_broker::Broker;
 use highwater_builtin::extensions::Extensions;
-use highwater_connector::memory::MemorySink;
-use highwater_connector::{Delivery, Sink, SinkInput, Source, Table};
+use highwater_connector::{Changes, Delivery, Sink, SinkInput, Source, Table};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result, nearest};
 use highwater_core::time::{Micros, Watermark};
@@ -67,7 +66,14 @@ impl Pipeline {
                 _ => {}
             }
         }
-        plan.settings.tick = Tick::Every(TICK);
+        if !fed.is_empty() {
+            if definition.settings.iter().any(|(setting, _)| setting.eq_ignore_ascii_case("tick")) {
+                return Err(
+                    Error::invalid("'tick' cannot be set: each frame that is fed is an epoch").help("leave it out")
+                );
+            }
+            plan.settings.tick = Tick::Every(TICK);
+        }
         let (running, _broker) = start(plan, definition.workers)?;
         Ok(Pipeline { running, _broker, fed, others_end, subscriptions: BTreeMap::new(), next_subscription: 0 })
     }
@@ -217,7 +223,9 @@ impl Connectors for Recording<'_> {
 
     fn sink(&self, table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
         match self.known.sink(table, input) {
-            Err(_) if is_in_memory(table) => Ok(Arc::new(MemorySink::new())),
+            Err(_) if is_in_memory(table) => {
+                Ok(Arc::new(Discard(if table.primary_key.is_empty() { Changes::All } else { Changes::Keyed })))
+            }
             own => own,
         }
     }

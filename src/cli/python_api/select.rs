@@ -1,10 +1,11 @@
 //! A SELECT over frames and over tables that end.
 
+use super::fed::own_source;
 use super::{Definition, start};
 use highwater_builtin::extensions::Extensions;
 use highwater_connector::memory::{self, MemorySink, MemorySource};
 use highwater_connector::{Connector, ConnectorSpec, Context, Options, Sample, Sink, SinkInput, Source, Table};
-use highwater_core::batch::changes::{consolidated, with_unit_weights};
+use highwater_core::batch::changes::{added, consolidated, with_unit_weights};
 use highwater_core::batch::{Batch, from_arrow, with_weight};
 use highwater_core::error::{Error, Result};
 use highwater_format::column_mapping::rows_of_frame;
@@ -65,10 +66,14 @@ impl Connectors for Frames<'_> {
 
     fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
         let Some(frame) = self.samples.0.get(&table.name) else { return self.known.source(table, columns) };
-        super::fed::own_source(self.known, table, columns)?;
+        let gives = own_source(self.known, table, columns)?.gives();
         let schema = Arc::new(table.schema.project(columns).map_err(from_arrow)?);
         let name = format!("frame '{}'", table.name);
         let rows = rows_of_frame(frame, &table.schema, &schema).map_err(|error| error.within(name.clone()))?;
+        if gives.newest(&table.primary_key) {
+            let upserts = added(&rows, &with_weight(&schema))?;
+            return Ok(Arc::new(MemorySource::new(schema, vec![upserts], 1).of_newest_rows()));
+        }
         Ok(Arc::new(MemorySource::in_pieces(&name, &rows, self.workers)))
     }
 

@@ -1,7 +1,9 @@
 //! Messages on the socket: a number of parts, each after its length, all in 8 bytes. The first part is JSON, the others are Arrow IPC streams.
 
 use super::Request;
-use arrow::compute::concat_batches;
+use arrow::compute::{CastOptions, cast_with_options, concat_batches};
+use arrow::datatypes::{DataType, Field, IntervalUnit, Schema};
+use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
 use highwater_core::batch::{Batch, from_arrow};
@@ -11,6 +13,7 @@ use serde_json::{Value, json};
 use std::io::{self, BufReader, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 
 /// The answer to a request.
@@ -93,7 +96,26 @@ fn decoded(part: &[u8]) -> Result<Batch> {
     let unreadable = |error| Error::invalid(format!("the frame cannot be read: {error}"));
     let reader = StreamReader::try_new(part, None).map_err(unreadable)?;
     let schema = reader.schema();
-    concat_batches(&schema, &reader.collect::<Result<Vec<_>, _>>().map_err(unreadable)?).map_err(unreadable)
+    let batches = reader.collect::<Result<Vec<_>, _>>().map_err(unreadable)?;
+    concat_batches(&schema, &batches).and_then(with_column_types).map_err(unreadable)
+}
+
+/// Casts the columns of `frame` whose types no table has to the nearest ones.
+fn with_column_types(frame: Batch) -> Result<Batch, ArrowError> {
+    let (mut fields, mut columns) = (frame.schema().fields().to_vec(), frame.columns().to_vec());
+    for (field, column) in fields.iter_mut().zip(&mut columns) {
+        let nearest = match field.data_type() {
+            DataType::Duration(_) => DataType::Interval(IntervalUnit::MonthDayNano),
+            DataType::Decimal32(digits, scale) | DataType::Decimal64(digits, scale) => {
+                DataType::Decimal128(*digits, *scale)
+            }
+            DataType::ListView(element) | DataType::LargeListView(element) => DataType::List(Arc::clone(element)),
+            _ => continue,
+        };
+        *column = cast_with_options(column, &nearest, &CastOptions { safe: false, ..CastOptions::default() })?;
+        *field = Arc::new(Field::clone(field).with_data_type(nearest));
+    }
+    if columns.is_empty() { Ok(frame) } else { Batch::try_new(Arc::new(Schema::new(fields)), columns) }
 }
 
 fn encoded(rows: &Batch) -> Result<Vec<u8>> {

@@ -32,6 +32,8 @@ enum Method {
     Float,
     /// Between units of time: a count is cut to a multiple of `step`, divided by `divisor` without a rest, and multiplied by `factor`.
     Ticks { step: i64, divisor: i64, factor: i64 },
+    /// To DATE, from texts and timestamps without a time of day.
+    Midnight,
     /// From bytes of a fixed size.
     Fixed,
     /// From 16 bytes to the text of a UUID.
@@ -72,7 +74,8 @@ impl ScalarConversion {
         use DataType as T;
         let method = match (from.data_type(), to) {
             (T::Dictionary(_, values), to) if values.as_ref() == to => Method::Cast,
-            (from, T::Date32 | T::Time64(_) | T::Timestamp(..) | T::Decimal128(..)) if from.is_string() => Method::Cast,
+            (from, T::Date32) if from.is_string() || matches!(from, T::Timestamp(_, None)) => Method::Midnight,
+            (from, T::Time64(_) | T::Timestamp(..) | T::Decimal128(..)) if from.is_string() => Method::Cast,
             (from, T::Decimal128(..)) if from.is_floating() => Method::Cast,
             (from, to) if from.is_floating() && to.is_integer() => Method::Whole,
             (T::Float64, T::Float32) => Method::Float,
@@ -157,6 +160,11 @@ impl ScalarConversion {
                     counts = counts.unary_opt(|count: i64| count.checked_mul(factor));
                 }
                 retype(cast(&counts, &storage_type(to))?.as_ref(), to)
+            }
+            Method::Midnight => {
+                let moments = cast(column, &DataType::Timestamp(TimeUnit::Microsecond, None))?;
+                let days = cast(&moments, to)?;
+                nullif(&days, &distinct(&moments, &cast(&days, moments.data_type())?)?)
             }
             Method::Fixed => cast(&cast(column, &DataType::Binary)?, to),
             Method::Uuid => {

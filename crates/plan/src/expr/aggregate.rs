@@ -4,7 +4,7 @@
 //! exchange: the first turns rows into states, the second merges states and returns results. States are columns, so they are sent, saved in
 //! checkpoints and merged over the panes of a window like those of `sum` and `count`.
 
-use super::function::{checked, coerce_arguments};
+use super::function::{checked, coerce_arguments, coerce_by_names};
 use arrow::array::{Array, ArrayRef, BooleanArray};
 use arrow::compute::filter;
 use arrow::datatypes::{DataType, Field, FieldRef};
@@ -224,7 +224,8 @@ impl AggregateUDFImpl for AggregateFunction {
     }
 
     fn coerce_types(&self, given: &[DataType]) -> datafusion_common::Result<Vec<DataType>> {
-        coerce_arguments(&self.name, given, &self.arguments)
+        let coerce = if self.is_external { coerce_by_names } else { coerce_arguments };
+        coerce(&self.name, given, &self.arguments)
     }
 
     fn state_fields(&self, call: StateFieldsArgs) -> datafusion_common::Result<Vec<FieldRef>> {
@@ -236,7 +237,7 @@ impl AggregateUDFImpl for AggregateFunction {
             return unsupported("DISTINCT", "select the distinct rows in a subquery in FROM, and aggregate those");
         }
         if !call.ordering_fields.is_empty() {
-            return unsupported("ORDER BY", "its result does not depend on the order of rows: leave it out");
+            return unsupported("ORDER BY", "it gets its rows in any order: leave it out");
         }
         let field = |(number, data_type): (usize, &DataType)| {
             Arc::new(Field::new(format_state_name(call.name, &number.to_string()), data_type.clone(), true))

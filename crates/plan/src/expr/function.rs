@@ -198,6 +198,7 @@ impl ScalarUDFImpl for ScalarFunction {
             Some(at) if self.external.is_some() => {
                 plan_err!("argument {} of {}() is an integer: CAST or round the value", at + 1, self.name)
             }
+            _ if self.external.is_some() => coerce_by_names(&self.name, given, &self.arguments),
             _ => coerce_arguments(&self.name, given, &self.arguments),
         }
     }
@@ -210,6 +211,38 @@ impl ScalarUDFImpl for ScalarFunction {
         checked(&format!("{}()", self.name), &values, &self.returns, rows, "rows")
             .map_err(|error| DataFusionError::External(Box::new(error)))?;
         Ok(ColumnarValue::Array(values))
+    }
+}
+
+/// A field of a ROW in `wanted` that `given` lacks. A cast would fill it with NULL.
+pub fn missing_field<'a>(given: &DataType, wanted: &'a DataType) -> Option<&'a str> {
+    match (given, wanted) {
+        (DataType::Struct(given), DataType::Struct(wanted)) => {
+            wanted.iter().find_map(|field| match given.find(field.name()) {
+                Some((_, own)) => missing_field(own.data_type(), field.data_type()),
+                None => Some(field.name().as_str()),
+            })
+        }
+        (DataType::List(given), DataType::List(wanted)) => missing_field(given.data_type(), wanted.data_type()),
+        (DataType::Map(given, _), DataType::Map(wanted, _)) => match (given.data_type(), wanted.data_type()) {
+            (DataType::Struct(given), DataType::Struct(wanted)) => {
+                missing_field(given[1].data_type(), wanted[1].data_type())
+            }
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// As [`coerce_arguments`], but a ROW must have all fields that are wanted.
+pub(super) fn coerce_by_names(
+    name: &str,
+    given: &[DataType],
+    wanted: &[DataType],
+) -> datafusion_common::Result<Vec<DataType>> {
+    match given.iter().zip(wanted).find_map(|(given, wanted)| missing_field(given, wanted)) {
+        Some(field) => plan_err!("an argument of {name}() has no field \"{field}\""),
+        None => coerce_arguments(name, given, wanted),
     }
 }
 

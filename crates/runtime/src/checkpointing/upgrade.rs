@@ -7,7 +7,7 @@ use highwater_checkpoint::object::SectionKind;
 use highwater_connector::{Context, Delivery};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
-use highwater_plan::{LeavingOut, Plan, StepId, upstream};
+use highwater_plan::{LeavingOut, Plan, Position, StepId, upstream};
 use std::collections::BTreeSet;
 use tracing::{info, warn};
 
@@ -52,6 +52,9 @@ impl Comparison {
             };
             match verdict {
                 Verdict::Kept if !unread(true).is_empty() => null_columns.push((step.clone(), unread(true))),
+                Verdict::Changed if unread(false) == [Position::field().name().as_str()] => {
+                    dropped.push(format!("step \"{step}\", which lacks the order of arrival that a query now needs,"));
+                }
                 Verdict::Changed if !unread(false).is_empty() => {
                     lacks_columns = true;
                     dropped

@@ -17,6 +17,10 @@ pub(crate) const TARGET: Duration = Duration::from_secs(2);
 /// Rounds of concurrent calls that are in flight however slow they are, so that one slow call does not leave the others idle.
 pub(crate) const ROUNDS_MIN: usize = 4;
 
+/// The rows in flight at the start, unless a function is asynchronous and so declared as slow. Tiny epochs would make rows late that are in
+/// time without a function.
+const FIRST_ROWS: usize = 4096;
+
 /// Limit for the factor by which the rows in flight grow with an epoch.
 const GROWTH_MAX: usize = 8;
 
@@ -45,11 +49,12 @@ impl Pacer {
         let steps = (0..plan.steps.len()).filter(|id| plan.steps[*id].action.runs_external_code()).filter(is_behind);
         let steps: Vec<StepId> = steps.collect();
         let rows_min = ROUNDS_MIN * steps.iter().map(|id| plan.steps[*id].action.concurrency().unwrap_or(1)).max()?;
+        let is_slow = steps.iter().any(|id| plan.steps[*id].action.concurrency().is_some());
         Some(Pacer {
             steps,
             target: TARGET.max(2 * tick),
             rows_min,
-            allowed: rows_min,
+            allowed: if is_slow { rows_min } else { FIRST_ROWS },
             in_flight: VecDeque::new(),
             spent: Duration::ZERO,
             recent: (0.0, 0.0),

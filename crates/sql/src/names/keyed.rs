@@ -11,6 +11,7 @@ use datafusion_expr::logical_plan::{Extension, LogicalPlan, LogicalPlanBuilder, 
 use datafusion_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
 use datafusion_expr::{Expr, ExprSchemable, SortExpr};
 use highwater_core::error::Error;
+use highwater_plan::expr::missing_field;
 use highwater_plan::{KeyedFunction, SortColumn, type_name};
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArgumentClause, FunctionArguments, TableFactor};
 use std::cmp::Ordering;
@@ -137,7 +138,15 @@ impl RelationPlanner for KeyedPlanner {
                 Err(at(value, error.help("compute it in a view, or in a subquery in place of the table")))
             }
         };
-        let keys = keys.iter().map(&mut column).collect::<Result<Vec<_>>>()?;
+        // Flink has several keys in parentheses
+        let listed = if let [ast::Expr::Tuple(keys)] = keys.as_slice() { keys } else { &keys };
+        let keys = listed.iter().map(&mut column).collect::<Result<Vec<_>>>()?;
+        if let Some(twice) = (0..keys.len()).find(|key| keys[..*key].contains(&keys[*key])) {
+            return Err(at(
+                &listed[twice],
+                Error::invalid("this column is twice in PARTITION BY").help("name it once"),
+            ));
+        }
         let sort = |by: &ast::OrderByExpr| {
             let is_ascending = by.options.asc.unwrap_or(true);
             Ok(Expr::Column(column(&by.expr)?).sort(is_ascending, by.options.nulls_first.unwrap_or(!is_ascending)))
@@ -196,7 +205,10 @@ impl KeyedPlanner {
                 .help(format!("its arguments are found by name, among {}", names.join(", "))));
         };
         let given = field.data_type();
-        if !assignable(given, wanted) || (wanted.is_integer() && !given.is_integer()) {
+        if !assignable(given, wanted)
+            || (wanted.is_integer() && !given.is_integer())
+            || missing_field(given, wanted).is_some()
+        {
             let (given, wanted) = (type_name(given), type_name(wanted));
             return Err(Error::invalid(format!("{function}() takes '{name}' as {wanted}, but its table has {given}"))
                 .help("declare the argument with that type, or CAST the column in a view"));

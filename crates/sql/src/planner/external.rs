@@ -53,6 +53,13 @@ impl Planner<'_> {
         let (Some([outcome, value]), Logical::ScalarFunction(written)) = (two_steps, &call.expr) else {
             return Err(Error::internal(format!("{} is no call of an external function", call.expr)));
         };
+        // a result that is forgotten before its row would be retracted with another value
+        if stream.emit == Emit::Updating && self.forgets_after(stream).is_some() {
+            let message =
+                format!("Flink's time to live cannot clear the results of {}() over updating rows", outcome.name());
+            return Err(Error::invalid(message)
+                .help("SET 'state_ttl' instead, which retracts rows; or call it before they change"));
+        }
         // an argument is computed only for the rows that reach the call
         let inputs = written.args.iter().cloned().chain((!call.guards.is_empty()).then(|| lit(true)));
         let inputs = inputs.map(|input| call.guarded(input)).collect::<Result<Vec<_>, _>>().map_err(from_datafusion)?;
@@ -85,9 +92,6 @@ impl Planner<'_> {
         stream.base =
             self.step(format!("call {}", outcome.name()), action, vec![input], Arc::clone(&rows), stream.emit);
         (stream.rows, stream.roles, stream.exclusive) = (rows, builder.roles, true);
-        if stream.emit == Emit::Updating {
-            self.set_forgetting(stream.base, stream);
-        }
 
         let field = Arc::new(Field::new(&call.name, call.expr.get_type(schema).map_err(from_datafusion)?, true));
         let mut builder = ProjectBuilder::of_all(stream);

@@ -109,7 +109,6 @@ impl Planner<'_> {
         match self.steps[id].action {
             Action::Upsert { .. } => self.steps[id].expiry = None,
             Action::Transform(_) | Action::Union | Action::KeptResults(_) => {
-                self.steps[id].expiry = None;
                 self.steps[id].inputs.clone().into_iter().for_each(|input| self.keep_whole_table(input.from));
             }
             _ => {}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import random
+from copy import deepcopy
 from typing import Any
 
 import pyarrow as pa
@@ -20,6 +21,11 @@ LONGEST_PAUSE = 10.0
 
 class TimedOut(Exception):
     """Unlike a TimeoutError, it cannot be the function's own."""
+
+
+def unshared(value: Any) -> Any:
+    """`value` for a call that may change it, and be repeated."""
+    return deepcopy(value) if type(value).__hash__ is None else value
 
 
 class AsyncFunction(RowFunction):
@@ -56,7 +62,7 @@ class AsyncFunction(RowFunction):
             if attempt:
                 await asyncio.sleep(min(FIRST_PAUSE * 2 ** min(attempt - 1, 10), LONGEST_PAUSE) * random.uniform(0.5, 1))
             await self.wait_for_turn()
-            result, error = await self.attempt(arguments)
+            result, error = await self.attempt(arguments if attempt == self.retries else tuple(map(unshared, arguments)))
             if error is None:
                 break
         if isinstance(error, TimedOut):

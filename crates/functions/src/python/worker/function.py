@@ -9,12 +9,13 @@ import sys
 import types
 from collections.abc import Callable, Iterable, Sequence
 from importlib.util import decode_source
+from itertools import zip_longest
 from typing import Any
 
 import pyarrow as pa
 
 from .link import BAD_ROW, INVALID, Failure, described
-from .values import array_of, copier, first_misfit, values_of
+from .values import array_of, changed_containers, copier, first_misfit, values_of
 
 MISFIT_HELP = "convert it in the function, or declare another type"
 
@@ -54,6 +55,8 @@ class Function:
         # Grows while calls return, which is reported as progress.
         self.calls = 0
         self.object = self.load(declared["file"], declared["entry"], code)
+        # For each argument what makes the objects that its type hint names, if the module highwater_sql has declared it.
+        self.builders: list[Callable[[Any], Any] | None] = getattr(MODULES[declared["file"]], "__highwater_builders__", [])
 
     def invalid(self, reason: str, advice: str) -> Failure:
         return Failure(INVALID, f"{self.name}() cannot be loaded: {reason}", advice)
@@ -97,8 +100,9 @@ class Function:
 
     def values(self, table: pa.RecordBatch, advice: str) -> list[list[Any]]:
         try:
-            return [values_of(column) for column in table.columns]
-        except (ValueError, OverflowError) as error:
+            columns = [values_of(column) for column in table.columns]
+            return [list(map(build, column)) if build else column for column, build in zip_longest(columns, self.builders)]
+        except Exception as error:
             raise Failure(BAD_ROW, f"an argument of {self.name}() is no value of Python: {error}", advice) from None
 
 
@@ -112,8 +116,10 @@ class States:
         def shown(state: Any) -> str:
             return shown_call("State", ((name, getattr(state, name, None)) for name in names))
 
-        # without other attributes, a misspelt one is an error rather than lost
-        self.kind = type("State", (), {"__slots__": names, "__repr__": shown})
+        if wrong := [name for name in names if not name.isidentifier() or name.startswith("__")]:
+            raise Failure(INVALID, f"the state of {function}() cannot have an attribute {wrong[0]!r}", "rename that column of STATE")
+        # without other attributes, a misspelt one is an error rather than lost; the error has the name of the class
+        self.kind = type(f"State({', '.join(names)})", (), {"__slots__": names, "__repr__": shown})
 
     def empty(self) -> Any:
         return self.clear(self.kind())
@@ -123,11 +129,17 @@ class States:
             setattr(state, name, None)
         return state
 
+    def values(self, column: pa.Array, subject: str) -> list[Any]:
+        try:
+            return values_of(column)
+        except (ValueError, OverflowError) as error:
+            raise Failure(BAD_ROW, f"{subject} of {self.function}() is no value of Python: {error}", "filter such rows out") from None
+
     def read(self, column: pa.StructArray) -> list[Any]:
         """An object for each row of `column`, also where that is NULL."""
         states = [self.kind() for _ in range(len(column))]
         for name, values in zip(self.names, column.flatten()):
-            for state, value in zip(states, values_of(values)):
+            for state, value in zip(states, self.values(values, "a state")):
                 setattr(state, name, value)
         return states
 
@@ -140,6 +152,9 @@ class States:
 
     def array(self, states: Sequence[Any], column: pa.Field, type_name: str) -> pa.Array:
         values = [getattr(state, column.name, None) for state in states]
+        if changed := next(changed_containers(values, column.type), None):
+            message = f"{self.function}() has left a {changed[0].__name__} in state.{column.name}, which would come back as a {changed[1].__name__}"
+            raise Failure(INVALID, message, "keep a plain list for an ARRAY, and a plain dict for a MAP or a ROW")
         try:
             values = list(map(copier(column.type), values)) if column.type.num_fields else values
             return array_of(values, column.type)

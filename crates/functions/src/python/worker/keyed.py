@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from .function import MISFIT_HELP, Function, States, shown_call
 from .link import BAD_ROW, INVALID, Failure, described
-from .values import Misfit, array_of, copier, first_misfit, values_of
+from .values import Misfit, array_of, copier, first_misfit
 
 RAISED_HELP = "catch it in the function: a state may be half changed, so 'expression_errors' does not apply"
 MICROSECOND = timedelta(microseconds=1)
@@ -26,15 +26,16 @@ CHAINED_TIMERS_MAX = 10_000
 class Context:
     """The key that a function is called for, with its state and timers. docs/guides/python-functions.md describes it."""
 
-    __slots__ = ("_earliest", "_has_ended", "_key", "_now", "_origin", "_state", "_states", "_timers")
+    __slots__ = ("_has_ended", "_is_timer", "_key", "_now", "_origin", "_state", "_states", "_timers")
 
     def __init__(self, states: States, origin: datetime) -> None:
         self._states, self._origin = states, origin
         self._key: Any = None
         self._state: Any = None
         self._timers: list[int] = []
-        # The time of the row or timer, and the least one of a new timer, in microseconds.
-        self._now = self._earliest = 0
+        # The time of the row or timer, in microseconds.
+        self._now = 0
+        self._is_timer = False
         self._has_ended = False
 
     @property
@@ -58,8 +59,8 @@ class Context:
         return self._has_ended
 
     def set_timer(self, time: datetime) -> None:
-        micros = max((time - self._origin) // MICROSECOND, self._now)
-        if micros < self._earliest:
+        micros = (time - self._origin) // MICROSECOND
+        if self._is_timer and micros <= self._now:
             raise ValueError(f"a timer that a timer sets must be later than it, and {time} is not")
         place = bisect_left(self._timers, micros)
         if self._timers[place : place + 1] != [micros]:
@@ -88,7 +89,7 @@ class KeyedFunction(Function):
     def call(self, times: pa.RecordBatch, keys: pa.RecordBatch, rows: pa.RecordBatch) -> list[pa.RecordBatch]:
         state, timers, expires, counts, *key_columns = keys.columns
         states, timers, expires = self.states.read(state), timers.to_pylist(), expires.to_pylist()
-        key_values = [values_of(column) for column in key_columns]
+        key_values = [self.states.values(column, "a key") for column in key_columns]
         all_keys: Iterable[Any] = key_values[0] if len(key_values) == 1 else zip(*key_values) if key_values else repeat(None)
         time, arguments = rows.column(0), rows.select(range(1, rows.num_columns))
         events = zip(time.cast(pa.int64()).to_pylist(), zip(*self.values(arguments, RAISED_HELP)))
@@ -107,6 +108,8 @@ class Turn:
     def __init__(self, function: KeyedFunction, context: Context, names: list[str], watermark: int, ttl: int | None) -> None:
         self.function, self.context, self.names, self.watermark, self.ttl = function, context, names, watermark, ttl
         self.index = 0
+        # The latest time of the key's rows and timers so far: results of a timer in the past must not be late.
+        self.latest = -END
         self.expires: int | None = None
         self.keys: list[int] = []
         self.times: list[int] = []
@@ -118,11 +121,11 @@ class Turn:
         """Handles a key's `rows` and its timers before the watermark. Returns the time at which its state expires."""
         context = self.context
         context._key, context._state, context._timers, context._has_ended = key, state, timers, False
-        self.index, self.expires = index, expires if self.ttl is not None else None
+        self.index, self.latest, self.expires = index, -END, expires if self.ttl is not None else None
         for time, arguments in rows:
             while timers and timers[0] < time:
                 self.fire()
-            context._earliest = time
+            context._is_timer = False
             self.handle(time, self.function.on_row, arguments)
         context._has_ended = self.watermark == END
         fires_left = len(timers) + CHAINED_TIMERS_MAX
@@ -143,16 +146,17 @@ class Turn:
             message = f"{self.function.name}() has a timer, but nothing to call for it"
             raise Failure(INVALID, message, "define it as a class with `on_row(self, context, …)` and `on_timer(self, context)`")
         time = self.context._timers.pop(0)
-        self.context._earliest = time + 1
+        self.context._is_timer = True
         self.handle(time, self.function.on_timer, ())
 
     def handle(self, time: int, method: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
         function, context = self.function, self.context
         context._now = time
+        time = self.latest = max(self.latest, time)
         if self.ttl is not None:
             if self.expires is not None and self.expires <= time:
                 function.states.clear(context._state)
-            self.expires = time + self.ttl
+            self.expires = min(time + self.ttl, END - 1)
         try:
             emitted = method(context, *arguments)
             if emitted is not None:
@@ -176,8 +180,7 @@ class Turn:
             rows = array_of(self.rows, function.type)
         except Exception as error:
             index, reason = first_misfit(self.rows, function.type) or (0, error)
-            message = (
-                f"{function.name}() has emitted {reprlib.repr(self.rows[index])}, which is no {function.declared['returns']}: {reason}"
-            )
+            row = self.rows[index][0] if function.type.num_fields == 1 else self.rows[index]
+            message = f"{function.name}() has emitted {reprlib.repr(row)}, which is no {function.declared['returns']}: {reason}"
             raise Failure(BAD_ROW, message, MISFIT_HELP) from None
         return pa.record_batch([pa.array(self.keys, pa.uint32()), pa.array(self.times, pa.int64()), rows], names=["key", "time", "row"])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import math
 import reprlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from itertools import chain
 from numbers import Integral
@@ -59,8 +59,11 @@ def copier(of: pa.DataType) -> Callable[[Any], Any]:
         if dataclasses.is_dataclass(value):
             value = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
         if isinstance(value, Mapping):
-            if unknown := value.keys() - names:
-                raise Misfit(f"the ROW has no field {unknown.pop()!r}")
+            if value.keys() - names:
+                # SQL has names in lower case, unless they are quoted
+                value = {name if name in names else str(name).lower(): part for name, part in value.items()}
+                if unknown := value.keys() - names:
+                    raise Misfit(f"the ROW has no field {unknown.pop()!r}")
             value = [value.get(name) for name in names]
         if not isinstance(value, (tuple, list)) or len(value) != len(names):
             raise Misfit(f"{reprlib.repr(value)} is no dict, dataclass or tuple of {len(names)}")
@@ -99,6 +102,23 @@ def array_of(values: Sequence[Any], of: pa.DataType) -> pa.Array:
         values = [None if is_missing(type(value)) else value for value in values]
     check(values, of)
     return pa.array(values, of)
+
+
+def changed_containers(values: Iterable[Any], of: pa.DataType) -> Iterator[tuple[type, type]]:
+    """The types of the containers in `values` that would be others after a way through Arrow, each with that other."""
+    if not of.num_fields:
+        return
+    given = [value for value in values if value is not None]
+    plain = dict if pa.types.is_map(of) or pa.types.is_struct(of) else list
+    if others := set(map(type, given)) - {plain}:
+        yield others.pop(), plain
+    elif pa.types.is_map(of):
+        yield from changed_containers(chain.from_iterable(map(dict.values, given)), of.item_type)
+    elif pa.types.is_struct(of):
+        for field in of:
+            yield from changed_containers((row.get(field.name) for row in given), field.type)
+    else:
+        yield from changed_containers(chain.from_iterable(given), of.value_type)
 
 
 def first_misfit(values: Sequence[Any], of: pa.DataType) -> tuple[int, Exception] | None:
