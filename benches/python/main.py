@@ -24,7 +24,8 @@ DEFINITION = """
             return pc.divide(pc.multiply(cents, per_mille), 1000)
     $$ WITH ('call' = 'arrow');
     CREATE TABLE sales (shop STRING, cents BIGINT, per_mille BIGINT)
-    WITH ('connector' = 'file', 'path' = 'sales.csv', 'format' = 'csv', 'csv.header' = 'true');
+    WITH ('connector' = 'file', 'path' = 'sales.csv', 'format' = 'csv', 'csv.header' = 'true',
+          'csv.disable-quote-character' = 'true');  -- so that workers can share the file
     SELECT shop, sum({}) AS fees FROM sales GROUP BY shop EMIT FINAL;
 """
 EXPRESSIONS = {"sql": "cents * per_mille / 1000", "arrays": "fees(cents, per_mille)", "rows": "fee(cents, per_mille)"}
@@ -76,7 +77,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=Path)
     parser.add_argument("--environments", type=Path, required=True)
-    parser.add_argument("--rows", type=int, default=4_000_000)
+    parser.add_argument("--rows", type=int, default=2_000_000)
     parser.add_argument("--runs", type=int, default=3)
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as small, tempfile.TemporaryDirectory() as large:
