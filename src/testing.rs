@@ -17,6 +17,7 @@ mod subject;
 
 pub use compare::{Difference, Failure};
 pub use rows::Row;
+pub(crate) use subject::{is_in_memory, own_source};
 
 use compare::check_assertions;
 use execute::{Variant, execute};

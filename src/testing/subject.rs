@@ -5,8 +5,9 @@
 //! cannot express them.
 
 use arrow::datatypes::SchemaRef;
-use highwater_connector::memory::{MemorySink, MemorySource};
+use highwater_connector::memory::{self, MemorySink, MemorySource};
 use highwater_connector::{CONNECTOR, Changes, Context, Delivery, Shard, Sink, SinkInput, Source, Table};
+use highwater_core::batch::from_arrow;
 use highwater_core::error::{Error, Excerpt, Result, nearest};
 use highwater_format::text::decode;
 use highwater_plan::Connectors;
@@ -255,9 +256,19 @@ struct RecordingConnectors<'a> {
     written: RefCell<BTreeMap<String, Table>>,
 }
 
-/// True for a table of connector `memory`, whose rows a program hands in.
-fn in_memory(table: &Table) -> bool {
-    table.options.text(&CONNECTOR) == Some("memory")
+/// True for a table of connector `memory`, which has nothing outside the program.
+pub fn is_in_memory(table: &Table) -> bool {
+    table.options.text(&CONNECTOR) == Some(memory::SPEC.name)
+}
+
+/// The source that `table` is planned with, so that its definition is checked as for a run. It is not opened.
+pub fn own_source(known: &dyn Connectors, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
+    match known.source(table, columns) {
+        Err(_) if is_in_memory(table) => {
+            Ok(Arc::new(MemorySource::new(Arc::new(table.schema.project(columns).map_err(from_arrow)?), Vec::new(), 1)))
+        }
+        own => own,
+    }
 }
 
 impl Connectors for RecordingConnectors<'_> {
@@ -267,13 +278,7 @@ impl Connectors for RecordingConnectors<'_> {
 
     fn source(&self, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
         self.read.borrow_mut().insert(table.name.clone(), table.clone());
-        match self.inner.source(table, columns) {
-            Err(_) if in_memory(table) => {
-                let schema = table.schema.project(columns).map_err(highwater_core::batch::from_arrow)?;
-                Ok(Arc::new(MemorySource::new(Arc::new(schema), Vec::new(), 1)))
-            }
-            answer => answer,
-        }
+        own_source(self.inner, table, columns)
     }
 
     fn lookup(&self, table: &Table, _: &[usize]) -> Result<Arc<dyn highwater_connector::Lookup>> {
@@ -287,7 +292,7 @@ impl Connectors for RecordingConnectors<'_> {
     fn sink(&self, table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
         self.written.borrow_mut().insert(table.name.clone(), table.clone());
         let sink = match self.inner.sink(table, input) {
-            Err(_) if in_memory(table) => Arc::new(MemorySink::new()),
+            Err(_) if is_in_memory(table) => Arc::new(MemorySink::new()),
             answer => answer?,
         };
         Ok(if self.all && sink.changes() != Changes::AppendOnly { Arc::new(ChangelogSink(sink)) } else { sink })

@@ -86,7 +86,7 @@ pub struct MemorySource {
     batches: Arc<[Batch]>,
     splits: usize,
     gives: Gives,
-    /// The name of all rows in messages, if each split is a piece of them.
+    /// The name in error messages, if the splits are consecutive slices of one batch.
     whole: Option<Arc<str>>,
 }
 
@@ -148,21 +148,22 @@ impl Source for MemorySource {
                 row -= batches[batch].num_rows();
                 batch += 1;
             }
-            let origin = match &self.whole {
+            let (label, row_offset) = match &self.whole {
                 Some(name) => {
                     (name.to_string(), self.batches.iter().take(split).map(|rows| rows.num_rows() as u64).sum())
                 }
                 None => (format!("split {split}"), 0),
             };
-            Ok(Box::new(MemorySplit { origin, batches, batch, row, position, polled: 0 }) as Box<dyn Split>)
+            Ok(Box::new(MemorySplit { label, row_offset, batches, batch, row, position, polled: 0 }) as Box<dyn Split>)
         };
         splits.iter().map(open).collect()
     }
 }
 
 struct MemorySplit {
-    /// What messages call its rows, and the number that they give the first.
-    origin: (String, u64),
+    /// The name in error messages, and the row number that they give its first row.
+    label: String,
+    row_offset: u64,
     batches: Vec<Batch>,
     /// The next row: the index of its batch, and its index there.
     batch: usize,
@@ -193,7 +194,7 @@ impl Split for MemorySplit {
     }
 
     fn place(&self, row: usize) -> String {
-        format!("{}, row {}", self.origin.0, self.origin.1 + self.position - self.polled as u64 + row as u64)
+        format!("{}, row {}", self.label, self.row_offset + self.position - self.polled as u64 + row as u64)
     }
 }
 

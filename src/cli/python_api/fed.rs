@@ -2,32 +2,16 @@
 
 use arrow::array::{ArrayRef, Int64Array};
 use arrow::datatypes::{Field, Schema, SchemaRef};
-use highwater_connector::memory::{self, MemorySource};
-use highwater_connector::{CONNECTOR, Context, Gives, Polled, Source, Split, SplitStart, Table};
-use highwater_core::batch::{Batch, batch_of, from_arrow, with_weight};
+use highwater_connector::{Context, Gives, Polled, Source, Split, SplitStart, Table};
+use highwater_core::batch::{Batch, batch_of, with_weight};
+use highwater_core::error::poison::lock;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Watermark;
 use highwater_format::column_mapping::rows_of_frame;
-use highwater_plan::{Connectors, SourceStep};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use highwater_plan::SourceStep;
+use std::sync::{Arc, Mutex, MutexGuard};
 
-/// True for a table of connector `memory`, which has nothing outside the program.
-pub fn is_in_memory(table: &Table) -> bool {
-    table.options.text(&CONNECTOR) == Some(memory::SPEC.name)
-}
-
-/// The source that `table` is planned with, so that its definition is checked as for a run. It is not opened.
-pub fn own_source(known: &dyn Connectors, table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
-    match known.source(table, columns) {
-        Err(_) if is_in_memory(table) => {
-            Ok(Arc::new(MemorySource::new(Arc::new(table.schema.project(columns).map_err(from_arrow)?), Vec::new(), 1)))
-        }
-        own => own,
-    }
-}
-
-/// What a fed table is given.
-#[derive(Clone)]
+/// An input event of a fed table.
 pub enum Input {
     Rows(Batch),
     Watermark(Watermark),
@@ -119,7 +103,7 @@ impl FedSource {
     }
 
     fn inbox(&self) -> MutexGuard<'_, Inbox> {
-        self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inbox)
     }
 }
 

@@ -1,10 +1,11 @@
 //! A pipeline that runs for a script or a test: its tables can be fed, and its results queried.
 
 use super::captured::{Discard, capture};
-use super::fed::{FedSource, Input, is_in_memory, own_source};
+use super::fed::{FedSource, Input};
 use super::wire::Answer;
 use super::{Definition, start};
 use crate::cli::local::definition::all;
+use crate::testing::{is_in_memory, own_source};
 use highwater_broker::Broker;
 use highwater_builtin::extensions::Extensions;
 use highwater_connector::{Changes, Delivery, Sink, SinkInput, Source, Table};

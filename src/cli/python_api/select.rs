@@ -1,7 +1,7 @@
 //! A SELECT over frames and over tables that end.
 
-use super::fed::own_source;
 use super::{Definition, start};
+use crate::testing::own_source;
 use highwater_builtin::extensions::Extensions;
 use highwater_connector::memory::{self, MemorySink, MemorySource};
 use highwater_connector::{Connector, ConnectorSpec, Context, Options, Sample, Sink, SinkInput, Source, Table};
@@ -22,8 +22,8 @@ pub fn select(definition: &Definition, frames: BTreeMap<String, Batch>, known: &
     let query = sql::plan_select(Text { name: &name, sql: &text }, &names, &definition.settings, &given)?;
     let mut plan = query.plan.clone();
     if let Some((_, endless)) = plan.sources().find(|(_, source)| !source.source.bounded()) {
-        return Err(Error::invalid(format!("table '{}' does not end, so the query would not either", endless.table))
-            .help("give the table an end, or use start() and query a materialized view"));
+        return Err(Error::invalid(format!("table '{}' does not end, and sql() needs bounded input", endless.table))
+            .help("bound it (for Kafka: 'scan.bounded.mode' = 'latest-offset'), or use start() and query a materialized view"));
     }
     if is_one_epoch(&plan, &names) {
         plan.settings.tick = Tick::Rows(u64::MAX);
