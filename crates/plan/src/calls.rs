@@ -57,7 +57,7 @@ impl KeyStates {
 
 /// Keys that have rows or timers before the watermark.
 pub struct KeyedInput {
-    /// The columns of the keys.
+    /// The partition key columns, with one row for each key.
     pub keys: Vec<ArrayRef>,
     /// Their states.
     pub states: KeyStates,

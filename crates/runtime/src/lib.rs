@@ -254,7 +254,7 @@ fn work(worker: &mut timely::worker::Worker, shared: &ProcessContext, step: &imp
         behind: Rc::default(),
         backlogs: Rc::default(),
         lookup_room: Rc::default(),
-        async_load: Rc::default(),
+        async_busy_time: Rc::default(),
         locators: Rc::default(),
         left_out: Rc::default(),
         workers: workers.clone(),

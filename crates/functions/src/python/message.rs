@@ -20,7 +20,7 @@ impl Message {
         Message { method, tables: Vec::new() }
     }
 
-    /// Appends a table of named `columns`.
+    /// Appends `columns` as one Arrow IPC stream.
     pub fn table<'a>(mut self, columns: impl IntoIterator<Item = (&'a str, ArrayRef)>) -> Result<Self> {
         let field = |(name, column): (&str, ArrayRef)| (Field::new(name, column.data_type().clone(), true), column);
         let (fields, columns): (Vec<Field>, Vec<ArrayRef>) = columns.into_iter().map(field).unzip();

@@ -56,8 +56,8 @@ const PROGRESS: u8 = b'P';
 /// Least time for running a function's file and making its object, which may load a model.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// An event loop times its calls itself. It counts as blocked if it is silent for so much longer.
-const LOOP_GRACE: Duration = Duration::from_secs(5);
+/// Async calls are timed out in Python. Without a heartbeat for their timeout plus this grace period, the event loop counts as blocked.
+const EVENT_LOOP_GRACE: Duration = Duration::from_secs(5);
 
 /// The body of an answer that is no result, as JSON.
 #[derive(Deserialize)]
@@ -120,7 +120,7 @@ impl Process {
     pub fn call(&self, function: &PythonFunction, request: &Message) -> Result<Vec<u8>> {
         self.load(function)?;
         let line = json!({ "name": function.name, "method": request.method }).to_string() + "\n";
-        let grace = if matches!(function.kind, Kind::Async { .. }) { LOOP_GRACE } else { Duration::ZERO };
+        let grace = if matches!(function.kind, Kind::Async { .. }) { EVENT_LOOP_GRACE } else { Duration::ZERO };
         self.exchange(function, CALL, &[line.as_bytes(), &request.tables], function.timeout + grace)
     }
 

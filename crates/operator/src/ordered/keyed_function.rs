@@ -1,7 +1,7 @@
 //! Runs a keyed function: it gets the rows and the timers of each key in the order of their times, once the watermark has passed them.
 //!
-//! A row is late when the watermark had passed its time in an earlier epoch. State: the waiting rows, and for each key the function's state,
-//! its timers, and the time at which it is next due. The function itself keeps nothing.
+//! Rows behind the previous epoch's watermark are dropped as late. State: the rows buffered until the watermark passes, and for each key
+//! its user state, its timers, and its next timer or expiry. The function's process is stateless.
 
 use crate::aggregate::panes::event_times;
 use crate::aggregate::windowed::push_sliced;
@@ -35,8 +35,8 @@ pub struct KeyedCalls {
     ttl: Option<Micros>,
     input: SchemaRef,
     schema: SchemaRef,
-    /// Encodes the columns that order rows with the same key and time.
-    order: Coder,
+    /// Encodes the tie-breaking sort key of rows with equal key and event time.
+    tie_break: Coder,
     waiting: Waiting,
     /// Rows that have arrived since the last delta; None if the pipeline takes no deltas.
     unsaved: Option<Vec<Batch>>,
@@ -57,7 +57,7 @@ impl KeyedCalls {
             [Field::new("due", event_time_type(), true)].into_iter().chain(KeyStates::fields(&spec.function.state));
         let key_and_time: Vec<usize> = (0..=spec.keys).collect();
         Ok(KeyedCalls {
-            order: Coder::ordered(&input, compared(&spec.order, input.fields().len(), &key_and_time))?,
+            tie_break: Coder::ordered(&input, compared(&spec.order, input.fields().len(), &key_and_time))?,
             states: KeyedRows::new(input.fields()[..spec.keys].into(), values.collect())?,
             waiting: Waiting::default(),
             unsaved: None,
@@ -147,7 +147,7 @@ impl Operator for KeyedCalls {
         let rows = concat_batches(&self.input, &passed).map_err(from_arrow)?;
         let times = event_times(rows.column(self.spec.keys))?;
         let mut sorted = Partitions::new(self.states.encode(&rows.columns()[..self.spec.keys])?, &times);
-        sorted.break_ties(&rows, &times, &self.order)?;
+        sorted.break_ties(&rows, &times, &self.tie_break)?;
 
         let fired: Vec<Bytes> =
             self.due.iter().take_while(|(time, _)| *time < mark.micros()).map(|(_, key)| key.clone()).collect();

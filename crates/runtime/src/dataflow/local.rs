@@ -52,8 +52,8 @@ pub struct Local {
     pub backlogs: Rc<Backlogs>,
     /// How many more rows the lookups of this worker can take.
     pub lookup_room: Rc<LookupRoom>,
-    /// For each step of this worker that calls an asynchronous function, the time for which that has kept it busy.
-    pub async_load: Rc<RefCell<BTreeMap<StepId, Duration>>>,
+    /// Cumulative busy time of each async function step on this worker, for the backpressure on sources.
+    pub async_busy_time: Rc<RefCell<BTreeMap<StepId, Duration>>>,
     /// For each source of this worker, a search for the record that has caused an error.
     pub locators: Rc<RefCell<Vec<Locator>>>,
     /// The changes that steps of this worker have left out since its last checkpoint.

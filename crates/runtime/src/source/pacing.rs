@@ -1,4 +1,4 @@
-//! Lets a source read no more rows than the external functions behind it finish in about [`TARGET`].
+//! Backpressure: limits a source's in-flight rows to what the external functions downstream process in about [`TARGET`].
 //!
 //! A source's budget is in bytes. Before a model or a service that is hours of calls, and until they have returned no epoch ends: there is no
 //! checkpoint and no stop. So a source divides the time that those steps have spent on its worker by the rows whose epochs are finished.
@@ -24,7 +24,7 @@ const FIRST_ROWS: usize = 4096;
 /// Limit for the factor by which the rows in flight grow with an epoch.
 const GROWTH_MAX: usize = 8;
 
-/// The pace of one source on one worker.
+/// The adaptive limit of in-flight rows of one source on one worker.
 pub(super) struct Pacer {
     /// The steps behind the source that run external code.
     steps: Vec<StepId>,
@@ -36,7 +36,7 @@ pub(super) struct Pacer {
     in_flight: VecDeque<(Epoch, usize)>,
     /// The time in those steps until the last finished epoch.
     spent: Duration,
-    /// Sums of the rows and the seconds of finished epochs, in which each counts half as much as the next.
+    /// Exponentially decayed sums of rows and busy seconds, with a half-life of one update.
     recent: (f64, f64),
 }
 
@@ -79,7 +79,7 @@ impl Pacer {
         }
     }
 
-    /// Learns from the epochs that have been finished since the last call.
+    /// Updates the throughput estimate and the limit of in-flight rows from the epochs completed since the last call.
     pub fn update(&mut self, local: &Local) {
         let is_finished = |(epoch, _): &mut (Epoch, usize)| !local.probe.less_equal(epoch);
         let finished: usize =
@@ -89,7 +89,7 @@ impl Pacer {
         }
         let time_in = |id: &StepId| match &local.plan.steps[*id].action {
             action @ Action::Transform(_) if action.concurrency().is_some() => {
-                local.async_load.borrow().get(id).copied().unwrap_or_default()
+                local.async_busy_time.borrow().get(id).copied().unwrap_or_default()
             }
             _ => local.counters(*id).busy_time(),
         };

@@ -1,4 +1,4 @@
-//! Runs a step that calls an asynchronous function. Its batches are evaluated on threads of their own, and leave in their order.
+//! Async I/O operator with ordered output: each batch is evaluated on a background thread, and results are emitted in input order.
 //!
 //! The worker never waits, so earlier epochs are checkpointed and published meanwhile. Waiting rows belong to their epoch, and sources read
 //! [no faster](crate::source::pacing) than they leave.
@@ -133,7 +133,7 @@ impl Calls {
             let waited = now.saturating_sub(std::mem::replace(&mut self.accounted_until, now).max(*since));
             // calls that leave most of the concurrency unused are no load, however long they take
             let share = TARGET.mul_f64(*rows as f64 / (ROUNDS_MIN * self.concurrency) as f64);
-            *self.site.local.async_load.borrow_mut().entry(self.site.id).or_default() += waited.min(share);
+            *self.site.local.async_busy_time.borrow_mut().entry(self.site.id).or_default() += waited.min(share);
             self.running.pop_front();
         }
         Ok(())

@@ -39,10 +39,10 @@ pub(crate) struct Catalog {
     windows: BTreeMap<String, Arc<WindowUDF>>,
     higher_order: BTreeMap<String, Arc<HigherOrderUDF>>,
     expr_planners: Vec<Arc<dyn ExprPlanner>>,
-    /// `own_relation_planners`, then those that `planners_of` gives for the revision.
+    /// `user_relation_planners`, then those that `planners_of` gives for the revision.
     relation_planners: Vec<Arc<dyn RelationPlanner>>,
-    /// Plan calls of keyed functions, and of the embedding program's operators.
-    own_relation_planners: Vec<Arc<dyn RelationPlanner>>,
+    /// Planners of user-defined table functions: keyed functions, and the embedding program's operators.
+    user_relation_planners: Vec<Arc<dyn RelationPlanner>>,
     /// The names of the keyed functions.
     pub keyed: BTreeSet<String>,
     planners_of: fn(Revision) -> Vec<Arc<dyn RelationPlanner>>,
@@ -111,7 +111,7 @@ impl Catalog {
 
     fn choose_relation_planners(&mut self) {
         self.relation_planners =
-            self.own_relation_planners.iter().cloned().chain((self.planners_of)(self.revision)).collect();
+            self.user_relation_planners.iter().cloned().chain((self.planners_of)(self.revision)).collect();
     }
 
     /// Sets whether a number with a point is a DECIMAL, as it is by default, or a DOUBLE.
@@ -155,7 +155,7 @@ impl Catalog {
                 Arc::new(datafusion_functions_window::planner::WindowFunctionPlanner),
             ],
             relation_planners: planners_of(Revision::default()),
-            own_relation_planners: Vec::new(),
+            user_relation_planners: Vec::new(),
             keyed: BTreeSet::new(),
             planners_of,
             marks,
@@ -278,7 +278,7 @@ impl Catalog {
         functions.iter().for_each(|function| self.add_function(function));
         aggregates.iter().for_each(|function| self.add_aggregate(function));
         if !operators.is_empty() {
-            self.own_relation_planners.push(Arc::new(CustomFunctions(operators.to_vec())));
+            self.user_relation_planners.push(Arc::new(CustomFunctions(operators.to_vec())));
             self.choose_relation_planners();
         }
     }
@@ -309,7 +309,7 @@ impl Catalog {
     /// Adds a keyed function.
     pub fn add_keyed(&mut self, function: KeyedFunction) {
         self.keyed.insert(function.name.clone());
-        self.own_relation_planners.push(Arc::new(KeyedPlanner(Arc::new(function))));
+        self.user_relation_planners.push(Arc::new(KeyedPlanner(Arc::new(function))));
         self.choose_relation_planners();
     }
 

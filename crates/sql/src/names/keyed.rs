@@ -22,7 +22,7 @@ use std::sync::Arc;
 /// The name of the last column of the output, as in Flink's process table functions.
 const ROWTIME: &str = "rowtime";
 
-/// A call of a keyed function. Its input has the key, the event time, the further columns of ORDER BY, and the arguments.
+/// Logical plan node of a keyed function. Input columns: partition keys, event time, the remaining ORDER BY columns, arguments.
 #[derive(Clone)]
 pub(crate) struct KeyedCall {
     pub input: Arc<LogicalPlan>,

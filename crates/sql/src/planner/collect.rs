@@ -267,7 +267,7 @@ impl Planner<'_> {
                 return Err(Error::invalid(format!(
                     "{name}() over {changing} is not supported: an aggregate in Python cannot retract rows"
                 ))
-                .help("give the result of array_agg to a function in Python instead"));
+                .help("declare a scalar function that takes an ARRAY, and call it as f(array_agg(x))"));
             }
         }
         if let Some(split) = self.over_distinct(&mut stream, aggregate)? {

@@ -130,11 +130,11 @@ pub(super) fn parse_create_function(
             return wrong_at(Error::invalid("a scalar function has no STATE").help(help), at);
         }
         Some((states, at)) if states.is_empty() => {
-            return wrong_at(Error::invalid("STATE needs at least one column"), at);
+            return wrong_at(Error::invalid("STATE needs at least one column").help("write STATE (total BIGINT)"), at);
         }
         Some((_, at)) if !aggregate && strict => {
-            let error = Error::invalid("a keyed function gets all rows of its table, also those with NULL");
-            return wrong_at(error.help("leave RETURNS NULL ON NULL INPUT out, and filter the table in a view"), at);
+            let error = Error::invalid("RETURNS NULL ON NULL INPUT is not supported for a table function with STATE");
+            return wrong_at(error.help("leave it out, and filter rows with NULL in a view"), at);
         }
         Some((states, _)) => states,
     };
