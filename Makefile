@@ -8,7 +8,7 @@ cargo := cargo
 debug := $(or $(CARGO_TARGET_DIR),target)/debug/highwater
 release := $(or $(CARGO_TARGET_DIR),target)/release/highwater
 
-.PHONY: help build demo demo-kafka check unit profiling test test-connectors page api-fuzz kills trial alerts sim soak fuzz bench bench-everyday bench-python bench-connectors bench-updating install dist wheel deny
+.PHONY: help build demo demo-kafka check unit profiling test test-connectors page api-fuzz kills trial alerts sim soak fuzz bench bench-everyday bench-python bench-lake bench-connectors bench-updating install dist wheel deny
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -43,6 +43,7 @@ test: ## Everything that CI runs
 test-connectors: ## The connectors against all their servers, the slow tests included
 	@tools/need.sh test
 	tools/cargo-test.sh --slow --locked --test connectors
+	tools/cargo-test.sh --slow --locked --test postgres lakes::
 
 page: build ## Use the server's page in a real browser: needs Node.js and Chromium (CHROMIUM=its path)
 	cd tools/page && npm ci --silent && HIGHWATER=$(abspath $(debug)) node --test
@@ -73,6 +74,7 @@ sim: ## More simulated runs than `make test` has: SEEDS=n of them, or SEED=n to 
 soak: ## The random tests with SEEDS=200 seeds each, a year day by day, and a server for MINUTES=60
 	@tools/need.sh test
 	HIGHWATER_YEAR_DELIVERIES=360 $(cargo) test --locked --test growth year:: -- --nocapture
+	HIGHWATER_LAKE_MINUTES=1 $(cargo) test --locked --test connectors lakes::upkeep::a_month -- --nocapture
 	HIGHWATER_SOAK_MINUTES=$(or $(MINUTES),60) $(cargo) test --locked --test program server::soak -- --ignored --nocapture
 	HIGHWATER_RUNS=$(or $(SEEDS),200) tools/cargo-test.sh --locked --test suite --test sim -- --skip views::
 
@@ -97,6 +99,11 @@ bench-python: ## A function in Python beside Bytewax, Pathway and a plain loop; 
 	@tools/need.sh build
 	$(cargo) build --locked --release --bin highwater
 	@benches/python/run.sh $(release)
+
+bench-lake: ## Iceberg and Delta: appends beside plain Parquet, and upserts into 50 M keys; needs Python and 10 GB of disk
+	@tools/need.sh build
+	$(cargo) build --locked --release --bin highwater
+	@python3 -B benches/lake/main.py $(release)
 
 bench-connectors: ## Sinks and the change stream beside their bare clients, on servers of their own
 	@tools/need.sh test

@@ -6,10 +6,10 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 python=$(tools/python.sh)
 worker=crates/functions/src/python/worker
 
-"$python" -m ruff format --no-cache --check python {examples,benches}/python "$worker"
-"$python" -m ruff check --no-cache python {examples,benches}/python "$worker"
+"$python" -m ruff format --no-cache --check python {examples,benches}/python benches/lake "$worker"
+"$python" -m ruff check --no-cache python {examples,benches}/python benches/lake "$worker"
 "$python" -m mypy --strict --ignore-missing-imports --allow-subclassing-any --cache-dir /dev/null \
-  python/highwater_sql python/build_hook.py "$worker" examples/python/{fraud,topics}.py benches/python/*.py
+  python/highwater_sql python/build_hook.py "$worker" examples/python/{fraud,topics}.py benches/{python,lake}/*.py
 
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

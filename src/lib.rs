@@ -95,7 +95,7 @@ pub mod connector {
     pub use highwater_builtin::{self as builtin, blackhole, datagen, extensions, http, nexmark, print};
     pub use highwater_connector::*;
     pub use highwater_databases::{cassandra, database, mysql, postgres, redis};
-    pub use highwater_files::{delta, file};
+    pub use highwater_files::{delta, file, iceberg};
     pub use highwater_kafka as kafka;
     pub use highwater_plan::Connectors;
 }

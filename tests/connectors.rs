@@ -7,6 +7,9 @@ mod cassandra;
 mod contract;
 #[path = "connectors/http_sink.rs"]
 mod http_sink;
+#[cfg(all(feature = "delta", feature = "iceberg"))]
+#[path = "support/iceberg.rs"]
+mod iceberg;
 #[path = "connectors/idempotent.rs"]
 mod idempotent;
 #[cfg(feature = "mysql")]

@@ -12,6 +12,12 @@ mod constraints;
 mod contract;
 #[path = "postgres/definitions.rs"]
 mod definitions;
+#[cfg(all(feature = "delta", feature = "iceberg"))]
+#[path = "support/iceberg.rs"]
+mod iceberg;
+#[cfg(all(feature = "delta", feature = "iceberg"))]
+#[path = "postgres/lakes.rs"]
+mod lakes;
 #[path = "postgres/leftovers.rs"]
 mod leftovers;
 #[path = "postgres/lookup.rs"]

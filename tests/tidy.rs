@@ -65,6 +65,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("object_store::", &["checkpoint/store", "files/storage"]),
     ("hdfs_native", &["files/storage/clients.rs"]),
     ("delta_kernel", &["files/delta/"]),
+    ("apache_avro", &["files/iceberg/manifest/"]),
     (
         "tokio::",
         &[
@@ -94,6 +95,7 @@ const OWNERS: &[(&str, &[&str])] = &[
             "connector/certificates.rs",
             "connector/registry.rs",
             "connector/retry.rs",
+            "files/iceberg/catalog/client.rs",
             "highwater/cli/remote/",
         ],
     ),

@@ -35,7 +35,7 @@ remedy() {
   local install='apt-get install -y'
   case $1 in
     Kafka | Apicurio | Cassandra) has java mvn || echo "$install openjdk-17-jre-headless maven" ;;
-    HDFS) has javac mvn || echo "$install openjdk-17-jdk-headless maven" ;;
+    HDFS | Iceberg) has javac mvn || echo "$install openjdk-17-jdk-headless maven" ;;
     PostgreSQL) compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || has initdb || echo "$install postgresql" ;;
     'PostgreSQL 18')
       local bin=${HIGHWATER_POSTGRES_BIN:-$(compgen -G '/usr/lib/postgresql/*/bin' | sort -V | tail -n 1)}

@@ -1,4 +1,4 @@
-//! Files and Delta tables in object stores, HDFS and directories.
+//! Files, Delta tables and Iceberg tables in object stores, HDFS and directories.
 
 #[path = "stores/credentials.rs"]
 mod credentials;
@@ -10,6 +10,9 @@ mod files;
 #[cfg(feature = "delta")]
 #[path = "stores/foreign_delta.rs"]
 mod foreign_delta;
+#[cfg(all(feature = "delta", feature = "iceberg"))]
+#[path = "stores/lakes.rs"]
+mod lakes;
 #[path = "stores/names.rs"]
 mod names;
 #[path = "stores/outage.rs"]
@@ -61,7 +64,10 @@ impl Definition {
     }
 
     fn below(&self, name: &str) -> Definition {
-        self.with("path", &format!("{}{name}", self.0["path"]))
+        match self.0.get("path") {
+            Some(path) => self.with("path", &format!("{path}{name}")),
+            None => self.with("catalog-table", name.trim_end_matches('/')),
+        }
     }
 
     fn sql(&self) -> String {

@@ -7,10 +7,11 @@
 #   tools/stores/store.sh hdfs    Hadoop from Maven Central
 #   tools/stores/store.sh azure   Azurite from npm: container `highwater`
 #   tools/stores/store.sh gs      a stand-in for Google Cloud Storage: any bucket, any token
+#   tools/stores/store.sh iceberg the reference REST catalog of Iceberg from Maven Central, without a login
 set -euo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../ports.sh"
-kind=${1:?s3, hdfs, azure or gs}
+kind=${1:?s3, hdfs, azure, gs or iceberg}
 cache=$here/../../target/stores/$kind
 mkdir -p "$cache"
 dir=$(mktemp -d) server= sockets=()
@@ -61,6 +62,14 @@ case $kind in
     await announced_port
     echo "hdfs://127.0.0.1:$(announced_port)"
     ;;
+  iceberg)
+    need java javac
+    download mvn -q -B -f "$here/iceberg/pom.xml" dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$cache"
+    start java -Xmx512m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Djava.io.tmpdir="$dir" -Dorg.slf4j.simpleLogger.defaultLogLevel=off \
+      -cp "$cache/*" "$here/iceberg/Catalog.java" "$dir"
+    await announced_port
+    echo "http://127.0.0.1:$(announced_port)"
+    ;;
   azure)
     need python3 node
     download npm install --silent --no-audit --no-fund --prefix "$cache" azurite@3.37.0
@@ -77,6 +86,6 @@ case $kind in
     await announced_port
     echo "http://127.0.0.1:$(announced_port)"
     ;;
-  *) echo "store.sh: s3, hdfs, azure or gs?" >&2; exit 2 ;;
+  *) echo "store.sh: s3, hdfs, azure, gs or iceberg?" >&2; exit 2 ;;
 esac
 cat >/dev/null

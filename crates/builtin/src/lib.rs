@@ -13,15 +13,16 @@ use highwater_connector::{
 };
 use highwater_core::error::{Error, Result};
 use highwater_databases::{cassandra, mysql, postgres, redis};
-use highwater_files::{delta, file};
+use highwater_files::{delta, file, iceberg};
 use highwater_plan::Connectors;
 use std::sync::{Arc, LazyLock};
 
 /// The built-in connectors, in the order in which messages list them. `memory` follows them: each [`Builtin`] has its own.
-const STATELESS: [&dyn Connector; 12] = [
+const STATELESS: [&dyn Connector; 13] = [
     &highwater_kafka::KafkaConnector { aws_credentials: highwater_files::aws_credentials },
     &file::FileConnector,
     &delta::DeltaConnector,
+    &iceberg::IcebergConnector,
     &postgres::PostgresConnector,
     &mysql::MysqlConnector,
     &http::HttpConnector,

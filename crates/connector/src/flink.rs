@@ -76,10 +76,6 @@ const CONNECTORS_REFUSED: &[(&str, &str)] = &[
     ("opensearch", SINK_CONNECTOR),
     ("mongodb", SINK_CONNECTOR),
     ("hbase", SINK_CONNECTOR),
-    (
-        "iceberg",
-        "Iceberg's Rust library is not yet on the version of Arrow that Highwater uses: use connector 'delta', or write 'parquet' with connector 'file' and register the files with Iceberg's add_files",
-    ),
     ("kinesis", "bring the stream into a topic, or read files of it by connector 'file'"),
     ("pulsar", "Pulsar speaks Kafka's protocol by its KoP handler: connector 'kafka'"),
 ];
@@ -92,6 +88,8 @@ const NUMBERS: &str = "numbers are written with all their digits";
 const ALWAYS_RETRIED: &str = "a server that is away is waited for";
 const SNAPSHOT: &str = "the table is streamed from one snapshot";
 const VISIBLE_ON_COMPLETION: &str = "files appear when they are complete";
+
+const DISTRIBUTION_MODES: &[(&str, &str)] = &[("none", "false"), ("hash", "true"), ("range", "true")];
 
 /// The options of Flink's connectors. `*` stands for the name of a column.
 const OPTIONS: &[(&str, Rule)] = &[
@@ -117,7 +115,6 @@ const OPTIONS: &[(&str, Rule)] = &[
     ("sink.rolling-policy.check-interval", Ignored("files are checked at each checkpoint")),
     ("source.monitor-interval", Renamed("scan.follow.interval")),
     ("source.path.regex-pattern", Refused("write a glob: 'path' = 'logs/**/*.json'")),
-    ("sink.shuffle-by-partition.enable", Ignored("each worker writes files of its own")),
     ("sink.partition-commit.trigger", Ignored(VISIBLE_ON_COMPLETION)),
     ("sink.partition-commit.delay", Ignored(VISIBLE_ON_COMPLETION)),
     ("sink.partition-commit.watermark-time-zone", Ignored(VISIBLE_ON_COMPLETION)),
@@ -129,6 +126,28 @@ const OPTIONS: &[(&str, Rule)] = &[
     ("s3.path-style-access", Renamed("s3.path.style.access")),
     // delta
     ("table-path", Renamed("path")),
+    // iceberg
+    ("catalog-name", Ignored("a catalog is known by its 'uri' or its 'warehouse'")),
+    (
+        "catalog-impl",
+        Only(
+            "org.apache.iceberg.rest.RESTCatalog",
+            "give the catalog's REST endpoint as 'uri'; Glue needs 'rest.sigv4-enabled', too",
+        ),
+    ),
+    ("io-impl", Ignored("the URL of a file says which store has it")),
+    ("cache-enabled", Ignored("a table is loaded anew for each commit")),
+    ("s3.access-key-id", Renamed("s3.access-key")),
+    ("s3.secret-access-key", Renamed("s3.secret-key")),
+    ("client.region", Renamed("s3.region")),
+    ("upsert-enabled", Renamed("write.upsert.enabled")),
+    ("target-file-size-bytes", Renamed("sink.rolling.bytes")),
+    ("write.target-file-size-bytes", Renamed("sink.rolling.bytes")),
+    ("distribution-mode", Maps("sink.shuffle-by-partition.enable", DISTRIBUTION_MODES)),
+    ("write.distribution-mode", Maps("sink.shuffle-by-partition.enable", DISTRIBUTION_MODES)),
+    ("write-format", Only("parquet", "data files are written in Parquet")),
+    ("write.format.default", Only("parquet", "data files are written in Parquet")),
+    ("write-parallelism", Ignored(WORKERS)),
     // jdbc
     ("driver", Ignored("the connector speaks the database's own protocol")),
     ("connection.max-retry-timeout", Ignored(ALWAYS_RETRIED)),

@@ -14,6 +14,7 @@ pub mod aws;
 pub mod bad;
 pub mod catalog;
 pub mod certificates;
+pub mod commits;
 pub mod flink;
 pub mod memory;
 pub mod passwords;
@@ -40,6 +41,7 @@ pub use options::{NamedOption, OptionSpec, OptionText, Options, Preset, Side, Ta
 pub use reservation::{Release, Releaser, Reservation};
 pub use secret::Secret;
 
+use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use bad::{Origin, Refused};
 use highwater_core::batch::Batch;
@@ -483,12 +485,24 @@ pub trait Sink: Send + Sync {
     fn staging(&self) -> Option<&dyn Staging> {
         self.wrapped()?.staging()
     }
+    /// Says which rows belong into the same files. Rows of an [append-only](Changes::AppendOnly) sink are then routed so that one worker
+    /// writes each partition.
+    fn partitioner(&self) -> Option<&dyn Partitioner> {
+        self.wrapped()?.partitioner()
+    }
     /// The places at which open transactions, of any writer, keep readers from seeing later rows:
     /// `topic "counts", partition 2, offset 17`. Called only while the pipeline is being inspected, on a thread that
     /// may wait for some seconds.
     fn open_transactions(&self, context: &Context) -> Result<Vec<String>> {
         self.wrapped().map_or(Ok(Vec::new()), |sink| sink.open_transactions(context))
     }
+}
+
+/// Finds the partitions of a sink's rows. See [`Sink::partitioner`].
+pub trait Partitioner {
+    /// Columns that are equal for the `rows` of one partition. Without any, the rows stay on their worker. Called after the worker has
+    /// opened its shard or stager.
+    fn partition_keys(&self, rows: &Batch) -> Vec<ArrayRef>;
 }
 
 /// Writes a sink exactly once, in two phases. First rows are staged: they become final *records*, which the checkpoint
@@ -518,6 +532,11 @@ pub trait Staging: Send + Sync {
     /// Opens the publisher of one shard. It fences earlier publishers of that shard, which can publish no more, and undoes
     /// what they left unfinished. Called on a thread that may wait.
     fn publisher(&self, shard: &ShardName, context: &Context) -> Result<Box<dyn Publisher>>;
+    /// Publishes all shards in one commit, instead of [`Staging::publisher`]. Such a sink is staged in every pipeline with checkpoints,
+    /// also if it is to be written at least once.
+    fn shared_commits(&self) -> Option<&dyn commits::SharedCommits> {
+        None
+    }
 }
 
 /// Identifies a shard of a sink, the same in every run of the pipeline.

@@ -4,7 +4,7 @@ use regex::Regex;
 use std::sync::LazyLock;
 
 /// The end of the name of an option whose value is secret.
-const NAME: &str = r"(?i:password|user[-.]info|secret|token|[-.]pem|authorization|(?:secret|account|customer|access)[-.]key|header\.[\w-]+)";
+const NAME: &str = r"(?i:password|user[-.]info|secret|token|credential|[-.]pem|authorization|(?:secret|account|customer|access)[-.]key|header\.[\w-]+)";
 
 /// Each alternative has a password in its first group that matches.
 static PASSWORD: LazyLock<Regex> = LazyLock::new(|| {

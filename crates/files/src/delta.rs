@@ -2,11 +2,13 @@
 //!
 //! ```text
 //! source: snapshot, then commits ─▶ a split for each data file ─▶ Parquet without the rows of its deletion vector
-//! sink:   rows ─▶ Parquet files ─▶ the log's next version, created if absent: `add` for each file, `txn` as the marker
+//! sink:   rows ─▶ Parquet files ─▶ the log's next version, created if absent: `add` and `remove` for files, `txn` for markers
 //! ```
-//! Delta's kernel library replays the log, reads deletion vectors and writes the log's checkpoints. Commits are written here: they
-//! only append, and a commit that loses a race needs to look at the commits in between, not at a new snapshot.
+//! Delta's kernel library replays the log, reads deletion vectors and writes the log's checkpoints. Commits are written here: one that
+//! loses a race needs to look at the commits in between, not at a new snapshot. Module `lake` has what is the same for Iceberg.
 
+#[cfg(feature = "delta")]
+mod change_feed;
 #[cfg(feature = "delta")]
 mod cleanup;
 #[cfg(feature = "delta")]
@@ -14,28 +16,31 @@ mod commit;
 #[cfg(feature = "delta")]
 mod engine;
 #[cfg(feature = "delta")]
+mod files;
+#[cfg(feature = "delta")]
 mod layout;
 #[cfg(feature = "delta")]
 mod log;
 #[cfg(feature = "delta")]
 mod read;
 #[cfg(feature = "delta")]
-pub mod sink;
+mod sink;
 #[cfg(feature = "delta")]
 pub mod source;
-#[cfg(feature = "delta")]
-mod split;
 #[cfg(feature = "delta")]
 mod statistics;
 
 #[cfg(not(feature = "delta"))]
-pub use not_built::{columns, sink, source};
+use not_built::sink_of_rows;
+#[cfg(not(feature = "delta"))]
+pub use not_built::{columns, source};
 #[cfg(feature = "delta")]
-pub use sink::sink;
+use sink::sink_of_rows;
 #[cfg(feature = "delta")]
 pub use source::{columns, source};
 
-use crate::file::sink::{OPEN_MAX, ROLLING_BYTES};
+use crate::file::sink::{OPEN_MAX, ROLLING_BYTES, SHUFFLE};
+use crate::lake::sink::{ROLLING_INTERVAL, upsert_option};
 use crate::{file, storage};
 use highwater_connector::formats::{PARQUET_COMPRESSION, PARQUET_GROUP_BYTES};
 use highwater_connector::{
@@ -100,12 +105,14 @@ const IGNORE_CHANGES: OptionSpec = OptionSpec::reading(
     "whether `scan.follow` reads the files that deletes and updates rewrite; their unchanged rows come again",
 );
 
-const ROLLING_INTERVAL: OptionSpec = OptionSpec::writing(
-    "sink.rolling.interval",
-    Takes::DurationOrOff,
-    Preset::Is("1 min"),
-    "how long a worker collects rows for one commit",
+const CHANGE_FEED: OptionSpec = OptionSpec::reading(
+    "readChangeFeed",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether `scan.follow` reads updates and deletes too, as a changelog",
 );
+
+const UPSERT: OptionSpec = upsert_option("false");
 
 /// The options of the connector.
 pub const OPTIONS: &[&OptionSpec] =
@@ -128,13 +135,18 @@ impl Connector for DeltaConnector {
         source(table, columns)
     }
 
-    fn sink(&self, table: &Table, _: &SinkInput) -> Result<Arc<dyn Sink>> {
-        sink(table)
+    fn sink(&self, table: &Table, input: &SinkInput) -> Result<Arc<dyn Sink>> {
+        sink_of_rows(table, input.updating)
     }
 
     fn sample(&self, options: &Options, _: usize, _: &Context) -> Result<Sample> {
         columns(options).map(Sample::Columns)
     }
+}
+
+/// The sink that `table` describes, for rows that are never retracted.
+pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
+    sink_of_rows(table, false)
 }
 
 const OWN_OPTIONS: &[&OptionSpec] = &[
@@ -146,10 +158,13 @@ const OWN_OPTIONS: &[&OptionSpec] = &[
     &IGNORE_DELETES,
     &SKIP_CHANGES,
     &IGNORE_CHANGES,
+    &CHANGE_FEED,
     &file::PARTITION,
+    &UPSERT,
     &ROLLING_BYTES,
     &ROLLING_INTERVAL,
     &OPEN_MAX,
+    &SHUFFLE,
     &PARQUET_COMPRESSION,
     &PARQUET_GROUP_BYTES,
 ];
@@ -167,7 +182,7 @@ mod not_built {
     }
 
     /// Fails: this build has no Delta Lake.
-    pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
+    pub fn sink_of_rows(table: &Table, _updating: bool) -> Result<Arc<dyn Sink>> {
         Err(highwater_connector::not_built(&table.options, "delta"))
     }
 

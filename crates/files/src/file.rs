@@ -192,6 +192,7 @@ const OWN_OPTIONS: &[&OptionSpec] = &[
     &sink::ROLLING_BYTES,
     &sink::ROLLING_INTERVAL,
     &sink::OPEN_MAX,
+    &sink::SHUFFLE,
     &sink::COMPRESSION,
 ];
 

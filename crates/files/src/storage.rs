@@ -1,4 +1,4 @@
-//! Object stores, HDFS and directories behind one blocking interface, for the connectors `file` and `delta`.
+//! Object stores, HDFS and directories behind one blocking interface, for the connectors `file`, `delta` and `iceberg`.
 //!
 //! ```text
 //! 'path' and options ─▶ Location: checked, secrets unresolved ── connect ─▶ Storage: list, get, create, upload, rename, delete
@@ -14,6 +14,7 @@ pub mod download;
 mod keys;
 mod location;
 pub mod options;
+pub mod stores;
 mod time_limits;
 
 pub use location::{Location, is_url};
@@ -246,6 +247,13 @@ pub fn runtime() -> Result<Handle> {
         Ok(runtime) => Ok(runtime.handle().clone()),
         Err(error) => Err(error.clone()),
     }
+}
+
+/// Waits for `future`, whose connections live on the [`runtime`].
+pub fn block_on<T>(future: impl Future<Output = T>) -> Result<T> {
+    let runtime = runtime()?;
+    let _entered = runtime.enter();
+    Ok(futures_executor::block_on(future))
 }
 
 /// The pause after `failures` failed attempts in a row: it doubles from 0.1 s up to 6.4 s.

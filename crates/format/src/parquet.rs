@@ -281,6 +281,15 @@ pub struct ParquetWriter {
 impl ParquetWriter {
     /// Makes a writer for rows with the columns of `schema`.
     pub fn new(schema: &SchemaRef, settings: &Settings) -> Result<ParquetWriter> {
+        ParquetWriter::with_ascending_column(schema, settings, None)
+    }
+
+    /// As [`ParquetWriter::new`]. The column called `ascending` has distinct integers in order, for which a dictionary would be wasted.
+    pub fn with_ascending_column(
+        schema: &SchemaRef,
+        settings: &Settings,
+        ascending: Option<&str>,
+    ) -> Result<ParquetWriter> {
         refuse_types("parquet", schema, |data_type| {
             matches!(data_type, DataType::Interval(IntervalUnit::MonthDayNano))
                 .then_some("write a number of seconds or days")
@@ -291,13 +300,15 @@ impl ParquetWriter {
             Compression::Gzip => Codec::GZIP(GzipLevel::default()),
             Compression::Zstd => Codec::ZSTD(ZstdLevel::default()),
         };
-        let properties = WriterProperties::builder()
+        let mut properties = WriterProperties::builder()
             .set_created_by(concat!("highwater ", env!("CARGO_PKG_VERSION")).into())
             .set_compression(compression)
             .set_max_row_group_bytes(Some(usize::try_from(settings.group_bytes).unwrap_or(usize::MAX)))
-            .set_max_row_group_row_count(Some(GROUP_ROWS_MAX))
-            .build();
-        let options = ArrowWriterOptions::new().with_properties(properties).with_skip_arrow_metadata(true);
+            .set_max_row_group_row_count(Some(GROUP_ROWS_MAX));
+        if let Some(name) = ascending {
+            properties = properties.set_column_dictionary_enabled(name.into(), false);
+        }
+        let options = ArrowWriterOptions::new().with_properties(properties.build()).with_skip_arrow_metadata(true);
         let writer = ArrowWriter::try_new_with_options(Vec::new(), Arc::clone(schema), options)
             .map_err(|error| Error::invalid(format!("format 'parquet': {}", reason(&error))))?;
         Ok(ParquetWriter { schema: Arc::clone(schema), writer })

@@ -209,6 +209,9 @@ impl Plan {
     /// Delivery guarantee of a sink over restarts, and the reason for it.
     fn delivery(&self, sink: &SinkStep) -> (&'static str, &'static str) {
         match (sink.delivery, sink.sink.staging()) {
+            (Delivery::ExactlyOnce, Some(staging)) if staging.repeats() && staging.shared_commits().is_some() => {
+                ("at least once", "the table's option delivery says so")
+            }
             (Delivery::ExactlyOnce, Some(staging)) if staging.repeats() => ("idempotent", staging.how()),
             (Delivery::ExactlyOnce, Some(staging)) => ("exactly once", staging.how()),
             // unreachable: the planner requires staging for exactly once

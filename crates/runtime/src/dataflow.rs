@@ -22,12 +22,13 @@ use crate::dataflow::exchange::Router;
 use crate::dataflow::join_filter::JoinFilter;
 use crate::dataflow::local::Local;
 use crate::dataflow::operators::{StepOperator, edge_schema, merges_rows_directly};
-use crate::dataflow::routes::route_of;
+use crate::dataflow::routes::{is_exchanged, route_of};
 use crate::epochs::metronome::{Orders, metronome};
 use crate::epochs::reports::{broadcast, first_receivers};
 use crate::epochs::watermarks::Watermarks;
 use crate::process::io_thread::Offload;
 use crate::sink::publisher::publisher;
+use crate::sink::shared_commits::{Target, publish_together, shared_commits_of};
 use crate::sink::staging::Staging;
 use crate::sink::tap::tap;
 use crate::sink::{sink, takes_insertions_only};
@@ -373,7 +374,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let site = Site { input: Arc::clone(&schemas[0]), ..self.site(id) };
         let inputs = rows.into_iter().zip(schemas);
         let routes = (0..step.inputs.len()).map(|n| route_of(self.plan, id, n));
-        if self.scope.peers() == 1 || routes.clone().all(|route| *route == Route::Forward) {
+        if self.scope.peers() == 1 || !routes.clone().any(|route| is_exchanged(self.plan, id, route)) {
             let inputs = inputs.map(|(rows, schema)| StepInput { rows, route: Pipeline, schema });
             stateful(inputs.collect(), reports, watermarks, site, state, checkpointer, prelude)
         } else {
@@ -460,11 +461,23 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
         let commits = committer(scope, acks, reports, local, checkpoints)?;
         let commits = observed(commits, move |committed| acknowledgements.run(|epoch| epoch <= *committed));
         for (definition, outbox, site) in self.publishing {
-            let named = |outbox: SharedOutbox| {
-                let shard = outbox.borrow().shard as usize;
-                (shard_name(&local.plan, definition, &checkpoints.beginning.incarnation, shard), outbox)
-            };
-            publisher(commits.clone(), &definition.sink, outbox.map(named), site, checkpoints)?;
+            let name = |shard| shard_name(&local.plan, definition, &checkpoints.beginning.incarnation, shard);
+            match outbox {
+                Some(outbox) if shared_commits_of(definition.sink.as_ref()).is_some() => {
+                    let target = Target {
+                        sink: Arc::clone(&definition.sink),
+                        shards: (0..scope.peers()).map(name).collect(),
+                        outbox,
+                        site,
+                        checkpoints: Arc::clone(checkpoints),
+                    };
+                    publish_together(commits.clone(), target)?;
+                }
+                outbox => {
+                    let shard = outbox.as_ref().map(|outbox| name(outbox.borrow().shard as usize));
+                    publisher(commits.clone(), &definition.sink, shard.zip(outbox), site, checkpoints)?;
+                }
+            }
         }
         Ok(())
     }

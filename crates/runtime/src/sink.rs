@@ -7,6 +7,7 @@
 //! complete their output.
 
 pub(crate) mod publisher;
+pub(crate) mod shared_commits;
 pub(crate) mod staging;
 mod stop_timer;
 pub(crate) mod tap;

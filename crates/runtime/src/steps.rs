@@ -17,6 +17,7 @@ pub(crate) mod stateful;
 
 use crate::dataflow::exchange::{Packet, Router};
 use crate::dataflow::local::Local;
+use crate::dataflow::routes::{is_exchanged, partitioned_sink};
 use crate::metrics::{Busy, StepCounters};
 use arrow::datatypes::SchemaRef;
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -106,6 +107,7 @@ pub(crate) fn router(route: &Route, schema: &SchemaRef, site: &Site) -> Router {
     let (local, name) = (&site.local, site.local.plan.steps[site.id].name.clone());
     let (control, counters) = (Arc::clone(&local.control), Arc::clone(&site.counters));
     Router::new(route.clone(), Arc::clone(schema), local.worker, local.workers.clone(), control, counters, name)
+        .by_partitions_of(partitioned_sink(&site.local.plan, site.id).cloned())
 }
 
 /// Calls `build` with the pact that `route` needs: with a single worker nothing is exchanged.
@@ -116,10 +118,10 @@ pub(crate) fn routed<'scope, T>(
     build: impl FnOnce(Rows<'scope>, Pact, Site) -> T,
 ) -> T {
     let alone = input.scope().peers() == 1;
-    let pact = match route {
-        _ if alone => Pact::Pipeline,
-        Route::Forward => Pact::Pipeline,
-        route => Pact::Exchange(Box::new(router(route, &site.input, &site))),
+    let pact = if alone || !is_exchanged(&site.local.plan, site.id, route) {
+        Pact::Pipeline
+    } else {
+        Pact::Exchange(Box::new(router(route, &site.input, &site)))
     };
     build(input, pact, site)
 }

@@ -92,7 +92,6 @@ fn wrong_settings_are_refused_with_advice() {
         ("path", "s3n://key:secret@highwater/", "does not begin with the name of a bucket"),
         ("path", "s3://highwater/a/../b", "a name in the path is empty"),
         ("path", "oss://highwater/", "oss:// is not supported"),
-        ("connector", "iceberg", "use connector 'delta'"),
     ] {
         assert_refused(table.with(option, value).read(), expected);
     }

@@ -53,9 +53,20 @@ pub fn select_by_key(batch: &Batch, columns: &[usize], workers: usize) -> Result
     if workers == 1 {
         return Ok(vec![(0, Selected::all(batch.clone()))]);
     }
-    let owners: Vec<u32> = hash_rows(batch, columns)?.iter().map(|&hash| owner(hash, workers) as u32).collect();
+    Ok(select_by_hash(batch, &hash_rows(batch, columns)?, workers))
+}
+
+/// As [`select_by_key`], by `keys` that are not columns of `batch`.
+pub fn select_by_values(batch: &Batch, keys: &[ArrayRef], workers: usize) -> Result<Vec<(usize, Selected)>> {
+    let mut hashes = Vec::new();
+    hash_keys(keys, batch.num_rows(), &mut hashes)?;
+    Ok(select_by_hash(batch, &hashes, workers))
+}
+
+fn select_by_hash(batch: &Batch, hashes: &[u64], workers: usize) -> Vec<(usize, Selected)> {
+    let owners: Vec<u32> = hashes.iter().map(|&hash| owner(hash, workers) as u32).collect();
     let shares = rows_by_owner(&owners, workers).into_iter().enumerate().filter(|(_, rows)| !rows.is_empty());
-    Ok(shares.map(|(worker, rows)| (worker, Selected::new(batch.clone(), rows))).collect())
+    shares.map(|(worker, rows)| (worker, Selected::new(batch.clone(), rows))).collect()
 }
 
 /// For each worker the indices of its rows.

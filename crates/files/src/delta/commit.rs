@@ -1,69 +1,62 @@
-//! Appends files to a table. A commit is the log's next version, created only if absent.
-//!
-//! A publisher uses two `txn` markers. The version of `<shard>` is the last checkpoint that is in the table. That of
-//! `<shard>/owner` counts the shard's publishers: a new one raises it first. A writer reads every commit before the one that it
-//! creates, so an earlier publisher finds that it is fenced, and a commit of its that is still in flight finds its version taken.
+//! The log of a table that is written. A commit is its next version, created only if absent; markers are `txn` actions.
 
 use super::cleanup;
+use super::files::{self, TableFile};
 use super::layout::{Declaration, DeltaLayout};
-use super::log::{Action, Listing, Log};
-use super::statistics::{StatisticsColumns, statistics};
-use crate::file::upload::{Destination, Part};
+use super::log::{Action, Listing, Log, parse_lines};
+use super::read::{deleted_rows, is_vacuumed};
+use crate::file::partition::unescape;
+use crate::lake::{Commit, Deleted, ORPHAN_INTERVAL, Positions, TableLayout, TableLog, Visit, replaced};
 use crate::storage::unique_token;
+use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use delta_kernel::actions::Protocol;
 use delta_kernel::table_configuration::TableConfiguration;
 use delta_kernel::table_features::TableFeature;
 use delta_kernel::{KernelResult, Snapshot, SnapshotRef, Version};
-use highwater_connector::ShardName;
-use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_core::fail;
-use highwater_core::time::{Clock, Epoch, Micros};
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Clock, Micros};
 use serde_json::{Value, json};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use tracing::warn;
 
-/// Number of races for a version that a commit may lose before it is reported as failed.
-const ATTEMPTS_MAX: usize = 200;
 /// Number of commits between checkpoints of the log, unless the table has `delta.checkpointInterval`.
 const CHECKPOINT_INTERVAL: u64 = 10;
 const EXPIRY_PROPERTY: &str = "delta.setTransactionRetentionDuration";
 
-/// Writes the files and commits of one shard.
-pub(super) struct Committer {
+/// See the module.
+pub(super) struct DeltaLog {
     log: Log,
     declaration: Arc<Declaration>,
-    pub layout: Arc<DeltaLayout>,
+    layout: Arc<DeltaLayout>,
     clock: Arc<dyn Clock>,
-    table_id: String,
-    checkpoint_interval: u64,
-    statistics_columns: StatisticsColumns,
+    /// False if markers may expire.
+    needs_markers: bool,
+    /// A snapshot with the table's current schema and properties.
+    table: SnapshotRef,
     /// The last version that was read or written.
     version: Version,
     listing: Listing,
+    /// The versions of the sink's `txn` actions, by `appId`.
+    markers: BTreeMap<String, Option<i64>>,
+    /// The data files by their decoded path, once they are needed.
+    files: Option<BTreeMap<String, TableFile>>,
+    /// The commits whose outcome was unknown, by id, and whether the log has shown them since.
+    doubtful: HashMap<String, bool>,
     next_cleanup: Micros,
-    /// None without checkpoints.
-    markers: Option<Markers>,
-    /// The id of the next commit, by which it is recognised if the response to it is lost.
-    commit_id: String,
-    /// The `add` actions of the next commit.
-    added: Vec<Value>,
+    next_vacuum: Micros,
 }
 
-/// The two markers of a shard, each with its `appId` and its version in the table.
-struct Markers {
-    epoch: (String, Option<i64>),
-    owner: (String, Option<i64>),
-}
-
-impl Committer {
-    /// Opens the table, and creates it if there is none. With `shard`, that shard's earlier publishers are fenced.
+impl DeltaLog {
+    /// Opens the table, and creates it if there is none.
     pub fn open(
-        log: Log,
         declaration: &Arc<Declaration>,
-        shard: Option<&ShardName>,
+        markers: &[String],
+        needs_markers: bool,
         clock: &Arc<dyn Clock>,
-    ) -> Result<Committer> {
+    ) -> Result<DeltaLog> {
+        let log = Log::open(&declaration.location)?;
         let snapshot = match log.latest()? {
             Some(snapshot) => snapshot,
             None => {
@@ -71,142 +64,77 @@ impl Committer {
                 log.latest()?.ok_or_else(|| log.locate(Error::unavailable("another writer is creating the table")))?
             }
         };
-        let markers = shard.map(|ShardName { pipeline, incarnation, table, shard }| {
-            let id = format!("highwater/{pipeline}/{incarnation}/{table}/{shard}");
-            Markers { owner: (format!("{id}/owner"), None), epoch: (id, None) }
-        });
-        let mut committer = Committer {
+        let mut opened = DeltaLog {
             layout: Arc::new(declaration.layout(Some(&snapshot)).map_err(|error| log.locate(error))?),
             log,
             declaration: Arc::clone(declaration),
             clock: Arc::clone(clock),
-            table_id: snapshot.table_configuration().metadata().id().to_owned(),
-            checkpoint_interval: CHECKPOINT_INTERVAL,
-            statistics_columns: StatisticsColumns::of(&snapshot),
+            needs_markers: needs_markers && !markers.is_empty(),
+            table: Arc::clone(&snapshot),
             version: snapshot.version(),
             listing: Listing::default(),
+            markers: markers.iter().map(|name| (name.clone(), None)).collect(),
+            files: None,
+            doubtful: HashMap::new(),
             next_cleanup: 0,
-            markers,
-            commit_id: unique_token(),
-            added: Vec::new(),
+            next_vacuum: 0,
         };
-        committer.reset_to(&snapshot)?;
-        committer.take_over()?;
-        Ok(committer)
-    }
-
-    /// The last checkpoint whose rows are in the table.
-    pub fn published(&self) -> Option<Epoch> {
-        self.markers.as_ref()?.epoch.1?.try_into().ok()
-    }
-
-    fn owner(&self) -> Option<i64> {
-        self.markers.as_ref()?.owner.1
-    }
-
-    fn take_over(&mut self) -> Result<()> {
-        let Some(Markers { owner: (id, count), .. }) = &self.markers else { return Ok(()) };
-        let content = self.append(vec![self.txn(id, count.map_or(0, |count| count + 1))])?;
-        self.log.storage.check_conditional_writes(&self.log.commit_key(self.version), content)
+        opened.reset_to(snapshot)?;
+        Ok(opened)
     }
 
     fn check_id(&self, snapshot: &Snapshot) -> Result<()> {
-        if snapshot.table_configuration().metadata().id() == self.table_id {
+        if snapshot.table_configuration().metadata().id() == self.table.table_configuration().metadata().id() {
             return Ok(());
         }
-        let error = Error::invalid("the table was replaced by another");
-        Err(self.log.locate(error.help("put it back, or start the pipeline again to write to the new one")))
+        Err(self.log.locate(replaced("put it back, or start the pipeline again to write to the new one")))
     }
 
     /// Resumes from `snapshot`, if the table can still take this writer's files.
-    fn reset_to(&mut self, snapshot: &Snapshot) -> Result<()> {
-        self.check_id(snapshot)?;
-        let layout = self.declaration.layout(Some(snapshot)).map_err(|error| self.log.locate(error))?;
+    fn reset_to(&mut self, snapshot: SnapshotRef) -> Result<()> {
+        self.check_id(&snapshot)?;
+        let layout = self.declaration.layout(Some(&snapshot)).map_err(|error| self.log.locate(error))?;
         if !layout.is_same(&self.layout) {
             let error = Error::invalid("columns that are written have changed").help("start the pipeline again");
             return Err(self.log.locate(error));
         }
-        if let Some(Markers { epoch, owner }) = &mut self.markers {
-            check_marker_retention(snapshot).map_err(|error| self.log.locate(error))?;
-            for (id, version) in [epoch, owner] {
-                *version = self.log.kernel.call(|engine| snapshot.get_app_id_version(id, engine))?;
-            }
+        if self.needs_markers {
+            check_marker_retention(&snapshot).map_err(|error| self.log.locate(error))?;
         }
-        self.checkpoint_interval =
-            snapshot.table_properties().checkpoint_interval.map_or(CHECKPOINT_INTERVAL, u64::from);
-        self.statistics_columns = StatisticsColumns::of(snapshot);
+        for (id, version) in &mut self.markers {
+            *version = self.log.kernel.call(|engine| snapshot.get_app_id_version(id, engine))?;
+        }
         self.version = snapshot.version();
+        self.files = None;
+        self.table = snapshot;
         Ok(())
     }
 
-    /// Reads the commits after the known version. True if the pending commit is among them; it is then the known version.
-    fn catch_up(&mut self) -> Result<bool> {
-        let owner = self.owner();
-        let listing = self.log.list(self.version, &self.listing)?;
-        if !listing.is_continued {
-            self.check_id(&*self.log.snapshot(None)?)?;
-        }
-        let versions = listing.versions.clone();
-        self.listing = listing;
-        if versions.first() != Some(&self.version) {
-            // The log was cleaned up or deleted, so a free version need not be the next one.
-            self.reset_to(&*self.log.snapshot(None)?)?;
-        }
-        for version in self.version + 1..=versions.last().copied().unwrap_or(0) {
-            let missing = || self.log.locate(Error::unavailable(format!("the log has no version {version}")));
-            let actions = self.log.commit(version)?.ok_or_else(missing)?;
-            if actions.iter().any(Action::alters_table) {
-                self.reset_to(&*self.log.snapshot(Some(version))?)?;
-            }
-            self.advance(version, actions.iter().map(|action| &action.txn));
-            if actions.iter().any(|action| action.commit_info["txnId"] == self.commit_id) {
-                return Ok(true);
-            }
-        }
-        match self.owner() == owner {
-            true => Ok(false),
-            false => Err(self
-                .log
-                .locate(Error::new(ErrorKind::Fenced, "another run of the pipeline is writing the table now"))),
-        }
-    }
-
-    /// Notes commit `version`, which has these `txn` actions.
-    fn advance<'a>(&mut self, version: Version, txns: impl Iterator<Item = &'a Value>) {
+    /// Notes commit `version`, which has these `actions`.
+    fn advance(&mut self, version: Version, actions: Vec<Action>) {
         self.version = version;
-        let Some(Markers { epoch, owner }) = &mut self.markers else { return };
-        for txn in txns {
-            for (_, version) in [&mut *epoch, &mut *owner].into_iter().filter(|(id, _)| txn["appId"] == *id) {
+        for Action { txn, commit_info, .. } in &actions {
+            if let Some(version) = txn["appId"].as_str().and_then(|id| self.markers.get_mut(id)) {
                 *version = txn["version"].as_i64();
             }
-        }
-    }
-
-    /// Commits `actions`, and returns the content of the commit.
-    fn append(&mut self, actions: Vec<Value>) -> Result<Bytes> {
-        let content = commit_content("STREAMING UPDATE", &self.commit_id, self.now_ms(), &actions);
-        for _ in 0..ATTEMPTS_MAX {
-            if !self.catch_up()? {
-                if !self.log.storage.create(&self.log.commit_key(self.version + 1), content.clone())? {
-                    continue;
-                }
-                self.advance(self.version + 1, actions.iter().map(|action| &action["txn"]));
+            if let Some(is_found) = commit_info["txnId"].as_str().and_then(|id| self.doubtful.get_mut(id)) {
+                *is_found = true;
             }
-            self.commit_id = unique_token();
-            self.added.clear();
-            fail::point("publish.committed")?;
-            // A failure only leaves readers a longer log.
-            if let Err(error) = self.maintain_log() {
-                warn!(version = self.version, %error, "cannot write a checkpoint of the Delta log, or clean it up");
-            }
-            return Ok(content);
         }
-        Err(self.log.locate(Error::unavailable(format!("other writers took the next version {ATTEMPTS_MAX} times"))))
+        let Some(files) = &mut self.files else { return };
+        // a file that gets another deletion vector is removed and added, in any order
+        for remove in actions.iter().filter_map(|action| action.remove.as_ref()) {
+            files.remove(&unescape(&remove.path));
+        }
+        let added = actions.into_iter().filter_map(|action| action.add).map(|add| add.file);
+        let added = added.filter(|file| self.declaration.upserts || self.layout.signature.is_in(&file.path));
+        files.extend(added.map(|file| (unescape(&file.path), TableFile::new(file))));
     }
 
     /// Writes a checkpoint of the log if one is due, and then deletes expired entries.
     fn maintain_log(&mut self) -> Result<()> {
-        if !self.version.is_multiple_of(self.checkpoint_interval) {
+        let interval = self.table.table_properties().checkpoint_interval.map_or(CHECKPOINT_INTERVAL, u64::from);
+        if !self.version.is_multiple_of(interval) {
             return Ok(());
         }
         let snapshot = self.log.snapshot(Some(self.version))?;
@@ -219,12 +147,128 @@ impl Committer {
         Ok(())
     }
 
-    fn txn(&self, id: &str, version: i64) -> Value {
-        json!({"txn": {"appId": id, "version": version, "lastUpdated": self.now_ms()}})
+    fn content_of(&self, commit: &Commit<TableFile>) -> Bytes {
+        let now_ms = self.clock.wall() / 1000;
+        let txn =
+            |(id, version): &(String, i64)| json!({"txn": {"appId": id, "version": version, "lastUpdated": now_ms}});
+        let removed = commit.removed.iter().chain(commit.updated.iter().map(|(old, _)| old));
+        let added = commit.added.iter().chain(commit.updated.iter().map(|(_, new)| new));
+        let mut actions: Vec<Value> = commit.markers.iter().map(txn).collect();
+        actions.extend(removed.map(|file| file.remove_action(now_ms, !commit.is_compaction)));
+        actions.extend(added.map(|file| file.add_action(now_ms, !commit.is_compaction)));
+        let operation = if commit.is_compaction { "OPTIMIZE" } else { "STREAMING UPDATE" };
+        commit_content(operation, !commit.is_compaction && !self.declaration.upserts, &commit.id, now_ms, &actions)
+    }
+}
+
+impl TableLog<TableFile> for DeltaLog {
+    fn locate(&self, error: Error) -> Error {
+        self.log.locate(error)
     }
 
-    fn now_ms(&self) -> i64 {
-        self.clock.wall() / 1000
+    fn layout(&self) -> Arc<dyn TableLayout<TableFile>> {
+        Arc::clone(&self.layout) as _
+    }
+
+    fn refresh(&mut self) -> Result<()> {
+        let listing = self.log.list(self.version, &self.listing)?;
+        if !listing.is_continued {
+            self.check_id(&*self.log.snapshot(None)?)?;
+        }
+        let versions = listing.versions.clone();
+        self.listing = listing;
+        if versions.first() != Some(&self.version) {
+            // The log was cleaned up or deleted, so a free version need not be the next one.
+            self.reset_to(self.log.snapshot(None)?)?;
+        }
+        for version in self.version + 1..=versions.last().copied().unwrap_or(0) {
+            let missing = || self.log.locate(Error::unavailable(format!("the log has no version {version}")));
+            let actions = self.log.commit(version)?.ok_or_else(missing)?;
+            if actions.iter().any(Action::alters_table) {
+                self.reset_to(self.log.snapshot(Some(version))?)?;
+            }
+            self.advance(version, actions);
+        }
+        Ok(())
+    }
+
+    fn has_commit(&mut self, id: &str) -> bool {
+        self.doubtful.get(id) == Some(&true) && self.doubtful.remove(id).is_some()
+    }
+
+    fn marker(&self, name: &str) -> Option<i64> {
+        *self.markers.get(name)?
+    }
+
+    fn try_commit(&mut self, commit: &Commit<TableFile>) -> Result<bool> {
+        let (key, content) = (self.log.commit_key(self.version + 1), self.content_of(commit));
+        self.doubtful.insert(commit.id.clone(), false);
+        if !self.log.storage.create(&key, content.clone())? {
+            return Ok(false);
+        }
+        self.doubtful.remove(&commit.id);
+        self.advance(self.version + 1, parse_lines(&content)?);
+        if commit.is_takeover {
+            self.log.storage.check_conditional_writes(&key, content)?;
+        }
+        // A failure only leaves readers a longer log.
+        if let Err(error) = self.maintain_log() {
+            warn!(version = self.version, %error, "cannot write a checkpoint of the Delta log, or clean it up");
+        }
+        Ok(true)
+    }
+
+    fn files(&mut self) -> Result<Vec<TableFile>> {
+        if self.files.is_none() {
+            let mut files = self.log.files(self.log.snapshot(Some(self.version))?, true)?;
+            if !self.declaration.upserts {
+                files.retain(|file| self.layout.signature.is_in(&file.path));
+            }
+            self.files = Some(files.into_iter().map(|file| (unescape(&file.path), TableFile::new(file))).collect());
+        }
+        Ok(self.files.iter().flat_map(BTreeMap::values).cloned().collect())
+    }
+
+    fn exists(&self, file: &TableFile) -> Result<bool> {
+        is_vacuumed(&self.log, &file.add).map(|is_gone| !is_gone)
+    }
+
+    fn read(&self, file: &TableFile, columns: &SchemaRef, visit: Visit) -> Result<()> {
+        files::read(&self.log, &self.table, file, columns, visit)
+    }
+
+    fn deleted_rows(&self, file: &TableFile) -> Result<Positions> {
+        deleted_rows(&self.log, file.add.deletion_vector.as_ref())
+    }
+
+    fn can_delete_rows(&self) -> bool {
+        let features = self.table.table_configuration().protocol().writer_features().unwrap_or_default();
+        features.contains(&TableFeature::DeletionVectors)
+            && self.table.table_properties().enable_deletion_vectors == Some(true)
+    }
+
+    fn write_deletes(&self, files: &[Deleted<TableFile>]) -> Result<Vec<TableFile>> {
+        files::write_vectors(&self.log, &self.layout.signature, files)
+    }
+
+    fn rewrite(&self, files: &[(TableFile, Positions)]) -> Result<TableFile> {
+        files::rewrite(&self.log, &self.table, &self.layout, files)
+    }
+
+    fn compacts(&self) -> bool {
+        self.table.table_properties().auto_compact == Some(true)
+    }
+
+    fn may_compact(&self, file: &TableFile) -> bool {
+        self.layout.signature.is_in(&file.add.path)
+    }
+
+    fn clean_up(&mut self) -> Result<()> {
+        let now = self.clock.wall();
+        let retention = self.table.table_properties().deleted_file_retention_duration;
+        let Some(retention) = retention.filter(|_| now >= self.next_vacuum) else { return Ok(()) };
+        self.next_vacuum = now + ORPHAN_INTERVAL;
+        cleanup::vacuum(&self.log, &self.layout.signature, retention, now)
     }
 }
 
@@ -258,28 +302,6 @@ fn without_row_rules(snapshot: &Snapshot) -> KernelResult<SnapshotRef> {
     Ok(Arc::new(Snapshot::new(snapshot.log_segment().clone(), table)?))
 }
 
-impl Destination for Committer {
-    fn upload(&mut self, part: &mut Part) -> Result<()> {
-        let name = format!("{}part-{:05}-{}.parquet", part.directory, self.added.len(), self.commit_id);
-        let add = json!({
-            "path": url_encoded(&name),
-            "partitionValues": self.layout.partition_values(&part.directory)?,
-            "size": part.size,
-            "modificationTime": self.now_ms(),
-            "dataChange": true,
-            "stats": statistics(part, &self.layout.stored, &self.statistics_columns)?,
-        });
-        part.upload(&self.log.storage, &format!("{}{name}", self.log.directory))?;
-        self.added.push(json!({"add": add}));
-        Ok(())
-    }
-
-    fn commit(&mut self, epoch: Option<Epoch>) -> Result<()> {
-        let marker = self.markers.as_ref().zip(epoch).map(|(markers, epoch)| self.txn(&markers.epoch.0, epoch as i64));
-        self.append(marker.into_iter().chain(self.added.clone()).collect()).map(drop)
-    }
-}
-
 /// Refuses a table whose `txn` markers expire.
 pub(super) fn check_marker_retention(snapshot: &Snapshot) -> Result<()> {
     match snapshot.metadata_configuration().contains_key(EXPIRY_PROPERTY) {
@@ -287,7 +309,7 @@ pub(super) fn check_marker_retention(snapshot: &Snapshot) -> Result<()> {
         true => Err(Error::invalid(format!(
             "{EXPIRY_PROPERTY} expires the txn markers that keep rows from being written twice"
         ))
-        .help("unset that property of the table; 'delivery' = 'at-least-once' needs no markers, but commits in every epoch")),
+        .help("unset that property of the table; 'delivery' = 'at-least-once' needs no markers")),
     }
 }
 
@@ -306,30 +328,21 @@ fn create_table(log: &Log, declaration: &Declaration, now_ms: i64) -> Result<()>
             .help("a new table would not have their rows, and VACUUM would delete them: choose an empty directory, or convert them with CONVERT TO DELTA");
         return Err(log.locate(error));
     }
-    let content = commit_content("CREATE TABLE", &unique_token(), now_ms, &declaration.creation(now_ms));
+    let content = commit_content("CREATE TABLE", true, &unique_token(), now_ms, &declaration.creation(now_ms));
     match log.storage.create(&log.commit_key(0), content.clone())? {
         true => log.storage.check_conditional_writes(&log.commit_key(0), content),
         false => Ok(()),
     }
 }
 
-fn commit_content(operation: &str, id: &str, now_ms: i64, actions: &[Value]) -> Bytes {
+fn commit_content(operation: &str, is_blind_append: bool, id: &str, now_ms: i64, actions: &[Value]) -> Bytes {
     let info = json!({"commitInfo": {
         "timestamp": now_ms,
         "operation": operation,
         "operationParameters": {},
-        "isBlindAppend": true,
+        "isBlindAppend": is_blind_append,
         "engineInfo": concat!("highwater/", env!("CARGO_PKG_VERSION")),
         "txnId": id,
     }});
     [&info].into_iter().chain(actions).map(|action| action.to_string() + "\n").collect::<String>().into()
-}
-
-/// Escapes only the characters that the path of a URL cannot have: delta-rs fails to compact a file whose path has `%2B` for `+`.
-fn url_encoded(path: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~/=!$&()+,;@".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    path.bytes().map(encode).collect()
 }

@@ -1,8 +1,16 @@
 //! Fits a declaration to the Delta table that it writes: columns, partitions, and the table features that bind writers.
 
+use super::PATH;
+use super::files::TableFile;
+use super::log::{DataFile, PartitionValues};
+use super::statistics::{StatisticsColumns, statistics};
 use crate::file::PARTITION;
 use crate::file::partition::{NULL, Partition, unescape};
-use crate::file::upload::Layout;
+use crate::file::upload::{Layout, Part};
+use crate::lake::columns::{Columns, entry_fields};
+use crate::lake::{Signature, TableLayout};
+use crate::storage::{Location, Storage};
+use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use delta_kernel::Snapshot;
 use delta_kernel::engine::arrow_conversion::TryFromKernel;
@@ -10,15 +18,14 @@ use delta_kernel::schema::StructType;
 use highwater_connector::Table;
 use highwater_core::batch::{Batch, from_arrow, type_name};
 use highwater_core::error::{Error, Result};
-use highwater_format::column_mapping::{ColumnMapping, find, renamed};
+use highwater_format::WriteFile;
 use highwater_format::declared::{column_called, with_names};
 use highwater_format::parquet::{ParquetWriter, Settings};
-use highwater_format::{Missing, WriteFile};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Table features that require nothing of a writer that appends, or nothing unless [`check_writable`] finds them in use.
+/// Table features that require nothing of this writer, or nothing unless [`check_writable`] finds them in use.
 const WRITER_FEATURES: &[&str] = &[
     "appendOnly",
     "changeDataFeed",
@@ -45,6 +52,9 @@ const COLUMN_RULES: &[(&str, &str)] = &[
 
 /// The table as its definition declares it.
 pub(super) struct Declaration {
+    pub location: Location,
+    /// True if rows replace each other by key.
+    pub upserts: bool,
     /// The columns under their declared names.
     columns: SchemaRef,
     /// Delta's schema for these columns.
@@ -54,8 +64,9 @@ pub(super) struct Declaration {
 }
 
 impl Declaration {
-    pub fn of(table: &Table) -> Result<Declaration> {
+    pub fn of(table: &Table, upserts: bool) -> Result<Declaration> {
         let (options, columns) = (&table.options, with_names(&table.schema));
+        let location = Location::of(options, &PATH)?;
         let mut partition_columns = Vec::new();
         if let Some(text) = options.text(&PARTITION) {
             Partition::parse(text, &table.schema).map_err(|error| options.value_error(&PARTITION, error))?;
@@ -63,7 +74,14 @@ impl Declaration {
             partition_columns.extend(indexes.map(|index| columns.field(index).name().clone()));
         }
         let schema = struct_type(columns.fields())?;
-        let declaration = Declaration { columns, schema, partition_columns, parquet: options.parquet_settings("")? };
+        let declaration = Declaration {
+            location,
+            upserts,
+            columns,
+            schema,
+            partition_columns,
+            parquet: options.parquet_settings("")?,
+        };
         declaration.layout(None)?;
         Ok(declaration)
     }
@@ -71,19 +89,28 @@ impl Declaration {
     /// The actions that create the table.
     pub fn creation(&self, now_ms: i64) -> [Value; 2] {
         let schema = self.schema.to_string();
-        let protocol = match schema.contains("\"timestamp_ntz\"") {
-            true => json!({
-                "minReaderVersion": 3, "readerFeatures": ["timestampNtz"],
-                "minWriterVersion": 7, "writerFeatures": ["timestampNtz", "appendOnly", "invariants"],
-            }),
-            false => json!({"minReaderVersion": 1, "minWriterVersion": 2}),
+        let mut features = Vec::from_iter(schema.contains("\"timestamp_ntz\"").then_some("timestampNtz"));
+        let mut configuration = json!({
+            "delta.autoOptimize.autoCompact": "true",
+            "delta.deletedFileRetentionDuration": "interval 7 days",
+            "delta.logRetentionDuration": "interval 30 days",
+        });
+        if self.upserts {
+            features.push("deletionVectors");
+            configuration["delta.enableDeletionVectors"] = json!("true");
+        }
+        let protocol = if features.is_empty() {
+            json!({"minReaderVersion": 1, "minWriterVersion": 2})
+        } else {
+            let of_writers = [features.as_slice(), &["appendOnly", "invariants"]].concat();
+            json!({"minReaderVersion": 3, "readerFeatures": features, "minWriterVersion": 7, "writerFeatures": of_writers})
         };
         let metadata = json!({
             "id": uuid::Uuid::new_v4().to_string(),
             "format": {"provider": "parquet", "options": {}},
             "schemaString": schema,
             "partitionColumns": self.partition_columns,
-            "configuration": {"delta.logRetentionDuration": "interval 30 days"},
+            "configuration": configuration,
             "createdTime": now_ms,
         });
         [json!({"protocol": protocol}), json!({"metaData": metadata})]
@@ -97,41 +124,53 @@ impl Declaration {
             return self.fit(&schema, &self.partition_columns);
         };
         check_writable(snapshot)?;
+        if self.upserts {
+            check_replaceable(snapshot)?;
+        }
         let stored = snapshot.table_configuration().metadata().partition_columns();
         let (declared, actual) = (self.partition_columns.join(", "), stored.join(", "));
         if !declared.is_empty() && declared.to_lowercase() != actual.to_lowercase() {
             return Err(Error::invalid(format!("the table is partitioned by ({actual}), not by ({declared})"))
                 .help("leave PARTITIONED BY out"));
         }
-        self.fit(&snapshot.schema(), stored)
+        Ok(DeltaLayout {
+            signature: Signature::of(snapshot.table_configuration().metadata().id()),
+            statistics_columns: StatisticsColumns::of(snapshot),
+            ..self.fit(&snapshot.schema(), stored)?
+        })
     }
 
     fn fit(&self, schema: &StructType, partition_columns: &[String]) -> Result<DeltaLayout> {
         let all = Schema::try_from_kernel(schema).map_err(from_arrow)?;
-        check_fields(self.columns.fields(), all.fields())?;
-        let mut written = Vec::new();
-        for field in all.fields() {
-            let declared = find(self.columns.fields(), field.name()).is_some();
-            if !declared && (!field.is_nullable() || partition_columns.contains(field.name())) {
-                let wrong =
-                    format!("column \"{}\" is NOT NULL or partitions the table, and is not declared", field.name());
-                return Err(Error::invalid(wrong).help("declare it"));
-            }
-            written.extend(declared.then(|| Field::new(field.name(), field.data_type().clone(), field.is_nullable())));
-        }
-        let table = Arc::new(Schema::new(written));
+        let columns = Columns::fit(&self.columns, all.fields(), |field| partition_columns.contains(field.name()))?;
         let partition = match partition_columns {
             [] => Partition::default(),
-            names => Partition::parse(&names.join(";"), &table)?,
+            names => Partition::parse(&names.join(";"), &columns.table)?,
         };
         Ok(DeltaLayout {
-            declared: Arc::clone(&self.columns),
-            mapping: ColumnMapping::new(self.columns.fields(), &table, Missing::Refused)?,
-            stored: partition.rest(&table),
-            table,
+            location: self.location.clone(),
+            stored: partition.rest(&columns.table),
+            partition_columns: columns.select(partition_columns.iter().map(String::as_str))?,
+            columns,
             partition,
             parquet: self.parquet.clone(),
+            signature: Signature::of(""),
+            statistics_columns: StatisticsColumns::default(),
         })
+    }
+}
+
+/// Refuses a table whose rows cannot be replaced.
+fn check_replaceable(snapshot: &Snapshot) -> Result<()> {
+    let properties = snapshot.table_properties();
+    let forbidding = [
+        ("delta.appendOnly", properties.append_only),
+        ("delta.enableChangeDataFeed", properties.enable_change_data_feed),
+    ];
+    match forbidding.iter().find(|(_, value)| *value == Some(true)) {
+        Some((name, _)) => Err(Error::invalid(format!("upserts into a table with {name} are not supported"))
+            .help("unset that property of the table, or write to another one")),
+        None => Ok(()),
     }
 }
 
@@ -155,53 +194,6 @@ fn check_writable(snapshot: &Snapshot) -> Result<()> {
     };
     Err(Error::invalid(format!("writing to a table with {feature} is not supported"))
         .help("drop that from the table, or write to another one"))
-}
-
-/// Checks that the table has each of the `declared` fields, with a type that holds all its values.
-fn check_fields(declared: &Fields, table: &Fields) -> Result<()> {
-    for field in declared {
-        let Some(index) = find(table, field.name()) else {
-            let names: Vec<&str> = table.iter().map(|field| field.name().as_str()).collect();
-            return Err(Error::invalid(format!("the table has no column \"{}\"", field.name()))
-                .help(format!("its columns are {}", names.join(", "))));
-        };
-        let (declared_type, stored) = (field.data_type(), table[index].data_type());
-        if !holds(declared_type, stored) {
-            let wrong = format!(
-                "column \"{}\" is declared as {}, but is {}",
-                field.name(),
-                type_name(declared_type),
-                type_name(stored)
-            );
-            return Err(Error::invalid(wrong).help("declare it as the Delta table has it, and CAST in the query"));
-        }
-    }
-    Ok(())
-}
-
-/// True if values of type `declared_type` can be stored as `stored` unchanged. The range of numbers is checked for each row.
-fn holds(declared_type: &DataType, stored: &DataType) -> bool {
-    use DataType as T;
-    match (declared_type, stored) {
-        (T::Struct(declared_type), T::Struct(stored)) => {
-            declared_type.len() == stored.len() && check_fields(declared_type, stored).is_ok()
-        }
-        (T::List(declared_type), T::List(stored)) => holds(declared_type.data_type(), stored.data_type()),
-        (T::Map(declared_type, _), T::Map(stored, _)) => {
-            entry_types(declared_type).into_iter().zip(entry_types(stored)).all(|(a, b)| holds(a, b))
-        }
-        (T::Decimal128(_, declared_type), T::Decimal128(_, stored)) => declared_type <= stored,
-        (T::Timestamp(..), T::Timestamp(..)) | (T::Float32, T::Float64) => true,
-        _ => declared_type == stored || (declared_type.is_integer() && stored.is_integer()),
-    }
-}
-
-/// The types of the key and the value of a map.
-fn entry_types(entries: &Field) -> [&DataType; 2] {
-    match entries.data_type() {
-        DataType::Struct(fields) if fields.len() == 2 => [fields[0].data_type(), fields[1].data_type()],
-        _ => [&DataType::Null; 2],
-    }
 }
 
 fn struct_type(fields: &Fields) -> Result<Value> {
@@ -232,7 +224,7 @@ fn delta_type(data_type: &DataType) -> Result<Value> {
         T::Struct(fields) => struct_type(fields)?,
         T::List(item) => json!({"type": "array", "elementType": delta_type(item.data_type())?, "containsNull": true}),
         T::Map(entries, _) => {
-            let [key, value] = entry_types(entries).map(delta_type);
+            let [key, value] = entry_fields(entries).map(|field| delta_type(field.data_type()));
             json!({"type": "map", "keyType": key?, "valueType": value?, "valueContainsNull": true})
         }
         other => {
@@ -244,38 +236,37 @@ fn delta_type(data_type: &DataType) -> Result<Value> {
 
 /// Turns declared rows into those of the table's files.
 pub(super) struct DeltaLayout {
-    declared: SchemaRef,
-    mapping: ColumnMapping,
-    /// The columns that are written, as the table has them; and those of them that are stored in files.
-    table: SchemaRef,
-    pub stored: SchemaRef,
+    location: Location,
+    columns: Columns,
+    /// The written columns that are stored in files, and the others.
+    stored: SchemaRef,
+    partition_columns: Columns,
     partition: Partition,
-    parquet: Settings,
+    pub parquet: Settings,
+    pub signature: Signature,
+    statistics_columns: StatisticsColumns,
 }
 
 impl DeltaLayout {
     /// True if the files of `other` have the same columns and partitions.
     pub fn is_same(&self, other: &DeltaLayout) -> bool {
-        (&self.table, &self.stored) == (&other.table, &other.stored)
+        (&self.columns.table, &self.stored) == (&other.columns.table, &other.stored)
     }
 
-    /// Refuses rows that cannot be written.
-    pub fn check(&self, rows: &Batch) -> Result<()> {
-        let directories = self.partition.directories(&self.convert(rows)?, &self.table)?;
-        directories.keys().try_for_each(|directory| {
-            Partition::check_length(directory).and(self.partition_values(directory).map(drop))
-        })
-    }
-
-    fn convert(&self, rows: &Batch) -> Result<Batch> {
-        let rows = renamed(rows, &self.declared)?;
-        self.mapping.apply(rows.columns(), rows.num_rows()).map_err(|bad| Error::data(bad.reason))
+    /// Uploads `part`, which has the columns `stored`, into the directory of its partition.
+    pub fn upload(&self, part: &mut Part, stored: &Schema, partition_values: PartitionValues) -> Result<TableFile> {
+        let name = format!("{}{}", part.partition, self.signature.new_name("part", "parquet"));
+        let stats = Some(statistics(part, stored, &self.statistics_columns)?);
+        part.upload(&self.location.connect()?, &format!("{}{name}", self.location.directory()))?;
+        let file =
+            DataFile { path: url_encoded(&name), size: part.size, partition_values, deletion_vector: None, stats };
+        Ok(TableFile::new(file))
     }
 
     /// The values in the name of a partition's `directory`, as the log has them.
-    pub fn partition_values(&self, directory: &str) -> Result<BTreeMap<String, Option<String>>> {
+    fn partition_values(&self, directory: &str) -> Result<PartitionValues> {
         let value = |(name, text): (&str, &str)| {
-            let field = self.table.field_with_name(&unescape(name)).map_err(from_arrow)?;
+            let field = self.columns.table.field_with_name(&unescape(name)).map_err(from_arrow)?;
             let value = match (text, field.data_type()) {
                 (NULL, _) if field.is_nullable() => None,
                 (NULL, _) => {
@@ -294,10 +285,44 @@ impl DeltaLayout {
 
 impl Layout for DeltaLayout {
     fn distribute(&self, rows: &Batch) -> Result<BTreeMap<String, Batch>> {
-        self.partition.distribute(&self.convert(rows)?, &self.table)
+        self.partition.distribute(&self.columns.convert(rows)?, &self.columns.table)
     }
 
     fn writer(&self) -> Result<Box<dyn WriteFile>> {
         Ok(Box::new(ParquetWriter::new(&self.stored, &self.parquet)?))
     }
+}
+
+impl TableLayout<TableFile> for DeltaLayout {
+    fn columns(&self) -> &Columns {
+        &self.columns
+    }
+
+    fn check(&self, rows: &Batch) -> Result<()> {
+        let directories = self.partition.directories(&self.columns.convert(rows)?, &self.columns.table)?;
+        directories.keys().try_for_each(|directory| {
+            Partition::check_length(directory).and(self.partition_values(directory).map(drop))
+        })
+    }
+
+    fn partition_keys(&self, rows: &Batch) -> Result<Vec<ArrayRef>> {
+        Ok(self.partition_columns.convert(rows)?.columns().to_vec())
+    }
+
+    fn store(&self, part: &mut Part) -> Result<TableFile> {
+        self.upload(part, &self.stored, self.partition_values(&part.partition)?)
+    }
+
+    fn temporary_file(&self, token: &str) -> Result<(Storage, String)> {
+        Ok((self.location.connect()?, self.location.directory() + &self.signature.temporary_name(token)))
+    }
+}
+
+/// Escapes only the characters that the path of a URL cannot have: delta-rs fails to compact a file whose path has `%2B` for `+`.
+fn url_encoded(path: &str) -> String {
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~/=!$&()+,;@".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    path.bytes().map(encode).collect()
 }

@@ -9,8 +9,9 @@ use highwater_core::batch::from_arrow;
 use highwater_core::error::{Error, Result};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The log of one table.
 pub(super) struct Log {
@@ -26,6 +27,8 @@ pub(super) struct Log {
 pub(super) struct Action {
     pub add: Option<Add>,
     pub remove: Option<Remove>,
+    /// A file of the change data feed.
+    pub cdc: Option<DataFile>,
     #[serde(default)]
     pub txn: Value,
     #[serde(default)]
@@ -53,7 +56,28 @@ pub(super) struct Add {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Remove {
+    pub path: String,
     pub data_change: bool,
+    /// Older writers leave out the size and the partition values.
+    pub size: Option<u64>,
+    pub partition_values: Option<PartitionValues>,
+    pub deletion_vector: Option<Value>,
+}
+
+pub(super) type PartitionValues = BTreeMap<String, Option<String>>;
+
+/// The `remove` action of a file, as long as the log keeps it.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Tombstone {
+    pub path: String,
+    pub deletion_timestamp: Option<i64>,
+    pub deletion_vector: Option<Value>,
+}
+
+#[derive(Deserialize)]
+struct TombstoneRow {
+    remove: Option<Tombstone>,
 }
 
 /// The fields of an `add` action that are needed to read its file.
@@ -64,9 +88,12 @@ pub(super) struct DataFile {
     pub path: String,
     pub size: u64,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub partition_values: BTreeMap<String, Option<String>>,
+    pub partition_values: PartitionValues,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deletion_vector: Option<Value>,
+    /// JSON. Only a writer needs it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stats: Option<String>,
 }
 
 /// A data file as Delta Kernel's scan describes it.
@@ -82,7 +109,7 @@ struct ScanRow {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct ConstantValues {
-    partition_values: Option<BTreeMap<String, Option<String>>>,
+    partition_values: Option<PartitionValues>,
 }
 
 /// The result of [`Log::list`].
@@ -124,12 +151,14 @@ impl Log {
     }
 
     /// The data files of `snapshot`, the oldest first.
-    pub fn files(&self, snapshot: SnapshotRef) -> Result<Vec<DataFile>> {
+    pub fn files(&self, snapshot: SnapshotRef, with_statistics: bool) -> Result<Vec<DataFile>> {
         let mut json = WriterBuilder::new().with_explicit_nulls(true).build::<_, LineDelimited>(Vec::new());
         self.kernel.call(|engine| {
             for found in snapshot.scan_builder().build()?.scan_metadata(engine)? {
                 let mut files = found?.scan_files.apply_selection_vector().try_into_record_batch()?;
-                files.remove_column(files.schema().index_of("stats")?);
+                if !with_statistics {
+                    files.remove_column(files.schema().index_of("stats")?);
+                }
                 json.write(&files)?;
             }
             Ok(())
@@ -142,6 +171,34 @@ impl Log {
             ..row.file
         };
         Ok(rows.into_iter().map(file).collect())
+    }
+
+    /// The files that were removed up to `snapshot`.
+    pub fn tombstones(&self, snapshot: &Snapshot) -> Result<Vec<Tombstone>> {
+        let field = |name: &str, kind: Value| json!({"name": name, "type": kind, "nullable": true, "metadata": {}});
+        let record = |fields: &[Value]| json!({"type": "struct", "fields": fields});
+        let vector = [
+            ("storageType", "string"),
+            ("pathOrInlineDv", "string"),
+            ("sizeInBytes", "integer"),
+            ("cardinality", "long"),
+        ];
+        let remove = record(&[
+            field("path", json!("string")),
+            field("deletionTimestamp", json!("long")),
+            field("deletionVector", record(&vector.map(|(name, kind)| field(name, json!(kind))))),
+        ]);
+        let mut json = WriterBuilder::new().build::<_, LineDelimited>(Vec::new());
+        self.kernel.call(|engine| {
+            let schema = serde_json::from_str(&record(&[field("remove", remove)]).to_string())?;
+            for found in snapshot.log_segment().read_actions(engine, Arc::new(schema))? {
+                json.write(&found?.actions.try_into_record_batch()?)?;
+            }
+            Ok(())
+        })?;
+        json.finish().map_err(from_arrow)?;
+        let rows: Vec<TombstoneRow> = parse_lines(&json.into_inner()).map_err(|error| self.locate(error))?;
+        Ok(rows.into_iter().filter_map(|row| row.remove).collect())
     }
 
     /// Lists the commits from `first` on, and compares them with the listing `before`.
@@ -176,7 +233,7 @@ impl Log {
     }
 }
 
-fn parse_lines<T: DeserializeOwned>(text: &[u8]) -> Result<Vec<T>> {
+pub(super) fn parse_lines<T: DeserializeOwned>(text: &[u8]) -> Result<Vec<T>> {
     let lines = serde_json::Deserializer::from_slice(text).into_iter().collect::<Result<_, _>>();
     lines.map_err(|error| Error::invalid(format!("the log is damaged: {error}")))
 }

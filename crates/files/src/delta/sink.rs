@@ -1,111 +1,58 @@
-//! The sink of a Delta table: each worker writes files and commits of its own.
+//! The sink of a Delta table.
 
-use super::PATH;
-use super::commit::{Committer, check_marker_retention};
-use super::layout::{Declaration, DeltaLayout};
+use super::UPSERT;
+use super::commit::{DeltaLog, check_marker_retention};
+use super::files::TableFile;
+use super::layout::Declaration;
 use super::log::Log;
-use crate::file::sink::Rolling;
-use crate::file::upload::{Parts, UploadPublisher, UploadShard, commits_each_epoch};
-use crate::storage::Location;
-use arrow::datatypes::SchemaRef;
-use highwater_connector::{Changes, Context, Publisher, Shard, ShardName, Sink, Stager, Staging, Table};
-use highwater_core::batch::Batch;
+use crate::file::upload::commits_each_epoch;
+use crate::lake::sink::{LakeSink, upsert_key};
+use crate::lake::{TableFormat, TableLayout, TableLog};
+use highwater_connector::{Sink, Table};
 use highwater_core::error::Result;
-use highwater_format::column_mapping::renamed;
-use std::sync::{Arc, Once};
+use highwater_core::time::Clock;
+use std::sync::Arc;
 use tracing::warn;
 
-/// The sink that `table` describes.
-pub fn sink(table: &Table) -> Result<Arc<dyn Sink>> {
-    Ok(Arc::new(DeltaSink {
-        location: Location::of(&table.options, &PATH)?,
-        schema: Arc::clone(&table.schema),
-        declaration: Arc::new(Declaration::of(table)?),
-        rolling: Rolling::of_uploads(&table.options, true)?,
-        each_epoch: commits_each_epoch(&table.options),
-        has_primary_key: !table.primary_key.is_empty(),
-        warned: Once::new(),
-    }))
+/// The sink that `table` describes, for a query that is `updating` or not.
+pub(super) fn sink_of_rows(table: &Table, updating: bool) -> Result<Arc<dyn Sink>> {
+    let key = upsert_key(table, updating, &UPSERT)?;
+    let format = DeltaFormat {
+        declaration: Arc::new(Declaration::of(table, !key.is_empty())?),
+        needs_markers: !commits_each_epoch(&table.options),
+        ignores_key: key != table.primary_key && !table.options.is_given(&UPSERT),
+    };
+    Ok(Arc::new(LakeSink::new(format, table, key)?))
 }
 
-struct DeltaSink {
-    location: Location,
-    schema: SchemaRef,
+struct DeltaFormat {
     declaration: Arc<Declaration>,
-    rolling: Rolling,
-    each_epoch: bool,
-    has_primary_key: bool,
-    warned: Once,
+    /// True for exactly once.
+    needs_markers: bool,
+    ignores_key: bool,
 }
 
-impl DeltaSink {
-    fn writer(&self, shard: Option<&ShardName>, context: &Context) -> Result<(Parts, Box<Committer>)> {
-        let committer = Committer::open(Log::open(&self.location)?, &self.declaration, shard, &context.clock)?;
-        if self.has_primary_key {
-            self.warned.call_once(|| {
-                let path = format!("{}{}", self.location.origin, self.location.key);
-                warn!(path, "a Delta sink only appends: rows with the same PRIMARY KEY are all written");
-            });
-        }
-        let parts = Parts::new(Arc::clone(&committer.layout) as _, Some(self.rolling.clone()), &context.clock);
-        Ok((parts, Box::new(committer)))
-    }
-}
+impl TableFormat for DeltaFormat {
+    type File = TableFile;
+    const HOW: &'static str = "commits with a txn marker";
 
-impl Sink for DeltaSink {
-    fn single(&self) -> bool {
-        false
-    }
-
-    fn open(&self, _shard: usize, _shards: usize, context: &Context) -> Result<Box<dyn Shard>> {
-        let (parts, committer) = self.writer(None, context)?;
-        Ok(Box::new(UploadShard::new(parts, committer, self.each_epoch)))
-    }
-
-    fn changes(&self) -> Changes {
-        Changes::AppendOnly
-    }
-
-    fn staging(&self) -> Option<&dyn Staging> {
-        Some(self)
-    }
-}
-
-impl Staging for DeltaSink {
-    fn how(&self) -> &'static str {
-        "commits with a txn marker"
-    }
-
-    fn records(&self) -> SchemaRef {
-        Arc::clone(&self.schema)
-    }
-
-    fn stager(&self, _shard: usize, _shards: usize, _context: &Context) -> Result<Box<dyn Stager>> {
-        let log = Log::open(&self.location)?;
+    fn layout(&self, _clock: &Arc<dyn Clock>) -> Result<Arc<dyn TableLayout<TableFile>>> {
+        let log = Log::open(&self.declaration.location)?;
         let snapshot = log.latest()?;
-        let layout = snapshot
-            .as_deref()
-            .map_or(Ok(()), check_marker_retention)
-            .and(self.declaration.layout(snapshot.as_deref()));
-        Ok(Box::new(DeltaStager { records: self.records(), layout: layout.map_err(|error| log.locate(error))? }))
+        let checked = snapshot.as_deref().filter(|_| self.needs_markers).map_or(Ok(()), check_marker_retention);
+        let layout = checked.and(self.declaration.layout(snapshot.as_deref()));
+        Ok(Arc::new(layout.map_err(|error| log.locate(error))?))
     }
 
-    fn publisher(&self, shard: &ShardName, context: &Context) -> Result<Box<dyn Publisher>> {
-        let (parts, committer) = self.writer(Some(shard), context)?;
-        let published = committer.published();
-        Ok(Box::new(UploadPublisher::new(parts, committer, published)))
-    }
-}
-
-/// Keeps rows that the table cannot take out of checkpoints.
-struct DeltaStager {
-    records: SchemaRef,
-    layout: DeltaLayout,
-}
-
-impl Stager for DeltaStager {
-    fn stage(&mut self, rows: Batch) -> Result<Batch> {
-        self.layout.check(&rows)?;
-        renamed(&rows, &self.records)
+    fn open(&self, markers: &[String], clock: &Arc<dyn Clock>) -> Result<Box<dyn TableLog<TableFile>>> {
+        let log = DeltaLog::open(&self.declaration, markers, self.needs_markers, clock)?;
+        if self.ignores_key {
+            let path = format!("{}{}", self.declaration.location.origin, self.declaration.location.key);
+            warn!(
+                path,
+                "rows with the same PRIMARY KEY are all appended; with 'write.upsert.enabled' = 'true' they replace each other"
+            );
+        }
+        Ok(Box::new(log))
     }
 }

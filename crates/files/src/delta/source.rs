@@ -3,20 +3,24 @@
 //! The names of the splits are all that a checkpoint keeps, so each name has the table's id and the next commit to read. A split
 //! without a file records that for an empty snapshot, and for commits without rows.
 
+use super::change_feed::{self, Change};
 use super::log::{Action, DataFile, Listing, Log};
-use super::read::{Projection, is_vacuumed};
-use super::split::{DeltaSplit, Scan};
-use super::{FOLLOW, FOLLOW_INTERVAL, IGNORE_CHANGES, IGNORE_DELETES, PATH, SKIP_CHANGES, STARTING_VERSION, VERSION};
+use super::read::{Projection, Selection, deleted_rows, is_vacuumed, read_rows};
+use super::{
+    CHANGE_FEED, FOLLOW, FOLLOW_INTERVAL, IGNORE_CHANGES, IGNORE_DELETES, PATH, SKIP_CHANGES, STARTING_VERSION, VERSION,
+};
 use crate::file::PARTITION;
 use crate::file::file_split::END;
+use crate::lake::split::{DataFileSplit, ReadFile};
+use crate::lake::{Visit, replaced};
 use crate::storage::Location;
 use crate::storage::budget::Budgets;
 use arrow::datatypes::{Schema, SchemaRef};
 use delta_kernel::engine::arrow_conversion::TryFromKernel;
 use delta_kernel::{Snapshot, Version};
-use highwater_connector::{Context, Options, RowOrder, Source, Split, SplitStart, Table};
+use highwater_connector::{Context, Gives, Options, RowOrder, Source, Split, SplitStart, Table};
 use highwater_core::batch::from_arrow;
-use highwater_core::error::{Error, Result};
+use highwater_core::error::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -31,13 +35,14 @@ pub fn source(table: &Table, columns: &[usize]) -> Result<Arc<dyn Source>> {
     let options = &table.options;
     // The log defines how the table is partitioned; a declaration may repeat it.
     options.text(&PARTITION);
+    let follow = options.flag(&FOLLOW)?.then(|| Follow::of(options)).transpose()?;
     let scan = Scan {
+        gives_changes: follow.as_ref().is_some_and(|follow| follow.reads_changes),
         location: Location::of(options, &PATH)?,
         version: options.if_given(&VERSION, Options::whole)?,
         schema: Arc::new(table.schema.project(columns).map_err(from_arrow)?),
         projection: OnceLock::new(),
     };
-    let follow = options.flag(&FOLLOW)?.then(|| Follow::of(options)).transpose()?;
     Ok(Arc::new(DeltaSource {
         scan: Arc::new(scan),
         follow,
@@ -65,8 +70,49 @@ struct DeltaSource {
     accept_gap: AtomicBool,
 }
 
+/// The table that the splits of a source read.
+struct Scan {
+    location: Location,
+    version: Option<u64>,
+    schema: SchemaRef,
+    gives_changes: bool,
+    projection: OnceLock<Projection>,
+}
+
+impl Scan {
+    /// The columns that are read, as the table had them at the first call.
+    fn projection(&self, log: &Log) -> Result<&Projection> {
+        if let Some(projection) = self.projection.get() {
+            return Ok(projection);
+        }
+        let projection = Projection::new(log, &*log.snapshot(self.version)?, &self.schema)?;
+        Ok(self.projection.get_or_init(|| projection))
+    }
+
+    fn read(&self, file: &DataFile, change: &Change, visit: Visit) -> Result<()> {
+        let log = Log::open(&self.location)?;
+        let mut read = || {
+            let projection = self.projection(&log)?;
+            if self.gives_changes {
+                return change.read(&log, projection, file, visit);
+            }
+            let deleted = deleted_rows(&log, file.deletion_vector.as_ref())?;
+            read_rows(&log, projection, file, &Selection::AllBut(&deleted), visit)
+        };
+        match read() {
+            Err(error) if error.kind() != ErrorKind::Unavailable && is_vacuumed(&log, file)? => {
+                Err(Error::invalid("the data file or its deletion vector does not exist: has VACUUM deleted it?").help(
+                    "start with --accept-gap to go on without its rows, and raise the table's delta.deletedFileRetentionDuration",
+                ))
+            }
+            outcome => outcome,
+        }
+    }
+}
+
 /// The options for following the log.
 struct Follow {
+    reads_changes: bool,
     interval: Duration,
     start: Start,
     ignore_deletes: bool,
@@ -95,12 +141,14 @@ impl Follow {
                 text.parse().map_err(|_| options.wrong(&STARTING_VERSION, "it is neither a version nor 'latest'"))?,
             ),
         };
+        let reads_changes = options.flag(&CHANGE_FEED)?;
         Ok(Follow {
+            reads_changes,
             interval: options.duration(&FOLLOW_INTERVAL)?,
             start,
-            ignore_deletes: options.flag(&IGNORE_DELETES)?,
-            skip_changes: options.flag(&SKIP_CHANGES)?,
-            ignore_changes: options.flag(&IGNORE_CHANGES)?,
+            ignore_deletes: !reads_changes && options.flag(&IGNORE_DELETES)?,
+            skip_changes: !reads_changes && options.flag(&SKIP_CHANGES)?,
+            ignore_changes: !reads_changes && options.flag(&IGNORE_CHANGES)?,
         })
     }
 
@@ -118,7 +166,7 @@ impl Follow {
         Err(Error::invalid(format!(
             "version {version} deletes or updates rows, and only appended rows can be followed"
         ))
-        .help("set 'skipChangeCommits' = 'true' to skip such commits, or 'ignoreChanges' = 'true' to read their files"))
+        .help("set 'readChangeFeed' = 'true' to read the changes, 'skipChangeCommits' = 'true' to skip such commits, or 'ignoreChanges' = 'true' to read their files"))
     }
 }
 
@@ -127,6 +175,8 @@ impl Follow {
 struct SplitName {
     #[serde(skip_serializing_if = "Option::is_none")]
     file: Option<DataFile>,
+    #[serde(default, skip_serializing_if = "Change::is_default")]
+    change: Change,
     /// The first version that was not read when the split was found.
     next: Version,
     table: String,
@@ -134,16 +184,25 @@ struct SplitName {
 
 impl SplitName {
     /// The names of the splits of `files`; at least one.
-    fn all(files: Vec<DataFile>, next: Version, table: &str) -> Vec<String> {
-        let name = |file| {
-            serde_json::to_string(&SplitName { file, next, table: table.to_owned() }).expect("its keys are strings")
+    fn all(files: Vec<(DataFile, Change)>, next: Version, table: &str) -> Vec<String> {
+        let name = |file, change| {
+            serde_json::to_string(&SplitName { file, change, next, table: table.to_owned() })
+                .expect("its keys are strings")
         };
-        if files.is_empty() { vec![name(None)] } else { files.into_iter().map(Some).map(name).collect() }
+        if files.is_empty() {
+            return vec![name(None, Change::default())];
+        }
+        files.into_iter().map(|(file, change)| name(Some(DataFile { stats: None, ..file }), change)).collect()
     }
 
     fn parse(name: &str) -> Result<SplitName> {
         serde_json::from_str(name).map_err(|_| Error::invalid(format!("'{name}' is no split of a Delta table")))
     }
+}
+
+/// `files` whose rows are added.
+fn inserted(files: Vec<DataFile>) -> Vec<(DataFile, Change)> {
+    files.into_iter().map(|file| (file, Change::default())).collect()
 }
 
 fn id_of(snapshot: &Snapshot) -> &str {
@@ -155,8 +214,7 @@ impl DeltaSource {
     fn check_table(&self, log: &Log, id: &str) -> Result<()> {
         let snapshot = log.snapshot(self.scan.version)?;
         if id != id_of(&snapshot) {
-            let error = Error::invalid("the table was replaced by another").help("read it with a new pipeline");
-            return Err(log.locate(error));
+            return Err(log.locate(replaced("read it with a new pipeline")));
         }
         let now = Projection::new(log, &snapshot, &self.scan.schema)?;
         let same = |known: &Projection| {
@@ -182,8 +240,8 @@ impl DeltaSource {
         Ok(skips)
     }
 
-    /// The new files of commit `version`.
-    fn files_of(&self, log: &Log, follow: &Follow, id: &str, version: Version) -> Result<Vec<DataFile>> {
+    /// The files with the new rows or the changes of commit `version`.
+    fn files_of(&self, log: &Log, follow: &Follow, id: &str, version: Version) -> Result<Vec<(DataFile, Change)>> {
         let actions = log.commit(version)?.ok_or_else(|| {
             let help =
                 "use --accept-gap to go on with the oldest commit, and raise the table's delta.logRetentionDuration";
@@ -192,7 +250,12 @@ impl DeltaSource {
         if actions.iter().any(Action::alters_table) {
             self.check_table(log, id)?;
         }
-        follow.files(version, actions).map_err(|error| log.locate(error))
+        let files = if follow.reads_changes {
+            change_feed::changes(actions)
+        } else {
+            follow.files(version, actions).map(inserted)
+        };
+        files.map_err(|error| log.locate(error))
     }
 }
 
@@ -205,8 +268,18 @@ impl Source for DeltaSource {
         self.follow.is_none()
     }
 
+    fn gives(&self) -> Gives {
+        if self.scan.gives_changes { Gives::Changes } else { Gives::Rows }
+    }
+
+    fn skips_earlier_rows(&self) -> bool {
+        self.follow
+            .as_ref()
+            .is_some_and(|follow| follow.reads_changes && !matches!(follow.start, Start::Snapshot | Start::Commit(0)))
+    }
+
     fn row_order(&self) -> RowOrder {
-        RowOrder::Unordered
+        if self.scan.gives_changes { RowOrder::AcrossSplits } else { RowOrder::Unordered }
     }
 
     fn has_consecutive_splits(&self) -> bool {
@@ -224,7 +297,7 @@ impl Source for DeltaSource {
         self.scan.projection.get_or_init(|| projection);
         let (table, latest) = (id_of(&snapshot).to_owned(), snapshot.version());
         let (next, files) = match self.follow.as_ref().map_or(Start::Snapshot, |follow| follow.start) {
-            Start::Snapshot => (latest + 1, log.files(snapshot)?),
+            Start::Snapshot => (latest + 1, inserted(log.files(snapshot, false)?)),
             Start::Latest => (latest + 1, Vec::new()),
             Start::Commit(version) if version <= latest + 1 => (version, Vec::new()),
             Start::Commit(version) => {
@@ -253,9 +326,9 @@ impl Source for DeltaSource {
         let end = versions.last().map_or(first, |latest| latest + 1).min(limit);
         let mut files = Vec::new();
         for version in first..end {
-            for file in self.files_of(&log, follow, &table, version)? {
+            for (file, change) in self.files_of(&log, follow, &table, version)? {
                 if !self.skips(&log, &file)? {
-                    files.push(file);
+                    files.push((file, change));
                 }
             }
         }
@@ -306,9 +379,15 @@ impl Source for DeltaSource {
 
     fn open(&self, splits: &[SplitStart], context: &Context) -> Result<Vec<Box<dyn Split>>> {
         let open = |start: &SplitStart| -> Result<Box<dyn Split>> {
-            let file = SplitName::parse(&start.name)?.file;
+            let SplitName { file, change, .. } = SplitName::parse(&start.name)?;
             let permit = self.budgets.permit(file.as_ref().map_or(0, |file| file.size));
-            Ok(Box::new(DeltaSplit::new(&self.scan, file, start.position.unwrap_or(0), permit, &context.clock)))
+            let scan = Arc::clone(&self.scan);
+            let file = file.map(|file| {
+                let path = file.path.clone();
+                let read: ReadFile = Box::new(move |visit| scan.read(&file, &change, visit));
+                (path, read)
+            });
+            Ok(Box::new(DataFileSplit::new(file, start.position.unwrap_or(0), permit, &context.clock)))
         };
         splits.iter().map(open).collect()
     }

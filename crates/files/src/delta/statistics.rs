@@ -1,6 +1,7 @@
 //! The statistics of a data file, by which readers skip it. They come from the file's Parquet footer.
 
-use crate::file::upload::{Part, temporary_error};
+use crate::file::upload::Part;
+use crate::lake::parquet_file::footer_of;
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::compute::{SortOptions, sort_limit};
 use arrow::datatypes::{DataType, Schema, TimestampMicrosecondType};
@@ -11,15 +12,20 @@ use highwater_core::error::{Error, Result};
 use highwater_format::declared::same_name;
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use parquet::errors::ParquetError;
-use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
+use parquet::file::metadata::ParquetMetaData;
 use serde_json::json;
 use std::collections::BTreeSet;
-use std::io::{self, Read, Seek, SeekFrom};
 
 /// The columns that have statistics, as the table's properties choose them.
 pub(super) enum StatisticsColumns {
     First(u64),
     Named(Vec<String>),
+}
+
+impl Default for StatisticsColumns {
+    fn default() -> Self {
+        StatisticsColumns::First(32)
+    }
 }
 
 impl StatisticsColumns {
@@ -44,21 +50,8 @@ impl StatisticsColumns {
 
 /// The `stats` of the `add` action for `part`, which has the columns `schema`.
 pub(super) fn statistics(part: &mut Part, schema: &Schema, columns: &StatisticsColumns) -> Result<String> {
-    let footer = footer(&mut part.content).map_err(temporary_error)?;
-    let text = ParquetMetaDataReader::decode_metadata(&footer)
-        .and_then(|footer| to_json(&footer, schema, columns, &part.nan_columns));
+    let text = to_json(&footer_of(part)?, schema, columns, &part.nan_columns);
     text.map_err(|error| Error::internal(format!("the statistics of a file cannot be read: {error}")))
-}
-
-fn footer(file: &mut (impl Read + Seek)) -> io::Result<Vec<u8>> {
-    // A file ends with the footer, its length, and four magic bytes.
-    let mut length = [0; 4];
-    file.seek(SeekFrom::End(-8))?;
-    file.read_exact(&mut length)?;
-    let mut footer = vec![0; u32::from_le_bytes(length) as usize];
-    file.seek(SeekFrom::End(-8 - footer.len() as i64))?;
-    file.read_exact(&mut footer)?;
-    Ok(footer)
 }
 
 /// The JSON is put together as text, because decimals must keep all their digits.

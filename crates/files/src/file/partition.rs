@@ -10,7 +10,7 @@ use arrow::array::{Array, ArrayRef, AsArray, StringArray, TimestampMicrosecondAr
 use arrow::compute::{CastOptions, cast, cast_with_options, take};
 use arrow::datatypes::{DataType, Schema, SchemaRef, TimeUnit};
 use highwater_connector::metadata::convert;
-use highwater_connector::{MetadataColumn, MetadataSpec, Polled, Split};
+use highwater_connector::{MetadataColumn, MetadataSpec, Partitioner, Polled, Split};
 use highwater_core::batch::{Batch, batch_of, take_rows, type_name};
 use highwater_core::error::{Error, Result, nearest};
 use highwater_format::declared::{DeclaredField, column_called, same_name};
@@ -211,6 +211,12 @@ impl Partition {
                 ))
             },
         )
+    }
+}
+
+impl Partitioner for Partition {
+    fn partition_keys(&self, rows: &Batch) -> Vec<ArrayRef> {
+        self.directories.iter().map(|index| Arc::clone(rows.column(*index))).collect()
     }
 }
 

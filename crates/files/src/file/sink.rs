@@ -18,7 +18,8 @@ use super::partition::Partition;
 use super::{PATH, check_access, check_changelog_columns, format_of, partition_of, place_of};
 use arrow::datatypes::SchemaRef;
 use highwater_connector::{
-    Changes, Context, OptionSpec, Options, Preset, Publisher, Shard, ShardName, Sink, Stager, Staging, Table, Takes,
+    Changes, Context, OptionSpec, Options, Partitioner, Preset, Publisher, Shard, ShardName, Sink, Stager, Staging,
+    Table, Takes,
 };
 use highwater_core::access;
 use highwater_core::batch::Batch;
@@ -74,6 +75,13 @@ pub(crate) const OPEN_MAX: OptionSpec = OptionSpec::writing(
     "how many partitions a worker writes at once; beyond it the file written longest ago is completed, and further rows of its partition wait in memory until the files roll",
 );
 
+pub(crate) const SHUFFLE: OptionSpec = OptionSpec::writing(
+    "sink.shuffle-by-partition.enable",
+    Takes::Flag,
+    Preset::Is("true"),
+    "whether the appended rows of a partition go to one worker, which makes fewer files; with `false` all workers share the work of a busy partition",
+);
+
 pub(super) const OVERWRITE: OptionSpec = OptionSpec::writing(
     "sink.overwrite",
     Takes::Flag,
@@ -103,6 +111,7 @@ pub struct FileSink {
     pub(super) rolling: Option<Rolling>,
     pub(super) overwrite: bool,
     changes: Changes,
+    shuffles: bool,
 }
 
 /// When a part is complete, and how many may be open.
@@ -182,6 +191,7 @@ impl FileSink {
             format,
             compression,
             table: Arc::clone(&table.schema),
+            shuffles: options.flag(&SHUFFLE)? && partition.depth() > 0,
             partition,
             schema,
             rolling,
@@ -271,6 +281,10 @@ impl Sink for FileSink {
 
     fn staging(&self) -> Option<&dyn Staging> {
         Some(self)
+    }
+
+    fn partitioner(&self) -> Option<&dyn Partitioner> {
+        self.shuffles.then_some(&self.partition)
     }
 }
 

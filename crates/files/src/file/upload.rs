@@ -1,4 +1,4 @@
-//! Encodes rows into parts that are uploaded whole, for files in stores and for Delta tables.
+//! Encodes rows into parts that are uploaded whole, for files in stores and for tables of a lake.
 //!
 //! ```text
 //! rows ─▶ Parts: an open part for each partition ─▶ complete Part ── Destination::upload … Destination::commit
@@ -8,9 +8,11 @@
 
 mod publisher;
 mod shard;
+mod upserts;
 
 pub(crate) use publisher::UploadPublisher;
 pub(crate) use shard::{UploadShard, commits_each_epoch};
+pub(crate) use upserts::{Key, UpsertBuffer};
 
 use super::backlog::Backlog;
 use super::sink::Rolling;
@@ -19,9 +21,10 @@ use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::{Float32Type, Float64Type};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
+use highwater_core::fail;
 use highwater_core::time::{Clock, Epoch};
 use highwater_format::WriteFile;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, Seek, Write};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +35,7 @@ const MEMORY_BYTES: usize = 1 << 20;
 
 /// The directories and the format of a table's files.
 pub(crate) trait Layout: Send + Sync {
-    /// The rows that belong into each directory, with only the columns that are stored in files.
+    /// The rows of each [partition](Part::partition), with only the columns that are stored in files.
     fn distribute(&self, rows: &Batch) -> Result<BTreeMap<String, Batch>>;
     /// A writer for the next file.
     fn writer(&self) -> Result<Box<dyn WriteFile>>;
@@ -52,15 +55,29 @@ pub(crate) trait Destination: Send {
 
 /// The content of a file.
 pub struct Part {
-    /// The partition's directory, with a slash at its end; empty without partitions.
-    pub directory: String,
+    pub kind: PartKind,
+    /// The partition as the layout names it: usually its directory with a slash at the end, which is empty without partitions.
+    pub partition: String,
     pub content: SpooledTempFile,
     pub size: u64,
     /// Indexes of the columns that have a NaN, which the statistics of Parquet leave out.
     pub nan_columns: BTreeSet<usize>,
 }
 
+/// The meaning of a part's content.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum PartKind {
+    Rows,
+    /// The [keys](Key) that a round of upserts deletes, 16 bytes each. It follows the round's parts, which have no key twice.
+    DeletedKeys,
+}
+
 impl Part {
+    fn new(kind: PartKind, partition: &str) -> Part {
+        let content = SpooledTempFile::new(MEMORY_BYTES);
+        Part { kind, partition: partition.to_owned(), content, size: 0, nan_columns: BTreeSet::new() }
+    }
+
     /// Writes the part to `key`.
     pub fn upload(&mut self, storage: &Storage, key: &str) -> Result<()> {
         self.content.rewind().map_err(temporary_error)?;
@@ -90,20 +107,39 @@ pub(crate) struct Parts {
     rolling: Option<Rolling>,
     clock: Arc<dyn Clock>,
     open: BTreeMap<String, OpenPart>,
-    complete: Vec<Part>,
+    complete: VecDeque<Part>,
+    upserts: Option<UpsertBuffer>,
     backlog: Backlog,
     writes: u64,
     /// Time of the first row since the last commit.
     since: Option<Duration>,
-    /// True if a part has reached `sink.rolling.bytes`.
+    /// True if a part has reached `sink.rolling.bytes`, or the upserts their limit.
     full: bool,
 }
 
-struct OpenPart {
+/// A part that is being encoded.
+pub(crate) struct OpenPart {
     part: Part,
     writer: Box<dyn WriteFile>,
     /// Number of its last write, to find the part that was written longest ago.
     written: u64,
+}
+
+impl OpenPart {
+    pub fn new(partition: &str, writer: Box<dyn WriteFile>) -> OpenPart {
+        OpenPart { part: Part::new(PartKind::Rows, partition), writer, written: 0 }
+    }
+
+    pub fn write(&mut self, rows: &Batch) -> Result<()> {
+        self.writer.write(rows)?;
+        self.part.nan_columns.extend((0..rows.num_columns()).filter(|index| has_nan(rows.column(*index))));
+        self.part.append(&self.writer.take()?)
+    }
+
+    pub fn finish(mut self) -> Result<Part> {
+        self.part.append(&self.writer.finish()?)?;
+        Ok(self.part)
+    }
 }
 
 impl Parts {
@@ -114,7 +150,8 @@ impl Parts {
             rolling,
             clock,
             open: BTreeMap::new(),
-            complete: Vec::new(),
+            complete: VecDeque::new(),
+            upserts: None,
             backlog: Backlog::default(),
             writes: 0,
             since: None,
@@ -122,11 +159,36 @@ impl Parts {
         }
     }
 
-    fn write(&mut self, rows: &Batch) -> Result<()> {
+    /// Lets rows pass `upserts` on their way into parts.
+    pub fn with_upserts(self, upserts: Option<UpsertBuffer>) -> Parts {
+        Parts { upserts, ..self }
+    }
+
+    pub fn write(&mut self, rows: &Batch) -> Result<()> {
         if rows.num_rows() == 0 {
             return Ok(());
         }
         self.since.get_or_insert(self.clock.monotonic());
+        let Some(upserts) = &mut self.upserts else { return self.encode(rows) };
+        upserts.add(rows)?;
+        if upserts.is_full() {
+            self.close_round()?;
+            self.full = true;
+        }
+        Ok(())
+    }
+
+    /// Gives the complete parts to `upload`. One for which it fails is given again in the next call.
+    pub fn upload_complete(&mut self, mut upload: impl FnMut(&mut Part) -> Result<()>) -> Result<()> {
+        while let Some(part) = self.complete.front_mut() {
+            upload(part)?;
+            self.complete.pop_front();
+            fail::point("publish.mid")?;
+        }
+        Ok(())
+    }
+
+    fn encode(&mut self, rows: &Batch) -> Result<()> {
         for (directory, rows) in self.layout.distribute(rows)? {
             if !self.backlog.keep(&directory, &rows)? {
                 self.write_part(&directory, &rows)?;
@@ -139,9 +201,7 @@ impl Parts {
         let mut open = self.open.remove(directory).map_or_else(|| self.begin(directory), Ok)?;
         self.writes += 1;
         open.written = self.writes;
-        open.writer.write(rows)?;
-        open.part.append(&open.writer.take()?)?;
-        open.part.nan_columns.extend((0..rows.num_columns()).filter(|index| has_nan(rows.column(*index))));
+        open.write(rows)?;
         if self.rolling.as_ref().is_some_and(|rolling| open.writer.size() >= rolling.bytes) {
             self.full = true;
             return self.close(open);
@@ -161,36 +221,51 @@ impl Parts {
         if self.rolling.as_ref().is_some_and(|rolling| self.open.len() >= rolling.open_max) {
             let oldest = self.open.iter().min_by_key(|(_, open)| open.written).map(|(directory, _)| directory.clone());
             if let Some(oldest) = oldest.and_then(|directory| self.open.remove(&directory)) {
-                self.backlog.defer(&oldest.part.directory);
+                self.backlog.defer(&oldest.part.partition);
                 self.close(oldest)?;
             }
         }
-        let content = SpooledTempFile::new(MEMORY_BYTES);
-        let part = Part { directory: directory.to_owned(), content, size: 0, nan_columns: BTreeSet::new() };
-        Ok(OpenPart { part, writer: self.layout.writer()?, written: 0 })
+        Ok(OpenPart::new(directory, self.layout.writer()?))
     }
 
-    fn close(&mut self, OpenPart { mut part, writer, .. }: OpenPart) -> Result<()> {
-        part.append(&writer.finish()?)?;
-        self.complete.push(part);
+    fn close(&mut self, open: OpenPart) -> Result<()> {
+        self.complete.push_back(open.finish()?);
         Ok(())
     }
 
     /// Completes all parts, for a commit.
-    fn close_all(&mut self) -> Result<()> {
-        self.write_backlog()?;
-        self.backlog = Backlog::default();
+    pub fn close_all(&mut self) -> Result<()> {
         if self.is_single() && self.open.is_empty() {
             // There is a file even if there are no rows.
             let empty = self.begin("")?;
             self.close(empty)?;
         }
+        self.close_round()?;
         (self.since, self.full) = (None, false);
-        std::mem::take(&mut self.open).into_values().try_for_each(|open| self.close(open))
+        Ok(())
+    }
+
+    /// Encodes the rows that wait, and completes the open parts.
+    fn close_round(&mut self) -> Result<()> {
+        let round = self.upserts.as_mut().and_then(UpsertBuffer::take);
+        let deleted_keys = round.map(|round| round.reduce(|rows| self.encode(rows))).transpose()?;
+        self.write_backlog()?;
+        self.backlog = Backlog::default();
+        std::mem::take(&mut self.open).into_values().try_for_each(|open| self.close(open))?;
+        if let Some(keys) = deleted_keys {
+            let mut part = Part::new(PartKind::DeletedKeys, "");
+            part.append(&Vec::from_iter(keys.into_iter().flat_map(Key::to_le_bytes)))?;
+            self.complete.push_back(part);
+        }
+        Ok(())
     }
 
     fn is_single(&self) -> bool {
         self.rolling.is_none()
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.full
     }
 
     fn has_rows(&self) -> bool {

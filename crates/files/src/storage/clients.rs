@@ -81,10 +81,11 @@ const GOOGLE: Cloud = Cloud {
     general: &[Setting("base_url", Some(&GS_ENDPOINT), &["GOOGLE_BASE_URL"])],
     credentials: &[
         Setting("service_account_key", Some(&GS_KEY), &["GOOGLE_SERVICE_ACCOUNT_KEY"]),
+        Setting("bearer_token", Some(&GS_TOKEN), &[]),
         Setting("service_account", None, &["GOOGLE_SERVICE_ACCOUNT"]),
         Setting("application_credentials", None, &["GOOGLE_APPLICATION_CREDENTIALS"]),
     ],
-    logins: &[&["service_account_key"], &["service_account"], &["application_credentials"]],
+    logins: &[&["service_account_key"], &["service_account"], &["application_credentials"], &["bearer_token"]],
     instance: &[],
     hint: "set 'gs.service-account-key', or GOOGLE_APPLICATION_CREDENTIALS",
 };
@@ -136,13 +137,11 @@ impl ClientSettings {
         if let Service::S3 { .. } = service {
             check_encryption(options)?;
         }
-        let mut given = BTreeMap::new();
-        for spec in OPTIONS.iter().filter(|spec| prefixes.iter().any(|prefix| spec.name.starts_with(prefix))) {
-            given.extend(
-                options.each(spec).map(|(part, value)| (spec.of(part).name.into_owned(), Secret::new(&value.text))),
-            );
-        }
-        Ok(ClientSettings { service, given })
+        Ok(ClientSettings { service, given: given_options(options, prefixes) })
+    }
+
+    pub fn new(service: Service, given: BTreeMap<String, Secret>) -> ClientSettings {
+        ClientSettings { service, given }
     }
 
     /// Makes the client. No request is sent.
@@ -194,9 +193,13 @@ impl ClientSettings {
         let mode = if source == CredentialSource::Instance { "instance" } else { "keys" };
         let given = [(CREDENTIALS.name, mode), (S3_REGION.name, region)];
         let given = given.map(|(name, value)| (name.to_owned(), Secret::new(value))).into();
-        let settings = ClientSettings { service: Service::Local, given };
-        let mut builder = AmazonS3Builder::new().with_bucket_name("none").with_client_options(settings.http()?);
-        for (key, value) in settings.config(&S3)? {
+        ClientSettings { service: Service::Local, given }.credentials_client()
+    }
+
+    /// A client of S3 that is only asked for its credentials.
+    pub fn credentials_client(&self) -> Result<AmazonS3> {
+        let mut builder = AmazonS3Builder::new().with_bucket_name("none").with_client_options(self.http()?);
+        for (key, value) in self.config(&S3)? {
             builder = builder.with_config(key.parse().map_err(invalid)?, value);
         }
         builder.with_retry(retry()).build().map_err(invalid)
@@ -326,8 +329,19 @@ impl ClientSettings {
     }
 }
 
+/// The values of those options of stores that begin with one of `prefixes`.
+pub(super) fn given_options(options: &Options, prefixes: &[&str]) -> BTreeMap<String, Secret> {
+    let mut given = BTreeMap::new();
+    for spec in OPTIONS.iter().filter(|spec| prefixes.iter().any(|prefix| spec.name.starts_with(prefix))) {
+        given.extend(
+            options.each(spec).map(|(part, value)| (spec.of(part).name.into_owned(), Secret::new(&value.text))),
+        );
+    }
+    given
+}
+
 /// Refuses a key that the kind of server-side encryption would ignore, and a missing one.
-fn check_encryption(options: &Options) -> Result<()> {
+pub(super) fn check_encryption(options: &Options) -> Result<()> {
     let kind = options.choice(&S3_SSE_TYPE)?;
     if options.is_given(&S3_SSE_KMS_KEY) && !matches!(kind, "sse-kms" | "dsse-kms") {
         return Err(options.wrong(&S3_SSE_KMS_KEY, "it needs 's3.sse.type' = 'sse-kms' or 'dsse-kms'"));

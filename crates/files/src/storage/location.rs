@@ -27,8 +27,7 @@ impl Location {
     /// Reads option `path`, a URL or a local path, and the options of its store.
     pub fn of(options: &Options, path: &OptionSpec) -> Result<Location> {
         let text = options.required(path)?;
-        let parsed = if is_url(text) { parse_url(text) } else { parse_local(text) };
-        let (service, origin, key) = parsed.map_err(|error| options.value_error(path, error))?;
+        let (service, origin, key) = parse(text).map_err(|error| options.value_error(path, error))?;
         Ok(Location { origin, key, settings: ClientSettings::of(service, options)?, storage: Arc::default() })
     }
 
@@ -49,6 +48,11 @@ impl Location {
             .map_err(|error| error.within(format!("\"{}{}\"", self.origin, self.key)))?;
         Ok(self.storage.get_or_init(|| storage).clone())
     }
+}
+
+/// The store of a URL or a local path, its origin, and the key.
+pub(super) fn parse(text: &str) -> Result<(Service, String, String)> {
+    if is_url(text) { parse_url(text) } else { parse_local(text) }
 }
 
 fn parse_local(text: &str) -> Result<(Service, String, String)> {

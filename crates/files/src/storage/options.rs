@@ -89,6 +89,9 @@ pub(super) const GS_KEY: OptionSpec = OptionSpec::both(
     "the JSON key of a Google service account: `${file:key.json}`",
 );
 
+/// No option of tables: a catalog hands it out.
+pub(super) const GS_TOKEN: OptionSpec = OptionSpec::both("gs.token", Takes::Secret, Preset::None(""), "");
+
 pub(super) const AZURE_ENDPOINT: OptionSpec = OptionSpec::both(
     "azure.endpoint",
     Takes::Text,

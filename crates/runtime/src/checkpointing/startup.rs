@@ -16,6 +16,7 @@ use crate::checkpointing::custom_state;
 use crate::dataflow::local::Local;
 use crate::process::spawn::start_ticks;
 use crate::sink::publisher::{Refusals, publish_staged};
+use crate::sink::shared_commits::{commit_leftovers, shared_commits_of};
 use crate::source::resumption::resume_sources;
 use crate::source::suspect::Suspect;
 use highwater_checkpoint::log::{Committed, Log, Order, Record, Starter};
@@ -470,23 +471,16 @@ fn publish_all(
     for (id, sink) in plan.sinks().filter(|(_, sink)| due(sink)) {
         let step = &plan.steps[id].name;
         let shards = if sink.sink.single() { 1 } else { manifest.workers as usize };
-        for shard in 0..shards {
-            let mut refusals = refusals(shard_name(plan, sink, incarnation, shard));
-            let start = context.clock.monotonic();
-            loop {
-                match publish_shard(sink, step, context, store, &manifest.outputs, ended, &mut refusals) {
-                    Ok(()) => break,
-                    Err(error)
-                        if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Fenced)
-                            && !local.control.failed()
-                            && context.clock.monotonic().saturating_sub(start) < RECOVERY_WAIT =>
-                    {
-                        refusals.newer_generation().map_or(Ok(()), Err)?;
-                        warn!(table = sink.table, shard, %error, "cannot publish the records that the previous run left; trying again");
-                        context.clock.sleep(RETRY_PAUSE);
-                    }
-                    Err(error) => return Err(error.within(format!("table \"{}\"", sink.table))),
-                }
+        let names: Vec<ShardName> = (0..shards).map(|shard| shard_name(plan, sink, incarnation, shard)).collect();
+        if let Some(shared) = shared_commits_of(sink.sink.as_ref()) {
+            retry_publishing(local, refusals(names[0].clone()), |_| {
+                commit_leftovers(shared, &names, step, store, &manifest.outputs, context)
+            })?;
+        } else {
+            for name in names {
+                retry_publishing(local, refusals(name), |refusals| {
+                    publish_shard(sink, step, context, store, &manifest.outputs, ended, refusals)
+                })?;
             }
         }
         manifest.outputs.iter_mut().for_each(|object| {
@@ -495,6 +489,31 @@ fn publish_all(
     }
     manifest.outputs.retain(|object| object.sections.iter().any(|section| section.kind == SectionKind::Output));
     Ok(())
+}
+
+/// Repeats `attempt` for [`RECOVERY_WAIT`] while the target is unavailable.
+fn retry_publishing(
+    local: &Local,
+    mut refusals: Refusals,
+    mut attempt: impl FnMut(&mut Refusals) -> Result<()>,
+) -> Result<()> {
+    let clock = &local.context.clock;
+    let start = clock.monotonic();
+    let ShardName { table, shard, .. } = refusals.name().clone();
+    loop {
+        match attempt(&mut refusals) {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Fenced)
+                    && !local.control.failed()
+                    && clock.monotonic().saturating_sub(start) < RECOVERY_WAIT =>
+            {
+                refusals.newer_generation().map_or(Ok(()), Err)?;
+                warn!(table, shard, %error, "cannot publish the records that the previous run left; trying again");
+                clock.sleep(RETRY_PAUSE);
+            }
+            outcome => return outcome.map_err(|error| error.within(format!("table \"{table}\""))),
+        }
+    }
 }
 
 fn publish_shard(

@@ -16,7 +16,7 @@ use highwater_core::time::{Epoch, Watermark};
 use highwater_plan::StepId;
 use highwater_plan::operator::MultiInputOperator;
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -111,8 +111,8 @@ pub struct Outbox {
     waiting: VecDeque<Staged>,
     /// Memory of records whose checkpoint is committed, in bytes.
     committed_bytes: usize,
-    /// The last checkpoint whose records are all published.
-    pub published: Option<Epoch>,
+    /// For each shard that this worker publishes, the last checkpoint whose records are all published.
+    pub published: BTreeMap<u32, Option<Epoch>>,
     parts: Parts,
     /// Limit for staged records in memory, in bytes. Above it they are written as a part.
     part_bytes: usize,
@@ -146,7 +146,7 @@ impl Outbox {
             shard,
             waiting: Staged::of(stored).into(),
             committed_bytes: 0,
-            published: None,
+            published: [(shard, None)].into(),
             parts,
             part_bytes,
             given: 0,
@@ -209,12 +209,12 @@ impl Outbox {
         }
     }
 
-    /// The next committed checkpoint to publish.
-    pub fn next(&mut self) -> Option<Staged> {
-        self.waiting.pop_front_if(|staged| staged.committed)
+    /// The next committed checkpoint to publish, unless it is after `epoch`.
+    pub fn next_until(&mut self, epoch: Epoch) -> Option<Staged> {
+        self.waiting.pop_front_if(|staged| staged.committed && staged.epoch <= epoch)
     }
 
-    /// Records that this many bytes of records, which [`Outbox::next`] returned, are no longer in memory.
+    /// Records that this many bytes of records, which [`Outbox::next_until`] returned, are no longer in memory.
     pub fn release(&mut self, bytes: usize) {
         self.committed_bytes = self.committed_bytes.saturating_sub(bytes);
     }

@@ -51,7 +51,7 @@ pub struct Ack {
     pub spilled: Vec<SpilledState>,
     /// The watermarks of its steps.
     pub marks: Vec<(StepId, Watermark)>,
-    /// For each of its shards, with the sink's step: the last checkpoint whose records are all published.
+    /// For each shard that it publishes, with the sink's step: the last checkpoint whose records are all published.
     pub published: Vec<(StepId, u32, Option<Epoch>)>,
     /// The summed weights of the changes that its steps have left out since the last checkpoint.
     pub left_out: Vec<(StepId, i64)>,
@@ -188,11 +188,11 @@ pub fn writer<'scope>(
                         let has_name = |id: StepId| beginning.state_name(&plan.steps[id].name) == name;
                         marks.iter().find(|(id, _)| has_name(*id)).map(|(_, mark)| *mark)
                     });
-                    let of_shard = |(step, outbox): &(StepId, SharedOutbox)| {
-                        let outbox = outbox.borrow();
-                        (*step, outbox.shard, outbox.published)
-                    };
-                    let published = outboxes.iter().map(of_shard).collect();
+                    let mut published = Vec::new();
+                    for (step, outbox) in &outboxes {
+                        published
+                            .extend(outbox.borrow().published.iter().map(|(shard, epoch)| (*step, *shard, *epoch)));
+                    }
                     if let Some((compaction, objects)) = chain.begin_compaction() {
                         folder.submit(FoldJob {
                             compaction,

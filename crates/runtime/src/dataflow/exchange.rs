@@ -10,7 +10,8 @@ use arrow::array::AsArray;
 use arrow::buffer::Buffer;
 use arrow::datatypes::{SchemaRef, UInt32Type};
 use bytes::Bytes;
-use highwater_core::batch::keys::select_by_key;
+use highwater_connector::Sink;
+use highwater_core::batch::keys::{select_by_key, select_by_values};
 use highwater_core::batch::selected::Selected;
 use highwater_core::batch::{Batch, wire, with_schema};
 use highwater_core::error::{Error, Result};
@@ -117,6 +118,8 @@ pub struct Router {
     local_top: Option<LocalTop>,
     /// True if the single worker that gets a batch is the one in its last column.
     by_last_column: bool,
+    /// The sink by whose partitions rows are routed that could stay on their worker.
+    partitioned_sink: Option<Arc<dyn Sink>>,
     control: Arc<RunControl>,
     counters: Arc<StepCounters>,
     step: String,
@@ -141,6 +144,7 @@ impl Router {
             encoder: None,
             local_top: None,
             by_last_column: false,
+            partitioned_sink: None,
             control,
             counters,
             step,
@@ -157,6 +161,11 @@ impl Router {
         Router { by_last_column: true, ..self }
     }
 
+    /// Routes rows by the partitions of `sink` instead of forwarding them.
+    pub fn by_partitions_of(self, sink: Option<Arc<dyn Sink>>) -> Self {
+        Router { partitioned_sink: sink, ..self }
+    }
+
     fn shares(&mut self, packet: &mut Packet, workers: usize) -> Result<Vec<(usize, Packet)>> {
         let rows = packet.take(&self.schema)?;
         let shares = match &self.route {
@@ -166,7 +175,13 @@ impl Router {
                 vec![(worker as usize, Selected::all(rows))]
             }
             Route::Single => vec![(0, Selected::all(rows))],
-            Route::Forward => vec![(self.worker, Selected::all(rows))],
+            Route::Forward => {
+                let partitioner = self.partitioned_sink.as_ref().and_then(|sink| sink.partitioner());
+                match partitioner.map(|partitioner| partitioner.partition_keys(&rows)).filter(|keys| !keys.is_empty()) {
+                    Some(keys) => select_by_values(&rows, &keys, workers)?,
+                    None => vec![(self.worker, Selected::all(rows))],
+                }
+            }
         };
         shares.into_iter().map(|(worker, rows)| Ok((worker, self.packet_for(worker, rows)?))).collect()
     }

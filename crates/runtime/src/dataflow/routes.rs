@@ -1,10 +1,12 @@
-//! Exchange elimination: an edge is not exchanged if its input is already partitioned as the step requires.
+//! Exchange elimination: an edge is not exchanged if its input is already partitioned as the step requires. An edge into a
+//! sink with partitions is exchanged although no result depends on it, so that there are fewer files.
 //!
 //! The plan keeps its exchanges, so fingerprints and the key groups of state do not depend on what is decided here.
 
 use super::operators::is_append_join;
-use highwater_connector::Delivery;
+use highwater_connector::{Changes, Delivery, Sink};
 use highwater_plan::{Action, Input, Plan, Route, Stage, Step, StepId, Transform};
+use std::sync::Arc;
 
 /// The route that input `n` of step `id` takes.
 pub fn route_of(plan: &Plan, id: StepId, n: usize) -> &Route {
@@ -14,6 +16,17 @@ pub fn route_of(plan: &Plan, id: StepId, n: usize) -> &Route {
         Route::Key(columns) if runs_on_any_worker(plan, id) && is_colocated_by(plan, *from, columns) => &Route::Forward,
         _ => route,
     }
+}
+
+/// True if rows that take `route` into step `id` may change their worker.
+pub fn is_exchanged(plan: &Plan, id: StepId, route: &Route) -> bool {
+    *route != Route::Forward || partitioned_sink(plan, id).is_some()
+}
+
+/// The sink of step `id`, if its rows are routed by [partition](Sink::partitioner). The changes of a key have to stay in one shard.
+pub fn partitioned_sink(plan: &Plan, id: StepId) -> Option<&Arc<dyn Sink>> {
+    let Action::Sink(step) = &plan.steps[id].action else { return None };
+    (step.sink.changes() == Changes::AppendOnly && step.sink.partitioner().is_some()).then_some(&step.sink)
 }
 
 /// True for a consolidation: it has no state, so any worker will do for a key. Not in front of an exactly-once sink, though. A checkpoint

@@ -30,7 +30,7 @@ use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 use tracing::{info, warn};
 
 /// Pause between two attempts: doubles from the first value up to the second.
-const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
+pub(super) const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(5) };
 
 /// Builds the operator for one shard and its outbox. On a worker without a shard the operator does nothing, but exists: all
 /// workers have the same dataflow. Its output carries progress only.
@@ -100,12 +100,13 @@ pub fn publisher<'scope>(
                     site.counters.publishing().done(has_open_file, site.local.context.clock.wall());
                     stop_timer.reset();
                     let mut outbox = outbox.borrow_mut();
+                    let known = outbox.published.entry(shard as u32).or_default();
                     // a new publisher holds the rows back again, which shows nothing about its target
-                    if !has_open_file || published > outbox.published {
+                    if !has_open_file || published > *known {
                         retry_pause = BACKOFF.first;
                         site.counters.set_retry(None, 0);
                     }
-                    outbox.published = outbox.published.max(published);
+                    *known = published.max(*known);
                     outbox.release(bytes);
                     if finishing {
                         held = None;
@@ -132,7 +133,7 @@ pub fn publisher<'scope>(
                     {
                         io_thread.submit(job);
                     }
-                } else if let Some(staged) = outbox.borrow_mut().next() {
+                } else if let Some(staged) = outbox.borrow_mut().next_until(Epoch::MAX) {
                     submitted = submitted.max(Some(staged.epoch));
                     io_thread.submit(Job::Publish(staged));
                 } else if submitted < newest {
@@ -262,27 +263,10 @@ impl ShardPublisher {
         let staging = self.sink.staging().ok_or_else(|| Error::internal("a sink without staging is to publish"))?;
         let name = &self.refusals.name;
         let publisher = self.refusals.open(staging, &self.context)?;
-        if !staging.repeats() && publisher.published() < self.reached {
-            let before = self.reached.unwrap_or_default();
-            let now = publisher.published().map_or("of none".to_owned(), |epoch| format!("of {epoch}"));
-            return Err(Error::invalid(format!(
-                "the sink's history is lost: checkpoint {before} was published, but the target system knows {now}"
-            ))
-            .help("was a topic or a file deleted? it is no longer known what was published: start with a new checkpoint store, from the input that should be written again"));
+        if !staging.repeats() {
+            check_history(publisher.published(), self.reached)?;
         }
-        if publisher.published() > self.committed {
-            // the target may be ahead because a newer generation has published
-            if let Some(newer) = self.refusals.newer_generation() {
-                return Err(newer);
-            }
-            self.committed = Log::read(&self.store)?.last_epoch();
-        }
-        let ahead = publisher.published().filter(|published| Some(*published) > self.committed);
-        if let Some(ahead) = ahead {
-            let last = self.committed.map_or("has none yet".to_owned(), |epoch| format!("ends with {epoch}"));
-            return Err(Error::invalid(format!("checkpoint {ahead} is already published in the target system, but the store's log {last}"))
-                .help("was the store restored from a backup? the pipeline's new output would not be written: start with a new checkpoint store"));
-        }
+        check_not_ahead(publisher.published(), &mut self.committed, &self.store, self.refusals.generation)?;
         if let Some(published) = publisher.published() {
             info!(table = name.table, shard = name.shard, published, "publishing goes on");
         }
@@ -292,6 +276,42 @@ impl ShardPublisher {
         }
         Ok(())
     }
+}
+
+/// Refuses a target whose `marker` is before a checkpoint that it had `reached`.
+pub(super) fn check_history(marker: Option<Epoch>, reached: Option<Epoch>) -> Result<()> {
+    if marker >= reached {
+        return Ok(());
+    }
+    let before = reached.unwrap_or_default();
+    let now = marker.map_or("of none".to_owned(), |epoch| format!("of {epoch}"));
+    Err(Error::invalid(format!(
+        "the sink's history is lost: checkpoint {before} was published, but the target system knows {now}"
+    ))
+    .help("was a topic, a table or a file deleted? it is no longer known what was published: start with a new checkpoint store, from the input that should be written again"))
+}
+
+/// Refuses a target whose `marker` is after the last checkpoint in `store`. `committed` is the last one that is known, and is updated.
+pub(super) fn check_not_ahead(
+    marker: Option<Epoch>,
+    committed: &mut Option<Epoch>,
+    store: &Store,
+    generation: u64,
+) -> Result<()> {
+    if marker > *committed {
+        // the target may be ahead because a newer generation has published
+        newer_generation(store, generation).map_or(Ok(()), Err)?;
+        *committed = Log::read(store)?.last_epoch();
+    }
+    let Some(ahead) = marker.filter(|_| marker > *committed) else { return Ok(()) };
+    let last = committed.map_or("has none yet".to_owned(), |epoch| format!("ends with {epoch}"));
+    Err(Error::invalid(format!("checkpoint {ahead} is already published in the target system, but the store's log {last}"))
+        .help("was the store restored from a backup? the pipeline's new output would not be written: start with a new checkpoint store"))
+}
+
+/// An error if the log in `store` has a generation after `generation`.
+pub(super) fn newer_generation(store: &Store, generation: u64) -> Option<Error> {
+    Log::read(store).ok()?.expect_newest(generation).err()
 }
 
 /// Handles records that a sink's target refuses permanently.
@@ -334,7 +354,7 @@ impl Refusals {
 
     /// An error if the log has a newer generation than this one.
     pub fn newer_generation(&self) -> Option<Error> {
-        Log::read(&self.store).ok()?.expect_newest(self.generation).err()
+        newer_generation(&self.store, self.generation)
     }
 
     /// Decides what to do after `publisher` has failed with `error`. Returns `Ok` if a new publisher can continue
@@ -379,7 +399,7 @@ pub fn publish_staged(
         return Ok(());
     }
     let _span = tracing::debug_span!("publish checkpoint", step, shard, epoch = staged.epoch).entered();
-    let read = |object: &ObjectRef| match stored(store, step, shard, object) {
+    let read = |object: &ObjectRef| match stored_records(store, step, shard, object) {
         Ok(records) => records.into_iter().map(Ok).collect(),
         Err(error) => vec![Err(error)],
     };
@@ -388,7 +408,7 @@ pub fn publish_staged(
 }
 
 /// The records that `object` has for `shard` of sink step `step`.
-fn stored(store: &Store, step: &str, shard: usize, object: &ObjectRef) -> Result<Vec<Batch>> {
+pub(super) fn stored_records(store: &Store, step: &str, shard: usize, object: &ObjectRef) -> Result<Vec<Batch>> {
     let of_shard = |section| match section {
         Section::Output { step: of, shard: number, records } if of == step && number as usize == shard => records,
         _ => Vec::new(),

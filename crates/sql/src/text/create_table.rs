@@ -15,7 +15,7 @@ use highwater_format::declared::DeclaredField;
 use like::{Like, parse_like};
 use sqlparser::ast::{Expr, Ident, Query};
 use sqlparser::keywords::Keyword;
-use sqlparser::parser::Parser;
+use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Location, Span, Token};
 use std::collections::BTreeMap;
 
@@ -141,7 +141,7 @@ pub(super) fn parse_create_table(text: Text, parser: &mut Parser) -> Result<Crea
     Ok(table)
 }
 
-/// Parses `PARTITIONED BY (day, country)`, if it comes next, as the option `partition.by`. The connector checks it.
+/// Parses `PARTITIONED BY (country, day(at))`, if it comes next, as the option `partition.by`. The connector checks it.
 fn parse_partition(text: Text, parser: &mut Parser, table: &mut CreateTable) -> Result<(), Failure> {
     let at = parser.peek_token().span.start;
     if !parser.parse_keywords(&[Keyword::PARTITIONED, Keyword::BY]) {
@@ -150,13 +150,26 @@ fn parse_partition(text: Text, parser: &mut Parser, table: &mut CreateTable) -> 
     let name = Span::new(at, parser.get_current_token().span.end);
     parser.expect_token(&Token::LParen)?;
     let first = parser.peek_token().span.start;
-    let columns = parser.parse_comma_separated(Parser::parse_identifier)?;
+    let columns = parser.parse_comma_separated(parse_partition_field)?;
     let value = Span::new(first, parser.get_current_token().span.end);
     parser.expect_token(&Token::RParen)?;
-    let columns: Vec<String> = columns.iter().map(normal).collect();
     let option = OptionText { text: columns.join(";"), places: Some((text.excerpt(name), text.excerpt(value))) };
     table.options.insert("partition.by".into(), option);
     Ok(())
+}
+
+/// Parses a column, or a transform of one with perhaps a number: `bucket(16, id)`.
+fn parse_partition_field(parser: &mut Parser) -> Result<String, ParserError> {
+    let name = normal(&parser.parse_identifier()?);
+    if !parser.consume_token(&Token::LParen) {
+        return Ok(name);
+    }
+    let arguments = parser.parse_comma_separated(|parser| match parser.peek_token().token {
+        Token::Number(..) => Ok(parser.next_token().to_string()),
+        _ => Ok(normal(&parser.parse_identifier()?)),
+    })?;
+    parser.expect_token(&Token::RParen)?;
+    Ok(format!("{name}({})", arguments.join(", ")))
 }
 
 /// Parses one column, the watermark or the primary key.

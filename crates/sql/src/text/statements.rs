@@ -424,7 +424,7 @@ fn parse_target(text: Text, parser: &mut Parser) -> Result<Ident, Failure> {
         Err(Failure::Located(text.error_at(error, parser.get_current_token().span.start)))
     };
     if parser.parse_keyword(Keyword::OVERWRITE) {
-        let help = "write INSERT INTO; connector 'file' replaces its files with 'sink.overwrite' = 'true', and 'delta' only appends";
+        let help = "write INSERT INTO; connector 'file' replaces its files with 'sink.overwrite' = 'true', and 'delta' and 'iceberg' append, or replace rows by their PRIMARY KEY";
         return unsupported(parser, "INSERT OVERWRITE", help);
     }
     parser.expect_keyword_is(Keyword::INTO)?;

@@ -11,7 +11,9 @@ use crate::file::PATH;
 use crate::file::upload::{Destination, Layout, Part, Parts, UploadPublisher, UploadShard, commits_each_epoch};
 use crate::storage::{Location, Storage, unique_token};
 use arrow::datatypes::SchemaRef;
-use highwater_connector::{Changes, Context, DELIVERY, Publisher, Shard, ShardName, Sink, Stager, Staging, Table};
+use highwater_connector::{
+    Changes, Context, DELIVERY, Partitioner, Publisher, Shard, ShardName, Sink, Stager, Staging, Table,
+};
 use highwater_core::batch::Batch;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
@@ -87,6 +89,10 @@ impl Sink for ObjectSink {
 
     fn staging(&self) -> Option<&dyn Staging> {
         Some(self)
+    }
+
+    fn partitioner(&self) -> Option<&dyn Partitioner> {
+        self.files.partitioner()
     }
 }
 
@@ -186,7 +192,7 @@ struct DirectFiles {
 impl Destination for DirectFiles {
     fn upload(&mut self, part: &mut Part) -> Result<()> {
         let target = &self.target;
-        let name = if target.files.single() { String::new() } else { target.part_name(&part.directory, self.uploaded) };
+        let name = if target.files.single() { String::new() } else { target.part_name(&part.partition, self.uploaded) };
         part.upload(&target.storage, &target.key_of(&name))?;
         self.uploaded += 1;
         Ok(())

@@ -25,11 +25,7 @@ impl UploadPublisher {
     }
 
     fn upload_complete(&mut self) -> Result<()> {
-        for mut part in self.parts.complete.drain(..) {
-            self.destination.upload(&mut part)?;
-            fail::point("publish.mid")?;
-        }
-        Ok(())
+        self.parts.upload_complete(|part| self.destination.upload(part))
     }
 
     fn commit(&mut self) -> Result<()> {

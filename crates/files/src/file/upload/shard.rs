@@ -1,6 +1,6 @@
 //! Writes parts as rows come, without markers. A thread uploads them while the worker encodes the next ones.
 
-use super::{Destination, Part, Parts};
+use super::{Destination, Parts};
 use crate::storage::retry_pause;
 use highwater_connector::{DELIVERY, Options, Shard};
 use highwater_core::batch::Batch;
@@ -49,7 +49,7 @@ impl UploadShard {
         if commit {
             self.parts.close_all()?;
         }
-        let parts: Vec<Part> = std::mem::take(&mut self.parts.complete);
+        let parts = std::mem::take(&mut self.parts.complete);
         self.bytes += parts.iter().map(|part| part.size).sum::<u64>();
         let (clock, status) = (Arc::clone(&self.parts.clock), Arc::downgrade(&self.retried_error));
         let thread = std::thread::Builder::new().name("upload".into()).spawn(move || {

@@ -151,7 +151,7 @@ impl Destination for MarkedFiles {
         }
         let name = format!("{:020}-{}", self.number + 1, self.staged.len());
         part.upload(&self.target.storage, &format!("{}{name}", self.staging))?;
-        self.staged.push((name, part.directory.clone()));
+        self.staged.push((name, part.partition.clone()));
         Ok(())
     }
 

@@ -2,40 +2,23 @@
 //!
 //! A position is the number of rows that were returned; deleted rows do not count.
 
-use super::log::{DataFile, Log};
-use super::read::{FileReader, Projection, is_vacuumed};
+use super::Visit;
 use crate::file::file_split::END;
 use crate::storage::budget::Permit;
-use crate::storage::{Location, retry_pause};
+use crate::storage::retry_pause;
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
 use highwater_connector::{Polled, Split};
 use highwater_core::batch::{Batch, bytes_of};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Clock;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use tracing::warn;
 
 /// Number of batches that a thread reads ahead.
 const BATCHES_AHEAD: usize = 4;
 
-/// The table that the splits of a source read.
-pub(super) struct Scan {
-    pub location: Location,
-    pub version: Option<u64>,
-    pub schema: arrow::datatypes::SchemaRef,
-    pub projection: OnceLock<Projection>,
-}
-
-impl Scan {
-    /// The columns that are read, as the table had them at the first call.
-    pub fn projection(&self, log: &Log) -> Result<&Projection> {
-        if let Some(projection) = self.projection.get() {
-            return Ok(projection);
-        }
-        let projection = Projection::new(log, &*log.snapshot(self.version)?, &self.schema)?;
-        Ok(self.projection.get_or_init(|| projection))
-    }
-}
+/// Reads a file from its start. It is called again if the store was unavailable.
+pub type ReadFile = Box<dyn FnMut(Visit) -> Result<()> + Send>;
 
 /// A message of the reading thread.
 enum Message {
@@ -45,7 +28,7 @@ enum Message {
     Done(Result<()>),
 }
 
-pub(super) struct DeltaSplit {
+pub struct DataFileSplit {
     place: String,
     permit: Permit,
     /// The work of the thread, until it is started.
@@ -57,25 +40,18 @@ pub(super) struct DeltaSplit {
     position: u64,
 }
 
-impl DeltaSplit {
-    /// Reads `file` from `position` on. A split without a file has no rows.
-    pub fn new(
-        scan: &Arc<Scan>,
-        file: Option<DataFile>,
-        position: u64,
-        permit: Permit,
-        clock: &Arc<dyn Clock>,
-    ) -> Self {
-        let place = format!("file \"{}\"", file.as_ref().map_or("_delta_log", |file| &file.path));
-        let task = |file| Task { scan: Arc::clone(scan), file, position, clock: Arc::clone(clock) };
-        let task = file.filter(|_| position != END).map(task);
-        DeltaSplit { place, permit, task, messages: None, rest: None, before: position, position }
+impl DataFileSplit {
+    /// Reads the `file` with this path from `position` on. A split without a file has no rows.
+    pub fn new(file: Option<(String, ReadFile)>, position: u64, permit: Permit, clock: &Arc<dyn Clock>) -> Self {
+        let place = file.as_ref().map_or("the table's log".to_owned(), |(path, _)| format!("file \"{path}\""));
+        let task = file.filter(|_| position != END).map(|(_, read)| Task { read, position, clock: Arc::clone(clock) });
+        DataFileSplit { place, permit, task, messages: None, rest: None, before: position, position }
     }
 
     fn receive(&mut self) -> Result<Option<Message>> {
         if let Some(task) = self.task.take() {
             let (sender, messages) = bounded(BATCHES_AHEAD);
-            let thread = std::thread::Builder::new().name("read delta".into()).spawn(move || task.run(&sender));
+            let thread = std::thread::Builder::new().name("read table".into()).spawn(move || task.run(&sender));
             thread.map_err(|error| Error::unavailable(format!("cannot start a thread: {error}")))?;
             self.messages = Some(messages);
         }
@@ -91,7 +67,7 @@ impl DeltaSplit {
     }
 }
 
-impl Split for DeltaSplit {
+impl Split for DataFileSplit {
     fn poll(&mut self, rows_max: usize) -> Result<Polled> {
         if !self.permit.acquire() {
             return Ok(Polled::Pending);
@@ -128,8 +104,7 @@ impl Split for DeltaSplit {
 }
 
 struct Task {
-    scan: Arc<Scan>,
-    file: DataFile,
+    read: ReadFile,
     /// Number of rows that were sent, in this run or an earlier one.
     position: u64,
     clock: Arc<dyn Clock>,
@@ -149,28 +124,16 @@ impl Task {
     }
 
     fn read(&mut self, sender: &Sender<Message>) -> Result<()> {
-        let log = Log::open(&self.scan.location)?;
-        match self.send_rows(&log, sender) {
-            Err(error) if error.kind() != ErrorKind::Unavailable && is_vacuumed(&log, &self.file)? => {
-                Err(Error::invalid("the data file or its deletion vector does not exist: has VACUUM deleted it?").help(
-                    "start with --accept-gap to go on without its rows, and raise the table's delta.deletedFileRetentionDuration",
-                ))
-            }
-            outcome => outcome,
-        }
-    }
-
-    fn send_rows(&mut self, log: &Log, sender: &Sender<Message>) -> Result<()> {
-        let mut reader = FileReader::open(log, self.scan.projection(log)?, &self.file)?;
         let mut read = 0;
-        while let Some(rows) = reader.next()? {
+        (self.read)(&mut |rows| {
             read += rows.num_rows() as u64;
             let new = read.saturating_sub(self.position) as usize;
-            if new > 0 && sender.send(Message::Rows(rows.slice(rows.num_rows() - new, new))).is_err() {
-                break;
+            if new > 0 {
+                let message = Message::Rows(rows.slice(rows.num_rows() - new, new));
+                sender.send(message).map_err(|_| Error::internal("the split is closed"))?;
             }
             self.position = self.position.max(read);
-        }
-        Ok(())
+            Ok(())
+        })
     }
 }

@@ -1,0 +1,171 @@
+//! The data files of a table that is written: their actions in the log, their deletion vectors, and rewriting them.
+
+use super::layout::DeltaLayout;
+use super::log::{DataFile, Log};
+use super::read::{Projection, Selection, read_rows};
+use crate::file::partition::unescape;
+use crate::file::upload::OpenPart;
+use crate::lake::{self, Deleted, Positions, Signature, Visit, deletion_vectors};
+use arrow::datatypes::{Fields, Schema, SchemaRef};
+use delta_kernel::Snapshot;
+use delta_kernel::engine::arrow_conversion::TryFromKernel;
+use highwater_core::batch::from_arrow;
+use highwater_core::error::Result;
+use highwater_format::parquet::ParquetWriter;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// The first byte of a file of deletion vectors.
+const VECTORS_VERSION: u8 = 1;
+
+/// A data file with the number of its rows, which is 0 if its statistics do not have it.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct TableFile {
+    pub add: Arc<DataFile>,
+    rows: u64,
+}
+
+/// The fields of a file's statistics that a deletion vector concerns.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Statistics {
+    num_records: Option<u64>,
+    tight_bounds: Option<bool>,
+}
+
+impl Statistics {
+    fn parse(text: Option<&str>) -> Statistics {
+        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+
+    /// The statistics `text` of a file with `rows` rows, for when some are deleted. It is edited as text, because decimals must keep all
+    /// their digits.
+    fn with_wide_bounds(text: Option<&str>, rows: u64) -> String {
+        const TIGHT: &str = r#""tightBounds":true"#;
+        const WIDE: &str = r#""tightBounds":false"#;
+        let Statistics { num_records, tight_bounds } = Statistics::parse(text);
+        match (text.filter(|_| num_records.is_some()), tight_bounds) {
+            (Some(text), Some(false)) => text.to_owned(),
+            (Some(text), None) => text.replacen('{', &format!("{{{WIDE},"), 1),
+            (Some(text), Some(true)) if text.matches(TIGHT).count() == 1 => text.replace(TIGHT, WIDE),
+            _ => format!(r#"{{"numRecords":{rows},{WIDE}}}"#),
+        }
+    }
+}
+
+impl TableFile {
+    pub fn new(file: DataFile) -> TableFile {
+        TableFile { rows: Statistics::parse(file.stats.as_deref()).num_records.unwrap_or(0), add: Arc::new(file) }
+    }
+
+    pub fn add_action(&self, now_ms: i64, data_change: bool) -> Value {
+        let mut add = self.action(data_change);
+        add["modificationTime"] = json!(now_ms);
+        add["stats"] = json!(self.add.stats);
+        json!({"add": add})
+    }
+
+    pub fn remove_action(&self, now_ms: i64, data_change: bool) -> Value {
+        let mut remove = self.action(data_change);
+        remove["deletionTimestamp"] = json!(now_ms);
+        remove["extendedFileMetadata"] = json!(true);
+        json!({"remove": remove})
+    }
+
+    fn action(&self, data_change: bool) -> Value {
+        let DataFile { path, size, partition_values, deletion_vector, .. } = self.add.as_ref();
+        let mut action =
+            json!({"path": path, "partitionValues": partition_values, "size": size, "dataChange": data_change});
+        if let Some(vector) = deletion_vector {
+            action["deletionVector"] = vector.clone();
+        }
+        action
+    }
+
+    /// This file, which has `rows` rows, with another deletion vector.
+    fn with_vector(&self, rows: u64, vector: Value) -> TableFile {
+        let stats = Some(Statistics::with_wide_bounds(self.add.stats.as_deref(), rows));
+        TableFile {
+            add: Arc::new(DataFile { deletion_vector: Some(vector), stats, ..DataFile::clone(&self.add) }),
+            rows,
+        }
+    }
+}
+
+impl lake::DataFile for TableFile {
+    fn path(&self) -> &str {
+        &self.add.path
+    }
+
+    fn partition(&self) -> String {
+        json!(self.add.partition_values).to_string()
+    }
+
+    fn size(&self) -> u64 {
+        self.add.size
+    }
+
+    fn rows(&self) -> u64 {
+        self.rows
+    }
+
+    fn deleted_count(&self) -> u64 {
+        self.add.deletion_vector.as_ref().and_then(|vector| vector["cardinality"].as_u64()).unwrap_or(0)
+    }
+
+    fn deletes_version(&self) -> String {
+        let vector = self.add.deletion_vector.as_ref();
+        vector.map(|vector| format!("{}@{}", vector["pathOrInlineDv"], vector["offset"])).unwrap_or_default()
+    }
+}
+
+/// Reads the `columns` of all rows of `file`.
+pub(super) fn read(log: &Log, table: &Snapshot, file: &TableFile, columns: &SchemaRef, visit: Visit) -> Result<()> {
+    read_rows(log, &Projection::new(log, table, columns)?, &file.add, &Selection::AllBut(&Positions::new()), visit)
+}
+
+/// Writes one file with the deletion vectors of all `files`. Its name is prescribed, so its directory has the signature.
+pub(super) fn write_vectors(log: &Log, signature: &Signature, files: &[Deleted<TableFile>]) -> Result<Vec<TableFile>> {
+    let id = uuid::Uuid::new_v4();
+    let mut content = vec![VECTORS_VERSION];
+    let with_vector = |Deleted { file, rows, positions }: &Deleted<TableFile>| {
+        let offset = content.len();
+        let size = deletion_vectors::append(positions, &mut content) - deletion_vectors::FRAME_BYTES;
+        let vector = json!({
+            "storageType": "u",
+            "pathOrInlineDv": format!("{}{}", signature.as_str(), z85::encode(id)),
+            "offset": offset,
+            "sizeInBytes": size,
+            "cardinality": positions.len(),
+        });
+        file.with_vector(*rows, vector)
+    };
+    let files = files.iter().map(with_vector).collect();
+    let key = format!("{}{}/deletion_vector_{id}.bin", log.directory, signature.as_str());
+    log.storage.upload(&key, &mut content.as_slice(), content.len() as u64)?;
+    Ok(files)
+}
+
+/// Writes the remaining rows of `files`, with all columns of the table, into a new file beside the first.
+pub(super) fn rewrite(
+    log: &Log,
+    table: &Snapshot,
+    layout: &DeltaLayout,
+    files: &[(TableFile, Positions)],
+) -> Result<TableFile> {
+    let first = &files[0].0.add;
+    let all = Schema::try_from_kernel(table.schema().as_ref()).map_err(from_arrow)?;
+    let partition_columns = table.table_configuration().metadata().partition_columns();
+    let stored: Fields =
+        all.fields().iter().filter(|field| !partition_columns.contains(field.name())).cloned().collect();
+    let stored = Arc::new(Schema::new(stored));
+    let projection = Projection::new(log, table, &stored)?;
+    let directory = unescape(&first.path[..first.path.rfind('/').map_or(0, |slash| slash + 1)]);
+    let mut part = OpenPart::new(&directory, Box::new(ParquetWriter::new(&stored, &layout.parquet)?));
+    for (file, deleted) in files {
+        let read = read_rows(log, &projection, &file.add, &Selection::AllBut(deleted), &mut |rows| part.write(&rows));
+        read.map_err(|error| error.within(format!("file \"{}\"", file.add.path)))?;
+    }
+    layout.upload(&mut part.finish()?, &stored, first.partition_values.clone())
+}

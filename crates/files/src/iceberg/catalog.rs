@@ -1,0 +1,79 @@
+//! Catalogs: they know the current metadata of a table, and replace it atomically.
+
+mod client;
+mod directory;
+mod rest;
+
+use super::metadata::{Change, Metadata, NewTable};
+use super::options::{CATALOG_TYPE, DATABASE, TABLE};
+use crate::storage::stores::{Stores, Vended};
+use highwater_connector::Options;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Clock;
+use std::sync::Arc;
+
+/// The entry of one table in its catalog. Making one sends no request.
+pub(super) trait Catalog: Send + Sync {
+    /// The catalog in words, without secrets.
+    fn describe(&self) -> String;
+    /// The current state of the table; none if there is no table.
+    fn load(&self, clock: &dyn Clock) -> Result<Option<Loaded>>;
+    /// Creates the table and its namespace, unless someone else does.
+    fn create(&self, table: &NewTable, clock: &dyn Clock) -> Result<()>;
+    /// Applies `change`, which was made from `base`, and returns the metadata after it; none if another writer was first.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unavailable`](highwater_core::error::ErrorKind::Unavailable) also if the change may have been applied.
+    fn commit(&self, base: &Arc<Metadata>, change: &Change, clock: &dyn Clock) -> Result<Option<Arc<Metadata>>>;
+}
+
+/// The result of [`Catalog::load`].
+pub(super) struct Loaded {
+    pub metadata: Arc<Metadata>,
+    pub vended: Vended,
+}
+
+/// The name of a table in its catalog.
+#[derive(Clone)]
+pub(super) struct TableName {
+    namespace: Vec<String>,
+    name: String,
+}
+
+impl TableName {
+    /// `default` is the table's name in SQL.
+    pub fn of(options: &Options, default: Option<&str>) -> Result<TableName> {
+        let missing =
+            || Error::invalid("option 'catalog-table' is missing").help("a table that declares no columns needs it");
+        let name = options.text(&TABLE).or(default).ok_or_else(missing)?.to_owned();
+        let namespace: Vec<String> = options.required(&DATABASE)?.split('.').map(str::to_owned).collect();
+        let is_wrong = |part: &String| {
+            matches!(part.as_str(), "" | "." | "..") || part.contains(|c: char| c == '/' || c.is_control())
+        };
+        for (option, is_wrong) in [(&DATABASE, namespace.iter().any(is_wrong)), (&TABLE, is_wrong(&name))] {
+            if is_wrong {
+                return Err(
+                    options.wrong(option, "a name cannot be empty or only dots, or have '/' or a control character")
+                );
+            }
+        }
+        Ok(TableName { namespace, name })
+    }
+}
+
+impl std::fmt::Display for TableName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}.{}", self.namespace.join("."), self.name)
+    }
+}
+
+/// The catalog that `options` describe, for the table called `name`.
+pub(super) fn catalog(options: &Options, name: &TableName, stores: &Stores) -> Result<Box<dyn Catalog>> {
+    match options.required(&CATALOG_TYPE)?.to_lowercase().as_str() {
+        "rest" => Ok(Box::new(rest::RestCatalog::new(options, name, stores)?)),
+        "hadoop" => Ok(Box::new(directory::DirectoryCatalog::new(options, name, stores)?)),
+        _ => Err(options
+            .wrong(&CATALOG_TYPE, "only 'rest' and 'hadoop' are supported")
+            .help("Glue, S3 Tables, Nessie, Unity and Hive Metastore 4.1 have a REST endpoint: give it as 'uri'")),
+    }
+}

@@ -1,0 +1,245 @@
+//! Tables without a server, as Iceberg's `HadoopCatalog` keeps them.
+//!
+//! Version N of `warehouse/namespace/table` is the file `metadata/vN.metadata.json`, created only if absent. `version-hint.text` beside it
+//! names a recent version, and the latest is the last one that follows it without a gap.
+
+use super::{Catalog, Loaded, TableName};
+use crate::iceberg::metadata::{Change, MAIN, Metadata, NewTable, SnapshotChange, damaged};
+use crate::iceberg::options::WAREHOUSE;
+use crate::storage::stores::{Stores, Vended};
+use crate::storage::{Object, Storage, is_url};
+use bytes::Bytes;
+use highwater_connector::Options;
+use highwater_core::access;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::Clock;
+use serde_json::{Value, json};
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+const HINT: &str = "version-hint.text";
+/// The key in [`Metadata::others`] of the list of earlier versions.
+const METADATA_LOG: &str = "metadata-log";
+
+pub(super) struct DirectoryCatalog {
+    warehouse: String,
+    /// The URL of the table, without a slash at its end.
+    location: String,
+    stores: Mutex<Stores>,
+    /// The version that was last read or written. It is large, and mostly still the latest.
+    known: Mutex<Option<Version>>,
+}
+
+#[derive(Clone)]
+struct Version {
+    number: u64,
+    object: Object,
+    metadata: Arc<Metadata>,
+}
+
+/// The directory `metadata` of the table.
+struct Versions {
+    storage: Storage,
+    key: String,
+}
+
+impl Versions {
+    fn key_of(&self, number: u64) -> String {
+        format!("{}v{number}.metadata.json", self.key)
+    }
+
+    fn head(&self, number: u64) -> Result<Option<Object>> {
+        self.storage.head(&self.key_of(number))
+    }
+
+    /// The number and the file of the latest version.
+    fn latest(&self) -> Result<Option<(u64, Object)>> {
+        let hint = self.storage.get(&format!("{}{HINT}", self.key), None)?;
+        let hinted: Option<u64> = hint.and_then(|(_, text)| std::str::from_utf8(&text).ok()?.trim().parse().ok());
+        let mut latest = hinted.zip(hinted.map(|number| self.head(number)).transpose()?.flatten());
+        if latest.is_none() {
+            latest = self.last_listed()?;
+        }
+        while let Some((number, _)) = latest
+            && let Some(next) = self.head(number + 1)?
+        {
+            latest = Some((number + 1, next));
+        }
+        Ok(latest)
+    }
+
+    fn last_listed(&self) -> Result<Option<(u64, Object)>> {
+        let mut objects = self.storage.list(&self.key, None)?;
+        objects.retain(|object| object.key.contains(".metadata.json") && !object.key.ends_with(".crc"));
+        let number = |object: &Object| {
+            object.key.strip_prefix(&self.key)?.strip_prefix('v')?.strip_suffix(".metadata.json")?.parse().ok()
+        };
+        if let Some(other) = objects.iter().find(|object| number(object).is_none()) {
+            let error = Error::invalid(format!(
+                "{} is compressed, or is of a table that another catalog manages",
+                self.storage.place(&other.key)
+            ));
+            return Err(error.help("use the table through its REST catalog"));
+        }
+        Ok(objects.into_iter().filter_map(|object| Some((number(&object)?, object))).max_by_key(|(number, _)| *number))
+    }
+
+    fn write_hint(&self, number: u64) -> Result<()> {
+        let text = number.to_string();
+        self.storage.upload(&format!("{}{HINT}", self.key), &mut text.as_bytes(), text.len() as u64)
+    }
+}
+
+impl DirectoryCatalog {
+    pub fn new(options: &Options, name: &TableName, stores: &Stores) -> Result<Self> {
+        let text = options.required(&WAREHOUSE)?;
+        let mut warehouse = text.to_owned();
+        if !is_url(text) {
+            let path = text.strip_prefix("file://").or_else(|| text.strip_prefix("file:")).unwrap_or(text);
+            access::check_file(path.as_ref()).map_err(|error| options.value_error(&WAREHOUSE, error))?;
+            let path = access::resolve(path.as_ref()).map_err(|error| options.wrong(&WAREHOUSE, error.to_string()))?;
+            warehouse = format!("file://{}", path.display());
+        }
+        let warehouse = warehouse.trim_end_matches('/').to_owned();
+        let location = format!("{warehouse}/{}/{}", name.namespace.join("/"), name.name);
+        Ok(DirectoryCatalog { warehouse, location, stores: Mutex::new(stores.clone()), known: Mutex::default() })
+    }
+
+    fn versions(&self) -> Result<Versions> {
+        let mut stores = self.stores.lock().unwrap_or_else(PoisonError::into_inner);
+        let (storage, key) = stores.resolve(&format!("{}/metadata", self.location))?;
+        Ok(Versions { storage, key: key + "/" })
+    }
+
+    fn known(&self) -> MutexGuard<'_, Option<Version>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes version `number` in the metadata of the next one. Returns the URLs of the versions that are to be deleted.
+    fn log_version(&self, next: &mut Metadata, number: u64, updated_ms: i64) -> Vec<String> {
+        let kept = next.property("write.metadata.previous-versions-max").unwrap_or(100).max(1);
+        let deletes = next.property("write.metadata.delete-after-commit.enabled") == Some(true);
+        let mut log = next.others.get(METADATA_LOG).and_then(Value::as_array).cloned().unwrap_or_default();
+        log.push(json!({"timestamp-ms": updated_ms, "metadata-file": format!("{}/metadata/v{number}.metadata.json", self.location)}));
+        let dropped: Vec<Value> = log.drain(..log.len().saturating_sub(kept)).filter(|_| deletes).collect();
+        next.others.insert(METADATA_LOG.to_owned(), log.into());
+        dropped.iter().filter_map(|entry| Some(entry["metadata-file"].as_str()?.to_owned())).collect()
+    }
+}
+
+impl Catalog for DirectoryCatalog {
+    fn describe(&self) -> String {
+        self.warehouse.clone()
+    }
+
+    fn load(&self, _clock: &dyn Clock) -> Result<Option<Loaded>> {
+        let versions = self.versions()?;
+        let Some((number, object)) = versions.latest()? else { return Ok(None) };
+        let is_same = |known: &Version| {
+            known.number == number && known.object.is_same(&object) && known.object.modified == object.modified
+        };
+        let known = self.known().clone().filter(is_same);
+        let metadata = match known {
+            Some(known) => known.metadata,
+            None => {
+                let (_, text) = versions
+                    .storage
+                    .get(&object.key, None)?
+                    .ok_or_else(|| Error::unavailable("its metadata has just been deleted"))?;
+                let parsed = serde_json::from_slice::<Metadata>(&text);
+                parsed
+                    .map_err(|error| damaged(format!("{}: {error}", versions.storage.place(&object.key))))?
+                    .checked()?
+            }
+        };
+        *self.known() = Some(Version { number, object, metadata: Arc::clone(&metadata) });
+        Ok(Some(Loaded { metadata, vended: Vended::new() }))
+    }
+
+    fn create(&self, table: &NewTable, clock: &dyn Clock) -> Result<()> {
+        let mut metadata = json!({
+            "format-version": table.format_version,
+            "table-uuid": uuid::Uuid::new_v4().to_string(),
+            "location": self.location,
+            "last-sequence-number": 0,
+            "last-updated-ms": clock.wall() / 1000,
+            "last-column-id": table.last_column_id,
+            "schemas": [table.schema],
+            "current-schema-id": table.schema.schema_id,
+            "partition-specs": [table.spec],
+            "default-spec-id": table.spec.spec_id,
+            "last-partition-id": table.spec.fields.last().map_or(999, |field| field.field_id),
+            "sort-orders": [{"order-id": 0, "fields": []}],
+            "default-sort-order-id": 0,
+            "properties": table.properties,
+        });
+        if table.format_version >= 3 {
+            metadata["next-row-id"] = json!(0);
+        }
+        let (versions, content) = (self.versions()?, Bytes::from(metadata.to_string()));
+        if versions.storage.create(&versions.key_of(1), content.clone())? {
+            versions.storage.check_conditional_writes(&versions.key_of(1), content)?;
+            versions.write_hint(1)?;
+        }
+        Ok(())
+    }
+
+    fn commit(&self, base: &Arc<Metadata>, change: &Change, clock: &dyn Clock) -> Result<Option<Arc<Metadata>>> {
+        let Some(known) = self.known().clone().filter(|known| Arc::ptr_eq(&known.metadata, base)) else {
+            return Ok(None);
+        };
+        let mut next = Metadata::clone(base);
+        // readers refuse a history that goes back in time
+        next.last_updated_ms = base.last_updated_ms.max(clock.wall() / 1000);
+        apply(change, &mut next);
+        let obsolete = self.log_version(&mut next, known.number, base.last_updated_ms);
+        let (versions, number) = (self.versions()?, known.number + 1);
+        let content = serde_json::to_vec(&next).map_err(|error| Error::internal(error.to_string()))?;
+        if !versions.storage.create(&versions.key_of(number), content.into())? {
+            return Ok(None);
+        }
+        // Versions are deleted from the oldest on. If the parent is gone, this number may have been free only for that reason.
+        let (Some(_), Some(object)) = (versions.head(known.number)?, versions.head(number)?) else { return Ok(None) };
+        let metadata = Arc::new(next);
+        *self.known() = Some(Version { number, object, metadata: Arc::clone(&metadata) });
+        versions.write_hint(number)?;
+        let mut names =
+            obsolete.iter().filter_map(|url| url.rsplit('/').next()).filter(|name| name.ends_with(".metadata.json"));
+        names.try_for_each(|name| versions.storage.delete(&format!("{}{name}", versions.key)))?;
+        Ok(Some(metadata))
+    }
+}
+
+/// Does what a REST catalog does with `change`.
+fn apply(change: &Change, metadata: &mut Metadata) {
+    match change {
+        Change::AddSnapshot(snapshot, properties) => {
+            let snapshot_id = snapshot.snapshot_id;
+            metadata.last_updated_ms = metadata.last_updated_ms.max(snapshot.timestamp_ms);
+            metadata.last_sequence_number = snapshot.sequence_number;
+            metadata.next_row_id = snapshot.first_row_id.zip(snapshot.added_rows).map(|(first, added)| first + added);
+            metadata.current_snapshot_id = Some(snapshot_id);
+            metadata.refs.insert(MAIN.to_owned(), metadata.main_at(snapshot_id));
+            metadata.snapshot_log.push(SnapshotChange { snapshot_id, timestamp_ms: metadata.last_updated_ms });
+            metadata.snapshots.push(Arc::clone(snapshot));
+            metadata.properties.extend(properties.clone());
+        }
+        Change::AddColumns { schema, last_column_id } => {
+            metadata.current_schema_id = schema.schema_id;
+            metadata.last_column_id = *last_column_id;
+            metadata.schemas.push(schema.clone());
+        }
+        Change::RemoveSnapshots(ids) => {
+            let ids: HashSet<i64> = ids.iter().copied().collect();
+            metadata.snapshots.retain(|snapshot| !ids.contains(&snapshot.snapshot_id));
+            // with a gap in the log, a read as of a time would find the wrong snapshot
+            let last_removed = metadata.snapshot_log.iter().rposition(|change| ids.contains(&change.snapshot_id));
+            metadata.snapshot_log.drain(..last_removed.map_or(0, |last| last + 1));
+            for name in ["statistics", "partition-statistics"] {
+                if let Some(Value::Array(files)) = metadata.others.get_mut(name) {
+                    files.retain(|file| file["snapshot-id"].as_i64().is_none_or(|id| !ids.contains(&id)));
+                }
+            }
+        }
+    }
+}

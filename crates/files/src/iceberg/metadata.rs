@@ -1,0 +1,212 @@
+//! A table's metadata, and the changes that Highwater makes to it.
+
+use super::partition::{PartitionField, Spec, Transform};
+use super::schema::{Field, Schema, Type};
+use highwater_core::error::{Error, Result};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use std::collections::{BTreeMap, HashMap};
+use std::str::FromStr;
+use std::sync::Arc;
+
+pub(super) const MAIN: &str = "main";
+
+pub(super) type Properties = BTreeMap<String, String>;
+
+/// Fields without a name here are kept, because a table without a server gets its next version from this one.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) struct Metadata {
+    pub format_version: u8,
+    #[serde(default)]
+    pub table_uuid: String,
+    pub location: String,
+    #[serde(default)]
+    pub last_sequence_number: i64,
+    pub last_updated_ms: i64,
+    pub last_column_id: i32,
+    pub schemas: Vec<Schema>,
+    pub current_schema_id: i32,
+    pub partition_specs: Vec<Spec>,
+    pub default_spec_id: i32,
+    #[serde(default)]
+    pub properties: Properties,
+    pub current_snapshot_id: Option<i64>,
+    #[serde(default)]
+    pub snapshots: Vec<Arc<Snapshot>>,
+    #[serde(default)]
+    pub refs: BTreeMap<String, Reference>,
+    #[serde(default)]
+    pub snapshot_log: Vec<SnapshotChange>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_row_id: Option<i64>,
+    #[serde(flatten)]
+    pub others: Map<String, Value>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) struct Snapshot {
+    pub snapshot_id: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parent_snapshot_id: Option<i64>,
+    #[serde(default)]
+    pub sequence_number: i64,
+    pub timestamp_ms: i64,
+    pub manifest_list: String,
+    #[serde(default)]
+    pub summary: Properties,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schema_id: Option<i32>,
+    /// From version 3 on: the row ids that the snapshot assigns.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_row_id: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub added_rows: Option<i64>,
+    /// The key of an encrypted manifest list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_id: Option<String>,
+}
+
+/// A branch or a tag.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) struct Reference {
+    pub snapshot_id: i64,
+    #[serde(rename = "type")]
+    pub kind: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub min_snapshots_to_keep: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_snapshot_age_ms: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_ref_age_ms: Option<i64>,
+}
+
+/// The time at which a snapshot became the current one.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) struct SnapshotChange {
+    pub snapshot_id: i64,
+    pub timestamp_ms: i64,
+}
+
+/// The contents of a table that is created.
+pub(super) struct NewTable {
+    pub format_version: u8,
+    pub schema: Schema,
+    pub last_column_id: i32,
+    pub spec: Spec,
+    pub properties: Properties,
+}
+
+/// A change that succeeds only if the parts of the table that it was made from are unchanged.
+pub(super) enum Change {
+    /// Moves branch `main` to a child of its snapshot, and sets properties with it.
+    AddSnapshot(Arc<Snapshot>, Properties),
+    /// Makes a schema with further columns the current one.
+    AddColumns {
+        schema: Schema,
+        last_column_id: i32,
+    },
+    RemoveSnapshots(Vec<i64>),
+}
+
+impl Metadata {
+    /// Refuses what a later version of the format may mean otherwise, and what the methods below rely on.
+    pub fn checked(mut self) -> Result<Arc<Metadata>> {
+        if !(1..=3).contains(&self.format_version) {
+            return Err(Error::invalid(format!(
+                "format version {} is not supported, only 1 to 3",
+                self.format_version
+            )));
+        }
+        self.current_snapshot_id = self.current_snapshot_id.filter(|id| *id != -1);
+        if let Some(id) = self.current_snapshot_id {
+            self.refs.insert(MAIN.to_owned(), self.main_at(id));
+        }
+        let has_schema = self.schemas.iter().any(|schema| schema.schema_id == self.current_schema_id);
+        if !has_schema || self.refs.values().any(|reference| self.snapshot(reference.snapshot_id).is_none()) {
+            return Err(damaged("its metadata lacks the current schema, or the snapshot of a branch or tag"));
+        }
+        Ok(Arc::new(self))
+    }
+
+    /// Branch `main` as it is when it has moved to snapshot `id`.
+    pub fn main_at(&self, snapshot_id: i64) -> Reference {
+        let new = || Reference {
+            snapshot_id,
+            kind: "branch".into(),
+            min_snapshots_to_keep: None,
+            max_snapshot_age_ms: None,
+            max_ref_age_ms: None,
+        };
+        self.refs.get(MAIN).map_or_else(new, |main| Reference { snapshot_id, ..main.clone() })
+    }
+
+    pub fn schema(&self) -> &Schema {
+        self.schema_with_id(self.current_schema_id).expect("the metadata was checked")
+    }
+
+    pub fn schema_with_id(&self, id: i32) -> Option<&Schema> {
+        self.schemas.iter().find(|schema| schema.schema_id == id)
+    }
+
+    /// The column with `id`, also if it was dropped.
+    pub fn column(&self, id: i32) -> Option<&Field> {
+        self.schema().field(id).or_else(|| self.schemas.iter().rev().find_map(|schema| schema.field(id)))
+    }
+
+    pub fn spec(&self, id: i32) -> Result<&Spec> {
+        let spec = self.partition_specs.iter().find(|spec| spec.spec_id == id);
+        spec.ok_or_else(|| damaged(format!("its metadata lacks partition spec {id}")))
+    }
+
+    /// The types of the values of `spec`'s partitions.
+    pub fn partition_types(&self, spec: &Spec) -> Result<Vec<Type>> {
+        let result_type = |field: &PartitionField| {
+            let unsupported = |what: String| Error::invalid(format!("writing partitions by {what} is not supported"));
+            let transform = Transform::parse(&field.transform)
+                .ok_or_else(|| unsupported(format!("the transform {}", field.transform)))?;
+            let source = self
+                .column(field.source_id)
+                .ok_or_else(|| unsupported(format!("\"{}\", which is of no top-level column", field.name)))?;
+            transform.result_type(&source.kind)
+        };
+        spec.fields.iter().map(result_type).collect()
+    }
+
+    pub fn snapshot(&self, id: i64) -> Option<&Arc<Snapshot>> {
+        self.snapshots.iter().rev().find(|snapshot| snapshot.snapshot_id == id)
+    }
+
+    /// The snapshot of the branch or tag called `name`.
+    pub fn head(&self, name: &str) -> Option<&Arc<Snapshot>> {
+        self.snapshot(self.refs.get(name)?.snapshot_id)
+    }
+
+    /// The snapshot of the branch called `name` and its ancestors that have not expired, the newest first.
+    pub fn history(&self, name: &str) -> Vec<&Arc<Snapshot>> {
+        let mut by_id: HashMap<i64, _> =
+            self.snapshots.iter().map(|snapshot| (snapshot.snapshot_id, snapshot)).collect();
+        let head = self.refs.get(name).and_then(|head| by_id.remove(&head.snapshot_id));
+        std::iter::successors(head, |child| by_id.remove(&child.parent_snapshot_id?)).collect()
+    }
+
+    /// The property called `name`, if it has a valid value.
+    pub fn property<T: FromStr>(&self, name: &str) -> Option<T> {
+        self.properties.get(name)?.trim().to_lowercase().parse().ok()
+    }
+
+    /// The URL of the directory for new files of a `kind`, `data` or `metadata`, with a slash at its end.
+    pub fn directory(&self, kind: &str) -> String {
+        match self.properties.get(&format!("write.{kind}.path")) {
+            Some(path) => format!("{}/", path.trim_end_matches('/')),
+            None => format!("{}/{kind}/", self.location.trim_end_matches('/')),
+        }
+    }
+}
+
+pub(super) fn damaged(reason: impl std::fmt::Display) -> Error {
+    Error::invalid(format!("the table is damaged: {reason}"))
+}

@@ -1,0 +1,244 @@
+//! The options of the connector, under the names that they have in Flink and in Iceberg's own libraries.
+
+use crate::file::sink::{OPEN_MAX, ROLLING_BYTES, SHUFFLE};
+use crate::lake::sink::{ROLLING_INTERVAL, upsert_option};
+use crate::storage;
+use highwater_connector::formats::{PARQUET_COMPRESSION, PARQUET_GROUP_BYTES};
+use highwater_connector::{OptionSpec, Preset, Takes};
+
+pub(super) const CATALOG_TYPE: OptionSpec = OptionSpec::both(
+    "catalog-type",
+    Takes::Form("`rest` or `hadoop`"),
+    Preset::Is("rest"),
+    "a REST catalog, or tables in the directories of `warehouse` without a server",
+);
+
+pub(super) const URI: OptionSpec =
+    OptionSpec::both("uri", Takes::Text, Preset::None(""), "the URL of a REST catalog, without `/v1`");
+
+pub(super) const WAREHOUSE: OptionSpec = OptionSpec::both(
+    "warehouse",
+    Takes::Text,
+    Preset::None(""),
+    "the warehouse that a REST catalog is asked for; for `hadoop` a directory, local or in an object store or HDFS",
+);
+
+pub(super) const DATABASE: OptionSpec = OptionSpec::both(
+    "catalog-database",
+    Takes::Text,
+    Preset::Is("default_database"),
+    "the namespace of the table, with `.` between its levels",
+);
+
+pub(super) const TABLE: OptionSpec = OptionSpec::both(
+    "catalog-table",
+    Takes::Text,
+    Preset::None("the name in SQL"),
+    "the name of the table in the catalog",
+);
+
+pub(super) const TOKEN: OptionSpec = OptionSpec::both(
+    "token",
+    Takes::Secret,
+    Preset::None(""),
+    "a bearer token for the catalog, which is resolved anew for each request",
+);
+
+pub(super) const CREDENTIAL: OptionSpec = OptionSpec::both(
+    "credential",
+    Takes::Secret,
+    Preset::None(""),
+    "`client_id:client_secret` for OAuth2, with which tokens are fetched and renewed",
+);
+
+pub(super) const OAUTH_URI: OptionSpec = OptionSpec::both(
+    "oauth2-server-uri",
+    Takes::Text,
+    Preset::None("`/v1/oauth/tokens` of the catalog"),
+    "the URL that gives tokens for `credential`",
+);
+
+pub(super) const SCOPE: OptionSpec =
+    OptionSpec::both("scope", Takes::Text, Preset::Is("catalog"), "the scope of the tokens for `credential`");
+
+pub(super) const SIGV4: OptionSpec = OptionSpec::both(
+    "rest.sigv4-enabled",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether requests to the catalog are signed with the credentials for S3, as Glue and S3 Tables demand",
+);
+
+pub(super) const SIGNING_NAME: OptionSpec = OptionSpec::both(
+    "rest.signing-name",
+    Takes::Text,
+    Preset::Is("execute-api"),
+    "the service that requests are signed for: `glue`, `s3tables`",
+);
+
+pub(super) const SIGNING_REGION: OptionSpec =
+    OptionSpec::both("rest.signing-region", Takes::Text, Preset::None(""), "the region that requests are signed for");
+
+pub(super) const CA_CERTIFICATE: OptionSpec = OptionSpec::both(
+    "rest.ca-certificate",
+    Takes::Secret,
+    Preset::None(""),
+    "certificates in PEM that the catalog is trusted by, beside those of the system: `${file:ca.pem}`",
+);
+
+pub(super) const HEADER: OptionSpec = OptionSpec::both(
+    "header.*",
+    Takes::Secret,
+    Preset::None(""),
+    "a header of each request to the catalog; an empty one is not sent",
+);
+
+pub(super) const STREAMING: OptionSpec = OptionSpec::reading(
+    "streaming",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether the rows that later snapshots append are read as they come",
+);
+
+pub(super) const MONITOR_INTERVAL: OptionSpec = OptionSpec::reading(
+    "monitor-interval",
+    Takes::Duration,
+    Preset::Is("10 s"),
+    "how often `streaming` looks for new snapshots",
+);
+
+pub(super) const STARTING_STRATEGY: OptionSpec = OptionSpec::reading(
+    "starting-strategy",
+    Takes::Choice(&[
+        "TABLE_SCAN_THEN_INCREMENTAL",
+        "INCREMENTAL_FROM_LATEST_SNAPSHOT",
+        "INCREMENTAL_FROM_LATEST_SNAPSHOT_EXCLUSIVE",
+        "INCREMENTAL_FROM_EARLIEST_SNAPSHOT",
+        "INCREMENTAL_FROM_SNAPSHOT_ID",
+    ]),
+    Preset::None("the first, or with `start-snapshot-id` the last"),
+    "where `streaming` begins: with all rows of the table, or with those that a snapshot has appended",
+);
+
+pub(super) const START_SNAPSHOT: OptionSpec = OptionSpec::reading(
+    "start-snapshot-id",
+    Takes::Whole(i64::MIN as i128, i64::MAX as i128),
+    Preset::None(""),
+    "the first snapshot whose rows `streaming` reads",
+);
+
+pub(super) const SKIP_OVERWRITES: OptionSpec = OptionSpec::reading(
+    "streaming-skip-overwrite-snapshots",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether `streaming` skips snapshots that update or overwrite rows, with the rows that they add",
+);
+
+pub(super) const SKIP_DELETES: OptionSpec = OptionSpec::reading(
+    "streaming-skip-delete-snapshots",
+    Takes::Flag,
+    Preset::Is("false"),
+    "whether `streaming` skips snapshots that only delete rows",
+);
+
+pub(super) const SNAPSHOT: OptionSpec = OptionSpec::reading(
+    "snapshot-id",
+    Takes::Whole(i64::MIN as i128, i64::MAX as i128),
+    Preset::None("the latest"),
+    "the snapshot that is read",
+);
+
+pub(super) const AS_OF: OptionSpec = OptionSpec::reading(
+    "as-of-timestamp",
+    Takes::Whole(0, i64::MAX as i128),
+    Preset::None(""),
+    "reads the snapshot that was current at this time, in milliseconds since 1970",
+);
+
+pub(super) const BRANCH: OptionSpec =
+    OptionSpec::reading("branch", Takes::Text, Preset::None("`main`"), "the branch that is read");
+
+pub(super) const TAG: OptionSpec = OptionSpec::reading("tag", Takes::Text, Preset::None(""), "the tag that is read");
+
+pub(super) const PARTITION: OptionSpec = OptionSpec::both(
+    "partition.by",
+    Takes::Form("columns and transforms"),
+    Preset::None(""),
+    "the partitions of a table that is created, with `;` between them; `PARTITIONED BY (…)` after the columns says the same",
+);
+
+pub(super) const AUTO_CREATE: OptionSpec =
+    OptionSpec { preset: Preset::Is("true"), ..highwater_connector::catalog::AUTO_CREATE };
+
+pub(super) const FORMAT_VERSION: OptionSpec = OptionSpec::writing(
+    "format-version",
+    Takes::Whole(2, 3),
+    Preset::Is("2"),
+    "the version of a table that is created; 3 has deletion vectors, which make upserts cheaper",
+);
+
+pub(super) const UPSERT: OptionSpec = upsert_option("true");
+
+pub(super) const COMPACTION: OptionSpec = OptionSpec::writing(
+    "compaction-enabled",
+    Takes::Flag,
+    Preset::Is("true"),
+    "whether Highwater merges its own small files, and rewrites those with many deleted rows",
+);
+
+const fn properties(name: &'static str, about: &'static str) -> OptionSpec {
+    OptionSpec::writing(name, Takes::Text, Preset::None(""), about)
+}
+
+/// The options that become properties of a table that is created.
+pub(super) const PROPERTIES: [&OptionSpec; 4] = [
+    &properties("write.*", "a property of a table that is created, such as `write.metadata.metrics.default`"),
+    &properties("history.*", "the same, such as `history.expire.max-snapshot-age-ms`"),
+    &properties("commit.*", "the same, such as `commit.manifest.min-count-to-merge`"),
+    &properties("gc.*", "the same: `gc.enabled`"),
+];
+
+const OWN_OPTIONS: &[&OptionSpec] = &[
+    &CATALOG_TYPE,
+    &URI,
+    &WAREHOUSE,
+    &DATABASE,
+    &TABLE,
+    &TOKEN,
+    &CREDENTIAL,
+    &OAUTH_URI,
+    &SCOPE,
+    &SIGV4,
+    &SIGNING_NAME,
+    &SIGNING_REGION,
+    &CA_CERTIFICATE,
+    &HEADER,
+    &STREAMING,
+    &MONITOR_INTERVAL,
+    &STARTING_STRATEGY,
+    &START_SNAPSHOT,
+    &SKIP_OVERWRITES,
+    &SKIP_DELETES,
+    &SNAPSHOT,
+    &AS_OF,
+    &BRANCH,
+    &TAG,
+    &PARTITION,
+    &AUTO_CREATE,
+    &FORMAT_VERSION,
+    &UPSERT,
+    &COMPACTION,
+    PROPERTIES[0],
+    PROPERTIES[1],
+    PROPERTIES[2],
+    PROPERTIES[3],
+    &ROLLING_BYTES,
+    &ROLLING_INTERVAL,
+    &OPEN_MAX,
+    &SHUFFLE,
+    &PARQUET_COMPRESSION,
+    &PARQUET_GROUP_BYTES,
+];
+
+/// The options of the connector.
+pub const OPTIONS: &[&OptionSpec] =
+    &storage::options::appended_to::<{ OWN_OPTIONS.len() + storage::options::OPTIONS.len() }>(OWN_OPTIONS);

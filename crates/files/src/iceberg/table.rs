@@ -1,0 +1,167 @@
+//! A table as readers and writers reach it: its metadata through the catalog, its files through their stores.
+
+use super::catalog::{Catalog, TableName, catalog};
+use super::metadata::{Change, Metadata, NewTable};
+use crate::storage::stores::Stores;
+use crate::storage::{Storage, retry_pause};
+use bytes::Bytes;
+use highwater_connector::Options;
+use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::time::Clock;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tracing::warn;
+
+/// The age at which credentials of the catalog are fetched anew. Those of the clouds last for at least 15 minutes.
+const CREDENTIALS_AGE: Duration = Duration::from_secs(120);
+/// Number of retries while a run starts: about 20 s. After them the run fails, and one with checkpoints is restarted.
+const START_RETRIES: u32 = 8;
+/// Number of files of metadata that are read at once.
+const CONCURRENT_READS: usize = 8;
+
+/// The table that a definition names. All workers of a process share it.
+pub(super) struct Address {
+    name: TableName,
+    catalog: Box<dyn Catalog>,
+    /// With the time at which the table was last loaded.
+    stores: Mutex<(Stores, Duration)>,
+}
+
+impl Address {
+    /// `default_name` is the table's name in SQL.
+    pub fn of(options: &Options, default_name: Option<&str>) -> Result<Arc<Address>> {
+        let name = TableName::of(options, default_name)?;
+        let stores = Stores::of(options)?;
+        Ok(Arc::new(Address {
+            catalog: catalog(options, &name, &stores)?,
+            name,
+            stores: Mutex::new((stores, Duration::ZERO)),
+        }))
+    }
+
+    pub fn table(self: &Arc<Self>, clock: &Arc<dyn Clock>) -> Table {
+        Table { address: Arc::clone(self), clock: Arc::clone(clock) }
+    }
+
+    /// The table in words.
+    pub fn describe(&self) -> String {
+        format!("Iceberg table {} at {}", self.name, self.catalog.describe())
+    }
+}
+
+/// See the module.
+#[derive(Clone)]
+pub(super) struct Table {
+    address: Arc<Address>,
+    pub clock: Arc<dyn Clock>,
+}
+
+impl Table {
+    /// Adds the table's place to `error`.
+    pub fn locate(&self, error: Error) -> Error {
+        error.within(self.address.describe())
+    }
+
+    fn stores(&self) -> MutexGuard<'_, (Stores, Duration)> {
+        self.address.stores.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The current metadata; none if there is no table.
+    pub fn load(&self) -> Result<Option<Arc<Metadata>>> {
+        let Some(loaded) = self.address.catalog.load(self.clock.as_ref()).map_err(|error| self.locate(error))? else {
+            return Ok(None);
+        };
+        let (stores, loaded_at) = &mut *self.stores();
+        stores.set_vended(loaded.vended);
+        *loaded_at = self.clock.monotonic();
+        Ok(Some(loaded.metadata))
+    }
+
+    /// As [`Table::load`], at the start of a run: a catalog that is away is waited for.
+    pub fn load_patiently(&self) -> Result<Option<Arc<Metadata>>> {
+        for failures in 0..START_RETRIES {
+            match self.load() {
+                Err(error) if error.kind() == ErrorKind::Unavailable => {
+                    warn!(%error, "cannot load the table now; trying again")
+                }
+                outcome => return outcome,
+            }
+            self.clock.sleep(retry_pause(failures));
+        }
+        self.load()
+    }
+
+    /// The metadata of a table that has to exist.
+    pub fn existing(&self, metadata: Option<Arc<Metadata>>) -> Result<Arc<Metadata>> {
+        metadata.ok_or_else(|| {
+            self.locate(
+                Error::invalid("there is no such table")
+                    .help("check 'catalog-database' and 'catalog-table'; or was it dropped?"),
+            )
+        })
+    }
+
+    pub fn create(&self, table: &NewTable) -> Result<()> {
+        self.address.catalog.create(table, self.clock.as_ref()).map_err(|error| self.locate(error))
+    }
+
+    /// See [`Catalog::commit`].
+    pub fn commit(&self, base: &Arc<Metadata>, change: &Change) -> Result<Option<Arc<Metadata>>> {
+        self.address.catalog.commit(base, change, self.clock.as_ref()).map_err(|error| self.locate(error))
+    }
+
+    /// The store of the file at `url`, and its key. The table must have been loaded before.
+    pub fn resolve(&self, url: &str) -> Result<(Storage, String)> {
+        let may_expire = {
+            let (stores, loaded_at) = &*self.stores();
+            stores.has_vended_credentials() && self.clock.monotonic().saturating_sub(*loaded_at) >= CREDENTIALS_AGE
+        };
+        if may_expire {
+            self.load()?;
+        }
+        self.stores().0.resolve(url)
+    }
+
+    /// The content of the file at `url`, or `range` of it.
+    pub fn read(&self, url: &str, range: Option<Range<u64>>) -> Result<Bytes> {
+        let (storage, key) = self.resolve(url)?;
+        let missing = || Error::invalid(format!("\"{url}\" does not exist: has its snapshot expired?"));
+        storage.get(&key, range)?.map(|(_, content)| content).ok_or_else(missing)
+    }
+
+    pub fn exists(&self, url: &str) -> Result<bool> {
+        let (storage, key) = self.resolve(url)?;
+        Ok(storage.head(&key)?.is_some())
+    }
+
+    pub fn write(&self, url: &str, mut content: &[u8]) -> Result<()> {
+        let (storage, key) = self.resolve(url)?;
+        let size = content.len() as u64;
+        storage.upload(&key, &mut content, size)
+    }
+
+    pub fn delete(&self, url: &str) -> Result<()> {
+        let (storage, key) = self.resolve(url)?;
+        storage.delete(&key)
+    }
+}
+
+/// The results of `request` for each of `items`, in their order. Several wait for the store at once.
+pub(super) fn concurrently<I: Sync, T: Send>(items: &[I], request: impl Fn(&I) -> Result<T> + Sync) -> Result<Vec<T>> {
+    let all = |items: &[I]| items.iter().map(&request).collect::<Result<Vec<T>>>();
+    if items.len() <= 2 {
+        return all(items);
+    }
+    std::thread::scope(|scope| {
+        let start =
+            |share| std::thread::Builder::new().name("read metadata".into()).spawn_scoped(scope, move || all(share));
+        let threads: Vec<_> = items.chunks(items.len().div_ceil(CONCURRENT_READS)).map(start).collect();
+        let mut results = Vec::new();
+        for thread in threads {
+            let thread = thread.map_err(|error| Error::unavailable(format!("cannot start a thread: {error}")))?;
+            results.extend(thread.join().map_err(|_| Error::internal("a thread that reads metadata panicked"))??);
+        }
+        Ok(results)
+    })
+}

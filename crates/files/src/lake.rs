@@ -1,0 +1,200 @@
+//! What Delta and Iceberg tables have in common: Parquet files that never change, and a log of commits that add and remove them.
+//!
+//! ```text
+//! each shard:  rows ─▶ Parts ─▶ TableLayout::store ─▶ Prepared
+//! committer:   Prepared of all shards ─▶ Upserts: the rows that they replace ─▶ Commit ─▶ TableLog::try_commit
+//!              after it: compaction, TableLog::clean_up
+//! source:      a split for each data file, read on a thread
+//! ```
+//! A format implements the traits below. Fencing, retries after a lost race, upserts and the choice of files to compact are here, once.
+
+pub mod columns;
+mod committer;
+mod compaction;
+pub mod deletion_vectors;
+mod key_index;
+pub mod parquet_file;
+pub mod sink;
+pub mod split;
+mod upserts;
+mod writer;
+
+use crate::file::upload::{Layout, Part};
+use crate::storage::{Storage, unique_token};
+use arrow::array::ArrayRef;
+use arrow::datatypes::SchemaRef;
+use columns::Columns;
+use highwater_core::batch::Batch;
+use highwater_core::error::{Error, Result};
+use highwater_core::time::{Clock, Micros};
+use roaring::RoaringTreemap;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::sync::Arc;
+
+pub const HOUR: Micros = 3_600_000_000;
+/// The age from which a file that no commit has added is deleted. A younger one may be about to be committed.
+pub const ORPHAN_AGE: Micros = 72 * HOUR;
+/// Time between searches for such files, each of which lists the whole table.
+pub const ORPHAN_INTERVAL: Micros = 24 * HOUR;
+
+/// Numbers of rows in a data file, from 0.
+pub type Positions = RoaringTreemap;
+
+/// Takes the batches of a file, one after the other.
+pub type Visit<'a> = &'a mut dyn FnMut(Batch) -> Result<()>;
+
+/// A table that a sink writes, as its definition describes it.
+pub trait TableFormat: Send + Sync + 'static {
+    /// The description of its data files.
+    type File: DataFile;
+    /// The mechanism of exactly once, for EXPLAIN.
+    const HOW: &'static str;
+    /// The layout of the table, or the one that it will have after [`TableFormat::open`].
+    fn layout(&self, clock: &Arc<dyn Clock>) -> Result<Arc<dyn TableLayout<Self::File>>>;
+    /// Opens the table for commits with these `markers`, and creates it if there is none.
+    fn open(&self, markers: &[String], clock: &Arc<dyn Clock>) -> Result<Box<dyn TableLog<Self::File>>>;
+}
+
+/// A data file with its deletes, as of one version of the table.
+pub trait DataFile: Clone + Send + Serialize + DeserializeOwned + 'static {
+    /// Identifies the file within its table.
+    fn path(&self) -> &str;
+    /// Equal for the files of one partition.
+    fn partition(&self) -> String;
+    fn size(&self) -> u64;
+    /// The number of rows, with the deleted ones.
+    fn rows(&self) -> u64;
+    /// The number of rows that are deleted by position, as far as the log tells.
+    fn deleted_count(&self) -> u64;
+    /// Changes whenever the rows change that are deleted by position.
+    fn deletes_version(&self) -> String;
+}
+
+/// Turns declared rows into data files of a table.
+pub trait TableLayout<F>: Layout {
+    fn columns(&self) -> &Columns;
+    /// Refuses rows that cannot be written.
+    fn check(&self, rows: &Batch) -> Result<()>;
+    /// Columns that are equal for the `rows` of one partition; none without partitions.
+    fn partition_keys(&self, rows: &Batch) -> Result<Vec<ArrayRef>>;
+    /// Uploads `part` as a new data file.
+    fn store(&self, part: &mut Part) -> Result<F>;
+    /// The store and the key of a temporary file beside the data files. `token` makes its name unique.
+    fn temporary_file(&self, token: &str) -> Result<(Storage, String)>;
+}
+
+/// The log of a table, as of the version that was last read or written.
+pub trait TableLog<F>: Send {
+    /// Adds the table's place to `error`.
+    fn locate(&self, error: Error) -> Error;
+    /// The layout as it was when the table was opened.
+    fn layout(&self) -> Arc<dyn TableLayout<F>>;
+    /// Moves to the latest version.
+    ///
+    /// # Errors
+    /// If the table was replaced, or files of the layout no longer fit.
+    fn refresh(&mut self) -> Result<()>;
+    /// True if an attempt at the commit with `id` has succeeded, although [`TableLog::try_commit`] did not say so.
+    fn has_commit(&mut self, id: &str) -> bool;
+    fn marker(&self, name: &str) -> Option<i64>;
+    /// Makes `commit` the next version. False if another writer was first.
+    fn try_commit(&mut self, commit: &Commit<F>) -> Result<bool>;
+
+    /// The data files. If the sink only appends, those that it [may not compact](TableLog::may_compact) may be missing.
+    fn files(&mut self) -> Result<Vec<F>>;
+    /// True if the data of `file` is in the store.
+    fn exists(&self, file: &F) -> Result<bool>;
+    /// Reads the `columns`, which are the table's, of all rows of `file`, with the deleted ones.
+    fn read(&self, file: &F, columns: &SchemaRef, visit: Visit) -> Result<()>;
+    fn deleted_rows(&self, file: &F) -> Result<Positions>;
+    /// False if rows can only be deleted by [rewriting](TableLog::rewrite) their file.
+    fn can_delete_rows(&self) -> bool;
+    /// Stores all deleted rows of each file, and returns the files with these deletes.
+    fn write_deletes(&self, files: &[Deleted<F>]) -> Result<Vec<F>>;
+    /// Writes the remaining rows of `files`, which are of one partition, into a new file.
+    fn rewrite(&self, files: &[(F, Positions)]) -> Result<F>;
+
+    /// True if this sink compacts files at all.
+    fn compacts(&self) -> bool;
+    /// True if `file` is Highwater's own, and can be rewritten.
+    fn may_compact(&self, file: &F) -> bool;
+    /// Removes expired versions and the files that nothing refers to, as far as that is due.
+    fn clean_up(&mut self) -> Result<()>;
+}
+
+/// A data file, and all its rows that are to be deleted.
+pub struct Deleted<F> {
+    pub file: F,
+    /// The number of its rows.
+    pub rows: u64,
+    pub positions: Positions,
+}
+
+/// A change of a table.
+pub struct Commit<F> {
+    /// The same for all attempts at it.
+    pub id: String,
+    /// True if the table has the same rows afterwards.
+    pub is_compaction: bool,
+    /// True if the commit only fences earlier writers.
+    pub is_takeover: bool,
+    pub added: Vec<F>,
+    pub removed: Vec<F>,
+    /// Files that get other deletes: as they are, and as they will be.
+    pub updated: Vec<(F, F)>,
+    pub markers: Vec<(String, i64)>,
+}
+
+impl<F> Commit<F> {
+    fn new(id: &str) -> Self {
+        Commit {
+            id: id.to_owned(),
+            is_compaction: false,
+            is_takeover: false,
+            added: Vec::new(),
+            removed: Vec::new(),
+            updated: Vec::new(),
+            markers: Vec::new(),
+        }
+    }
+
+    /// True if the commit deletes no row and replaces no file.
+    pub fn only_appends(&self) -> bool {
+        self.removed.is_empty() && self.updated.is_empty()
+    }
+}
+
+/// The text in the paths of all files that Highwater writes for one table. Only these are compacted, or deleted as orphans.
+#[derive(Clone)]
+pub struct Signature(String);
+
+impl Signature {
+    pub fn of(table_id: &str) -> Signature {
+        let id: String = table_id.chars().filter(char::is_ascii_alphanumeric).take(8).collect();
+        Signature(format!("highwater-{id}"))
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// A name that no other file has.
+    pub fn new_name(&self, prefix: &str, extension: &str) -> String {
+        format!("{prefix}-{}.{}.{extension}", unique_token(), self.0)
+    }
+
+    /// The name of a [temporary file](TableLayout::temporary_file).
+    pub fn temporary_name(&self, token: &str) -> String {
+        format!("{token}.{}.tmp", self.0)
+    }
+
+    pub fn is_in(&self, path: &str) -> bool {
+        path.contains(&self.0)
+    }
+}
+
+/// The error of a reader or writer that finds another table in the place of its own.
+pub fn replaced(help: &str) -> Error {
+    Error::invalid("the table was replaced by another").help(help)
+}

@@ -1,0 +1,240 @@
+//! Commits the files of a sink's shards, exactly once, and keeps the table fast to read.
+//!
+//! Each shard has two markers in the table. `<shard>` is the last checkpoint that is in it. `<shard>/owner` counts the shard's committers:
+//! a new one raises it first. A commit succeeds only on top of the version that its committer has read. So an earlier committer finds that
+//! it is fenced, and a commit of its that is still in flight loses.
+
+use super::upserts::Upserts;
+use super::writer::{Prepared, deleted_before_commit};
+use super::{Commit, DataFile, HOUR, TableFormat, TableLayout, TableLog, compaction};
+use crate::storage::unique_token;
+use highwater_connector::ShardName;
+use highwater_connector::commits::{Committable, Committer};
+use highwater_core::error::{Error, ErrorKind, Result};
+use highwater_core::fail;
+use highwater_core::time::{Clock, Epoch, Micros};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tracing::debug;
+
+/// Number of races for a version that a commit may lose before it is reported as failed.
+const ATTEMPTS_MAX: usize = 200;
+/// The age from which files are looked for before they are committed: others delete files that are old and in no commit.
+const CHECKED_AGE: Micros = HOUR;
+/// The time without new files after which a partition counts as complete.
+const SETTLED_AFTER: Duration = Duration::from_secs(30 * 60);
+/// The time after which a compaction begins no further file. Commits wait for it.
+const COMPACTION_TIME: Duration = Duration::from_secs(10);
+
+/// See the module.
+pub struct TableCommitter<F> {
+    log: Box<dyn TableLog<F>>,
+    clock: Arc<dyn Clock>,
+    /// Empty without checkpoints.
+    shards: Vec<ShardMarkers>,
+    /// None if the sink only appends.
+    upserts: Option<Upserts<F>>,
+    /// The size of files that compaction aims at.
+    target_bytes: u64,
+    opened: Duration,
+    /// When each partition that is not settled last got a file.
+    written: HashMap<String, Duration>,
+    next_compaction: Duration,
+}
+
+struct ShardMarkers {
+    name: String,
+    published: Option<Epoch>,
+    /// The number of this committer among those of the shard.
+    owner: i64,
+}
+
+fn owner_marker(shard: &str) -> String {
+    format!("{shard}/owner")
+}
+
+impl<F: DataFile> TableCommitter<F> {
+    /// Opens the table, and fences the earlier committers of `shards`. `key` has the indexes of the columns by which rows are replaced.
+    pub fn open(
+        table: &impl TableFormat<File = F>,
+        shards: &[ShardName],
+        key: &[usize],
+        target_bytes: u64,
+        clock: &Arc<dyn Clock>,
+    ) -> Result<Self> {
+        let name = |ShardName { pipeline, incarnation, table, shard }: &ShardName| {
+            format!("highwater/{pipeline}/{incarnation}/{table}/{shard}")
+        };
+        let names: Vec<String> = shards.iter().map(name).collect();
+        let markers: Vec<String> = names.iter().flat_map(|name| [name.clone(), owner_marker(name)]).collect();
+        let log = table.open(&markers, clock)?;
+        let key_columns = (!key.is_empty()).then(|| log.layout().columns().of_key(key)).transpose()?;
+        let mut committer = TableCommitter {
+            log,
+            clock: Arc::clone(clock),
+            shards: Vec::new(),
+            upserts: key_columns.map(|columns| Upserts::new(columns.table)),
+            target_bytes,
+            opened: clock.monotonic(),
+            written: HashMap::new(),
+            next_compaction: Duration::ZERO,
+        };
+        if !names.is_empty() {
+            committer.take_over(&names)?;
+        }
+        Ok(committer)
+    }
+
+    pub fn layout(&self) -> Arc<dyn TableLayout<F>> {
+        self.log.layout()
+    }
+
+    fn take_over(&mut self, names: &[String]) -> Result<()> {
+        let mut shards = Vec::new();
+        self.commit_with(&unique_token(), |committer, commit| {
+            let markers = |name: &String| ShardMarkers {
+                name: name.clone(),
+                published: committer.log.marker(name).and_then(|epoch| epoch.try_into().ok()),
+                owner: committer.log.marker(&owner_marker(name)).map_or(0, |owner| owner + 1),
+            };
+            shards = names.iter().map(markers).collect();
+            commit.is_takeover = true;
+            commit.markers.extend(shards.iter().map(|shard| (owner_marker(&shard.name), shard.owner)));
+            Ok(Some(()))
+        })?;
+        self.shards = shards;
+        Ok(())
+    }
+
+    /// Commits the `prepared` files, and moves the markers of shards to the `epochs`.
+    pub fn commit_files(&mut self, prepared: &[Prepared<F>], epochs: &[(usize, Epoch)]) -> Result<()> {
+        let Some(first) = prepared.first() else { return Ok(()) };
+        let rounds: Vec<_> = prepared.iter().flat_map(|prepared| prepared.rounds.clone()).collect();
+        let files = || rounds.iter().flat_map(|round| &round.files);
+        let markers: Vec<_> =
+            epochs.iter().map(|(shard, epoch)| (self.shards[*shard].name.clone(), *epoch as i64)).collect();
+        let since = prepared.iter().filter_map(|prepared| prepared.since).min();
+        let resolved = self.commit_with(&first.token, |committer, commit| {
+            // the commit itself may have expired since its answer was lost
+            if markers.first().is_some_and(|(name, epoch)| committer.log.marker(name) >= Some(*epoch)) {
+                return Ok(None);
+            }
+            if since.is_some_and(|since| committer.clock.wall() - since > CHECKED_AGE) {
+                files().try_for_each(|file| committer.check_exists(file))?;
+            }
+            commit.markers.clone_from(&markers);
+            let Some(upserts) = &mut committer.upserts else {
+                commit.added.extend(files().cloned());
+                return Ok(Some(None));
+            };
+            Ok(Some(Some(upserts.resolve(committer.log.as_mut(), &rounds, commit)?)))
+        })?;
+        if let Some((upserts, resolved)) = self.upserts.as_mut().zip(resolved.flatten()) {
+            upserts.committed(resolved);
+        }
+        epochs.iter().for_each(|(shard, epoch)| self.shards[*shard].published = Some(*epoch));
+        let now = self.clock.monotonic();
+        self.written.extend(files().map(|file| (file.partition(), now)));
+        if let Err(error) = rounds.iter().try_for_each(|round| round.delete_temporary_file(self.layout().as_ref())) {
+            debug!(%error, "a temporary file stays until it is deleted as an orphan");
+        }
+        Ok(())
+    }
+
+    fn check_exists(&self, file: &F) -> Result<()> {
+        if self.log.exists(file)? { Ok(()) } else { Err(deleted_before_commit(file.path())) }
+    }
+
+    /// Makes the commit with `id`, which `build` fills in anew for each version that it is tried on. Returns the result of `build` if
+    /// that attempt has succeeded; none if an earlier one had, or if `build` gives up by returning none.
+    fn commit_with<T>(
+        &mut self,
+        id: &str,
+        mut build: impl FnMut(&mut Self, &mut Commit<F>) -> Result<Option<T>>,
+    ) -> Result<Option<T>> {
+        for _ in 0..ATTEMPTS_MAX {
+            self.log.refresh()?;
+            if self.log.has_commit(id) {
+                return Ok(None);
+            }
+            if self.shards.iter().any(|shard| self.log.marker(&owner_marker(&shard.name)) > Some(shard.owner)) {
+                let error = Error::new(ErrorKind::Fenced, "another run of the pipeline is writing the table now");
+                return Err(self.log.locate(error));
+            }
+            let mut commit = Commit::new(id);
+            let Some(built) = build(self, &mut commit)? else { return Ok(None) };
+            if self.log.try_commit(&commit)? {
+                fail::point("publish.committed")?;
+                return Ok(Some(built));
+            }
+        }
+        Err(self.log.locate(Error::unavailable(format!("other writers took the next version {ATTEMPTS_MAX} times"))))
+    }
+
+    /// Rewrites files, in a commit of its own that readers of appended rows skip. It takes at most half of the time.
+    fn compact(&mut self) -> Result<()> {
+        let start = self.clock.monotonic();
+        self.written.retain(|_, time| start - *time < SETTLED_AFTER);
+        if !self.log.compacts() || start < self.next_compaction {
+            return Ok(());
+        }
+        let mut files = self.log.files()?;
+        files.retain(|file| self.log.may_compact(file));
+        let is_settled =
+            |partition: &str| start - self.opened >= SETTLED_AFTER && !self.written.contains_key(partition);
+        let groups = compaction::choose(files, self.target_bytes, is_settled);
+        let outcome = self.rewrite(groups, start + COMPACTION_TIME);
+        let end = self.clock.monotonic();
+        self.next_compaction = end + (end - start);
+        // the next choice must not be made from files that another writer has replaced
+        outcome.or_else(|error| self.log.refresh().and(Err(error)))
+    }
+
+    fn rewrite(&mut self, groups: Vec<Vec<F>>, deadline: Duration) -> Result<()> {
+        let mut rewritten = Vec::new();
+        for group in groups {
+            let with_deletes = |file: &F| Ok((file.clone(), self.log.deleted_rows(file)?));
+            let inputs: Vec<_> = group.iter().map(with_deletes).collect::<Result<_>>()?;
+            rewritten.push((self.log.rewrite(&inputs)?, group));
+            if self.clock.monotonic() >= deadline {
+                break;
+            }
+        }
+        if rewritten.is_empty() {
+            return Ok(());
+        }
+        let committed = self.commit_with(&unique_token(), |committer, commit| {
+            let files = committer.log.files()?;
+            let files = files.iter().filter(|file| committer.log.may_compact(file));
+            let versions: HashMap<&str, String> = files.map(|file| (file.path(), file.deletes_version())).collect();
+            let is_unchanged = |file: &F| versions.get(file.path()) == Some(&file.deletes_version());
+            for (output, inputs) in rewritten.iter().filter(|(_, inputs)| inputs.iter().all(is_unchanged)) {
+                commit.added.extend((output.rows() > 0).then(|| output.clone()));
+                commit.removed.extend(inputs.iter().cloned());
+            }
+            commit.is_compaction = true;
+            Ok((!commit.removed.is_empty()).then_some(()))
+        });
+        committed.map(drop)
+    }
+}
+
+impl<F: DataFile> Committer for TableCommitter<F> {
+    fn published(&self, shard: usize) -> Option<Epoch> {
+        self.shards.get(shard)?.published
+    }
+
+    fn commit(&mut self, committables: &[Committable]) -> Result<()> {
+        let parse = |committable: &Committable| serde_json::from_slice(&committable.content);
+        let prepared: Result<Vec<Prepared<F>>, _> = committables.iter().map(parse).collect();
+        let prepared = prepared.map_err(|error| Error::internal(format!("a committable cannot be read: {error}")))?;
+        let epochs: Vec<_> = committables.iter().map(|committable| (committable.shard, committable.epoch)).collect();
+        self.commit_files(&prepared, &epochs)
+    }
+
+    fn maintain(&mut self) -> Result<()> {
+        let compacted = self.compact();
+        self.log.clean_up().and(compacted)
+    }
+}

@@ -1,0 +1,196 @@
+//! Finds the rows that upserts and deletions replace, and deletes them by position.
+//!
+//! The index is a function of the table's files: before each commit it reads the keys of files that it does not know, and forgets those that
+//! are gone. So it needs no checkpoint, and rows that another writer has added or moved are found like our own.
+
+use super::columns::keys_of;
+use super::key_index::{Entry, KeyIndex};
+use super::writer::Round;
+use super::{Commit, DataFile, Deleted, Positions, TableLog};
+use crate::file::upload::Key;
+use arrow::datatypes::SchemaRef;
+use highwater_core::error::{Error, Result};
+use std::collections::{BTreeMap, HashMap};
+
+/// Number of a file's keys that are sorted in memory.
+const SORTED_MAX: usize = 2 << 20;
+
+/// The keys of a table's rows.
+pub struct Upserts<F> {
+    /// The key's columns, as the table has them.
+    key: SchemaRef,
+    index: KeyIndex,
+    /// The files whose entries count, by their number in the index.
+    files: BTreeMap<u32, IndexedFile<F>>,
+    next_number: u32,
+}
+
+struct IndexedFile<F> {
+    file: F,
+    rows: u64,
+    deleted: Positions,
+}
+
+/// The state of the files that a commit deletes rows of, for when it has succeeded.
+pub struct Resolved<F>(Vec<(u32, IndexedFile<F>)>);
+
+impl<F: DataFile> Upserts<F> {
+    pub fn new(key: SchemaRef) -> Self {
+        Upserts { key, index: KeyIndex::default(), files: BTreeMap::new(), next_number: 0 }
+    }
+
+    /// Adds the files of `rounds` to `commit`, with the deletes of all rows that have their keys.
+    pub fn resolve(
+        &mut self,
+        log: &mut dyn TableLog<F>,
+        rounds: &[Round<F>],
+        commit: &mut Commit<F>,
+    ) -> Result<Resolved<F>> {
+        self.catch_up(log)?;
+        let first_new = self.next_number;
+        let mut replaced = BTreeMap::new();
+        for round in rounds {
+            self.apply(log, round, &mut replaced)?;
+        }
+        let (mut numbers, mut deletes) = (Vec::new(), Vec::new());
+        for (number, IndexedFile { file, rows, deleted }) in &self.files {
+            let is_new = *number >= first_new;
+            let Some(positions) =
+                replaced.remove(number).map(|more| more | deleted).filter(|all| all.len() > deleted.len())
+            else {
+                commit.added.extend(is_new.then(|| file.clone()));
+                continue;
+            };
+            if positions.len() < *rows && log.can_delete_rows() {
+                numbers.push(*number);
+                deletes.push(Deleted { file: file.clone(), rows: *rows, positions });
+                continue;
+            }
+            commit.removed.extend((!is_new).then(|| file.clone()));
+            if positions.len() < *rows {
+                commit.added.push(log.rewrite(&[(file.clone(), positions)])?);
+            }
+        }
+        let updated = if deletes.is_empty() { Vec::new() } else { log.write_deletes(&deletes)? };
+        let mut resolved = Vec::new();
+        for ((number, before), file) in numbers.into_iter().zip(deletes).zip(updated) {
+            if number >= first_new {
+                commit.added.push(file.clone());
+            } else {
+                commit.updated.push((before.file, file.clone()));
+            }
+            resolved.push((number, IndexedFile { file, rows: before.rows, deleted: before.positions }));
+        }
+        Ok(Resolved(resolved))
+    }
+
+    /// Notes the deletes of a commit that has succeeded, so that they need not be read again.
+    pub fn committed(&mut self, resolved: Resolved<F>) {
+        self.files.extend(resolved.0);
+    }
+
+    /// Makes the index that of the table's files.
+    fn catch_up(&mut self, log: &mut dyn TableLog<F>) -> Result<()> {
+        let mut unknown: HashMap<String, F> =
+            log.files()?.into_iter().map(|file| (file.path().to_owned(), file)).collect();
+        let mut gone = Vec::new();
+        for (number, known) in &mut self.files {
+            let Some(file) = unknown.remove(known.file.path()) else {
+                gone.push(*number);
+                continue;
+            };
+            if file.deletes_version() != known.file.deletes_version() {
+                let deleted = log.deleted_rows(&file)?;
+                // after a rollback rows are back whose entries may have been dropped
+                if !known.deleted.is_subset(&deleted) {
+                    gone.push(*number);
+                    unknown.insert(file.path().to_owned(), file);
+                    continue;
+                }
+                known.deleted = deleted;
+            }
+            known.file = file;
+        }
+        gone.iter().for_each(|number| drop(self.files.remove(number)));
+        unknown.into_values().try_for_each(|file| self.add_file(log, file))
+    }
+
+    fn add_file(&mut self, log: &dyn TableLog<F>, file: F) -> Result<()> {
+        let deleted = log.deleted_rows(&file)?;
+        let number = self.new_number();
+        let mut entries = Vec::new();
+        let Upserts { key, index, files, .. } = self;
+        let mut flush = |entries: &mut Vec<Entry>| {
+            entries.sort_unstable_by_key(|entry| entry.key);
+            let entries = std::mem::take(entries);
+            index.insert(&entries, |entry| entry.file == number || is_alive(files, entry))
+        };
+        let rows = read_entries(log, &file, key, number, |more| {
+            entries.extend(more.into_iter().filter(|entry| !deleted.contains(entry.row.into())));
+            if entries.len() >= SORTED_MAX { flush(&mut entries) } else { Ok(()) }
+        })?;
+        flush(&mut entries)?;
+        self.files.insert(number, IndexedFile { file, rows, deleted });
+        Ok(())
+    }
+
+    /// Adds the rows that have keys of `round` to `replaced`, and then its files to the index.
+    fn apply(
+        &mut self,
+        log: &dyn TableLog<F>,
+        round: &Round<F>,
+        replaced: &mut BTreeMap<u32, Positions>,
+    ) -> Result<()> {
+        let (mut entries, mut files) = (Vec::new(), Vec::new());
+        for file in &round.files {
+            let number = self.new_number();
+            let rows = read_entries(log, file, &self.key, number, |more| {
+                entries.extend(more);
+                Ok(())
+            })?;
+            files.push((number, IndexedFile { file: file.clone(), rows, deleted: Positions::new() }));
+        }
+        entries.sort_unstable_by_key(|entry| entry.key);
+        let mut keys: Vec<Key> = entries.iter().map(|entry| entry.key).collect();
+        keys.extend(round.read_deleted_keys(log.layout().as_ref())?);
+        // two sorted runs, which this sort merges
+        keys.sort();
+        self.index.find(&keys, |entry| {
+            replaced.entry(entry.file).or_default().insert(entry.row.into());
+        })?;
+        let first = files.first().map_or(u32::MAX, |(number, _)| *number);
+        self.index.insert(&entries, |entry| entry.file >= first || is_alive(&self.files, entry))?;
+        self.files.extend(files);
+        Ok(())
+    }
+
+    /// A number that no entry has, not even one of a file that could not be read to its end.
+    fn new_number(&mut self) -> u32 {
+        self.next_number += 1;
+        self.next_number - 1
+    }
+}
+
+fn is_alive<F>(files: &BTreeMap<u32, IndexedFile<F>>, entry: &Entry) -> bool {
+    files.get(&entry.file).is_some_and(|file| !file.deleted.contains(entry.row.into()))
+}
+
+/// Gives `take` the entries of all rows of `file`, which has `number`. Returns how many there are.
+fn read_entries<F: DataFile>(
+    log: &dyn TableLog<F>,
+    file: &F,
+    key: &SchemaRef,
+    number: u32,
+    mut take: impl FnMut(Vec<Entry>) -> Result<()>,
+) -> Result<u64> {
+    let mut rows = 0_u32;
+    let read = log.read(file, key, &mut |batch| {
+        let first = rows;
+        rows = rows
+            .checked_add(batch.num_rows() as u32)
+            .ok_or_else(|| Error::invalid("it has more than 4 billion rows"))?;
+        take((first..rows).zip(keys_of(&batch)?).map(|(row, key)| Entry { key, file: number, row }).collect())
+    });
+    read.map_err(|error| error.within(format!("file \"{}\"", file.path())))?;
+    Ok(rows.into())
+}

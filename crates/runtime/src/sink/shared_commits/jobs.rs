@@ -1,0 +1,116 @@
+//! Background jobs of a sink, one at a time, each repeated while the sink's target is unavailable.
+
+use super::Target;
+use crate::process::io_thread::IoThread;
+use crate::sink::publisher::{BACKOFF, newer_generation};
+use crate::sink::stop_timer::StopTimer;
+use crate::steps::Site;
+use highwater_core::error::{Error, ErrorKind, Result};
+use std::time::Duration;
+use tracing::warn;
+
+/// The failure of an attempt at a job.
+pub(super) enum Failure {
+    /// The job is tried again.
+    Transient(Error),
+    /// The generation ends.
+    Final(Error),
+}
+
+impl Failure {
+    pub fn into_error(self) -> Error {
+        let (Failure::Transient(error) | Failure::Final(error)) = self;
+        error
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        match error.kind() {
+            ErrorKind::Unavailable => Failure::Transient(error),
+            // unless the log shows a newer generation, this one is restarted
+            ErrorKind::Fenced => Failure::Final(Error::unavailable(error.to_string())),
+            _ => Failure::Final(error),
+        }
+    }
+}
+
+/// A thread for jobs of type `J` with results of type `T`.
+pub(super) struct Jobs<J, T> {
+    thread: IoThread<J, (J, Result<T, Failure>)>,
+    /// A job that failed, and when to try it again.
+    retry: Option<(J, Duration)>,
+    /// The pause before the last retry; zero while jobs succeed.
+    pause: Duration,
+    stop_timer: StopTimer,
+    site: Site,
+    table: String,
+}
+
+impl<J: Send + 'static, T: Send + 'static> Jobs<J, T> {
+    /// Starts a thread called `name`. `attempt` may note in a job how far it has come.
+    pub fn start(
+        name: &str,
+        target: &Target,
+        mut attempt: impl FnMut(&mut J) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<Self> {
+        let store = target.checkpoints.store.clone();
+        let generation = target.checkpoints.beginning.generation;
+        let work = move |mut job: J| {
+            let outcome = attempt(&mut job);
+            (job, outcome.map_err(|failure| newer_generation(&store, generation).map_or(failure, Failure::Final)))
+        };
+        Ok(Jobs {
+            thread: IoThread::start(name, &target.checkpoints.offload, work)?,
+            retry: None,
+            pause: Duration::ZERO,
+            stop_timer: StopTimer::default(),
+            site: target.site.clone(),
+            table: target.shards[0].table.clone(),
+        })
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.thread.in_flight() == 0 && self.retry.is_none()
+    }
+
+    pub fn submit(&mut self, job: J) {
+        self.thread.submit(job);
+    }
+
+    /// The job and its result, once it has succeeded.
+    ///
+    /// # Errors
+    /// If it has failed for good, or a run that is stopping has waited too long.
+    pub fn poll(&mut self) -> Result<Option<(J, T)>> {
+        let (counters, clock) = (&self.site.counters, &self.site.local.context.clock);
+        match self.thread.poll()? {
+            Some((job, Ok(result))) => {
+                // two operators on worker 0 share the counters, so each clears only its own error
+                if !std::mem::take(&mut self.pause).is_zero() {
+                    counters.set_retry(None, 0);
+                }
+                counters.publishing().busy_since = None;
+                self.stop_timer.reset();
+                return Ok(Some((job, result)));
+            }
+            Some((job, Err(Failure::Transient(error)))) => {
+                warn!(table = self.table, %error, "cannot publish now; trying again");
+                counters.failed();
+                counters.set_retry(Some(error.to_string()), clock.wall());
+                self.pause = BACKOFF.after(self.pause);
+                self.retry = Some((job, clock.monotonic() + self.pause));
+            }
+            Some((_, Err(Failure::Final(error)))) => return Err(error),
+            None => {}
+        }
+        if let Some((job, _)) = self.retry.take_if(|(_, at)| clock.monotonic() >= *at) {
+            self.thread.submit(job);
+        }
+        if !self.is_idle() {
+            counters.publishing().busy_since.get_or_insert_with(|| clock.wall());
+            self.stop_timer.check(&self.site.local)?;
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,102 @@
+//! An Iceberg table as a source: the deletes of other writers, time travel, and following its snapshots.
+
+use super::*;
+
+fn follower(table: &Definition) -> (Arc<dyn Source>, Vec<String>) {
+    let source = table.with("streaming", "true").lake_source();
+    let known = source.splits(&context()).unwrap();
+    (source, known)
+}
+
+fn new_lines(source: &dyn Source, known: &mut Vec<String>) -> Result<Vec<String>> {
+    let new = source.discover(known, &context())?;
+    known.extend(new.clone());
+    lines_of(source, &new).map(sorted)
+}
+
+#[test]
+#[ignore = "needs Iceberg"]
+fn all_three_kinds_of_deletes_and_changed_columns_are_read_as_iceberg_reads_them() {
+    let table = in_catalog(crate::iceberg::catalog());
+    java("example", &table.java_name(), &[]);
+    let expected = table.java_lines();
+    assert_eq!(expected.len(), 16);
+    let texts = "concat_ws(chr(9), id, name, n, coalesce(reused, 'null'), filled) AS line";
+    let lines = query("", &table, &format!("SELECT {texts} FROM t"));
+    assert_eq!(
+        sorted(
+            lines
+                .iter()
+                .map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()["line"].as_str().unwrap().into())
+        ),
+        expected
+    );
+    // the column that equality deletes compare is read although the query needs none
+    assert_eq!(query("", &table, "SELECT 1 AS one FROM t").len(), 16);
+    let (first, _) = &table.snapshots()[0];
+    assert_eq!(query("", &table.with("snapshot-id", first), "SELECT old FROM t WHERE reused = 'dropped'").len(), 20);
+}
+
+#[test]
+#[ignore = "needs Iceberg"]
+fn a_follower_reads_appends_skips_compactions_and_stops_at_changes() {
+    let table = in_catalog(crate::iceberg::catalog());
+    let mut run = Run::start(&table, 2);
+    run.commit(&inserts(0..10));
+    let (source, mut known) = follower(&table);
+    assert_eq!(sorted(lines_of(&*source, &known).unwrap()), lines_after(&inserts(0..10)));
+    run.commit(&inserts(10..12));
+    let (second, _) = table.snapshots().pop().unwrap();
+    java("compact", &table.java_name(), &[]);
+    (12..20).for_each(|id| run.commit(&inserts(id..id + 1)));
+    assert_eq!(new_lines(&*source, &mut known).unwrap(), lines_after(&inserts(10..20)));
+    assert_eq!(source.discover(&known, &context()).unwrap(), [""; 0]);
+    for (option, value, expected) in [
+        ("start-snapshot-id", second.as_str(), 10..20),
+        ("starting-strategy", "INCREMENTAL_FROM_EARLIEST_SNAPSHOT", 0..20),
+    ] {
+        let (source, mut known) = follower(&table.with(option, value));
+        assert_eq!(new_lines(&*source, &mut known).unwrap(), lines_after(&inserts(expected)));
+    }
+    assert_eq!(table.with("snapshot-id", &second).lines(), lines_after(&inserts(0..12)));
+
+    run.commit(&[(1, None)]);
+    run.commit(&inserts(2..3));
+    run.commit(&inserts(20..21));
+    assert_refused(new_lines(&*source, &mut known), "streaming-skip-delete-snapshots");
+    let skipping = table.with("streaming-skip-delete-snapshots", "true");
+    assert_refused(new_lines(&*follower(&skipping).0, &mut known), "updates or overwrites rows");
+    let (source, _) = follower(&skipping.with("streaming-skip-overwrite-snapshots", "true"));
+    assert_eq!(new_lines(&*source, &mut known).unwrap(), lines_after(&inserts(20..21)));
+
+    java("rollback", &table.java_name(), &[("snapshot", &second)]);
+    run.commit(&inserts(30..31));
+    assert_refused(new_lines(&*source, &mut known), "was rolled back");
+    source.resume(Vec::new(), true, &context()).unwrap();
+    assert_eq!(new_lines(&*source, &mut known).unwrap(), lines_after(&inserts(30..31)));
+
+    java("drop", &table.java_name(), &[]);
+    assert_refused(run.try_commit(&inserts(0..1)), "there is no such table");
+    Run::start(&table, 1);
+    assert_refused(new_lines(&*source, &mut known), "the table was replaced");
+    assert_refused(run.try_commit(&inserts(0..1)), "the table was replaced");
+}
+
+#[test]
+fn snapshots_that_expire_unread_are_a_gap() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = in_directory(server::local(&folder)).with("history.expire.max-snapshot-age-ms", "0");
+    let mut run = Run::start(&table, 1);
+    let (source, mut known) = follower(&table);
+    let mut commit = |id| {
+        run.commit(&inserts(id..id + 1));
+        std::thread::sleep(Duration::from_millis(2));
+        run.committer.maintain().unwrap();
+    };
+    commit(0);
+    assert_eq!(new_lines(&*source, &mut known).unwrap(), lines_after(&inserts(0..1)));
+    (1..3).for_each(commit);
+    assert_refused(new_lines(&*source, &mut known), "snapshots have expired before they were read");
+    source.resume(Vec::new(), true, &context()).unwrap();
+    assert_eq!(new_lines(&*source, &mut known).unwrap(), lines_after(&inserts(2..3)));
+}

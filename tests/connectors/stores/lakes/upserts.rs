@@ -1,0 +1,167 @@
+//! Upserts and deletes by position, against a map, while another writer moves the rows.
+
+use super::*;
+use highwater::error::ErrorKind;
+use parquet::arrow::ArrowWriter;
+use rand::Rng;
+use serde_json::{Value, json};
+use std::fs;
+use std::sync::Mutex;
+
+pub fn random_changes(random: &mut StdRng, keys: i64) -> Vec<Change> {
+    let count = [1, 5, keys / 2][random.random_range(0..3)];
+    let change = |_| {
+        let row = random.random_bool(0.75).then(|| (kind(random.random_range(0..3)), random.random_range(0..1000)));
+        (random.random_range(0..keys), row)
+    };
+    (0..count).map(change).collect()
+}
+
+/// Commits random changes through restarts with other numbers of shards. `compact` comes between the files and their commit.
+fn equals_a_map(table: &Definition, compact: impl Fn(), read: impl Fn() -> Vec<String>) {
+    let (_, mut random) = random();
+    let mut all = inserts(0..200);
+    let mut run = Run::start(table, 2);
+    run.commit(&all);
+    for step in 0..14 {
+        let rounds = [random_changes(&mut random, 220), random_changes(&mut random, 220)];
+        let prepared = run.prepare(&[&rounds[0], &rounds[1]]);
+        if step % 5 == 4 {
+            let successor = Run::start(table, random.random_range(2..4));
+            assert_eq!(
+                std::mem::replace(&mut run, successor).committer.commit(&prepared).unwrap_err().kind(),
+                ErrorKind::Fenced
+            );
+            continue;
+        }
+        if step % 6 == 0 {
+            compact();
+        }
+        run.committer.commit(&prepared).unwrap();
+        // as after a lost answer
+        run.committer.commit(&prepared).unwrap();
+        run.committer.maintain().unwrap();
+        all.extend(rounds.concat());
+        assert_eq!(read(), lines_after(&all), "step {step}");
+    }
+    assert_eq!(table.lines(), lines_after(&all));
+    run.commit(&Vec::from_iter((0..220).map(|id| (id, None))));
+    assert_eq!(read(), [""; 0]);
+}
+
+#[test]
+#[ignore = "needs Iceberg"]
+fn rows_that_a_foreign_compaction_has_moved_are_replaced() {
+    for (version, partitions) in [("2", "kind"), ("3", "bucket(2, n)")] {
+        let table =
+            in_catalog(crate::iceberg::catalog()).with("format-version", version).with("partition.by", partitions);
+        equals_a_map(&table, || drop(java("compact", &table.java_name(), &[])), || table.java_lines());
+    }
+}
+
+#[test]
+#[ignore = "needs Iceberg"]
+fn a_compaction_that_overtakes_a_commit_makes_it_look_again() {
+    let overtaking: Arc<Mutex<Option<String>>> = Arc::default();
+    let armed = Arc::clone(&overtaking);
+    let table = in_catalog(&proxy(move |request| {
+        if let Some(name) = overtaking.lock().unwrap().take_if(|_| request.adds_snapshot()) {
+            java("compact", &name, &[]);
+        }
+        request.forward()
+    }));
+    equals_a_map(&table, || *armed.lock().unwrap() = Some(table.java_name()), || table.java_lines());
+}
+
+#[test]
+#[ignore = "needs Iceberg"]
+fn rows_that_a_rollback_has_brought_back_are_replaced() {
+    let table = in_catalog(crate::iceberg::catalog()).with("format-version", "3");
+    let mut run = Run::start(&table, 1);
+    run.commit(&inserts(0..10));
+    let (before, _) = table.snapshots().pop().unwrap();
+    // enough for the index to drop the entries of deleted rows
+    (0..3).for_each(|_| run.commit(&inserts(0..9)));
+    java("rollback", &table.java_name(), &[("snapshot", &before)]);
+    run.commit(&[(1, None)]);
+    assert_eq!(table.java_lines(), lines_after(&[inserts(0..10), vec![(1, None)]].concat()));
+}
+
+#[test]
+fn a_table_without_a_server_takes_upserts() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = in_directory(server::local(&folder)).with("partition.by", "kind");
+    equals_a_map(&table, || (), || table.lines());
+}
+
+/// Does what OPTIMIZE does to a Delta table without partitions.
+fn compact_delta(table: &Definition) {
+    let names = table.lake_source().splits(&context()).unwrap();
+    let file = |name: &String| serde_json::from_str::<Value>(name).unwrap()["file"].take();
+    let remove = |mut file: Value| {
+        file["dataChange"] = json!(false);
+        json!({"remove": file})
+    };
+    let row = |line: &String| {
+        let values = Vec::from_iter(line.split('\t'));
+        (values[0].parse().unwrap(), Some((kind(i64::from(values[1] == "null")), values[2].parse().unwrap())))
+    };
+    let rows = changes(&Vec::from_iter(table.lines().iter().rev().map(row))).project(&[0, 1, 2]).unwrap();
+    let mut writer = ArrowWriter::try_new(Vec::new(), rows.schema(), None).unwrap();
+    writer.write(&rows).unwrap();
+    let (content, version) = (writer.into_inner().unwrap(), table.files_like("0*.json").len());
+    let path = format!("compacted-{version}.parquet");
+    let add = json!({"add": {"path": path, "size": content.len(), "partitionValues": {}, "modificationTime": 0, "dataChange": false}});
+    fs::write(table.folder().join(&path), content).unwrap();
+    let actions = names.iter().map(file).filter(Value::is_object).map(remove).chain([add]);
+    fs::write(
+        table.folder().join(format!("_delta_log/{version:020}.json")),
+        String::from_iter(actions.map(|action| format!("{action}\n"))),
+    )
+    .unwrap();
+}
+
+#[test]
+fn a_delta_table_takes_upserts_with_and_without_deletion_vectors() {
+    let folder = tempfile::tempdir().unwrap();
+    for has_vectors in [true, false] {
+        let table = server::local(&folder).delta();
+        Run::start(&table.with("write.upsert.enabled", &has_vectors.to_string()), 1);
+        equals_a_map(&table, || compact_delta(&table), || table.lines());
+        assert_eq!(!table.files_like("deletion_vector_*.bin").is_empty(), has_vectors);
+    }
+    let table = server::local(&folder).delta().with("partition.by", "kind");
+    equals_a_map(&table, || (), || table.lines());
+}
+
+#[test]
+fn the_changes_of_a_delta_table_add_up_to_its_rows() {
+    let ((_, mut random), folder) = (random(), tempfile::tempdir().unwrap());
+    let table = server::local(&folder).delta();
+    let mut run = Run::start(&table, 2);
+    run.commit(&inserts(0..50));
+    let source = table.with("scan.follow", "true").with("readChangeFeed", "true").lake_source();
+    let mut known = source.splits(&context()).unwrap();
+    let mut present = std::collections::BTreeSet::new();
+    let mut apply = |names: &[String]| {
+        for line in lines_of(&*source, names).unwrap() {
+            let (before, after) = line.split_once('\t').unwrap();
+            assert!(if before == "null" { present.insert(after.to_owned()) } else { present.remove(before) }, "{line}");
+        }
+        sorted(
+            present
+                .iter()
+                .map(|row| row.replace("{id: ", "").replace(", kind: ", "\t").replace(", n: ", "\t").replace('}', "")),
+        )
+    };
+    assert_eq!(apply(&known), table.lines());
+    for step in 0..8 {
+        run.commit(&random_changes(&mut random, 60));
+        assert_eq!(table.files_like("*.tmp"), [Path::new(""); 0]);
+        if step == 3 {
+            compact_delta(&table);
+        }
+        known = source.discover(&known, &context()).unwrap();
+        assert_eq!(apply(&known), table.lines(), "step {step}");
+    }
+}
