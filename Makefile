@@ -74,7 +74,7 @@ sim: ## More simulated runs than `make test` has: SEEDS=n of them, or SEED=n to 
 soak: ## The random tests with SEEDS=200 seeds each, a year day by day, and a server for MINUTES=60
 	@tools/need.sh test
 	HIGHWATER_YEAR_DELIVERIES=360 $(cargo) test --locked --test growth year:: -- --nocapture
-	HIGHWATER_LAKE_MINUTES=1 $(cargo) test --locked --test connectors lakes::upkeep::a_month -- --nocapture
+	HIGHWATER_LAKE_MINUTES=1 $(cargo) test --locked --test connectors lakes::maintenance::a_month -- --nocapture
 	HIGHWATER_SOAK_MINUTES=$(or $(MINUTES),60) $(cargo) test --locked --test program server::soak -- --ignored --nocapture
 	HIGHWATER_RUNS=$(or $(SEEDS),200) tools/cargo-test.sh --locked --test suite --test sim -- --skip views::
 

@@ -65,7 +65,7 @@ const OWNERS: &[(&str, &[&str])] = &[
     ("object_store::", &["checkpoint/store", "files/storage"]),
     ("hdfs_native", &["files/storage/clients.rs"]),
     ("delta_kernel", &["files/delta/"]),
-    ("apache_avro", &["files/iceberg/manifest/"]),
+    ("apache_avro", &["files/iceberg/manifest"]),
     (
         "tokio::",
         &[

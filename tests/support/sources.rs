@@ -84,6 +84,7 @@ impl Program {
         })
     }
 
+    #[allow(dead_code)] // one test program needs it
     pub fn has_ended(&mut self) -> bool {
         self.child.try_wait().unwrap().is_some()
     }

@@ -65,7 +65,7 @@ case $kind in
   iceberg)
     need java javac
     download mvn -q -B -f "$here/iceberg/pom.xml" dependency:copy-dependencies -DincludeScope=runtime -DoutputDirectory="$cache"
-    start java -Xmx512m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Djava.io.tmpdir="$dir" -Dorg.slf4j.simpleLogger.defaultLogLevel=off \
+    start java -Xmx512m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Dfile.encoding=UTF-8 -Djava.io.tmpdir="$dir" -Dorg.slf4j.simpleLogger.defaultLogLevel=off \
       -cp "$cache/*" "$here/iceberg/Catalog.java" "$dir"
     await announced_port
     echo "http://127.0.0.1:$(announced_port)"

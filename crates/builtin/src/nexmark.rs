@@ -178,7 +178,7 @@ impl Nexmark {
     pub fn new(table: &Table, columns: &[usize]) -> Result<Self> {
         let options = &table.options;
         let number = |spec: &OptionSpec| options.whole::<u64>(spec);
-        let kind = match options.text(&TYPE).unwrap_or(&table.name) {
+        let kind = match options.text(&TYPE).or(options.table_name()).unwrap_or(&table.name) {
             "person" => Some(Kind::Person),
             "auction" => Some(Kind::Auction),
             "bid" => Some(Kind::Bid),

@@ -199,6 +199,7 @@ pub struct Options {
     resolved: BTreeMap<String, OnceCell<String>>,
     /// Defaults that replace those of the declared options, by full name or, for formats, by the name without `key.` and `value.`.
     presets: BTreeMap<String, String>,
+    table_name: Option<String>,
     /// Names of the options that were read. Clones share them.
     accessed: Rc<RefCell<BTreeSet<String>>>,
     /// True for settings of the pipeline, which messages do not call options.
@@ -217,6 +218,17 @@ impl Options {
     /// Replaces the defaults of options: by full name, or for all parts of a record by the name without `key.` and `value.`.
     pub fn with_presets(self, presets: BTreeMap<String, String>) -> Self {
         Options { presets, ..self }
+    }
+
+    /// Sets the [name of their table](Options::table_name).
+    pub fn with_table_name(self, name: String) -> Self {
+        Options { table_name: Some(name), ..self }
+    }
+
+    /// The name that the user has given their table, for options whose default it is. Unlike [`Table::name`](crate::Table::name) it is the
+    /// same where a hint changes the options.
+    pub fn table_name(&self) -> Option<&str> {
+        self.table_name.as_deref()
     }
 
     /// Settings of the pipeline. Messages call them settings, not options.

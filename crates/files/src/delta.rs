@@ -24,6 +24,8 @@ mod log;
 #[cfg(feature = "delta")]
 mod read;
 #[cfg(feature = "delta")]
+mod rewrite;
+#[cfg(feature = "delta")]
 mod sink;
 #[cfg(feature = "delta")]
 pub mod source;

@@ -25,6 +25,8 @@ mod partition;
 #[cfg(feature = "iceberg")]
 mod read;
 #[cfg(feature = "iceberg")]
+mod rows;
+#[cfg(feature = "iceberg")]
 mod scan;
 #[cfg(feature = "iceberg")]
 mod schema;

@@ -42,7 +42,7 @@ pub const ORPHAN_INTERVAL: Micros = 24 * HOUR;
 pub type Positions = RoaringTreemap;
 
 /// Takes the batches of a file, one after the other.
-pub type Visit<'a> = &'a mut dyn FnMut(Batch) -> Result<()>;
+pub type Consumer<'a> = &'a mut dyn FnMut(Batch) -> Result<()>;
 
 /// A table that a sink writes, as its definition describes it.
 pub trait TableFormat: Send + Sync + 'static {
@@ -106,7 +106,7 @@ pub trait TableLog<F>: Send {
     /// True if the data of `file` is in the store.
     fn exists(&self, file: &F) -> Result<bool>;
     /// Reads the `columns`, which are the table's, of all rows of `file`, with the deleted ones.
-    fn read(&self, file: &F, columns: &SchemaRef, visit: Visit) -> Result<()>;
+    fn read(&self, file: &F, columns: &SchemaRef, consume: Consumer) -> Result<()>;
     fn deleted_rows(&self, file: &F) -> Result<Positions>;
     /// False if rows can only be deleted by [rewriting](TableLog::rewrite) their file.
     fn can_delete_rows(&self) -> bool;

@@ -861,7 +861,7 @@ impl Plan {
                         "table \"{}\" takes append-only rows, but step \"{}\" updates its results",
                         sink.table, updating.name
                     ))
-                    .help("end the INSERT with EMIT FINAL if the input ends, count in windows, or write changes: to a topic with a PRIMARY KEY, or in 'format' = 'debezium-json'"));
+                    .help("end the INSERT with EMIT FINAL if the input ends, count in windows, or write changes: to a topic or a table with a PRIMARY KEY, or in 'format' = 'debezium-json'"));
                 }
             }
             Action::Sink(sink) => self.check_key(step, sink)?,

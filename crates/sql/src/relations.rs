@@ -137,6 +137,7 @@ impl<'a> Relations<'a> {
             ending: TrailingClauses::default(),
             columns_inferred: false,
             inherits_from: None,
+            hinted: None,
             like: None,
             wrong: Vec::new(),
         };

@@ -15,17 +15,19 @@ use super::tables::table;
 use crate::cli::local::verify::redirect::{Redirected, Trial};
 use crate::cli::print_line;
 use arrow::array::AsArray;
+use arrow::datatypes::SchemaRef;
 use clap::Args;
 use highwater_checkpoint::log::{Log, Record};
 use highwater_checkpoint::store::Store;
 use highwater_connector::{Changes, Context, Polled, SinkInput, SplitStart, Table};
 use highwater_core::batch::Batch;
+use highwater_core::batch::coder::Coder;
 use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_core::time::{Clock, SystemClock};
+use highwater_core::time::{Clock, Epoch, SystemClock};
 use highwater_format::{Format, json};
 use highwater_operator::transform::insertions;
 use highwater_plan::Connectors;
-use highwater_plan::Plan;
+use highwater_plan::{Plan, SinkStep};
 use highwater_runtime::process::spawn::descendants;
 use highwater_runtime::replay;
 use nix::sys::signal::{Signal, kill};
@@ -342,12 +344,17 @@ fn alive(id: u32) -> bool {
 
 /// The expected lines of each table, with the number of times each must occur.
 fn expected(plan: Plan, store: &Store, clock: &Arc<dyn Clock>) -> Result<BTreeMap<String, BTreeMap<String, usize>>> {
-    let upserts: Vec<bool> =
-        plan.sinks().map(|(_, sink)| matches!(sink.sink.changes(), Changes::Upsert | Changes::Keyed)).collect();
+    let sinks: Vec<SinkStep> = plan.sinks().map(|(_, sink)| sink.clone()).collect();
     let tables = replay::replay_all(plan, store, None, Arc::clone(clock))?;
     let mut expected = BTreeMap::new();
-    for (rows, upsert) in tables.into_iter().zip(upserts) {
+    for (rows, SinkStep { sink, key, .. }) in tables.into_iter().zip(sinks) {
         let schema = &rows.table.schema;
+        let upsert = matches!(sink.changes(), Changes::Upsert | Changes::Keyed);
+        // a table of a lake has only the newest row of each key, where a topic has all
+        if upsert && sink.staging().is_some_and(|staging| staging.shared_commits().is_some()) {
+            expected.insert(rows.table.table, newest_lines(&rows.rows, schema, &key)?);
+            continue;
+        }
         let mut encoder = Format::Json(json::Settings::default()).encoder(schema)?;
         let mut lines: BTreeMap<String, usize> = BTreeMap::new();
         for (_, batch) in rows.rows {
@@ -363,6 +370,30 @@ fn expected(plan: Plan, store: &Store, clock: &Arc<dyn Clock>) -> Result<BTreeMa
         expected.insert(rows.table.table, lines);
     }
     Ok(expected)
+}
+
+/// The last line of each `key` that `changes` leave. They have the columns of `schema`, and perhaps weights.
+fn newest_lines(changes: &[(Epoch, Batch)], schema: &SchemaRef, key: &[usize]) -> Result<BTreeMap<String, usize>> {
+    let mut encoder = Format::Json(json::Settings::default()).encoder(schema)?;
+    let keys = Coder::new(schema, key.to_vec())?;
+    let mut newest = BTreeMap::new();
+    for of_epoch in changes.chunk_by(|(one, _), (next, _)| one == next) {
+        let mut added = Vec::new();
+        for (_, batch) in of_epoch {
+            if batch.num_columns() == schema.fields().len() {
+                added.push(batch.clone());
+                continue;
+            }
+            keys.encode_each(batch)?.iter().for_each(|key| drop(newest.remove(key)));
+            added.push(insertions(batch, schema)?);
+        }
+        for rows in added {
+            let lines = encoder.encode(&rows)?;
+            let lines = lines.iter().flatten().map(|line| String::from_utf8_lossy(line).into_owned());
+            newest.extend(keys.encode_each(&rows)?.into_iter().zip(lines));
+        }
+    }
+    Ok(newest.into_values().map(|line| (line, 1)).collect())
 }
 
 /// The lines that were written for table `name`, with the number of times each occurs.

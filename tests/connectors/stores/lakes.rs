@@ -1,13 +1,13 @@
-//! Iceberg and Delta tables that are written with shared commits: upserts, upkeep, and Iceberg's catalogs and source.
+//! Iceberg and Delta tables that are written with shared commits: upserts, maintenance, and Iceberg's catalogs and source.
 
 #[path = "lakes/catalog.rs"]
 mod catalog;
 #[path = "lakes/following.rs"]
 mod following;
+#[path = "lakes/maintenance.rs"]
+mod maintenance;
 #[path = "lakes/pipelines.rs"]
 mod pipelines;
-#[path = "lakes/upkeep.rs"]
-mod upkeep;
 #[path = "lakes/upserts.rs"]
 mod upserts;
 

@@ -56,14 +56,17 @@ public class Catalog extends HttpServlet {
       switch (request.getPathInfo()) {
         case "/rows" -> {
           var scan = IcebergGenerics.read(table).where(filter);
-          for (var row : (snapshot == null ? scan : scan.useSnapshot(Long.parseLong(snapshot))).build()) out.println(line(row));
+          for (var row : (snapshot == null ? scan : scan.useSnapshot(Long.parseLong(snapshot))).build()) out.println(line(row, table.schema()));
         }
         case "/lineage" -> {
-          for (var row : IcebergGenerics.read(table).project(MetadataColumns.schemaWithRowLineage(table.schema())).build()) out.println(line(row));
+          var schema = MetadataColumns.schemaWithRowLineage(table.schema());
+          for (var row : IcebergGenerics.read(table).project(schema).build()) out.println(line(row, schema));
         }
         case "/files" -> table.newScan().filter(filter).planFiles().forEach(task -> out.println(task.file().location()));
         case "/snapshots" -> table.snapshots().forEach(one -> out.println(one.snapshotId() + "\t" + one.operation()));
         case "/compact" -> compact(table);
+        case "/expire" -> table.expireSnapshots().expireOlderThan(Long.MAX_VALUE).commit();
+        case "/manifests" -> table.rewriteManifests().clusterBy(file -> 0).commit();
         case "/rollback" -> table.manageSnapshots().rollbackTo(Long.parseLong(snapshot)).commit();
         case "/tag" -> table.manageSnapshots().createTag("kept", Long.parseLong(snapshot)).commit();
         case "/drop" -> catalog.dropTable(TableIdentifier.parse(name), true);
@@ -75,10 +78,10 @@ public class Catalog extends HttpServlet {
     }
   }
 
-  /** The values of a row with tabs between them. */
-  static String line(Record row) {
+  /** The values of a row with tabs between them. A row may have further ones that its deletes needed. */
+  static String line(Record row, Schema schema) {
     var line = new StringJoiner("\t");
-    for (var index = 0; index < row.size(); index++) {
+    for (var index = 0; index < schema.columns().size(); index++) {
       line.add(row.get(index) instanceof java.nio.ByteBuffer bytes ? Arrays.toString(org.apache.iceberg.util.ByteBuffers.toByteArray(bytes)) : String.valueOf(row.get(index)));
     }
     return line.toString();
@@ -149,7 +152,7 @@ public class Catalog extends HttpServlet {
 
     table.updateSchema().renameColumn("old", "name").updateColumn("n", Types.LongType.get()).deleteColumn("reused").commit();
     table.updateSchema().addColumn("reused", Types.StringType.get()).addColumn("filled", Types.LongType.get(), null, Expressions.lit(7L)).commit();
-    table.updateSpec().addField("name").commit();
+    table.updateSpec().addField("名前", Expressions.truncate("name", 1)).commit();
     var late = GenericRecord.create(table.schema()).copy(Map.of("id", 2L, "name", "b", "n", 1L << 40, "reused", "new", "filled", 8L));
     table.newAppend().appendFile(write(table, List.of(late)).get(0)).commit();
   }

@@ -4,9 +4,9 @@
 //! the feed enabled: a file that a writer has rewritten then retracts and adds its unchanged rows, too.
 
 use super::log::{Action, DataFile, Log, Remove};
-use super::read::{Projection, Selection, deleted_rows, read_rows};
+use super::read::{Projection, Selection, deleted_rows, keys_of, read_rows};
 use crate::file::partition::unescape;
-use crate::lake::Visit;
+use crate::lake::Consumer;
 use arrow::array::{ArrayRef, StructArray, new_null_array};
 use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::{Error, Result};
@@ -40,7 +40,7 @@ impl Change {
         *self == Change::default()
     }
 
-    pub fn read(&self, log: &Log, projection: &Projection, file: &DataFile, visit: Visit) -> Result<()> {
+    pub fn read(&self, log: &Log, projection: &Projection, file: &DataFile, consume: Consumer) -> Result<()> {
         let mut positions = deleted_rows(log, file.deletion_vector.as_ref())?;
         let selection = match &self.rows {
             Rows::Present => Selection::AllBut(&positions),
@@ -54,7 +54,7 @@ impl Change {
             Rows::OfFeed if self.retracts => Selection::OfTypes(["delete", "update_preimage"]),
             Rows::OfFeed => Selection::OfTypes(["insert", "update_postimage"]),
         };
-        read_rows(log, projection, file, &selection, &mut |rows| visit(self.changes_of(rows)?))
+        read_rows(log, projection, file, &selection, &mut |rows| consume(self.changes_of(rows)?))
     }
 
     fn changes_of(&self, rows: Batch) -> Result<Batch> {
@@ -68,7 +68,7 @@ impl Change {
 }
 
 /// The files with the changes of a commit. Retractions come first, so that the new row of a key is its last change.
-pub(super) fn changes(actions: Vec<Action>) -> Result<Vec<(DataFile, Change)>> {
+pub(super) fn changes(log: &Log, actions: Vec<Action>) -> Result<Vec<(DataFile, Change)>> {
     let (mut feed, mut removed, mut added) = (Vec::new(), Vec::new(), Vec::new());
     for action in actions {
         feed.extend(action.cdc);
@@ -79,7 +79,7 @@ pub(super) fn changes(actions: Vec<Action>) -> Result<Vec<(DataFile, Change)>> {
         let side = |retracts| feed.iter().map(move |file| (file.clone(), Change { retracts, rows: Rows::OfFeed }));
         return Ok(side(true).chain(side(false)).collect());
     }
-    let removed: Vec<DataFile> = removed.into_iter().map(removed_file).collect::<Result<_>>()?;
+    let removed: Vec<DataFile> = removed.into_iter().map(|remove| removed_file(log, remove)).collect::<Result<_>>()?;
     Ok(only_in(&removed, &added, true).into_iter().chain(only_in(&added, &removed, false)).collect())
 }
 
@@ -97,12 +97,20 @@ fn only_in(files: &[DataFile], others: &[DataFile], retracts: bool) -> Vec<(Data
     files.iter().filter_map(change).collect()
 }
 
-fn removed_file(Remove { path, size, partition_values, deletion_vector, .. }: Remove) -> Result<DataFile> {
-    let Some((size, partition_values)) = size.zip(partition_values) else {
+/// The file of `remove`, whose size and partition are optional in the log.
+fn removed_file(log: &Log, Remove { path, size, partition_values, deletion_vector, .. }: Remove) -> Result<DataFile> {
+    if partition_values.is_none()
+        && !log.snapshot(None)?.table_configuration().metadata().partition_columns().is_empty()
+    {
         let error = Error::invalid(format!(
-            "the log removes \"{path}\" without its size and partition, so its rows cannot be retracted"
+            "the log removes \"{path}\" without its partition, so its rows cannot be retracted"
         ));
-        return Err(error.help("upgrade the program that wrote that commit, and read the table anew"));
+        return Err(error.help("set the table's delta.enableChangeDataFeed, and read it anew"));
+    }
+    let size = match size {
+        Some(size) => size,
+        // a file that is gone is reported when it is read
+        None => log.storage.head(&keys_of(log, &path, None)?[0])?.map_or(0, |object| object.size),
     };
-    Ok(DataFile { path, size, partition_values, deletion_vector, stats: None })
+    Ok(DataFile { path, size, partition_values: partition_values.unwrap_or_default(), deletion_vector, stats: None })
 }

@@ -5,8 +5,9 @@ use super::files::{self, TableFile};
 use super::layout::{Declaration, DeltaLayout};
 use super::log::{Action, Listing, Log, parse_lines};
 use super::read::{deleted_rows, is_vacuumed};
+use super::rewrite::rewrite;
 use crate::file::partition::unescape;
-use crate::lake::{Commit, Deleted, ORPHAN_INTERVAL, Positions, TableLayout, TableLog, Visit, replaced};
+use crate::lake::{Commit, Consumer, Deleted, ORPHAN_INTERVAL, Positions, TableLayout, TableLog, replaced};
 use crate::storage::unique_token;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
@@ -233,8 +234,8 @@ impl TableLog<TableFile> for DeltaLog {
         is_vacuumed(&self.log, &file.add).map(|is_gone| !is_gone)
     }
 
-    fn read(&self, file: &TableFile, columns: &SchemaRef, visit: Visit) -> Result<()> {
-        files::read(&self.log, &self.table, file, columns, visit)
+    fn read(&self, file: &TableFile, columns: &SchemaRef, consume: Consumer) -> Result<()> {
+        files::read(&self.log, &self.table, file, columns, consume)
     }
 
     fn deleted_rows(&self, file: &TableFile) -> Result<Positions> {
@@ -252,7 +253,7 @@ impl TableLog<TableFile> for DeltaLog {
     }
 
     fn rewrite(&self, files: &[(TableFile, Positions)]) -> Result<TableFile> {
-        files::rewrite(&self.log, &self.table, &self.layout, files)
+        rewrite(&self.log, &self.table, &self.layout, files)
     }
 
     fn compacts(&self) -> bool {

@@ -1,17 +1,11 @@
-//! The data files of a table that is written: their actions in the log, their deletion vectors, and rewriting them.
+//! The data files of a table that is written: their actions in the log, and their deletion vectors.
 
-use super::layout::DeltaLayout;
 use super::log::{DataFile, Log};
 use super::read::{Projection, Selection, read_rows};
-use crate::file::partition::unescape;
-use crate::file::upload::OpenPart;
-use crate::lake::{self, Deleted, Positions, Signature, Visit, deletion_vectors};
-use arrow::datatypes::{Fields, Schema, SchemaRef};
+use crate::lake::{self, Consumer, Deleted, Positions, Signature, deletion_vectors};
+use arrow::datatypes::SchemaRef;
 use delta_kernel::Snapshot;
-use delta_kernel::engine::arrow_conversion::TryFromKernel;
-use highwater_core::batch::from_arrow;
 use highwater_core::error::Result;
-use highwater_format::parquet::ParquetWriter;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -121,8 +115,14 @@ impl lake::DataFile for TableFile {
 }
 
 /// Reads the `columns` of all rows of `file`.
-pub(super) fn read(log: &Log, table: &Snapshot, file: &TableFile, columns: &SchemaRef, visit: Visit) -> Result<()> {
-    read_rows(log, &Projection::new(log, table, columns)?, &file.add, &Selection::AllBut(&Positions::new()), visit)
+pub(super) fn read(
+    log: &Log,
+    table: &Snapshot,
+    file: &TableFile,
+    columns: &SchemaRef,
+    consume: Consumer,
+) -> Result<()> {
+    read_rows(log, &Projection::new(log, table, columns)?, &file.add, &Selection::AllBut(&Positions::new()), consume)
 }
 
 /// Writes one file with the deletion vectors of all `files`. Its name is prescribed, so its directory has the signature.
@@ -145,27 +145,4 @@ pub(super) fn write_vectors(log: &Log, signature: &Signature, files: &[Deleted<T
     let key = format!("{}{}/deletion_vector_{id}.bin", log.directory, signature.as_str());
     log.storage.upload(&key, &mut content.as_slice(), content.len() as u64)?;
     Ok(files)
-}
-
-/// Writes the remaining rows of `files`, with all columns of the table, into a new file beside the first.
-pub(super) fn rewrite(
-    log: &Log,
-    table: &Snapshot,
-    layout: &DeltaLayout,
-    files: &[(TableFile, Positions)],
-) -> Result<TableFile> {
-    let first = &files[0].0.add;
-    let all = Schema::try_from_kernel(table.schema().as_ref()).map_err(from_arrow)?;
-    let partition_columns = table.table_configuration().metadata().partition_columns();
-    let stored: Fields =
-        all.fields().iter().filter(|field| !partition_columns.contains(field.name())).cloned().collect();
-    let stored = Arc::new(Schema::new(stored));
-    let projection = Projection::new(log, table, &stored)?;
-    let directory = unescape(&first.path[..first.path.rfind('/').map_or(0, |slash| slash + 1)]);
-    let mut part = OpenPart::new(&directory, Box::new(ParquetWriter::new(&stored, &layout.parquet)?));
-    for (file, deleted) in files {
-        let read = read_rows(log, &projection, &file.add, &Selection::AllBut(deleted), &mut |rows| part.write(&rows));
-        read.map_err(|error| error.within(format!("file \"{}\"", file.add.path)))?;
-    }
-    layout.upload(&mut part.finish()?, &stored, first.partition_values.clone())
 }

@@ -10,7 +10,7 @@ use crate::file::upload::{Layout, Part};
 use crate::lake::columns::{Columns, entry_fields};
 use crate::lake::{Signature, TableLayout};
 use crate::storage::{Location, Storage};
-use arrow::array::ArrayRef;
+use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Field, Fields, Schema, SchemaRef};
 use delta_kernel::Snapshot;
 use delta_kernel::engine::arrow_conversion::TryFromKernel;
@@ -19,7 +19,7 @@ use highwater_connector::Table;
 use highwater_core::batch::{Batch, from_arrow, type_name};
 use highwater_core::error::{Error, Result};
 use highwater_format::WriteFile;
-use highwater_format::declared::{column_called, with_names};
+use highwater_format::declared::{column_called, same_name, with_names};
 use highwater_format::parquet::{ParquetWriter, Settings};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -55,6 +55,8 @@ pub(super) struct Declaration {
     pub location: Location,
     /// True if rows replace each other by key.
     pub upserts: bool,
+    /// The names of the columns by which they do.
+    key: Vec<String>,
     /// The columns under their declared names.
     columns: SchemaRef,
     /// Delta's schema for these columns.
@@ -64,7 +66,7 @@ pub(super) struct Declaration {
 }
 
 impl Declaration {
-    pub fn of(table: &Table, upserts: bool) -> Result<Declaration> {
+    pub fn of(table: &Table, key: &[usize]) -> Result<Declaration> {
         let (options, columns) = (&table.options, with_names(&table.schema));
         let location = Location::of(options, &PATH)?;
         let mut partition_columns = Vec::new();
@@ -74,9 +76,11 @@ impl Declaration {
             partition_columns.extend(indexes.map(|index| columns.field(index).name().clone()));
         }
         let schema = struct_type(columns.fields())?;
+        let key: Vec<String> = key.iter().map(|index| columns.field(*index).name().clone()).collect();
         let declaration = Declaration {
             location,
-            upserts,
+            upserts: !key.is_empty(),
+            key,
             columns,
             schema,
             partition_columns,
@@ -147,7 +151,9 @@ impl Declaration {
             [] => Partition::default(),
             names => Partition::parse(&names.join(";"), &columns.table)?,
         };
+        let is_key = |name: &&String| self.key.iter().any(|key| same_name(key, name));
         Ok(DeltaLayout {
+            partitioning_keys: partition_columns.iter().filter(is_key).cloned().collect(),
             location: self.location.clone(),
             stored: partition.rest(&columns.table),
             partition_columns: columns.select(partition_columns.iter().map(String::as_str))?,
@@ -241,6 +247,8 @@ pub(super) struct DeltaLayout {
     /// The written columns that are stored in files, and the others.
     stored: SchemaRef,
     partition_columns: Columns,
+    /// The names of those of the latter that are in the key of upserts.
+    partitioning_keys: Vec<String>,
     partition: Partition,
     pub parquet: Settings,
     pub signature: Signature,
@@ -251,6 +259,21 @@ impl DeltaLayout {
     /// True if the files of `other` have the same columns and partitions.
     pub fn is_same(&self, other: &DeltaLayout) -> bool {
         (&self.columns.table, &self.stored) == (&other.columns.table, &other.stored)
+    }
+
+    /// Converts `rows`. It refuses a key that would be read as NULL, whose row no later change of that key would find.
+    fn convert(&self, rows: &Batch) -> Result<Batch> {
+        let rows = self.columns.convert(rows)?;
+        for name in &self.partitioning_keys {
+            let texts = rows.column_by_name(name).and_then(|column| column.as_string_opt::<i32>());
+            if let Some(text) = texts.into_iter().flatten().flatten().find(|text| text.is_empty() || *text == NULL) {
+                let error = Error::data(format!(
+                    "column \"{name}\" of the key is '{text}', which in Delta stands for the partition of NULL"
+                ));
+                return Err(error.help("replace that value in the query, or do not partition by this column"));
+            }
+        }
+        Ok(rows)
     }
 
     /// Uploads `part`, which has the columns `stored`, into the directory of its partition.
@@ -285,7 +308,7 @@ impl DeltaLayout {
 
 impl Layout for DeltaLayout {
     fn distribute(&self, rows: &Batch) -> Result<BTreeMap<String, Batch>> {
-        self.partition.distribute(&self.columns.convert(rows)?, &self.columns.table)
+        self.partition.distribute(&self.convert(rows)?, &self.columns.table)
     }
 
     fn writer(&self) -> Result<Box<dyn WriteFile>> {
@@ -299,7 +322,7 @@ impl TableLayout<TableFile> for DeltaLayout {
     }
 
     fn check(&self, rows: &Batch) -> Result<()> {
-        let directories = self.partition.directories(&self.columns.convert(rows)?, &self.columns.table)?;
+        let directories = self.partition.directories(&self.convert(rows)?, &self.columns.table)?;
         directories.keys().try_for_each(|directory| {
             Partition::check_length(directory).and(self.partition_values(directory).map(drop))
         })
@@ -318,11 +341,16 @@ impl TableLayout<TableFile> for DeltaLayout {
     }
 }
 
-/// Escapes only the characters that the path of a URL cannot have: delta-rs fails to compact a file whose path has `%2B` for `+`.
+/// Escapes only the characters that Java's URIs escape in a path. delta-rs fails to compact a file whose path has `%2B` for `+`. Spark's VACUUM
+/// compares paths as text, and deletes a file of the table whose path has `%C3%BC` for `ü`.
 fn url_encoded(path: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~/=!$&()+,;@".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
+    let is_plain = |c: char| {
+        c.is_ascii_alphanumeric()
+            || "-._~/=!$&()+,;@".contains(c)
+            || !(c.is_ascii() || c.is_whitespace() || c.is_control())
     };
-    path.bytes().map(encode).collect()
+    let encode = |c: char| {
+        if is_plain(c) { c.to_string() } else { c.to_string().bytes().map(|byte| format!("%{byte:02X}")).collect() }
+    };
+    path.chars().map(encode).collect()
 }

@@ -6,7 +6,7 @@ use super::engine::ROOT;
 use super::log::{DataFile, Log};
 use crate::file::partition::unescape;
 use crate::lake::parquet_file::{Matching, ParquetFile, PositionCursor, repeated, stored_fields};
-use crate::lake::{Positions, Visit};
+use crate::lake::{Consumer, Positions};
 use arrow::array::{ArrayRef, AsArray, BooleanArray, StringArray};
 use arrow::compute::{CastOptions, cast_with_options, filter_record_batch};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
@@ -58,7 +58,7 @@ pub(super) fn read_rows(
     projection: &Projection,
     file: &DataFile,
     selection: &Selection,
-    visit: Visit,
+    consume: Consumer,
 ) -> Result<()> {
     let parquet = ParquetFile::open(&log.storage, key_of(log, root().join(&file.path).ok())?, file.size)?;
     let physical = projection.columns.iter().map(|(_, physical)| Arc::clone(physical));
@@ -90,7 +90,7 @@ pub(super) fn read_rows(
             None => Ok(with_field_names(read.next().expect("all other columns are read"), logical.data_type())),
         };
         let columns = projection.columns.iter().map(column).collect::<Result<Vec<_>>>()?;
-        visit(projection.mapping.apply(&columns, stored.num_rows()).map_err(|bad| Error::data(bad.reason))?)
+        consume(projection.mapping.apply(&columns, stored.num_rows()).map_err(|bad| Error::data(bad.reason))?)
     })
 }
 

@@ -18,7 +18,7 @@ use tracing::warn;
 pub(super) fn sink_of_rows(table: &Table, updating: bool) -> Result<Arc<dyn Sink>> {
     let key = upsert_key(table, updating, &UPSERT)?;
     let format = DeltaFormat {
-        declaration: Arc::new(Declaration::of(table, !key.is_empty())?),
+        declaration: Arc::new(Declaration::of(table, &key)?),
         needs_markers: !commits_each_epoch(&table.options),
         ignores_key: key != table.primary_key && !table.options.is_given(&UPSERT),
     };

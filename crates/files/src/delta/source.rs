@@ -12,7 +12,7 @@ use super::{
 use crate::file::PARTITION;
 use crate::file::file_split::END;
 use crate::lake::split::{DataFileSplit, ReadFile};
-use crate::lake::{Visit, replaced};
+use crate::lake::{Consumer, replaced};
 use crate::storage::Location;
 use crate::storage::budget::Budgets;
 use arrow::datatypes::{Schema, SchemaRef};
@@ -89,15 +89,15 @@ impl Scan {
         Ok(self.projection.get_or_init(|| projection))
     }
 
-    fn read(&self, file: &DataFile, change: &Change, visit: Visit) -> Result<()> {
+    fn read(&self, file: &DataFile, change: &Change, consume: Consumer) -> Result<()> {
         let log = Log::open(&self.location)?;
         let mut read = || {
             let projection = self.projection(&log)?;
             if self.gives_changes {
-                return change.read(&log, projection, file, visit);
+                return change.read(&log, projection, file, consume);
             }
             let deleted = deleted_rows(&log, file.deletion_vector.as_ref())?;
-            read_rows(&log, projection, file, &Selection::AllBut(&deleted), visit)
+            read_rows(&log, projection, file, &Selection::AllBut(&deleted), consume)
         };
         match read() {
             Err(error) if error.kind() != ErrorKind::Unavailable && is_vacuumed(&log, file)? => {
@@ -217,10 +217,12 @@ impl DeltaSource {
             return Err(log.locate(replaced("read it with a new pipeline")));
         }
         let now = Projection::new(log, &snapshot, &self.scan.schema)?;
+        // another writer may change the order of columns
         let same = |known: &Projection| {
-            let mut pairs = known.columns.iter().zip(&now.columns);
-            pairs.all(|((_, a), (_, b))| {
-                (a.name(), a.data_type(), a.is_nullable()) == (b.name(), b.data_type(), b.is_nullable())
+            known.columns.iter().all(|(_, a)| {
+                now.columns.iter().any(|(_, b)| {
+                    (a.name(), a.data_type(), a.is_nullable()) == (b.name(), b.data_type(), b.is_nullable())
+                })
             })
         };
         match same(self.scan.projection(log)?) {
@@ -251,7 +253,7 @@ impl DeltaSource {
             self.check_table(log, id)?;
         }
         let files = if follow.reads_changes {
-            change_feed::changes(actions)
+            change_feed::changes(log, actions)
         } else {
             follow.files(version, actions).map(inserted)
         };
@@ -384,7 +386,7 @@ impl Source for DeltaSource {
             let scan = Arc::clone(&self.scan);
             let file = file.map(|file| {
                 let path = file.path.clone();
-                let read: ReadFile = Box::new(move |visit| scan.read(&file, &change, visit));
+                let read: ReadFile = Box::new(move |consume| scan.read(&file, &change, consume));
                 (path, read)
             });
             Ok(Box::new(DataFileSplit::new(file, start.position.unwrap_or(0), permit, &context.clock)))

@@ -5,10 +5,10 @@ mod directory;
 mod rest;
 
 use super::metadata::{Change, Metadata, NewTable};
-use super::options::{CATALOG_TYPE, DATABASE, TABLE};
+use super::options::{CATALOG_TYPE, DATABASE, TABLE, URI};
 use crate::storage::stores::{Stores, Vended};
 use highwater_connector::Options;
-use highwater_core::error::{Error, Result};
+use highwater_core::error::Result;
 use highwater_core::time::Clock;
 use std::sync::Arc;
 
@@ -41,11 +41,9 @@ pub(super) struct TableName {
 }
 
 impl TableName {
-    /// `default` is the table's name in SQL.
-    pub fn of(options: &Options, default: Option<&str>) -> Result<TableName> {
-        let missing =
-            || Error::invalid("option 'catalog-table' is missing").help("a table that declares no columns needs it");
-        let name = options.text(&TABLE).or(default).ok_or_else(missing)?.to_owned();
+    pub fn of(options: &Options) -> Result<TableName> {
+        let name =
+            options.text(&TABLE).or(options.table_name()).map_or_else(|| options.required(&TABLE), Ok)?.to_owned();
         let namespace: Vec<String> = options.required(&DATABASE)?.split('.').map(str::to_owned).collect();
         let is_wrong = |part: &String| {
             matches!(part.as_str(), "" | "." | "..") || part.contains(|c: char| c == '/' || c.is_control())
@@ -69,11 +67,13 @@ impl std::fmt::Display for TableName {
 
 /// The catalog that `options` describe, for the table called `name`.
 pub(super) fn catalog(options: &Options, name: &TableName, stores: &Stores) -> Result<Box<dyn Catalog>> {
+    let help = "Glue, S3 Tables, Nessie, Unity and Hive Metastore 4.1 have a REST endpoint: give it as 'uri'";
     match options.required(&CATALOG_TYPE)?.to_lowercase().as_str() {
+        "rest" if options.text(&URI).is_some_and(|uri| uri.starts_with("thrift:")) => {
+            Err(options.wrong(&URI, "Hive's Thrift protocol is not supported").help(help))
+        }
         "rest" => Ok(Box::new(rest::RestCatalog::new(options, name, stores)?)),
         "hadoop" => Ok(Box::new(directory::DirectoryCatalog::new(options, name, stores)?)),
-        _ => Err(options
-            .wrong(&CATALOG_TYPE, "only 'rest' and 'hadoop' are supported")
-            .help("Glue, S3 Tables, Nessie, Unity and Hive Metastore 4.1 have a REST endpoint: give it as 'uri'")),
+        _ => Err(options.wrong(&CATALOG_TYPE, "only 'rest' and 'hadoop' are supported").help(help)),
     }
 }

@@ -39,8 +39,8 @@ pub(super) struct Cleanup {
 impl Cleanup {
     /// True if [`Cleanup::run`] has anything to do.
     pub fn is_due(&self, metadata: &Metadata, now: Micros) -> bool {
-        let expires = now >= self.next_expiry && metadata.properties.contains_key(AGE_PROPERTY);
-        metadata.property("gc.enabled") != Some(false) && (expires || now >= self.next_orphans)
+        let expires = now >= self.next_expiry && metadata.property::<i64>(AGE_PROPERTY).is_some();
+        metadata.allows_deletion() && (expires || now >= self.next_orphans)
     }
 
     /// Does what is due in the table, whose `metadata` was just loaded.

@@ -17,6 +17,7 @@ use crate::storage::Storage;
 use arrow::array::ArrayRef;
 use arrow::datatypes::{Fields, SchemaRef};
 use arrow::row::{RowConverter, SortField};
+use highwater_connector::Takes;
 use highwater_connector::formats::PARQUET_COMPRESSION;
 use highwater_core::batch::{Batch, from_arrow, select_rows};
 use highwater_core::error::{Error, Result};
@@ -51,10 +52,11 @@ impl Declaration {
     pub fn of(table: &highwater_connector::Table) -> Result<Declaration> {
         let (options, columns) = (&table.options, with_names(&table.schema));
         let mut last_column_id = 0;
-        let fields = Field::from_arrow(columns.fields(), &mut last_column_id)?;
+        let mut fields = Field::from_arrow(columns.fields(), &mut last_column_id)?;
+        // other engines know a key only as identifier fields, which have to be required
+        table.primary_key.iter().for_each(|index| fields[*index].required = true);
         let key: Vec<&Field> = table.primary_key.iter().map(|index| &fields[*index]).collect();
-        let identifies =
-            key.iter().all(|field| field.required && !matches!(field.kind.name(), "" | "float" | "double"));
+        let identifies = key.iter().all(|field| !matches!(field.kind.name(), "" | "float" | "double"));
         let identifier_field_ids = key.iter().filter(|_| identifies).map(|field| field.id).collect();
         let schema = Schema { schema_id: 0, identifier_field_ids, fields };
         let spec = Spec::declared(options.text(&PARTITION).unwrap_or_default(), &schema);
@@ -63,7 +65,9 @@ impl Declaration {
             DEFAULT_PROPERTIES.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         for option in PROPERTIES.iter().flat_map(|spec| options.parts(spec).map(|part| spec.of(part))) {
             if option.name != UPSERT.name {
-                properties.insert(option.name.to_string(), options.required(option)?.to_owned());
+                let value = options.required(option.clone())?;
+                check_property(&option.name, value).map_err(|error| options.value_error(option.clone(), error))?;
+                properties.insert(option.name.to_string(), value.to_owned());
             }
         }
         Ok(Declaration {
@@ -188,6 +192,21 @@ impl Declaration {
             parquet,
         })
     }
+}
+
+/// Refuses a value that a property of this name cannot have. It would stay in the table, and be ignored.
+fn check_property(name: &str, value: &str) -> Result<()> {
+    let is_number = ["-ms", "-bytes", "-max", "-to-keep", "-to-merge"].iter().any(|end| name.ends_with(end));
+    let takes = match name {
+        "write.parquet.compression-codec" => Takes::Choice(&["zstd", "snappy", "gzip", "uncompressed"]),
+        "write.metadata.compression-codec" => Takes::Choice(&["none", "gzip"]),
+        _ if name.ends_with(".enabled") => Takes::Flag,
+        _ if is_number && value.parse::<u64>().is_err() => {
+            return Err(Error::invalid(format!("'{value}' is not a whole number")));
+        }
+        _ => Takes::Text,
+    };
+    takes.check(&value.to_lowercase())
 }
 
 /// Turns declared rows into data files. A [partition](Part::partition) is named by its values in JSON.

@@ -7,6 +7,7 @@ pub(super) use decode::{read_list, read_manifest};
 pub(super) use encode::{ManifestWriter, write_list};
 
 use super::partition::Partition;
+use apache_avro::validator::{RecordFieldNameValidator, set_record_field_name_validator};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -128,4 +129,16 @@ impl Manifest {
         self.counts
             .map(|[existing, added, _]| Count { files: existing.files + added.files, rows: existing.rows + added.rows })
     }
+}
+
+/// Lets the library read the letters beyond ASCII that Java leaves in the names of partition fields. It takes this setting only before it
+/// has parsed any schema.
+fn accept_any_field_name() {
+    struct AnyName;
+    impl RecordFieldNameValidator for AnyName {
+        fn validate(&self, _name: &str) -> apache_avro::AvroResult<()> {
+            Ok(())
+        }
+    }
+    drop(set_record_field_name_validator(Box::new(AnyName)));
 }

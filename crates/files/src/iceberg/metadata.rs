@@ -195,7 +195,17 @@ impl Metadata {
 
     /// The property called `name`, if it has a valid value.
     pub fn property<T: FromStr>(&self, name: &str) -> Option<T> {
-        self.properties.get(name)?.trim().to_lowercase().parse().ok()
+        self.properties.get(name)?.trim().parse().ok()
+    }
+
+    /// The property called `name` as Iceberg's libraries read a flag: all but `true` is false.
+    pub fn flag(&self, name: &str, default: bool) -> bool {
+        self.properties.get(name).map_or(default, |value| value.eq_ignore_ascii_case("true"))
+    }
+
+    /// True if snapshots may expire, and files be deleted.
+    pub fn allows_deletion(&self) -> bool {
+        self.flag("gc.enabled", true)
     }
 
     /// The URL of the directory for new files of a `kind`, `data` or `metadata`, with a slash at its end.

@@ -115,7 +115,7 @@ pub(super) const STARTING_STRATEGY: OptionSpec = OptionSpec::reading(
         "INCREMENTAL_FROM_EARLIEST_SNAPSHOT",
         "INCREMENTAL_FROM_SNAPSHOT_ID",
     ]),
-    Preset::None("the first, or with `start-snapshot-id` the last"),
+    Preset::None("the first"),
     "where `streaming` begins: with all rows of the table, or with those that a snapshot has appended",
 );
 
@@ -123,7 +123,7 @@ pub(super) const START_SNAPSHOT: OptionSpec = OptionSpec::reading(
     "start-snapshot-id",
     Takes::Whole(i64::MIN as i128, i64::MAX as i128),
     Preset::None(""),
-    "the first snapshot whose rows `streaming` reads",
+    "the snapshot after which `streaming` begins; with `INCREMENTAL_FROM_SNAPSHOT_ID` it is read, too",
 );
 
 pub(super) const SKIP_OVERWRITES: OptionSpec = OptionSpec::reading(

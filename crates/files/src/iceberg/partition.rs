@@ -257,26 +257,34 @@ fn hashes(column: &ArrayRef) -> Result<Int32Array, ArrowError> {
     })
 }
 
-/// The least integers wrap around, as in Java.
+/// A number whose partition its type cannot hold is an error. Java's library lets it wrap around, and filters then miss its row.
 fn truncate(column: &ArrayRef, width: u32) -> Result<ArrayRef, ArrowError> {
+    let beyond = || {
+        ArrowError::ComputeError(format!(
+            "a value is too small for its type once it is truncated to a multiple of {width}"
+        ))
+    };
     Ok(match column.data_type() {
         DataType::Utf8 => Arc::new(substring_by_char(column.as_string::<i32>(), 0, Some(width.into()))?),
         DataType::Binary => substring(column, 0, Some(width.into()))?,
-        DataType::Int32 => Arc::new(
-            column
-                .as_primitive::<Int32Type>()
-                .unary::<_, Int32Type>(|value| value.wrapping_sub(value.rem_euclid(width as i32))),
-        ),
-        DataType::Int64 => Arc::new(
-            column
-                .as_primitive::<Int64Type>()
-                .unary::<_, Int64Type>(|value| value.wrapping_sub(value.rem_euclid(width.into()))),
-        ),
-        decimal => {
-            let values = column.as_primitive::<Decimal128Type>();
-            let truncated =
-                values.unary::<_, Decimal128Type>(|value| value.wrapping_sub(value.rem_euclid(width.into())));
-            Arc::new(truncated.with_data_type(decimal.clone()))
+        decimal @ DataType::Decimal128(precision, _) => {
+            let least = 1 - 10_i128.pow((*precision).into());
+            let truncate = |value: i128| {
+                Some(value - value.rem_euclid(width.into())).filter(|value| *value >= least).ok_or_else(beyond)
+            };
+            Arc::new(
+                column
+                    .as_primitive::<Decimal128Type>()
+                    .try_unary::<_, Decimal128Type, _>(truncate)?
+                    .with_data_type(decimal.clone()),
+            )
+        }
+        integer => {
+            let least = if *integer == DataType::Int32 { i32::MIN.into() } else { i64::MIN };
+            let truncate = |value: i64| {
+                value.checked_sub(value.rem_euclid(width.into())).filter(|value| *value >= least).ok_or_else(beyond)
+            };
+            cast(&integers(column)?.try_unary::<_, Int64Type, _>(truncate)?, integer)?
         }
     })
 }
@@ -324,6 +332,13 @@ mod tests {
                 readable(&result, transform, &parsed.result_type(&Type::primitive(kind)).unwrap()).unwrap(),
                 expected
             );
+        }
+    }
+
+    #[test]
+    fn a_number_whose_partition_is_below_its_type_is_refused() {
+        for (text, kind) in [("-2147483648", "int"), ("-9223372036854775808", "long"), ("-99", "decimal(2, 0)")] {
+            assert!(Transform::Truncate(70).apply(&value(text, kind)).is_err(), "{kind}");
         }
     }
 }

@@ -8,8 +8,9 @@ use super::deletes::{DeleteCache, deleted_positions, write_position_deletes, wri
 use super::layout::{Declaration, IcebergLayout};
 use super::manifest::{Content, Manifest, read_list};
 use super::metadata::{Change, MAIN, Metadata, Properties};
-use super::options::{COMPACTION, UPSERT};
-use super::read::{FileReader, lineage_fields};
+use super::options::{BRANCH, COMPACTION, UPSERT};
+use super::read::FileReader;
+use super::rows::{lineage_fields, read_present};
 use super::scan::{ManifestCache, TableFile};
 use super::schema::{Field, arrow_fields};
 use super::snapshot::{COMMIT_ID, Parent};
@@ -17,7 +18,7 @@ use super::table::{Address, Table, concurrently};
 use crate::file::upload::OpenPart;
 use crate::lake::parquet_file::field_id;
 use crate::lake::sink::{LakeSink, upsert_key};
-use crate::lake::{Commit, Deleted, Positions, TableFormat, TableLayout, TableLog, Visit, replaced};
+use crate::lake::{Commit, Consumer, Deleted, Positions, TableFormat, TableLayout, TableLog, replaced};
 use arrow::datatypes::{Schema, SchemaRef};
 use highwater_connector::Sink;
 use highwater_core::error::{Error, Result};
@@ -28,9 +29,12 @@ use tracing::warn;
 
 /// The sink that `table` describes, for a query that is `updating` or not.
 pub(super) fn sink(table: &highwater_connector::Table, updating: bool) -> Result<Arc<dyn Sink>> {
+    if table.options.text(&BRANCH).is_some_and(|branch| branch != MAIN) {
+        return Err(table.options.wrong(&BRANCH, "only branch 'main' can be written").help("write to another table"));
+    }
     let key = upsert_key(table, updating, &UPSERT)?;
     let format = IcebergFormat {
-        address: Address::of(&table.options, Some(&table.name))?,
+        address: Address::of(&table.options)?,
         declaration: Arc::new(Declaration::of(table)?),
         upserts: !key.is_empty(),
         compacts: table.options.flag(&COMPACTION)?,
@@ -85,7 +89,7 @@ impl TableFormat for IcebergFormat {
     fn open(&self, _markers: &[String], clock: &Arc<dyn Clock>) -> Result<Box<dyn TableLog<TableFile>>> {
         let table = self.address.table(clock);
         let metadata = self.prepare(&table)?;
-        if !metadata.properties.contains_key(AGE_PROPERTY) && metadata.property("gc.enabled") != Some(false) {
+        if metadata.property::<i64>(AGE_PROPERTY).is_none() && metadata.allows_deletion() {
             warn!(
                 table = self.address.describe(),
                 "no snapshot expires, so the metadata grows with each commit: set the table's {AGE_PROPERTY}, or expire them with another tool"
@@ -213,14 +217,14 @@ impl TableLog<TableFile> for IcebergLog {
         self.table.exists(&file.data.path)
     }
 
-    fn read(&self, file: &TableFile, columns: &SchemaRef, visit: Visit) -> Result<()> {
+    fn read(&self, file: &TableFile, columns: &SchemaRef, consume: Consumer) -> Result<()> {
         let field =
             |column: &Arc<arrow::datatypes::Field>| self.metadata.column(field_id(column)?.parse().ok()?).cloned();
         let fields: Option<Vec<Field>> = columns.fields().iter().map(field).collect();
         self.reader().read_all(
             &file.data,
             &fields.ok_or_else(|| Error::internal("a column of the key has no id"))?,
-            visit,
+            consume,
         )
     }
 
@@ -255,7 +259,8 @@ impl TableLog<TableFile> for IcebergLog {
         let writer = ParquetWriter::new(&Arc::new(Schema::new(arrow_fields(&fields)?)), &self.layout.parquet)?;
         let mut part = OpenPart::new("", Box::new(writer));
         for (file, deleted) in files {
-            let read = self.reader().read_present(file, &fields, deleted, &self.deletes, &mut |rows| part.write(&rows));
+            let read =
+                read_present(self.reader(), file, &fields, deleted, &self.deletes, &mut |rows| part.write(&rows));
             read.map_err(|error| error.within(format!("file \"{}\"", file.data.path)))?;
         }
         let first = &files[0].0.data;

@@ -85,6 +85,15 @@ impl Parent<'_> {
         let removed: HashSet<_> = changes.removed.iter().map(|file| file.id()).collect();
         let mut kept: Vec<&Manifest> =
             self.manifests.iter().filter(|manifest| manifest.live().is_some_and(|live| live.files > 0)).collect();
+        // Iceberg's own expiry deletes the file of each entry that is marked as deleted, even a Puffin file with other vectors. So such
+        // vectors are dropped without a mark.
+        let earlier_files = self
+            .manifests
+            .iter()
+            .filter(|manifest| manifest.has_deletes)
+            .flat_map(|manifest| self.cache.files_in(manifest));
+        let in_use: HashSet<&String> =
+            earlier_files.filter(|file| !removed.contains(&file.id())).map(|file| &file.path).collect();
         let mut manifests = Vec::new();
         for (has_deletes, spec_id) in groups {
             let of_group = kept
@@ -102,9 +111,11 @@ impl Parent<'_> {
             });
             let earlier =
                 concurrently(&replaced, |manifest| read_manifest(table, manifest, true))?.into_iter().flatten();
-            let earlier = earlier.map(|entry| match removed.contains(&entry.file.id()) {
-                true => Entry { status: Status::Deleted, snapshot_id, ..entry },
-                false => Entry { status: Status::Existing, ..entry },
+            let earlier = earlier.filter_map(|entry| {
+                if !removed.contains(&entry.file.id()) {
+                    return Some(Entry { status: Status::Existing, ..entry });
+                }
+                (!in_use.contains(&entry.file.path)).then_some(Entry { status: Status::Deleted, snapshot_id, ..entry })
             });
             let writer = ManifestWriter::new(metadata, &snapshot, spec_id)?;
             for entries in Vec::from_iter(added.chain(earlier)).chunks(ENTRIES_MAX) {
@@ -125,7 +136,7 @@ impl Parent<'_> {
 
     /// Those of `manifests`, which are of one group, that its new manifest replaces.
     fn replaced<'m>(&self, manifests: Vec<&'m Manifest>, removed: &HashSet<(&str, Option<i64>)>) -> Vec<&'m Manifest> {
-        let merges = self.metadata.property("commit.manifest-merge.enabled") != Some(false);
+        let merges = self.metadata.flag("commit.manifest-merge.enabled", true);
         let count_min = self.metadata.property("commit.manifest.min-count-to-merge").unwrap_or(100);
         let target: i64 = self.metadata.property("commit.manifest.target-size-bytes").unwrap_or(8 << 20);
         let loses_file = |manifest: &&Manifest| {

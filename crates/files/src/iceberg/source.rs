@@ -10,12 +10,13 @@ use super::manifest::{ContentFile, Status, read_list, read_manifest};
 use super::metadata::{MAIN, Metadata, Snapshot};
 use super::options::{BRANCH, MONITOR_INTERVAL, PARTITION, SKIP_DELETES, SKIP_OVERWRITES, STREAMING};
 use super::read::FileReader;
+use super::rows::read_present;
 use super::scan::{ManifestCache, TableFile};
 use super::schema::{Field, Schema, arrow_fields};
 use super::table::{Address, Table, concurrently};
 use crate::file::file_split::END;
 use crate::lake::split::{DataFileSplit, ReadFile};
-use crate::lake::{Visit, replaced};
+use crate::lake::{Consumer, replaced};
 use crate::storage::budget::Budgets;
 use arrow::datatypes::{self as arrow_types, Fields, SchemaRef};
 use highwater_connector::{Context, Options, RowOrder, Source, Split, SplitStart};
@@ -43,7 +44,7 @@ pub(super) fn source(table: &highwater_connector::Table, columns: &[usize]) -> R
     options.text(&PARTITION);
     let follow = options.flag(&STREAMING)?.then(|| Follow::of(options)).transpose()?;
     let scan = Scan {
-        address: Address::of(options, Some(&table.name))?,
+        address: Address::of(options)?,
         start: Start::of(options, follow.is_some())?,
         schema: Arc::new(table.schema.project(columns).map_err(from_arrow)?),
         projection: OnceLock::new(),
@@ -61,7 +62,7 @@ pub(super) fn source(table: &highwater_connector::Table, columns: &[usize]) -> R
 
 /// The columns of the table, for a definition that declares none.
 pub(super) fn columns(options: &Options, context: &Context) -> Result<SchemaRef> {
-    let table = Address::of(options, None)?.table(&context.clock);
+    let table = Address::of(options)?.table(&context.clock);
     let metadata = table.existing(table.load()?)?;
     let schema =
         Start::of(options, options.flag(&STREAMING)?)?.schema(&metadata).map_err(|error| table.locate(error))?;
@@ -238,11 +239,13 @@ impl Scan {
         split: &SplitName,
         data: &Arc<ContentFile>,
         deletes: &SnapshotDeletes,
-        visit: Visit,
+        consume: Consumer,
     ) -> Result<()> {
         let known = self.latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
         // in another process than that of worker 0 nothing else loads the table
-        let metadata = match known.filter(|known| known.last_sequence_number >= split.position.sequence_number) {
+        let metadata = match known.filter(|known| {
+            known.spec(data.spec_id).is_ok() && known.last_sequence_number >= split.position.sequence_number
+        }) {
             Some(known) => known,
             None => self.accept(table, table.load()?, Some(&split.table))?,
         };
@@ -264,8 +267,8 @@ impl Scan {
         }
         let reader = FileReader { table, metadata: &metadata };
         let deleted = deleted_positions(reader, &file, &deletes.cache)?;
-        let read = reader.read_present(&file, fields, &deleted, &deletes.cache, &mut |rows| {
-            visit(mapping.apply(rows.columns(), rows.num_rows()).map_err(|bad| Error::data(bad.reason))?)
+        let read = read_present(reader, &file, fields, &deleted, &deletes.cache, &mut |rows| {
+            consume(mapping.apply(rows.columns(), rows.num_rows()).map_err(|bad| Error::data(bad.reason))?)
         });
         match read {
             Err(error) if error.kind() != ErrorKind::Unavailable && !table.exists(&data.path)? => {
@@ -295,11 +298,12 @@ impl IcebergSource {
                 "snapshots are missing; reading goes on with the next that the branch has"
             );
             newer.retain(|snapshot| position.is_before(snapshot));
-        } else if newer.iter().all(|snapshot| position.is_before(snapshot)) && !newer.is_empty() {
+        } else if newer.last().is_some_and(|oldest| position.is_before(oldest) && oldest.parent_snapshot_id.is_some()) {
             return Err(Error::invalid("snapshots have expired before they were read").help(GAP_HELP));
         } else {
-            let error =
-                Error::invalid(format!("branch '{branch}' was rolled back or removed after its rows were read"));
+            let error = Error::invalid(format!(
+                "branch '{branch}' was rolled back, replaced or removed after its rows were read"
+            ));
             return Err(error.help(
                 "start with --accept-gap to go on with its next snapshot; the rows that were read are not retracted",
             ));
@@ -412,7 +416,7 @@ impl Source for IcebergSource {
             let deletes = if name.has_deletes { Arc::clone(&deletes) } else { Arc::default() };
             let file = name.file.clone().map(|data| {
                 let path = data.path.clone();
-                let read: ReadFile = Box::new(move |visit| scan.read(&table, &name, &data, &deletes, visit));
+                let read: ReadFile = Box::new(move |consume| scan.read(&table, &name, &data, &deletes, consume));
                 (path, read)
             });
             Ok(Box::new(DataFileSplit::new(file, start.position.unwrap_or(0), permit, &context.clock)))

@@ -29,9 +29,8 @@ pub(super) struct Address {
 }
 
 impl Address {
-    /// `default_name` is the table's name in SQL.
-    pub fn of(options: &Options, default_name: Option<&str>) -> Result<Arc<Address>> {
-        let name = TableName::of(options, default_name)?;
+    pub fn of(options: &Options) -> Result<Arc<Address>> {
+        let name = TableName::of(options)?;
         let stores = Stores::of(options)?;
         Ok(Arc::new(Address {
             catalog: catalog(options, &name, &stores)?,

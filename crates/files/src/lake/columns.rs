@@ -97,7 +97,7 @@ fn check_fields(declared: &Fields, table: &Fields) -> Result<()> {
         let Some(index) = find(table, field.name()) else {
             let names: Vec<&str> = table.iter().map(|field| field.name().as_str()).collect();
             return Err(Error::invalid(format!("the table has no column \"{}\"", field.name()))
-                .help(format!("its columns are {}", names.join(", "))));
+                .help(format!("add it to the table, or leave it out; its columns are {}", names.join(", "))));
         };
         let (declared_type, stored) = (field.data_type(), table[index].data_type());
         if !holds(declared_type, stored) {

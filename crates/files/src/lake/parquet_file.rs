@@ -1,7 +1,7 @@
 //! Reads a data file by the Parquet reader of connector `file`, which fills fields that are newer than the file and widens types.
 
 use super::columns::entry_fields;
-use super::{Positions, Visit};
+use super::{Consumer, Positions};
 use crate::file::upload::{Part, temporary_error};
 use crate::storage::download::Download;
 use crate::storage::{Object, Storage};
@@ -41,7 +41,7 @@ impl ParquetFile {
     }
 
     /// Reads all rows, with the `columns` under their [names in the file](stored_field). One row group is in memory at a time.
-    pub fn read(&self, columns: &SchemaRef, visit: Visit) -> Result<()> {
+    pub fn read(&self, columns: &SchemaRef, consume: Consumer) -> Result<()> {
         for group in 0..self.footer.group_bytes().len() {
             let chunks = self.footer.column_chunks(group..group + 1, columns, Missing::Null)?;
             self.download.release_before(chunks.iter().map(|chunk| chunk.start).min().unwrap_or(0));
@@ -49,7 +49,7 @@ impl ParquetFile {
             let file = Arc::clone(&self.download);
             let mut reader = ParquetReader::new(file, self.footer.clone(), group..group + 1, columns, Missing::Null)?;
             while let Some(rows) = reader.next()? {
-                visit(rows)?;
+                consume(rows)?;
             }
         }
         Ok(())

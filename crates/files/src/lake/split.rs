@@ -2,7 +2,7 @@
 //!
 //! A position is the number of rows that were returned; deleted rows do not count.
 
-use super::Visit;
+use super::Consumer;
 use crate::file::file_split::END;
 use crate::storage::budget::Permit;
 use crate::storage::retry_pause;
@@ -18,7 +18,7 @@ use tracing::warn;
 const BATCHES_AHEAD: usize = 4;
 
 /// Reads a file from its start. It is called again if the store was unavailable.
-pub type ReadFile = Box<dyn FnMut(Visit) -> Result<()> + Send>;
+pub type ReadFile = Box<dyn FnMut(Consumer) -> Result<()> + Send>;
 
 /// A message of the reading thread.
 enum Message {

@@ -7,7 +7,7 @@
 //! The record `Start` makes this generation the newest: after it no older one can commit. So the checkpoint is chosen after it.
 
 use super::restore_point::{Beginning, Checkpoints, retain_taken, skips, state_names};
-use super::step_checkpoint::Staged;
+use super::step_checkpoint::{Staged, holds_output};
 use super::sweeper::make_room;
 use super::upgrade::{Comparison, unpublished};
 use crate::backfill::roles::Backfill;
@@ -536,15 +536,6 @@ fn publish_shard(
             Err(error) => refusals.handle_failure(publisher.as_ref(), error)?,
         }
     }
-}
-
-/// True if `object` has records of `shard` of sink step `step`.
-pub fn holds_output(object: &ObjectRef, step: &str, shard: usize) -> bool {
-    let shard = shard.to_string();
-    let of_shard = |section: &highwater_checkpoint::object::SectionInfo| {
-        section.kind == SectionKind::Output && section.step == step && section.table == shard
-    };
-    object.sections.iter().any(of_shard)
 }
 
 /// The permanent name of a shard of `sink`, by which its target remembers what was published.

@@ -7,7 +7,7 @@
 
 use crate::process::io_thread::IoThread;
 use crate::spill::operator_state::OperatorState;
-use highwater_checkpoint::object::{ObjectRef, Section};
+use highwater_checkpoint::object::{ObjectRef, Section, SectionInfo, SectionKind};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_checkpoint::sstable::SsTable;
 use highwater_core::batch::Batch;
@@ -249,4 +249,12 @@ impl Staged {
     pub fn bytes(&self) -> usize {
         self.bytes
     }
+}
+
+/// True if `object` has records of `shard` of sink step `step`.
+pub fn holds_output(object: &ObjectRef, step: &str, shard: usize) -> bool {
+    let shard = shard.to_string();
+    let of_shard =
+        |section: &SectionInfo| section.kind == SectionKind::Output && section.step == step && section.table == shard;
+    object.sections.iter().any(of_shard)
 }

@@ -14,8 +14,7 @@ mod write;
 
 use crate::checkpointing::committer::Commits;
 use crate::checkpointing::restore_point::Checkpoints;
-use crate::checkpointing::startup::holds_output;
-use crate::checkpointing::step_checkpoint::{SharedOutbox, Staged};
+use crate::checkpointing::step_checkpoint::{SharedOutbox, Staged, holds_output};
 use crate::steps::Site;
 use crate::steps::poller::Poller;
 use highwater_checkpoint::object::ObjectRef;

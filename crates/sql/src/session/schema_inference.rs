@@ -66,7 +66,8 @@ impl Session<'_> {
         }
         let dialect = self.catalog.dialect() == Dialect::Flink;
         let translated = translated(table.options.clone(), dialect, connectors.specs());
-        let options = Options::new(translated.options).with_presets(translated.presets);
+        let options =
+            Options::new(translated.options).with_presets(translated.presets).with_table_name(table.users_name());
         if !translated.wrong.is_empty() || !check_options(&options, connectors).is_empty() {
             // reported when the table is created
             return Ok(());

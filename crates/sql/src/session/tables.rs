@@ -57,7 +57,8 @@ impl Session<'_> {
         let mut wrong = std::mem::take(&mut table.wrong);
         let dialect = self.catalog.dialect() == Dialect::Flink;
         let translated = translated(std::mem::take(&mut table.options), dialect, connectors.specs());
-        let options = Options::new(translated.options).with_presets(translated.presets);
+        let options =
+            Options::new(translated.options).with_presets(translated.presets).with_table_name(table.users_name());
         let notes = translated.notes.into_iter().map(|note| format!("table \"{}\": {note}", normal(&table.name)));
         self.notes.extend(notes);
         wrong.extend(translated.wrong);

@@ -40,8 +40,17 @@ pub(crate) struct CreateTable {
     pub like: Option<Like>,
     /// The table whose inferred columns this one takes by LIKE. They are known only once that table is declared.
     pub inherits_from: Option<String>,
+    /// The table that this one stands for with the options of a hint.
+    pub hinted: Option<String>,
     /// Errors that do not keep the rest of the statement from being parsed.
     pub wrong: Vec<Error>,
+}
+
+impl CreateTable {
+    /// The name by which the user knows the table.
+    pub fn users_name(&self) -> String {
+        self.hinted.clone().unwrap_or_else(|| normal(&self.name))
+    }
 }
 
 /// A column of CREATE TABLE.
@@ -91,6 +100,7 @@ pub(super) fn parse_create_table(text: Text, parser: &mut Parser) -> Result<Crea
         columns_inferred: false,
         like: None,
         inherits_from: None,
+        hinted: None,
         wrong: Vec::new(),
     };
     // a table may have the columns of another, or those that its records have

@@ -1,7 +1,7 @@
 //! For `highwater verify`: runs a pipeline with its sinks replaced by others, and its sources slowed down.
 //!
 //! The rows stay the same. Every sink writes them as JSON, with all columns in the value, into a topic or a directory of
-//! this trial. So they can be read without knowing the pipeline. A Delta table is replaced by a local one, so that its commits are tried.
+//! this trial. So they can be read without knowing the pipeline. An Iceberg or Delta table is replaced by a local one, so that its commits are tried.
 
 mod as_json;
 
@@ -51,9 +51,8 @@ impl Trial {
     fn options(&self, table: &Table) -> (Vec<(String, OptionText)>, bool) {
         let mut options: Vec<(String, OptionText)> = vec![("format".into(), "json".into())];
         let own = table.options.text(&highwater_connector::CONNECTOR) == Some("kafka");
-        if self.keeps_delta(table) {
-            let path = self.directory.join(&table.name).display().to_string();
-            return (vec![("connector".into(), "delta".into()), ("path".into(), path.as_str().into())], false);
+        if let Some(options) = self.lake_options(table) {
+            return (options, false);
         }
         let topic = own || self.kafka.is_some();
         if topic {
@@ -73,8 +72,21 @@ impl Trial {
         (options, topic)
     }
 
-    fn keeps_delta(&self, table: &Table) -> bool {
-        self.kafka.is_none() && table.options.text(&highwater_connector::CONNECTOR) == Some("delta")
+    /// The options of the local table that replaces `table`, if that is of a lake.
+    fn lake_options(&self, table: &Table) -> Option<Vec<(String, OptionText)>> {
+        let path = self.directory.join(&table.name).display().to_string();
+        let connector = table.options.text(&highwater_connector::CONNECTOR).filter(|_| self.kafka.is_none())?;
+        let place = match connector {
+            "delta" => vec![("path", path.as_str())],
+            "iceberg" => vec![("catalog-type", "hadoop"), ("warehouse", &path), ("catalog-table", "trial")],
+            _ => return None,
+        };
+        let kept = table
+            .options
+            .all()
+            .filter(|(name, _)| ["connector", "format-version", "write.upsert.enabled"].contains(name));
+        let kept = kept.map(|(name, value)| (name.to_owned(), value.clone()));
+        Some(place.into_iter().map(|(name, value)| (name.to_owned(), value.into())).chain(kept).collect())
     }
 
     fn topic(&self, table: &str) -> String {
@@ -84,7 +96,7 @@ impl Trial {
     /// Reads the records that were written in place of `table`, as one text column.
     pub fn written(&self, table: &Table) -> Result<Arc<dyn Source>> {
         let (mut options, topic) = self.options(table);
-        if self.keeps_delta(table) {
+        if self.lake_options(table).is_some() {
             let columns: Vec<usize> = (0..table.schema.fields().len()).collect();
             let replacement = Table { options: Options::new(options), ..table.clone() };
             return Ok(Arc::new(as_json::AsJson(Builtin::default().source(&replacement, &columns)?)));

@@ -1,20 +1,21 @@
 //! Iceberg's catalogs: the publishers' contract, lost answers, logins, and credentials that a catalog hands out.
 
 use super::*;
-use crate::stores::server::in_each_store;
 use highwater::error::ErrorKind;
 use serde_json::{Value, json};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
-in_each_store!(a_table_without_a_server_keeps_the_contract, hdfs: #[ignore = "slow, needs HDFS"]);
-fn a_table_without_a_server_keeps_the_contract(directory: Definition) {
-    publish::keeps_the_contract(in_directory(directory));
+#[test]
+#[ignore = "slow, needs S3"]
+fn a_table_without_a_server_keeps_the_contract_in_s3() {
+    publish::keeps_the_contract(in_directory(server::s3()));
 }
 
 #[test]
-fn one_of_several_publishers_at_once_wins_in_a_directory() {
+fn a_table_without_a_server_keeps_the_contract() {
     let folder = tempfile::tempdir().unwrap();
+    publish::keeps_the_contract(in_directory(server::local(&folder)));
     publish::race(in_directory(server::local(&folder)).with("write.metadata.previous-versions-max", "1"));
 }
 
@@ -133,6 +134,8 @@ fn a_declaration_that_does_not_fit_is_named() {
         ("partition.by", "bucket(0, id)", "is no partition transform"),
         ("sink.auto-create", "false", "the table has no column \"n\""),
         ("catalog-type", "hive", "only 'rest' and 'hadoop' are supported"),
+        ("branch", "audit", "only branch 'main' can be written"),
+        ("history.expire.max-snapshot-age-ms", "7d", "'7d' is not a whole number"),
         ("catalog-table", "../t", "a name cannot be"),
     ] {
         assert_refused(Run::with_clock(&table.with(option, value), 1, context().clock), expected);

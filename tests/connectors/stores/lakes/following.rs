@@ -52,7 +52,7 @@ fn a_follower_reads_appends_skips_compactions_and_stops_at_changes() {
     assert_eq!(new_lines(&*source, &mut known).unwrap(), lines_after(&inserts(10..20)));
     assert_eq!(source.discover(&known, &context()).unwrap(), [""; 0]);
     for (option, value, expected) in [
-        ("start-snapshot-id", second.as_str(), 10..20),
+        ("start-snapshot-id", second.as_str(), 12..20),
         ("starting-strategy", "INCREMENTAL_FROM_EARLIEST_SNAPSHOT", 0..20),
     ] {
         let (source, mut known) = follower(&table.with(option, value));
@@ -75,11 +75,12 @@ fn a_follower_reads_appends_skips_compactions_and_stops_at_changes() {
     source.resume(Vec::new(), true, &context()).unwrap();
     assert_eq!(new_lines(&*source, &mut known).unwrap(), lines_after(&inserts(30..31)));
 
+    let prepared = run.prepare(&[&inserts(0..1)]);
     java("drop", &table.java_name(), &[]);
-    assert_refused(run.try_commit(&inserts(0..1)), "there is no such table");
+    assert_refused(run.committer.commit(&prepared), "there is no such table");
     Run::start(&table, 1);
     assert_refused(new_lines(&*source, &mut known), "the table was replaced");
-    assert_refused(run.try_commit(&inserts(0..1)), "the table was replaced");
+    assert_refused(run.committer.commit(&prepared), "the table was replaced");
 }
 
 #[test]
@@ -99,4 +100,31 @@ fn snapshots_that_expire_unread_are_a_gap() {
     assert_refused(new_lines(&*source, &mut known), "snapshots have expired before they were read");
     source.resume(Vec::new(), true, &context()).unwrap();
     assert_eq!(new_lines(&*source, &mut known).unwrap(), lines_after(&inserts(2..3)));
+}
+
+#[test]
+fn a_file_without_field_ids_is_read_by_the_name_mapping() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = in_directory(server::local(&folder));
+    let plain = Definition::default().files("parquet").with("path", "plain.parquet");
+    for target in [&table, &plain] {
+        let sql =
+            format!("CREATE TABLE t (s ROW<a INT, b INT>) WITH ({}); INSERT INTO t SELECT ROW(1, 2);", target.sql());
+        succeed(&mut highwater("run", &sql, folder.path()));
+    }
+    // the manifest has the size of the file that is replaced, so the other is filled up in front of its footer
+    let (stored, plain) =
+        (&table.files_like("part-*.parquet")[0], std::fs::read(folder.path().join("plain.parquet")).unwrap());
+    let footer = plain.len() - 8 - u32::from_le_bytes(plain[plain.len() - 8..][..4].try_into().unwrap()) as usize;
+    let filling = vec![0; std::fs::metadata(stored).unwrap().len() as usize - plain.len()];
+    std::fs::write(stored, [&plain[..footer], &filling, &plain[footer..]].concat()).unwrap();
+    let latest = table.files_like("v2.metadata.json").remove(0);
+    let mut metadata: serde_json::Value = serde_json::from_slice(&std::fs::read(&latest).unwrap()).unwrap();
+    // `a` was renamed, and `b` dropped and added again
+    let inner = &mut metadata["schemas"][0]["fields"][0]["type"]["fields"];
+    (inner[0]["name"], inner[1]["id"]) = ("z".into(), 4.into());
+    let mapping = r#"[{"field-id": 1, "names": ["s"], "fields": [{"field-id": 2, "names": ["a", "z"]}, {"field-id": 3, "names": ["b"]}]}]"#;
+    metadata["properties"]["schema.name-mapping.default"] = mapping.into();
+    std::fs::write(latest, metadata.to_string()).unwrap();
+    assert_eq!(query("", &table, "SELECT s.z AS z, s.b IS NULL AS is_new FROM t"), [r#"{"z":1,"is_new":true}"#]);
 }

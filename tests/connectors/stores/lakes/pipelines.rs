@@ -119,3 +119,38 @@ fn the_example_writes_a_topic_to_the_catalog() {
     run.until(|_| crate::iceberg::try_java("rows", "web.clicks", &[]).is_ok_and(|rows| rows.len() == 5000));
     run.stop();
 }
+
+#[test]
+fn a_hint_keeps_the_name_of_its_table() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut table = in_directory(server::local(&folder));
+    table.0.remove("catalog-table");
+    let hinted = "/*+ OPTIONS('upsert-enabled' = 'true') */ SELECT id % 2 FROM g";
+    succeed(&mut highwater(
+        "run",
+        &sql_of("(id BIGINT, PRIMARY KEY (id) NOT ENFORCED)", &table, "", hinted),
+        folder.path(),
+    ));
+    assert_eq!(query("", &table, "SELECT id FROM t /*+ OPTIONS('branch' = 'main') */"), [r#"{"id":0}"#, r#"{"id":1}"#]);
+    assert!(
+        std::fs::read_to_string(&table.files_like("v1.metadata.json")[0])
+            .unwrap()
+            .contains(r#""identifier-field-ids":[1]"#)
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn verify_compares_the_newest_rows_of_keys() {
+    let folder = tempfile::tempdir().unwrap();
+    for (table, query) in [
+        (
+            server::local(&folder).delta(),
+            "SELECT id % 50, count(*) FROM g GROUP BY id % 50 HAVING count(*) < 60 OR id % 50 < 9",
+        ),
+        (in_directory(server::local(&folder)), "SELECT id % 50, id % 50 FROM g"),
+    ] {
+        let sql = sql_of("(k BIGINT, n BIGINT, PRIMARY KEY (k) NOT ENFORCED)", &table, "", query);
+        succeed(highwater("verify", &sql, tempfile::tempdir().unwrap().path()).args(["--kills", "2"]));
+    }
+}

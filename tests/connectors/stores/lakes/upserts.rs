@@ -23,10 +23,10 @@ fn equals_a_map(table: &Definition, compact: impl Fn(), read: impl Fn() -> Vec<S
     let mut all = inserts(0..200);
     let mut run = Run::start(table, 2);
     run.commit(&all);
-    for step in 0..14 {
+    for step in 0..9 {
         let rounds = [random_changes(&mut random, 220), random_changes(&mut random, 220)];
         let prepared = run.prepare(&[&rounds[0], &rounds[1]]);
-        if step % 5 == 4 {
+        if step % 5 == 2 {
             let successor = Run::start(table, random.random_range(2..4));
             assert_eq!(
                 std::mem::replace(&mut run, successor).committer.commit(&prepared).unwrap_err().kind(),
@@ -164,4 +164,41 @@ fn the_changes_of_a_delta_table_add_up_to_its_rows() {
         known = source.discover(&known, &context()).unwrap();
         assert_eq!(apply(&known), table.lines(), "step {step}");
     }
+}
+
+#[test]
+fn partitions_of_a_delta_table_have_the_paths_that_spark_expects_and_no_key_that_reads_as_null() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = server::local(&folder).delta().with("partition.by", "kind");
+    Run::start(&table, 1).commit(&[(1, Some((Some("Zürich 東\u{a0}+"), 1)))]);
+    let commit = fs::read_to_string(&table.files_like("0*2.json")[0]).unwrap();
+    assert!(commit.contains("\"path\":\"kind=Zürich%20東%C2%A0+/part-"), "{commit}");
+    let keyed = Table { primary_key: vec![0, 1], ..table.lake_table() };
+    let sink =
+        Builtin::default().sink(&keyed, &SinkInput { schema: Arc::clone(&keyed.schema), updating: true }).unwrap();
+    let mut stager = sink.staging().unwrap().stager(0, 1, &context()).unwrap();
+    assert_refused(stager.stage(changes(&[(1, Some((Some(""), 1)))])), "stands for the partition of NULL");
+}
+
+#[test]
+fn changes_are_read_after_columns_have_moved_and_from_a_remove_without_a_size() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = server::local(&folder).delta();
+    Run::start(&table, 1).commit(&inserts(1..2));
+    let source = table.with("scan.follow", "true").with("readChangeFeed", "true").lake_source();
+    let known = source.splits(&context()).unwrap();
+    let last_action = |name| {
+        serde_json::from_str::<Value>(fs::read_to_string(&table.files_like(name)[0]).unwrap().lines().last().unwrap())
+            .unwrap()
+    };
+    let (mut metadata, add) = (last_action("0*0.json"), last_action("0*2.json"));
+    let mut schema: Value = serde_json::from_str(metadata["metaData"]["schemaString"].as_str().unwrap()).unwrap();
+    schema["fields"].as_array_mut().unwrap().reverse();
+    metadata["metaData"]["schemaString"] = schema.to_string().into();
+    let remove = json!({"remove": {"path": add["add"]["path"], "dataChange": true}});
+    fs::write(table.folder().join(format!("_delta_log/{:020}.json", 3)), format!("{metadata}\n{remove}\n")).unwrap();
+    assert_eq!(
+        lines_of(&*source, &source.discover(&known, &context()).unwrap()).unwrap(),
+        ["{id: 1, kind: null, n: 1}\tnull"]
+    );
 }

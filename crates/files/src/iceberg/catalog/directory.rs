@@ -1,22 +1,27 @@
 //! Tables without a server, as Iceberg's `HadoopCatalog` keeps them.
 //!
-//! Version N of `warehouse/namespace/table` is the file `metadata/vN.metadata.json`, created only if absent. `version-hint.text` beside it
+//! Version N of `warehouse/namespace/table` is the file `metadata/vN.metadata.json` or `vN.gz.metadata.json`, created only if absent. `version-hint.text` beside it
 //! names a recent version, and the latest is the last one that follows it without a gap.
 
 use super::{Catalog, Loaded, TableName};
-use crate::iceberg::metadata::{Change, MAIN, Metadata, NewTable, SnapshotChange, damaged};
+use crate::iceberg::metadata::{Change, MAIN, Metadata, NewTable, Properties, SnapshotChange, damaged};
 use crate::iceberg::options::WAREHOUSE;
 use crate::storage::stores::{Stores, Vended};
 use crate::storage::{Object, Storage, is_url};
 use bytes::Bytes;
+use flate2::Compression;
+use flate2::read::{GzDecoder, GzEncoder};
 use highwater_connector::Options;
 use highwater_core::access;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Clock;
 use serde_json::{Value, json};
 use std::collections::HashSet;
+use std::io::{BufReader, Read};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+const PLAIN: &str = ".metadata.json";
+const COMPRESSED: &str = ".gz.metadata.json";
 const HINT: &str = "version-hint.text";
 /// The key in [`Metadata::others`] of the list of earlier versions.
 const METADATA_LOG: &str = "metadata-log";
@@ -44,12 +49,36 @@ struct Versions {
 }
 
 impl Versions {
-    fn key_of(&self, number: u64) -> String {
-        format!("{}v{number}.metadata.json", self.key)
+    fn key_of(&self, number: u64, extension: &str) -> String {
+        format!("{}v{number}{extension}", self.key)
     }
 
     fn head(&self, number: u64) -> Result<Option<Object>> {
-        self.storage.head(&self.key_of(number))
+        let plain = self.storage.head(&self.key_of(number, PLAIN))?;
+        if plain.is_some() { Ok(plain) } else { self.storage.head(&self.key_of(number, COMPRESSED)) }
+    }
+
+    /// The key and the content of version `number`. Writers exclude each other only by the same name, so all follow the `properties`.
+    fn encode(&self, number: u64, json: String, properties: &Properties) -> Result<(String, Bytes)> {
+        if !properties.get("write.metadata.compression-codec").is_some_and(|codec| codec.eq_ignore_ascii_case("gzip")) {
+            return Ok((self.key_of(number, PLAIN), json.into()));
+        }
+        let mut content = Vec::new();
+        GzEncoder::new(json.as_bytes(), Compression::fast())
+            .read_to_end(&mut content)
+            .map_err(|error| Error::internal(error.to_string()))?;
+        Ok((self.key_of(number, COMPRESSED), content.into()))
+    }
+
+    fn read(&self, key: &str) -> Result<Arc<Metadata>> {
+        let (_, content) =
+            self.storage.get(key, None)?.ok_or_else(|| Error::unavailable("its metadata has just been deleted"))?;
+        let parsed: serde_json::Result<Metadata> = if key.ends_with(COMPRESSED) {
+            serde_json::from_reader(BufReader::new(GzDecoder::new(&content[..])))
+        } else {
+            serde_json::from_slice(&content)
+        };
+        parsed.map_err(|error| damaged(format!("{}: {error}", self.storage.place(key))))?.checked()
     }
 
     /// The number and the file of the latest version.
@@ -70,13 +99,14 @@ impl Versions {
 
     fn last_listed(&self) -> Result<Option<(u64, Object)>> {
         let mut objects = self.storage.list(&self.key, None)?;
-        objects.retain(|object| object.key.contains(".metadata.json") && !object.key.ends_with(".crc"));
+        objects.retain(|object| object.key.contains(PLAIN) && !object.key.ends_with(".crc"));
         let number = |object: &Object| {
-            object.key.strip_prefix(&self.key)?.strip_prefix('v')?.strip_suffix(".metadata.json")?.parse().ok()
+            let name = object.key.strip_prefix(&self.key)?.strip_prefix('v')?;
+            name.strip_suffix(COMPRESSED).or(name.strip_suffix(PLAIN))?.parse().ok()
         };
         if let Some(other) = objects.iter().find(|object| number(object).is_none()) {
             let error = Error::invalid(format!(
-                "{} is compressed, or is of a table that another catalog manages",
+                "{} is of a table that another catalog manages",
                 self.storage.place(&other.key)
             ));
             return Err(error.help("use the table through its REST catalog"));
@@ -115,12 +145,13 @@ impl DirectoryCatalog {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes version `number` in the metadata of the next one. Returns the URLs of the versions that are to be deleted.
-    fn log_version(&self, next: &mut Metadata, number: u64, updated_ms: i64) -> Vec<String> {
+    /// Notes `version` in the metadata of the next one. Returns the URLs of the versions that are to be deleted.
+    fn log_version(&self, next: &mut Metadata, version: &Version) -> Vec<String> {
         let kept = next.property("write.metadata.previous-versions-max").unwrap_or(100).max(1);
-        let deletes = next.property("write.metadata.delete-after-commit.enabled") == Some(true);
+        let deletes = next.flag("write.metadata.delete-after-commit.enabled", false);
         let mut log = next.others.get(METADATA_LOG).and_then(Value::as_array).cloned().unwrap_or_default();
-        log.push(json!({"timestamp-ms": updated_ms, "metadata-file": format!("{}/metadata/v{number}.metadata.json", self.location)}));
+        let name = version.object.key.rsplit('/').next().unwrap_or_default();
+        log.push(json!({"timestamp-ms": version.metadata.last_updated_ms, "metadata-file": format!("{}/metadata/{name}", self.location)}));
         let dropped: Vec<Value> = log.drain(..log.len().saturating_sub(kept)).filter(|_| deletes).collect();
         next.others.insert(METADATA_LOG.to_owned(), log.into());
         dropped.iter().filter_map(|entry| Some(entry["metadata-file"].as_str()?.to_owned())).collect()
@@ -139,19 +170,7 @@ impl Catalog for DirectoryCatalog {
             known.number == number && known.object.is_same(&object) && known.object.modified == object.modified
         };
         let known = self.known().clone().filter(is_same);
-        let metadata = match known {
-            Some(known) => known.metadata,
-            None => {
-                let (_, text) = versions
-                    .storage
-                    .get(&object.key, None)?
-                    .ok_or_else(|| Error::unavailable("its metadata has just been deleted"))?;
-                let parsed = serde_json::from_slice::<Metadata>(&text);
-                parsed
-                    .map_err(|error| damaged(format!("{}: {error}", versions.storage.place(&object.key))))?
-                    .checked()?
-            }
-        };
+        let metadata = known.map_or_else(|| versions.read(&object.key), |known| Ok(known.metadata))?;
         *self.known() = Some(Version { number, object, metadata: Arc::clone(&metadata) });
         Ok(Some(Loaded { metadata, vended: Vended::new() }))
     }
@@ -176,9 +195,10 @@ impl Catalog for DirectoryCatalog {
         if table.format_version >= 3 {
             metadata["next-row-id"] = json!(0);
         }
-        let (versions, content) = (self.versions()?, Bytes::from(metadata.to_string()));
-        if versions.storage.create(&versions.key_of(1), content.clone())? {
-            versions.storage.check_conditional_writes(&versions.key_of(1), content)?;
+        let versions = self.versions()?;
+        let (key, content) = versions.encode(1, metadata.to_string(), &table.properties)?;
+        if versions.storage.create(&key, content.clone())? {
+            versions.storage.check_conditional_writes(&key, content)?;
             versions.write_hint(1)?;
         }
         Ok(())
@@ -192,10 +212,11 @@ impl Catalog for DirectoryCatalog {
         // readers refuse a history that goes back in time
         next.last_updated_ms = base.last_updated_ms.max(clock.wall() / 1000);
         apply(change, &mut next);
-        let obsolete = self.log_version(&mut next, known.number, base.last_updated_ms);
+        let obsolete = self.log_version(&mut next, &known);
         let (versions, number) = (self.versions()?, known.number + 1);
-        let content = serde_json::to_vec(&next).map_err(|error| Error::internal(error.to_string()))?;
-        if !versions.storage.create(&versions.key_of(number), content.into())? {
+        let json = serde_json::to_string(&next).map_err(|error| Error::internal(error.to_string()))?;
+        let (key, content) = versions.encode(number, json, &next.properties)?;
+        if !versions.storage.create(&key, content)? {
             return Ok(None);
         }
         // Versions are deleted from the oldest on. If the parent is gone, this number may have been free only for that reason.
@@ -203,8 +224,7 @@ impl Catalog for DirectoryCatalog {
         let metadata = Arc::new(next);
         *self.known() = Some(Version { number, object, metadata: Arc::clone(&metadata) });
         versions.write_hint(number)?;
-        let mut names =
-            obsolete.iter().filter_map(|url| url.rsplit('/').next()).filter(|name| name.ends_with(".metadata.json"));
+        let mut names = obsolete.iter().filter_map(|url| url.rsplit('/').next()).filter(|name| name.ends_with(PLAIN));
         names.try_for_each(|name| versions.storage.delete(&format!("{}{name}", versions.key)))?;
         Ok(Some(metadata))
     }

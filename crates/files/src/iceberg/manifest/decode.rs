@@ -1,5 +1,6 @@
 //! Reads manifests and manifest lists of all format versions.
 
+use super::accept_any_field_name;
 use super::{Content, ContentFile, Count, Details, Entry, FILE_PATH_ID, Manifest, PartitionSummary, Status};
 use crate::iceberg::metadata::{Snapshot, damaged};
 use crate::iceberg::table::Table;
@@ -120,6 +121,7 @@ fn encrypted() -> Error {
 }
 
 fn read_records<T>(table: &Table, url: &str, mut decode: impl FnMut(Record) -> Result<T>) -> Result<Vec<T>> {
+    accept_any_field_name();
     let content = table.read(url, None)?;
     let decoded = apache_avro::Reader::new(&content[..]).map_err(damaged).and_then(|records| {
         let decode = |value: apache_avro::AvroResult<Value>| {

@@ -2,6 +2,7 @@
 //!
 //! Each record is described once, as a list of its [`Column`]s, from which follow both its Avro schema and its values.
 
+use super::accept_any_field_name;
 use super::{ContentFile, Count, Details, Entry, Manifest, PartitionSummary, Status};
 use crate::iceberg::metadata::{Metadata, Snapshot};
 use crate::iceberg::partition::Spec;
@@ -84,6 +85,7 @@ fn encode<'t, T: 't>(
     header: &[(&str, String)],
     rows: impl IntoIterator<Item = &'t T>,
 ) -> Result<Vec<u8>> {
+    accept_any_field_name();
     let written = || {
         let schema = Schema::parse_str(&record_schema(name, columns).to_string())?;
         let mut writer = Writer::with_codec(&schema, Vec::new(), Codec::Deflate(DeflateSettings::default()))?;

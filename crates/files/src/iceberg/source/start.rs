@@ -53,11 +53,12 @@ enum Choice {
     Snapshot(i64),
     Tag(String),
     AsOf(i64),
-    /// Only appended rows: from the branch's head on, after it, from its oldest snapshot on, or from one with this id on.
+    /// Only appended rows: from the branch's head on, after it, from its oldest snapshot on, from the one with this id on, or after it.
     FromHead,
     AfterHead,
     FromOldest,
     From(i64),
+    After(i64),
 }
 
 impl Start {
@@ -82,7 +83,7 @@ impl Start {
                 Some("INCREMENTAL_FROM_EARLIEST_SNAPSHOT") => Choice::FromOldest,
                 Some("INCREMENTAL_FROM_SNAPSHOT_ID") => Choice::From(options.whole(&START_SNAPSHOT)?),
                 Some(_) => Choice::Head,
-                None => number(&START_SNAPSHOT)?.map_or(Choice::Head, Choice::From),
+                None => number(&START_SNAPSHOT)?.map_or(Choice::Head, Choice::After),
             },
             None => Choice::Head,
         };
@@ -126,10 +127,11 @@ impl Start {
             Choice::FromHead => return Ok((Position::before(head), None)),
             Choice::AfterHead => return Ok((Position::at(head), None)),
             Choice::FromOldest => return Ok((Position::before(metadata.history(&self.branch).pop()), None)),
-            Choice::From(id) => {
+            Choice::From(id) | Choice::After(id) => {
                 let first = metadata.history(&self.branch).into_iter().find(|snapshot| snapshot.snapshot_id == *id);
                 let first = first.ok_or_else(|| missing(format!("snapshot {id} in branch '{}'", self.branch)))?;
-                return Ok((Position::before(Some(first)), None));
+                let is_included = matches!(self.choice, Choice::From(_));
+                return Ok((if is_included { Position::before(Some(first)) } else { Position::at(Some(first)) }, None));
             }
         };
         Ok((Position::at(whole), whole))

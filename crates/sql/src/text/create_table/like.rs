@@ -134,6 +134,8 @@ fn merge(text: Text, table: &mut CreateTable, base: &CreateTable, like: &Like) {
     };
     let excluding = |part: &str| format!("write LIKE {} (EXCLUDING {part}), or leave it out here", base.name);
     table.inherits_from = Some(base.inherits_from.clone().unwrap_or_else(|| normal(&base.name)));
+    // a hint declares its table at the place of the name that it follows
+    table.hinted = (table.name.span == like.base.span).then(|| base.users_name());
     let mut own = std::mem::take(&mut table.columns);
     for column in &base.columns {
         let (merge, help) = match column.kind {

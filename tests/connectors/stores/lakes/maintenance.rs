@@ -166,3 +166,21 @@ fn nothing_expires_in_a_table_that_forbids_it() {
     }
     assert_eq!((table.files_like("snap-*.avro").len(), table.files_like("part-*.parquet").len()), (4, 3));
 }
+
+#[test]
+#[ignore = "needs Iceberg"]
+fn iceberg_expires_and_rewrites_a_table_whose_vectors_share_a_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = in_directory(server::local(&folder))
+        .with("format-version", "3")
+        .with("write.metadata.compression-codec", "gzip");
+    let all =
+        [inserts(0..5), inserts(5..10), vec![(0, None), (5, None)], vec![(1, None)], inserts(10..11), vec![(6, None)]];
+    let mut run = Run::start(&table, 1);
+    all[..5].iter().for_each(|changes| run.commit(changes));
+    for action in ["expire", "manifests"] {
+        java(action, &table.java_name(), &[]);
+    }
+    run.commit(&all[5]);
+    assert_eq!(table.java_lines(), lines_after(&all.concat()));
+}
