@@ -72,9 +72,9 @@ pub fn run_in_changing_lives(
         // with few bytes most checkpoints have parts
         let part_bytes = [1, 300, 32 << 20][rng.random_range(0..3)];
         let (sweep_every, merge_every) = (rng.random_range(1..17), rng.random_range(2..5));
-        let maintenance = Maintenance { part_bytes, sweep_every, merge_every, ..Maintenance::default() };
+        let upkeep = Maintenance { part_bytes, sweep_every, merge_every, ..Maintenance::default() };
         let surroundings =
-            Environment { store: Some(life.store()), offload, maintenance: maintenance, ..Environment::new(clock) };
+            Environment { store: Some(life.store()), offload, maintenance: upkeep, ..Environment::new(clock) };
         let (plan, workers) = (plan(&text, &connectors), workers(rng));
         let watched = Arc::clone(&life);
         let result = within(MINUTE, &text, move || {

@@ -86,7 +86,7 @@ struct Definition {
     plan: Plan,
     single: bool,
     records_max: usize,
-    maintenance: Maintenance,
+    upkeep: Maintenance,
     retain: usize,
 }
 
@@ -122,7 +122,7 @@ impl Definition {
                 .with_sink("out", sink),
         );
         plan.settings.state_memory = pipeline::random_state_memory(rng);
-        let maintenance = Maintenance {
+        let upkeep = Maintenance {
             deltas_min: rng.random_range(0..5),
             merge_every: rng.random_range(2..5),
             sweep_every: rng.random_range(1..4),
@@ -131,7 +131,7 @@ impl Definition {
             part_bytes: [1, 400, 4000, usize::MAX][rng.random_range(0..4)],
             ..Maintenance::default()
         };
-        Definition { table, query, plan, single, records_max, maintenance, retain }
+        Definition { table, query, plan, single, records_max, upkeep, retain }
     }
 
     /// The plan, with `sink` to be written.
@@ -152,7 +152,7 @@ impl Definition {
         let surroundings = Environment {
             store: Some(life.store()),
             offload: Offload::Inline(Arc::new(move || lag.below(slow) as usize)),
-            maintenance: self.maintenance,
+            maintenance: self.upkeep,
             ..Environment::new(clock)
         };
         let plan = self.with_sink(broker.sink(&life, self.single, self.records_max));

@@ -59,7 +59,7 @@ impl IcebergFormat {
 
     /// The metadata of the table, which is created and gets the declared columns if it may.
     fn prepare(&self, table: &Table) -> Result<Arc<Metadata>> {
-        let mut metadata = table.load_patiently()?;
+        let mut metadata = table.load_with_retries()?;
         // nothing is changed in a table that would be refused
         self.layout_of(table, metadata.clone())?;
         if metadata.is_none() {
@@ -83,7 +83,7 @@ impl TableFormat for IcebergFormat {
 
     fn layout(&self, clock: &Arc<dyn Clock>) -> Result<Arc<dyn TableLayout<TableFile>>> {
         let table = self.address.table(clock);
-        Ok(Arc::new(self.layout_of(&table, table.load_patiently()?)?))
+        Ok(Arc::new(self.layout_of(&table, table.load_with_retries()?)?))
     }
 
     fn open(&self, _markers: &[String], clock: &Arc<dyn Clock>) -> Result<Box<dyn TableLog<TableFile>>> {

@@ -336,7 +336,7 @@ impl Source for IcebergSource {
 
     fn splits(&self, context: &Context) -> Result<Vec<String>> {
         let table = self.scan.address.table(&context.clock);
-        let metadata = self.scan.accept(&table, table.load_patiently()?, None)?;
+        let metadata = self.scan.accept(&table, table.load_with_retries()?, None)?;
         let (position, snapshot) = self.scan.start.resolve(&metadata).map_err(|error| table.locate(error))?;
         let files = snapshot.map_or(Ok(Vec::new()), |snapshot| files_of(&table, &metadata, snapshot));
         Ok(SplitName::all(files.map_err(|error| table.locate(error))?, position, &metadata))
@@ -348,7 +348,7 @@ impl Source for IcebergSource {
         let table = self.scan.address.table(&context.clock);
         let is_resumed = self.resumed.load(Relaxed);
         let metadata =
-            self.scan.accept(&table, if is_resumed { table.load_patiently()? } else { table.load()? }, Some(&id))?;
+            self.scan.accept(&table, if is_resumed { table.load_with_retries()? } else { table.load()? }, Some(&id))?;
         let mut snapshots =
             self.snapshots_after(&metadata, &follow.branch, position).map_err(|error| table.locate(error))?;
         snapshots.truncate(if is_resumed { usize::MAX } else { SNAPSHOTS_MAX });
@@ -370,7 +370,7 @@ impl Source for IcebergSource {
 
     fn was_renamed(&self, splits: &[SplitStart], context: &Context) -> Result<bool> {
         let Some(read) = splits.first().and_then(|split| SplitName::parse(&split.name).ok()) else { return Ok(false) };
-        let Some(metadata) = self.scan.address.table(&context.clock).load_patiently()? else { return Ok(false) };
+        let Some(metadata) = self.scan.address.table(&context.clock).load_with_retries()? else { return Ok(false) };
         let is_same_rows = self.follow.is_some()
             || self.scan.start.resolve(&metadata).is_ok_and(|(position, _)| position == read.position);
         Ok(metadata.table_uuid == read.table && is_same_rows)
@@ -387,7 +387,7 @@ impl Source for IcebergSource {
         let Some(first) = splits.first() else { return Ok(splits) };
         let table = self.scan.address.table(&context.clock);
         let metadata =
-            self.scan.accept(&table, table.load_patiently()?, Some(&SplitName::parse(&first.name)?.table))?;
+            self.scan.accept(&table, table.load_with_retries()?, Some(&SplitName::parse(&first.name)?.table))?;
         for split in splits.iter_mut().filter(|split| accept_gap && split.position != Some(END)) {
             let SplitName { file: Some(file), has_deletes, position, .. } = SplitName::parse(&split.name)? else {
                 continue;

@@ -78,7 +78,7 @@ impl Table {
     }
 
     /// As [`Table::load`], at the start of a run: a catalog that is away is waited for.
-    pub fn load_patiently(&self) -> Result<Option<Arc<Metadata>>> {
+    pub fn load_with_retries(&self) -> Result<Option<Arc<Metadata>>> {
         for failures in 0..START_RETRIES {
             match self.load() {
                 Err(error) if error.kind() == ErrorKind::Unavailable => {

@@ -157,7 +157,7 @@ fn the_changes_of_a_delta_table_add_up_to_its_rows() {
     assert_eq!(apply(&known), table.lines());
     for step in 0..8 {
         run.commit(&random_changes(&mut random, 60));
-        assert_eq!(table.files_like("*.tmp"), [Path::new(""); 0]);
+        assert_eq!(table.files_like("*.tmp"), Vec::<PathBuf>::new());
         if step == 3 {
             compact_delta(&table);
         }
