@@ -8,8 +8,10 @@ worker=crates/functions/src/python/worker
 
 "$python" -m ruff format --no-cache --check python {examples,benches}/python benches/lake "$worker"
 "$python" -m ruff check --no-cache python {examples,benches}/python benches/lake "$worker"
-"$python" -m mypy --strict --ignore-missing-imports --allow-subclassing-any --cache-dir /dev/null \
-  python/highwater_sql python/build_hook.py "$worker" examples/python/{fraud,topics}.py benches/{python,lake}/*.py
+mypy=("$python" -m mypy --strict --ignore-missing-imports --allow-subclassing-any --cache-dir /dev/null)
+"${mypy[@]}" python/highwater_sql python/build_hook.py "$worker" examples/python/{fraud,topics}.py benches/python/*.py
+# apart, since both benchmarks have a module `main`
+"${mypy[@]}" benches/lake/main.py
 
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
