@@ -165,7 +165,9 @@ fn seeds(target: &Target) -> (usize, Vec<Vec<u8>>) {
             fs::read_dir(root.join(folder)).unwrap().map(|entry| entry.unwrap().path()).collect();
         paths.sort();
         let named = |path: &&PathBuf| path.extension().is_some_and(|extension| extension == ending);
-        seeds.extend(paths.iter().filter(named).map(|path| fs::read(path).unwrap()));
+        // planning a mirror connects to the database that it names
+        let is_offline = |text: &Vec<u8>| !String::from_utf8_lossy(text).contains("CREATE MIRROR");
+        seeds.extend(paths.iter().filter(named).map(|path| fs::read(path).unwrap()).filter(is_offline));
     }
     (own, seeds)
 }
