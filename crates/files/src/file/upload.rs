@@ -159,7 +159,7 @@ impl Parts {
         }
     }
 
-    /// Lets rows pass `upserts` on their way into parts.
+    /// Buffers rows in `upserts`, so that only the last change of each key in a round is written.
     pub fn with_upserts(self, upserts: Option<UpsertBuffer>) -> Parts {
         Parts { upserts, ..self }
     }

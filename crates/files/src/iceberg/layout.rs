@@ -229,7 +229,7 @@ impl IcebergLayout {
         format!("{}{directory}{}", self.data_directory, self.signature.new_name(prefix, extension))
     }
 
-    /// Uploads `part` as a data file of a partition of the spec with `spec_id`, which `metadata` has.
+    /// Uploads `part` as a data file, under the partition spec `spec_id` of `metadata`.
     pub fn upload(
         &self,
         part: &mut Part,

@@ -83,7 +83,7 @@ pub(super) enum Status {
     Deleted = 2,
 }
 
-/// A line of a manifest.
+/// A manifest entry: a data or delete file with its status.
 pub(super) struct Entry {
     pub status: Status,
     /// The snapshot that has added the file, or deleted it.
@@ -92,7 +92,7 @@ pub(super) struct Entry {
     pub file: ContentFile,
 }
 
-/// A line of a manifest list.
+/// An entry of a manifest list, `manifest_file` in the specification.
 #[derive(Clone)]
 pub(super) struct Manifest {
     pub path: String,

@@ -63,7 +63,7 @@ pub(super) struct Snapshot {
     pub first_row_id: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub added_rows: Option<i64>,
-    /// The key of an encrypted manifest list.
+    /// The id of the encryption key, if the manifest list is encrypted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_id: Option<String>,
 }

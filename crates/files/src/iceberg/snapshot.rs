@@ -68,7 +68,7 @@ impl Parent<'_> {
             snapshot_id,
             parent_snapshot_id: parent.map(|parent| parent.snapshot_id),
             sequence_number: metadata.last_sequence_number + 1,
-            // a catalog refuses a history that goes back in time
+            // catalogs require monotonic snapshot timestamps
             timestamp_ms: metadata.last_updated_ms.max(table.clock.wall() / 1000),
             manifest_list: new_url(&format!("snap-{snapshot_id}")),
             summary: summary(commit, &changes, parent.map(|parent| &parent.summary)),

@@ -20,7 +20,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::iter::Peekable;
 use std::sync::Arc;
 
-/// Bytes at the end of a file that usually hold its footer.
+/// Number of bytes prefetched from a file's end, so that one read usually gets the footer.
 const FOOTER_BYTES: u64 = 1 << 20;
 
 /// An open data file.

@@ -54,7 +54,7 @@ enum Login {
     },
 }
 
-/// A response that is no sign of an outage.
+/// A response whose status does not mean that the catalog is unavailable.
 pub(super) struct Response {
     pub status: StatusCode,
     pub body: Bytes,

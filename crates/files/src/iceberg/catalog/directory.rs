@@ -209,7 +209,7 @@ impl Catalog for DirectoryCatalog {
             return Ok(None);
         };
         let mut next = Metadata::clone(base);
-        // readers refuse a history that goes back in time
+        // readers require monotonic timestamps in the metadata log
         next.last_updated_ms = base.last_updated_ms.max(clock.wall() / 1000);
         apply(change, &mut next);
         let obsolete = self.log_version(&mut next, &known);

@@ -24,7 +24,7 @@ pub(super) struct RestCatalog {
     endpoints: OnceLock<Endpoints>,
 }
 
-/// URLs, as the catalog's configuration determines them.
+/// The URLs of the catalog's routes, derived from its `/v1/config`.
 struct Endpoints {
     namespaces: String,
     tables: String,
