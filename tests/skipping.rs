@@ -51,6 +51,7 @@ impl Machine {
             .current_dir(self.0.path())
             .env("PATH", self.0.path().join("bin"))
             .env("CARGO", env!("CARGO"))
+            .env_remove("RUSTC_WORKSPACE_WRAPPER")
             .env("CARGO_TARGET_DIR", self.0.path().join("target"))
             .output()
             .unwrap();

@@ -33,6 +33,7 @@ mod inputs;
 mod keys_and_formats;
 mod landing;
 mod library_errors;
+mod linting;
 mod lookups;
 mod messages;
 mod metrics;

@@ -4,7 +4,11 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 tools/need.sh test
-export RUSTDOCFLAGS="-D warnings" HIGHWATER=${CARGO_TARGET_DIR:-target}/debug/highwater
+export RUSTC_WORKSPACE_WRAPPER=$PWD/tools/test-rustc.sh RUSTDOCFLAGS="-D warnings" HIGHWATER=${CARGO_TARGET_DIR:-target}/debug/highwater
+# A test's broker does not live long enough to repay Java's second compiler.
+export HW_KAFKA_JAVA_OPTS=${HW_KAFKA_JAVA_OPTS:--XX:+UseSerialGC -XX:TieredStopAtLevel=1}
+# Debian's psql on PATH is a Perl script that takes longer to find this one than most statements take.
+for folder in /usr/lib/postgresql/*/bin; do [ ! -x "$folder/psql" ] || PATH=$folder:$PATH; done
 
 log=$(mktemp) side_log=$(mktemp)
 trap 'rm -f "$log" "$side_log"' EXIT
@@ -32,9 +36,7 @@ repeat_failures() { sed -n '/^---- .* stdout ----$/,/^failures:$/p' "$log" | cut
 
 step cargo fmt --all --check
 step tools/manifests.sh schemas
-step cargo clippy --locked --all-targets -- -D warnings
-step cargo doc --locked --no-deps
-step cargo test --locked --no-run
+step cargo build --locked --all-targets
 step all_tests
 # what the runners of `cargo test` said last
 mapfile -t results < <(grep -E '^ +(Running|Doc-tests)|^test result:' "$log" | sed 's/ (.*//' | grep -B1 --no-group-separator '^test result:')
