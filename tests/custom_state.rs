@@ -2,7 +2,7 @@
 
 use crate::row;
 use crate::support::outside::{Life, Outside, StagedSink};
-use crate::support::pipeline::{MINUTE, Row, Table, assert_same, expected, for_seeds, plan, texts, within};
+use crate::support::pipeline::{LIMIT, Row, Table, assert_same, expected, for_seeds, plan, texts, within};
 use arrow::array::{ArrayRef, AsArray, Int64Array};
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
 use highwater::batch::{Batch, batch_of};
@@ -181,7 +181,7 @@ impl Job {
             ..Environment::new(Arc::new(SystemClock::default()))
         };
         let plan = plan(&text, &extensions);
-        within(MINUTE, &text, move || start_with(plan, Workers::Threads(workers), environment)?.wait().1)
+        within(LIMIT, &text, move || start_with(plan, Workers::Threads(workers), environment)?.wait().1)
     }
 
     /// The names of the tables in the bases of the last checkpoint.

@@ -6,7 +6,7 @@
 
 mod odd;
 
-use crate::support::pipeline::{MINUTE, for_seeds, plan, within};
+use crate::support::pipeline::{LIMIT, for_seeds, plan, within};
 use arrow::array::{
     ArrayRef, AsArray, BooleanArray, Int32Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray,
 };
@@ -367,7 +367,7 @@ fn told(text: &str, connectors: &Builtin, threads: usize) -> Vec<BTreeMap<String
     }
     let (clock, called) = (Arc::new(SystemClock::default()), text.to_owned());
     let run = move || runtime::start(plan, Workers::Threads(threads), None, clock).expect("it starts").wait();
-    let (_, end) = within(MINUTE, &called, run);
+    let (_, end) = within(LIMIT, &called, run);
     end.unwrap_or_else(|error| panic!("{error:?}\n{text}"));
     let epochs = sink.0.lock().unwrap();
     let mut sum: BTreeMap<String, i64> = BTreeMap::new();

@@ -3,9 +3,7 @@
 use crate::support::clock::WildClock;
 use crate::support::functions;
 use crate::support::outside::{Life, Outside, StagedSink};
-use crate::support::pipeline::{
-    MINUTE, Shape, Table, assert_same, for_seeds, plan, run, run_by, sorted, texts, within,
-};
+use crate::support::pipeline::{LIMIT, Shape, Table, assert_same, for_seeds, plan, run, run_by, sorted, texts, within};
 use crate::support::queries::{QUERIES, text};
 use crate::support::web::Web;
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
@@ -77,7 +75,7 @@ pub fn run_in_changing_lives(
             Environment { store: Some(life.store()), offload, maintenance: upkeep, ..Environment::new(clock) };
         let (plan, workers) = (plan(&text, &connectors), workers(rng));
         let watched = Arc::clone(&life);
-        let result = within(MINUTE, &text, move || {
+        let result = within(LIMIT, &text, move || {
             let running = start_with(plan, Workers::Threads(workers), surroundings).expect("it starts");
             let fate = running.control();
             while !running.finished() {
@@ -341,7 +339,7 @@ fn a_row_that_ends_the_process_is_found_and_left_out() {
             let wishes = StartOptions { isolate: careful, ..StartOptions::default() };
             let surroundings =
                 Environment { store: Some(outside.store()), start_options: wishes, ..Environment::new(clock) };
-            within(MINUTE, text, move || {
+            within(LIMIT, text, move || {
                 let running = start_with(plan, Workers::Threads(workers), surroundings).expect("it starts");
                 let fate = running.control();
                 (running.wait().1, fate.suspect())

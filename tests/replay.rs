@@ -1,7 +1,7 @@
 //! Epochs that are seen again say what was published when they were new, whatever happened in between.
 
 use crate::support::outside::{Life, Outside};
-use crate::support::pipeline::{MINUTE, Table, for_seeds, plan, texts, within};
+use crate::support::pipeline::{LIMIT, Table, for_seeds, plan, texts, within};
 use highwater::checkpoint::history::{RecordedEpochs, ReplayStart};
 use highwater::checkpoint::log::Log;
 use highwater::checkpoint::store::Store;
@@ -118,7 +118,7 @@ fn run_in_lives(rng: &mut StdRng, text: &str, connectors: &dyn Fn(&Arc<Life>) ->
         let surroundings = Environment { store: Some(life.store()), ..Environment::new(clock()) };
         let (plan, workers) = (plan(text, &connectors(&life)), rng.random_range(1..4));
         let watched = Arc::clone(&life);
-        let result = within(MINUTE, text, move || {
+        let result = within(LIMIT, text, move || {
             let running = start_with(plan, Workers::Threads(workers), surroundings).expect("it starts");
             let fate = running.control();
             while !running.finished() {
@@ -180,7 +180,7 @@ fn again(
         Ok(replaying) => replaying,
         Err(error) => return (Said::new(), Err(error)),
     };
-    within(MINUTE, text, move || {
+    within(LIMIT, text, move || {
         let (mut said, mut before) = (Said::new(), None);
         while let Some(EpochResults { epoch, rows }) = replaying.next_epoch() {
             assert!(before < Some(epoch) && (first..=last).contains(&epoch), "{epoch} after {before:?}");
@@ -325,7 +325,7 @@ fn go_on(outside: &Arc<Outside>, text: &str, connectors: &dyn Fn(&Arc<Life>) -> 
     let surroundings = Environment { store: Some(life.store()), start_options: wishes, ..Environment::new(clock()) };
     let plan = plan(text, &connectors(&life));
     let run = move || start_with(plan, Workers::Threads(2), surroundings).expect("it starts").wait().1;
-    within(MINUTE, text, run).expect("it runs");
+    within(LIMIT, text, run).expect("it runs");
 }
 
 #[test]

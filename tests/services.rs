@@ -3,7 +3,7 @@
 use crate::row;
 use crate::support::kafka::ClosedPort;
 use crate::support::pipeline::{
-    MINUTE, Row, SHAPES, Shape, Table, assert_same, expected, for_seeds, plan, run_with, sorted, within,
+    LIMIT, Row, SHAPES, Shape, Table, assert_same, expected, for_seeds, plan, run_with, sorted, within,
 };
 use crate::support::web::Web;
 use highwater::connector::builtin::Builtin;
@@ -270,7 +270,7 @@ fn a_service_that_is_slow_holds_up_what_waits_for_it_and_nothing_else() {
         pipeline(&table, &sizes(&format!("{}/sizes/{{word}}", web.address), ""), JOIN)
     );
     let plan = plan(&text, &connectors);
-    within(MINUTE, "a slow service", move || {
+    within(LIMIT, "a slow service", move || {
         let running = runtime::start(plan, Workers::Threads(1), None, Arc::new(SystemClock::default())).unwrap();
         while beside.batches().iter().map(|batch| batch.num_rows()).sum::<usize>() < 3 {
             thread::sleep(Duration::from_millis(5));
@@ -296,7 +296,7 @@ fn a_source_reads_no_further_ahead_than_a_slow_service_answers() {
             sizes(&format!("{}/sizes/{{word}}", web.address), "")
         );
         let plan = plan(&text, &Builtin::default());
-        within(MINUTE, "a stop behind a slow service", move || {
+        within(LIMIT, "a stop behind a slow service", move || {
             let running =
                 runtime::start(plan, Workers::Threads(workers), None, Arc::new(SystemClock::default())).unwrap();
             while web.take_asked().is_empty() {

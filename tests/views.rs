@@ -3,7 +3,7 @@
 //! The balance test: transfers between accounts, each a row, move money and make none. So the total is the same at every epoch, and what
 //! an account has at an epoch follows from the rows up to there, which the test adds up itself.
 
-use crate::support::pipeline::{MINUTE, for_seeds, within};
+use crate::support::pipeline::{LIMIT, for_seeds, within};
 use arrow::array::{AsArray, Int64Array, RecordBatch, StringArray};
 use arrow::datatypes::{Int64Type, SchemaRef};
 use highwater::connector::builtin::Builtin;
@@ -245,7 +245,7 @@ fn follow(bank: &Bank, views: &Views, what: &str) -> usize {
 #[test]
 fn whoever_asks_sees_one_epoch_and_the_total_never_changes() {
     for workers in [1, 3] {
-        within(2 * MINUTE, "the bank is open", move || {
+        within(LIMIT, "the bank is open", move || {
             for_seeds(2, |rng| {
                 let bank = Bank::random(rng);
                 let running = bank.start(workers, "");
@@ -317,7 +317,7 @@ fn a_query_with_constants_for_columns_reads_only_their_rows() {
 
 #[test]
 fn after_a_restart_a_view_is_what_it_would_be_without_one() {
-    within(2 * MINUTE, "the bank is open", || {
+    within(LIMIT, "the bank is open", || {
         for_seeds(3, |rng| {
             let bank = Bank::random(rng);
             let folder = tempfile::tempdir().unwrap();
@@ -546,7 +546,7 @@ fn views_are_shared_and_subscriptions_travel_between_threads() {
 /// Rows that have a time to live leave the view with their time, and come back with a restart only if it is not over.
 #[test]
 fn a_view_of_rows_that_stand_has_those_whose_time_is_not_over() {
-    within(MINUTE, "rows with a time to live", || {
+    within(LIMIT, "rows with a time to live", || {
         let folder = tempfile::tempdir().unwrap();
         let text = format!(
             "SET 'tick' = '10 rows'; SET 'state_ttl' = '5 s';
@@ -610,7 +610,7 @@ fn a_view_of_rows_that_stand_has_those_whose_time_is_not_over() {
 /// Nobody waits for a subscriber, and what is kept for one has a bound.
 #[test]
 fn a_subscriber_who_does_not_listen_is_cut_off_and_may_begin_again() {
-    within(2 * MINUTE, "a slow subscriber", || {
+    within(LIMIT, "a slow subscriber", || {
         const ROWS: i64 = 1_100;
         let text = "SET 'tick' = '1 rows'; CREATE TABLE ticks (n BIGINT NOT NULL) WITH ('connector' = 'memory');
             CREATE MATERIALIZED VIEW last AS SELECT max(n) AS n FROM ticks;";
@@ -645,7 +645,7 @@ fn a_subscriber_who_does_not_listen_is_cut_off_and_may_begin_again() {
 /// What a join in an interval has said stands, also when what made it is not kept any more.
 #[test]
 fn a_view_of_a_join_in_an_interval_has_all_its_rows_after_a_restart() {
-    within(MINUTE, "a join in an interval", || {
+    within(LIMIT, "a join in an interval", || {
         let folder = tempfile::tempdir().unwrap();
         let text = format!(
             "SET 'tick' = '10 rows'; SET 'unbounded_state' = 'true';

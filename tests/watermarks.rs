@@ -1,6 +1,6 @@
 //! Event time under a clock that the test holds: idle splits, the future guard, rows without event time, a clean stop.
 
-use crate::support::pipeline::{MINUTE, SECOND, expected, plan, sorted, within};
+use crate::support::pipeline::{LIMIT, SECOND, expected, plan, sorted, within};
 use arrow::array::{ArrayRef, Int64Array, RecordBatch, TimestampMicrosecondArray};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use highwater::connector::builtin::Builtin;
@@ -76,7 +76,7 @@ impl Source for Scripted {
     }
 
     fn discovery_interval(&self) -> Option<Duration> {
-        self.0.is_empty().then_some(MINUTE)
+        self.0.is_empty().then_some(Duration::from_secs(60))
     }
 
     fn splits(&self, _: &Context) -> Result<Vec<String>> {
@@ -279,7 +279,7 @@ impl Rig {
 }
 
 fn test(check: impl FnOnce() + Send + 'static) {
-    within(MINUTE, "the pipeline", check);
+    within(LIMIT, "the pipeline", check);
 }
 
 #[test]

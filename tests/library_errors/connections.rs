@@ -1,7 +1,7 @@
 //! Errors of the clients of outside systems. The servers speak just enough of each protocol to refuse a client.
 
 use super::assert_invalid;
-use crate::support::pipeline::{MINUTE, within};
+use crate::support::pipeline::{LIMIT, within};
 use crate::support::web::Web;
 use highwater::broker::{Broker, Config};
 use highwater::connector::builtin::Builtin;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::thread;
 
 fn run(text: String) -> Result<()> {
-    within(MINUTE, &text.clone(), move || {
+    within(LIMIT, &text.clone(), move || {
         let plan = sql::plan(Text { name: "p.sql", sql: &text }, &[], &Builtin::default())?;
         runtime::start(plan, Workers::Threads(1), None, Arc::new(SystemClock::default()))?.wait().1
     })

@@ -1,6 +1,6 @@
 //! Files that land in a directory, and a pipeline that runs meanwhile.
 
-use crate::support::pipeline::{MINUTE, plan, texts};
+use crate::support::pipeline::{LIMIT, plan, texts};
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
 use highwater::checkpoint::log::Log;
@@ -120,7 +120,7 @@ impl Run {
         let began = Instant::now();
         while !is_done() {
             let error = self.running.control().error();
-            if (error.is_some() && !is_done()) || began.elapsed() > MINUTE {
+            if (error.is_some() && !is_done()) || began.elapsed() > LIMIT {
                 panic!("waits for {what}, has {:?}: {error:?}\n{}", net_rows(&self.sink.batches()), self.text);
             }
             std::thread::sleep(Duration::from_millis(1));

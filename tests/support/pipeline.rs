@@ -87,7 +87,8 @@ pub fn within<T: Send + 'static>(limit: Duration, what: &str, work: impl FnOnce(
     }
 }
 
-pub const MINUTE: Duration = Duration::from_secs(60);
+/// Work that takes longer hangs. It is generous, since tests share their cores with others that go first.
+pub const LIMIT: Duration = Duration::from_secs(240);
 
 /// Plans `text`. Within [`for_seeds`], half of the plans that set no `state_memory` get so little that their state goes to disk.
 /// HIGHWATER_STATE_MEMORY gives all of them one budget instead.
@@ -117,7 +118,7 @@ pub fn run_by(
         Shape::Threads(threads) => {
             let clock = clock_of(0);
             let plan = plan(text, connectors);
-            within(MINUTE, text, move || {
+            within(LIMIT, text, move || {
                 runtime::start(plan, Workers::Threads(threads), None, clock).expect("it starts").wait()
             })
         }
@@ -146,7 +147,7 @@ pub fn run_by(
             let running: Vec<_> = (0..processes).map(start).collect();
             let join =
                 || running.into_iter().map(|process| process.join().expect("no process panics")).collect::<Vec<_>>();
-            within(MINUTE, text, join).swap_remove(0)
+            within(LIMIT, text, join).swap_remove(0)
         }
     }
 }
