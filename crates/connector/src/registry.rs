@@ -216,15 +216,16 @@ impl Client {
 
     /// Retries "not found" until `timeout`, because another node of the registry may have the item already.
     fn until_found(&self, timeout: Duration, request: impl Fn() -> Result<Response>) -> Result<Response> {
+        let mut response = request()?;
+        // the first request may have spent the timeout on retries
         let start = self.clock.monotonic();
-        loop {
-            match request()? {
-                Response::Refused(StatusCode::NOT_FOUND, ..) if self.clock.monotonic() - start < timeout => {
-                    self.clock.sleep(NEW_PAUSE);
-                }
-                response => return Ok(response),
-            }
+        while matches!(response, Response::Refused(StatusCode::NOT_FOUND, ..))
+            && self.clock.monotonic() - start < timeout
+        {
+            self.clock.sleep(NEW_PAUSE);
+            response = request()?;
         }
+        Ok(response)
     }
 
     /// Sends a request to each node in turn, until one answers.
