@@ -80,18 +80,21 @@ def appends(bench: Bench, rows: int, runs: int) -> None:
 
 
 def upserts(bench: Bench, keys: int) -> None:
-    """Loads the keys, and then replaces a fifth as many random ones in a second run, which has to read the keys again."""
+    """Loads the keys, and then replaces a fifth as many random ones in a new run. That first reads all keys again, as a run of one row does."""
     key = ", PRIMARY KEY (id) NOT ENFORCED"
     for name, table in [("Iceberg 2", ICEBERG), ("Iceberg 3", f"{ICEBERG}, 'format-version' = '3'"), ("Delta", DELTA)]:
         written = f"{table}, 'write.upsert.enabled' = 'true', 'sink.rolling.interval' = '1 s'"
-        phases = [
-            ("new keys", keys, f"'fields.id.kind' = 'sequence', 'fields.id.start' = '1', 'fields.id.end' = '{keys}'"),
-            ("random keys", keys // 5, f"'fields.id.min' = '1', 'fields.id.max' = '{keys}'"),
-        ]
-        for phase, rows, ids in phases:
+        random_ids = f"'fields.id.min' = '1', 'fields.id.max' = '{keys}'"
+        new_ids = f"'fields.id.kind' = 'sequence', 'fields.id.start' = '1', 'fields.id.end' = '{keys}'"
+        usages = []
+        for rows, ids in [(keys, new_ids), (1, random_ids), (keys // 5, random_ids)]:
             bench.make_input(rows, ids)
-            usage = bench.copy_input(written, CHECKPOINTS, key)
-            print(f"upsert into {name}, {phase}: {rows / usage.cpu_seconds:,.0f} rows/CPU s, {usage.peak_mib:,.0f} MiB", flush=True)
+            usages.append(bench.copy_input(written, CHECKPOINTS, key))
+        new, start, replaced = usages
+        print(f"{name}, new keys: {keys / new.cpu_seconds:,.0f} rows/CPU s, {new.peak_mib:,.0f} MiB")
+        print(f"{name}, start of a run: {start.cpu_seconds:.1f} CPU s, {start.peak_mib:,.0f} MiB")
+        rate = keys / 5 / (replaced.cpu_seconds - start.cpu_seconds)
+        print(f"{name}, random keys after the start: {rate:,.0f} rows/CPU s, {replaced.peak_mib:,.0f} MiB", flush=True)
         bench.check_and_drop(table, keys)
 
 

@@ -1,10 +1,12 @@
 //! An index from keys to rows of data files, in temporary files. Only one key in [`BLOCK_ENTRIES`] is in memory.
 //!
-//! It is a list of sorted runs, each several times as long as the next. An entry is never changed: a key has one for each row that was
+//! It is a list of sorted runs, each several times as long as all later ones together. An entry is never changed: a key has one for each row that was
 //! ever added, and the caller knows which are still alive. Merges drop the others. So a commit that fails leaves nothing to undo.
 
 use crate::file::upload::{Key, temporary_error};
 use highwater_core::error::Result;
+use std::cmp::Reverse;
+use std::collections::binary_heap::{BinaryHeap, PeekMut};
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::ops::Range;
@@ -17,11 +19,13 @@ const BLOCK_ENTRIES: usize = 64;
 const READ_BLOCKS: usize = 128;
 /// Reading over this number of unneeded blocks is cheaper than a second read.
 const GAP_BLOCKS: usize = 4;
-/// Two runs are merged unless the older is more than this many times as long.
+/// A run is merged with all later ones unless it is more than this many times as long as they are.
 const GROWTH: usize = 4;
+/// Number of runs, and so of open files, from which a merge should wait no longer.
+const RUNS_MAX: usize = 64;
 
 /// The place of a row with a key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {
     pub key: Key,
     pub file: u32,
@@ -51,23 +55,26 @@ pub struct KeyIndex {
 }
 
 impl KeyIndex {
-    /// Adds `entries`, which are sorted by key. Entries that are not `alive` may be dropped.
-    pub fn insert(&mut self, entries: &[Entry], alive: impl Fn(&Entry) -> bool) -> Result<()> {
-        self.try_insert(entries, alive).map_err(temporary_error)
+    /// Adds `entries`, which are sorted by key, as a run of their own.
+    pub fn insert(&mut self, entries: &[Entry]) -> Result<()> {
+        if !entries.is_empty() {
+            self.runs.push(Run::of(entries).map_err(temporary_error)?);
+        }
+        Ok(())
     }
 
-    fn try_insert(&mut self, entries: &[Entry], alive: impl Fn(&Entry) -> bool) -> io::Result<()> {
-        if entries.is_empty() {
-            return Ok(());
-        }
-        let mut writer = RunWriter::new()?;
-        entries.iter().try_for_each(|entry| writer.push(*entry))?;
-        self.runs.push(writer.finish()?);
-        while let [.., older, newer] = self.runs.as_slice()
-            && older.entries <= GROWTH * newer.entries
-        {
-            let merged = merge(older, newer, &alive)?;
-            self.runs.truncate(self.runs.len() - 2);
+    /// True if [`KeyIndex::merge`] should come before more insertions.
+    pub fn has_many_runs(&self) -> bool {
+        self.runs.len() >= RUNS_MAX
+    }
+
+    /// Merges the runs that are too short, in one pass. Their entries that are not `alive` are dropped.
+    pub fn merge(&mut self, alive: impl Fn(&Entry) -> bool) -> Result<()> {
+        let entries_after = |run: usize| self.runs[run + 1..].iter().map(|run| run.entries).sum::<usize>();
+        let is_short = |run: &usize| self.runs[*run].entries <= GROWTH * entries_after(*run);
+        if let Some(first) = (0..self.runs.len().saturating_sub(1)).find(is_short) {
+            let merged = merged(&self.runs[first..], alive).map_err(temporary_error)?;
+            self.runs.truncate(first);
             self.runs.push(merged);
         }
         Ok(())
@@ -87,6 +94,12 @@ struct Run {
 }
 
 impl Run {
+    fn of(entries: &[Entry]) -> io::Result<Run> {
+        let mut writer = RunWriter::new()?;
+        entries.iter().try_for_each(|entry| writer.push(*entry))?;
+        writer.finish()
+    }
+
     fn read(&self, blocks: Range<usize>, bytes: &mut Vec<u8>) -> io::Result<()> {
         let [start, end] =
             [blocks.start, blocks.end].map(|block| self.entries.min(block * BLOCK_ENTRIES) * ENTRY_BYTES);
@@ -137,22 +150,24 @@ impl Run {
     }
 }
 
-fn merge(older: &Run, newer: &Run, alive: impl Fn(&Entry) -> bool) -> io::Result<Run> {
+fn merged(runs: &[Run], alive: impl Fn(&Entry) -> bool) -> io::Result<Run> {
     let mut writer = RunWriter::new()?;
-    let mut readers = [RunReader::new(older), RunReader::new(newer)];
-    let mut heads = [readers[0].next()?, readers[1].next()?];
-    loop {
-        let (side, entry) = match heads {
-            [Some(one), Some(other)] if other.key < one.key => (1, other),
-            [Some(one), _] => (0, one),
-            [None, Some(other)] => (1, other),
-            [None, None] => return writer.finish(),
-        };
+    let mut readers: Vec<_> = runs.iter().map(RunReader::new).collect();
+    let mut heads = BinaryHeap::new();
+    for (run, reader) in readers.iter_mut().enumerate() {
+        heads.extend(reader.next()?.map(|entry| Reverse((entry, run))));
+    }
+    while let Some(mut head) = heads.peek_mut() {
+        let Reverse((entry, run)) = *head;
         if alive(&entry) {
             writer.push(entry)?;
         }
-        heads[side] = readers[side].next()?;
+        match readers[run].next()? {
+            Some(next) => *head = Reverse((next, run)),
+            None => _ = PeekMut::pop(head),
+        }
     }
+    writer.finish()
 }
 
 struct RunReader<'a> {
@@ -220,7 +235,10 @@ mod tests {
                 let mut entries: Vec<_> =
                     (0..rows).map(|row| Entry { key: random.random_range(0..distinct), file, row }).collect();
                 entries.sort_by_key(|entry| entry.key);
-                index.insert(&entries, alive).unwrap();
+                index.insert(&entries).unwrap();
+                if random.random_bool(0.4) {
+                    index.merge(alive).unwrap();
+                }
                 all.extend(entries);
                 let share = [0.001, 0.5][file as usize % 2];
                 let mut keys: Vec<Key> =

@@ -112,18 +112,23 @@ impl<F: DataFile> Upserts<F> {
             known.file = file;
         }
         gone.iter().for_each(|number| drop(self.files.remove(number)));
-        unknown.into_values().try_for_each(|file| self.add_file(log, file))
+        for file in unknown.into_values() {
+            self.add_file(log, file)?;
+            if self.index.has_many_runs() {
+                self.merge_index()?;
+            }
+        }
+        self.merge_index()
     }
 
     fn add_file(&mut self, log: &dyn TableLog<F>, file: F) -> Result<()> {
         let deleted = log.deleted_rows(&file)?;
         let number = self.new_number();
         let mut entries = Vec::new();
-        let Upserts { key, index, files, .. } = self;
+        let Upserts { key, index, .. } = self;
         let mut flush = |entries: &mut Vec<Entry>| {
             entries.sort_unstable_by_key(|entry| entry.key);
-            let entries = std::mem::take(entries);
-            index.insert(&entries, |entry| entry.file == number || is_alive(files, entry))
+            index.insert(&std::mem::take(entries))
         };
         let rows = read_entries(log, &file, key, number, |more| {
             entries.extend(more.into_iter().filter(|entry| !deleted.contains(entry.row.into())));
@@ -158,10 +163,16 @@ impl<F: DataFile> Upserts<F> {
         self.index.find(&keys, |entry| {
             replaced.entry(entry.file).or_default().insert(entry.row.into());
         })?;
-        let first = files.first().map_or(u32::MAX, |(number, _)| *number);
-        self.index.insert(&entries, |entry| entry.file >= first || is_alive(&self.files, entry))?;
+        self.index.insert(&entries)?;
         self.files.extend(files);
-        Ok(())
+        self.merge_index()
+    }
+
+    fn merge_index(&mut self) -> Result<()> {
+        // it is asked for each entry, in no order of files
+        let deleted: foldhash::HashMap<u32, &Positions> =
+            self.files.iter().map(|(number, file)| (*number, &file.deleted)).collect();
+        self.index.merge(|entry| deleted.get(&entry.file).is_some_and(|rows| !rows.contains(entry.row.into())))
     }
 
     /// A number that no entry has, not even one of a file that could not be read to its end.
@@ -169,10 +180,6 @@ impl<F: DataFile> Upserts<F> {
         self.next_number += 1;
         self.next_number - 1
     }
-}
-
-fn is_alive<F>(files: &BTreeMap<u32, IndexedFile<F>>, entry: &Entry) -> bool {
-    files.get(&entry.file).is_some_and(|file| !file.deleted.contains(entry.row.into()))
 }
 
 /// Gives `take` the entries of all rows of `file`, which has `number`. Returns how many there are.
