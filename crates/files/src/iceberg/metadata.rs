@@ -165,7 +165,11 @@ impl Metadata {
     /// The types of the values of `spec`'s partitions.
     pub fn partition_types(&self, spec: &Spec) -> Result<Vec<Type>> {
         let result_type = |field: &PartitionField| {
-            let unsupported = |what: String| Error::invalid(format!("writing partitions by {what} is not supported"));
+            let unsupported = |what: String| {
+                Error::invalid(format!("writing partitions by {what} is not supported")).help(
+                    "change the table's partitioning: to columns, or their year, month, day, hour, bucket or truncate",
+                )
+            };
             let transform = Transform::parse(&field.transform)
                 .ok_or_else(|| unsupported(format!("the transform {}", field.transform)))?;
             let source = self

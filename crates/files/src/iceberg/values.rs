@@ -88,7 +88,10 @@ pub(super) fn default_to_array(default: &Value, kind: &Type) -> Result<ArrayRef>
     let text = match default {
         Value::String(text) => text.clone(),
         Value::Bool(_) | Value::Number(_) => default.to_string(),
-        _ => return Err(Error::invalid("the default of a ROW, an ARRAY or a MAP is not supported")),
+        _ => {
+            return Err(Error::invalid("the default of a ROW, an ARRAY or a MAP is not supported")
+                .help("leave the column out, or rewrite the table's older files so that they have it"));
+        }
     };
     let data_type = kind.to_arrow()?;
     if data_type != DataType::Binary {

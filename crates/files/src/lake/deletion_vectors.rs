@@ -31,7 +31,9 @@ pub fn decode(bytes: &[u8]) -> Result<Positions> {
         let is_whole = u32::from_be_bytes(*length) as usize == vector.len() && *sum == checksum(vector);
         Positions::deserialize_from(vector.strip_prefix(&MAGIC).filter(|_| is_whole)?).ok()
     };
-    decoded().ok_or_else(|| Error::invalid("its deletion vector is damaged"))
+    decoded().ok_or_else(|| {
+        Error::invalid("its deletion vector is damaged").help("restore that file, or roll the table back to before it")
+    })
 }
 
 fn checksum(bytes: &[u8]) -> [u8; 4] {
