@@ -52,8 +52,11 @@ class Function:
         self.name: str = declared["name"]
         self.type = columns.field(0).type
         self.states = States(self.name, list(columns)[1:], declared["state"])
-        # Grows while calls return, which is reported as progress.
+        # These grow while calls return, which is reported as progress. The results are those of the newest batch of rows.
         self.calls = 0
+        self.results: list[Any] = []
+        # pyarrow imports pandas for its first array, which must not count against the timeout of a call
+        pa.array([])
         self.object = self.load(declared["file"], declared["entry"], code)
         # For each argument what makes the objects that its type hint names, if the module highwater_sql has declared it.
         self.builders: list[Callable[[Any], Any] | None] = getattr(MODULES[declared["file"]], "__highwater_builders__", [])

@@ -73,9 +73,9 @@ def copier(of: pa.DataType) -> Callable[[Any], Any]:
     return lambda value: None if is_missing(type(value)) else copy(value)
 
 
-def check(values: Sequence[Any], of: pa.DataType) -> None:
+def check(values: Sequence[Any], of: pa.DataType, kinds: set[type] | None = None) -> None:
     """Refuses what pyarrow would take silently as another value, such as 1.5 as 1. Nested `values` come from the `copier`."""
-    kinds = set(map(type, values)) - {NONE}
+    kinds = (kinds or set(map(type, values))) - {NONE}
     given = (value for value in values if value is not None)
     if pa.types.is_integer(of) and not all(issubclass(kind, Integral) for kind in kinds):
         if any(value != int(value) for value in given):
@@ -98,9 +98,10 @@ def check(values: Sequence[Any], of: pa.DataType) -> None:
 
 
 def array_of(values: Sequence[Any], of: pa.DataType) -> pa.Array:
-    if any(kind is not NONE and is_missing(kind) for kind in set(map(type, values))):
-        values = [None if is_missing(type(value)) else value for value in values]
-    check(values, of)
+    kinds = set(map(type, values))
+    if any(kind is not NONE and is_missing(kind) for kind in kinds):
+        return array_of([None if is_missing(type(value)) else value for value in values], of)
+    check(values, of, kinds)
     return pa.array(values, of)
 
 
