@@ -157,7 +157,7 @@ def test_timers_in_the_past_fire_each_or_are_cancelled():
         def on_timer(self, context):
             yield context.time
 
-    query = "SELECT past, rowtime FROM TABLE(past(TABLE t PARTITION BY (k, n) ORDER BY ts)) ORDER BY past"
+    query = "SELECT past, rowtime FROM past(TABLE t PARTITION BY (k, n) ORDER BY ts) ORDER BY past"
     result = hw.sql(FED + query, t=[{"k": 1, "n": 1, "ts": START}], functions=[Past])
     assert result == [{"past": START - timedelta(seconds=seconds), "rowtime": START} for seconds in (3, 1)]
 

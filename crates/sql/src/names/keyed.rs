@@ -117,18 +117,21 @@ impl RelationPlanner for KeyedPlanner {
         };
         let wrong =
             |name: &ast::ObjectName, reason: String| at(name, Error::invalid(reason).help(usage(&function.name)));
+        let wrong_arguments = |name: &ast::ObjectName| {
+            wrong(name, format!("{name}() takes a table, perhaps its PARTITION BY, and its ORDER BY"))
+        };
         let (call, alias) = match table {
             TableFactor::TableFunction { expr: ast::Expr::Function(call), alias } if is_own(&call.name) => {
                 (call, alias)
             }
             TableFactor::Table { name, args: Some(_), .. } if is_own(&name) => {
-                return Err(wrong(&name, format!("{name}() is a keyed function, which is called inside TABLE(…)")));
+                return Err(wrong_arguments(&name));
             }
             other => return Ok(RelationPlanning::Original(Box::new(other))),
         };
         let name = &call.name;
         let Some(Written { data, keys, order }) = Written::of(call.args.clone()) else {
-            return Err(wrong(name, format!("{name}() takes a table, perhaps its PARTITION BY, and its ORDER BY")));
+            return Err(wrong_arguments(name));
         };
         let input = context.plan(relation(data).map_err(|reason| wrong(name, reason))?)?;
         let mut column = |value: &ast::Expr| match context.sql_to_expr(value.clone(), input.schema())? {

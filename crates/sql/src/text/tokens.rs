@@ -32,7 +32,7 @@ pub(crate) const WITHIN: &str = "WITHIN";
 /// function's arguments, and turns `MAP<K, V>` into `MAP(K, V)`, `ROW<…>` into `STRUCT<…>` and the `PARTITION BY` after a function's
 /// argument into an argument of its own.
 pub(crate) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-    let tokens = mark_matched_queries(within_defined(tokens));
+    let tokens = enclose_ordered_calls(mark_matched_queries(within_defined(tokens)));
     let mut out: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
     // For each open angle bracket of a type: the token that closes it after the rewrite.
     let mut closing_brackets: Vec<Token> = Vec::new();
@@ -147,6 +147,32 @@ pub(crate) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
         out.push(token);
     }
     out
+}
+
+/// Turns `FROM f(TABLE t ORDER BY time)` into `FROM TABLE(f(…))`: only there does sqlparser read an ORDER BY among the arguments.
+fn enclose_ordered_calls(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let is = |token: &TokenWithSpan, keyword| matches!(&token.token, Token::Word(word) if word.keyword == keyword);
+    for name in (1..tokens.len()).rev() {
+        let [before, function, open, first, arguments @ ..] = &tokens[name - 1..] else { continue };
+        let is_item = is(before, Keyword::FROM) || is(before, Keyword::JOIN);
+        if !(is_item && matches!(function.token, Token::Word(_)) && *open == Token::LParen && is(first, Keyword::TABLE))
+        {
+            continue;
+        }
+        let (mut depth, mut is_ordered) = (1, false);
+        let close = arguments.iter().position(|token| {
+            depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);
+            is_ordered |= depth == 1 && is(token, Keyword::ORDER);
+            depth == 0
+        });
+        if let Some(close) = close.filter(|_| is_ordered) {
+            let (span, end) = (function.span, arguments[close].clone());
+            tokens.insert(name + 3 + close, end);
+            let start = [Token::make_keyword("TABLE"), Token::LParen].map(|token| TokenWithSpan::new(token, span));
+            tokens.splice(name..name, start);
+        }
+    }
+    tokens
 }
 
 /// True if `tokens` end with a type such as `INT` or `DECIMAL(10, 2)`.
