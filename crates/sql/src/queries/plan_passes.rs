@@ -15,6 +15,7 @@ pub(crate) mod multiset;
 mod nullable_failures;
 mod optimizer;
 mod quantified;
+mod random_queries;
 pub(crate) mod row_casts;
 mod single_rows;
 mod subqueries;
@@ -70,6 +71,12 @@ pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
 
 /// The second half: brings the plan into the forms that the planner lowers to steps.
 pub(super) fn optimize_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<LogicalPlan> {
+    let optimize = |plan| apply_second_half(plan, catalog);
+    // A query of WITH that has random values and several readers passes the list by itself.
+    if catalog.revision < Revision::Third { optimize(plan) } else { random_queries::optimize_apart(plan, &optimize) }
+}
+
+fn apply_second_half(plan: LogicalPlan, catalog: &Catalog) -> Result<LogicalPlan> {
     let options = catalog.options();
     let settings = optimizer::OptimizerSettings::new(options, catalog.revision);
     // Implicit casts become explicit. First: the next passes read the types of operands.
