@@ -52,9 +52,8 @@ class Function:
         self.name: str = declared["name"]
         self.type = columns.field(0).type
         self.states = States(self.name, list(columns)[1:], declared["state"])
-        # These grow while calls return, which is reported as progress. The results are those of the newest batch of rows.
+        # Grows while calls return, which is reported as progress.
         self.calls = 0
-        self.results: list[Any] = []
         # pyarrow imports pandas for its first array, which must not count against the timeout of a call
         pa.array([])
         self.object = self.load(declared["file"], declared["entry"], code)

@@ -119,15 +119,15 @@ class Worker:
         """Reports progress, holds the process to its memory, and ends it with Highwater, even in the middle of a call."""
         closed = select.poll()
         closed.register(LINK.socket, select.POLLHUP)
-        reported = (0, 0)
+        reported = 0
         while not closed.poll(WATCH_MILLISECONDS):
             running = self.running
             if (used := memory_in_use()) > self.memory_max:
                 where = f" in {running.name}()" if running else ""
                 message = f"Python uses {used >> 20} MiB{where}, more than its limit of {self.memory_max >> 20} MiB"
                 LINK.fail(Failure(INVALID, message, "raise the function's 'memory'"))
-            if running and (progress := (running.calls, len(running.results))) != reported:
-                reported = progress
+            if running and running.calls != reported:
+                reported = running.calls
                 LINK.send(PROGRESS, ALL)
         os._exit(0)
 

@@ -41,16 +41,13 @@ class Outcomes:
         """Takes a result for each row from `calls`, which goes on after an exception as `map` does."""
         function = self.function
         calls = map(copier(function.type), calls) if function.type.num_fields else calls
-        results = function.results = []
-        function.calls += 1
+        results: list[Any] = []
         while len(results) < rows:
+            numbers = range(function.calls + 1, function.calls + 1 + rows - len(results))
             try:
-                # unlike `extend`, a loop lets the thread that reports progress run between two calls of a built-in function
-                for result in calls:
-                    results.append(result)  # noqa: PERF402
-                if len(results) < rows:
-                    # the loop has taken the function's own for the end
-                    raise StopIteration
+                # unlike `extend`, a loop does not take a function's StopIteration for the end
+                for function.calls in numbers:
+                    results.append(next(calls))
             except (Exception, SystemExit) as error:
                 self.raised(len(results), error)
                 results.append(None)
