@@ -149,25 +149,33 @@ pub(crate) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     out
 }
 
-/// Turns `FROM f(TABLE t ORDER BY time)` into `FROM TABLE(f(…))`: only there does sqlparser read an ORDER BY among the arguments.
+/// Turns `f(TABLE t ORDER BY time)` in FROM into `TABLE(f(…))`: only there does sqlparser read an ORDER BY among the arguments. A `TABLE`
+/// or a `PARTITION BY` tells such a call from that of an aggregate.
 fn enclose_ordered_calls(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let is = |token: &TokenWithSpan, keyword| matches!(&token.token, Token::Word(word) if word.keyword == keyword);
-    for name in (1..tokens.len()).rev() {
-        let [before, function, open, first, arguments @ ..] = &tokens[name - 1..] else { continue };
-        let is_item = is(before, Keyword::FROM) || is(before, Keyword::JOIN);
-        if !(is_item && matches!(function.token, Token::Word(_)) && *open == Token::LParen && is(first, Keyword::TABLE))
-        {
+    for name in (2..tokens.len()).rev() {
+        let [outer, before, function, open, arguments @ ..] = &tokens[name - 2..] else { continue };
+        let starts_item = is(before, Keyword::FROM)
+            || is(before, Keyword::JOIN)
+            || *before == Token::Comma
+            || (*before == Token::LParen && (is(outer, Keyword::FROM) || is(outer, Keyword::JOIN)));
+        if !starts_item || !matches!(function.token, Token::Word(_)) || *open != Token::LParen {
             continue;
         }
-        let (mut depth, mut is_ordered) = (1, false);
-        let close = arguments.iter().position(|token| {
+        let (mut depth, mut takes_table) = (1, arguments.first().is_some_and(|first| is(first, Keyword::TABLE)));
+        let mut is_ordered = false;
+        let close = arguments.iter().enumerate().position(|(place, token)| {
             depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);
-            is_ordered |= depth == 1 && is(token, Keyword::ORDER);
+            let starts = |keyword| {
+                depth == 1 && is(token, keyword) && arguments.get(place + 1).is_some_and(|next| is(next, Keyword::BY))
+            };
+            takes_table |= place > 0 && starts(Keyword::PARTITION);
+            is_ordered |= starts(Keyword::ORDER);
             depth == 0
         });
-        if let Some(close) = close.filter(|_| is_ordered) {
+        if let Some(close) = close.filter(|_| takes_table && is_ordered) {
             let (span, end) = (function.span, arguments[close].clone());
-            tokens.insert(name + 3 + close, end);
+            tokens.insert(name + 2 + close, end);
             let start = [Token::make_keyword("TABLE"), Token::LParen].map(|token| TokenWithSpan::new(token, span));
             tokens.splice(name..name, start);
         }
