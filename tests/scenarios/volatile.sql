@@ -6,6 +6,8 @@ CREATE TABLE later (x BIGINT, at TIMESTAMP(3), WATERMARK FOR at AS at) WITH ('co
 CREATE TABLE marks (x BIGINT, mark TIMESTAMP(3)) WITH ('connector' = 'memory');
 CREATE TABLE punctual (start TIMESTAMP(3), total BIGINT) WITH ('connector' = 'memory');
 CREATE TABLE ids (n BIGINT, different BIGINT) WITH ('connector' = 'memory');
+CREATE TABLE arrivals (x BIGINT, read_at AS PROCTIME()) WITH ('connector' = 'memory');
+CREATE TABLE firsts (x BIGINT) WITH ('connector' = 'memory');
 
 INSERT INTO marks SELECT x, current_watermark(at) FROM t;
 
@@ -15,6 +17,9 @@ INSERT INTO punctual SELECT window_start, sum(x) FROM tumble(in_order, at, INTER
 -- both joins are computed again after a restore
 CREATE VIEW tagged AS SELECT a.x, uuid() AS id FROM t a JOIN t b ON a.x = b.x;
 INSERT INTO ids SELECT count(*), count(DISTINCT id) FROM tagged JOIN later ON tagged.x = later.x;
+
+INSERT INTO firsts WITH w AS (SELECT x, read_at, uuid() AS id FROM arrivals)
+SELECT w.x FROM (SELECT id, row_number() OVER (PARTITION BY x % 2 ORDER BY read_at) AS n FROM w) AS f JOIN w ON f.id = w.id WHERE n = 1;
 
 TEST 'a row meets the watermark of the epoch before';
 
@@ -38,3 +43,9 @@ INSERT INTO later VALUES (2, TIMESTAMP '2026-01-01 00:00:00');
 TICK;
 INSERT INTO later VALUES (1, TIMESTAMP '2026-01-01 00:00:00'), (2, TIMESTAMP '2026-01-01 00:00:00');
 ASSERT TABLE ids IS VALUES (6, 2);
+
+TEST 'a reader that goes by arrival gets the random values of the others';
+
+INSERT INTO arrivals VALUES (4), (3), (2), (1);
+END;
+ASSERT TABLE firsts IS VALUES (4), (3);

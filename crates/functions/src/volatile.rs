@@ -76,6 +76,12 @@ pub fn calls_external(plan: &LogicalPlan) -> bool {
     plan.apply_with_subqueries(|node| node.apply_expressions(calls)).is_ok_and(|end| end == TreeNodeRecursion::Stop)
 }
 
+/// True if `plan` or one of its subqueries calls `random` or `uuid`.
+pub fn has_random_values(plan: &LogicalPlan) -> bool {
+    let end = plan.apply_with_subqueries(|node| node.apply_expressions(|expr| Ok(stop_if(calls_random(expr)))));
+    end.is_ok_and(|end| end == TreeNodeRecursion::Stop)
+}
+
 fn stop_if(is_found: bool) -> TreeNodeRecursion {
     if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }
 }

@@ -383,6 +383,13 @@ impl<'a> Planner<'a> {
         if let Some(stream) = self.lowered.get(&known) {
             return Ok(stream.clone());
         }
+        // appended rows do not depend on `emit_final`, and a second step would give them other random values
+        if let Some(stream) = self.lowered.get(&(plan.clone(), !emit_final, self.window_options))
+            && stream.emit == Emit::Append
+            && self.shares_random_values(plan)
+        {
+            return Ok(stream.clone());
+        }
         let shared = self.uses.get(plan).is_some_and(|uses| *uses > 1);
         let mut stream = self.lower_node(plan, emit_final)?;
         if shared {

@@ -249,7 +249,7 @@ fn filter_before_sessions(plan: LogicalPlan, keys: &[Expr]) -> Result<Transforme
         LogicalPlan::Filter(_) | LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_) => {
             return plan.map_children(|input| filter_before_sessions(input, keys));
         }
-        _ if let Some(assign) = WindowAssign::of(&plan) => {
+        _ if let Some(assign @ WindowAssign { windows: WindowKind::Sessions { .. }, .. }) = WindowAssign::of(&plan) => {
             let names = keys.iter().map(|key| key.try_as_col().map(Column::name));
             let names: HashSet<_> = names.filter(|name| *name != Some("window_time")).collect();
             let own = assign.windows.partition().iter().map(Column::name).chain(["window_start", "window_end"]);

@@ -30,6 +30,8 @@ pub(super) enum Demand {
     Node(LogicalPlan),
     /// The results of an aggregate.
     Results(LogicalPlan, Carry),
+    /// The readers of a node with random values, which is computed once for them all.
+    Shared(LogicalPlan, Carry),
     /// The readers of the table or shared view with this name.
     Read(String, Carry),
     /// The table with this name, from the queries that write it.
@@ -119,7 +121,8 @@ impl Planner<'_> {
                 .carrying(Carry::Nothing, |planner| planner.aggregate_with_position(aggregate, wanted, emit_final));
         }
         let of_inputs = if passes_positions_on(plan) { wanted } else { Carry::Nothing };
-        let mut stream = self.carrying(of_inputs, |planner| planner.lower_once(plan, emit_final))?;
+        let carried = self.carry_for_all_readers(plan, of_inputs);
+        let mut stream = self.carrying(carried, |planner| planner.lower_once(plan, emit_final))?;
         stream.keep_only(of_inputs);
         if let LogicalPlan::Aggregate(aggregate) = plan {
             if self.least_carry_for_position(aggregate, &stream).is_some_and(|least| wanted >= least) {
@@ -128,6 +131,17 @@ impl Planner<'_> {
             self.add_window_position(&mut stream)?;
         }
         Ok(stream)
+    }
+
+    /// The positions to lower `plan` with for a reader that needs `own`. Other positions would give each reader random values of its own.
+    fn carry_for_all_readers(&mut self, plan: &LogicalPlan, own: Carry) -> Carry {
+        if !self.shares_random_values(plan) {
+            return own;
+        }
+        if own != Carry::Nothing {
+            self.demand(Demand::Shared(plan.clone(), own));
+        }
+        self.demands.highest(|carry| Demand::Shared(plan.clone(), carry)).max(own)
     }
 
     /// Lowers the `input` of `node`, with positions if `node` or its reader needs them.

@@ -10,15 +10,24 @@ use crate::names::errors::to_datafusion;
 use arrow::datatypes::{Field, Fields, Schema};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema};
-use datafusion_expr::{Expr as Logical, ExprSchemable};
+use datafusion_expr::{Expr as Logical, ExprSchemable, LogicalPlan};
 use highwater_core::error::{Error, Result};
-use highwater_functions::volatile::{calls_random, nondeterministic_function, over_changelog, watermark_argument};
+use highwater_functions::volatile::{
+    calls_random, has_random_values, nondeterministic_function, over_changelog, watermark_argument,
+};
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::expr::tree::Tree;
-use highwater_plan::{Action, Emit, Input, Route, event_time_type};
+use highwater_plan::{Action, Emit, Input, Revision, Route, event_time_type};
 use std::sync::Arc;
 
 impl Planner<'_> {
+    /// True if `plan` has random values and several readers, which must all get the same.
+    pub(super) fn shares_random_values(&self, plan: &LogicalPlan) -> bool {
+        self.settings.revision() >= Revision::Third
+            && self.uses.get(plan).is_some_and(|uses| *uses > 1)
+            && has_random_values(plan)
+    }
+
     /// Prepares `stream` for the random functions in `exprs`, if there are any.
     pub(super) fn prepare_random(&mut self, stream: &mut Stream, exprs: &[Logical]) -> Result<()> {
         match exprs.iter().find_map(nondeterministic_function) {

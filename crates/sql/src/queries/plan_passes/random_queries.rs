@@ -7,68 +7,54 @@ use crate::names::tables::{ViewDef, ViewRead};
 use crate::queries::{columns_of, project};
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, Result, TableReference};
-use datafusion_expr::logical_plan::{LogicalPlan, SubqueryAlias};
+use datafusion_expr::logical_plan::{LogicalPlan, SubqueryAlias, TableScan};
 use datafusion_expr::{Expr, LogicalPlanBuilder};
-use highwater_functions::volatile::calls_random;
+use highwater_functions::volatile::{calls_random, has_random_values};
 use highwater_plan::expr::tree::rewrite_plan;
 use sqlparser::tokenizer::Location;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-/// The optimised queries, by the names of the views that stand for them.
-type Optimized = HashMap<TableReference, LogicalPlan>;
+type Optimize<'a> = &'a dyn Fn(LogicalPlan) -> Result<LogicalPlan>;
 
-/// Applies `optimize` to each such query of `plan`, and then to the rest.
-pub(super) fn optimize_apart(
-    mut plan: LogicalPlan,
-    optimize: &dyn Fn(LogicalPlan) -> Result<LogicalPlan>,
-) -> Result<LogicalPlan> {
-    let mut optimized = Optimized::new();
-    while let Some(query) = innermost_repeated(&plan)? {
-        let own = replace_views(optimize(LogicalPlan::clone(&query))?, &optimized)?;
-        let schema = Arc::clone(own.schema().inner());
-        let view = ViewDef { plan: LogicalPlan::clone(&query), schema, shared: true, start: Location::empty() };
-        // no table of a user has a schema in its name
-        let name = TableReference::partial("with", optimized.len().to_string());
-        let scan = Arc::new(LogicalPlanBuilder::scan(name.clone(), Arc::new(ViewRead(Arc::new(view))), None)?.build()?);
-        optimized.insert(name, own);
-        let replaced = rewrite_plan(plan, |node| match node {
-            LogicalPlan::SubqueryAlias(alias) if alias.input == query => {
-                let alias = SubqueryAlias::try_new(Arc::clone(&scan), alias.alias)?;
-                Ok(Transformed::yes(LogicalPlan::SubqueryAlias(alias)))
-            }
-            other => Ok(Transformed::no(other)),
-        });
-        plan = replaced?.data;
+/// Applies `optimize` to `plan`, and apart from it to each such query.
+pub(super) fn optimize_apart(mut plan: LogicalPlan, optimize: Optimize) -> Result<LogicalPlan> {
+    if !has_random_values(&plan) {
+        return optimize(plan);
     }
-    replace_views(optimize(plan)?, &optimized)
+    // conditions can guard the columns of copies that stay equal, or whose random values only one reader needs
+    let whole = optimize(plan.clone())?;
+    if distinct_random_nodes(&whole)? < 2 {
+        return Ok(whole);
+    }
+    let mut queries = Vec::new();
+    while let Some(named) = innermost_repeated(&plan)? {
+        // no table of a user has a schema in its name
+        let view = TableReference::partial("with", queries.len().to_string());
+        plan = replace_query(plan, &named, &view, optimize)?;
+        queries.push((view, named.input));
+    }
+    if queries.is_empty() {
+        return Ok(whole);
+    }
+    queries.iter().rev().try_fold(optimize(plan)?, |plan, (view, query)| replace_view(plan, view, query, optimize))
+}
+
+fn distinct_random_nodes(plan: &LogicalPlan) -> Result<usize> {
+    let mut nodes = HashSet::new();
+    visit(plan, &mut |node| nodes.extend(node.expressions().iter().any(calls_random).then(|| node.clone())))?;
+    Ok(nodes.len())
 }
 
 /// A named query with random values that is read twice, and has no such query within it.
-fn innermost_repeated(plan: &LogicalPlan) -> Result<Option<Arc<LogicalPlan>>> {
-    if !has_random_values(plan)? {
-        return Ok(None);
-    }
+fn innermost_repeated(plan: &LogicalPlan) -> Result<Option<SubqueryAlias>> {
     let (mut seen, mut last) = (Vec::new(), None);
-    plan.apply_with_subqueries(|node| {
-        if let LogicalPlan::SubqueryAlias(SubqueryAlias { input, .. }) = node
-            && has_random_values(input)?
-            && stands_alone(input)
-        {
-            if seen.contains(input) {
-                last = Some(Arc::clone(input));
-            }
-            seen.push(Arc::clone(input));
-        }
-        Ok(TreeNodeRecursion::Continue)
+    visit(plan, &mut |node| match node {
+        LogicalPlan::SubqueryAlias(named) if seen.contains(named) => last = Some(named.clone()),
+        LogicalPlan::SubqueryAlias(named) if has_random_values(node) && stands_alone(node) => seen.push(named.clone()),
+        _ => {}
     })?;
     Ok(last)
-}
-
-fn has_random_values(plan: &LogicalPlan) -> Result<bool> {
-    let stop_at_call =
-        |expr: &Expr| Ok(if calls_random(expr) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
-    Ok(plan.apply_with_subqueries(|node| node.apply_expressions(stop_at_call))? == TreeNodeRecursion::Stop)
 }
 
 /// False if `query` can only be planned with its reader: it is correlated, or has row numbers that the reader's condition bounds.
@@ -90,19 +76,58 @@ fn has_unbounded_ranks(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// Puts each `optimized` query in the place of its view.
-fn replace_views(plan: LogicalPlan, optimized: &Optimized) -> Result<LogicalPlan> {
-    if optimized.is_empty() {
-        return Ok(plan);
-    }
-    let replaced = rewrite_plan(plan, |node| {
-        let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
-        let Some(query) = optimized.get(&scan.table_name) else { return Ok(Transformed::no(node)) };
-        let all: Vec<Column> = columns_of(query).collect();
-        let indices = scan.projection.clone().unwrap_or_else(|| (0..all.len()).collect());
-        let read = indices.into_iter().zip(columns_of(&node));
-        let read = read.map(|(index, name)| Expr::Column(all[index].clone()).alias_qualified(name.relation, name.name));
-        project(query.clone(), read.collect()).map(Transformed::yes)
+/// Puts a scan of `view` in the place of each copy of the `named` query.
+fn replace_query(
+    plan: LogicalPlan,
+    named: &SubqueryAlias,
+    view: &TableReference,
+    optimize: Optimize,
+) -> Result<LogicalPlan> {
+    let query = LogicalPlan::clone(&named.input);
+    let schema = Arc::clone(optimize(query.clone())?.schema().inner());
+    let source = ViewRead(Arc::new(ViewDef { plan: query, schema, shared: true, start: Location::empty() }));
+    let scan = LogicalPlanBuilder::scan(view.clone(), Arc::new(source), None)?.alias(named.alias.clone())?.build()?;
+    let replaced = rewrite_plan(plan, |node| match node {
+        LogicalPlan::SubqueryAlias(copy) if copy == *named => Ok(Transformed::yes(scan.clone())),
+        other => Ok(Transformed::no(other)),
     });
     Ok(replaced?.data)
+}
+
+/// Optimises `query` for the columns that any scan of `view` reads, and puts it in the place of each.
+fn replace_view(
+    plan: LogicalPlan,
+    view: &TableReference,
+    query: &LogicalPlan,
+    optimize: Optimize,
+) -> Result<LogicalPlan> {
+    let all: Vec<Column> = columns_of(query).collect();
+    let read_by = |node: &LogicalPlan| match node {
+        LogicalPlan::TableScan(TableScan { table_name, projection, .. }) if table_name == view => {
+            Some(projection.clone().unwrap_or_else(|| (0..all.len()).collect()))
+        }
+        _ => None,
+    };
+    let mut needed = BTreeSet::new();
+    visit(&plan, &mut |node| needed.extend(read_by(node).into_iter().flatten()))?;
+    let shared =
+        optimize(project(query.clone(), needed.iter().map(|index| Expr::Column(all[*index].clone())).collect())?)?;
+    let given: Vec<Column> = columns_of(&shared).collect();
+    let replaced = rewrite_plan(plan, |node| {
+        let Some(indices) = read_by(&node) else { return Ok(Transformed::no(node)) };
+        let renamed = indices.into_iter().zip(columns_of(&node)).map(|(index, Column { relation, name, .. })| {
+            Expr::Column(given[needed.range(..index).count()].clone()).alias_qualified(relation, name)
+        });
+        project(shared.clone(), renamed.collect()).map(Transformed::yes)
+    });
+    Ok(replaced?.data)
+}
+
+/// Calls `see` with each node of `plan` and of its subqueries, from the root down.
+fn visit(plan: &LogicalPlan, see: &mut dyn FnMut(&LogicalPlan)) -> Result<()> {
+    let end = plan.apply_with_subqueries(|node| {
+        see(node);
+        Ok(TreeNodeRecursion::Continue)
+    });
+    end.map(drop)
 }
