@@ -42,14 +42,14 @@ pub(super) fn optimize_apart(mut plan: LogicalPlan, optimize: Optimize) -> Resul
 
 fn distinct_random_nodes(plan: &LogicalPlan) -> Result<usize> {
     let mut nodes = HashSet::new();
-    visit(plan, &mut |node| nodes.extend(node.expressions().iter().any(calls_random).then(|| node.clone())))?;
+    for_each_node(plan, &mut |node| nodes.extend(node.expressions().iter().any(calls_random).then(|| node.clone())))?;
     Ok(nodes.len())
 }
 
 /// A named query with random values that is read twice, and has no such query within it.
 fn innermost_repeated(plan: &LogicalPlan) -> Result<Option<SubqueryAlias>> {
     let (mut seen, mut last) = (Vec::new(), None);
-    visit(plan, &mut |node| match node {
+    for_each_node(plan, &mut |node| match node {
         LogicalPlan::SubqueryAlias(named) if seen.contains(named) => last = Some(named.clone()),
         LogicalPlan::SubqueryAlias(named) if has_random_values(node) && stands_alone(node) => seen.push(named.clone()),
         _ => {}
@@ -109,7 +109,7 @@ fn replace_view(
         _ => None,
     };
     let mut needed = BTreeSet::new();
-    visit(&plan, &mut |node| needed.extend(read_by(node).into_iter().flatten()))?;
+    for_each_node(&plan, &mut |node| needed.extend(read_by(node).into_iter().flatten()))?;
     let shared =
         optimize(project(query.clone(), needed.iter().map(|index| Expr::Column(all[*index].clone())).collect())?)?;
     let given: Vec<Column> = columns_of(&shared).collect();
@@ -124,7 +124,7 @@ fn replace_view(
 }
 
 /// Calls `see` with each node of `plan` and of its subqueries, from the root down.
-fn visit(plan: &LogicalPlan, see: &mut dyn FnMut(&LogicalPlan)) -> Result<()> {
+fn for_each_node(plan: &LogicalPlan, see: &mut dyn FnMut(&LogicalPlan)) -> Result<()> {
     let end = plan.apply_with_subqueries(|node| {
         see(node);
         Ok(TreeNodeRecursion::Continue)
