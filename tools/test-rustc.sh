@@ -6,12 +6,12 @@
 # `cargo clippy` and `cargo doc` find the same, but cannot use a build: they go through all dependencies once more.
 set -euo pipefail
 
-# cargo's questions about the compiler name no directory
+# cargo's probes of the compiler, such as `rustc -vV`, have no --out-dir
 [[ " $* " == *' --out-dir '* ]] || exec "$@"
 
 flags=(--deny warnings)
 if [[ " $* " != *' --crate-type lib '* ]]; then
-  # Tests start programs thousands of times, and one that can lie at any address is first patched in a million places.
+  # Tests start programs thousands of times, and a position-independent executable has a million relocations at each start.
   [ "$(uname)" != Linux ] || flags+=(-C relocation-model=static)
   exec clippy-driver "$@" "${flags[@]}"
 fi

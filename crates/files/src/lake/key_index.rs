@@ -21,7 +21,7 @@ const READ_BLOCKS: usize = 128;
 const GAP_BLOCKS: usize = 4;
 /// A run is merged with all later ones unless it is more than this many times as long as they are.
 const GROWTH: usize = 4;
-/// Number of runs, and so of open files, from which a merge should wait no longer.
+/// Number of runs at which a bulk load merges. Each run is an open file.
 const RUNS_MAX: usize = 64;
 
 /// The place of a row with a key.
@@ -55,7 +55,7 @@ pub struct KeyIndex {
 }
 
 impl KeyIndex {
-    /// Adds `entries`, which are sorted by key, as a run of their own.
+    /// Writes `entries`, which must be sorted by key, as a new sorted run.
     pub fn insert(&mut self, entries: &[Entry]) -> Result<()> {
         if !entries.is_empty() {
             self.runs.push(Run::of(entries).map_err(temporary_error)?);
@@ -68,7 +68,7 @@ impl KeyIndex {
         self.runs.len() >= RUNS_MAX
     }
 
-    /// Merges the runs that are too short, in one pass. Their entries that are not `alive` are dropped.
+    /// Size-tiered compaction: a k-way merge from the oldest run that violates `GROWTH` to the newest. Drops entries that are not `alive`.
     pub fn merge(&mut self, alive: impl Fn(&Entry) -> bool) -> Result<()> {
         let entries_after = |run: usize| self.runs[run + 1..].iter().map(|run| run.entries).sum::<usize>();
         let is_short = |run: &usize| self.runs[*run].entries <= GROWTH * entries_after(*run);

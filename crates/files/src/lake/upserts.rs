@@ -169,7 +169,7 @@ impl<F: DataFile> Upserts<F> {
     }
 
     fn merge_index(&mut self) -> Result<()> {
-        // it is asked for each entry, in no order of files
+        // a hash map, since the merge looks up the file of every entry
         let deleted: foldhash::HashMap<u32, &Positions> =
             self.files.iter().map(|(number, file)| (*number, &file.deleted)).collect();
         self.index.merge(|entry| deleted.get(&entry.file).is_some_and(|rows| !rows.contains(entry.row.into())))

@@ -30,7 +30,7 @@ pub(super) enum Demand {
     Node(LogicalPlan),
     /// The results of an aggregate.
     Results(LogicalPlan, Carry),
-    /// The readers of a node with random values, which is computed once for them all.
+    /// The consumers of a shared subplan with random values. It is lowered once, with the most positions that any of them needs.
     Shared(LogicalPlan, Carry),
     /// The readers of the table or shared view with this name.
     Read(String, Carry),

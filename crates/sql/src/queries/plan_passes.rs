@@ -72,7 +72,7 @@ pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
 /// The second half: brings the plan into the forms that the planner lowers to steps.
 pub(super) fn optimize_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<LogicalPlan> {
     let optimize = |plan| apply_second_half(plan, catalog);
-    // A query of WITH that has random values and several readers passes the list by itself.
+    // A CTE with random values and several references is optimised separately, so that it is evaluated once.
     if catalog.revision < Revision::Third { optimize(plan) } else { random_queries::optimize_apart(plan, &optimize) }
 }
 

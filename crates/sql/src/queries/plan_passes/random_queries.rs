@@ -1,6 +1,6 @@
-//! Gives all readers of a query in WITH the same random values.
+//! Evaluates a CTE that calls `random()` or `uuid()` once for all its references, as PostgreSQL materializes one.
 //!
-//! DataFusion plans such a query into each reader, and the optimiser would fit each copy to the columns and conditions of its reader. Here
+//! DataFusion inlines a CTE at each reference, and would push other filters and projections into each copy. Here
 //! it is optimised once, by itself, while the readers see a view. Its copies stay equal, so the planner makes one step of them.
 
 use crate::names::tables::{ViewDef, ViewRead};
@@ -17,19 +17,19 @@ use std::sync::Arc;
 
 type Optimize<'a> = &'a dyn Fn(LogicalPlan) -> Result<LogicalPlan>;
 
-/// Applies `optimize` to `plan`, and apart from it to each such query.
+/// Applies `optimize` to `plan`, and separately to each CTE with random values that it references more than once.
 pub(super) fn optimize_apart(mut plan: LogicalPlan, optimize: Optimize) -> Result<LogicalPlan> {
     if !has_random_values(&plan) {
         return optimize(plan);
     }
-    // conditions can guard the columns of copies that stay equal, or whose random values only one reader needs
+    // prefer the inlined plan if its copies cannot disagree: its pushed-down filters keep rows from expressions that fail
     let whole = optimize(plan.clone())?;
     if distinct_random_nodes(&whole)? < 2 {
         return Ok(whole);
     }
     let mut queries = Vec::new();
     while let Some(named) = innermost_repeated(&plan)? {
-        // no table of a user has a schema in its name
+        // a schema-qualified name cannot collide with a user's table
         let view = TableReference::partial("with", queries.len().to_string());
         plan = replace_query(plan, &named, &view, optimize)?;
         queries.push((view, named.input));
@@ -46,7 +46,7 @@ fn distinct_random_nodes(plan: &LogicalPlan) -> Result<usize> {
     Ok(nodes.len())
 }
 
-/// A named query with random values that is read twice, and has no such query within it.
+/// An innermost CTE or inlined view that has random values and is referenced more than once.
 fn innermost_repeated(plan: &LogicalPlan) -> Result<Option<SubqueryAlias>> {
     let (mut seen, mut last) = (Vec::new(), None);
     for_each_node(plan, &mut |node| match node {
@@ -76,7 +76,7 @@ fn has_unbounded_ranks(plan: &LogicalPlan) -> bool {
     }
 }
 
-/// Puts a scan of `view` in the place of each copy of the `named` query.
+/// Replaces each inlined copy of the CTE `named` with a scan of the placeholder `view`.
 fn replace_query(
     plan: LogicalPlan,
     named: &SubqueryAlias,
@@ -94,7 +94,7 @@ fn replace_query(
     Ok(replaced?.data)
 }
 
-/// Optimises `query` for the columns that any scan of `view` reads, and puts it in the place of each.
+/// Prunes `query` to the columns that the scans of the placeholder `view` read, optimises it, and replaces each scan with it.
 fn replace_view(
     plan: LogicalPlan,
     view: &TableReference,
