@@ -47,13 +47,13 @@ impl Decision {
         let manifest = &comparison.without_former_inputs(manifest);
         let (empty, known) = Default::default();
         let suppliers = Suppliers { plan, manifest, options, context, null_columns, empty, known };
-        let lineages =
-            plan.lineages(|step| id_of(&step.name).and_then(|id| states.get(&id).cloned()).unwrap_or_default());
+        let lineages = lineages_with(plan, &states);
         let stored = stored_lineages(manifest, plan, &states, &lineages);
         let mut decider = Decider {
             plan,
             options,
             suppliers,
+            states,
             stored,
             filled: BTreeSet::new(),
             completed: BTreeSet::new(),
@@ -100,6 +100,12 @@ impl Decision {
         }
         decision
     }
+}
+
+/// The lineages of `plan`, if its steps restore the `states` of these names.
+fn lineages_with(plan: &Plan, states: &BTreeMap<StepId, String>) -> BTreeMap<StepId, Lineage> {
+    let state_of = |name: &str| states.iter().find(|(id, _)| plan.steps[**id].name == name).map(|(_, state)| state);
+    plan.lineages(|step| state_of(&step.name).cloned().unwrap_or_default())
 }
 
 /// The columns that the states of `plan` lack in some rows: since this change, or an earlier one. `states` has their names in `manifest`.
@@ -151,6 +157,8 @@ struct Decider<'a> {
     plan: &'a Plan,
     options: BackfillOptions,
     suppliers: Suppliers<'a>,
+    /// The names in the checkpoint of the states that steps restore.
+    states: BTreeMap<StepId, String>,
     /// The lineages in the checkpoint of the steps that are not new.
     stored: BTreeMap<StepId, StoredLineage>,
     /// The steps that get some past.
@@ -197,14 +205,16 @@ impl Decider<'_> {
         let (is_outdated, follows_new_changelog) = (stored.rows != lineage.rows, self.follows_new_changelog(id));
         let known = KnownKeys {
             keys: sink.replaces_by_key() && stored.keys == lineage.keys,
-            keys_of_state: stored.keys_of_state == lineage.keys_of_state && self.can_delete_former_keys(id, sink),
+            keys_of_state: stored.keys_of_state == lineage.keys_of_state && self.can_delete_former_keys(id, sink, None),
         };
         if is_outdated && self.options.recompute {
             let supplies = self.suppliers.of_inputs(id)?;
+            let shared = self.formerly_shared_state(id, sink, &stored);
             match supplies.gone() {
                 Some(gone) => self.refuse_recomputing(id, gone),
                 None if known.keys => self.fill(id, &supplies, "is written again"),
-                None if known.keys_of_state => {
+                None if known.keys_of_state || shared.is_some() => {
+                    self.decision.shared_states.extend(shared);
                     self.decision.backfill.corrected.insert(id);
                     self.fill(id, &supplies, "loses the rows of the old query, and is written again");
                 }
@@ -305,13 +315,31 @@ impl Decider<'_> {
             && back_to_state(plan, id).any(|before| self.filled.contains(&before))
     }
 
-    /// True if `sink`, step `id`, can delete keys, and its rows follow from stored state alone.
-    fn can_delete_former_keys(&self, id: StepId, sink: &SinkStep) -> bool {
+    /// The new step before `sink`, step `id`, with the state that gave the sink its `stored` keys and now belongs to another query.
+    fn formerly_shared_state(&self, id: StepId, sink: &SinkStep, stored: &StoredLineage) -> Option<(StepId, String)> {
+        let plan = self.plan;
+        let new = back_to_state(plan, id).find(|before| holds_rows(&plan.steps[*before]) && self.is_new(*before))?;
+        if !self.can_delete_former_keys(id, sink, Some(new)) {
+            return None;
+        }
+        let identity = plan.identities().into_iter().find(|identity| identity.step == new)?;
+        let gave_keys = |state: &String| {
+            let states = self.states.clone().into_iter().chain([(new, state.clone())]).collect();
+            lineages_with(plan, &states)[&id].keys_of_state == stored.keys_of_state
+        };
+        let fitting = self.suppliers.manifest.steps.iter().filter(|state| identity.takes(&state.identity));
+        let state = fitting.map(|state| state.name.clone()).find(gave_keys)?;
+        // a step restores one state, also if it feeds several sinks
+        self.decision.shared_states.get(&new).is_none_or(|chosen| *chosen == state).then_some((new, state))
+    }
+
+    /// True if `sink`, step `id`, can delete keys, and its rows follow from stored state alone. Step `sharing` counts as stored.
+    fn can_delete_former_keys(&self, id: StepId, sink: &SinkStep, sharing: Option<StepId>) -> bool {
         let gives_former_rows = |before: StepId| {
             let step = &self.plan.steps[before];
             match &step.action {
                 _ if holds_rows(step) => {
-                    has_results_in_state(step) && !step.forgets() && self.stored.contains_key(&before)
+                    has_results_in_state(step) && !step.forgets() && (!self.is_new(before) || sharing == Some(before))
                 }
                 Action::Transform(stages) => !stages.iter().any(is_volatile),
                 Action::Source(_) | Action::Lookup(_) | Action::LateRows { .. } => false,

@@ -116,23 +116,25 @@ impl Deltas<'_> {
             return Ok(deltas);
         }
         for section in object::read(&self.checkpoints.store, object)? {
-            let Section::State { step: state, mut table } = section else { continue };
-            let name = self.checkpoints.beginning.step_of(&state);
-            let Some(id) = self.plan.steps.iter().position(|step| Some(step.name.as_str()) == name) else { continue };
-            // a step with `Route::Single` runs on worker 0 alone, so its state must not be partitioned by key
-            if self.plan.steps[id].inputs.iter().all(|input| input.route == Route::Single) {
-                table.keys.clear();
-            }
-            let written = object.groups.0..object.groups.1;
-            let is_custom = is_partitioned_custom(&self.plan.steps[id]);
-            for groups in visible(&state) {
-                // an object has only rows of its own key groups, even if a program's operator does not name their key columns
-                let is_whole = groups == written && (is_custom || !table.keys.is_empty());
-                if is_custom && !is_whole {
-                    check_divisible(&self.plan.steps[id], &table, &written)?;
+            let Section::State { step: state, table } = section else { continue };
+            for name in self.checkpoints.beginning.steps_of(&state) {
+                let Some(id) = self.plan.steps.iter().position(|step| step.name == name) else { continue };
+                let mut table = table.clone();
+                // a step with `Route::Single` runs on worker 0 alone, so its state must not be partitioned by key
+                if self.plan.steps[id].inputs.iter().all(|input| input.route == Route::Single) {
+                    table.keys.clear();
                 }
-                let share = if is_whole { table.clone() } else { table.share(&groups)? };
-                deltas.entry(id).or_default().extend(Some(share).filter(|share| share.rows.num_rows() > 0));
+                let written = object.groups.0..object.groups.1;
+                let is_custom = is_partitioned_custom(&self.plan.steps[id]);
+                for groups in visible(&state) {
+                    // an object has only rows of its own key groups, even if a program's operator does not name their key columns
+                    let is_whole = groups == written && (is_custom || !table.keys.is_empty());
+                    if is_custom && !is_whole {
+                        check_divisible(&self.plan.steps[id], &table, &written)?;
+                    }
+                    let share = if is_whole { table.clone() } else { table.share(&groups)? };
+                    deltas.entry(id).or_default().extend(Some(share).filter(|share| share.rows.num_rows() > 0));
+                }
             }
         }
         Ok(deltas)

@@ -75,12 +75,11 @@ impl Beginning {
         self.states.get(step).map_or(step, String::as_str)
     }
 
-    /// The step that takes the state called `name` in checkpoints; `None` if no step does.
-    pub fn step_of<'a>(&'a self, name: &'a str) -> Option<&'a str> {
-        match self.states.iter().find(|(_, state)| *state == name) {
-            Some((step, _)) => Some(step),
-            None => (!self.states.contains_key(name)).then_some(name),
-        }
+    /// The steps that take the state called `name` in checkpoints. Only a dataflow that corrects sinks may have several.
+    pub fn steps_of<'a>(&'a self, name: &'a str) -> Vec<&'a str> {
+        let steps: Vec<&str> =
+            self.states.iter().filter(|(_, state)| *state == name).map(|(step, _)| step.as_str()).collect();
+        if steps.is_empty() && !self.states.contains_key(name) { vec![name] } else { steps }
     }
 
     /// The objects with the operators' state.
