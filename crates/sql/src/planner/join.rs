@@ -72,7 +72,7 @@ impl Planner<'_> {
             on.iter_mut().for_each(|pair| pair.reverse());
         }
         let table = self.table_side(&plans, kind, emit_final);
-        let mut streams = self.lower_sides(&plans, table, emit_final)?;
+        let mut streams = self.lower_sides(&plans, self.carry_of_sides(join), table, emit_final)?;
         if !kind.gives_pairs() {
             streams[1].keep_only(Carry::Nothing);
         }
@@ -102,7 +102,10 @@ impl Planner<'_> {
         for stream in &mut streams {
             self.materialize(stream)?;
         }
-        let join_spec = JoinStep { kind, scope: JoinScope::Always, sides, condition, nulls_equal };
+        let scope =
+            if let Matching::WithTable(table) = matching { JoinScope::WithTable { table } } else { JoinScope::Always };
+        let join_spec = JoinStep { kind, scope, sides, condition, nulls_equal };
+        self.note_unordered_side(join, &streams, &join_spec);
         match matching {
             Matching::InWindows(ids) => {
                 let mut stream = self.join_in_windows(&mut streams, join_spec, ids);
@@ -165,22 +168,26 @@ impl Planner<'_> {
         tables.iter().find(|table| !emits_unmatched(kind, **table)).or(tables.first()).copied()
     }
 
-    /// Lowers both sides. `table` is the one that is read whole first, if there is one.
+    /// Lowers both sides, which `carry` positions. `table` is the one that is read whole first, if there is one.
     fn lower_sides(
         &mut self,
         plans: &[&LogicalPlan; 2],
+        carry: [Carry; 2],
         table: Option<usize>,
         emit_final: bool,
     ) -> Result<[Stream; 2]> {
+        let lower = |planner: &mut Self, side: usize, emit_final| {
+            planner.carrying(carry[side], |planner| planner.lower(plans[side], emit_final))
+        };
         let mut streams = match table {
             // aggregates of the table emit only at its end, if the other side is not a changelog
             Some(table) => {
-                let probe = self.lower(plans[1 - table], emit_final)?;
+                let probe = lower(self, 1 - table, emit_final)?;
                 let waits = probe.emit != Emit::Updating && self.can_emit_final(plans[table]);
-                let looked_up = self.lower(plans[table], emit_final || waits)?;
+                let looked_up = lower(self, table, emit_final || waits)?;
                 if table == 1 { [probe, looked_up] } else { [looked_up, probe] }
             }
-            None => [self.lower(plans[0], emit_final)?, self.lower(plans[1], emit_final)?],
+            None => [lower(self, 0, emit_final)?, lower(self, 1, emit_final)?],
         };
         streams.iter_mut().try_for_each(|stream| assign_windows(self, stream))?;
         Ok(streams)
@@ -207,7 +214,6 @@ impl Planner<'_> {
     fn join_with_table(&mut self, streams: &mut [Stream; 2], mut join_spec: JoinStep, table: usize) -> Stream {
         let probe_side = 1 - table;
         let place = streams[probe_side].place;
-        join_spec.scope = JoinScope::WithTable { table };
         join_spec.sides[probe_side].output.extend(place);
         let before = join_spec.sides[..=probe_side].iter().map(|side| side.output.len()).sum::<usize>();
         let place = place.map(|_| before - 1);

@@ -15,12 +15,15 @@ use crate::names::windows::WindowAssign;
 use crate::text::settings::Dialect;
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion_common::DFSchema;
-use datafusion_expr::logical_plan::LogicalPlan;
+use datafusion_expr::logical_plan::{Join, LogicalPlan};
 use datafusion_expr::{cast, col};
 use highwater_core::error::Result;
 use highwater_plan::expr::{Expr, from_datafusion};
-use highwater_plan::{Action, Emit, JoinKind, JoinScope, JoinStep, Position, SortColumn, StepId, is_declared_key};
-use std::collections::HashSet;
+use highwater_plan::{
+    Action, Emit, JoinKind, JoinScope, JoinStep, KeyFit, Position, Revision, SortColumn, StepId, is_declared_key,
+    key_fit,
+};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 /// A part of a pipeline that needs positions.
@@ -45,12 +48,15 @@ pub(crate) struct Demands {
     met: HashSet<Demand>,
     /// Those that have come up in this round.
     pub(super) unmet: HashSet<Demand>,
+    /// For joins whose results are ordered by one side alone: the other side. The first round finds them, before any rows carry positions.
+    unordered_sides: HashMap<Join, usize>,
 }
 
 impl Demands {
     /// The demands that the next round has to meet; None if this round has met all.
     pub fn next_round(&self) -> Option<Demands> {
-        (!self.unmet.is_empty()).then(|| Demands { met: &self.met | &self.unmet, unmet: HashSet::new() })
+        let next = || Demands { met: &self.met | &self.unmet, unmet: HashSet::new(), ..self.clone() };
+        (!self.unmet.is_empty()).then(next)
     }
 
     pub(super) fn is_met(&self, demand: &Demand) -> bool {
@@ -201,16 +207,38 @@ impl Planner<'_> {
         }
     }
 
-    /// The role in the results of `join` of a position of its input `side`. The order of results is that of the side whose rows they
-    /// are about: the one that an outer join preserves, or else the one that is no lookup table, or else the left one.
+    /// The role in the results of `join` of a position of its input `side`.
     pub(super) fn joined_position(&self, streams: &[Stream; 2], join: &JoinStep, side: usize, of: PositionOf) -> Role {
+        Role::Position(if side == self.leading_side(streams, join) { of } else { PositionOf::JoinedRow })
+    }
+
+    /// The side of `join` whose order its results have: the one that an outer join preserves, or else the one that is no lookup table, or
+    /// else the left one.
+    fn leading_side(&self, streams: &[Stream; 2], join: &JoinStep) -> usize {
         let is_looked_up = |side: usize| {
             join.scope == JoinScope::WithTable { table: side }
                 || is_declared_key(&self.steps, streams[side].base, &join.sides[side].keys)
         };
-        let right_leads =
-            join.kind == JoinKind::Right || (join.kind == JoinKind::Inner && is_looked_up(0) && !is_looked_up(1));
-        Role::Position(if side == usize::from(right_leads) { of } else { PositionOf::JoinedRow })
+        usize::from(
+            join.kind == JoinKind::Right || (join.kind == JoinKind::Inner && is_looked_up(0) && !is_looked_up(1)),
+        )
+    }
+
+    /// Notes the side of `join` whose positions break no tie, if each row of the leading side has at most one result. So a new query can
+    /// look rows up in the state of a table with a key, which has no positions.
+    pub(super) fn note_unordered_side(&mut self, join: &Join, streams: &[Stream; 2], spec: &JoinStep) {
+        let side = 1 - self.leading_side(streams, spec);
+        let is_unique = key_fit(&self.steps, streams[side].base, &spec.sides[side].keys) == KeyFit::Unique;
+        let breaks_ties = spec.kind == JoinKind::Full || (spec.kind.gives_pairs() && !is_unique);
+        if !breaks_ties && self.settings.revision() >= Revision::Third {
+            self.demands.unordered_sides.insert(join.clone(), side);
+        }
+    }
+
+    /// The positions that each side of `join` is to carry.
+    pub(super) fn carry_of_sides(&self, join: &Join) -> [Carry; 2] {
+        let unordered = self.demands.unordered_sides.get(join).copied();
+        [0, 1].map(|side| if unordered == Some(side) { Carry::Nothing } else { self.window_options.carry })
     }
 
     /// Gives the results of windows the time of their window as a position, if their reader needs it.
