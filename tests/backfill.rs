@@ -432,3 +432,45 @@ fn a_new_table_takes_neither_the_state_of_a_query_that_stays_nor_the_results_of_
     world.run(&count("t3", "events WHERE amount > 5"), with(|options| options.drop_state = true), &[]).stop();
     assert_eq!(world.tables["t3"].rows(), ["1 2"]);
 }
+
+#[test]
+fn a_table_is_corrected_from_the_state_that_it_shared_with_a_query_that_stays() {
+    for_seeds(2, |rng| {
+        let counts = |rows: &str| format!("SELECT user_id, count(*) FROM {rows} GROUP BY user_id");
+        let statements = |rows| keyed("t", &counts("events")) + &keyed("t2", &counts(rows));
+        let mut world = World::new();
+        world.settings =
+            random_state_memory(rng).map_or(String::new(), |bytes| format!("SET 'state_memory' = '{bytes} B';"));
+        world.run(&statements("events"), StartOptions::default(), &[(1, 1), (2, 1), (2, 9)]).stop();
+        world.run(&statements("events WHERE amount > 5"), with(|options| options.recompute = true), &[(3, 9)]).stop();
+        assert_eq!(
+            [world.tables["t"].rows(), world.tables["t2"].rows()],
+            [&["1 1", "2 2", "3 1"][..], &["2 1", "3 1"]]
+        );
+    });
+}
+
+#[test]
+fn a_new_keyed_table_looks_rows_up_in_state_without_positions() {
+    let mut world = World::new();
+    world.change_users(&[(1, Some((1, 10))), (2, Some((2, 10))), (1, Some((3, 10)))]);
+    let old = format!("{COPY}{}", keyed("t", "SELECT id, team FROM users"));
+    let run = world.run(&old, StartOptions::default(), &[(1, 9), (2, 5), (1, 7), (2, 6)]);
+    wait_for_rows(&run, "source users", 3);
+    run.stop();
+    let last = keyed("t2", "SELECT coalesce(team, 0), amount FROM events e JOIN users u ON u.id = e.user_id");
+    world.run(&format!("{old}{last}"), StartOptions::default(), &[(2, 1)]).stop();
+    assert_eq!(world.tables["t2"].rows(), ["2 1", "3 7"]);
+}
+
+#[test]
+fn a_copy_deletes_a_row_from_before_its_changes_began() {
+    let mut world = World::new();
+    let filled = [("1", "1 5"), ("2", "2 5"), ("3", "3 5")].map(|(key, row)| (key.to_owned(), row.to_owned()));
+    world.tables.insert("t".into(), KeyedTable(Arc::new(Mutex::new(filled.into()))));
+    world.change_users(&[(1, None), (2, Some((6, 0))), (2, None), (4, Some((7, 0)))]);
+    let run = world.start(&keyed("t", "SELECT id, team FROM users"), StartOptions::default());
+    wait_for_rows(&run, "source users", 4);
+    run.stop();
+    assert_eq!(world.tables["t"].rows(), ["3 5", "4 7"]);
+}

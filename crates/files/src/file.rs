@@ -633,6 +633,10 @@ impl Source for FileSource {
         }
     }
 
+    fn skips_earlier_rows(&self) -> bool {
+        self.gives() != Gives::Rows
+    }
+
     fn has_consecutive_splits(&self) -> bool {
         true
     }

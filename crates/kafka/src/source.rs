@@ -400,6 +400,10 @@ impl Source for KafkaSource {
         self.layout.gives()
     }
 
+    fn skips_earlier_rows(&self) -> bool {
+        self.gives() != Gives::Rows
+    }
+
     fn embedded(&self) -> bool {
         self.connection.embedded()
     }

@@ -114,6 +114,10 @@ impl Source for ObjectSource {
         self.files.gives()
     }
 
+    fn skips_earlier_rows(&self) -> bool {
+        self.files.skips_earlier_rows()
+    }
+
     fn has_consecutive_splits(&self) -> bool {
         true
     }
