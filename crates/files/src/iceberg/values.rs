@@ -89,7 +89,7 @@ pub(super) fn default_to_array(default: &Value, kind: &Type) -> Result<ArrayRef>
         Value::String(text) => text.clone(),
         Value::Bool(_) | Value::Number(_) => default.to_string(),
         _ => {
-            return Err(Error::invalid("the default of a ROW, an ARRAY or a MAP is not supported")
+            return Err(Error::invalid("a column's initial default is not supported for a ROW, an ARRAY or a MAP")
                 .help("leave the column out, or rewrite the table's older files so that they have it"));
         }
     };

@@ -32,7 +32,8 @@ pub fn decode(bytes: &[u8]) -> Result<Positions> {
         Positions::deserialize_from(vector.strip_prefix(&MAGIC).filter(|_| is_whole)?).ok()
     };
     decoded().ok_or_else(|| {
-        Error::invalid("its deletion vector is damaged").help("restore that file, or roll the table back to before it")
+        Error::invalid("its deletion vector is damaged")
+            .help("restore the vector's file, or roll the table back to a version without it")
     })
 }
 

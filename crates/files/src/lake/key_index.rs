@@ -69,7 +69,7 @@ impl KeyIndex {
     }
 
     /// Size-tiered compaction: a k-way merge from the oldest run that violates `GROWTH` to the newest. Drops entries that are not `alive`.
-    pub fn merge(&mut self, alive: impl Fn(&Entry) -> bool) -> Result<()> {
+    pub fn merge(&mut self, alive: impl FnMut(&Entry) -> bool) -> Result<()> {
         let entries_after = |run: usize| self.runs[run + 1..].iter().map(|run| run.entries).sum::<usize>();
         let is_short = |run: &usize| self.runs[*run].entries <= GROWTH * entries_after(*run);
         if let Some(first) = (0..self.runs.len().saturating_sub(1)).find(is_short) {
@@ -150,7 +150,7 @@ impl Run {
     }
 }
 
-fn merged(runs: &[Run], alive: impl Fn(&Entry) -> bool) -> io::Result<Run> {
+fn merged(runs: &[Run], mut alive: impl FnMut(&Entry) -> bool) -> io::Result<Run> {
     let mut writer = RunWriter::new()?;
     let mut readers: Vec<_> = runs.iter().map(RunReader::new).collect();
     let mut heads = BinaryHeap::new();

@@ -5,9 +5,11 @@
 
 use super::columns::keys_of;
 use super::key_index::{Entry, KeyIndex};
+use super::parquet_file::PositionCursor;
 use super::writer::Round;
 use super::{Commit, DataFile, Deleted, Positions, TableLog};
 use crate::file::upload::Key;
+use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::SchemaRef;
 use highwater_core::error::{Error, Result};
 use std::collections::{BTreeMap, HashMap};
@@ -127,7 +129,7 @@ impl<F: DataFile> Upserts<F> {
         let mut entries = Vec::new();
         let Upserts { key, index, .. } = self;
         let mut flush = |entries: &mut Vec<Entry>| {
-            entries.sort_unstable_by_key(|entry| entry.key);
+            sort_by_key(entries);
             index.insert(&std::mem::take(entries))
         };
         let rows = read_entries(log, &file, key, number, |more| {
@@ -155,7 +157,7 @@ impl<F: DataFile> Upserts<F> {
             })?;
             files.push((number, IndexedFile { file: file.clone(), rows, deleted: Positions::new() }));
         }
-        entries.sort_unstable_by_key(|entry| entry.key);
+        sort_by_key(&mut entries);
         let mut keys: Vec<Key> = entries.iter().map(|entry| entry.key).collect();
         keys.extend(round.read_deleted_keys(log.layout().as_ref())?);
         // two sorted runs, which this sort merges
@@ -169,10 +171,13 @@ impl<F: DataFile> Upserts<F> {
     }
 
     fn merge_index(&mut self) -> Result<()> {
-        // a hash map, since the merge looks up the file of every entry
-        let deleted: foldhash::HashMap<u32, &Positions> =
-            self.files.iter().map(|(number, file)| (*number, &file.deleted)).collect();
-        self.index.merge(|entry| deleted.get(&entry.file).is_some_and(|rows| !rows.contains(entry.row.into())))
+        // a hash map of plain bitmaps, since the merge looks up every entry; most merges meet only the newest files
+        let mut deleted: foldhash::HashMap<u32, Option<BooleanBuffer>> = Default::default();
+        let bitmap = |file: &IndexedFile<F>| PositionCursor::new(&file.deleted).advance(file.rows as usize);
+        self.index.merge(|entry| {
+            let rows = deleted.entry(entry.file).or_insert_with(|| self.files.get(&entry.file).map(bitmap));
+            rows.as_ref().is_some_and(|rows| !rows.value(entry.row as usize))
+        })
     }
 
     /// A number that no entry has, not even one of a file that could not be read to its end.
@@ -180,6 +185,11 @@ impl<F: DataFile> Upserts<F> {
         self.next_number += 1;
         self.next_number - 1
     }
+}
+
+/// The stable sort merges runs that are in order already, as those of a compacted file often are.
+fn sort_by_key(entries: &mut [Entry]) {
+    entries.sort_by_key(|entry| entry.key);
 }
 
 /// Gives `take` the entries of all rows of `file`, which has `number`. Returns how many there are.
