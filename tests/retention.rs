@@ -262,6 +262,30 @@ fn what_no_time_to_live_can_bound_is_refused_or_warned_of() {
 }
 
 #[test]
+fn readers_that_get_different_random_values_are_warned_of() {
+    let warnings = |sql: &str| {
+        let table = "CREATE TABLE p (k BIGINT, seen AS PROCTIME()) WITH ('connector' = 'datagen');";
+        plan(&format!("SET 'unbounded_state' = 'true'; {table} {sql};")).unwrap().warnings.concat()
+    };
+    let rows = "SELECT k, seen, random() AS r FROM p";
+    let windows = "SELECT max(r) FROM tumble(v, seen, INTERVAL '1' MINUTE) GROUP BY window_start";
+    let recursion = "c (r) AS (SELECT r FROM v UNION SELECT v.r FROM c JOIN v ON v.r > c.r) SELECT r FROM c";
+    for sql in [
+        format!("CREATE VIEW v AS {rows}; SELECT r FROM v; {windows}"),
+        format!("WITH RECURSIVE v AS ({rows}), {recursion}"),
+    ] {
+        assert!(warnings(&sql).contains("'v' is computed separately for its readers"), "{sql}");
+    }
+    for sql in [
+        format!("CREATE VIEW v AS {rows}; SELECT r FROM v; SELECT r, now() FROM v"),
+        format!("WITH v AS ({rows}) SELECT r FROM v WHERE k > 0 UNION ALL SELECT r FROM v WHERE now() > seen"),
+        format!("WITH v AS ({rows}) SELECT r FROM v; WITH v AS ({rows} WHERE k > 0) SELECT r FROM v"),
+    ] {
+        assert_eq!(warnings(&sql), "", "{sql}");
+    }
+}
+
+#[test]
 fn steps_whose_results_stay_append_only_forget() {
     let out = "CREATE TABLE o (k BIGINT, PRIMARY KEY (k) NOT ENFORCED) WITH ('connector' = 'file', 'path' = 'out/', 'format' = 'json');";
     for query in ["SELECT DISTINCT k FROM a", "SELECT k FROM a ON CONFLICT DO NOTHING"] {

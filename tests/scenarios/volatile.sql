@@ -21,6 +21,13 @@ INSERT INTO ids SELECT count(*), count(DISTINCT id) FROM tagged JOIN later ON ta
 INSERT INTO firsts WITH w AS (SELECT x, read_at, uuid() AS id FROM arrivals)
 SELECT w.x FROM (SELECT id, row_number() OVER (PARTITION BY x % 2 ORDER BY read_at) AS n FROM w) AS f JOIN w ON f.id = w.id WHERE n = 1;
 
+CREATE TABLE clocked (x BIGINT) WITH ('connector' = 'memory');
+INSERT INTO clocked WITH w AS (SELECT x, uuid() AS id FROM arrivals)
+SELECT x FROM (SELECT id, now() AS seen FROM w) AS s JOIN w USING (id) WHERE seen IS NOT NULL AND seen >= TIMESTAMP '1970-01-01 00:00:00';
+
+CREATE VIEW labelled AS SELECT x, uuid() AS id FROM arrivals;
+INSERT INTO clocked SELECT 10 * x FROM (SELECT id FROM labelled WHERE now() >= TIMESTAMP '1970-01-01 00:00:00') AS s JOIN labelled USING (id);
+
 TEST 'a row meets the watermark of the epoch before';
 
 INSERT INTO t VALUES (1, TIMESTAMP '2026-01-01 00:05:00');
@@ -49,3 +56,9 @@ TEST 'a reader that goes by arrival gets the random values of the others';
 INSERT INTO arrivals VALUES (4), (3), (2), (1);
 END;
 ASSERT TABLE firsts IS VALUES (4), (3);
+
+TEST 'a reader that uses the clock gets the random values of the others';
+
+INSERT INTO arrivals VALUES (1), (2);
+END;
+ASSERT TABLE clocked IS VALUES (1), (2), (10), (20);

@@ -72,18 +72,22 @@ pub fn is_external_call(expr: &Expr) -> bool {
 
 /// True if `plan` or one of its subqueries calls an external function.
 pub fn calls_external(plan: &LogicalPlan) -> bool {
-    let calls = |expr: &Expr| expr.exists(|part| Ok(is_external_call(part))).map(stop_if);
-    plan.apply_with_subqueries(|node| node.apply_expressions(calls)).is_ok_and(|end| end == TreeNodeRecursion::Stop)
+    has_call(plan, is_external_call)
 }
 
 /// True if `plan` or one of its subqueries calls `random` or `uuid`.
 pub fn has_random_values(plan: &LogicalPlan) -> bool {
-    let end = plan.apply_with_subqueries(|node| node.apply_expressions(|expr| Ok(stop_if(calls_random(expr)))));
-    end.is_ok_and(|end| end == TreeNodeRecursion::Stop)
+    has_call(plan, is_random_call)
 }
 
-fn stop_if(is_found: bool) -> TreeNodeRecursion {
-    if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue }
+fn is_random_call(expr: &Expr) -> bool {
+    RANDOM.iter().any(|name| is_call(expr, name))
+}
+
+fn has_call(plan: &LogicalPlan, is_wanted: fn(&Expr) -> bool) -> bool {
+    let stop_if = |is_found| if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue };
+    let calls = |expr: &Expr| expr.exists(|part| Ok(is_wanted(part))).map(stop_if);
+    plan.apply_with_subqueries(|node| node.apply_expressions(calls)).is_ok_and(|end| end == TreeNodeRecursion::Stop)
 }
 
 /// The name of a random or external function that `expr` calls.
@@ -91,7 +95,7 @@ pub fn nondeterministic_function(expr: &Expr) -> Option<String> {
     let mut name = None;
     let _ = expr.exists(|part| {
         if let Expr::ScalarFunction(call) = part
-            && (is_external_call(part) || RANDOM.iter().any(|random| is_call(part, random)))
+            && (is_external_call(part) || is_random_call(part))
         {
             name = Some(call.name().to_owned());
         }

@@ -5,13 +5,13 @@
 //! takes its place.
 
 use super::errors::to_datafusion;
-use super::tables::{ColumnDef, TableDef, TableRead, ViewRead};
+use super::tables::{ColumnDef, TableDef, TableRead, ViewDef, ViewRead};
 use crate::text::calls::{call, function_call, hidden};
 use crate::text::types::timestamp_ltz_type;
 use crate::text::walk::{walk, walk_mut};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
 use datafusion_common::tree_node::Transformed;
-use datafusion_common::{Column, DataFusionError, Result, internal_err};
+use datafusion_common::{Column, DataFusionError, Result, TableReference, internal_err};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder, Unnest};
 use datafusion_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
@@ -227,11 +227,21 @@ fn replaced(value: Expr, clock: &Column) -> Result<Expr> {
     replaced.map(|replaced| replaced.data)
 }
 
-/// `plan` with the clock's column, which its sources give, in place of the function.
-pub(crate) fn read_clock_from_sources(plan: LogicalPlan) -> Result<LogicalPlan> {
+/// `plan` with the clock's column, which its sources give, in place of the function. The copies of each CTE in `shared` all get the
+/// column, so that they stay equal.
+pub(crate) fn read_clock_from_sources(plan: LogicalPlan, shared: &[TableReference]) -> Result<LogicalPlan> {
+    let reads = |node: &LogicalPlan| {
+        node.expressions().iter().any(|expr| expr.exists(|part| Ok(is_clock(part))).unwrap_or_default())
+    };
+    let has_readers = !shared.is_empty() && plan.exists(|node| Ok(reads(node)))?;
     let read = rewrite_plan(plan, |node| {
-        let reads = |expr: &Expr| expr.exists(|part| Ok(is_clock(part))).unwrap_or_default();
-        if !node.expressions().iter().any(reads) {
+        if matches!(&node, LogicalPlan::SubqueryAlias(cte) if has_readers && shared.contains(&cte.alias))
+            && let Ok((wider, _)) = widened(&node)
+        {
+            let own = node.schema().columns().into_iter().map(Expr::Column);
+            return LogicalPlanBuilder::from(wider).project(own)?.build().map(Transformed::yes);
+        }
+        if !reads(&node) {
             return Ok(Transformed::no(node));
         }
         let names = NamePreserver::new(&node);
@@ -254,22 +264,38 @@ pub(crate) fn read_clock_from_sources(plan: LogicalPlan) -> Result<LogicalPlan> 
     read.map(|read| read.data)
 }
 
+/// `view` with the clock as its last column.
+pub(crate) fn view_with_clock(view: &ViewDef) -> Result<ViewDef> {
+    let (rows, clock) = widened(&view.plan)?;
+    let columns = view.plan.schema().columns().into_iter().chain([clock]).map(Expr::Column);
+    let plan = LogicalPlanBuilder::from(rows).project(columns)?.build()?;
+    Ok(ViewDef { plan, schema: with_clock(&view.schema), ..*view })
+}
+
 /// `plan` with the clock's column, and that column. A join has the time of its first input, a group that of its last row.
 fn widened(plan: &LogicalPlan) -> Result<(LogicalPlan, Column)> {
     let (wider, clock) = match plan {
         LogicalPlan::TableScan(scan) => {
             let name = scan.table_name.clone();
             let clock = Column::new(Some(name.clone()), CLOCK);
-            if let Some(view) = scan.source.downcast_ref::<ViewRead>() {
-                let (rows, _) = widened(&view.0.plan)?;
-                return Ok((LogicalPlanBuilder::from(rows).alias(name)?.build()?, clock));
-            }
-            let Some(table) = scan.source.downcast_ref::<TableRead>() else { return Err(no_source()) };
-            if table.0.schema.index_of(CLOCK).is_ok() {
+            if scan.source.schema().index_of(CLOCK).is_ok() {
                 return Ok((plan.clone(), clock));
             }
+            if let Some(view) = scan.source.downcast_ref::<ViewRead>() {
+                let rows = match view.0.shares_clock {
+                    true => {
+                        LogicalPlanBuilder::scan(name, Arc::new(ViewRead(Arc::new(view_with_clock(&view.0)?))), None)?
+                    }
+                    false => LogicalPlanBuilder::from(widened(&view.0.plan)?.0).alias(name)?,
+                };
+                return Ok((rows.build()?, clock));
+            }
+            let Some(table) = scan.source.downcast_ref::<TableRead>() else { return Err(no_source()) };
             let table = TableRead(Arc::new(with_clock_column(&table.0)));
             (LogicalPlanBuilder::scan(name, Arc::new(table), None)?.build()?, clock)
+        }
+        LogicalPlan::SubqueryAlias(alias) if alias.schema.has_column_with_unqualified_name(CLOCK) => {
+            (plan.clone(), Column::new(Some(alias.alias.clone()), CLOCK))
         }
         LogicalPlan::SubqueryAlias(alias) => {
             let (rows, _) = widened(&alias.input)?;

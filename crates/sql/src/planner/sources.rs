@@ -235,7 +235,7 @@ impl Planner<'_> {
         let mut stream = reader.stream.clone();
         stream.place = stream.place.filter(|_| self.window_options.places);
         stream.keep_only(self.window_options.carry);
-        let all = || (0..reader.columns.len()).collect();
+        let all = || (0..scan.projected_schema.fields().len()).collect();
         let columns = scan.projection.clone().unwrap_or_else(all).into_iter().map(|column| {
             let place = reader.columns[column].map(Place::Row);
             place.ok_or_else(|| Error::internal(format!("column {column} of {} is not read", scan.table_name)))

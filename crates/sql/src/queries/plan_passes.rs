@@ -15,7 +15,7 @@ pub(crate) mod multiset;
 mod nullable_failures;
 mod optimizer;
 mod quantified;
-mod random_queries;
+pub(crate) mod random_queries;
 pub(crate) mod row_casts;
 mod single_rows;
 mod subqueries;
@@ -59,7 +59,8 @@ pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
     let plan =
         if dialect == Dialect::Flink { arrival::order_aggregates_by_time(plan, catalog.revision)? } else { plan };
     // The hidden call from `replace_clock_calls` becomes a column that the sources add.
-    let plan = clock::read_clock_from_sources(plan)?;
+    let shared = if catalog.revision < Revision::Third { Vec::new() } else { random_queries::repeated_names(&plan)? };
+    let plan = clock::read_clock_from_sources(plan, &shared)?;
     // Windows, OVER and patterns by that column read their tables with a watermark that follows the clock.
     let plan = processing_time::scan_tables_by_clock(plan)?;
     // Flink's windows go by local time, and its sessions are of all rows. Before `localize_results`, which converts other bounds.
@@ -119,7 +120,8 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog) -> Result<LogicalPlan
     // The other operands that Arrow would misread are wrapped. After the rules, which would make no key of such an equality.
     let plan = operands::wrap_operands(plan, catalog.dialect())?;
     // GROUPING SETS, ROLLUP and CUBE become a plain GROUP BY over a copy of each row for each set.
-    grouping_sets::expand_grouping_sets(plan)
+    let has_total_apart = catalog.revision >= Revision::Third && catalog.dialect() != Dialect::Flink;
+    grouping_sets::expand_grouping_sets(plan, has_total_apart)
 }
 
 /// Runs `apply_rules` between the passes that keep expressions that can fail behind their conditions.

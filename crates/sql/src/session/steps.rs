@@ -2,9 +2,10 @@
 
 use super::Session;
 use crate::names::tables::{TableDef, name_by_clock};
-use crate::names::{processing_time, time_zone};
+use crate::names::{clock, processing_time, time_zone};
 use crate::planner::dead_letters::DeadLetters;
 use crate::planner::{Demands, Needs, Planner, Query, Target, collect_lookups, collect_needs};
+use crate::queries::random_queries::RandomCopies;
 use crate::queries::{columns_of, project};
 use crate::text::place::Text;
 use crate::text::settings::Dialect;
@@ -15,6 +16,7 @@ use datafusion_expr::planner::ContextProvider;
 use highwater_connector::bad::ON_ERROR;
 use highwater_connector::{self as connector, CONNECTOR, Changes, SinkInput};
 use highwater_core::error::{Error, Result};
+use highwater_functions::volatile::has_random_values;
 use highwater_plan::Connectors;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::{Action, Plan, Zone};
@@ -86,7 +88,11 @@ impl Session<'_> {
             // each round meets more demands for the positions of rows, and a pipeline has only so many
             match steps.planner.demands.next_round() {
                 Some(next) => demands = next,
-                None => return steps.finish(&read.columns, &written, failed),
+                None => {
+                    let mut plan = steps.finish(&read.columns, &written, failed)?;
+                    plan.warnings.extend(self.unshared_random_values(queries, &views).map_err(from_datafusion)?);
+                    return Ok(plan);
+                }
             }
         }
     }
@@ -100,6 +106,10 @@ impl Session<'_> {
             if !view.shared {
                 continue;
             }
+            // the column after the view's own is the clock
+            let with_clock = needed.contains(&view.schema.fields().len()).then(|| clock::view_with_clock(view));
+            let with_clock = with_clock.transpose().map_err(from_datafusion)?;
+            let view = with_clock.as_ref().unwrap_or(view);
             let columns: Vec<Column> = columns_of(&view.plan).collect();
             let wanted = needed.iter().map(|index| Expr::Column(columns[*index].clone())).collect();
             let plan = project(view.plan.clone(), wanted).and_then(|plan| self.queries().optimize(plan));
@@ -110,6 +120,26 @@ impl Session<'_> {
         }
         views.reverse();
         Ok(views)
+    }
+
+    /// A warning for each view, and each CTE of a statement, whose readers get different random values.
+    fn unshared_random_values(
+        &self,
+        queries: &[Query],
+        views: &[SharedView],
+    ) -> datafusion_common::Result<Vec<String>> {
+        let is_view = |name: &str| self.catalog.views.contains_key(name);
+        let is_cte = |name: &str| !is_view(name) && self.reads.get(name).is_some_and(|reads| *reads > 1);
+        let (mut of_views, mut warnings) = (RandomCopies::default(), Vec::new());
+        views.iter().try_for_each(|view| of_views.add(view.name, &view.plan, false))?;
+        let plans = queries.iter().map(|query| &query.plan).chain(views.iter().map(|view| &view.plan));
+        for plan in plans.filter(|plan| has_random_values(plan)) {
+            of_views.add_all(plan, &is_view, false)?;
+            let mut of_ctes = RandomCopies::default();
+            of_ctes.add_all(plan, &is_cte, false)?;
+            warnings.extend(of_ctes.warnings());
+        }
+        Ok(of_views.warnings().chain(warnings).collect())
     }
 
     /// An error for each option of a table that neither reading nor writing has used.

@@ -18,7 +18,8 @@ use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::planner::ContextProvider;
 use highwater_connector as connector;
 use highwater_core::error::{Error, Result};
-use highwater_functions::volatile::calls_external;
+use highwater_functions::volatile::{calls_external, has_random_values};
+use highwater_plan::Revision;
 use sqlparser::ast::{self, Ident};
 use sqlparser::tokenizer::{Location, Span};
 use std::collections::BTreeSet;
@@ -75,7 +76,9 @@ impl Session<'_> {
             && is_repeatable(&plan);
         let is_read_twice = self.reads.get(&name).is_some_and(|reads| *reads > 1);
         let shared = is_read_twice && ((!has_open_windows(&plan) && !needs_time) || calls_external(&plan));
-        self.catalog.views.insert(name.clone(), Arc::new(ViewDef { plan, schema, shared, start }));
+        let shares_clock =
+            shared && self.catalog.revision >= Revision::Third && (has_random_values(&plan) || calls_external(&plan));
+        self.catalog.views.insert(name.clone(), Arc::new(ViewDef { plan, schema, shared, shares_clock, start }));
         self.views.retain(|known| *known != name);
         self.views.push(name);
         Ok(view.materialized.then_some(view.name))

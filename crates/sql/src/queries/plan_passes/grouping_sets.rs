@@ -1,23 +1,29 @@
 //! Rewrites GROUP BY with several grouping sets to a plain GROUP BY. Each row comes once for each set, with NULL for the keys that are
 //! not in the set. The number of the set is one more key.
+//!
+//! The empty set can be an aggregate of its own instead. Like any without keys, that has a result also if there are no rows.
 
+use crate::names::late;
+use crate::queries::columns_of;
+use arrow::datatypes::DataType;
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, Result, ScalarValue, plan_err};
 use datafusion_expr::expr::GroupingSet;
 use datafusion_expr::logical_plan::{Aggregate, LogicalPlan};
 use datafusion_expr::utils::grouping_set_to_exprlist;
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlanBuilder};
+use datafusion_functions_aggregate::count::count_all;
 use highwater_plan::expr::tree::Tree;
 use std::sync::Arc;
 
 /// Limit of keys in a CUBE, which has a set for each choice of them.
 const CUBE_KEYS_MAX: usize = 12;
 
-/// Rewrites all grouping sets in `plan`.
-pub(super) fn expand_grouping_sets(plan: LogicalPlan) -> Result<LogicalPlan> {
+/// Rewrites all grouping sets in `plan`; the empty one to an aggregate without keys if `has_total_apart`.
+pub(super) fn expand_grouping_sets(plan: LogicalPlan, has_total_apart: bool) -> Result<LogicalPlan> {
     let expanded = plan.transform_up(|node| match node {
         LogicalPlan::Aggregate(aggregate) if matches!(aggregate.group_expr.as_slice(), [Expr::GroupingSet(_)]) => {
-            expanded(&aggregate).map(Transformed::yes)
+            expanded(&aggregate, has_total_apart).map(Transformed::yes)
         }
         other => Ok(Transformed::no(other)),
     });
@@ -40,43 +46,43 @@ fn sets_of(set: &GroupingSet) -> Result<Vec<Vec<Expr>>> {
     })
 }
 
-fn expanded(aggregate: &Aggregate) -> Result<LogicalPlan> {
+fn expanded(aggregate: &Aggregate, has_total_apart: bool) -> Result<LogicalPlan> {
     let [Expr::GroupingSet(set)] = aggregate.group_expr.as_slice() else {
         return plan_err!("grouping sets cannot be combined with other expressions in GROUP BY");
     };
     let keys: Vec<Expr> = grouping_set_to_exprlist(&aggregate.group_expr)?.into_iter().cloned().collect();
     let sets = sets_of(set)?;
-    let input = &aggregate.input;
-    let columns: Vec<Column> = input.schema().iter().map(Column::from).collect();
-    let id_type = Aggregate::grouping_id_type(keys.len(), 0);
-    let mut all: Option<LogicalPlanBuilder> = None;
     for (number, set) in sets.iter().enumerate() {
         if sets[..number].iter().any(|other| other.len() == set.len() && set.iter().all(|key| other.contains(key))) {
             return plan_err!("a GROUP BY has the same grouping set twice");
         }
-        let id = keys.iter().fold(0_u64, |id, key| id << 1 | u64::from(!set.contains(key)));
-        let id = Expr::Literal(ScalarValue::UInt64(Some(id)).cast_to(&id_type)?, None);
-        let mut exprs: Vec<Expr> = columns
-            .iter()
-            .enumerate()
-            .map(|(n, column)| Expr::Column(column.clone()).alias(format!("__c{n}")))
-            .collect();
-        for (n, key) in keys.iter().enumerate() {
-            let value = match set.contains(key) {
-                true => key.clone(),
-                false => Expr::Literal(ScalarValue::try_from(key.get_type(input.schema())?)?, None),
-            };
-            exprs.push(value.alias(format!("__k{n}")));
-        }
-        exprs.push(id.alias("__set"));
-        let rows = LogicalPlanBuilder::new_from_arc(Arc::clone(input)).project(exprs)?;
-        all = Some(match all {
-            None => rows,
-            Some(all) => all.union(rows.build()?)?,
-        });
     }
-    let Some(all) = all else { return plan_err!("a GROUP BY has no grouping set") };
-    let all = all.build()?;
+    // without the empty set the others could be grouped as windows, which drop late rows
+    let is_time = |key: &Expr| matches!(key.get_type(aggregate.input.schema()), Ok(DataType::Timestamp(..)));
+    let is_apart = has_total_apart && !(keys.iter().any(is_time) && late::has_windows(&aggregate.input));
+    let (total, sets): (Vec<_>, Vec<_>) = sets.into_iter().partition(|set| is_apart && set.is_empty());
+    let parts = [
+        (!sets.is_empty()).then(|| grouped(aggregate, &keys, &sets)),
+        (!total.is_empty()).then(|| grand_total(aggregate, &keys)),
+    ];
+    let all = union_of(parts.into_iter().flatten())?;
+    let named = aggregate.schema.iter().zip(columns_of(&all));
+    let named: Vec<Expr> = named
+        .map(|((qualifier, field), column)| Expr::Column(column).alias_qualified(qualifier.cloned(), field.name()))
+        .collect();
+    LogicalPlanBuilder::from(all).project(named)?.build()
+}
+
+/// The groups of all `sets`, with the columns of `aggregate`.
+fn grouped(aggregate: &Aggregate, keys: &[Expr], sets: &[Vec<Expr>]) -> Result<LogicalPlan> {
+    let columns: Vec<Column> = columns_of(&aggregate.input).collect();
+    let copy = |set: &Vec<Expr>| {
+        let copied =
+            columns.iter().enumerate().map(|(n, column)| Expr::Column(column.clone()).alias(format!("__c{n}")));
+        let exprs: Vec<Expr> = copied.chain(keys_of_set(aggregate, keys, set)?).collect();
+        LogicalPlanBuilder::new_from_arc(Arc::clone(&aggregate.input)).project(exprs)?.build()
+    };
+    let all = union_of(sets.iter().map(copy))?;
     let column = |place: usize| Expr::Column(Column::from(all.schema().qualified_field(place)));
     let moved = |call: &Expr| {
         call.clone().transform_up(|part| match &part {
@@ -89,10 +95,36 @@ fn expanded(aggregate: &Aggregate) -> Result<LogicalPlan> {
     };
     let calls = aggregate.aggr_expr.iter().map(|call| moved(call).map(|call| call.data)).collect::<Result<Vec<_>>>()?;
     let group: Vec<Expr> = (columns.len()..=columns.len() + keys.len()).map(column).collect();
-    let grouped = LogicalPlanBuilder::from(all.clone()).aggregate(group, calls)?.build()?;
-    let named = aggregate.schema.iter().zip(grouped.schema().iter().map(Column::from));
-    let named: Vec<Expr> = named
-        .map(|((qualifier, field), column)| Expr::Column(column).alias_qualified(qualifier.cloned(), field.name()))
-        .collect();
-    LogicalPlanBuilder::from(grouped).project(named)?.build()
+    LogicalPlanBuilder::from(all.clone()).aggregate(group, calls)?.build()
+}
+
+/// The one group of the empty set, with the columns of `aggregate`.
+fn grand_total(aggregate: &Aggregate, keys: &[Expr]) -> Result<LogicalPlan> {
+    // without a call it would have no column
+    let calls = if aggregate.aggr_expr.is_empty() { vec![count_all()] } else { aggregate.aggr_expr.clone() };
+    let total = LogicalPlan::Aggregate(Aggregate::try_new(Arc::clone(&aggregate.input), Vec::new(), calls)?);
+    let results = columns_of(&total).take(aggregate.aggr_expr.len()).map(Expr::Column);
+    let exprs: Vec<Expr> = keys_of_set(aggregate, keys, &[])?.into_iter().chain(results).collect();
+    LogicalPlanBuilder::from(total).project(exprs)?.build()
+}
+
+/// The values of all `keys` in `set`, and its number.
+fn keys_of_set(aggregate: &Aggregate, keys: &[Expr], set: &[Expr]) -> Result<Vec<Expr>> {
+    let mut exprs = Vec::new();
+    for (n, key) in keys.iter().enumerate() {
+        let value = match set.contains(key) {
+            true => key.clone(),
+            false => Expr::Literal(ScalarValue::try_from(key.get_type(aggregate.input.schema())?)?, None),
+        };
+        exprs.push(value.alias(format!("__k{n}")));
+    }
+    let id = keys.iter().fold(0_u64, |id, key| id << 1 | u64::from(!set.contains(key)));
+    let id = ScalarValue::UInt64(Some(id)).cast_to(&Aggregate::grouping_id_type(keys.len(), 0))?;
+    exprs.push(Expr::Literal(id, None).alias("__set"));
+    Ok(exprs)
+}
+
+fn union_of(mut parts: impl Iterator<Item = Result<LogicalPlan>>) -> Result<LogicalPlan> {
+    let Some(first) = parts.next() else { return plan_err!("a GROUP BY has no grouping set") };
+    parts.try_fold(first?, |all, part| LogicalPlanBuilder::from(all).union(part?)?.build())
 }
