@@ -336,6 +336,7 @@ fn only_rows_whose_order_is_needed_carry_positions() {
             newest("seen"),
             format!("SET 'dialect' = 'flink'; {}", newest("ts")),
             format!("INSERT INTO out {}", EACH_SCAN[7]),
+            "SET 'dialect' = 'flink'; SELECT last_value(step) FROM scans JOIN (SELECT DISTINCT depot FROM depots) AS d USING (depot) GROUP BY id".into(),
         ] {
             assert_eq!(with_positions(&statements), ["scans"], "{statements}");
         }

@@ -451,6 +451,18 @@ fn a_table_is_corrected_from_the_state_that_it_shared_with_a_query_that_stays() 
 }
 
 #[test]
+fn a_table_is_corrected_from_a_dropped_state_when_its_query_becomes_that_of_another() {
+    let counts = |rows: &str| format!("SELECT user_id, count(*) FROM {rows} GROUP BY user_id");
+    let large = "events WHERE amount > 5";
+    let statements = |rows| keyed("t", &counts(large)) + &keyed("t2", &counts(rows));
+    let mut world = World::new();
+    world.run(&statements("events"), StartOptions::default(), &[(1, 1), (2, 1), (2, 9)]).stop();
+    let options = with(|options| (options.drop_state, options.recompute) = (true, true));
+    world.run(&statements(large), options, &[(3, 9)]).stop();
+    assert_eq!(world.tables["t2"].rows(), ["2 1", "3 1"]);
+}
+
+#[test]
 fn a_new_keyed_table_looks_rows_up_in_state_without_positions() {
     let mut world = World::new();
     world.change_users(&[(1, Some((1, 10))), (2, Some((2, 10))), (1, Some((3, 10)))]);
@@ -469,8 +481,10 @@ fn a_copy_deletes_a_row_from_before_its_changes_began() {
     let filled = [("1", "1 5"), ("2", "2 5"), ("3", "3 5")].map(|(key, row)| (key.to_owned(), row.to_owned()));
     world.tables.insert("t".into(), KeyedTable(Arc::new(Mutex::new(filled.into()))));
     world.change_users(&[(1, None), (2, Some((6, 0))), (2, None), (4, Some((7, 0)))]);
-    let run = world.start(&keyed("t", "SELECT id, team FROM users"), StartOptions::default());
-    wait_for_rows(&run, "source users", 4);
+    // Debezium fills a deletion's other columns with blank values
+    world.append("users.json", "{\"op\":\"d\",\"before\":{\"id\":5,\"team\":0}}\n");
+    let run = world.start(&keyed("t", "SELECT id, 42 / team FROM users"), StartOptions::default());
+    wait_for_rows(&run, "source users", 5);
     run.stop();
-    assert_eq!(world.tables["t"].rows(), ["3 5", "4 7"]);
+    assert_eq!(world.tables["t"].rows(), ["3 5", "4 6"]);
 }

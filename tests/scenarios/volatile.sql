@@ -25,6 +25,9 @@ CREATE TABLE clocked (x BIGINT) WITH ('connector' = 'memory');
 INSERT INTO clocked WITH w AS (SELECT x, uuid() AS id FROM arrivals)
 SELECT x FROM (SELECT id, now() AS seen FROM w) AS s JOIN w USING (id) WHERE seen IS NOT NULL AND seen >= TIMESTAMP '1970-01-01 00:00:00';
 
+INSERT INTO clocked WITH z AS (SELECT x, uuid() AS id FROM arrivals), w AS (SELECT * FROM z WHERE now() >= TIMESTAMP '1970-01-01 00:00:00')
+SELECT 100 * x FROM w WHERE id IN (SELECT id FROM w WHERE now() >= TIMESTAMP '1970-01-01 00:00:00');
+
 CREATE VIEW labelled AS SELECT x, uuid() AS id FROM arrivals;
 INSERT INTO clocked SELECT 10 * x FROM (SELECT id FROM labelled WHERE now() >= TIMESTAMP '1970-01-01 00:00:00') AS s JOIN labelled USING (id);
 
@@ -61,4 +64,4 @@ TEST 'a reader that uses the clock gets the random values of the others';
 
 INSERT INTO arrivals VALUES (1), (2);
 END;
-ASSERT TABLE clocked IS VALUES (1), (2), (10), (20);
+ASSERT TABLE clocked IS VALUES (1), (2), (10), (20), (100), (200);

@@ -70,23 +70,28 @@ pub fn is_external_call(expr: &Expr) -> bool {
     matches!(expr, Expr::ScalarFunction(call) if ScalarFunction::as_external(&call.func).is_some())
 }
 
+/// True if `expr` calls an external function.
+pub fn has_external_call(expr: &Expr) -> bool {
+    expr.exists(|part| Ok(is_external_call(part))).unwrap_or_default()
+}
+
 /// True if `plan` or one of its subqueries calls an external function.
 pub fn calls_external(plan: &LogicalPlan) -> bool {
-    has_call(plan, is_external_call)
+    has_expression(plan, has_external_call)
 }
 
 /// True if `plan` or one of its subqueries calls `random` or `uuid`.
 pub fn has_random_values(plan: &LogicalPlan) -> bool {
-    has_call(plan, is_random_call)
+    has_expression(plan, calls_random)
 }
 
 fn is_random_call(expr: &Expr) -> bool {
     RANDOM.iter().any(|name| is_call(expr, name))
 }
 
-fn has_call(plan: &LogicalPlan, is_wanted: fn(&Expr) -> bool) -> bool {
+fn has_expression(plan: &LogicalPlan, is_wanted: fn(&Expr) -> bool) -> bool {
     let stop_if = |is_found| if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue };
-    let calls = |expr: &Expr| expr.exists(|part| Ok(is_wanted(part))).map(stop_if);
+    let calls = |expr: &Expr| Ok(stop_if(is_wanted(expr)));
     plan.apply_with_subqueries(|node| node.apply_expressions(calls)).is_ok_and(|end| end == TreeNodeRecursion::Stop)
 }
 

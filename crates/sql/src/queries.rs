@@ -157,7 +157,12 @@ impl<'a> Queries<'a> {
 
     /// Coerces types in `plan` and optimises it.
     pub fn optimize(&self, plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
-        plan_passes::optimize_plan(plan, self.catalog)
+        self.optimize_for(plan, false)
+    }
+
+    /// As [`Queries::optimize`], for aggregates that may `emit_final` results only.
+    pub fn optimize_for(&self, plan: LogicalPlan, emit_final: bool) -> datafusion_common::Result<LogicalPlan> {
+        plan_passes::optimize_plan(plan, self.catalog, emit_final)
     }
 
     /// The columns that `plan` has once its types are coerced. Until then a UNION or a CASE has the type of its first part.

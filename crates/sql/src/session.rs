@@ -1,6 +1,7 @@
 //! Processes statements in order: declarations, settings and queries, and then the steps of the whole pipeline.
 
 pub(crate) mod casing;
+mod copies;
 pub(crate) mod functions;
 pub(crate) mod inserts;
 pub(crate) mod mirrors;

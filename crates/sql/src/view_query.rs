@@ -251,7 +251,9 @@ impl Session<'_> {
         // a sink's columns need distinct names
         let numbered = columns_of(&plan).enumerate().map(|(n, column)| Expr::Column(column).alias(format!("c{n}")));
         let numbered = numbered.collect();
-        let plan = project(plan, numbered).and_then(|plan| self.queries().optimize(plan)).and_then(with_empty_values);
+        let plan = project(plan, numbered)
+            .and_then(|plan| self.queries().optimize_for(plan, true))
+            .and_then(with_empty_values);
         let plan =
             plan.map_err(|error| self.queries().located(error, &self.queries().with_rewritten_syntax(query), start))?;
         let table = printed(&plan, 0, &NameCasing::default());

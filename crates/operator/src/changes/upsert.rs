@@ -281,10 +281,11 @@ impl Upsert {
     /// Makes the changelog of `changes`: rows with weights, taken from the old rows `before` and the epoch's `rows`.
     fn changelog(&self, changes: &[Change], before: &[ArrayRef], rows: &Batch) -> Result<Batch> {
         let old_rows = before.first().map_or(0, |column| column.len()) as u32;
-        let (mut picks, mut weights) = (Vec::new(), Vec::new());
+        let (mut picks, mut weights, mut forwarded) = (Vec::new(), Vec::new(), Vec::new());
         for change in changes {
             picks.extend(change.before);
             weights.extend(change.before.map(|_| -1));
+            forwarded.extend(change.forwarded.map(|_| picks.len()));
             picks.extend(change.forwarded.map(|row| old_rows + row));
             weights.extend(change.forwarded.map(|_| -1));
             for row in &change.between {
@@ -294,12 +295,18 @@ impl Upsert {
             picks.extend(change.after.map(|row| old_rows + row));
             weights.extend(change.after.map(|_| 1));
         }
-        let (count, picks) = (picks.len(), UInt32Array::from(picks));
-        let column = |(n, now): (usize, &ArrayRef)| match before.get(n) {
-            Some(then) => {
-                take(&concat(&[then.as_ref(), now.as_ref()]).map_err(from_arrow)?, &picks, None).map_err(from_arrow)
+        let (count, of_key) = (picks.len(), UInt32Array::from(picks));
+        // a forwarded deletion has only its key: its other values may be placeholders, on which a projection would fail
+        let is_known = |row| forwarded.binary_search(&row).is_err();
+        let nulls = (!forwarded.is_empty()).then(|| (0..count).map(is_known).collect());
+        let of_values = UInt32Array::new(of_key.values().clone(), nulls);
+        let column = |(n, now): (usize, &ArrayRef)| {
+            let picks = if self.key.contains(&n) { &of_key } else { &of_values };
+            match before.get(n) {
+                Some(then) => take(&concat(&[then.as_ref(), now.as_ref()]).map_err(from_arrow)?, picks, None),
+                None => take(now, picks, None),
             }
-            None => take(now, &picks, None).map_err(from_arrow),
+            .map_err(from_arrow)
         };
         let mut columns =
             rows.columns()[..rows.num_columns() - 1].iter().enumerate().map(column).collect::<Result<Vec<_>>>()?;

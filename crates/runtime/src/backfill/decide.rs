@@ -203,18 +203,21 @@ impl Decider<'_> {
             return Ok(());
         }
         let (is_outdated, follows_new_changelog) = (stored.rows != lineage.rows, self.follows_new_changelog(id));
+        let can_delete = self.can_delete_former_keys(id, sink);
+        let has_state = |before: StepId| !holds_rows(&self.plan.steps[before]) || !self.is_new(before);
         let known = KnownKeys {
             keys: sink.replaces_by_key() && stored.keys == lineage.keys,
-            keys_of_state: stored.keys_of_state == lineage.keys_of_state && self.can_delete_former_keys(id, sink, None),
+            keys_of_state: can_delete
+                && stored.keys_of_state == lineage.keys_of_state
+                && back_to_state(self.plan, id).all(has_state),
         };
         if is_outdated && self.options.recompute {
             let supplies = self.suppliers.of_inputs(id)?;
-            let shared = self.formerly_shared_state(id, sink, &stored);
             match supplies.gone() {
                 Some(gone) => self.refuse_recomputing(id, gone),
                 None if known.keys => self.fill(id, &supplies, "is written again"),
-                None if known.keys_of_state || shared.is_some() => {
-                    self.decision.shared_states.extend(shared);
+                None if can_delete && let Some(states) = self.former_states(id, &stored) => {
+                    self.decision.former_states.extend(states);
                     self.decision.backfill.corrected.insert(id);
                     self.fill(id, &supplies, "loses the rows of the old query, and is written again");
                 }
@@ -315,32 +318,35 @@ impl Decider<'_> {
             && back_to_state(plan, id).any(|before| self.filled.contains(&before))
     }
 
-    /// The new step before `sink`, step `id`, with the state that gave the sink its `stored` keys and now belongs to another query.
-    fn formerly_shared_state(&self, id: StepId, sink: &SinkStep, stored: &StoredLineage) -> Option<(StepId, String)> {
-        let plan = self.plan;
-        let new = back_to_state(plan, id).find(|before| holds_rows(&plan.steps[*before]) && self.is_new(*before))?;
-        if !self.can_delete_former_keys(id, sink, Some(new)) {
-            return None;
-        }
-        let identity = plan.identities().into_iter().find(|identity| identity.step == new)?;
-        let gave_keys = |state: &String| {
-            let states = self.states.clone().into_iter().chain([(new, state.clone())]).collect();
-            lineages_with(plan, &states)[&id].keys_of_state == stored.keys_of_state
-        };
-        let fitting = self.suppliers.manifest.steps.iter().filter(|state| identity.takes(&state.identity));
-        let state = fitting.map(|state| state.name.clone()).find(gave_keys)?;
+    /// The last steps with state before sink `id`, each with the state from which the sink has got its `stored` keys. One of them may have had
+    /// another state than it has now: one that is dropped, or that the old query shared with another.
+    fn former_states(&self, id: StepId, stored: &StoredLineage) -> Option<BTreeMap<StepId, String>> {
+        let (plan, states) = (self.plan, &self.suppliers.manifest.steps);
+        let last: BTreeSet<StepId> =
+            back_to_state(plan, id).filter(|before| holds_rows(&plan.steps[*before])).collect();
+        let own: BTreeMap<StepId, String> =
+            last.iter().filter_map(|step| Some((*step, self.states.get(step)?.clone()))).collect();
+        let identities = plan.identities();
+        let others = identities.iter().filter(|identity| last.contains(&identity.step)).flat_map(|identity| {
+            let fitting = states.iter().filter(|state| identity.takes(&state.identity));
+            fitting.map(|state| own.clone().into_iter().chain([(identity.step, state.name.clone())]).collect())
+        });
         // a step restores one state, also if it feeds several sinks
-        self.decision.shared_states.get(&new).is_none_or(|chosen| *chosen == state).then_some((new, state))
+        let is_free =
+            |step: &StepId, state: &String| self.decision.former_states.get(step).is_none_or(|chosen| chosen == state);
+        [own.clone()].into_iter().chain(others).find(|former: &BTreeMap<StepId, String>| {
+            former.len() == last.len()
+                && former.iter().all(|(step, state)| is_free(step, state))
+                && lineages_with(plan, former)[&id].keys_of_state == stored.keys_of_state
+        })
     }
 
-    /// True if `sink`, step `id`, can delete keys, and its rows follow from stored state alone. Step `sharing` counts as stored.
-    fn can_delete_former_keys(&self, id: StepId, sink: &SinkStep, sharing: Option<StepId>) -> bool {
+    /// True if `sink`, step `id`, can delete keys, and its rows follow from state alone.
+    fn can_delete_former_keys(&self, id: StepId, sink: &SinkStep) -> bool {
         let gives_former_rows = |before: StepId| {
             let step = &self.plan.steps[before];
             match &step.action {
-                _ if holds_rows(step) => {
-                    has_results_in_state(step) && !step.forgets() && (!self.is_new(before) || sharing == Some(before))
-                }
+                _ if holds_rows(step) => has_results_in_state(step) && !step.forgets(),
                 Action::Transform(stages) => !stages.iter().any(is_volatile),
                 Action::Source(_) | Action::Lookup(_) | Action::LateRows { .. } => false,
                 _ => true,

@@ -16,8 +16,8 @@ pub struct Decision {
     pub pasts: BTreeMap<StepId, String>,
     /// The steps whose stored state is replaced.
     pub(super) recomputed: BTreeSet<StepId>,
-    /// New steps before corrected sinks, each with the state that the old query shared with another query.
-    pub(super) shared_states: BTreeMap<StepId, String>,
+    /// The last steps with state before corrected sinks, each with the state that the old query had in its place.
+    pub(super) former_states: BTreeMap<StepId, String>,
     /// The steps that go on with other rows than their queries give, each with that in words.
     pub outdated: BTreeMap<StepId, String>,
     /// The reasons why the plan may not run.
@@ -39,8 +39,8 @@ impl Decision {
 
     /// Takes their state from those of `matches` that are computed again. The sinks to correct need it once more, from `manifest`.
     pub fn apply(&mut self, plan: &Plan, manifest: &Manifest, matches: &mut [Match]) {
-        let shared = self.shared_states.iter().map(|(id, state)| (plan.steps[*id].name.clone(), state.clone()));
-        let former = || (manifest.clone(), state_names(manifest, matches).into_iter().chain(shared).collect());
+        let former_states = self.former_states.iter().map(|(id, state)| (plan.steps[*id].name.clone(), state.clone()));
+        let former = || (manifest.clone(), state_names(manifest, matches).into_iter().chain(former_states).collect());
         self.backfill.former = (!self.backfill.corrected.is_empty()).then(former);
         for matched in matches.iter_mut().filter(|matched| matched.verdict == Verdict::Kept) {
             if self.recomputed.iter().any(|id| plan.steps[*id].name == matched.step) {

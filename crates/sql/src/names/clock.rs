@@ -10,7 +10,7 @@ use crate::text::calls::{call, function_call, hidden};
 use crate::text::types::timestamp_ltz_type;
 use crate::text::walk::{walk, walk_mut};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
-use datafusion_common::tree_node::Transformed;
+use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, DataFusionError, Result, TableReference, internal_err};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder, Unnest};
@@ -233,7 +233,8 @@ pub(crate) fn read_clock_from_sources(plan: LogicalPlan, shared: &[TableReferenc
     let reads = |node: &LogicalPlan| {
         node.expressions().iter().any(|expr| expr.exists(|part| Ok(is_clock(part))).unwrap_or_default())
     };
-    let has_readers = !shared.is_empty() && plan.exists(|node| Ok(reads(node)))?;
+    let find = |node: &LogicalPlan| Ok(if reads(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
+    let has_readers = !shared.is_empty() && plan.apply_with_subqueries(find)? == TreeNodeRecursion::Stop;
     let read = rewrite_plan(plan, |node| {
         if matches!(&node, LogicalPlan::SubqueryAlias(cte) if has_readers && shared.contains(&cte.alias))
             && let Ok((wider, _)) = widened(&node)
@@ -282,7 +283,7 @@ fn widened(plan: &LogicalPlan) -> Result<(LogicalPlan, Column)> {
                 return Ok((plan.clone(), clock));
             }
             if let Some(view) = scan.source.downcast_ref::<ViewRead>() {
-                let rows = match view.0.shares_clock {
+                let rows = match view.0.keeps_values {
                     true => {
                         LogicalPlanBuilder::scan(name, Arc::new(ViewRead(Arc::new(view_with_clock(&view.0)?))), None)?
                     }
@@ -294,8 +295,10 @@ fn widened(plan: &LogicalPlan) -> Result<(LogicalPlan, Column)> {
             let table = TableRead(Arc::new(with_clock_column(&table.0)));
             (LogicalPlanBuilder::scan(name, Arc::new(table), None)?.build()?, clock)
         }
-        LogicalPlan::SubqueryAlias(alias) if alias.schema.has_column_with_unqualified_name(CLOCK) => {
-            (plan.clone(), Column::new(Some(alias.alias.clone()), CLOCK))
+        LogicalPlan::SubqueryAlias(_) | LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_)
+            if let Ok(clock) = plan.schema().qualified_field_with_unqualified_name(CLOCK) =>
+        {
+            (plan.clone(), Column::from(clock))
         }
         LogicalPlan::SubqueryAlias(alias) => {
             let (rows, _) = widened(&alias.input)?;

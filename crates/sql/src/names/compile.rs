@@ -3,13 +3,13 @@
 use arrow::datatypes::{DataType, Schema};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, ScalarValue};
-use datafusion_expr::Expr as Logical;
 use datafusion_expr::execution_props::ExecutionProps;
 use datafusion_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion_expr::{Expr as Logical, LogicalPlan};
 use datafusion_physical_expr::aggregate::LoweredAggregateBuilder;
 use datafusion_physical_expr::{create_physical_expr, expressions as physical};
 use highwater_core::error::{Error, Result};
-use highwater_functions::volatile::{nondeterministic_function, reads_watermark, unsupported_context};
+use highwater_functions::volatile::{calls_external, nondeterministic_function, reads_watermark, unsupported_context};
 use highwater_plan::expr::tree::Tree;
 use highwater_plan::expr::{AggregateCall, Expr, from_datafusion};
 use std::sync::Arc;
@@ -20,14 +20,25 @@ pub(crate) fn compile(expr: &Logical, schema: &DFSchema, rows: &Schema) -> Resul
     compile_with_random(expr, schema, rows)
 }
 
+fn subquery_of(expr: &Logical) -> Option<&LogicalPlan> {
+    match expr {
+        Logical::ScalarSubquery(query) => Some(&query.subquery),
+        Logical::InSubquery(search) => Some(&search.subquery.subquery),
+        Logical::Exists(exists) => Some(&exists.subquery.subquery),
+        _ => None,
+    }
+}
+
 /// As [`compile`], for an expression that is evaluated only once for each row, and so may call random functions.
 pub(crate) fn compile_with_random(expr: &Logical, schema: &DFSchema, rows: &Schema) -> Result<Expr> {
     if reads_watermark(expr) {
         return Err(unsupported_context("current_watermark"));
     }
-    let is_subquery =
-        |part: &Logical| Ok(matches!(part, Logical::ScalarSubquery(_) | Logical::InSubquery(_) | Logical::Exists(_)));
-    if expr.exists(is_subquery).map_err(from_datafusion)? {
+    if expr.exists(|part| Ok(subquery_of(part).is_some_and(calls_external))).map_err(from_datafusion)? {
+        return Err(Error::invalid("a function in Python cannot be called here, in a correlated subquery")
+            .help("call it in a subquery in FROM or in a view, and use that column here"));
+    }
+    if expr.exists(|part| Ok(subquery_of(part).is_some())).map_err(from_datafusion)? {
         return Err(Error::invalid("this correlated subquery is not supported")
             .help("use the outer query's columns only in equalities in the subquery's WHERE, or write it as a JOIN"));
     }

@@ -17,10 +17,13 @@ use highwater_plan::expr::tree::Tree;
 use highwater_plan::type_name;
 use std::sync::Arc;
 
-/// `plan` with the plans of its views in place of their names.
+/// `plan` with the plans of its views in place of their names. A view without windows stays if a copy would have other values.
 pub(crate) fn with_own_views(plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
     let own = plan.transform_down(|part| match &part {
         LogicalPlan::TableScan(scan) => match scan.source.downcast_ref::<ViewRead>() {
+            Some(view) if view.0.keeps_values && !has_windows(&with_own_views(view.0.plan.clone())?) => {
+                Ok(Transformed::no(part))
+            }
             Some(view) => {
                 let plan = LogicalPlanBuilder::from(view.0.plan.clone()).alias(scan.table_name.clone())?;
                 Ok(Transformed::yes(plan.build()?))

@@ -48,15 +48,18 @@ pub(crate) struct Demands {
     met: HashSet<Demand>,
     /// Those that have come up in this round.
     pub(super) unmet: HashSet<Demand>,
-    /// For joins whose results are ordered by one side alone: the other side. The first round finds them, before any rows carry positions.
+    /// For joins whose results are ordered by one side alone: the other side.
     unordered_sides: HashMap<Join, usize>,
+    /// True if this round has asked one of these for positions before it was known.
+    has_excess: bool,
 }
 
 impl Demands {
     /// The demands that the next round has to meet; None if this round has met all.
     pub fn next_round(&self) -> Option<Demands> {
-        let next = || Demands { met: &self.met | &self.unmet, unmet: HashSet::new(), ..self.clone() };
-        (!self.unmet.is_empty()).then(next)
+        let met = if self.has_excess { self.met.clone() } else { &self.met | &self.unmet };
+        let next = Demands { met, unordered_sides: self.unordered_sides.clone(), ..Demands::default() };
+        (self.has_excess || !self.unmet.is_empty()).then_some(next)
     }
 
     pub(super) fn is_met(&self, demand: &Demand) -> bool {
@@ -231,7 +234,8 @@ impl Planner<'_> {
         let is_unique = key_fit(&self.steps, streams[side].base, &spec.sides[side].keys) == KeyFit::Unique;
         let breaks_ties = spec.kind == JoinKind::Full || (spec.kind.gives_pairs() && !is_unique);
         if !breaks_ties && self.settings.revision() >= Revision::Third {
-            self.demands.unordered_sides.insert(join.clone(), side);
+            let is_news = self.demands.unordered_sides.insert(join.clone(), side).is_none();
+            self.demands.has_excess |= is_news && self.window_options.carry != Carry::Nothing;
         }
     }
 

@@ -71,13 +71,13 @@ pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
 }
 
 /// The second half: brings the plan into the forms that the planner lowers to steps.
-pub(super) fn optimize_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<LogicalPlan> {
-    let optimize = |plan| apply_second_half(plan, catalog);
+pub(super) fn optimize_plan(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> Result<LogicalPlan> {
+    let optimize = |plan| apply_second_half(plan, catalog, emit_final);
     // A CTE with random values and several references is optimised separately, so that it is evaluated once.
     if catalog.revision < Revision::Third { optimize(plan) } else { random_queries::optimize_apart(plan, &optimize) }
 }
 
-fn apply_second_half(plan: LogicalPlan, catalog: &Catalog) -> Result<LogicalPlan> {
+fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> Result<LogicalPlan> {
     let options = catalog.options();
     let settings = optimizer::OptimizerSettings::new(options, catalog.revision);
     // Implicit casts become explicit. First: the next passes read the types of operands.
@@ -120,8 +120,7 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog) -> Result<LogicalPlan
     // The other operands that Arrow would misread are wrapped. After the rules, which would make no key of such an equality.
     let plan = operands::wrap_operands(plan, catalog.dialect())?;
     // GROUPING SETS, ROLLUP and CUBE become a plain GROUP BY over a copy of each row for each set.
-    let has_total_apart = catalog.revision >= Revision::Third && catalog.dialect() != Dialect::Flink;
-    grouping_sets::expand_grouping_sets(plan, has_total_apart)
+    grouping_sets::expand_grouping_sets(plan, emit_final && catalog.revision >= Revision::Third)
 }
 
 /// Runs `apply_rules` between the passes that keep expressions that can fail behind their conditions.

@@ -75,7 +75,7 @@ fn plan_in<'a>(
         exprs.push(expr.alias(field.name()));
     }
     let at_start = |error| text.datafusion_error(error, Span::new(start, start));
-    let plan = project(plan, exprs).and_then(|plan| session.queries().optimize(plan)).map_err(at_start)?;
+    let plan = project(plan, exprs).and_then(|plan| session.queries().optimize_for(plan, true)).map_err(at_start)?;
     let table = connector::Table {
         name: ROWS_TABLE.into(),
         schema: SchemaRef::clone(schema),

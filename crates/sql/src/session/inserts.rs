@@ -53,15 +53,15 @@ impl Session<'_> {
         };
         let plan = time_zone::localize_results(plan, self.catalog.options()).map_err(from_datafusion)?;
         let plan = self.with_lateness(plan, &insert.ending, start)?;
-        let plan = self.queries().optimize(plan).map_err(|error| {
+        let (emit, sorted) = (insert.ending.emit.map(|(clause, _)| clause), self.sorted_at(&insert.query));
+        let emit_final = emit == Some(EmitClause::Final) || sorted.is_some();
+        let plan = self.queries().optimize_for(plan, emit_final).map_err(|error| {
             self.queries().located(error, &self.queries().with_rewritten_syntax(&insert.query), start)
         })?;
-        let emit = insert.ending.emit.map(|(clause, _)| clause);
         if let Some((_, at)) = insert.ending.on_conflict.filter(|_| table.primary_key.is_empty()) {
             let error = Error::invalid(format!("ON CONFLICT needs a PRIMARY KEY, and table '{}' has none", table.name));
             return Err(self.text.error_at(error.help("declare one in CREATE TABLE, or leave ON CONFLICT out"), at));
         }
-        let sorted = self.sorted_at(&insert.query);
         Ok(Query {
             lateness: insert.ending.lateness.map_or(0, |(lateness, _)| lateness),
             late: insert.ending.late.as_ref().map(|table| self.written_table(table).map(Rc::new)).transpose()?,
@@ -71,7 +71,7 @@ impl Session<'_> {
             serves: false,
             at: start,
             printed: insert.table.is_none(),
-            emit_final: emit == Some(EmitClause::Final) || sorted.is_some(),
+            emit_final,
             sorted,
             emit_on_close: emit == Some(EmitClause::OnWindowClose),
             emit_changes: emit == Some(EmitClause::Changes),

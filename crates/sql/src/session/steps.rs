@@ -1,11 +1,11 @@
 //! Plans the steps of all queries: sources and shared views first, then each query, then the tables that are written.
 
 use super::Session;
+use super::copies::Copies;
 use crate::names::tables::{TableDef, name_by_clock};
 use crate::names::{clock, processing_time, time_zone};
 use crate::planner::dead_letters::DeadLetters;
 use crate::planner::{Demands, Needs, Planner, Query, Target, collect_lookups, collect_needs};
-use crate::queries::random_queries::RandomCopies;
 use crate::queries::{columns_of, project};
 use crate::text::place::Text;
 use crate::text::settings::Dialect;
@@ -16,7 +16,7 @@ use datafusion_expr::planner::ContextProvider;
 use highwater_connector::bad::ON_ERROR;
 use highwater_connector::{self as connector, CONNECTOR, Changes, SinkInput};
 use highwater_core::error::{Error, Result};
-use highwater_functions::volatile::has_random_values;
+use highwater_functions::volatile::{calls_external, calls_random, has_external_call, has_random_values};
 use highwater_plan::Connectors;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::{Action, Plan, Zone};
@@ -90,7 +90,7 @@ impl Session<'_> {
                 Some(next) => demands = next,
                 None => {
                     let mut plan = steps.finish(&read.columns, &written, failed)?;
-                    plan.warnings.extend(self.unshared_random_values(queries, &views).map_err(from_datafusion)?);
+                    plan.warnings.extend(self.check_repeated_calls(queries, &views)?);
                     return Ok(plan);
                 }
             }
@@ -112,9 +112,9 @@ impl Session<'_> {
             let view = with_clock.as_ref().unwrap_or(view);
             let columns: Vec<Column> = columns_of(&view.plan).collect();
             let wanted = needed.iter().map(|index| Expr::Column(columns[*index].clone())).collect();
-            let plan = project(view.plan.clone(), wanted).and_then(|plan| self.queries().optimize(plan));
-            let plan = plan.map_err(from_datafusion)?;
             let final_modes = read.final_modes.get(name).cloned().unwrap_or_default();
+            let optimize = |plan| self.queries().optimize_for(plan, !final_modes.contains(&false));
+            let plan = project(view.plan.clone(), wanted).and_then(optimize).map_err(from_datafusion)?;
             read.note(&plan, &final_modes);
             views.push(SharedView { name, plan, needed, width: columns.len(), final_modes });
         }
@@ -122,24 +122,45 @@ impl Session<'_> {
         Ok(views)
     }
 
-    /// A warning for each view, and each CTE of a statement, whose readers get different random values.
-    fn unshared_random_values(
+    /// The views, and the CTEs of each statement, whose readers each evaluate the expressions that `has_call` for themselves.
+    fn with_repeated_calls(
         &self,
         queries: &[Query],
         views: &[SharedView],
-    ) -> datafusion_common::Result<Vec<String>> {
+        has_call: fn(&Expr) -> bool,
+    ) -> Result<Vec<String>> {
         let is_view = |name: &str| self.catalog.views.contains_key(name);
         let is_cte = |name: &str| !is_view(name) && self.reads.get(name).is_some_and(|reads| *reads > 1);
-        let (mut of_views, mut warnings) = (RandomCopies::default(), Vec::new());
-        views.iter().try_for_each(|view| of_views.add(view.name, &view.plan, false))?;
+        let (mut of_views, mut ctes) = (Copies::of_calls(has_call), Vec::new());
+        views.iter().try_for_each(|view| of_views.add(view.name, &view.plan)).map_err(from_datafusion)?;
         let plans = queries.iter().map(|query| &query.plan).chain(views.iter().map(|view| &view.plan));
-        for plan in plans.filter(|plan| has_random_values(plan)) {
-            of_views.add_all(plan, &is_view, false)?;
-            let mut of_ctes = RandomCopies::default();
-            of_ctes.add_all(plan, &is_cte, false)?;
-            warnings.extend(of_ctes.warnings());
+        for plan in plans.filter(|plan| has_random_values(plan) || calls_external(plan)) {
+            let mut of_ctes = Copies::of_calls(has_call);
+            of_views.add_within(plan, &is_view).and(of_ctes.add_within(plan, &is_cte)).map_err(from_datafusion)?;
+            ctes.extend(of_ctes.differing());
         }
-        Ok(of_views.warnings().chain(warnings).collect())
+        Ok([of_views.differing(), ctes].concat())
+    }
+
+    /// Refuses a view whose readers would each call its functions in Python. Returns a warning for each query whose readers get different random values.
+    fn check_repeated_calls(&self, queries: &[Query], views: &[SharedView]) -> Result<Vec<String>> {
+        let with_python = self.with_repeated_calls(queries, views, has_external_call)?;
+        if let Some((name, view)) = with_python.iter().find_map(|name| self.catalog.views.get_key_value(name)) {
+            let error = Error::invalid(format!(
+                "view '{name}' calls a function in Python, and a reader that goes by processing time or takes late rows would call it again"
+            ));
+            return Err(self.text.error_at(
+                error.help("give that reader a view of its own, or use the table's event time"),
+                view.start,
+            ));
+        }
+        let warning = |name: &String| {
+            format!(
+                "'{name}' is computed separately for its readers, so they get different values of random() and uuid(). \
+                 For equal values derive them from the row, as md5(…) does, or write '{name}' to a table and read that"
+            )
+        };
+        Ok(self.with_repeated_calls(queries, views, calls_random)?.iter().map(warning).collect())
     }
 
     /// An error for each option of a table that neither reading nor writing has used.

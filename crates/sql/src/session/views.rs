@@ -76,9 +76,9 @@ impl Session<'_> {
             && is_repeatable(&plan);
         let is_read_twice = self.reads.get(&name).is_some_and(|reads| *reads > 1);
         let shared = is_read_twice && ((!has_open_windows(&plan) && !needs_time) || calls_external(&plan));
-        let shares_clock =
+        let keeps_values =
             shared && self.catalog.revision >= Revision::Third && (has_random_values(&plan) || calls_external(&plan));
-        self.catalog.views.insert(name.clone(), Arc::new(ViewDef { plan, schema, shared, shares_clock, start }));
+        self.catalog.views.insert(name.clone(), Arc::new(ViewDef { plan, schema, shared, keeps_values, start }));
         self.views.retain(|known| *known != name);
         self.views.push(name);
         Ok(view.materialized.then_some(view.name))

@@ -12,7 +12,7 @@ use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::LogicalPlan;
 use datafusion_expr::{BinaryExpr, Expr, Operator, when};
 use highwater_core::error::Error;
-use highwater_functions::volatile::{calls_external, is_external_call};
+use highwater_functions::volatile::{calls_external, has_external_call, is_external_call};
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
 use std::sync::Arc;
 
@@ -46,15 +46,11 @@ fn refuse_copies(plan: &LogicalPlan) -> Result<()> {
     plan.apply_with_subqueries(check).map(drop)
 }
 
-fn has_call(expr: &Expr) -> Result<bool> {
-    expr.exists(|part| Ok(is_external_call(part)))
-}
-
 fn lifted(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let (names, mut calls) = (NamePreserver::new(&node), Calls::named("result"));
     let is_filter = matches!(node, LogicalPlan::Filter(_));
     let node = node.map_expressions(|expr| {
-        if !has_call(&expr)? {
+        if !has_external_call(&expr) {
             return Ok(Transformed::no(expr));
         }
         let lifted = match expr {
@@ -114,7 +110,7 @@ impl Calls {
     /// `expr` with columns in place of its calls. It is evaluated for the rows that pass all `guards`, one after the other. If it
     /// `is_condition`, NULL counts as false.
     pub fn lift(&mut self, expr: Expr, guards: &[Expr], is_condition: bool) -> Result<Expr> {
-        if !has_call(&expr)? {
+        if !has_external_call(&expr) {
             return Ok(expr);
         }
         let and = |guard: Expr| [guards, &[guard]].concat();

@@ -1,7 +1,7 @@
 //! Rewrites GROUP BY with several grouping sets to a plain GROUP BY. Each row comes once for each set, with NULL for the keys that are
 //! not in the set. The number of the set is one more key.
 //!
-//! The empty set can be an aggregate of its own instead. Like any without keys, that has a result also if there are no rows.
+//! The empty set can be an aggregate of its own instead. Like any without keys, that has a final result also if there are no rows.
 
 use crate::names::late;
 use crate::queries::columns_of;
@@ -61,67 +61,83 @@ fn expanded(aggregate: &Aggregate, has_total_apart: bool) -> Result<LogicalPlan>
     let is_time = |key: &Expr| matches!(key.get_type(aggregate.input.schema()), Ok(DataType::Timestamp(..)));
     let is_apart = has_total_apart && !(keys.iter().any(is_time) && late::has_windows(&aggregate.input));
     let (total, sets): (Vec<_>, Vec<_>) = sets.into_iter().partition(|set| is_apart && set.is_empty());
-    let parts = [
-        (!sets.is_empty()).then(|| grouped(aggregate, &keys, &sets)),
-        (!total.is_empty()).then(|| grand_total(aggregate, &keys)),
-    ];
+    // with a key of another type, the groups do not restore a state that has the total among them
+    let id_type = if total.is_empty() { Aggregate::grouping_id_type(keys.len(), 0) } else { DataType::Int64 };
+    let keys = Keys { aggregate, exprs: keys, id_type };
+    let parts = [(!sets.is_empty()).then(|| keys.grouped(&sets)), (!total.is_empty()).then(|| keys.grand_total())];
     let all = union_of(parts.into_iter().flatten())?;
-    let named = aggregate.schema.iter().zip(columns_of(&all));
-    let named: Vec<Expr> = named
-        .map(|((qualifier, field), column)| Expr::Column(column).alias_qualified(qualifier.cloned(), field.name()))
-        .collect();
+    let named = aggregate.schema.iter().zip(columns_of(&all)).enumerate().map(|(n, ((qualifier, field), column))| {
+        let value = Expr::Column(column);
+        let value = if n == keys.exprs.len() { value.cast_to(field.data_type(), all.schema())? } else { value };
+        Ok(value.alias_qualified(qualifier.cloned(), field.name()))
+    });
+    let named: Vec<Expr> = named.collect::<Result<_>>()?;
     LogicalPlanBuilder::from(all).project(named)?.build()
 }
 
-/// The groups of all `sets`, with the columns of `aggregate`.
-fn grouped(aggregate: &Aggregate, keys: &[Expr], sets: &[Vec<Expr>]) -> Result<LogicalPlan> {
-    let columns: Vec<Column> = columns_of(&aggregate.input).collect();
-    let copy = |set: &Vec<Expr>| {
-        let copied =
-            columns.iter().enumerate().map(|(n, column)| Expr::Column(column.clone()).alias(format!("__c{n}")));
-        let exprs: Vec<Expr> = copied.chain(keys_of_set(aggregate, keys, set)?).collect();
-        LogicalPlanBuilder::new_from_arc(Arc::clone(&aggregate.input)).project(exprs)?.build()
-    };
-    let all = union_of(sets.iter().map(copy))?;
-    let column = |place: usize| Expr::Column(Column::from(all.schema().qualified_field(place)));
-    let moved = |call: &Expr| {
-        call.clone().transform_up(|part| match &part {
-            Expr::Column(name) => match columns.iter().position(|column| column == name) {
-                Some(place) => Ok(Transformed::yes(column(place))),
-                None => plan_err!("no column {name}"),
-            },
-            _ => Ok(Transformed::no(part)),
-        })
-    };
-    let calls = aggregate.aggr_expr.iter().map(|call| moved(call).map(|call| call.data)).collect::<Result<Vec<_>>>()?;
-    let group: Vec<Expr> = (columns.len()..=columns.len() + keys.len()).map(column).collect();
-    LogicalPlanBuilder::from(all.clone()).aggregate(group, calls)?.build()
+/// The keys of all grouping sets of an aggregate.
+struct Keys<'a> {
+    aggregate: &'a Aggregate,
+    exprs: Vec<Expr>,
+    /// The type of a set's number.
+    id_type: DataType,
 }
 
-/// The one group of the empty set, with the columns of `aggregate`.
-fn grand_total(aggregate: &Aggregate, keys: &[Expr]) -> Result<LogicalPlan> {
-    // without a call it would have no column
-    let calls = if aggregate.aggr_expr.is_empty() { vec![count_all()] } else { aggregate.aggr_expr.clone() };
-    let total = LogicalPlan::Aggregate(Aggregate::try_new(Arc::clone(&aggregate.input), Vec::new(), calls)?);
-    let results = columns_of(&total).take(aggregate.aggr_expr.len()).map(Expr::Column);
-    let exprs: Vec<Expr> = keys_of_set(aggregate, keys, &[])?.into_iter().chain(results).collect();
-    LogicalPlanBuilder::from(total).project(exprs)?.build()
-}
-
-/// The values of all `keys` in `set`, and its number.
-fn keys_of_set(aggregate: &Aggregate, keys: &[Expr], set: &[Expr]) -> Result<Vec<Expr>> {
-    let mut exprs = Vec::new();
-    for (n, key) in keys.iter().enumerate() {
-        let value = match set.contains(key) {
-            true => key.clone(),
-            false => Expr::Literal(ScalarValue::try_from(key.get_type(aggregate.input.schema())?)?, None),
+impl Keys<'_> {
+    /// The groups of all `sets`, with the aggregate's columns.
+    fn grouped(&self, sets: &[Vec<Expr>]) -> Result<LogicalPlan> {
+        let Keys { aggregate, exprs: keys, .. } = self;
+        let columns: Vec<Column> = columns_of(&aggregate.input).collect();
+        let copy = |set: &Vec<Expr>| {
+            let copied =
+                columns.iter().enumerate().map(|(n, column)| Expr::Column(column.clone()).alias(format!("__c{n}")));
+            let exprs: Vec<Expr> = copied.chain(self.of_set(set)?).collect();
+            LogicalPlanBuilder::new_from_arc(Arc::clone(&aggregate.input)).project(exprs)?.build()
         };
-        exprs.push(value.alias(format!("__k{n}")));
+        let all = union_of(sets.iter().map(copy))?;
+        let column = |place: usize| Expr::Column(Column::from(all.schema().qualified_field(place)));
+        let moved = |call: &Expr| {
+            call.clone().transform_up(|part| match &part {
+                Expr::Column(name) => match columns.iter().position(|column| column == name) {
+                    Some(place) => Ok(Transformed::yes(column(place))),
+                    None => plan_err!("no column {name}"),
+                },
+                _ => Ok(Transformed::no(part)),
+            })
+        };
+        let calls =
+            aggregate.aggr_expr.iter().map(|call| moved(call).map(|call| call.data)).collect::<Result<Vec<_>>>()?;
+        let group: Vec<Expr> = (columns.len()..=columns.len() + keys.len()).map(column).collect();
+        LogicalPlanBuilder::from(all.clone()).aggregate(group, calls)?.build()
     }
-    let id = keys.iter().fold(0_u64, |id, key| id << 1 | u64::from(!set.contains(key)));
-    let id = ScalarValue::UInt64(Some(id)).cast_to(&Aggregate::grouping_id_type(keys.len(), 0))?;
-    exprs.push(Expr::Literal(id, None).alias("__set"));
-    Ok(exprs)
+
+    /// The one group of the empty set, with the aggregate's columns.
+    fn grand_total(&self) -> Result<LogicalPlan> {
+        let aggregate = self.aggregate;
+        // without a call it would have no column
+        let calls = if aggregate.aggr_expr.is_empty() { vec![count_all()] } else { aggregate.aggr_expr.clone() };
+        let total = LogicalPlan::Aggregate(Aggregate::try_new(Arc::clone(&aggregate.input), Vec::new(), calls)?);
+        let results = columns_of(&total).take(aggregate.aggr_expr.len()).map(Expr::Column);
+        let exprs: Vec<Expr> = self.of_set(&[])?.into_iter().chain(results).collect();
+        LogicalPlanBuilder::from(total).project(exprs)?.build()
+    }
+
+    /// The values of all keys in `set`, and its number.
+    fn of_set(&self, set: &[Expr]) -> Result<Vec<Expr>> {
+        let Keys { aggregate, exprs: keys, id_type } = self;
+        let mut exprs = Vec::new();
+        for (n, key) in keys.iter().enumerate() {
+            let value = match set.contains(key) {
+                true => key.clone(),
+                false => Expr::Literal(ScalarValue::try_from(key.get_type(aggregate.input.schema())?)?, None),
+            };
+            exprs.push(value.alias(format!("__k{n}")));
+        }
+        let id = keys.iter().fold(0_u64, |id, key| id << 1 | u64::from(!set.contains(key)));
+        let id = ScalarValue::UInt64(Some(id)).cast_to(id_type)?;
+        exprs.push(Expr::Literal(id, None).alias("__set"));
+        Ok(exprs)
+    }
 }
 
 fn union_of(mut parts: impl Iterator<Item = Result<LogicalPlan>>) -> Result<LogicalPlan> {

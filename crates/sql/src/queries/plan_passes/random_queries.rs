@@ -12,7 +12,7 @@ use datafusion_expr::{Expr, LogicalPlanBuilder};
 use highwater_functions::volatile::{calls_random, has_random_values};
 use highwater_plan::expr::tree::rewrite_plan;
 use sqlparser::tokenizer::Location;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 type Optimize<'a> = &'a dyn Fn(LogicalPlan) -> Result<LogicalPlan>;
@@ -24,7 +24,7 @@ pub(super) fn optimize_apart(mut plan: LogicalPlan, optimize: Optimize) -> Resul
     }
     // prefer the inlined plan if its copies cannot disagree: its pushed-down filters keep rows from expressions that fail
     let whole = optimize(plan.clone())?;
-    if random_nodes(&whole)?.len() < 2 {
+    if nodes_with(&whole, calls_random)?.len() < 2 {
         return Ok(whole);
     }
     let mut queries = Vec::new();
@@ -51,50 +51,10 @@ pub(super) fn repeated_names(plan: &LogicalPlan) -> Result<Vec<TableReference>> 
     Ok(names)
 }
 
-/// The copies of CTEs and views in optimised plans, by name. Readers whose copies differ get other random values.
-#[derive(Default)]
-pub(crate) struct RandomCopies(BTreeMap<String, Vec<(HashSet<LogicalPlan>, bool)>>);
-
-impl RandomCopies {
-    /// Adds the copies in `plan` whose names are `wanted`.
-    pub fn add_all(&mut self, plan: &LogicalPlan, wanted: &dyn Fn(&str) -> bool, is_recursive: bool) -> Result<()> {
-        match plan {
-            LogicalPlan::RecursiveQuery(query) => {
-                self.add_all(&query.static_term, wanted, is_recursive)?;
-                return self.add_all(&query.recursive_term, wanted, true);
-            }
-            LogicalPlan::SubqueryAlias(named) if wanted(named.alias.table()) => {
-                self.add(named.alias.table(), plan, is_recursive)?;
-            }
-            _ => {}
-        }
-        plan.inputs().into_iter().try_for_each(|input| self.add_all(input, wanted, is_recursive))
-    }
-
-    /// Adds `copy` of the query `name`. One in a recursive term is planned apart from the others.
-    pub fn add(&mut self, name: &str, copy: &LogicalPlan, is_recursive: bool) -> Result<()> {
-        let nodes = random_nodes(copy)?;
-        if !nodes.is_empty() {
-            self.0.entry(name.to_owned()).or_default().push((nodes, is_recursive));
-        }
-        Ok(())
-    }
-
-    /// A warning for each query whose copies differ.
-    pub fn warnings(self) -> impl Iterator<Item = String> {
-        let differing = self.0.into_iter().filter(|(_, copies)| copies.iter().any(|copy| *copy != copies[0]));
-        differing.map(|(name, _)| {
-            format!(
-                "'{name}' is computed separately for its readers, so they get different values of random() and uuid(). \
-                 For equal values derive them from the row, as md5(…) does, or write '{name}' to a table and read that"
-            )
-        })
-    }
-}
-
-fn random_nodes(plan: &LogicalPlan) -> Result<HashSet<LogicalPlan>> {
+/// The distinct nodes of `plan` with an expression that `has_call`.
+pub(crate) fn nodes_with(plan: &LogicalPlan, has_call: fn(&Expr) -> bool) -> Result<HashSet<LogicalPlan>> {
     let mut nodes = HashSet::new();
-    for_each_node(plan, &mut |node| nodes.extend(node.expressions().iter().any(calls_random).then(|| node.clone())))?;
+    for_each_node(plan, &mut |node| nodes.extend(node.expressions().iter().any(has_call).then(|| node.clone())))?;
     Ok(nodes)
 }
 
@@ -141,7 +101,7 @@ fn replace_query(
         plan: query,
         schema,
         shared: true,
-        shares_clock: false,
+        keeps_values: false,
         start: Location::empty(),
     }));
     let scan = LogicalPlanBuilder::scan(view.clone(), Arc::new(source), None)?.alias(named.alias.clone())?.build()?;
