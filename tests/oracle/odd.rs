@@ -18,6 +18,10 @@ const EMPTY_FRAMES: [&str; 3] = [
 ];
 const EMPTY_FRAME: &str = "ROWS BETWEEN 100000 FOLLOWING AND 100000 FOLLOWING";
 
+/// Comments around an aggregate of a frame, and what DataFusion gets in their place. It would take the results of a growing or shrinking
+/// frame for sorted, also with NULLs at the wrong end, and leave out a later sort.
+const UNSORTED: [(&str, &str); 2] = [("/* open */", "greatest("), ("/* close */", ")")];
+
 const FRAMES: [&str; 9] = [
     "",
     "",
@@ -297,7 +301,8 @@ impl Writer<'_> {
                 values.push(format!("max({value}) OVER ({partition}{order})"));
                 continue;
             }
-            values.push(format!("{call} OVER ({partition}{order} {frame})"));
+            let [before, after] = if framed { UNSORTED.map(|(comment, _)| comment) } else { [""; 2] };
+            values.push(format!("{before}{call} OVER ({partition}{order} {frame}){after}"));
         }
         format!("SELECT {} FROM {from}", named(&values))
     }
@@ -328,6 +333,7 @@ fn odd_queries_are_refused_or_answered() {
         }
         let sums = told(&text, &connectors, rng.random_range(1..4));
         let theirs = EMPTY_FRAMES.iter().fold(query.clone(), |query, frame| query.replace(frame, EMPTY_FRAME));
+        let theirs = UNSORTED.iter().fold(theirs, |query, (comment, text)| query.replace(comment, text));
         let first = if last { rows.epochs() - 1 } else { 0 };
         for epoch in first..rows.epochs() {
             let found = if last { sums.last().unwrap() } else { &sums[epoch] };

@@ -66,7 +66,7 @@ pub trait Source: Send + Sync {
     fn gives(&self) -> Gives {
         self.wrapped().map_or(Gives::Rows, Source::gives)
     }
-    /// True if its changes begin without the rows that exist, so that a key may be deleted which it never gave.
+    /// True if its changes may begin without the rows that exist, as those of a topic do, so that a key may be deleted which it never gave.
     fn skips_earlier_rows(&self) -> bool {
         self.wrapped().is_some_and(Source::skips_earlier_rows)
     }

@@ -56,8 +56,8 @@ fn is_call(expr: &Expr, name: &str) -> bool {
     matches!(expr, Expr::ScalarFunction(call) if call.name() == name && call.func.signature().volatility == Volatility::Volatile)
 }
 
-fn calls(expr: &Expr, name: &str) -> bool {
-    expr.exists(|part| Ok(is_call(part, name))).unwrap_or_default()
+fn has_part(expr: &Expr, is_wanted: impl Fn(&Expr) -> bool) -> bool {
+    expr.exists(|part| Ok(is_wanted(part))).unwrap_or_default()
 }
 
 /// True if `expr` itself is a call of one of these functions.
@@ -72,7 +72,7 @@ pub fn is_external_call(expr: &Expr) -> bool {
 
 /// True if `expr` calls an external function.
 pub fn has_external_call(expr: &Expr) -> bool {
-    expr.exists(|part| Ok(is_external_call(part))).unwrap_or_default()
+    has_part(expr, is_external_call)
 }
 
 /// True if `plan` or one of its subqueries calls an external function.
@@ -111,12 +111,12 @@ pub fn nondeterministic_function(expr: &Expr) -> Option<String> {
 
 /// True if `expr` calls `random` or `uuid`.
 pub fn calls_random(expr: &Expr) -> bool {
-    RANDOM.iter().any(|name| calls(expr, name))
+    has_part(expr, is_random_call)
 }
 
 /// True if `expr` calls `current_watermark`.
 pub fn reads_watermark(expr: &Expr) -> bool {
-    calls(expr, WATERMARK)
+    has_part(expr, |part| is_call(part, WATERMARK))
 }
 
 /// The argument of `expr`, if that is a call of `current_watermark`.

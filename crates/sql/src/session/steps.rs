@@ -1,7 +1,6 @@
 //! Plans the steps of all queries: sources and shared views first, then each query, then the tables that are written.
 
 use super::Session;
-use super::copies::Copies;
 use crate::names::tables::{TableDef, name_by_clock};
 use crate::names::{clock, processing_time, time_zone};
 use crate::planner::dead_letters::DeadLetters;
@@ -16,7 +15,6 @@ use datafusion_expr::planner::ContextProvider;
 use highwater_connector::bad::ON_ERROR;
 use highwater_connector::{self as connector, CONNECTOR, Changes, SinkInput};
 use highwater_core::error::{Error, Result};
-use highwater_functions::volatile::{calls_external, calls_random, has_external_call, has_random_values};
 use highwater_plan::Connectors;
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::{Action, Plan, Zone};
@@ -122,47 +120,6 @@ impl Session<'_> {
         Ok(views)
     }
 
-    /// The views, and the CTEs of each statement, whose readers each evaluate the expressions that `has_call` for themselves.
-    fn with_repeated_calls(
-        &self,
-        queries: &[Query],
-        views: &[SharedView],
-        has_call: fn(&Expr) -> bool,
-    ) -> Result<Vec<String>> {
-        let is_view = |name: &str| self.catalog.views.contains_key(name);
-        let is_cte = |name: &str| !is_view(name) && self.reads.get(name).is_some_and(|reads| *reads > 1);
-        let (mut of_views, mut ctes) = (Copies::of_calls(has_call), Vec::new());
-        views.iter().try_for_each(|view| of_views.add(view.name, &view.plan)).map_err(from_datafusion)?;
-        let plans = queries.iter().map(|query| &query.plan).chain(views.iter().map(|view| &view.plan));
-        for plan in plans.filter(|plan| has_random_values(plan) || calls_external(plan)) {
-            let mut of_ctes = Copies::of_calls(has_call);
-            of_views.add_within(plan, &is_view).and(of_ctes.add_within(plan, &is_cte)).map_err(from_datafusion)?;
-            ctes.extend(of_ctes.differing());
-        }
-        Ok([of_views.differing(), ctes].concat())
-    }
-
-    /// Refuses a view whose readers would each call its functions in Python. Returns a warning for each query whose readers get different random values.
-    fn check_repeated_calls(&self, queries: &[Query], views: &[SharedView]) -> Result<Vec<String>> {
-        let with_python = self.with_repeated_calls(queries, views, has_external_call)?;
-        if let Some((name, view)) = with_python.iter().find_map(|name| self.catalog.views.get_key_value(name)) {
-            let error = Error::invalid(format!(
-                "view '{name}' calls a function in Python, and a reader that goes by processing time or takes late rows would call it again"
-            ));
-            return Err(self.text.error_at(
-                error.help("give that reader a view of its own, or use the table's event time"),
-                view.start,
-            ));
-        }
-        let warning = |name: &String| {
-            format!(
-                "'{name}' is computed separately for its readers, so they get different values of random() and uuid(). \
-                 For equal values derive them from the row, as md5(…) does, or write '{name}' to a table and read that"
-            )
-        };
-        Ok(self.with_repeated_calls(queries, views, calls_random)?.iter().map(warning).collect())
-    }
-
     /// An error for each option of a table that neither reading nor writing has used.
     fn unused_options(
         &self,
@@ -262,10 +219,10 @@ impl Reading {
 }
 
 /// A view that is planned once for all its readers.
-struct SharedView<'a> {
-    name: &'a str,
+pub(super) struct SharedView<'a> {
+    pub name: &'a str,
     /// The view's optimised plan, which gives the needed columns.
-    plan: LogicalPlan,
+    pub plan: LogicalPlan,
     /// The columns that are read, by index.
     needed: BTreeSet<usize>,
     /// Number of all its columns.

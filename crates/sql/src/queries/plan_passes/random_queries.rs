@@ -42,6 +42,9 @@ pub(super) fn optimize_apart(mut plan: LogicalPlan, optimize: Optimize) -> Resul
 
 /// The names of the CTEs and inlined views with random values that `plan` references more than once.
 pub(super) fn repeated_names(plan: &LogicalPlan) -> Result<Vec<TableReference>> {
+    if !has_random_values(plan) {
+        return Ok(Vec::new());
+    }
     let (mut seen, mut names) = (Vec::new(), Vec::new());
     for_each_node(plan, &mut |node| match node {
         LogicalPlan::SubqueryAlias(named) if seen.contains(named) => names.push(named.alias.clone()),
