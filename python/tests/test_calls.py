@@ -151,9 +151,9 @@ def test_a_computed_column_calls_a_function(project):
         ("WITH c AS (SELECT n, inverse(n) AS i FROM t) SELECT a.i, b.i AS j FROM c a JOIN c b ON a.n = b.n", "its query is read twice"),
         ("SELECT n FROM t a WHERE EXISTS (SELECT 1 FROM t b WHERE b.n = a.n AND inverse(b.n) > 0)", "in a correlated subquery"),
         (
-            "CREATE TABLE u (n BIGINT, seen AS PROCTIME()) WITH ('connector' = 'datagen'); "
-            "CREATE VIEW v AS SELECT inverse(n) AS i, seen FROM u; SELECT i FROM v; "
-            "SELECT max(i) FROM tumble(v, seen, INTERVAL '1' SECOND) GROUP BY window_start",
+            """CREATE TABLE u (n BIGINT, seen AS PROCTIME()) WITH ('connector' = 'datagen');
+            CREATE VIEW v AS SELECT inverse(n) AS i, seen FROM u; SELECT i FROM v;
+            SELECT max(i) FROM tumble(v, seen, INTERVAL '1' SECOND) GROUP BY window_start""",
             "would call it again",
         ),
         ("SELECT inverse(n * 1.5) FROM t", "function 'inverse' does not take DECIMAL"),
