@@ -160,7 +160,7 @@ impl<'a> Queries<'a> {
         self.optimize_for(plan, false)
     }
 
-    /// As [`Queries::optimize`], for aggregates that may `emit_final` results only.
+    /// As [`Queries::optimize`]. `emit_final` is true if aggregates emit only at the end of the input.
     pub fn optimize_for(&self, plan: LogicalPlan, emit_final: bool) -> datafusion_common::Result<LogicalPlan> {
         plan_passes::optimize_plan(plan, self.catalog, emit_final)
     }

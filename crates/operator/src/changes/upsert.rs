@@ -296,7 +296,7 @@ impl Upsert {
             weights.extend(change.after.map(|_| 1));
         }
         let (count, of_key) = (picks.len(), UInt32Array::from(picks));
-        // a forwarded deletion has only its key: its other values may be placeholders, on which a projection would fail
+        // a delete of an unknown key gets NULL in its other columns: Debezium may put '' or 0 there, which could fail a cast or a division
         let is_known = |row| forwarded.binary_search(&row).is_err();
         let nulls = (!forwarded.is_empty()).then(|| (0..count).map(is_known).collect());
         let of_values = UInt32Array::new(of_key.values().clone(), nulls);

@@ -157,7 +157,7 @@ struct Decider<'a> {
     plan: &'a Plan,
     options: BackfillOptions,
     suppliers: Suppliers<'a>,
-    /// The names in the checkpoint of the states that steps restore.
+    /// For each restored step: the name of its state in the checkpoint.
     states: BTreeMap<StepId, String>,
     /// The lineages in the checkpoint of the steps that are not new.
     stored: BTreeMap<StepId, StoredLineage>,
@@ -318,8 +318,8 @@ impl Decider<'_> {
             && back_to_state(plan, id).any(|before| self.filled.contains(&before))
     }
 
-    /// The last steps with state before sink `id`, each with the state from which the sink has got its `stored` keys. One of them may have had
-    /// another state than it has now: one that is dropped, or that the old query shared with another.
+    /// Maps the nearest stateful steps upstream of sink `id` to the checkpointed states that produced its old rows, by the `stored` lineage.
+    /// At most one step may map to a state that it does not restore: a dropped one, or one that now belongs to another query.
     fn former_states(&self, id: StepId, stored: &StoredLineage) -> Option<BTreeMap<StepId, String>> {
         let (plan, states) = (self.plan, &self.suppliers.manifest.steps);
         let last: BTreeSet<StepId> =

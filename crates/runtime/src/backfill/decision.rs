@@ -16,7 +16,7 @@ pub struct Decision {
     pub pasts: BTreeMap<StepId, String>,
     /// The steps whose stored state is replaced.
     pub(super) recomputed: BTreeSet<StepId>,
-    /// The last steps with state before corrected sinks, each with the state that the old query had in its place.
+    /// For the nearest stateful steps upstream of corrected sinks: the name of the checkpointed state from which the old rows are retracted.
     pub(super) former_states: BTreeMap<StepId, String>,
     /// The steps that go on with other rows than their queries give, each with that in words.
     pub outdated: BTreeMap<StepId, String>,

@@ -17,7 +17,7 @@ use highwater_plan::expr::tree::Tree;
 use highwater_plan::type_name;
 use std::sync::Arc;
 
-/// `plan` with the plans of its views in place of their names. A view without windows stays if a copy would have other values.
+/// `plan` with its views inlined, except non-deterministic ones without windows.
 pub(crate) fn with_own_views(plan: LogicalPlan) -> datafusion_common::Result<LogicalPlan> {
     let own = plan.transform_down(|part| match &part {
         LogicalPlan::TableScan(scan) => match scan.source.downcast_ref::<ViewRead>() {

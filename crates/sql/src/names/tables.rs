@@ -72,7 +72,7 @@ pub(crate) struct ViewDef {
     pub schema: SchemaRef,
     /// True if it is planned once for all its readers; else it is planned into each of them.
     pub shared: bool,
-    /// True if it is shared even with readers that add the clock or a lateness: a copy would have other random values, or call a function again.
+    /// True if it is non-deterministic, and so is not inlined even for readers that use `now()` or ALLOWED LATENESS.
     pub keeps_values: bool,
     /// The start of its declaration in the text.
     pub start: Location,

@@ -48,9 +48,9 @@ pub(crate) struct Demands {
     met: HashSet<Demand>,
     /// Those that have come up in this round.
     pub(super) unmet: HashSet<Demand>,
-    /// For joins whose results are ordered by one side alone: the other side.
+    /// For each many-to-one, semi or anti join: the side that needs no positions.
     unordered_sides: HashMap<Join, usize>,
-    /// True if this round has asked one of these for positions before it was known.
+    /// True if this round demanded positions of such a side before finding that out. Its demands are then discarded, and it is repeated.
     has_excess: bool,
 }
 
@@ -227,8 +227,8 @@ impl Planner<'_> {
         )
     }
 
-    /// Notes the side of `join` whose positions break no tie, if each row of the leading side has at most one result. So a new query can
-    /// look rows up in the state of a table with a key, which has no positions.
+    /// Records that the non-leading side of a many-to-one, semi or anti join needs no positions: they could break no tie. A new query
+    /// can then reuse a keyed table's state, which was stored without them.
     pub(super) fn note_unordered_side(&mut self, join: &Join, streams: &[Stream; 2], spec: &JoinStep) {
         let side = 1 - self.leading_side(streams, spec);
         let is_unique = key_fit(&self.steps, streams[side].base, &spec.sides[side].keys) == KeyFit::Unique;

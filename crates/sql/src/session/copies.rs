@@ -1,4 +1,4 @@
-//! Finds the views and CTEs that are planned into their readers although their values do not follow from their rows.
+//! Finds non-deterministic views and CTEs that were inlined, so that their readers evaluate them separately.
 
 use super::Session;
 use super::steps::SharedView;
@@ -55,9 +55,9 @@ impl Session<'_> {
     }
 }
 
-/// The copies of views and CTEs in optimised plans. The planner makes one step of equal nodes, so only copies that differ repeat a call.
+/// The inlined copies of views and CTEs in optimised plans. Equal subplans share a step, so only copies that differ repeat a call.
 struct Copies {
-    /// True for an expression with a call that is to be made once for a row.
+    /// Selects the non-deterministic expressions to look for: random or Python calls.
     has_call: fn(&Expr) -> bool,
     by_name: BTreeMap<String, Vec<QueryCopy>>,
 }
@@ -74,12 +74,12 @@ impl Copies {
         Copies { has_call, by_name: BTreeMap::new() }
     }
 
-    /// Adds `plan` as a copy of the query `name`.
+    /// Records the plan of the shared view `name`, to compare inlined copies with.
     fn add(&mut self, name: &str, plan: &LogicalPlan) -> Result<()> {
         self.add_copy(name, plan, false)
     }
 
-    /// Adds the copies in `plan` of the queries whose names are `wanted`.
+    /// Records the views or CTEs inlined in `plan` whose names are `wanted`.
     fn add_within(&mut self, plan: &LogicalPlan, wanted: &dyn Fn(&str) -> bool) -> Result<()> {
         let mut nodes = vec![(plan, false)];
         while let Some((node, is_in_recursion)) = nodes.pop() {

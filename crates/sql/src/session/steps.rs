@@ -104,7 +104,7 @@ impl Session<'_> {
             if !view.shared {
                 continue;
             }
-            // the column after the view's own is the clock
+            // a reader of now() asks for one column beyond the view's schema: the hidden processing-time column
             let with_clock = needed.contains(&view.schema.fields().len()).then(|| clock::view_with_clock(view));
             let with_clock = with_clock.transpose().map_err(from_datafusion)?;
             let view = with_clock.as_ref().unwrap_or(view);

@@ -1,7 +1,7 @@
 //! Rewrites GROUP BY with several grouping sets to a plain GROUP BY. Each row comes once for each set, with NULL for the keys that are
-//! not in the set. The number of the set is one more key.
+//! not in the set. The grouping id is one more key.
 //!
-//! The empty set can be an aggregate of its own instead. Like any without keys, that has a final result also if there are no rows.
+//! For final results the empty set becomes a separate global aggregate, which emits a row even for empty input.
 
 use crate::names::late;
 use crate::queries::columns_of;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// Limit of keys in a CUBE, which has a set for each choice of them.
 const CUBE_KEYS_MAX: usize = 12;
 
-/// Rewrites all grouping sets in `plan`; the empty one to an aggregate without keys if `has_total_apart`.
+/// Rewrites all grouping sets in `plan`; the empty one to a global aggregate if `has_total_apart`.
 pub(super) fn expand_grouping_sets(plan: LogicalPlan, has_total_apart: bool) -> Result<LogicalPlan> {
     let expanded = plan.transform_up(|node| match node {
         LogicalPlan::Aggregate(aggregate) if matches!(aggregate.group_expr.as_slice(), [Expr::GroupingSet(_)]) => {
@@ -57,11 +57,11 @@ fn expanded(aggregate: &Aggregate, has_total_apart: bool) -> Result<LogicalPlan>
             return plan_err!("a GROUP BY has the same grouping set twice");
         }
     }
-    // without the empty set the others could be grouped as windows, which drop late rows
+    // without the empty set the rest could be planned as a window aggregate, which drops late rows
     let is_time = |key: &Expr| matches!(key.get_type(aggregate.input.schema()), Ok(DataType::Timestamp(..)));
     let is_apart = has_total_apart && !(keys.iter().any(is_time) && late::has_windows(&aggregate.input));
     let (total, sets): (Vec<_>, Vec<_>) = sets.into_iter().partition(|set| is_apart && set.is_empty());
-    // with a key of another type, the groups do not restore a state that has the total among them
+    // another type of grouping id makes older state incompatible: it includes the total, which would be emitted twice
     let id_type = if total.is_empty() { Aggregate::grouping_id_type(keys.len(), 0) } else { DataType::Int64 };
     let keys = Keys { aggregate, exprs: keys, id_type };
     let parts = [(!sets.is_empty()).then(|| keys.grouped(&sets)), (!total.is_empty()).then(|| keys.grand_total())];
@@ -75,16 +75,16 @@ fn expanded(aggregate: &Aggregate, has_total_apart: bool) -> Result<LogicalPlan>
     LogicalPlanBuilder::from(all).project(named)?.build()
 }
 
-/// The keys of all grouping sets of an aggregate.
+/// The distinct GROUP BY expressions of an aggregate with grouping sets.
 struct Keys<'a> {
     aggregate: &'a Aggregate,
     exprs: Vec<Expr>,
-    /// The type of a set's number.
+    /// The type of the grouping id, a bitmask of the keys that a set leaves out.
     id_type: DataType,
 }
 
 impl Keys<'_> {
-    /// The groups of all `sets`, with the aggregate's columns.
+    /// One aggregate over a UNION ALL of the input, with a branch for each of `sets`.
     fn grouped(&self, sets: &[Vec<Expr>]) -> Result<LogicalPlan> {
         let Keys { aggregate, exprs: keys, .. } = self;
         let columns: Vec<Column> = columns_of(&aggregate.input).collect();
@@ -111,10 +111,10 @@ impl Keys<'_> {
         LogicalPlanBuilder::from(all.clone()).aggregate(group, calls)?.build()
     }
 
-    /// The one group of the empty set, with the aggregate's columns.
+    /// The global aggregate for the empty set, with NULL for each key.
     fn grand_total(&self) -> Result<LogicalPlan> {
         let aggregate = self.aggregate;
-        // without a call it would have no column
+        // an aggregate needs at least one key or function
         let calls = if aggregate.aggr_expr.is_empty() { vec![count_all()] } else { aggregate.aggr_expr.clone() };
         let total = LogicalPlan::Aggregate(Aggregate::try_new(Arc::clone(&aggregate.input), Vec::new(), calls)?);
         let results = columns_of(&total).take(aggregate.aggr_expr.len()).map(Expr::Column);
@@ -122,7 +122,7 @@ impl Keys<'_> {
         LogicalPlanBuilder::from(total).project(exprs)?.build()
     }
 
-    /// The values of all keys in `set`, and its number.
+    /// The key columns for `set`, NULL where it leaves one out, followed by its grouping id.
     fn of_set(&self, set: &[Expr]) -> Result<Vec<Expr>> {
         let Keys { aggregate, exprs: keys, id_type } = self;
         let mut exprs = Vec::new();
