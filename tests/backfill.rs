@@ -43,6 +43,10 @@ impl Sink for KeyedTable {
     fn changes(&self) -> Changes {
         Changes::Keyed
     }
+
+    fn deletes_by_key_alone(&self) -> bool {
+        true
+    }
 }
 
 impl Shard for KeyedTable {
@@ -193,7 +197,7 @@ const TOTALS: &str = "SELECT * FROM totals";
 const COPY: &str = "INSERT INTO log SELECT id, amount FROM events;";
 
 /// Queries with a key and a value. `@` is a number that changes.
-const QUERIES: [&str; 16] = [
+const QUERIES: [&str; 18] = [
     "SELECT user_id, spent + @ FROM totals",
     "SELECT 0, max(spent) + @ FROM totals",
     "SELECT spent % (@ + 2), count(*) FROM totals GROUP BY 1",
@@ -211,6 +215,8 @@ const QUERIES: [&str; 16] = [
     "SELECT a.id, count(*) + @ FROM events a JOIN events b ON a.user_id = b.user_id AND b.ts BETWEEN a.ts - INTERVAL '9' SECOND AND a.ts \
      GROUP BY a.id",
     "SELECT id, sum(amount + @) OVER (PARTITION BY user_id ORDER BY ts) FROM events",
+    "SELECT DISTINCT amount, 0 FROM events WHERE user_id > 2 * @",
+    "SELECT amount, count(*) FROM (SELECT DISTINCT user_id, amount FROM events WHERE user_id > @) GROUP BY amount",
 ];
 
 /// A query of [`QUERIES`] in a definition.
@@ -476,15 +482,76 @@ fn a_new_keyed_table_looks_rows_up_in_state_without_positions() {
 }
 
 #[test]
-fn a_copy_deletes_a_row_from_before_its_changes_began() {
+fn a_new_query_gets_the_order_of_a_tables_rows_while_the_others_keep_their_state() {
+    let old = "INSERT INTO log SELECT id, age FROM users;";
+    let newest = keyed("t", "SELECT coalesce(team, 0), id FROM users ON CONFLICT DO DEDUPLICATE");
+    for_seeds(2, |rng| {
+        for from_now in [false, true] {
+            let mut world = World::new();
+            world.settings =
+                random_state_memory(rng).map_or(String::new(), |bytes| format!("SET 'state_memory' = '{bytes} B';"));
+            let users = [(3, Some((1, 7))), (1, Some((1, 7))), (2, Some((1, 7))), (4, Some((1, 7))), (4, None)];
+            world.change_users(&users);
+            let first = if from_now { old.replace("age", "team") } else { old.to_owned() };
+            let run = world.start(&first, StartOptions::default());
+            wait_for_rows(&run, "source users", users.len());
+            run.stop();
+            let (written, statements) = (world.log.batches().len(), format!("{first}{newest}"));
+            world.start(&statements, with(|options| options.from_now = from_now)).stop();
+            assert_eq!(world.log.batches().len(), written, "the old table got rows again");
+            assert!(from_now || world.tables["t"].rows() == ["1 2"], "{:?}", world.tables["t"].rows());
+            world.change_users(&[(2, None), (3, None)]);
+            let run = world.start(&statements, StartOptions::default());
+            wait_for_rows(&run, "source users", 2);
+            run.stop();
+            assert_eq!(world.tables["t"].rows(), ["1 1"]);
+            assert_eq!(net_rows(&world.log.batches()), [if from_now { "1 1" } else { "1 7" }]);
+        }
+    });
+}
+
+#[test]
+fn tables_with_different_states_are_corrected_when_they_get_the_same_query() {
+    let counts = |table, condition| {
+        keyed(table, &format!("SELECT user_id, count(*) FROM events WHERE {condition} GROUP BY user_id"))
+    };
+    let staying = counts("t", "amount < 3") + &counts("t2", "amount > 7");
+    let statements = |one, other| format!("{staying}{}{}", counts("t3", one), counts("t4", other));
     let mut world = World::new();
-    let filled = [("1", "1 5"), ("2", "2 5"), ("3", "3 5")].map(|(key, row)| (key.to_owned(), row.to_owned()));
-    world.tables.insert("t".into(), KeyedTable(Arc::new(Mutex::new(filled.into()))));
-    world.change_users(&[(1, None), (2, Some((6, 0))), (2, None), (4, Some((7, 0)))]);
-    // Debezium fills a deletion's other columns with blank values
-    world.append("users.json", "{\"op\":\"d\",\"before\":{\"id\":5,\"team\":0}}\n");
-    let run = world.start(&keyed("t", "SELECT id, 42 / team FROM users"), StartOptions::default());
-    wait_for_rows(&run, "source users", 5);
-    run.stop();
-    assert_eq!(world.tables["t"].rows(), ["3 5", "4 6"]);
+    world.run(&statements("amount < 3", "amount > 7"), StartOptions::default(), &[(1, 1), (2, 5), (3, 9)]).stop();
+    world.run(&statements("amount = 5", "amount = 5"), with(|options| options.recompute = true), &[(4, 5)]).stop();
+    let rows = ["t", "t2", "t3", "t4"].map(|table| world.tables[table].rows().join(", "));
+    assert_eq!(rows, ["1 1", "3 1", "2 1, 4 1", "2 1, 4 1"]);
+}
+
+#[test]
+fn a_table_behind_distinct_is_corrected() {
+    // in the second a key has several rows, which are sorted by their arrival
+    for (value, expected) in [("0", ["2 0", "3 0"]), ("amount", ["2 7", "3 9"])] {
+        let statements =
+            |least| keyed("t", &format!("SELECT DISTINCT user_id, {value} FROM events WHERE amount > {least}"));
+        let mut world = World::new();
+        world.run(&statements(0), StartOptions::default(), &[(1, 1), (2, 9), (2, 7), (2, 1)]).stop();
+        world.run(&statements(5), with(|options| options.recompute = true), &[(3, 9)]).stop();
+        assert_eq!(world.tables["t"].rows(), expected);
+    }
+}
+
+#[test]
+fn a_copy_deletes_a_row_from_before_its_changes_began() {
+    let (copy, counts) =
+        ("SELECT id, 42 / coalesce(team, 0) FROM users", "INSERT INTO log SELECT 0, count(*) FROM users;");
+    for others in ["", counts] {
+        let mut world = World::new();
+        let filled = [("1", "1 5"), ("2", "2 5"), ("3", "3 5")].map(|(key, row)| (key.to_owned(), row.to_owned()));
+        world.tables.insert("t".into(), KeyedTable(Arc::new(Mutex::new(filled.into()))));
+        world.change_users(&[(1, None), (2, Some((6, 0))), (2, None), (4, Some((7, 0)))]);
+        // Debezium fills a deletion's other columns with blank values
+        world.append("users.json", "{\"op\":\"d\",\"before\":{\"id\":5,\"team\":0}}\n");
+        let run = world.start(&(keyed("t", copy) + others), StartOptions::default());
+        wait_for_rows(&run, "source users", 5);
+        run.stop();
+        assert_eq!(world.tables["t"].rows(), ["3 5", "4 6"]);
+        assert_eq!(net_rows(&world.log.batches()).concat(), if others.is_empty() { "" } else { "0 1" });
+    }
 }

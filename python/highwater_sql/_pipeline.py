@@ -39,11 +39,13 @@ def described(definition: Definition, functions: Iterable[Any], settings: Settin
 
 def sql(query: Definition, /, *, functions: Iterable[Any] = (), settings: Settings = None, workers: int = 1, **frames: Any) -> Rows:
     """Runs a SELECT to its end. Each of the `frames` is a table, and declarations may come before the SELECT."""
-    definition, tables = described(query, functions, settings, workers), [table_of(frame) for frame in frames.values()]
-    if empty := [name for name, table in zip(frames, tables) if not table.num_columns]:
-        raise DataError(f"frame '{empty[0]}' has no columns")
-    engine = Engine()
+    definition, engine = described(query, functions, settings, workers), Engine()
     try:
+        header, declared = engine.ask("declared", definition=definition)
+        schemas = {name: table.schema for name, table in zip(header["tables"], declared)}
+        tables = [table_of(frame, schemas.get(name.lower())) for name, frame in frames.items()]
+        if empty := [name for name, table in zip(frames, tables) if not table.num_columns]:
+            raise DataError(f"frame '{empty[0]}' has no columns")
         _, [result] = engine.ask("select", *tables, definition=definition, frames=[name.lower() for name in frames])
     finally:
         engine.close()

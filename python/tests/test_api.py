@@ -217,6 +217,23 @@ def test_a_change_stream_takes_upserts_and_deletions_by_key():
         assert values(pipeline.query("SELECT * FROM seen")) == [(1, 3, {"a": 1})]
 
 
+def test_a_change_stream_without_a_key_deletes_only_rows_that_it_has():
+    changes = f"CREATE TABLE t (n INT, note STRING) WITH ('connector' = 'kafka', {KAFKA}, 'format' = 'debezium-json');"
+    with hw.start(changes + "CREATE MATERIALIZED VIEW c AS SELECT count(*) FROM t;", feed=["t"]) as pipeline:
+        pipeline.feed("t", {"n": [1, 1, 2]})
+        for absent in ([{"n": 3}], [{"n": 1}, {"n": 2}, {"n": 2}], [{"n": 1, "note": "other"}]):
+            with pytest.raises(hw.DataError, match="the table has no such row"):
+                pipeline.delete("t", absent)
+        pipeline.delete("t", {"n": [1, 1]})
+        assert values(pipeline.query("SELECT * FROM c")) == [(1,)]
+
+
+def test_dictionaries_are_a_map_where_the_query_declares_one():
+    table = "CREATE TABLE t (tags MAP<STRING, INT>, at ROW<x INT>) WITH ('connector' = 'memory');"
+    rows = [{"tags": {"a": 1}, "at": {"x": 2}}, {"tags": {"b": 3}, "at": None}]
+    assert hw.sql(table + "SELECT * FROM t ORDER BY tags['a']", t=rows) == rows
+
+
 def test_only_the_tables_in_write_are_written(project):
     tables = "".join(
         f"CREATE TABLE {name} WITH ('connector' = 'file', 'path' = '{project.folder / name}/', 'format' = 'json') AS SELECT * FROM t;"

@@ -162,6 +162,37 @@ def test_timers_in_the_past_fire_each_or_are_cancelled():
     assert result == [{"past": START - timedelta(seconds=seconds), "rowtime": START} for seconds in (3, 1)]
 
 
+@pytest.mark.parametrize(("tick", "state_memory"), [("1 rows", "1 GiB"), ("1000 rows", "1 GiB"), ("1000 rows", "0"), ("7 rows", "0")])
+def test_the_timers_that_the_end_of_the_input_fires_are_the_same_for_epochs_of_any_size(project, tick, state_memory):
+    project.write(
+        "f.py",
+        """
+        from datetime import timedelta
+
+        class Beat:
+            def on_row(self, context, n):
+                if context.key == 0:
+                    context.set_timer(context.time + timedelta(seconds=20))
+            def on_timer(self, context):
+                yield context.input_has_ended
+                if not context.input_has_ended:
+                    context.set_timer(context.time + timedelta(seconds=20))
+        """,
+    )
+    rows = [{"k": second, "n": 0, "second": second} for second in range(0, 100, 5)]
+    project.write(
+        "p.sql",
+        f"""SET 'tick' = '{tick}'; SET 'state_memory' = '{state_memory}'; {project.table(EVENTS, timed(rows))}
+        CREATE FUNCTION beat(n BIGINT) RETURNS TABLE (ended BOOLEAN) STATE (n BIGINT) LANGUAGE python AS 'f.py:Beat';
+        CREATE TABLE out WITH ('connector' = 'file', 'path' = 'out/', 'format' = 'json') AS
+        SELECT ended, now() >= TIMESTAMP '2026-01-01 00:00:00' AS is_recent FROM TABLE(beat(TABLE t PARTITION BY k ORDER BY ts));""",
+    )
+    done = project.run("run", "p.sql")
+    assert done.returncode == 0, done.stderr
+    # the last watermark is at second 85
+    assert project.written() == [{"ended": second > 85, "is_recent": True} for second in range(20, 101, 20)]
+
+
 def test_a_state_that_would_come_back_as_another_type_is_refused():
     @hw.function(state={"seen": dict[int, int]})
     def counted(context, n: int) -> Iterator[int]:

@@ -5,6 +5,7 @@
 mod captured;
 mod fed;
 mod pipeline;
+mod present_rows;
 mod select;
 mod wire;
 
@@ -30,6 +31,7 @@ const TEXT_NAME: &str = "<sql>";
 #[derive(Debug, Deserialize)]
 #[serde(tag = "request", rename_all = "lowercase")]
 enum Request {
+    Declared { definition: Definition },
     Select { definition: Definition, frames: Vec<String> },
     Start { definition: Definition, feed: Vec<String>, write: Vec<String> },
     Feed { table: String, weight: i64 },
@@ -84,6 +86,7 @@ pub fn run(extensions: &Extensions) -> Result<()> {
 
 fn answer(request: Request, frames: &[Batch], started: &mut Option<Pipeline>, known: &Extensions) -> Result<Answer> {
     match (request, started.as_mut(), frames) {
+        (Request::Declared { definition }, None, _) => select::declared_tables(&definition, known),
         (Request::Select { definition, frames: names }, None, _) => {
             select::select(&definition, names.into_iter().zip(frames.iter().cloned()).collect(), known)
                 .map(Answer::rows)

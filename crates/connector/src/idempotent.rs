@@ -19,6 +19,10 @@ pub trait Destination: Send + Sync {
     fn stager(self: Arc<Self>, context: &Context) -> Result<Box<dyn Stager>>;
     /// Connects. The writer of a publisher has a `shard`, whose earlier writers it fences if they could do harm.
     fn writer(self: Arc<Self>, shard: Option<&ShardName>, context: &Context) -> Result<Box<dyn Writer>>;
+    /// See [`Sink::deletes_by_key_alone`].
+    fn deletes_by_key_alone(&self) -> bool {
+        true
+    }
 }
 
 /// A connection that writes records. It is not used again after an error or a refusal.
@@ -61,6 +65,10 @@ impl Sink for IdempotentSink {
 
     fn changes(&self) -> Changes {
         self.changes
+    }
+
+    fn deletes_by_key_alone(&self) -> bool {
+        self.destination.deletes_by_key_alone()
     }
 
     fn staging(&self) -> Option<&dyn Staging> {

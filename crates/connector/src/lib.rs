@@ -477,6 +477,11 @@ pub trait Sink: Send + Sync {
     fn open(&self, shard: usize, shards: usize, context: &Context) -> Result<Box<dyn Shard>>;
     /// The kinds of changes that the sink accepts from an updating query.
     fn changes(&self) -> Changes;
+    /// True if a [keyed](Changes::Keyed) sink reads only the key of a deletion. A copy of a change stream then also gets the deletions of
+    /// keys that the pipeline has never read, with NULL or a blank value in the other columns.
+    fn deletes_by_key_alone(&self) -> bool {
+        self.wrapped().is_some_and(Sink::deletes_by_key_alone)
+    }
     /// True if the sink writes to the broker called `embedded`, which the process has to start.
     fn embedded(&self) -> bool {
         self.wrapped().is_some_and(Sink::embedded)

@@ -15,7 +15,7 @@ pub mod wire;
 pub use types::type_name;
 
 use crate::error::{Error, Result};
-use arrow::array::{Array, ArrayRef, UInt32Array};
+use arrow::array::{Array, ArrayData, ArrayRef, UInt32Array, make_array};
 use arrow::buffer::ScalarBuffer;
 use arrow::compute::{SortOptions, cast, take_record_batch};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef, TimeUnit};
@@ -81,6 +81,15 @@ pub fn ordinals(column: &ArrayRef, order: SortOptions) -> Vec<u64> {
         ordinals.iter_mut().zip(nulls).filter(|(_, valid)| !valid).for_each(|(ordinal, _)| *ordinal = of_null);
     }
     ordinals
+}
+
+/// A column of `rows` zeros, empty texts or empty lists, for a NOT NULL column whose values are not known.
+pub fn blank_column(of: &DataType, rows: usize) -> Result<ArrayRef> {
+    fn without_nulls(data: &ArrayData) -> std::result::Result<ArrayData, ArrowError> {
+        let children = data.child_data().iter().map(without_nulls).collect::<std::result::Result<_, _>>()?;
+        data.clone().into_builder().nulls(None).child_data(children).build()
+    }
+    without_nulls(&ArrayData::new_null(of, rows)).map(make_array).map_err(from_arrow)
 }
 
 /// The rows of `batch` at `indices`, in that order.

@@ -59,14 +59,14 @@ pub use precision::Precisions;
 pub use records::{Frame, Framing, RECORD_BYTES_MAX, Records, SkippedLines};
 pub use scalars::out_of_range;
 
-use arrow::array::BinaryArray;
+use arrow::array::{Array, BinaryArray};
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 use confluent::avro_scalars::with_scalars;
 use confluent::guids::GuidDecoder;
 use confluent::json_schema::{FramedDecoder, FramedEncoder};
-use highwater_core::batch::{BATCH_ROWS, Batch};
+use highwater_core::batch::{BATCH_ROWS, Batch, select_rows};
 use highwater_core::error::{Error, Result, nearest};
 use schemas::Registry;
 use std::collections::BTreeSet;
@@ -115,6 +115,21 @@ pub trait Decode: Send {
 pub trait Encode: Send {
     /// Encodes each row as one record, in order.
     fn encode(&mut self, rows: &Batch) -> Result<BinaryArray>;
+}
+
+/// Encodes those of `rows` that are no deletions, and gives NULL for the others. Their values need not fit the format.
+pub fn encode_unless_deleted(
+    encoder: &mut dyn Encode,
+    rows: &Batch,
+    is_deletion: impl Fn(usize) -> bool,
+) -> Result<BinaryArray> {
+    let written = (0..rows.num_rows()).filter(|row| !is_deletion(*row));
+    let values = encoder.encode(&select_rows(rows, written.map(|row| row as u32).collect())?)?;
+    if values.len() == rows.num_rows() {
+        return Ok(values);
+    }
+    let mut values = values.iter();
+    Ok((0..rows.num_rows()).map(|row| if is_deletion(row) { None } else { values.next().flatten() }).collect())
 }
 
 /// A record that a format cannot read.

@@ -56,7 +56,8 @@ fn is_call(expr: &Expr, name: &str) -> bool {
     matches!(expr, Expr::ScalarFunction(call) if call.name() == name && call.func.signature().volatility == Volatility::Volatile)
 }
 
-fn has_part(expr: &Expr, is_wanted: impl Fn(&Expr) -> bool) -> bool {
+/// True if `expr` or a part of it `is_wanted`.
+pub fn has_part(expr: &Expr, is_wanted: impl Fn(&Expr) -> bool) -> bool {
     expr.exists(|part| Ok(is_wanted(part))).unwrap_or_default()
 }
 
@@ -89,7 +90,8 @@ fn is_random_call(expr: &Expr) -> bool {
     RANDOM.iter().any(|name| is_call(expr, name))
 }
 
-fn has_expression(plan: &LogicalPlan, is_wanted: fn(&Expr) -> bool) -> bool {
+/// True if `plan` or one of its subqueries has an expression that `is_wanted`.
+pub fn has_expression(plan: &LogicalPlan, is_wanted: fn(&Expr) -> bool) -> bool {
     let stop_if = |is_found| if is_found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue };
     let calls = |expr: &Expr| Ok(stop_if(is_wanted(expr)));
     plan.apply_with_subqueries(|node| node.apply_expressions(calls)).is_ok_and(|end| end == TreeNodeRecursion::Stop)

@@ -20,10 +20,11 @@ use arrow::array::{
     RecordBatchOptions, TimestampMicrosecondArray, UInt32Array, new_null_array,
 };
 use arrow::compute::kernels::zip::zip;
-use arrow::compute::{nullif, take, take_record_batch};
-use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef, TimestampMicrosecondType};
+use arrow::compute::{take, take_record_batch};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimestampMicrosecondType};
 use arrow::error::ArrowError;
 use changes::ChangeMetadata;
+use highwater_connector::chunks::deletions;
 use highwater_connector::formats::FORMAT;
 use highwater_connector::metadata::convert;
 use highwater_connector::{Changes, Gives, OptionSpec, Options, Preset, Table, Takes};
@@ -33,7 +34,7 @@ use highwater_core::error::{Error, Result, nearest};
 use highwater_format::bad_records::Readable;
 use highwater_format::change::from_weighted_rows;
 use highwater_format::declared::{column_called, same_name};
-use highwater_format::{BadRecord, Decode, Encode, Format, json};
+use highwater_format::{BadRecord, Decode, Encode, Format, encode_unless_deleted, json};
 use keys::{JsonKeys, KeyCheck};
 use rdkafka::message::{Header, OwnedHeaders};
 use schema_ids::{KEY_HEADER, VALUE_HEADER, remove_headers, with_prefix};
@@ -681,6 +682,7 @@ impl RowWriter {
     /// weight as one more column, after the table's; -1 retracts the row.
     pub(crate) fn records(&mut self, rows: &Batch) -> Result<Records> {
         let selected;
+        let is_deletion = deletions(rows, self.table.fields().len());
         let (rows, values) = match self.changes {
             true => {
                 let width = self.table.fields().len();
@@ -693,8 +695,9 @@ impl RowWriter {
                 (&selected, self.value.1.encode(&changes)?)
             }
             false => {
-                let values = self.value.1.encode(&rows.project(&self.value.0).map_err(from_arrow)?)?;
-                (rows, self.with_tombstones(values, rows)?)
+                // a NULL value is a tombstone
+                let values = rows.project(&self.value.0).map_err(from_arrow)?;
+                (rows, encode_unless_deleted(self.value.1.as_mut(), &values, &is_deletion)?)
             }
         };
         let part = |columns: &[usize]| rows.project(columns).map_err(from_arrow);
@@ -714,8 +717,10 @@ impl RowWriter {
             None => None,
             Some(column) => {
                 let times = as_metadata(column, "timestamp")?.as_primitive::<TimestampMicrosecondType>().clone();
-                // librdkafka takes 0 for "now"
-                if let Some(early) = times.iter().flatten().find(|micros| *micros < 1000) {
+                // librdkafka takes 0 for "now", which suits only a tombstone whose time is blank
+                let is_checked = |row: &usize| times.is_valid(*row) && (self.changes || !is_deletion(*row));
+                let mut checked = (0..times.len()).filter(is_checked).map(|row| times.value(row));
+                if let Some(early) = checked.find(|micros| *micros < 1000) {
                     let error = format!("a record's timestamp is {}", highwater_core::time::format_micros(early));
                     return Err(Error::data(error).help("write one after 1970, or NULL to use the time of writing"));
                 }
@@ -727,17 +732,6 @@ impl RowWriter {
             Some(column) => Some(remove_headers(as_metadata(column, "headers")?.as_map().clone(), &self.id_headers)?),
         };
         Ok(Records { values, keys, timestamps, headers })
-    }
-
-    /// `values` with NULL, which is a tombstone, for rows of weight -1.
-    fn with_tombstones(&self, values: BinaryArray, rows: &Batch) -> Result<BinaryArray> {
-        let Some(weights) = rows.columns().get(self.table.fields().len()) else { return Ok(values) };
-        let weights = weights.as_primitive::<Int64Type>();
-        if weights.values().iter().all(|weight| *weight > 0) {
-            return Ok(values);
-        }
-        let deleted: BooleanArray = weights.values().iter().map(|weight| Some(*weight < 0)).collect();
-        Ok(nullif(&values, &deleted).map_err(from_arrow)?.as_binary::<i32>().clone())
     }
 }
 

@@ -222,6 +222,10 @@ impl Sink for KafkaSink {
         self.changes
     }
 
+    fn deletes_by_key_alone(&self) -> bool {
+        true
+    }
+
     fn embedded(&self) -> bool {
         self.connection.embedded()
     }

@@ -8,5 +8,6 @@ pub mod current_watermark;
 pub mod forgetting;
 pub mod join;
 pub mod ordered;
+pub mod processing_time;
 pub mod rows;
 pub mod transform;

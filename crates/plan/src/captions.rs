@@ -88,6 +88,7 @@ impl Plan {
             Action::EmitOnClose(_) => "EMIT ON WINDOW CLOSE".to_owned(),
             Action::LateRows { .. } => "LATE INTO".to_owned(),
             Action::CurrentWatermark => "CURRENT_WATERMARK".to_owned(),
+            Action::ProcessingTime => "PROCTIME()".to_owned(),
             Action::Upsert { key, .. } => format!("PRIMARY KEY ({})", names(schema, key)),
             Action::NetChanges(net) => format!("net changes of each {}", names(schema, &net.key)),
             Action::Consolidate => "net changes".to_owned(),

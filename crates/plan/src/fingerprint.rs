@@ -137,6 +137,7 @@ pub(crate) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
         // without the order, so that any order can resume from a checkpoint: nothing is kept from one epoch to the next
         Action::Sort(_) => operator_named("sort", out),
         Action::CurrentWatermark => operator_named("current_watermark", out),
+        Action::ProcessingTime => operator_named("processing_time", out),
         Action::Match(spec) => writeln!(out, "  {spec:#}"),
         Action::AssignSessions(sessions) => writeln!(out, "  {sessions:?}"),
         Action::Rank(ranking) => writeln!(out, "  {ranking:?}"),

@@ -70,7 +70,7 @@ pub fn keeps_order(steps: &[Step], id: StepId, key: &[usize]) -> bool {
     let inputs_keep_order = |key: &[usize]| step.inputs.iter().all(|input| keeps_order(steps, input.from, key));
     match &step.action {
         Action::Source(_) | Action::Sort(_) | Action::Custom(_) | Action::DeadLetters | Action::LateRows { .. } => true,
-        Action::CurrentWatermark => inputs_keep_order(key),
+        Action::CurrentWatermark | Action::ProcessingTime => inputs_keep_order(key),
         // each input passes on its share of a batch at once
         Action::Union => !reads_a_source_twice(steps, id, &mut BTreeSet::new()) && inputs_keep_order(key),
         Action::Transform(stages) => inputs_keep_order(&copied_from(stages, key)),

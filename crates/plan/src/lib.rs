@@ -234,6 +234,13 @@ impl Step {
         identity::has_state(&self.action)
     }
 
+    /// True for a GROUP BY that emits each key once and never updates it: a DISTINCT over append-only rows.
+    pub fn keeps_distinct_keys(&self) -> bool {
+        matches!(&self.action, Action::Aggregate(spec) if spec.grouping == Grouping::Updating)
+            && self.emit != Emit::Updating
+            && self.row_ttl().is_none()
+    }
+
     /// The step's watermark `mark` as its operator gets it: in the time of its windows.
     pub fn operator_mark(&self, mark: Watermark) -> Watermark {
         self.zone.map_or(mark, |zone| zone.local_watermark(mark))
@@ -298,6 +305,8 @@ pub enum Action {
     Sort(Vec<SortColumn>),
     /// Adds the watermark at the end of the previous epoch as the last column: NULL until there is one.
     CurrentWatermark,
+    /// Adds the processing time of the epoch as the last column, for rows that have not brought it from a source.
+    ProcessingTime,
     /// Joins two inputs, which are partitioned alike.
     Join(Arc<JoinStep>),
     /// Lookup join: each row of the input with the rows that an external table returns for its key.

@@ -32,8 +32,9 @@ struct Trace {
 impl Plan {
     /// The lineages of the steps with state, the sinks and the views. `state_name` gives the name of a step's state in checkpoints.
     pub fn lineages(&self, state_name: impl Fn(&Step) -> String) -> BTreeMap<StepId, Lineage> {
+        let keeps_rows = |step: &Step| step.has_state() && !matches!(step.action, Action::Sort(_));
         let (whole, from_state) =
-            (self.traces(|_| None), self.traces(|step| step.has_state().then(|| state_name(step))));
+            (self.traces(|_| None), self.traces(|step| keeps_rows(step).then(|| state_name(step))));
         let lineage = |(id, step): (StepId, &Step)| match &step.action {
             Action::Sink(sink) => {
                 let key =

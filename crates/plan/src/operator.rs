@@ -27,6 +27,9 @@ pub trait Operator: Send {
         self.on_batch(rows.into_batch()?, out)
     }
 
+    /// Called before `on_epoch` with the epoch's processing time, which its sources have recorded.
+    fn on_clock(&mut self, _now: Micros) {}
+
     /// Called when an epoch is complete, with the watermark at its end. Epochs come in order, each once.
     fn on_epoch(&mut self, _epoch: Epoch, _mark: Watermark, _out: &mut Output) -> Result<()> {
         Ok(())
@@ -192,6 +195,10 @@ impl MultiInputOperator for OneInput {
 
     fn on_selected(&mut self, _: usize, rows: Selected, out: &mut Output) -> Result<()> {
         self.0.on_selected(rows, out)
+    }
+
+    fn on_clock(&mut self, now: Micros) {
+        self.0.on_clock(now);
     }
 
     fn on_epoch(&mut self, epoch: Epoch, mark: Watermark, out: &mut Output) -> Result<()> {

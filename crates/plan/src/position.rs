@@ -2,8 +2,8 @@
 //!
 //! Positions are compared and never shown. A replay of recorded epochs gives rows the same order.
 
-use arrow::array::{ArrayRef, Decimal128Array};
-use arrow::datatypes::{DataType, Field, FieldRef};
+use arrow::array::{ArrayRef, AsArray, Decimal128Array};
+use arrow::datatypes::{DataType, Decimal128Type, Field, FieldRef};
 use highwater_core::time::Epoch;
 use std::sync::Arc;
 
@@ -18,6 +18,9 @@ const INDEX_BITS: u32 = 52;
 pub struct Position(i128);
 
 impl Position {
+    /// That of rows which were stored without one. They count as the oldest.
+    pub const UNKNOWN: Position = Position(0);
+
     /// The position of row `index` of `split` in `epoch`.
     pub fn new(epoch: Epoch, split: u32, index: u64) -> Self {
         Position((i128::from(epoch) << SPLIT_BITS | i128::from(split)) << INDEX_BITS | i128::from(index))
@@ -26,6 +29,11 @@ impl Position {
     /// The hidden column that holds positions.
     pub fn field() -> FieldRef {
         Arc::new(Field::new("__position", DataType::Decimal128(PRECISION, 0), false))
+    }
+
+    /// The position in `row` of a `column` of positions.
+    pub fn at(column: &ArrayRef, row: usize) -> Self {
+        Position(column.as_primitive::<Decimal128Type>().value(row))
     }
 
     /// The positions of `rows` of a batch whose first row has this one.

@@ -7,6 +7,7 @@ pub(crate) mod join_filter;
 pub(crate) mod local;
 pub mod operators;
 pub(crate) mod routes;
+mod unknown_deletions;
 
 use crate::checkpointing::committer::committer;
 use crate::checkpointing::restore::operator_states;
@@ -98,6 +99,8 @@ struct Dataflow<'scope, 'a> {
     past_reports: BTreeMap<StepId, Stream<'scope, Epoch, Reports>>,
     /// For each sink that is corrected, the changes that remove its former rows.
     corrections: BTreeMap<StepId, Rows<'scope>>,
+    /// For each table that has copies: the deleted keys that it had no row of, and their columns.
+    unknown_deletions: BTreeMap<StepId, (Rows<'scope>, SchemaRef)>,
     /// For each source of changes with a key, the epochs that wait for the state of the step that reads it.
     held_epochs: BTreeMap<StepId, HeldEpochs<'scope>>,
     /// For each source: its own dead letters, and those of the steps behind it.
@@ -144,6 +147,7 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             reports: BTreeMap::new(),
             past_reports: BTreeMap::new(),
             corrections: BTreeMap::new(),
+            unknown_deletions: BTreeMap::new(),
             dead_letters: BTreeMap::new(),
             held_epochs: BTreeMap::new(),
             screened: BTreeMap::new(),
@@ -207,7 +211,8 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             }
             _ => {
                 let rows = self.stateful(id)?;
-                Some(self.with_repetition(id, rows)?)
+                let rows = self.with_repetition(id, rows)?;
+                Some(self.without_unknown_deletions(id, rows)?)
             }
         })
     }
@@ -229,7 +234,8 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
             true => drop_replayed(self.output(from), first),
             false => self.output(from),
         };
-        self.with_corrections(id, self.without_incomplete_rows(id, from, rows))
+        let rows = self.without_incomplete_rows(id, from, rows);
+        self.with_corrections(id, self.with_unknown_deletions(id, rows))
     }
 
     /// The rows of the only input of step `id`, ready to take its route.
@@ -240,7 +246,11 @@ impl<'scope, 'a> Dataflow<'scope, 'a> {
 
     /// The site of step `id`, with the columns of its first input.
     fn site(&self, id: StepId) -> Site {
-        let input = edge_schema(self.plan, self.plan.steps[id].inputs[0].from);
+        let from = self.plan.steps[id].inputs[0].from;
+        let input = match self.local.backfill().corrected.contains_key(&id) {
+            true => with_weight(&self.plan.steps[from].schema),
+            false => edge_schema(self.plan, from),
+        };
         Site { id, input, counters: self.local.counters(id), local: self.local.clone() }
     }
 
@@ -505,7 +515,8 @@ fn staging(
     let from = step.inputs[0].from;
     let place = |error: Error| error.within(format!("table \"{}\"", sink.table));
     let (shard, shards) = if sink.sink.single() { (0, 1) } else { (worker, workers) };
-    let only_insertions = takes_insertions_only(&local.plan, from, sink) && !local.backfill().corrected.contains(&id);
+    let only_insertions =
+        takes_insertions_only(&local.plan, from, sink) && !local.backfill().corrected.contains_key(&id);
     let only_insertions = only_insertions.then(|| Arc::clone(&local.plan.steps[from].schema));
     let (mut stager, mut outbox) = (None, None);
     if !sink.sink.single() || worker == 0 {

@@ -52,7 +52,7 @@ pub fn sink<'scope>(
         }
     }
     let only_insertions =
-        takes_insertions_only(plan, from, step) && !site.local.backfill().corrected.contains(&site.id);
+        takes_insertions_only(plan, from, step) && !site.local.backfill().corrected.contains_key(&site.id);
     let schema = Arc::clone(&plan.steps[site.id].schema);
     let given = Arc::clone(&plan.steps[from].schema);
     let table = step.table.clone();

@@ -40,7 +40,7 @@ pub use describe::functions::{FunctionInfo, FunctionKind, declared_functions, fu
 pub use describe::tables::{ColumnInfo, Relation, RelationKind, relations};
 pub use highwater_plan::views::ViewQuery;
 pub use names::tables::table_of_source;
-pub use select::{plan_select, with_prelude};
+pub use select::{declared_columns, plan_select, with_prelude};
 pub use session::functions::{CompiledFunctions, compile_functions};
 pub use session::schema_inference::{avro_columns, json_columns};
 pub use session::views::all_rows;

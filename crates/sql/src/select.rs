@@ -5,10 +5,13 @@ use crate::text::dialect::normal;
 use crate::text::place::{Text, origin_line};
 use crate::text::written::written_name;
 use crate::text::{EmitClause, Kind, Statement, include, nesting, statements};
+use arrow::datatypes::SchemaRef;
 use highwater_connector::{CONNECTOR, OptionText, memory};
 use highwater_core::error::{Error, Result};
 use highwater_plan::Connectors;
 use highwater_plan::views::ViewQuery;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The name in errors of statements that a program has put before a text.
 const PRELUDE_NAME: &str = "<declarations>";
@@ -41,6 +44,32 @@ pub fn plan_select(
         let declare = |name: &String| format!("CREATE TABLE {} WITH ('connector' = 'memory');\n", written_name(name));
         let prelude: String = tables.iter().filter(|name| !declared.contains(name)).map(declare).collect();
         planned(Text { sql: &with_prelude(&prelude, own)?, ..text }, overrides, connectors)
+    })
+}
+
+/// The columns of the records of each table that `text` declares with its columns. Wrong statements are left to [`plan_select`].
+///
+/// # Errors
+/// If a file that `text` includes cannot be read.
+pub fn declared_columns(
+    text: Text,
+    overrides: &[(String, String)],
+    connectors: &dyn Connectors,
+) -> Result<BTreeMap<String, SchemaRef>> {
+    nesting::with_stack(|| {
+        let own = with_prelude("", text)?;
+        let own = Text { sql: &own, ..text };
+        let statements = statements::parse(own);
+        let mut session = Session::new(own, &statements, connectors);
+        session.set(&statements, overrides);
+        for statement in statements {
+            _ = match statement.kind {
+                Kind::CreateTable(table) if !table.columns.is_empty() => session.create_table(*table, connectors),
+                Kind::CreateFunction(function) => session.create_function(*function, connectors),
+                _ => Ok(()),
+            };
+        }
+        Ok(session.definitions.iter().map(|(name, table)| (name.clone(), Arc::clone(&table.schema))).collect())
     })
 }
 

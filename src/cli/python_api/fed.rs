@@ -64,6 +64,11 @@ impl FedSource {
         fed
     }
 
+    /// True for a change stream whose deletions have whole rows.
+    pub fn deletes_by_value(&self) -> bool {
+        self.gives != Gives::Rows && self.key.is_empty()
+    }
+
     /// The rows of `frame` as this source gives them: added with a `weight` of 1, deleted with -1.
     pub fn rows_of(&self, frame: &Batch, weight: i64) -> Result<Input> {
         if self.gives == Gives::Rows && weight < 0 {

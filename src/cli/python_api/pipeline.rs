@@ -2,6 +2,7 @@
 
 use super::captured::{Discard, capture};
 use super::fed::{FedSource, Input};
+use super::present_rows::PresentRows;
 use super::wire::Answer;
 use super::{Definition, start};
 use crate::cli::local::definition::all;
@@ -34,6 +35,8 @@ pub struct Pipeline {
     running: Running,
     _broker: Option<Broker>,
     fed: Vec<FedSource>,
+    /// The rows of the fed change streams that have no key, by table.
+    present: BTreeMap<String, PresentRows>,
     /// For each source that is not fed, whether it ends.
     others_end: Vec<bool>,
     subscriptions: BTreeMap<u64, Subscription>,
@@ -75,8 +78,19 @@ impl Pipeline {
             }
             plan.settings.tick = Tick::Every(TICK);
         }
+        let keyless = fed.iter().filter(|source| source.deletes_by_value());
+        let present = keyless.map(|source| Ok((source.table.clone(), PresentRows::new(&source.columns)?)));
+        let present = present.collect::<Result<_>>()?;
         let (running, _broker) = start(plan, definition.workers)?;
-        Ok(Pipeline { running, _broker, fed, others_end, subscriptions: BTreeMap::new(), next_subscription: 0 })
+        Ok(Pipeline {
+            running,
+            _broker,
+            fed,
+            present,
+            others_end,
+            subscriptions: BTreeMap::new(),
+            next_subscription: 0,
+        })
     }
 
     /// The names of the fed tables, and an empty table with the columns of each.
@@ -85,13 +99,17 @@ impl Pipeline {
         Answer { header: json!({ "fed": self.fed.iter().map(|fed| &fed.table).collect::<Vec<_>>() }), tables }
     }
 
-    pub fn feed(&self, table: &str, frame: &Batch, weight: i64) -> Result<Answer> {
-        let sources = self.sources(Some(table))?;
+    pub fn feed(&mut self, table: &str, frame: &Batch, weight: i64) -> Result<Answer> {
+        let sources: Vec<FedSource> = self.sources(Some(table))?.into_iter().cloned().collect();
         if sources.iter().any(|source| source.has_ended()) {
             return Err(Error::invalid(format!("table '{table}' has ended, and takes no more rows")));
         }
+        let within = |error: Error| error.within(format!("table '{table}'"));
         let inputs = sources.iter().map(|source| source.rows_of(frame, weight)).collect::<Result<Vec<_>>>();
-        let inputs = inputs.map_err(|error| error.within(format!("table '{table}'")))?;
+        let inputs = inputs.map_err(within)?;
+        if let Some(present) = sources.first().and_then(|source| self.present.get_mut(&source.table)) {
+            present.apply(frame, weight).map_err(within)?;
+        }
         sources.iter().zip(inputs).for_each(|(source, input)| source.give(input));
         self.complete()
     }

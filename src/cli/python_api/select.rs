@@ -1,5 +1,6 @@
 //! A SELECT over frames and over tables that end.
 
+use super::wire::Answer;
 use super::{Definition, start};
 use crate::testing::own_source;
 use highwater_builtin::extensions::Extensions;
@@ -11,6 +12,7 @@ use highwater_core::error::{Error, Result};
 use highwater_format::column_mapping::rows_of_frame;
 use highwater_plan::{Connectors, Emit, Plan, SourceStep, Tick};
 use highwater_sql::{self as sql, Text};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -38,6 +40,15 @@ pub fn select(definition: &Definition, frames: BTreeMap<String, Batch>, known: &
         rows = vec![left.project(&Vec::from_iter(0..schema.fields().len())).map_err(from_arrow)?];
     }
     query.arranged(&rows, !query.order.is_empty())
+}
+
+/// The names of the tables that `definition` declares, and an empty table with the columns of each.
+pub fn declared_tables(definition: &Definition, known: &Extensions) -> Result<Answer> {
+    let (name, text) = definition.text()?;
+    let given = Frames { known, samples: Samples(BTreeMap::new()), workers: 1, result: MemorySink::new() };
+    let declared = sql::declared_columns(Text { name: &name, sql: &text }, &definition.settings, &given)?;
+    let header = json!({ "tables": Vec::from_iter(declared.keys()) });
+    Ok(Answer { header, tables: declared.into_values().map(Batch::new_empty).collect() })
 }
 
 /// True if all input is to be read in one epoch, so that no row of a frame is late. Other tables may be too large for that.

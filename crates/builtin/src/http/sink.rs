@@ -16,7 +16,7 @@ use highwater_connector::{
 use highwater_core::batch::{Batch, from_arrow};
 use highwater_core::error::{Error, Result};
 use highwater_format::change::from_weighted_rows;
-use highwater_format::{Encode, Format};
+use highwater_format::{Encode, Format, encode_unless_deleted};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use reqwest::Method;
@@ -178,6 +178,10 @@ impl Destination for HttpTable {
     fn writer(self: Arc<Self>, _: Option<&ShardName>, context: &Context) -> Result<Box<dyn Writer>> {
         Ok(Box::new(RequestWriter::new(&self.endpoint, &context.clock)?))
     }
+
+    fn deletes_by_key_alone(&self) -> bool {
+        self.endpoint.address.columns.iter().all(|column| self.key.contains(column))
+    }
 }
 
 impl HttpTable {
@@ -227,12 +231,16 @@ struct RequestStager {
 impl Stager for RequestStager {
     fn stage(&mut self, rows: Batch) -> Result<Batch> {
         let (table, columns) = (&self.table, self.table.schema.fields().len());
+        let is_deletion = deletions(&rows, columns);
         let bodies = match table.format.changes() {
             true => self.encoder.encode(&from_weighted_rows(&rows, table.schema.fields(), &table.key)?.0)?,
-            false => self.encoder.encode(&rows.project(&Vec::from_iter(0..columns)).map_err(from_arrow)?)?,
+            false => {
+                let values = rows.project(&Vec::from_iter(0..columns)).map_err(from_arrow)?;
+                encode_unless_deleted(self.encoder.as_mut(), &values, &is_deletion)?
+            }
         };
         let bodies = if table.batch_size > 1 { json_arrays(&bodies, table.batch_size) } else { bodies };
-        let (is_deletion, mut requests) = (deletions(&rows, columns), Requests::default());
+        let mut requests = Requests::default();
         for (row, body) in bodies.iter().enumerate() {
             self.number += 1;
             requests.push(&Request {

@@ -6,14 +6,15 @@ use super::target::Target;
 use super::timestamps::Timestamps;
 use super::write::{RowWriter, SinkTable};
 use crate::database;
-use arrow::array::{ArrayRef, Int64Array};
+use arrow::array::{ArrayRef, BooleanArray, Int64Array};
+use arrow::compute::nullif;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use highwater_connector::chunks::newest;
+use highwater_connector::chunks::{deletions, newest};
 use highwater_connector::idempotent::{Destination, IdempotentSink, Writer};
 use highwater_connector::key_text::describe_key;
 use highwater_connector::{Changes, Context, ShardName, Sink, Stager, Table};
 use highwater_core::batch::WEIGHT;
-use highwater_core::batch::{Batch, batch_of, take_rows};
+use highwater_core::batch::{Batch, batch_of, from_arrow, take_rows};
 use highwater_core::error::{Error, Result};
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,7 +83,16 @@ impl Stager for RowStager {
 
 impl RowStager {
     fn encode(&self, rows: &Batch) -> Result<Vec<ArrayRef>> {
-        let column = |index| Ok(Arc::new(self.target.encode(index, rows.column(index))?) as ArrayRef);
+        let is_deletion = deletions(rows, self.target.columns.len());
+        let deleted: BooleanArray = (0..rows.num_rows()).map(|row| Some(is_deletion(row))).collect();
+        let column = |index| {
+            // of a deletion only the key counts
+            let values = match self.key.contains(&index) || deleted.true_count() == 0 {
+                true => Arc::clone(rows.column(index)),
+                false => nullif(rows.column(index), &deleted).map_err(from_arrow)?,
+            };
+            Ok(Arc::new(self.target.encode(index, &values)?) as ArrayRef)
+        };
         (0..self.target.columns.len()).map(column).collect()
     }
 

@@ -71,6 +71,10 @@ impl Sink for TableSink {
         if self.has_key { Changes::Keyed } else { Changes::AppendOnly }
     }
 
+    fn deletes_by_key_alone(&self) -> bool {
+        true
+    }
+
     fn open(&self, _shard: usize, _shards: usize, context: &Context) -> Result<Box<dyn Shard>> {
         let (connection, stager) = self.start(context)?;
         let mut idle = Some(connection);

@@ -12,7 +12,7 @@ use highwater_connector::idempotent::{Destination, IdempotentSink, Writer};
 use highwater_connector::{Changes, Context, ShardName, Sink, Stager, Table};
 use highwater_core::batch::{Batch, batch_of, from_arrow};
 use highwater_core::error::{Error, ErrorKind, Result};
-use highwater_format::Encode;
+use highwater_format::{Encode, encode_unless_deleted};
 use redis::Cmd;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -141,11 +141,11 @@ impl Stager for CommandStager {
         let (table, layout) = (&self.table, &self.table.layout);
         let keys = layout.key.keys(rows.project(&layout.key.columns).map_err(from_arrow)?.columns())?;
         let values = rows.project(&layout.columns).map_err(from_arrow)?;
+        let (is_deletion, expiry) = (deletions(&rows, table.columns), table.ttl_ms.map(|ttl_ms| ("PX", ttl_ms)));
         let values = match &mut self.encoder {
-            Some(encoder) => vec![encoder.encode(&values)?],
+            Some(encoder) => vec![encode_unless_deleted(encoder.as_mut(), &values, &is_deletion)?],
             None => texts(layout.schema.fields(), values.columns())?,
         };
-        let (is_deletion, expiry) = (deletions(&rows, table.columns), table.ttl_ms.map(|ttl_ms| ("PX", ttl_ms)));
         let (mut commands, mut counts, mut packed) = (BinaryBuilder::new(), Vec::new(), Packed::default());
         for (row, key) in keys.iter().enumerate() {
             let key =

@@ -124,6 +124,10 @@ impl<T: TableFormat> Sink for LakeSink<T> {
         if self.key.is_empty() { Changes::AppendOnly } else { Changes::Keyed }
     }
 
+    fn deletes_by_key_alone(&self) -> bool {
+        true
+    }
+
     fn staging(&self) -> Option<&dyn Staging> {
         Some(self)
     }

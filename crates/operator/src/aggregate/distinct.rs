@@ -7,14 +7,14 @@ use super::grouped_accumulators::{Drained, GroupedAccumulators};
 use super::windowed::{Bounds, Feed, output_columns, push_sliced};
 use arrow::array::{ArrayRef, UInt32Array};
 use arrow::compute::take;
-use arrow::datatypes::SchemaRef;
-use highwater_core::batch::{Batch, batch_of, bytes_of, from_arrow};
+use arrow::datatypes::{FieldRef, SchemaRef};
+use highwater_core::batch::{Batch, batch_of, blank_column, bytes_of, from_arrow};
 use highwater_core::error::Result;
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Watermark};
-use highwater_plan::Aggregation;
 use highwater_plan::expr::Groups;
 use highwater_plan::operator::{Operator, Output};
+use highwater_plan::{Aggregation, OutputColumn};
 use std::sync::Arc;
 
 /// Name of the table in a delta.
@@ -127,6 +127,19 @@ impl Operator for DistinctKeys {
         let (rows, schema) = (self.keys.len(), Arc::clone(self.keys.schema()));
         let keys = self.keys.drain()?;
         self.table(&[batch_of(schema, keys, rows)?])
+    }
+
+    /// The results of calls are not kept, so their columns are blank.
+    fn emit_results(&mut self, out: &mut Output) -> Result<()> {
+        let (rows, keys) = (self.keys.len(), self.keys.drain()?);
+        self.keys.intern(&keys, rows, &mut self.numbers)?;
+        let column = |(column, field): (&OutputColumn, &FieldRef)| match column {
+            OutputColumn::Key(key) => Ok(Arc::clone(&keys[*key])),
+            _ => blank_column(field.data_type(), rows),
+        };
+        let columns = self.spec.output.iter().zip(self.schema.fields()).map(column).collect::<Result<_>>()?;
+        push_sliced(batch_of(Arc::clone(&self.schema), columns, rows)?, out);
+        Ok(())
     }
 
     fn state_bytes(&self) -> usize {

@@ -13,7 +13,7 @@ use crate::rows::segments::Segments;
 use crate::rows::{Bytes, FastMap, FastSet};
 use arrow::array::{ArrayRef, AsArray, Int64Array, UInt32Array, new_null_array};
 use arrow::compute::{concat, concat_batches, take};
-use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Fields, Int64Type, Schema, SchemaRef};
 use arrow::row::{RowConverter, Rows, SortField};
 use highwater_core::batch::changes::added;
 use highwater_core::batch::keys::{KEY_GROUPS, hash_keys};
@@ -22,6 +22,7 @@ use highwater_core::batch::{BATCH_ROWS, Batch, batch_of, from_arrow, take_rows};
 use highwater_core::error::{Error, Result};
 use highwater_core::state::{Delta, Table};
 use highwater_core::time::{Epoch, Watermark};
+use highwater_plan::Position;
 use highwater_plan::operator::{Operator, Output};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,7 +43,7 @@ pub struct Upsert {
     every: bool,
     /// True if a row that equals the key's present one is an update, too.
     repeats: bool,
-    /// True if the deletion of a key without a row is passed on.
+    /// True if deleted keys that have no row are emitted, too.
     forwards_deletions: bool,
     /// True if rows are kept with NULL outside their keys.
     keeps_only_keys: bool,
@@ -106,8 +107,6 @@ struct Change {
     between: Vec<u32>,
     /// Place in the epoch of the key's new row; None if the key is deleted.
     after: Option<u32>,
-    /// Place in the epoch of a deletion that is passed on as it is.
-    forwarded: Option<u32>,
 }
 
 impl Upsert {
@@ -144,8 +143,8 @@ impl Upsert {
         Upsert { repeats, ..self }
     }
 
-    /// The operator that, if it `forwards_deletions`, emits the deletion of a key that has no row. That retracts a row which was never
-    /// added, so only sinks that delete by key may follow.
+    /// The operator that, if it `forwards_deletions`, also emits the deleted keys that have no row. They are no part of the changelog:
+    /// their batches have only the key columns.
     pub fn with_forwarded_deletions(self, forwards_deletions: bool) -> Self {
         Upsert { forwards_deletions, ..self }
     }
@@ -207,6 +206,17 @@ impl Upsert {
         Ok(())
     }
 
+    /// `table` of a delta, with [`Position::UNKNOWN`] if positions are needed and it was stored without.
+    fn with_positions(&self, table: Table) -> Result<Table> {
+        let (field, stored) = (Position::field(), table.rows.schema());
+        if self.schema.index_of(field.name()).is_err() || stored.index_of(field.name()).is_ok() {
+            return Ok(table);
+        }
+        let (count, fields) = (table.rows.num_rows(), stored.fields().iter().cloned().chain([field]));
+        let columns = [table.rows.columns(), &[Position::UNKNOWN.column(std::iter::repeat_n(0, count))]].concat();
+        Ok(Table { rows: batch_of(Arc::new(Schema::new(fields.collect::<Fields>())), columns, count)?, ..table })
+    }
+
     /// The schema of the key columns.
     fn key_schema(&self) -> Result<SchemaRef> {
         Ok(Arc::new(self.schema.project(&self.key).map_err(from_arrow)?))
@@ -231,8 +241,9 @@ impl Upsert {
         Table::of_batches(DELETED, &schema, &[rows], (0..self.key.len()).collect())
     }
 
-    /// Works out the change of each key in `rows`. Also returns the old rows of those keys, as columns.
-    fn changes(&self, rows: &Batch) -> Result<(Vec<Change>, Vec<ArrayRef>)> {
+    /// Works out the change of each key in `rows`. Also returns the old rows of those keys, as columns, and the places in `rows` of
+    /// deletions that find no row.
+    fn changes(&self, rows: &Batch) -> Result<(Vec<Change>, Vec<ArrayRef>, Vec<u32>)> {
         let weights = rows.column(rows.num_columns() - 1).as_primitive::<Int64Type>();
         let keys = self.keys_of(rows)?;
         let mut last: FastMap<&[u8], u32> = FastMap::with_capacity_and_hasher(rows.num_rows(), Default::default());
@@ -256,7 +267,7 @@ impl Upsert {
         let has = rows.columns()[..rows.num_columns() - 1].iter();
         let has = has.map(|column| take(column, &picks, None).map_err(from_arrow)).collect::<Result<Vec<_>>>()?;
         let has = encode(&has)?;
-        let mut changes = Vec::new();
+        let (mut changes, mut unknown) = (Vec::new(), Vec::new());
         let mut places = 0..;
         for (at, (&row, old)) in newest.iter().zip(&old).enumerate() {
             let before = old.and_then(|_| places.next());
@@ -269,25 +280,22 @@ impl Upsert {
                 _ => !stays,
             };
             let between = between.remove(&row).unwrap_or_default();
-            let forwarded = (self.forwards_deletions && !stays && before.is_none()).then_some(row);
-            if !same || !between.is_empty() || forwarded.is_some() {
+            unknown.extend((!stays && before.is_none()).then_some(row));
+            if !same || !between.is_empty() {
                 let key = keys.row(row as usize).data().into();
-                changes.push(Change { key, before, between, after: stays.then_some(row), forwarded });
+                changes.push(Change { key, before, between, after: stays.then_some(row) });
             }
         }
-        Ok((changes, before))
+        Ok((changes, before, unknown))
     }
 
     /// Makes the changelog of `changes`: rows with weights, taken from the old rows `before` and the epoch's `rows`.
     fn changelog(&self, changes: &[Change], before: &[ArrayRef], rows: &Batch) -> Result<Batch> {
         let old_rows = before.first().map_or(0, |column| column.len()) as u32;
-        let (mut picks, mut weights, mut forwarded) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut picks, mut weights) = (Vec::new(), Vec::new());
         for change in changes {
             picks.extend(change.before);
             weights.extend(change.before.map(|_| -1));
-            forwarded.extend(change.forwarded.map(|_| picks.len()));
-            picks.extend(change.forwarded.map(|row| old_rows + row));
-            weights.extend(change.forwarded.map(|_| -1));
             for row in &change.between {
                 picks.extend([old_rows + row; 2]);
                 weights.extend([1, -1]);
@@ -295,16 +303,11 @@ impl Upsert {
             picks.extend(change.after.map(|row| old_rows + row));
             weights.extend(change.after.map(|_| 1));
         }
-        let (count, of_key) = (picks.len(), UInt32Array::from(picks));
-        // a delete of an unknown key gets NULL in its other columns: Debezium may put '' or 0 there, which could fail a cast or a division
-        let is_known = |row| forwarded.binary_search(&row).is_err();
-        let nulls = (!forwarded.is_empty()).then(|| (0..count).map(is_known).collect());
-        let of_values = UInt32Array::new(of_key.values().clone(), nulls);
+        let (count, picks) = (picks.len(), UInt32Array::from(picks));
         let column = |(n, now): (usize, &ArrayRef)| {
-            let picks = if self.key.contains(&n) { &of_key } else { &of_values };
             match before.get(n) {
-                Some(then) => take(&concat(&[then.as_ref(), now.as_ref()]).map_err(from_arrow)?, picks, None),
-                None => take(now, picks, None),
+                Some(then) => take(&concat(&[then.as_ref(), now.as_ref()]).map_err(from_arrow)?, &picks, None),
+                None => take(now, &picks, None),
             }
             .map_err(from_arrow)
         };
@@ -329,7 +332,10 @@ impl Operator for Upsert {
         if !self.untracked.is_empty() {
             self.add_untracked(&rows)?;
         }
-        let (changes, before) = self.changes(&rows)?;
+        let (changes, before, unknown) = self.changes(&rows)?;
+        if self.forwards_deletions {
+            push_sliced(take_rows(&rows.project(&self.key).map_err(from_arrow)?, unknown)?, out);
+        }
         if changes.is_empty() {
             return Ok(());
         }
@@ -388,7 +394,7 @@ impl Operator for Upsert {
                 self.remove(keys.into_iter())?;
                 continue;
             }
-            let rows = table.into_named_rows(ROWS, &self.schema)?;
+            let rows = self.with_positions(table)?.into_named_rows(ROWS, &self.schema)?;
             let keys = self.keys_of(&rows)?;
             let numbers: Vec<u32> = keys.iter().map(|key| self.number(key.data().into())).collect();
             if numbers.iter().collect::<BTreeSet<_>>().len() < numbers.len() {

@@ -1,13 +1,13 @@
 //! Decides which steps of a changed plan are filled, which keep rows of the former query, and which sinks are corrected.
 
 use super::decision::Decision;
-use super::roles::{KnownKeys, back_to_state, holds_rows};
+use super::roles::{FormerStates, KnownKeys, back_to_state, holds_rows};
 use super::supply::{BackfillOptions, Gone, Suppliers, Supplies, Supply, has_results_in_state};
 use crate::checkpointing::upgrade::Comparison;
 use highwater_checkpoint::manifest::{Manifest, StoredLineage};
 use highwater_connector::{Changes, Context};
 use highwater_core::error::{Error, Result};
-use highwater_plan::{Action, Emit, Lineage, Plan, SinkStep, StepId, is_volatile, upstream};
+use highwater_plan::{Action, Emit, Lineage, Plan, Position, SinkStep, StepId, is_volatile, upstream};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Decision {
@@ -189,49 +189,56 @@ impl Decider<'_> {
             }
         }
         if is_outdated || follows_new_changelog {
-            self.keep_outdated(id, KnownKeys::default());
+            self.keep_outdated(id, KnownKeys::default(), "; --recompute computes it again");
         }
         Ok(())
     }
 
     fn sink(&mut self, id: StepId, sink: &SinkStep, lineage: &Lineage) -> Result<()> {
         let Some(stored) = self.stored.get(&id).cloned() else { return self.new_step(id) };
+        let is_outdated = stored.rows != lineage.rows;
         // rows that were appended are history, whatever the query is now
         if !sink.replaces_by_key() && self.plan.steps[id].emit != Emit::Updating {
             let note = "has another query or target: it gets the rows to come, and no earlier ones";
-            self.decision.outdated.extend((stored.rows != lineage.rows).then(|| (id, note.to_owned())));
+            self.decision.outdated.extend(is_outdated.then(|| (id, note.to_owned())));
             return Ok(());
         }
-        let (is_outdated, follows_new_changelog) = (stored.rows != lineage.rows, self.follows_new_changelog(id));
-        let can_delete = self.can_delete_former_keys(id, sink);
-        let has_state = |before: StepId| !holds_rows(&self.plan.steps[before]) || !self.is_new(before);
-        let known = KnownKeys {
-            keys: sink.replaces_by_key() && stored.keys == lineage.keys,
-            keys_of_state: can_delete
-                && stored.keys_of_state == lineage.keys_of_state
-                && back_to_state(self.plan, id).all(has_state),
-        };
+        let has_same_keys = sink.replaces_by_key() && stored.keys == lineage.keys;
+        let former = (is_outdated && self.can_delete_former_keys(id, sink)).then(|| self.former_states(id, &stored));
+        let former = former.flatten();
         if is_outdated && self.options.recompute {
             let supplies = self.suppliers.of_inputs(id)?;
-            match supplies.gone() {
-                Some(gone) => self.refuse_recomputing(id, gone),
-                None if known.keys => self.fill(id, &supplies, "is written again"),
-                None if can_delete && let Some(states) = self.former_states(id, &stored) => {
-                    self.decision.former_states.extend(states);
-                    self.decision.backfill.corrected.insert(id);
+            match (supplies.gone(), former) {
+                (Some(gone), _) => self.refuse_recomputing(id, gone),
+                (None, _) if has_same_keys => self.fill(id, &supplies, "is written again"),
+                (None, Some(states)) => {
+                    self.decision.backfill.corrected.insert(id, states);
                     self.fill(id, &supplies, "loses the rows of the old query, and is written again");
                 }
-                None => self.refuse_correction(sink),
+                (None, None) => self.refuse_correction(sink),
             }
-        } else if follows_new_changelog {
+            return Ok(());
+        }
+        let follows_new_changelog = self.follows_new_changelog(id);
+        if follows_new_changelog {
             let supplies = self.suppliers.of_inputs(id)?;
             self.fill(id, &supplies, "is written again");
-            if !known.keys {
-                self.keep_outdated(id, KnownKeys::default());
+            if has_same_keys {
+                return Ok(());
             }
-        } else if is_outdated {
-            self.keep_outdated(id, known);
+        } else if !is_outdated {
+            return Ok(());
         }
+        // once it gets rows from another state than before, no state tells all of its rows
+        let is_restored = |(step, state)| self.states.get(step) == Some(state);
+        let keys_of_state =
+            !follows_new_changelog && former.as_ref().is_some_and(|former| former.iter().all(is_restored));
+        let remedy = match former {
+            _ if has_same_keys || keys_of_state => "; --recompute corrects it",
+            Some(_) => "; --recompute corrects it only together with this change",
+            None => "",
+        };
+        self.keep_outdated(id, KnownKeys { keys: has_same_keys, keys_of_state }, remedy);
         Ok(())
     }
 
@@ -296,16 +303,11 @@ impl Decider<'_> {
         }
     }
 
-    fn keep_outdated(&mut self, id: StepId, known: KnownKeys) {
+    fn keep_outdated(&mut self, id: StepId, known: KnownKeys, remedy: &str) {
         let what = match self.stored[&id].rows.is_empty() {
             true => "holds rows of an older query, or has begun without its past",
             false if known.keys => "holds rows of the old query, or is another target",
             false => "holds rows of the old query",
-        };
-        let remedy = match self.plan.steps[id].action {
-            Action::Sink(_) if known.keys || known.keys_of_state => "; --recompute corrects it",
-            Action::Sink(_) => "",
-            _ => "; --recompute computes it again",
         };
         self.decision.outdated.insert(id, format!("{what}{remedy}"));
         self.decision.backfill.outdated.insert(id, known);
@@ -318,26 +320,20 @@ impl Decider<'_> {
             && back_to_state(plan, id).any(|before| self.filled.contains(&before))
     }
 
-    /// Maps the nearest stateful steps upstream of sink `id` to the checkpointed states that produced its old rows, by the `stored` lineage.
-    /// At most one step may map to a state that it does not restore: a dropped one, or one that now belongs to another query.
-    fn former_states(&self, id: StepId, stored: &StoredLineage) -> Option<BTreeMap<StepId, String>> {
+    /// The states that have produced the old rows of sink `id`, by the `stored` lineage. At most one step may map to a state that it does
+    /// not restore: a dropped one, or one that now belongs to another query.
+    fn former_states(&self, id: StepId, stored: &StoredLineage) -> Option<FormerStates> {
         let (plan, states) = (self.plan, &self.suppliers.manifest.steps);
         let last: BTreeSet<StepId> =
             back_to_state(plan, id).filter(|before| holds_rows(&plan.steps[*before])).collect();
-        let own: BTreeMap<StepId, String> =
-            last.iter().filter_map(|step| Some((*step, self.states.get(step)?.clone()))).collect();
+        let own: FormerStates = last.iter().filter_map(|step| Some((*step, self.states.get(step)?.clone()))).collect();
         let identities = plan.identities();
         let others = identities.iter().filter(|identity| last.contains(&identity.step)).flat_map(|identity| {
             let fitting = states.iter().filter(|state| identity.takes(&state.identity));
             fitting.map(|state| own.clone().into_iter().chain([(identity.step, state.name.clone())]).collect())
         });
-        // a step restores one state, also if it feeds several sinks
-        let is_free =
-            |step: &StepId, state: &String| self.decision.former_states.get(step).is_none_or(|chosen| chosen == state);
-        [own.clone()].into_iter().chain(others).find(|former: &BTreeMap<StepId, String>| {
-            former.len() == last.len()
-                && former.iter().all(|(step, state)| is_free(step, state))
-                && lineages_with(plan, former)[&id].keys_of_state == stored.keys_of_state
+        [own.clone()].into_iter().chain(others).find(|former: &FormerStates| {
+            former.len() == last.len() && lineages_with(plan, former)[&id].keys_of_state == stored.keys_of_state
         })
     }
 
@@ -346,14 +342,18 @@ impl Decider<'_> {
         let gives_former_rows = |before: StepId| {
             let step = &self.plan.steps[before];
             match &step.action {
-                _ if holds_rows(step) => has_results_in_state(step) && !step.forgets(),
+                _ if holds_rows(step) => (has_results_in_state(step) || step.keeps_distinct_keys()) && !step.forgets(),
                 Action::Transform(stages) => !stages.iter().any(is_volatile),
-                Action::Source(_) | Action::Lookup(_) | Action::LateRows { .. } => false,
+                Action::Source(_) | Action::Lookup(_) | Action::LateRows { .. } | Action::ProcessingTime => false,
                 _ => true,
             }
         };
-        let can_delete = sink.sink.changes() != Changes::Upsert;
-        can_delete && self.plan.steps[id].emit == Emit::Updating && back_to_state(self.plan, id).all(gives_former_rows)
+        let can_delete = match sink.sink.changes() {
+            Changes::Keyed => true,
+            Changes::All | Changes::Paired => self.plan.steps[id].emit == Emit::Updating,
+            Changes::Upsert | Changes::AppendOnly => false,
+        };
+        can_delete && back_to_state(self.plan, id).all(gives_former_rows)
     }
 
     /// The sinks and views that the rows of step `id` reach.
@@ -371,7 +371,11 @@ impl Decider<'_> {
     fn finish(mut self) -> Decision {
         let backfill = &self.decision.backfill;
         let (mut awaited, mut null_columns) = (BTreeMap::new(), self.suppliers.null_columns.clone());
-        null_columns.retain(|id, _| !self.suppliers.empty.contains(id) && !self.completed.contains(id));
+        // rows that get no position now stay the oldest, since steps will hold them as such
+        null_columns.values_mut().for_each(|columns| _ = columns.remove(Position::field().name()));
+        null_columns.retain(|id, columns| {
+            !columns.is_empty() && !self.suppliers.empty.contains(id) && !self.completed.contains(id)
+        });
         for (id, step) in self.plan.steps.iter().enumerate().filter(|(id, _)| backfill.takers.contains(id)) {
             let [input] = step.inputs.as_slice() else { continue };
             let columns = self.suppliers.lacking_columns(id, input.from);

@@ -1,7 +1,6 @@
 //! The outcome of comparing a changed plan with its checkpoint: what is filled from where, and what is refused.
 
 use super::roles::Backfill;
-use crate::checkpointing::restore_point::state_names;
 use highwater_checkpoint::decide::{Match, Verdict};
 use highwater_checkpoint::manifest::Manifest;
 use highwater_core::error::{Error, Result};
@@ -16,8 +15,6 @@ pub struct Decision {
     pub pasts: BTreeMap<StepId, String>,
     /// The steps whose stored state is replaced.
     pub(super) recomputed: BTreeSet<StepId>,
-    /// For the nearest stateful steps upstream of corrected sinks: the name of the checkpointed state from which the old rows are retracted.
-    pub(super) former_states: BTreeMap<StepId, String>,
     /// The steps that go on with other rows than their queries give, each with that in words.
     pub outdated: BTreeMap<StepId, String>,
     /// The reasons why the plan may not run.
@@ -39,9 +36,7 @@ impl Decision {
 
     /// Takes their state from those of `matches` that are computed again. The sinks to correct need it once more, from `manifest`.
     pub fn apply(&mut self, plan: &Plan, manifest: &Manifest, matches: &mut [Match]) {
-        let former_states = self.former_states.iter().map(|(id, state)| (plan.steps[*id].name.clone(), state.clone()));
-        let former = || (manifest.clone(), state_names(manifest, matches).into_iter().chain(former_states).collect());
-        self.backfill.former = (!self.backfill.corrected.is_empty()).then(former);
+        self.backfill.former = (!self.backfill.corrected.is_empty()).then(|| manifest.clone());
         for matched in matches.iter_mut().filter(|matched| matched.verdict == Verdict::Kept) {
             if self.recomputed.iter().any(|id| plan.steps[*id].name == matched.step) {
                 (matched.takes, matched.verdict) = (None, Verdict::Changed);

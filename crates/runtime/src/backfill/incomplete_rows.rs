@@ -1,6 +1,6 @@
 //! Keeps rows from a new query while they lack its columns.
 //!
-//! The state of a table has NULL in the columns that no query has read before. A new snapshot, or the table read again, then updates these
+//! The state of a table has NULL in the columns that no query has read before, and may lack positions. A new snapshot, or the table read again, then updates these
 //! rows. A query that saw them in between could fail on a NULL which the table never had.
 
 use crate::source::Reports;
@@ -10,13 +10,14 @@ use highwater_core::batch::changes::{consolidated, with_unit_weights};
 use highwater_core::batch::{BATCH_ROWS, Batch, take_rows};
 use highwater_core::error::Result;
 use highwater_core::time::{Epoch, Reset};
+use highwater_plan::Position;
 use highwater_plan::operator::Output;
 use timely::dataflow::Stream;
 use timely::dataflow::channels::pact::Pipeline;
 use timely::dataflow::operators::generic::OutputBuilder;
 use timely::dataflow::operators::generic::builder_rc::OperatorBuilder;
 
-/// Holds the changes of `rows` that have NULL in all of `columns`, and passes on what is left of them when the table is complete: at the end of
+/// Holds the changes of `rows` that lack all of `columns`, and passes on what is left of them when the table is complete: at the end of
 /// its snapshot if it `has_snapshot`, else with the first epoch. `reports` are those of the table.
 pub fn hold_incomplete<'scope>(
     rows: Rows<'scope>,
@@ -56,13 +57,18 @@ pub fn hold_incomplete<'scope>(
     stream
 }
 
-/// Adds those of `changes` that have NULL in all of `columns` to `held`, if there is one, and the others to `out`.
+/// Adds those of `changes` that lack all of `columns` to `held`, if there is one, and the others to `out`.
 fn sort_out(changes: Batch, columns: &[usize], held: Option<&mut Vec<Batch>>, out: &mut Output) -> Result<()> {
     let Some(held) = held else {
         out.push(changes);
         return Ok(());
     };
-    let is_incomplete = |row: &u32| columns.iter().all(|column| changes.column(*column).is_null(*row as usize));
+    let position = changes.schema().index_of(Position::field().name()).ok();
+    let lacks = |column: usize, row: usize| match position == Some(column) {
+        true => Position::at(changes.column(column), row) == Position::UNKNOWN,
+        false => changes.column(column).is_null(row),
+    };
+    let is_incomplete = |row: &u32| columns.iter().all(|column| lacks(*column, *row as usize));
     let (incomplete, whole): (Vec<u32>, Vec<u32>) = (0..changes.num_rows() as u32).partition(is_incomplete);
     held.push(take_rows(&changes, incomplete)?);
     out.push(take_rows(&changes, whole)?);

@@ -14,6 +14,9 @@ const RESERVED_EPOCHS: Epoch = 100_000;
 /// Those of them in which state is read.
 const STATE_EPOCHS: Epoch = 10_000;
 
+/// For the nearest steps with state before a sink: the name of the state in the checkpoint from which its former rows follow.
+pub(crate) type FormerStates = BTreeMap<StepId, String>;
+
 /// A run's backfill. By default no step has a part in it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Backfill {
@@ -30,9 +33,9 @@ pub struct Backfill {
     /// The steps whose state goes on lacking columns, each with their names.
     pub(super) null_columns: BTreeMap<StepId, BTreeSet<String>>,
     /// The sinks from which the keys of the former query are deleted.
-    pub(crate) corrected: BTreeSet<StepId>,
-    /// The checkpoint with all its state, and the names of the steps' states in it; only if sinks are corrected.
-    pub(crate) former: Option<(Manifest, BTreeMap<String, String>)>,
+    pub(crate) corrected: BTreeMap<StepId, FormerStates>,
+    /// The checkpoint with all its state; only if sinks are corrected.
+    pub(crate) former: Option<Manifest>,
     /// The steps that hold other rows than their queries give, each with what is still known of them.
     pub(super) outdated: BTreeMap<StepId, KnownKeys>,
     /// True in the dataflow that computes the former rows of sinks.
@@ -66,7 +69,7 @@ impl Backfill {
         rereads: BTreeMap::new(),
         awaited_columns: BTreeMap::new(),
         null_columns: BTreeMap::new(),
-        corrected: BTreeSet::new(),
+        corrected: BTreeMap::new(),
         former: None,
         outdated: BTreeMap::new(),
         is_former: false,
@@ -101,9 +104,9 @@ impl Backfill {
         self.state_times(first).end..first
     }
 
-    /// The backfill of a dataflow that gives the corrected sinks' former rows.
-    pub(crate) fn of_former_rows(&self, plan: &Plan) -> Backfill {
-        let steps = self.corrected.iter().flat_map(|sink| back_to_state(plan, *sink));
+    /// The backfill of a dataflow that gives the former rows of `sinks`.
+    pub(crate) fn of_former_rows(plan: &Plan, sinks: &[StepId]) -> Backfill {
+        let steps = sinks.iter().flat_map(|sink| back_to_state(plan, *sink));
         let (from_state, takers) = steps.partition(|id| holds_rows(&plan.steps[*id]));
         Backfill { takers, from_state, is_former: true, ..Backfill::default() }
     }

@@ -5,7 +5,8 @@ use highwater_checkpoint::manifest::{Manifest, SplitState};
 use highwater_connector::{Context, Gives, SplitStart};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Watermark;
-use highwater_plan::{Action, Emit, Grouping, Plan, PresentEpochs, SourceStep, Step, StepId, Transform};
+use highwater_plan::copies::source_of;
+use highwater_plan::{Action, Emit, Grouping, Plan, Position, PresentEpochs, SourceStep, Step, StepId, Transform};
 use std::collections::{BTreeMap, BTreeSet};
 use tracing::debug;
 
@@ -124,7 +125,7 @@ pub(super) struct Suppliers<'a> {
     pub known: BTreeMap<StepId, Supply>,
 }
 
-impl<'a> Suppliers<'a> {
+impl Suppliers<'_> {
     /// The supplies of the inputs of step `id`.
     pub(super) fn of_inputs(&mut self, id: StepId) -> Result<Supplies> {
         let (mut supplies, mut readers) = (BTreeMap::new(), vec![id]);
@@ -192,15 +193,9 @@ impl<'a> Suppliers<'a> {
         self.plan.sources().find(|(id, source)| read.contains(id) && source.by_processing_time()).map(|(_, step)| step)
     }
 
-    /// The source whose newest rows step `id` keeps.
-    fn table_of(&self, id: StepId) -> Option<&'a SourceStep> {
-        let from = self.plan.steps[id].inputs[0].from;
-        self.plan.sources().find(|(id, _)| *id == from).map(|(_, source)| source)
-    }
-
     /// The supply of step `id`, which keeps the newest row of each key. Its readers may need `every` earlier row, too.
     fn of_newest_rows(&mut self, id: StepId, every: bool) -> Result<Supply> {
-        let Some(step @ SourceStep { table, source, .. }) = self.table_of(id) else { return Ok(Supply::State) };
+        let Some(step @ SourceStep { table, source, .. }) = source_of(self.plan, id) else { return Ok(Supply::State) };
         Ok(match every {
             _ if source.keeps_only_keys() => Supply::gone(format!("table \"{table}\" has 'scan.keep' = 'keys'")),
             // a database's snapshot has no earlier rows either
@@ -212,19 +207,25 @@ impl<'a> Suppliers<'a> {
 
     /// The supply of step `id`, which keeps the newest row of each key, for a reader of a column that its state lacks.
     fn with_all_columns(&mut self, id: StepId) -> Result<Supply> {
-        let (Some(step), Supply::State) = (self.table_of(id), self.supply(id)?) else {
+        let (Some(step), Supply::State) = (source_of(self.plan, id), self.supply(id)?) else {
             return Ok(Supply::gone(format!("step \"{}\" lacks columns", self.plan.steps[id].name)));
         };
         let SourceStep { table, source, .. } = step;
         if source.log().is_some() && !source.skips_earlier_rows() && !self.options.from_now {
             return Ok(Supply::StateAndSnapshot(table.clone()));
         }
-        if gives_the_same_rows(step) && self.of_inputs(id)?.gone().is_none() {
+        let mut columns = self.null_columns[&id].clone();
+        let lacks_positions = columns.remove(Position::field().name());
+        // no step holds positions of rows that have had none
+        if (lacks_positions || gives_the_same_rows(step)) && self.of_inputs(id)?.gone().is_none() {
             return Ok(Supply::StateAndInput);
         }
-        let columns = Vec::from_iter(self.null_columns[&id].iter().map(String::as_str)).join(", ");
+        let lacking = match columns.is_empty() {
+            true => "their order of arrival".to_owned(),
+            false => format!("columns ({})", Vec::from_iter(columns).join(", ")),
+        };
         Ok(Supply::PartOfState(Gone {
-            reason: format!("the state of table \"{table}\" lacks columns ({columns})"),
+            reason: format!("the state of table \"{table}\" lacks {lacking}"),
             is_gap: false,
         }))
     }
@@ -317,6 +318,8 @@ fn end_of(split: &SplitState) -> u64 {
 pub(super) fn has_results_in_state(step: &Step) -> bool {
     match &step.action {
         Action::Upsert { .. } | Action::Top(_) => true,
+        // the state has no results of calls
+        Action::Aggregate(spec) if step.keeps_distinct_keys() => spec.calls.is_empty(),
         Action::Aggregate(spec) => {
             spec.grouping == Grouping::Updating && step.emit == Emit::Updating && step.row_ttl().is_none()
         }

@@ -11,7 +11,7 @@ use highwater_checkpoint::object::{self, ObjectRef, Section, SectionKind};
 use highwater_checkpoint::spilled::SpilledState;
 use highwater_connector::Gives;
 use highwater_core::error::{Error, Result};
-use highwater_core::state::{Delta, groups_of};
+use highwater_core::state::{Delta, Table, groups_of};
 use highwater_core::time::{Epoch, Watermark};
 use highwater_operator::changes::upsert;
 use highwater_plan::operator::if_implemented;
@@ -119,25 +119,33 @@ impl Deltas<'_> {
             let Section::State { step: state, table } = section else { continue };
             for name in self.checkpoints.beginning.steps_of(&state) {
                 let Some(id) = self.plan.steps.iter().position(|step| step.name == name) else { continue };
-                let mut table = table.clone();
-                // a step with `Route::Single` runs on worker 0 alone, so its state must not be partitioned by key
-                if self.plan.steps[id].inputs.iter().all(|input| input.route == Route::Single) {
-                    table.keys.clear();
-                }
-                let written = object.groups.0..object.groups.1;
-                let is_custom = is_partitioned_custom(&self.plan.steps[id]);
-                for groups in visible(&state) {
-                    // an object has only rows of its own key groups, even if a program's operator does not name their key columns
-                    let is_whole = groups == written && (is_custom || !table.keys.is_empty());
-                    if is_custom && !is_whole {
-                        check_divisible(&self.plan.steps[id], &table, &written)?;
-                    }
-                    let share = if is_whole { table.clone() } else { table.share(&groups)? };
-                    deltas.entry(id).or_default().extend(Some(share).filter(|share| share.rows.num_rows() > 0));
+                let groups = visible(&state);
+                if !groups.is_empty() {
+                    deltas.entry(id).or_default().extend(self.shares_of(id, table.clone(), object, groups)?);
                 }
             }
         }
         Ok(deltas)
+    }
+
+    /// The rows of `table`, which `object` has of step `id`, in each of the ranges of key `groups`.
+    fn shares_of(&self, id: StepId, mut table: Table, object: &ObjectRef, groups: Vec<Range<usize>>) -> Result<Delta> {
+        let (step, written) = (&self.plan.steps[id], object.groups.0..object.groups.1);
+        // a step with `Route::Single` runs on worker 0 alone, so its state must not be partitioned by key
+        if step.inputs.iter().all(|input| input.route == Route::Single) {
+            table.keys.clear();
+        }
+        let (is_custom, mut shares) = (is_partitioned_custom(step), Delta::new());
+        for groups in groups {
+            // an object has only rows of its own key groups, even if a program's operator does not name their key columns
+            let is_whole = groups == written && (is_custom || !table.keys.is_empty());
+            if is_custom && !is_whole {
+                check_divisible(step, &table, &written)?;
+            }
+            let share = if is_whole { table.clone() } else { table.share(&groups)? };
+            shares.extend(Some(share).filter(|share| share.rows.num_rows() > 0));
+        }
+        Ok(shares)
     }
 }
 

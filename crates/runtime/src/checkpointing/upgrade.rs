@@ -7,7 +7,7 @@ use highwater_checkpoint::object::SectionKind;
 use highwater_connector::{Context, Delivery};
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
-use highwater_plan::{LeavingOut, Plan, Position, StepId, upstream};
+use highwater_plan::{Action, LeavingOut, Plan, Position, SourceStep, StepId, copies, upstream};
 use std::collections::BTreeSet;
 use tracing::{info, warn};
 
@@ -39,10 +39,10 @@ impl Comparison {
         let known = plan.outputs().filter(|output| manifest.lineages.contains_key(&plan.steps[*output].name));
         let established: BTreeSet<StepId> =
             known.flat_map(|output| upstream(&plan.steps, output, |step| &step.inputs)).collect();
-        let matches =
+        let mut matches =
             match_steps_preferring(&manifest.steps, &identities, |identity| established.contains(&identity.step));
         let (mut dropped, mut null_columns, mut lacks_columns) = (Vec::new(), Vec::new(), false);
-        for Match { step, takes, verdict } in &matches {
+        for Match { step, takes, verdict } in &mut matches {
             let planned = identities.iter().find(|identity| identity.name == *step);
             let stored = manifest.steps.iter().find(|state| state.name == *takes.as_ref().unwrap_or(step));
             let unread = |nullable| {
@@ -50,9 +50,21 @@ impl Comparison {
                     planned.zip(stored).map(|(planned, stored)| planned.new_columns(&stored.identity, nullable));
                 columns.unwrap_or_default().into_iter().map(str::to_owned).collect::<Vec<_>>()
             };
+            let lacks_only_positions = unread(false) == [Position::field().name().as_str()];
             match verdict {
                 Verdict::Kept if !unread(true).is_empty() => null_columns.push((step.clone(), unread(true))),
-                Verdict::Changed if unread(false) == [Position::field().name().as_str()] => {
+                // without lineages no backfill gives the rows to the steps that need their order
+                Verdict::Changed
+                    if let Some(source) = planned.and_then(|planned| source_of_newest_rows(plan, planned.step))
+                        && lacks_only_positions
+                        && !manifest.lineages.is_empty() =>
+                {
+                    (*takes, *verdict) = (Some(step.clone()), Verdict::Kept);
+                    // the snapshot that a database would give has no order either
+                    let positions = unread(false).into_iter().filter(|_| source.source.log().is_none());
+                    null_columns.push((step.clone(), unread(true).into_iter().chain(positions).collect()));
+                }
+                Verdict::Changed if lacks_only_positions => {
                     dropped.push(format!("step \"{step}\", which lacks the order of arrival that a query now needs,"));
                 }
                 Verdict::Changed if !unread(false).is_empty() => {
@@ -157,6 +169,12 @@ impl Comparison {
         }
         Ok(self.matches)
     }
+}
+
+/// The source of step `id`, if that keeps the newest row of each key and no reader needs earlier ones.
+fn source_of_newest_rows(plan: &Plan, id: StepId) -> Option<&SourceStep> {
+    let is_enough = matches!(plan.steps[id].action, Action::Upsert { every: false, .. });
+    copies::source_of(plan, id).filter(|_| is_enough)
 }
 
 /// Describes the steps in which `plan` would treat the retraction of a failing row otherwise than the row was treated.

@@ -5,6 +5,7 @@ use super::{Dataflow, Feed};
 use crate::backfill::edges::{OnlyInsertions, Undo, before};
 use crate::backfill::incomplete_rows::hold_incomplete;
 use crate::backfill::reread::reread;
+use crate::backfill::roles::{Backfill, FormerStates};
 use crate::checkpointing::restore_point::{Beginning, Checkpoints};
 use crate::dataflow::local::Local;
 use crate::epochs::reports::{broadcast, first_receivers};
@@ -15,10 +16,13 @@ use crate::spill::operator_state::OperatorState;
 use crate::steps::failing_rows::screen;
 use crate::steps::stateful::Prelude;
 use crate::steps::{Rows, Site, stateless};
+use highwater_core::batch::with_weight;
 use highwater_core::error::{Error, Result};
 use highwater_core::time::Epoch;
-use highwater_plan::{Action, SourceStep, StepId};
+use highwater_operator::transform::AddWeights;
+use highwater_plan::{Action, Emit, SourceStep, StepId};
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use timely::dataflow::Stream;
@@ -66,12 +70,22 @@ impl<'scope> Dataflow<'scope, '_> {
 
     /// Builds the last steps before each corrected sink a second time, over the state that the former query has left.
     pub(super) fn undo_former_rows(&mut self) -> Result<()> {
+        let mut sinks_of_states: BTreeMap<&FormerStates, Vec<StepId>> = BTreeMap::new();
+        for (sink, states) in &self.local.backfill().corrected {
+            sinks_of_states.entry(states).or_default().push(*sink);
+        }
+        sinks_of_states.into_iter().try_for_each(|(states, sinks)| self.undo_rows_of(states, &sinks))
+    }
+
+    /// Builds the corrections of `sinks`, whose former rows follow from the same `states`.
+    fn undo_rows_of(&mut self, states: &FormerStates, sinks: &[StepId]) -> Result<()> {
         let Some(checkpoints) = &self.local.checkpoints else { return Ok(()) };
         let Beginning { backfill, first, .. } = &checkpoints.beginning;
-        let Some((manifest, names)) = backfill.former.clone() else { return Ok(()) };
+        let names = states.iter().map(|(id, state)| (self.plan.steps[*id].name.clone(), state.clone())).collect();
         // its rows come before all others
-        let before_all = Beginning::for_replay(Some(manifest), names, backfill.state_times(*first).start, Vec::new());
-        let beginning = Beginning { backfill: backfill.of_former_rows(self.plan), ..before_all };
+        let before_all =
+            Beginning::for_replay(backfill.former.clone(), names, backfill.state_times(*first).start, Vec::new());
+        let beginning = Beginning { backfill: Backfill::of_former_rows(self.plan, sinks), ..before_all };
         let checkpoints = Checkpoints::for_reading(checkpoints.store.clone(), beginning);
         let local = Local { checkpoints: Some(Arc::new(checkpoints)), ..self.local.clone() };
         let mut former = Dataflow::new(self.scope, &local, self.orders.clone())?;
@@ -82,12 +96,22 @@ impl<'scope> Dataflow<'scope, '_> {
                 false => former.step(id)?,
             };
         }
-        for (id, sink) in self.plan.sinks().filter(|(id, _)| self.local.backfill().corrected.contains(id)) {
-            let rows = former.output(self.plan.steps[id].inputs[0].from);
+        for (id, sink) in self.plan.sinks().filter(|(id, _)| sinks.contains(id)) {
+            let rows = self.with_weights(id, former.output(self.plan.steps[id].inputs[0].from));
             self.corrections
                 .insert(id, stateless(rows, self.uncounted_site(id), Undo { by_key: sink.replaces_by_key() }));
         }
         Ok(())
+    }
+
+    /// The input `rows` of sink `id`, with a weight of 1 if they have none.
+    fn with_weights(&self, id: StepId, rows: Rows<'scope>) -> Rows<'scope> {
+        let from = &self.plan.steps[self.plan.steps[id].inputs[0].from];
+        if from.emit == Emit::Updating {
+            return rows;
+        }
+        let site = Site { input: Arc::clone(&from.schema), ..self.uncounted_site(id) };
+        stateless(rows, site, AddWeights(with_weight(&from.schema)))
     }
 
     /// The rows that the restored state of step `id` has, and no others.
@@ -106,7 +130,7 @@ impl<'scope> Dataflow<'scope, '_> {
         let (Some(corrections), Action::Sink(sink)) = (self.corrections.get(&id), &step.action) else { return rows };
         let rows = match takes_insertions_only(self.plan, step.inputs[0].from, sink) {
             true => stateless(rows, self.uncounted_site(id), OnlyInsertions),
-            false => rows,
+            false => self.with_weights(id, rows),
         };
         self.scope.concatenate([corrections.clone(), rows])
     }
@@ -123,7 +147,7 @@ impl<'scope> Dataflow<'scope, '_> {
     }
 
     /// The site of step `id` for a further operator, whose rows the step would otherwise count twice.
-    fn uncounted_site(&self, id: StepId) -> Site {
+    pub(super) fn uncounted_site(&self, id: StepId) -> Site {
         Site { counters: Arc::new(StepCounters::new()), ..self.site(id) }
     }
 }

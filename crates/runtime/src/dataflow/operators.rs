@@ -45,6 +45,7 @@ use highwater_operator::ordered::top::Top;
 use highwater_operator::ordered::updating_over::UpdatingOver;
 use highwater_operator::ordered::updating_rank::{Ranks, UpdatingRank};
 use highwater_operator::ordered::updating_top::UpdatingTop;
+use highwater_operator::processing_time::ProcessingTime;
 use highwater_plan::expr::Expr;
 use highwater_plan::operator::{MultiInputOperator, OneInput, Operator};
 use highwater_plan::{
@@ -176,9 +177,7 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             let schema = if direct { Arc::clone(&spec.input) } else { spec.partial_schema()? };
             let spec = Arc::clone(spec);
             let operator: Box<dyn Operator> = match spec.grouping {
-                Grouping::Updating if step.emit != Emit::Updating => {
-                    Box::new(DistinctKeys::new(spec, feed, Arc::clone(&step.schema))?)
-                }
+                _ if step.keeps_distinct_keys() => Box::new(DistinctKeys::new(spec, feed, Arc::clone(&step.schema))?),
                 Grouping::Updating => Box::new(
                     UpdatingAggregate::new(spec, feed, &step.schema)?
                         .with_empty_result(worker == 0, step.begins_with_result)
@@ -228,6 +227,7 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
         }
         Action::Sort(order) => one(Box::new(Sort::new(order, input(0))?), input(0)),
         Action::CurrentWatermark => one(Box::new(CurrentWatermark::new(Arc::clone(&step.schema))), input(0)),
+        Action::ProcessingTime => one(Box::new(ProcessingTime::new(Arc::clone(&step.schema))), input(0)),
         Action::Join(spec) => {
             let inputs = [input(0), input(1)];
             let (spec, output, of_inputs) = (Arc::clone(spec), Arc::clone(&step.schema), inputs.clone());

@@ -74,6 +74,11 @@ impl Watermarks {
         self.reports().map(|report| report.wall).max().unwrap_or(Micros::MIN)
     }
 
+    /// The highest watermark that a source has reached before its end. It does not depend on the size of epochs.
+    pub fn highest_reached(&self) -> Watermark {
+        self.reports().map(|report| report.reached).max().unwrap_or_default()
+    }
+
     /// True if no more reports will come.
     pub fn has_ended(&self) -> bool {
         self.shares.values().all(|report| report.as_ref().is_some_and(|report| report.last))
@@ -102,15 +107,18 @@ impl Watermarks {
             SourceMark::Idle(mark) => (!any_active).then_some(*mark),
         });
         let now = match counts.min().unwrap_or(Watermark::END) {
-            Watermark::END if self.stays_finite => {
-                self.reports().map(|report| report.reached).max().unwrap_or_default()
-            }
+            Watermark::END if self.stays_finite => self.highest_reached(),
             now => now,
         };
         let mark = self.mark.map_or(now, |before| before.max(now));
         self.mark = Some(mark);
-        match mark {
-            Watermark::NONE | Watermark::END => mark,
+        self.current()
+    }
+
+    /// The watermark at the end of the last complete epoch.
+    pub fn current(&self) -> Watermark {
+        match self.mark.unwrap_or(Watermark::NONE) {
+            mark @ (Watermark::NONE | Watermark::END) => mark,
             mark => Watermark::at(mark.micros().saturating_sub(self.lateness)),
         }
     }

@@ -11,6 +11,7 @@ use crate::source::Reports;
 use crate::spill::operator_state::OperatorState;
 use arrow::datatypes::SchemaRef;
 use highwater_core::time::{Epoch, Report, Watermark};
+use highwater_plan::Action;
 use highwater_plan::operator::Output;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -114,7 +115,11 @@ pub fn stateful<'scope>(
         let mut out = Output::default();
         // true while the stash's first epoch is complete and the operator has more results of it
         let mut has_more = false;
-        let mut mark = Watermark::NONE;
+        let mut mark = watermarks.current();
+        // A keyed function is told which timers fire because the input has ended. So that these are the same for epochs of any size, it
+        // first gets the last watermark of the rows, and the end when it has emitted all results of that.
+        let tells_end = matches!(site.local.plan.steps[site.id].action, Action::Keyed(_));
+        let mut is_end_due = false;
         let mut stale_keys = StaleKeys::of(&site);
         move |frontiers| {
             let _busy = site.busy();
@@ -179,14 +184,21 @@ pub fn stateful<'scope>(
                     }
                     let operator = state.operator();
                     if complete && !has_more {
+                        let before = mark;
                         mark = match (watermarks.complete(stashed.reports.drain(..)), last_mark) {
                             (_, Some(last)) if epoch + 1 == first => last,
                             (mark, last) => mark.min(last.unwrap_or(Watermark::END)),
                         };
                         operator.on_clock(if epoch < first { began } else { watermarks.processing_time() });
-                        operator.on_epoch(epoch, site.local.plan.steps[site.id].operator_mark(mark), &mut out)?;
+                        is_end_due = tells_end && mark == Watermark::END && watermarks.highest_reached() > before;
+                        let given = if is_end_due { watermarks.highest_reached() } else { mark };
+                        operator.on_epoch(epoch, site.local.plan.steps[site.id].operator_mark(given), &mut out)?;
                     }
                     has_more = complete && operator.emit_next(&mut out)?;
+                    if !has_more && std::mem::take(&mut is_end_due) {
+                        operator.on_epoch(epoch, Watermark::END, &mut out)?;
+                        has_more = true;
+                    }
                     if complete {
                         site.counters.complete(mark, operator.take_late_rows());
                     }

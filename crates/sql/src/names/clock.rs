@@ -2,24 +2,30 @@
 //!
 //! They give the wall time at which the row's epoch began. It is recorded with the epoch, so it is the same in a replay and on all workers.
 //! A source adds it as a further column if a query needs it. In trees and plans the functions are calls of a hidden one, until that column
-//! takes its place.
+//! takes its place. Rows that no single source row stands behind, such as those of a DISTINCT or a keyed function, get it from a step.
 
 use super::errors::to_datafusion;
+use super::keyed::KeyedCall;
+use super::match_recognize::MatchRows;
 use super::tables::{ColumnDef, TableDef, TableRead, ViewDef, ViewRead};
 use crate::text::calls::{call, function_call, hidden};
 use crate::text::types::timestamp_ltz_type;
 use crate::text::walk::{walk, walk_mut};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
-use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DataFusionError, Result, TableReference, internal_err};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder, Unnest};
-use datafusion_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use datafusion_expr::{
+    ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+};
 use datafusion_functions_aggregate::expr_fn::max;
 use highwater_core::error::Error;
+use highwater_functions::volatile::{has_expression, has_part};
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
 use sqlparser::ast::{self, CastKind, FunctionArguments, Ident, Spanned, VisitMut, Visitor, VisitorMut};
 use sqlparser::tokenizer::Span;
+use std::any::Any;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -131,24 +137,37 @@ pub(crate) fn is_proctime(expr: &ast::Expr) -> bool {
 
 /// The hidden function, if `name` is its name.
 pub(super) fn function(name: &str) -> Option<Arc<ScalarUDF>> {
-    let clock = Clock { signature: Signature::nullary(Volatility::Volatile) };
-    (hidden(name) == Some(FUNCTION)).then(|| Arc::new(ScalarUDF::new_from_impl(clock)))
+    (hidden(name) == Some(FUNCTION)).then(|| Arc::new(Clock::of(Origin::Source)))
 }
 
 /// The expression `PROCTIME()`.
 pub(crate) fn proctime() -> Expr {
-    let clock = Clock { signature: Signature::nullary(Volatility::Volatile) };
-    ScalarUDF::new_from_impl(clock).call(Vec::new())
+    Clock::of(Origin::Source).call(Vec::new())
 }
 
 /// True if the sources of `plan` can provide the processing time of its rows.
 pub(crate) fn is_available(plan: &LogicalPlan) -> bool {
-    widened(plan).is_ok()
+    widened(plan).is_ok_and(|(wider, _)| !has_expression(&wider, reads_step_clock))
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Clock {
     signature: Signature,
+    origin: Origin,
+}
+
+/// What adds the column of a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Origin {
+    Source,
+    /// The planner adds a step before the projection that has the call.
+    Step,
+}
+
+impl Clock {
+    fn of(origin: Origin) -> ScalarUDF {
+        ScalarUDF::new_from_impl(Clock { signature: Signature::nullary(Volatility::Volatile), origin })
+    }
 }
 
 impl ScalarUDFImpl for Clock {
@@ -164,13 +183,31 @@ impl ScalarUDFImpl for Clock {
         Ok(timestamp_ltz_type())
     }
 
+    fn return_field_from_args(&self, _: ReturnFieldArgs) -> Result<FieldRef> {
+        Ok(Arc::new(Field::new(self.name(), timestamp_ltz_type(), self.origin == Origin::Source)))
+    }
+
     fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        internal_err!("the clock is read by sources only")
+        internal_err!("the clock is read by sources and steps only")
     }
 }
 
-fn is_clock(expr: &Expr) -> bool {
-    matches!(expr, Expr::ScalarFunction(call) if call.func.inner().is::<Clock>())
+fn is_clock(expr: &Expr, origin: Origin) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if call.func.inner().downcast_ref::<Clock>().is_some_and(|clock| clock.origin == origin))
+}
+
+fn reads_source_clock(expr: &Expr) -> bool {
+    has_part(expr, |part| is_clock(part, Origin::Source))
+}
+
+/// True if `expr` needs a step that adds the processing time.
+pub(crate) fn reads_step_clock(expr: &Expr) -> bool {
+    has_part(expr, |part| is_clock(part, Origin::Step))
+}
+
+/// `value` with `column`, which such a step has added, in place of the function.
+pub(crate) fn replace_step_clock(value: Expr, column: &Column) -> Result<Expr> {
+    replaced(value, Origin::Step, column)
 }
 
 fn field() -> FieldRef {
@@ -216,11 +253,11 @@ pub(crate) fn with_clock_column(table: &TableDef) -> TableDef {
 
 /// `value`, an expression of CREATE TABLE, with the clock's column in place of the function.
 pub(crate) fn as_column(value: Expr) -> Result<Expr> {
-    replaced(value, &Column::from_name(CLOCK))
+    replaced(value, Origin::Source, &Column::from_name(CLOCK))
 }
 
-fn replaced(value: Expr, clock: &Column) -> Result<Expr> {
-    let replaced = value.transform_up(|part| match is_clock(&part) {
+fn replaced(value: Expr, origin: Origin, clock: &Column) -> Result<Expr> {
+    let replaced = value.transform_up(|part| match is_clock(&part, origin) {
         true => Ok(Transformed::yes(Expr::Column(clock.clone()))),
         false => Ok(Transformed::no(part)),
     });
@@ -230,11 +267,7 @@ fn replaced(value: Expr, clock: &Column) -> Result<Expr> {
 /// `plan` with the clock's column, which its sources give, in place of the function. The copies of each CTE in `shared` all get the
 /// column, so that they stay equal.
 pub(crate) fn read_clock_from_sources(plan: LogicalPlan, shared: &[TableReference]) -> Result<LogicalPlan> {
-    let reads = |node: &LogicalPlan| {
-        node.expressions().iter().any(|expr| expr.exists(|part| Ok(is_clock(part))).unwrap_or_default())
-    };
-    let find = |node: &LogicalPlan| Ok(if reads(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
-    let has_readers = !shared.is_empty() && plan.apply_with_subqueries(find)? == TreeNodeRecursion::Stop;
+    let has_readers = !shared.is_empty() && has_expression(&plan, reads_source_clock);
     let read = rewrite_plan(plan, |node| {
         if matches!(&node, LogicalPlan::SubqueryAlias(cte) if has_readers && shared.contains(&cte.alias))
             && let Ok((wider, _)) = widened(&node)
@@ -242,7 +275,7 @@ pub(crate) fn read_clock_from_sources(plan: LogicalPlan, shared: &[TableReferenc
             let own = node.schema().columns().into_iter().map(Expr::Column);
             return LogicalPlanBuilder::from(wider).project(own)?.build().map(Transformed::yes);
         }
-        if !reads(&node) {
+        if !node.expressions().iter().any(reads_source_clock) {
             return Ok(Transformed::no(node));
         }
         let names = NamePreserver::new(&node);
@@ -252,7 +285,7 @@ pub(crate) fn read_clock_from_sources(plan: LogicalPlan, shared: &[TableReferenc
         *input = wider;
         let exprs = node.expressions().into_iter().map(|expr| {
             let name = names.save(&expr);
-            Ok(name.restore(replaced(expr, &clock)?))
+            Ok(name.restore(replaced(expr, Origin::Source, &clock)?))
         });
         let exprs = exprs.collect::<Result<Vec<_>>>()?;
         let wanted: Vec<Expr> = node.schema().columns().into_iter().map(Expr::Column).collect();
@@ -322,6 +355,10 @@ fn widened(plan: &LogicalPlan) -> Result<(LogicalPlan, Column)> {
             let rows = Unnest::try_new(Arc::new(rows), unnest.exec_columns.clone(), unnest.options.clone())?;
             (LogicalPlan::Unnest(rows), clock)
         }
+        LogicalPlan::Extension(extension) if makes_new_rows(extension.node.as_any()) => with_step_clock(plan)?,
+        LogicalPlan::Distinct(_) | LogicalPlan::Union(_) | LogicalPlan::Values(_) | LogicalPlan::EmptyRelation(_) => {
+            with_step_clock(plan)?
+        }
         LogicalPlan::Filter(_)
         | LogicalPlan::Sort(_)
         | LogicalPlan::Limit(_)
@@ -340,6 +377,18 @@ fn widened(plan: &LogicalPlan) -> Result<(LogicalPlan, Column)> {
         Some(_) => Ok((wider, clock)),
         None => Err(no_source()),
     }
+}
+
+/// True for the nodes whose results lack the columns of their input.
+fn makes_new_rows(node: &dyn Any) -> bool {
+    node.is::<KeyedCall>() || node.is::<MatchRows>()
+}
+
+/// `plan` with the clock's column from a step, and that column.
+fn with_step_clock(plan: &LogicalPlan) -> Result<(LogicalPlan, Column)> {
+    let clock = Clock::of(Origin::Step).call(Vec::new()).alias(CLOCK);
+    let columns: Vec<Expr> = plan.schema().columns().into_iter().map(Expr::Column).chain([clock]).collect();
+    Ok((LogicalPlanBuilder::from(plan.clone()).project(columns)?.build()?, Column::from_name(CLOCK)))
 }
 
 fn no_source() -> DataFusionError {

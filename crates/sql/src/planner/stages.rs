@@ -3,6 +3,7 @@
 use super::stream::{PLACE_COLUMN, PendingWindows, Place, ProjectBuilder, Role, Stream};
 use super::windows::assign_windows;
 use super::{Planner, bare};
+use crate::names::clock::reads_step_clock;
 use crate::names::compile::compile_with_random;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
 use datafusion_common::DFSchema;
@@ -80,6 +81,10 @@ impl Planner<'_> {
     ) -> Result<()> {
         if exprs.iter().any(reads_watermark) {
             let (exprs, schema) = self.with_watermark(stream, exprs, schema)?;
+            return self.project(stream, &exprs, &schema, output);
+        }
+        if exprs.iter().any(reads_step_clock) {
+            let (exprs, schema) = self.with_processing_time(stream, exprs, schema)?;
             return self.project(stream, &exprs, &schema, output);
         }
         if self.needs_call_steps(stream, exprs) {

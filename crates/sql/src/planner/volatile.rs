@@ -1,4 +1,4 @@
-//! Filters and projections that call random or external functions, or `current_watermark`.
+//! Filters and projections that call random or external functions, `current_watermark`, or the clock of a step.
 //!
 //! A row must get such a value once. So the input is append-only, and the step does not count as [recomputed](highwater_plan::is_recomputed):
 //! collections and views after it keep its rows in checkpoints.
@@ -6,7 +6,9 @@
 use super::Planner;
 use super::stream::{Bound, Place, Role, Stream};
 use super::windows::assign_windows;
+use crate::names::clock;
 use crate::names::errors::to_datafusion;
+use crate::text::types::timestamp_ltz_type;
 use arrow::datatypes::{Field, Fields, Schema};
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{Column, DFSchema};
@@ -49,7 +51,8 @@ impl Planner<'_> {
         if stream.emit == Emit::Updating {
             return Err(over_changelog("current_watermark"));
         }
-        let field = self.watermark_step(stream)?;
+        let watermark = Field::new("current watermark", event_time_type(), true);
+        let field = self.column_step(stream, Action::CurrentWatermark, watermark, Role::None)?;
         let column = Logical::Column(Column::from_name(field.field(0).name()));
         let schema = schema.join(&field).map_err(from_datafusion)?;
         let replace = |part: Logical| match watermark_argument(&part) {
@@ -67,17 +70,37 @@ impl Planner<'_> {
         Ok((replaced.collect::<Result<_>>()?, schema))
     }
 
-    /// Adds the step, and returns the schema of the column that it adds.
-    fn watermark_step(&mut self, stream: &mut Stream) -> Result<DFSchema> {
+    /// Adds the processing time to `stream` as the query's last column. Returns `exprs` with that column in place of the clock of a
+    /// step, and `schema` with it.
+    pub(super) fn with_processing_time(
+        &mut self,
+        stream: &mut Stream,
+        exprs: &[Logical],
+        schema: &DFSchema,
+    ) -> Result<(Vec<Logical>, DFSchema)> {
+        if stream.emit == Emit::Updating {
+            return Err(Error::invalid(
+                "processing time cannot be read here, over updating rows: a retraction would get another time than the row that it retracts",
+            )
+            .help("select it as a column before the DISTINCT or UNION, or declare a column of the table: read_at AS PROCTIME()"));
+        }
+        let time = Field::new("processing time", timestamp_ltz_type(), false);
+        let field = self.column_step(stream, Action::ProcessingTime, time, Role::Clock)?;
+        let column = Column::from_name(field.field(0).name());
+        let replaced =
+            exprs.iter().map(|expr| clock::replace_step_clock(expr.clone(), &column).map_err(from_datafusion));
+        Ok((replaced.collect::<Result<_>>()?, schema.join(&field).map_err(from_datafusion)?))
+    }
+
+    /// Adds a step whose `action` appends `column`, and returns the schema of that column.
+    fn column_step(&mut self, stream: &mut Stream, action: Action, column: Field, role: Role) -> Result<DFSchema> {
         self.materialize(stream)?;
-        let width = stream.rows.fields().len();
-        let watermark = Arc::new(Field::new("current watermark", event_time_type(), true));
-        let fields: Fields = stream.rows.fields().iter().cloned().chain([watermark]).collect();
+        let (width, name) = (stream.rows.fields().len(), column.name().clone());
+        let fields: Fields = stream.rows.fields().iter().cloned().chain([Arc::new(column)]).collect();
         stream.rows = Arc::new(Schema::new(fields));
         let input = Input { from: stream.base, route: Route::Forward };
-        let action = Action::CurrentWatermark;
-        stream.base = self.step("current watermark".into(), action, vec![input], Arc::clone(&stream.rows), stream.emit);
-        stream.roles.push(Role::None);
+        stream.base = self.step(name, action, vec![input], Arc::clone(&stream.rows), stream.emit);
+        stream.roles.push(role);
         stream.columns.push(Place::Row(width));
         DFSchema::from_unqualified_fields(stream.rows.fields()[width..].into(), Default::default())
             .map_err(from_datafusion)

@@ -6,6 +6,7 @@
 pub(crate) mod arrival;
 mod coalesce;
 mod computed_columns;
+mod correlated_totals;
 mod deferred_columns;
 pub(crate) mod external_calls;
 mod grouping_sets;
@@ -98,6 +99,9 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> 
     let plan = if catalog.revision.is_first() { plan } else { coalesce::keep_nested_calls(plan)? };
     // INTERSECT ALL and EXCEPT ALL become nodes. Before subqueries and rules add joins that look like theirs.
     let plan = multiset::build_multisets(plan)?;
+    // Correlated grouping sets with a grand total become plain aggregates, for the next pass.
+    let plan =
+        if catalog.revision < Revision::Third { plan } else { correlated_totals::split_correlated_totals(plan)? };
     // IN, EXISTS, ANY and ALL over a correlated aggregate without GROUP BY become comparisons with scalar subqueries.
     let plan = if catalog.revision < Revision::Third { plan } else { single_rows::compare_with_single_rows(plan)? };
     // `= ANY`, `> ALL` and the like become IN and other subqueries, which the next three passes take further.
@@ -120,7 +124,7 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> 
     // The other operands that Arrow would misread are wrapped. After the rules, which would make no key of such an equality.
     let plan = operands::wrap_operands(plan, catalog.dialect())?;
     // GROUPING SETS, ROLLUP and CUBE become a plain GROUP BY over a copy of each row for each set.
-    grouping_sets::expand_grouping_sets(plan, emit_final && catalog.revision >= Revision::Third)
+    grouping_sets::expand_grouping_sets(plan, catalog.revision, emit_final)
 }
 
 /// Runs `apply_rules` between the passes that keep expressions that can fail behind their conditions.

@@ -3,6 +3,7 @@
 mod aggregate_syntax;
 pub(super) mod cast_labels;
 mod column_names;
+mod empty_groups;
 mod expressions;
 mod group_windows;
 mod matched_queries;
@@ -29,6 +30,8 @@ pub(super) fn rewrite_query(query: &mut Query, catalog: &Catalog) {
     clock::replace_clock_calls(query);
     // OVER w gets the definition from WINDOW w AS (…). Before the group windows, whose TUMBLE_END(…) a definition may use.
     named_windows::inline_named_windows(query);
+    // GROUP BY () becomes a grouping set.
+    empty_groups::rewrite_empty_groups(query);
     // GROUP BY TUMBLE(…) becomes the window function in FROM.
     group_windows::move_windows_to_from(query);
     // Before the next pass hides which lists the elements of UNNEST are from.

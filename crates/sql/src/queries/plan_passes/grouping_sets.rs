@@ -1,9 +1,7 @@
 //! Rewrites GROUP BY with several grouping sets to a plain GROUP BY. Each row comes once for each set, with NULL for the keys that are
 //! not in the set. The grouping id is one more key.
-//!
-//! For final results the empty set becomes a separate global aggregate, which emits a row even for empty input.
 
-use crate::names::late;
+use crate::names::fallible::nullable;
 use crate::queries::columns_of;
 use arrow::datatypes::DataType;
 use datafusion_common::tree_node::Transformed;
@@ -13,17 +11,32 @@ use datafusion_expr::logical_plan::{Aggregate, LogicalPlan};
 use datafusion_expr::utils::grouping_set_to_exprlist;
 use datafusion_expr::{Expr, ExprSchemable, LogicalPlanBuilder};
 use datafusion_functions_aggregate::count::count_all;
+use highwater_plan::Revision;
 use highwater_plan::expr::tree::Tree;
 use std::sync::Arc;
 
 /// Limit of keys in a CUBE, which has a set for each choice of them.
 const CUBE_KEYS_MAX: usize = 12;
 
-/// Rewrites all grouping sets in `plan`; the empty one to a global aggregate if `has_total_apart`.
-pub(super) fn expand_grouping_sets(plan: LogicalPlan, has_total_apart: bool) -> Result<LogicalPlan> {
+/// Where the empty set is computed. Apart it is a global aggregate, which has a result for an input without rows.
+#[derive(Clone, Copy)]
+enum Totals {
+    AmongGroups,
+    /// A changelog of several sets has its grouping id as a key only if one step emits them all.
+    ApartIfAlone,
+    Apart,
+}
+
+/// Rewrites all grouping sets in `plan`.
+pub(super) fn expand_grouping_sets(plan: LogicalPlan, revision: Revision, emit_final: bool) -> Result<LogicalPlan> {
+    let totals = match emit_final {
+        _ if revision < Revision::Third => Totals::AmongGroups,
+        false => Totals::ApartIfAlone,
+        true => Totals::Apart,
+    };
     let expanded = plan.transform_up(|node| match node {
         LogicalPlan::Aggregate(aggregate) if matches!(aggregate.group_expr.as_slice(), [Expr::GroupingSet(_)]) => {
-            expanded(&aggregate, has_total_apart).map(Transformed::yes)
+            expanded(&aggregate, totals).map(Transformed::yes)
         }
         other => Ok(Transformed::no(other)),
     });
@@ -46,52 +59,79 @@ fn sets_of(set: &GroupingSet) -> Result<Vec<Vec<Expr>>> {
     })
 }
 
-fn expanded(aggregate: &Aggregate, has_total_apart: bool) -> Result<LogicalPlan> {
-    let [Expr::GroupingSet(set)] = aggregate.group_expr.as_slice() else {
-        return plan_err!("grouping sets cannot be combined with other expressions in GROUP BY");
+fn expanded(aggregate: &Aggregate, totals: Totals) -> Result<LogicalPlan> {
+    let (mut keys, sets) = Keys::of(aggregate)?;
+    let is_apart = match totals {
+        Totals::AmongGroups => false,
+        Totals::ApartIfAlone => sets.len() == 1,
+        Totals::Apart => true,
     };
-    let keys: Vec<Expr> = grouping_set_to_exprlist(&aggregate.group_expr)?.into_iter().cloned().collect();
-    let sets = sets_of(set)?;
-    for (number, set) in sets.iter().enumerate() {
-        if sets[..number].iter().any(|other| other.len() == set.len() && set.iter().all(|key| other.contains(key))) {
-            return plan_err!("a GROUP BY has the same grouping set twice");
-        }
-    }
-    // without the empty set the rest could be planned as a window aggregate, which drops late rows
-    let is_time = |key: &Expr| matches!(key.get_type(aggregate.input.schema()), Ok(DataType::Timestamp(..)));
-    let is_apart = has_total_apart && !(keys.iter().any(is_time) && late::has_windows(&aggregate.input));
     let (total, sets): (Vec<_>, Vec<_>) = sets.into_iter().partition(|set| is_apart && set.is_empty());
-    // another type of grouping id makes older state incompatible: it includes the total, which would be emitted twice
-    let id_type = if total.is_empty() { Aggregate::grouping_id_type(keys.len(), 0) } else { DataType::Int64 };
-    let keys = Keys { aggregate, exprs: keys, id_type };
-    let parts = [(!sets.is_empty()).then(|| keys.grouped(&sets)), (!total.is_empty()).then(|| keys.grand_total())];
-    let all = union_of(parts.into_iter().flatten())?;
-    let named = aggregate.schema.iter().zip(columns_of(&all)).enumerate().map(|(n, ((qualifier, field), column))| {
-        let value = Expr::Column(column);
-        let value = if n == keys.exprs.len() { value.cast_to(field.data_type(), all.schema())? } else { value };
-        Ok(value.alias_qualified(qualifier.cloned(), field.name()))
-    });
-    let named: Vec<Expr> = named.collect::<Result<_>>()?;
-    LogicalPlanBuilder::from(all).project(named)?.build()
+    keys.has_total_apart = !total.is_empty();
+    let grouped = (!sets.is_empty()).then(|| keys.grouped(&sets));
+    keys.named(union_of(grouped.into_iter().chain(total.iter().map(|set| keys.grouped_by(set))))?)
+}
+
+/// A plain aggregate for each grouping set of `aggregate`, all with its columns. None unless one of the sets is empty.
+pub(super) fn one_for_each_set(aggregate: &Aggregate) -> Result<Option<Vec<LogicalPlan>>> {
+    if !matches!(aggregate.group_expr.as_slice(), [Expr::GroupingSet(_)]) {
+        return Ok(None);
+    }
+    let (keys, sets) = Keys::of(aggregate)?;
+    let plain = || sets.iter().map(|set| keys.named(keys.grouped_by(set)?)).collect();
+    sets.iter().any(Vec::is_empty).then(plain).transpose()
 }
 
 /// The distinct GROUP BY expressions of an aggregate with grouping sets.
 struct Keys<'a> {
     aggregate: &'a Aggregate,
     exprs: Vec<Expr>,
-    /// The type of the grouping id, a bitmask of the keys that a set leaves out.
-    id_type: DataType,
+    /// True if the empty set has an aggregate of its own.
+    has_total_apart: bool,
 }
 
-impl Keys<'_> {
+impl<'a> Keys<'a> {
+    /// The keys of `aggregate`, and its sets.
+    fn of(aggregate: &'a Aggregate) -> Result<(Self, Vec<Vec<Expr>>)> {
+        let [Expr::GroupingSet(set)] = aggregate.group_expr.as_slice() else {
+            return plan_err!("grouping sets cannot be combined with other expressions in GROUP BY");
+        };
+        let exprs: Vec<Expr> = grouping_set_to_exprlist(&aggregate.group_expr)?.into_iter().cloned().collect();
+        let sets = sets_of(set)?;
+        for (number, set) in sets.iter().enumerate() {
+            if sets[..number].iter().any(|other| other.len() == set.len() && set.iter().all(|key| other.contains(key)))
+            {
+                return plan_err!("a GROUP BY has the same grouping set twice");
+            }
+        }
+        Ok((Keys { aggregate, exprs, has_total_apart: false }, sets))
+    }
+
+    /// `rows`, which have the keys, the grouping id and the results, with the names and the types of the aggregate's columns.
+    fn named(&self, rows: LogicalPlan) -> Result<LogicalPlan> {
+        let columns = self.aggregate.schema.iter().zip(columns_of(&rows)).enumerate();
+        let named = columns.map(|(n, ((qualifier, field), column))| {
+            let value = Expr::Column(column);
+            let value = if n == self.exprs.len() { value.cast_to(field.data_type(), rows.schema())? } else { value };
+            Ok(value.alias_qualified(qualifier.cloned(), field.name()))
+        });
+        let named: Vec<Expr> = named.collect::<Result<_>>()?;
+        LogicalPlanBuilder::from(rows).project(named)?.build()
+    }
+
     /// One aggregate over a UNION ALL of the input, with a branch for each of `sets`.
     fn grouped(&self, sets: &[Vec<Expr>]) -> Result<LogicalPlan> {
         let Keys { aggregate, exprs: keys, .. } = self;
         let columns: Vec<Column> = columns_of(&aggregate.input).collect();
+        // a bound of windows that is in all sets would make it a window aggregate, which drops late rows that the total counts
+        let value = |key: &Expr| match key.get_type(aggregate.input.schema()) {
+            Ok(DataType::Timestamp(..)) if self.has_total_apart => nullable(key.clone()),
+            _ => key.clone(),
+        };
         let copy = |set: &Vec<Expr>| {
             let copied =
                 columns.iter().enumerate().map(|(n, column)| Expr::Column(column.clone()).alias(format!("__c{n}")));
-            let exprs: Vec<Expr> = copied.chain(self.of_set(set)?).collect();
+            let exprs: Vec<Expr> = copied.chain(self.of_set(set, &value)?).collect();
             LogicalPlanBuilder::new_from_arc(Arc::clone(&aggregate.input)).project(exprs)?.build()
         };
         let all = union_of(sets.iter().map(copy))?;
@@ -111,36 +151,43 @@ impl Keys<'_> {
         LogicalPlanBuilder::from(all.clone()).aggregate(group, calls)?.build()
     }
 
-    /// The global aggregate for the empty set, with NULL for each key.
-    fn grand_total(&self) -> Result<LogicalPlan> {
+    /// The aggregate for `set` alone.
+    fn grouped_by(&self, set: &[Expr]) -> Result<LogicalPlan> {
         let aggregate = self.aggregate;
+        let keys: Vec<Expr> = self.exprs.iter().filter(|key| set.contains(key)).cloned().collect();
         // an aggregate needs at least one key or function
-        let calls = if aggregate.aggr_expr.is_empty() { vec![count_all()] } else { aggregate.aggr_expr.clone() };
-        let total = LogicalPlan::Aggregate(Aggregate::try_new(Arc::clone(&aggregate.input), Vec::new(), calls)?);
-        let results = columns_of(&total).take(aggregate.aggr_expr.len()).map(Expr::Column);
-        let exprs: Vec<Expr> = self.of_set(&[])?.into_iter().chain(results).collect();
-        LogicalPlanBuilder::from(total).project(exprs)?.build()
+        let is_bare = keys.is_empty() && aggregate.aggr_expr.is_empty();
+        let calls = if is_bare { vec![count_all()] } else { aggregate.aggr_expr.clone() };
+        let plain = LogicalPlan::Aggregate(Aggregate::try_new(Arc::clone(&aggregate.input), keys.clone(), calls)?);
+        let columns: Vec<Expr> = columns_of(&plain).map(Expr::Column).collect();
+        let value = |key: &Expr| columns[keys.iter().take_while(|other| *other != key).count()].clone();
+        let results = columns[keys.len()..].iter().take(aggregate.aggr_expr.len()).cloned();
+        let exprs: Vec<Expr> = self.of_set(set, &value)?.into_iter().chain(results).collect();
+        LogicalPlanBuilder::from(plain).project(exprs)?.build()
     }
 
-    /// The key columns for `set`, NULL where it leaves one out, followed by its grouping id.
-    fn of_set(&self, set: &[Expr]) -> Result<Vec<Expr>> {
-        let Keys { aggregate, exprs: keys, id_type } = self;
+    /// The key columns for `set`: the `value` of each of its keys, and NULL for the others. Then its grouping id, a bitmask of those others.
+    fn of_set(&self, set: &[Expr], value: &dyn Fn(&Expr) -> Expr) -> Result<Vec<Expr>> {
+        let Keys { aggregate, exprs: keys, .. } = self;
         let mut exprs = Vec::new();
         for (n, key) in keys.iter().enumerate() {
             let value = match set.contains(key) {
-                true => key.clone(),
+                true => value(key),
                 false => Expr::Literal(ScalarValue::try_from(key.get_type(aggregate.input.schema())?)?, None),
             };
             exprs.push(value.alias(format!("__k{n}")));
         }
         let id = keys.iter().fold(0_u64, |id, key| id << 1 | u64::from(!set.contains(key)));
-        let id = ScalarValue::UInt64(Some(id)).cast_to(id_type)?;
+        // another type makes older state incompatible: it includes the total, which would be emitted twice
+        let id_type = if self.has_total_apart { DataType::Int64 } else { Aggregate::grouping_id_type(keys.len(), 0) };
+        let id = ScalarValue::UInt64(Some(id)).cast_to(&id_type)?;
         exprs.push(Expr::Literal(id, None).alias("__set"));
         Ok(exprs)
     }
 }
 
-fn union_of(mut parts: impl Iterator<Item = Result<LogicalPlan>>) -> Result<LogicalPlan> {
+/// The UNION ALL of `parts`.
+pub(super) fn union_of(mut parts: impl Iterator<Item = Result<LogicalPlan>>) -> Result<LogicalPlan> {
     let Some(first) = parts.next() else { return plan_err!("a GROUP BY has no grouping set") };
     parts.try_fold(first?, |all, part| LogicalPlanBuilder::from(all).union(part?)?.build())
 }

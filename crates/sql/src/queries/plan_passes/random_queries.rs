@@ -28,7 +28,7 @@ pub(super) fn optimize_apart(mut plan: LogicalPlan, optimize: Optimize) -> Resul
         return Ok(whole);
     }
     let mut queries = Vec::new();
-    while let Some(named) = innermost_repeated(&plan)? {
+    while let Some(named) = repeated(&plan, stands_alone)?.pop() {
         // a schema-qualified name cannot collide with a user's table
         let view = TableReference::partial("with", queries.len().to_string());
         plan = replace_query(plan, &named, &view, optimize)?;
@@ -45,13 +45,7 @@ pub(super) fn repeated_names(plan: &LogicalPlan) -> Result<Vec<TableReference>> 
     if !has_random_values(plan) {
         return Ok(Vec::new());
     }
-    let (mut seen, mut names) = (Vec::new(), Vec::new());
-    for_each_node(plan, &mut |node| match node {
-        LogicalPlan::SubqueryAlias(named) if seen.contains(named) => names.push(named.alias.clone()),
-        LogicalPlan::SubqueryAlias(named) if has_random_values(node) => seen.push(named.clone()),
-        _ => {}
-    })?;
-    Ok(names)
+    Ok(repeated(plan, |_| true)?.into_iter().map(|named| named.alias).collect())
 }
 
 /// The distinct nodes of `plan` with an expression that `has_call`.
@@ -61,15 +55,15 @@ pub(crate) fn nodes_with(plan: &LogicalPlan, has_call: fn(&Expr) -> bool) -> Res
     Ok(nodes)
 }
 
-/// An innermost CTE or inlined view that has random values and is referenced more than once.
-fn innermost_repeated(plan: &LogicalPlan) -> Result<Option<SubqueryAlias>> {
-    let (mut seen, mut last) = (Vec::new(), None);
+/// Each further reference in `plan` to a CTE or inlined view that has random values and `is_wanted`. The last one is an innermost.
+fn repeated(plan: &LogicalPlan, is_wanted: fn(&LogicalPlan) -> bool) -> Result<Vec<SubqueryAlias>> {
+    let (mut seen, mut repeated) = (Vec::new(), Vec::new());
     for_each_node(plan, &mut |node| match node {
-        LogicalPlan::SubqueryAlias(named) if seen.contains(named) => last = Some(named.clone()),
-        LogicalPlan::SubqueryAlias(named) if has_random_values(node) && stands_alone(node) => seen.push(named.clone()),
+        LogicalPlan::SubqueryAlias(named) if seen.contains(named) => repeated.push(named.clone()),
+        LogicalPlan::SubqueryAlias(named) if has_random_values(node) && is_wanted(node) => seen.push(named.clone()),
         _ => {}
     })?;
-    Ok(last)
+    Ok(repeated)
 }
 
 /// False if `query` can only be planned with its reader: it is correlated, or has row numbers that the reader's condition bounds.

@@ -109,7 +109,7 @@ pub(super) fn compare_with_single_rows(plan: LogicalPlan) -> Result<LogicalPlan>
 }
 
 /// The subquery whose rows `expr` tests.
-fn rows_of(expr: &Expr) -> Option<&Subquery> {
+pub(super) fn rows_of(expr: &Expr) -> Option<&Subquery> {
     match expr {
         Expr::Exists(Exists { subquery, .. })
         | Expr::InSubquery(InSubquery { subquery, .. })

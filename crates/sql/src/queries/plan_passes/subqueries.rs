@@ -163,6 +163,21 @@ fn null_rows(query: &Subquery) -> Result<Option<Subquery>> {
     Ok(Some(query.with_plan(Arc::new(rows))))
 }
 
+/// `query` with another name for its column, if that is one of its input without a table's name, such as an aggregate. The optimiser
+/// would select it twice for a mark: as the column of the input and as that of the query.
+fn with_renamed_column(query: &Subquery) -> Result<Subquery> {
+    match query.subquery.head_output_expr()?.map(Expr::unalias) {
+        Some(Expr::Column(column))
+            if column.relation.is_none() && column.name == *query.subquery.schema().field(0).name() =>
+        {
+            let value = Expr::Column(Column::from(query.subquery.schema().qualified_field(0))).alias("searched value");
+            let rows = LogicalPlanBuilder::new_from_arc(Arc::clone(&query.subquery)).project([value])?.build()?;
+            Ok(query.with_plan(Arc::new(rows)))
+        }
+        _ => Ok(query.clone()),
+    }
+}
+
 /// A plan whose rows get marks.
 struct Marks<'a> {
     rows: LogicalPlan,
@@ -192,7 +207,10 @@ impl Marks<'_> {
 
     /// The value of `x IN (query)`, from marks.
     fn contains(&mut self, predicate: InSubquery, null_as_false: bool) -> Result<Expr> {
-        let found = self.mark(Expr::InSubquery(predicate.clone()))?;
+        let found = self.mark(Expr::InSubquery(InSubquery {
+            subquery: with_renamed_column(&predicate.subquery)?,
+            ..predicate.clone()
+        }))?;
         if null_as_false {
             return Ok(found);
         }
