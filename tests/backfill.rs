@@ -121,7 +121,7 @@ impl World {
              CREATE TABLE events (id BIGINT NOT NULL, user_id BIGINT NOT NULL, amount BIGINT NOT NULL, ts AS to_timestamp_seconds(id),
                WATERMARK FOR ts AS ts - INTERVAL '1' SECOND)
              WITH ('connector' = 'file', 'path' = '{folder}/events.csv', 'format' = 'csv', 'scan.follow' = '{is_followed}');
-             CREATE TABLE users (id BIGINT NOT NULL, team BIGINT, age BIGINT, PRIMARY KEY (id) NOT ENFORCED)
+             CREATE TABLE users (id BIGINT NOT NULL, team BIGINT, age BIGINT, seen AS PROCTIME(), PRIMARY KEY (id) NOT ENFORCED)
              WITH ('connector' = 'file', 'path' = '{folder}/users.json', 'format' = 'debezium-json', 'scan.follow' = '{is_followed}');
              CREATE TABLE log (k BIGINT, v BIGINT) WITH ('connector' = 'memory');
              CREATE VIEW totals AS SELECT user_id, sum(amount) AS spent FROM events GROUP BY user_id;
@@ -290,10 +290,6 @@ fn after_any_changes_and_kills_views_and_tables_equal_those_of_a_fresh_run() {
                 }
                 run.running.control().fail(Error::internal("killed"));
                 let error = run.error().each().map(Error::to_string).collect::<String>();
-                // rows that carry their order of arrival cannot be completed by reading them again
-                if error.contains("the state of table \"users\" lacks columns") {
-                    return;
-                }
                 assert!(
                     error == "killed" || error.contains("cannot be corrected"),
                     "{error}\n{}",
@@ -508,6 +504,25 @@ fn a_new_query_gets_the_order_of_a_tables_rows_while_the_others_keep_their_state
             assert_eq!(net_rows(&world.log.batches()), [if from_now { "1 1" } else { "1 7" }]);
         }
     });
+}
+
+#[test]
+fn reading_a_table_again_changes_nothing_that_other_queries_hold() {
+    let newest = keyed("t", "SELECT coalesce(team, 0), id FROM users ON CONFLICT DO DEDUPLICATE");
+    let old = format!("INSERT INTO log SELECT id, CAST(date_part('microsecond', seen) AS BIGINT) FROM users; {newest}");
+    let statements = format!("{old}{}", keyed("t2", "SELECT id, age FROM users"));
+    let mut world = World::new();
+    world.change_users(&[(2, Some((1, 5))), (1, Some((2, 6))), (1, Some((1, 7))), (1, Some((1, 8)))]);
+    let run = world.start(&old, StartOptions::default());
+    wait_for_rows(&run, "source users", 4);
+    run.stop();
+    world.start(&statements, StartOptions::default()).stop();
+    assert_eq!([world.tables["t"].rows(), world.tables["t2"].rows()], [&["1 1"][..], &["1 8", "2 5"]]);
+    world.change_users(&[(1, None), (2, None)]);
+    let run = world.start(&statements, StartOptions::default());
+    wait_for_rows(&run, "source users", 2);
+    run.stop();
+    assert_eq!([net_rows(&world.log.batches()), world.tables["t"].rows(), world.tables["t2"].rows()].concat(), [""; 0]);
 }
 
 #[test]

@@ -81,7 +81,8 @@ def has_map(of: pa.DataType | None) -> bool:
 
 def with_maps(values: Iterable[Any], wanted: Any) -> pa.DataType:
     """The type of `values`. Only the `wanted` one tells which dictionaries are a MAP, and which a ROW."""
-    given = [value for value in values if value is not None]
+    # pandas has NaN for a missing object
+    given = [value for value in values if value is not None and not (has_map(wanted) and isinstance(value, float))]
     if not given and wanted is not None:
         return wanted
     if not has_map(wanted):

@@ -20,6 +20,7 @@ use highwater_runtime::{self as runtime, Environment, Maintenance, Running, Work
 use highwater_sql::{self as sql, Text};
 use pipeline::Pipeline;
 use serde::Deserialize;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use wire::{Answer, Socket};
@@ -79,7 +80,11 @@ pub fn run(extensions: &Extensions) -> Result<()> {
     let mut socket = Socket::of_stdin()?;
     let mut pipeline = None;
     while let Some(message) = socket.receive() {
-        socket.send(message.and_then(|(request, frames)| answer(request, &frames, &mut pipeline, extensions)))?;
+        // unwinding further would wait for the pipeline to end, and the caller for this answer
+        let answer = catch_unwind(AssertUnwindSafe(|| {
+            message.and_then(|(request, frames)| answer(request, &frames, &mut pipeline, extensions))
+        }));
+        socket.send(answer.unwrap_or_else(|_| Err(Error::internal("the request has ended in a panic"))))?;
     }
     Ok(())
 }

@@ -93,7 +93,7 @@ impl Expr {
     }
 
     /// The column that this expression copies, possibly cast to a type in which different values stay different: between texts, and from
-    /// integers to texts or integers of any width. A number that does not fit makes the cast fail, so it cannot equal another one.
+    /// exact numbers to types that round none of them. A number that does not fit makes the cast fail, so it cannot equal another one.
     pub fn as_distinct(&self, schema: &Schema) -> Option<usize> {
         let Some(cast) = failures::operation(&self.0).downcast_ref::<datafusion_physical_expr::expressions::CastExpr>()
         else {
@@ -102,8 +102,13 @@ impl Expr {
         let column = Expr(Arc::clone(cast.expr())).as_distinct(schema)?;
         let text = |of: &DataType| matches!(of, DataType::Utf8 | DataType::Utf8View | DataType::LargeUtf8);
         let (from, to) = (cast.expr().data_type(schema).ok()?, cast.cast_type());
-        let whole = from.is_integer() && (to.is_integer() || text(to));
-        (from == *to || whole || (text(&from) && text(to))).then_some(column)
+        let is_exact = match (&from, to) {
+            (DataType::Decimal128(_, given), DataType::Decimal128(_, kept)) => given <= kept,
+            (_, DataType::Decimal128(_, kept)) => from.is_integer() && *kept >= 0,
+            (DataType::Int8 | DataType::Int16 | DataType::Int32, DataType::Float64) => true,
+            _ => from.is_integer() && (to.is_integer() || text(to)),
+        };
+        (from == *to || is_exact || (text(&from) && text(to))).then_some(column)
     }
 
     /// True unless this expression is a column or a literal.

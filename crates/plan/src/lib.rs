@@ -414,6 +414,22 @@ pub struct SourceStep {
 }
 
 impl SourceStep {
+    /// The columns that are the same whenever a row is read: they depend neither on the time of a change, nor on the clock, nor on the position.
+    pub fn value_columns(&self) -> Vec<usize> {
+        let (times, clock) = (self.source.change_time_columns(), self.source.schema().fields().len());
+        let is_value = |column: &usize| {
+            let mut inputs = Vec::new();
+            self.columns[*column].collect_columns(&mut inputs);
+            self.key.contains(column) || !inputs.iter().any(|input| *input == clock || times.contains(input))
+        };
+        (0..self.columns.len()).filter(is_value).collect()
+    }
+
+    /// True if all columns of its rows are [values](SourceStep::value_columns).
+    pub fn has_only_values(&self) -> bool {
+        !self.positions && self.value_columns().len() == self.columns.len()
+    }
+
     /// The order in which the rows are read.
     pub fn row_order(&self) -> RowOrder {
         if self.in_sequence && self.source.has_consecutive_splits() {

@@ -299,6 +299,10 @@ impl<'a> Planner<'a> {
     }
 
     fn query(&mut self, query: &Query) -> Result<Stream> {
+        if matches!(query.plan, LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, .. })) {
+            return Err(Error::invalid("the query returns no rows: its WHERE is never true")
+                .help("leave it out; LIMIT 0 returns no rows either"));
+        }
         let mut stream = match query.sorted {
             Some(at) => self.in_order(&query.plan, at)?,
             None => self.lower(&query.plan, query.emit_final)?,
@@ -467,11 +471,12 @@ impl<'a> Planner<'a> {
             LogicalPlan::Sort(sort) => self.lower(&sort.input, emit_final),
             LogicalPlan::Distinct(Distinct::All(_)) => Err(Error::internal("DISTINCT is left by the optimiser")),
             LogicalPlan::Values(values) => self.values(Arc::new(values.schema.as_arrow().clone()), &values.values),
-            LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: true, schema }) => {
-                self.values(Arc::new(schema.as_arrow().clone()), &[Vec::new()])
+            LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row, schema }) => {
+                self.values(Arc::new(schema.as_arrow().clone()), &vec![Vec::new(); usize::from(*produce_one_row)])
             }
-            LogicalPlan::EmptyRelation(_) => Err(Error::invalid("the query returns no rows: its WHERE is never true")
-                .help("leave it out; LIMIT 0 returns no rows either")),
+            LogicalPlan::Subquery(_) => Err(Error::invalid("this subquery after LATERAL is not supported").help(
+                "use the outer query's columns only in equalities in the subquery's WHERE, or write it as a JOIN",
+            )),
             other => Err(Error::invalid(format!("not yet supported: {}", other.display()))),
         }
     }

@@ -79,7 +79,12 @@ impl Pipeline {
             plan.settings.tick = Tick::Every(TICK);
         }
         let keyless = fed.iter().filter(|source| source.deletes_by_value());
-        let present = keyless.map(|source| Ok((source.table.clone(), PresentRows::new(&source.columns)?)));
+        let present = keyless.map(|FedSource { table, .. }| {
+            let is_read = |column: &str| {
+                fed.iter().any(|source| source.table == *table && source.schema().index_of(column).is_ok())
+            };
+            Ok((table.clone(), PresentRows::new(&read[table], is_read)?))
+        });
         let present = present.collect::<Result<_>>()?;
         let (running, _broker) = start(plan, definition.workers)?;
         Ok(Pipeline {

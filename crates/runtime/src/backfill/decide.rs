@@ -383,6 +383,8 @@ impl Decider<'_> {
                 awaited.insert(id, columns);
             }
         }
+        let completed = self.completed.iter().map(|id| (*id, self.suppliers.columns_lacking_in(*id)));
+        self.decision.backfill.completed_columns = completed.collect();
         (self.decision.backfill.awaited_columns, self.decision.backfill.null_columns) = (awaited, null_columns);
         self.decision
     }

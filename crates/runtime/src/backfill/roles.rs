@@ -28,6 +28,8 @@ pub struct Backfill {
     pub(crate) repeated: BTreeSet<StepId>,
     /// The sources that are read again.
     pub(crate) rereads: BTreeMap<StepId, Vec<PastSplit>>,
+    /// The steps whose state gets the columns that it lacks, each with these.
+    pub(crate) completed_columns: BTreeMap<StepId, Vec<usize>>,
     /// The new steps that read a table whose state lacks some of its columns until they are filled in, each with these.
     pub(crate) awaited_columns: BTreeMap<StepId, Vec<usize>>,
     /// The steps whose state goes on lacking columns, each with their names.
@@ -67,6 +69,7 @@ impl Backfill {
         from_state: BTreeSet::new(),
         repeated: BTreeSet::new(),
         rereads: BTreeMap::new(),
+        completed_columns: BTreeMap::new(),
         awaited_columns: BTreeMap::new(),
         null_columns: BTreeMap::new(),
         corrected: BTreeMap::new(),

@@ -145,10 +145,15 @@ impl Suppliers<'_> {
 
     /// The columns that step `reader` reads of step `from`, and that the state of that lacks.
     pub(super) fn lacking_columns(&self, reader: StepId, from: StepId) -> Vec<usize> {
-        let (schema, names) =
-            (&self.plan.steps[from].schema, self.null_columns.get(&from).filter(|_| !self.empty.contains(&from)));
-        let lacking = names.into_iter().flatten().filter_map(|name| schema.index_of(name).ok());
-        lacking.filter(|column| reads_column(&self.plan.steps[reader], *column)).collect()
+        let mut lacking = self.columns_lacking_in(from);
+        lacking.retain(|column| reads_column(&self.plan.steps[reader], *column));
+        lacking
+    }
+
+    /// The columns that the state of step `id` lacks.
+    pub(super) fn columns_lacking_in(&self, id: StepId) -> Vec<usize> {
+        let names = self.null_columns.get(&id).filter(|_| !self.empty.contains(&id));
+        names.into_iter().flatten().filter_map(|name| self.plan.steps[id].schema.index_of(name).ok()).collect()
     }
 
     fn supply(&mut self, id: StepId) -> Result<Supply> {
@@ -200,26 +205,26 @@ impl Suppliers<'_> {
             _ if source.keeps_only_keys() => Supply::gone(format!("table \"{table}\" has 'scan.keep' = 'keys'")),
             // a database's snapshot has no earlier rows either
             _ if !every || source.log().is_some() => Supply::State,
-            _ if gives_the_same_rows(step) => self.if_inputs_are_whole(id, Supply::Repeated)?,
+            // later steps would hold other positions and times than the table retracts
+            _ if step.has_only_values() => self.if_inputs_are_whole(id, Supply::Repeated)?,
             _ => Supply::gone(format!("the state of table \"{table}\" has only the newest row of each key")),
         })
     }
 
     /// The supply of step `id`, which keeps the newest row of each key, for a reader of a column that its state lacks.
     fn with_all_columns(&mut self, id: StepId) -> Result<Supply> {
-        let (Some(step), Supply::State) = (source_of(self.plan, id), self.supply(id)?) else {
+        let (Some(SourceStep { table, source, .. }), Supply::State) = (source_of(self.plan, id), self.supply(id)?)
+        else {
             return Ok(Supply::gone(format!("step \"{}\" lacks columns", self.plan.steps[id].name)));
         };
-        let SourceStep { table, source, .. } = step;
         if source.log().is_some() && !source.skips_earlier_rows() && !self.options.from_now {
             return Ok(Supply::StateAndSnapshot(table.clone()));
         }
-        let mut columns = self.null_columns[&id].clone();
-        let lacks_positions = columns.remove(Position::field().name());
-        // no step holds positions of rows that have had none
-        if (lacks_positions || gives_the_same_rows(step)) && self.of_inputs(id)?.gone().is_none() {
+        if source.log().is_none() && self.of_inputs(id)?.gone().is_none() {
             return Ok(Supply::StateAndInput);
         }
+        let mut columns = self.null_columns[&id].clone();
+        columns.remove(Position::field().name());
         let lacking = match columns.is_empty() {
             true => "their order of arrival".to_owned(),
             false => format!("columns ({})", Vec::from_iter(columns).join(", ")),
@@ -288,11 +293,6 @@ impl Suppliers<'_> {
     }
 }
 
-/// True if the rows of a table with a key can be read again as later steps hold them. They would get other positions.
-fn gives_the_same_rows(step: &SourceStep) -> bool {
-    step.source.log().is_none() && !step.positions
-}
-
 /// True if `step` may read `column` of its input.
 fn reads_column(step: &Step, column: usize) -> bool {
     let Action::Transform(stages) = &step.action else { return true };
@@ -318,8 +318,8 @@ fn end_of(split: &SplitState) -> u64 {
 pub(super) fn has_results_in_state(step: &Step) -> bool {
     match &step.action {
         Action::Upsert { .. } | Action::Top(_) => true,
-        // the state has no results of calls
-        Action::Aggregate(spec) if step.keeps_distinct_keys() => spec.calls.is_empty(),
+        // the state has no results of calls; and as it only appends, forgotten keys can be computed again
+        Action::Aggregate(spec) if step.keeps_distinct_keys() => spec.calls.is_empty() && !step.forgets(),
         Action::Aggregate(spec) => {
             spec.grouping == Grouping::Updating && step.emit == Emit::Updating && step.row_ttl().is_none()
         }

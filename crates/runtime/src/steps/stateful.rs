@@ -1,6 +1,7 @@
 //! The adapter for stateful steps, which have one operator for the whole run. It sees one epoch after the other, each with all its rows and
 //! then its watermark. Input of later epochs waits in a stash.
 
+use super::kept_rows::KeptRows;
 use super::poller::Poller;
 use super::stale_keys::StaleKeys;
 use super::{RowOutput, Rows, Site, epoch_of, least, send};
@@ -120,7 +121,7 @@ pub fn stateful<'scope>(
         // first gets the last watermark of the rows, and the end when it has emitted all results of that.
         let tells_end = matches!(site.local.plan.steps[site.id].action, Action::Keyed(_));
         let mut is_end_due = false;
-        let mut stale_keys = StaleKeys::of(&site);
+        let (mut stale_keys, kept_rows) = (StaleKeys::of(&site), KeptRows::of_backfill(&site));
         move |frontiers| {
             let _busy = site.busy();
             let mut state = state.borrow_mut();
@@ -169,6 +170,10 @@ pub fn stateful<'scope>(
                         let rows = packet.take_selected(&inputs[port].1)?;
                         site.counters.count_input(rows.num_rows());
                         match &mut stale_keys {
+                            _ if let Some(kept_rows) = kept_rows.as_ref().filter(|_| epoch < first) => {
+                                let completed = kept_rows.compare(&rows.into_batch()?, operator)?.completed;
+                                completed.into_iter().try_for_each(|rows| operator.on_batch(port, rows, &mut out))?;
+                            }
                             Some(stale_keys) => {
                                 let rows = stale_keys.on_batch(rows.into_batch()?);
                                 rows.into_iter().try_for_each(|rows| operator.on_batch(port, rows, &mut out))?;

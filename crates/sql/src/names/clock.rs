@@ -13,7 +13,7 @@ use crate::text::types::timestamp_ltz_type;
 use crate::text::walk::{walk, walk_mut};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
 use datafusion_common::tree_node::Transformed;
-use datafusion_common::{Column, DataFusionError, Result, TableReference, internal_err};
+use datafusion_common::{Column, DataFusionError, NullEquality, Result, TableReference, internal_err};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder, Unnest};
 use datafusion_expr::{
@@ -307,6 +307,7 @@ pub(crate) fn view_with_clock(view: &ViewDef) -> Result<ViewDef> {
 }
 
 /// `plan` with the clock's column, and that column. A join has the time of its first input, a group that of its last row.
+/// A query without FROM has none: as a subquery it would keep the time at which the pipeline began.
 fn widened(plan: &LogicalPlan) -> Result<(LogicalPlan, Column)> {
     let (wider, clock) = match plan {
         LogicalPlan::TableScan(scan) => {
@@ -356,9 +357,9 @@ fn widened(plan: &LogicalPlan) -> Result<(LogicalPlan, Column)> {
             (LogicalPlan::Unnest(rows), clock)
         }
         LogicalPlan::Extension(extension) if makes_new_rows(extension.node.as_any()) => with_step_clock(plan)?,
-        LogicalPlan::Distinct(_) | LogicalPlan::Union(_) | LogicalPlan::Values(_) | LogicalPlan::EmptyRelation(_) => {
-            with_step_clock(plan)?
-        }
+        LogicalPlan::Distinct(_) | LogicalPlan::Union(_) | LogicalPlan::Values(_) => with_step_clock(plan)?,
+        // INTERSECT and EXCEPT compare all columns
+        LogicalPlan::Join(join) if join.null_equality == NullEquality::NullEqualsNull => with_step_clock(plan)?,
         LogicalPlan::Filter(_)
         | LogicalPlan::Sort(_)
         | LogicalPlan::Limit(_)
@@ -368,6 +369,10 @@ fn widened(plan: &LogicalPlan) -> Result<(LogicalPlan, Column)> {
             let mut inputs: Vec<LogicalPlan> = plan.inputs().into_iter().cloned().collect();
             let Some(first) = inputs.first_mut() else { return Err(no_source()) };
             let (input, clock) = widened(first)?;
+            // its rows may be much older than those that join them
+            if matches!(plan, LogicalPlan::Join(_)) && has_expression(&input, reads_step_clock) {
+                return with_step_clock(plan);
+            }
             *first = input;
             (plan.with_new_exprs(plan.expressions(), inputs)?.recompute_schema()?, clock)
         }

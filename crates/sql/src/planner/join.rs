@@ -6,6 +6,7 @@ use super::rank::place_of;
 use super::stream::{Bound, Place, Role, Stream};
 use super::windows::assign_windows;
 use super::{Needs, Planner, bare, collect_needs, interval};
+use crate::names::clock::CLOCK;
 use crate::names::compile::compile;
 use crate::queries::multiset::{Multiset, SetOperation};
 use crate::text::settings::Dialect;
@@ -21,6 +22,9 @@ use highwater_plan::{
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
+
+const STALE_CLOCK: &str = "now() behind a join is the time at which the row of its left side was read, which may be long ago, or NULL \
+    where that side has no row. Write the stream first, and then the table that is looked up";
 
 impl Planner<'_> {
     pub(super) fn join(&mut self, join: &Join, emit_final: bool) -> Result<Stream> {
@@ -300,6 +304,9 @@ impl Planner<'_> {
             let optional = kind.gives_pairs() && kind.gives_unmatched(1 - side);
             for &row in &join_spec.sides[side].output {
                 let mut field = of_side.rows.fields()[row].as_ref().clone();
+                if field.name() == CLOCK && (optional || side != self.leading_side(streams, &join_spec)) {
+                    self.warnings.push(STALE_CLOCK.to_owned());
+                }
                 if is_regular && fields.iter().any(|other| other.name() == field.name()) {
                     field = field.clone().with_name(format!("right.{}", field.name()));
                 }

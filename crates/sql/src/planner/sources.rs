@@ -91,6 +91,13 @@ impl Planner<'_> {
         };
         let clocks = table.columns.iter().zip(&places).filter(|(column, _)| clock::is_clock_column(column));
         let clocks: Vec<usize> = clocks.filter_map(|(_, place)| *place).collect();
+        if gives != Gives::Rows && key.is_empty() && !clocks.is_empty() {
+            self.warnings.push(format!(
+                "table '{}' is a stream of changes without a PRIMARY KEY, and a query reads the clock: a retraction has another time than its \
+                 row, and may not remove it. Declare the key",
+                table.name
+            ));
+        }
         let role = |(column, field): (usize, &FieldRef)| match clocks.contains(&column) {
             true if !table.by_clock => Role::Clock,
             true => Role::Time,

@@ -59,6 +59,14 @@ impl Planner<'_> {
                 let name = &assign.time.name;
                 self.error_location =
                     assign.time.spans.first().map(|span| Location::new(span.start.line, span.start.column));
+                if self.is_behind(stream.base, |action| matches!(action, Action::ProcessingTime)) {
+                    return Err(Error::invalid(
+                        "a window by processing time needs the time at which a table's rows were read",
+                    )
+                    .help(
+                        "select PROCTIME() as a column of each table, before the UNION or DISTINCT, and window by that",
+                    ));
+                }
                 let is_plain_join =
                     |action: &Action| matches!(action, Action::Join(join) if join.scope == JoinScope::Always);
                 if self.is_behind(stream.base, is_plain_join) {

@@ -3,10 +3,11 @@
 //! The list has two halves. A view keeps its plan after the first, and the second runs over the whole query that reads it, with the
 //! casts to the sink's columns. An expression outside of a plan has the shorter list in [`value_passes`](crate::names::value_passes).
 
+mod aggregate_query;
 pub(crate) mod arrival;
 mod coalesce;
 mod computed_columns;
-mod correlated_totals;
+mod correlated_aggregates;
 mod deferred_columns;
 pub(crate) mod external_calls;
 mod grouping_sets;
@@ -99,9 +100,12 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> 
     let plan = if catalog.revision.is_first() { plan } else { coalesce::keep_nested_calls(plan)? };
     // INTERSECT ALL and EXCEPT ALL become nodes. Before subqueries and rules add joins that look like theirs.
     let plan = multiset::build_multisets(plan)?;
-    // Correlated grouping sets with a grand total become plain aggregates, for the next pass.
-    let plan =
-        if catalog.revision < Revision::Third { plan } else { correlated_totals::split_correlated_totals(plan)? };
+    // Correlated grouping sets become plain aggregates, for the next pass; what follows an aggregate after LATERAL moves above the join.
+    let plan = if catalog.revision < Revision::Third {
+        plan
+    } else {
+        correlated_aggregates::split_correlated_aggregates(plan)?
+    };
     // IN, EXISTS, ANY and ALL over a correlated aggregate without GROUP BY become comparisons with scalar subqueries.
     let plan = if catalog.revision < Revision::Third { plan } else { single_rows::compare_with_single_rows(plan)? };
     // `= ANY`, `> ALL` and the like become IN and other subqueries, which the next three passes take further.

@@ -35,7 +35,7 @@ pub(super) fn expand_grouping_sets(plan: LogicalPlan, revision: Revision, emit_f
         true => Totals::Apart,
     };
     let expanded = plan.transform_up(|node| match node {
-        LogicalPlan::Aggregate(aggregate) if matches!(aggregate.group_expr.as_slice(), [Expr::GroupingSet(_)]) => {
+        LogicalPlan::Aggregate(aggregate) if has_grouping_sets(&aggregate) => {
             expanded(&aggregate, totals).map(Transformed::yes)
         }
         other => Ok(Transformed::no(other)),
@@ -72,14 +72,22 @@ fn expanded(aggregate: &Aggregate, totals: Totals) -> Result<LogicalPlan> {
     keys.named(union_of(grouped.into_iter().chain(total.iter().map(|set| keys.grouped_by(set))))?)
 }
 
-/// A plain aggregate for each grouping set of `aggregate`, all with its columns. None unless one of the sets is empty.
-pub(super) fn one_for_each_set(aggregate: &Aggregate) -> Result<Option<Vec<LogicalPlan>>> {
-    if !matches!(aggregate.group_expr.as_slice(), [Expr::GroupingSet(_)]) {
-        return Ok(None);
-    }
+/// True for GROUPING SETS, ROLLUP and CUBE.
+pub(super) fn has_grouping_sets(aggregate: &Aggregate) -> bool {
+    matches!(aggregate.group_expr.as_slice(), [Expr::GroupingSet(_)])
+}
+
+/// A plain aggregate for each grouping set of `aggregate`. All have its columns, under other names.
+pub(super) fn one_for_each_set(aggregate: &Aggregate) -> Result<Vec<LogicalPlan>> {
     let (keys, sets) = Keys::of(aggregate)?;
-    let plain = || sets.iter().map(|set| keys.named(keys.grouped_by(set)?)).collect();
-    sets.iter().any(Vec::is_empty).then(plain).transpose()
+    sets.iter().map(|set| keys.grouped_by(set)).collect()
+}
+
+/// `aggregate` without grouping sets, if it has only one.
+pub(super) fn as_plain_aggregate(aggregate: &Aggregate) -> Result<Option<LogicalPlan>> {
+    let (keys, sets) = Keys::of(aggregate)?;
+    let [set] = sets.as_slice() else { return Ok(None) };
+    keys.named(keys.grouped_by(set)?).map(Some)
 }
 
 /// The distinct GROUP BY expressions of an aggregate with grouping sets.
@@ -161,7 +169,8 @@ impl<'a> Keys<'a> {
         let plain = LogicalPlan::Aggregate(Aggregate::try_new(Arc::clone(&aggregate.input), keys.clone(), calls)?);
         let columns: Vec<Expr> = columns_of(&plain).map(Expr::Column).collect();
         let value = |key: &Expr| columns[keys.iter().take_while(|other| *other != key).count()].clone();
-        let results = columns[keys.len()..].iter().take(aggregate.aggr_expr.len()).cloned();
+        let results = columns[keys.len()..].iter().take(aggregate.aggr_expr.len()).enumerate();
+        let results = results.map(|(n, result)| result.clone().alias(format!("__r{n}")));
         let exprs: Vec<Expr> = self.of_set(set, &value)?.into_iter().chain(results).collect();
         LogicalPlanBuilder::from(plain).project(exprs)?.build()
     }

@@ -3,64 +3,28 @@
 //! An aggregate without GROUP BY has a row for each outer row, also where no row of its input matches. The optimiser supplies that row
 //! only for scalar subqueries, so `IN`, `EXISTS`, `ANY` and `ALL` over such an aggregate become comparisons with scalar subqueries.
 
+use super::aggregate_query::AggregateQuery;
 use crate::names::fallible::{nullable, nullable_operation};
 use crate::names::simplifier::changed;
 use crate::text::settings::Dialect;
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, Result};
 use datafusion_expr::expr::{Exists, InSubquery, SetComparison, SetQuantifier};
-use datafusion_expr::logical_plan::{
-    Distinct, FetchType, Filter, LogicalPlan, LogicalPlanBuilder, Projection, SkipType, Subquery, SubqueryAlias,
-};
+use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder, Subquery};
 use datafusion_expr::{Expr, Operator, binary_expr, lit, when};
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
 use std::sync::Arc;
 
-/// A query that is an aggregate without GROUP BY, with projections and filters above it.
+/// A query over an aggregate without GROUP BY.
 struct SingleRow<'a> {
-    aggregate: &'a LogicalPlan,
-    /// The query's columns, as expressions over those of `aggregate`.
-    values: Vec<Expr>,
-    /// HAVING and the other filters, likewise.
-    conditions: Vec<Expr>,
+    aggregate: LogicalPlan,
+    query: AggregateQuery<'a>,
 }
 
 impl<'a> SingleRow<'a> {
     fn of(plan: &'a LogicalPlan) -> Result<Option<Self>> {
-        let input = match plan {
-            LogicalPlan::Aggregate(aggregate) if aggregate.group_expr.is_empty() => {
-                let values = plan.schema().columns().into_iter().map(Expr::Column).collect();
-                return Ok(Some(SingleRow { aggregate: plan, values, conditions: Vec::new() }));
-            }
-            LogicalPlan::Sort(sort) if sort.fetch != Some(0) => &sort.input,
-            LogicalPlan::Limit(limit) => match (limit.get_skip_type()?, limit.get_fetch_type()?) {
-                (SkipType::Literal(0), FetchType::Literal(None | Some(1..))) => &limit.input,
-                _ => return Ok(None),
-            },
-            LogicalPlan::Distinct(Distinct::All(input))
-            | LogicalPlan::SubqueryAlias(SubqueryAlias { input, .. })
-            | LogicalPlan::Projection(Projection { input, .. })
-            | LogicalPlan::Filter(Filter { input, .. }) => input,
-            _ => return Ok(None),
-        };
-        let Some(mut row) = Self::of(input)? else { return Ok(None) };
-        let over_aggregate = |expr: &Expr| {
-            let replace = |part: Expr| match &part {
-                Expr::Column(column) => {
-                    Ok(Transformed::yes(row.values[input.schema().index_of_column(column)?].clone()))
-                }
-                _ => Ok(Transformed::no(part)),
-            };
-            expr.clone().unalias().transform_up(replace).map(|replaced| replaced.data)
-        };
-        match plan {
-            LogicalPlan::Projection(projection) => {
-                row.values = projection.expr.iter().map(over_aggregate).collect::<Result<_>>()?;
-            }
-            LogicalPlan::Filter(filter) => row.conditions.push(over_aggregate(&filter.predicate)?),
-            _ => {}
-        }
-        Ok(Some(row))
+        let query = AggregateQuery::of(plan)?.filter(AggregateQuery::has_single_row);
+        Ok(query.map(|query| SingleRow { aggregate: LogicalPlan::Aggregate(query.aggregate.clone()), query }))
     }
 
     /// True if the aggregate is correlated, and no subquery above it is.
@@ -70,14 +34,21 @@ impl<'a> SingleRow<'a> {
             Ok(subquery.is_some_and(|subquery| !subquery.outer_ref_columns.is_empty()))
         };
         !self.aggregate.all_out_ref_exprs().is_empty()
-            && !self.values.iter().chain(&self.conditions).any(|expr| expr.exists(is_correlated).unwrap_or(true))
+            && !self
+                .query
+                .values
+                .iter()
+                .chain(&self.query.conditions)
+                .any(|expr| expr.exists(is_correlated).unwrap_or(true))
     }
 
     /// `expr` for the query around `subquery`, whose columns are `outer`: each aggregate in it becomes a scalar subquery.
     fn lift(&self, expr: &Expr, subquery: &Subquery, outer: &DFSchema) -> Result<Expr> {
         let lifted = expr.clone().transform_up(|part| match part {
             Expr::Column(_) => {
-                let plan = LogicalPlanBuilder::from(self.aggregate.clone()).project([part])?.build()?;
+                // the outer query may have an aggregate of the same name
+                let plan =
+                    LogicalPlanBuilder::from(self.aggregate.clone()).project([part.alias("__result")])?.build()?;
                 let outer_ref_columns = plan.all_out_ref_exprs();
                 Ok(Transformed::yes(Expr::ScalarSubquery(Subquery {
                     outer_ref_columns,
@@ -122,7 +93,7 @@ fn comparison_for(expr: &Expr, outer: &DFSchema) -> Result<Option<Expr>> {
     let Some(subquery) = rows_of(expr) else { return Ok(None) };
     let Some(row) = SingleRow::of(&subquery.subquery)?.filter(SingleRow::can_be_lifted) else { return Ok(None) };
     let lift = |expr: &Expr| row.lift(expr, subquery, outer);
-    let (with_row, without_row) = match (expr, &row.values[..]) {
+    let (with_row, without_row) = match (expr, &row.query.values[..]) {
         (Expr::Exists(exists), _) => (lit(!exists.negated), exists.negated),
         (Expr::InSubquery(InSubquery { expr, negated, .. }), [value]) => {
             (binary_expr(*expr.clone(), if *negated { Operator::NotEq } else { Operator::Eq }, lift(value)?), *negated)
@@ -134,7 +105,7 @@ fn comparison_for(expr: &Expr, outer: &DFSchema) -> Result<Option<Expr>> {
     };
     // nested, so that a filter guards what is computed after it
     let guard = |result: Expr, condition: &Expr| when(lift(condition)?, result).otherwise(lit(without_row));
-    row.conditions.iter().rev().try_fold(with_row, guard).map(Some)
+    row.query.conditions.iter().rev().try_fold(with_row, guard).map(Some)
 }
 
 /// Makes scalar subqueries nullable that may have no row. DataFusion types them as their column, and folds `IS NULL` and `coalesce` by that.
@@ -166,6 +137,6 @@ fn is_wrongly_not_null(expr: &Expr, dialect: Dialect) -> Result<bool> {
     let Expr::ScalarSubquery(Subquery { subquery, .. }) = expr else { return Ok(false) };
     let is_not_null = subquery.schema().fields().first().is_some_and(|field| !field.is_nullable());
     let may_lack_row =
-        dialect == Dialect::Flink || SingleRow::of(subquery)?.is_none_or(|row| !row.conditions.is_empty());
+        dialect == Dialect::Flink || SingleRow::of(subquery)?.is_none_or(|row| !row.query.conditions.is_empty());
     Ok(is_not_null && may_lack_row)
 }

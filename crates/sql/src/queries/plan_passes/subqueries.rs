@@ -8,7 +8,7 @@
 //! are computed first, as further columns of the input.
 
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
-use datafusion_common::{Column, Result, ScalarValue, internal_err, plan_err};
+use datafusion_common::{Column, DFSchema, Result, ScalarValue, internal_err, plan_err};
 use datafusion_expr::expr::{Exists, InSubquery};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{Filter, LogicalPlan, LogicalPlanBuilder, Subquery};
@@ -98,6 +98,12 @@ fn filtered(filter: Filter, config: &dyn OptimizerConfig) -> Result<LogicalPlan>
     let mut marks = Marks { rows: Arc::unwrap_or_clone(filter.input), config };
     let mut all = Vec::new();
     for part in split_conjunction_owned(filter.predicate).into_iter().map(plain) {
+        let part = match part {
+            Expr::InSubquery(predicate) if is_name_taken(&predicate.subquery, marks.rows.schema()) => {
+                Expr::InSubquery(with_renamed_column(predicate)?)
+            }
+            part => part,
+        };
         match part {
             Expr::InSubquery(predicate) if predicate.negated => {
                 let (value, nulls) = (predicate.expr.as_ref(), null_rows(&predicate.subquery)?);
@@ -163,19 +169,24 @@ fn null_rows(query: &Subquery) -> Result<Option<Subquery>> {
     Ok(Some(query.with_plan(Arc::new(rows))))
 }
 
-/// `query` with another name for its column, if that is one of its input without a table's name, such as an aggregate. The optimiser
-/// would select it twice for a mark: as the column of the input and as that of the query.
-fn with_renamed_column(query: &Subquery) -> Result<Subquery> {
-    match query.subquery.head_output_expr()?.map(Expr::unalias) {
-        Some(Expr::Column(column))
-            if column.relation.is_none() && column.name == *query.subquery.schema().field(0).name() =>
-        {
-            let value = Expr::Column(Column::from(query.subquery.schema().qualified_field(0))).alias("searched value");
-            let rows = LogicalPlanBuilder::new_from_arc(Arc::clone(&query.subquery)).project([value])?.build()?;
-            Ok(query.with_plan(Arc::new(rows)))
-        }
-        _ => Ok(query.clone()),
-    }
+/// True if the optimiser can make no mark of `query`. It would select a column without a table's name twice, such as an aggregate: as that
+/// of the input and as that of the query. And it finds no column in VALUES.
+fn needs_name_for_mark(query: &Subquery) -> Result<bool> {
+    let own = Expr::Column(Column::from_name(query.subquery.schema().field(0).name()));
+    Ok(query.subquery.head_output_expr()?.is_none_or(|head| head.unalias() == own))
+}
+
+/// True if the column of `query` has the name of one in `outer` that no table's name tells apart from it.
+fn is_name_taken(query: &Subquery, outer: &DFSchema) -> bool {
+    outer.iter().any(|(table, field)| table.is_none() && field.name() == query.subquery.schema().field(0).name())
+}
+
+/// `predicate` with another name for the column of its query.
+fn with_renamed_column(predicate: InSubquery) -> Result<InSubquery> {
+    let rows = Arc::clone(&predicate.subquery.subquery);
+    let value = Expr::Column(Column::from(rows.schema().qualified_field(0))).alias("searched value");
+    let renamed = LogicalPlanBuilder::new_from_arc(rows).project([value])?.build()?;
+    Ok(InSubquery { subquery: predicate.subquery.with_plan(Arc::new(renamed)), ..predicate })
 }
 
 /// A plan whose rows get marks.
@@ -207,10 +218,10 @@ impl Marks<'_> {
 
     /// The value of `x IN (query)`, from marks.
     fn contains(&mut self, predicate: InSubquery, null_as_false: bool) -> Result<Expr> {
-        let found = self.mark(Expr::InSubquery(InSubquery {
-            subquery: with_renamed_column(&predicate.subquery)?,
-            ..predicate.clone()
-        }))?;
+        let query = &predicate.subquery;
+        let is_renamed = needs_name_for_mark(query)? || is_name_taken(query, self.rows.schema());
+        let predicate = if is_renamed { with_renamed_column(predicate)? } else { predicate };
+        let found = self.mark(Expr::InSubquery(predicate.clone()))?;
         if null_as_false {
             return Ok(found);
         }
