@@ -526,6 +526,30 @@ fn reading_a_table_again_changes_nothing_that_other_queries_hold() {
 }
 
 #[test]
+fn a_changed_computed_column_is_filled_again_but_not_under_a_query_that_holds_it() {
+    let statements = |added: i64, others: &str| {
+        format!(
+            "CREATE TABLE ranked (id BIGINT NOT NULL, team BIGINT, place AS team + {added}, PRIMARY KEY (id) NOT ENFORCED)
+             WITH ('connector' = 'file', 'path' = '@/users.json', 'format' = 'debezium-json', 'scan.follow' = 'true');
+             {}{others}",
+            keyed("t", "SELECT 0, sum(place) FROM ranked")
+        )
+    };
+    let mut world = World::new();
+    let folder = world.folder.path().display().to_string();
+    let statements = |added, others| statements(added, others).replace('@', &folder);
+    world.change_users(&[(1, Some((10, 0))), (2, Some((20, 0)))]);
+    let run = world.start(&statements(1, ""), StartOptions::default());
+    wait_for_rows(&run, "source ranked", 2);
+    run.stop();
+    let places = keyed("t2", "SELECT id, place FROM ranked");
+    let error = world.start(&statements(2, &places), StartOptions::default()).error();
+    assert!(error.to_string().ends_with("the state of table \"ranked\" lacks columns (place)"), "{error}");
+    world.start(&statements(2, &places), with(|options| options.recompute = true)).stop();
+    assert_eq!([world.tables["t"].rows(), world.tables["t2"].rows()], [&["0 34"][..], &["1 12", "2 22"]]);
+}
+
+#[test]
 fn tables_with_different_states_are_corrected_when_they_get_the_same_query() {
     let counts = |table, condition| {
         keyed(table, &format!("SELECT user_id, count(*) FROM events WHERE {condition} GROUP BY user_id"))

@@ -399,3 +399,23 @@ fn every_setting_is_walked_or_changes_no_result() {
     let unknown: Vec<&str> = sql::SETTINGS.iter().map(|spec| spec.name).filter(|name| !known.contains(name)).collect();
     assert_eq!(unknown, [""; 0]);
 }
+
+#[test]
+fn a_clock_that_would_be_stale_is_warned_of() {
+    let warnings = |query: &str| {
+        let table = |name, key, format| {
+            format!(
+                "CREATE TABLE {name} (id BIGINT, ts TIMESTAMP(3){key})
+                 WITH ('connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = '127.0.0.1:1', 'format' = '{format}');"
+            )
+        };
+        let keyed = table("users", ", PRIMARY KEY (id) NOT ENFORCED", "debezium-json");
+        let tables = [table("clicks", "", "json"), table("changes", "", "debezium-json"), keyed].concat();
+        plan(&format!("SET 'unbounded_state' = 'true'; {tables} {query};")).unwrap().warnings.concat()
+    };
+    assert_eq!(warnings("SELECT c.id, now() FROM clicks c JOIN users u ON u.id = c.id"), "");
+    assert!(
+        warnings("SELECT c.id FROM users u JOIN clicks c ON u.id = c.id WHERE c.ts <= now()").contains("its left row")
+    );
+    assert!(warnings("SELECT id, now() FROM changes").contains("without a PRIMARY KEY"));
+}

@@ -66,7 +66,10 @@ pub struct StoredLineage {
     /// Of a sink: digest of the way in which its keys follow from state.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub keys_of_state: String,
-    /// Of the newest rows of a table: the columns that are NULL in some, because no query had read them then.
+    /// Of the newest rows of a table: the digest of each column outside the key, by its name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub columns: BTreeMap<String, String>,
+    /// Of the newest rows of a table: the columns that some lack, because no query had read them then or they were computed otherwise.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub null_columns: BTreeSet<String>,
 }

@@ -415,6 +415,11 @@ impl AggregateCall {
         AggregateCall { label: Some(label.into()), ..self }
     }
 
+    /// The call, shown with its arguments.
+    pub(crate) fn without_label(self) -> Self {
+        AggregateCall { label: None, ..self }
+    }
+
     /// Sets whether a sum is NULL while it is out of range, rather than an error. Its state then has more digits than its result.
     pub fn with_null_for_overflow(&self, is_null: bool) -> Self {
         AggregateCall { overflow_is_null: is_null && wide_sums::can_overflow(&self.function), ..self.clone() }

@@ -20,6 +20,8 @@ pub struct Lineage {
     pub keys: String,
     /// Of the way in which those keys follow from the last steps with state before the sink.
     pub keys_of_state: String,
+    /// Of each column outside the key that a table's newest rows have, by its name.
+    pub columns: BTreeMap<String, String>,
 }
 
 /// Digests of the rows that exist after a step, and of each of their columns.
@@ -41,7 +43,15 @@ impl Plan {
                     || (0..step.schema.fields().len()).filter(|n| !sink.replaces_by_key() || sink.key.contains(n));
                 let (keys, keys_of_state) = (whole[id].digest_of(key()), from_state[id].digest_of(key()));
                 let target = TARGET_OPTIONS.iter().filter_map(|option| sink.options.get(*option).cloned());
-                Some((id, Lineage { rows: digest(target.chain([whole[id].digest()])), keys, keys_of_state }))
+                Some((
+                    id,
+                    Lineage {
+                        rows: digest(target.chain([whole[id].digest()])),
+                        keys,
+                        keys_of_state,
+                        ..Lineage::default()
+                    },
+                ))
             }
             // its output depends on how many queries share it, its state does not
             Action::Aggregate(spec) => {
@@ -49,7 +59,11 @@ impl Plan {
                 Some((id, Lineage { rows: digest(calls.chain([whole[id].rows.clone()])), ..Lineage::default() }))
             }
             // its columns are those that any query reads
-            Action::Upsert { .. } => Some((id, Lineage { rows: whole[id].rows.clone(), ..Lineage::default() })),
+            Action::Upsert { key, .. } => {
+                let values = step.schema.fields().iter().enumerate().filter(|(column, _)| !key.contains(column));
+                let columns = values.map(|(column, field)| (field.name().clone(), whole[id].at(column).to_owned()));
+                Some((id, Lineage { rows: whole[id].rows.clone(), columns: columns.collect(), ..Lineage::default() }))
+            }
             action => (step.has_state() || matches!(action, Action::View(_)))
                 .then(|| (id, Lineage { rows: whole[id].digest(), ..Lineage::default() })),
         };
@@ -183,7 +197,8 @@ impl Trace {
 
     /// The digest of `call` over these rows.
     fn call(&self, call: &AggregateCall) -> String {
-        digest([call.with_display_columns(|index, _| self.reference(index)).as_ref().unwrap_or(call).to_string()])
+        let shown = call.with_display_columns(|index, _| self.reference(index)).unwrap_or_else(|_| call.clone());
+        digest([shown.without_label().to_string()])
     }
 
     /// The digest of `expr` over these rows.

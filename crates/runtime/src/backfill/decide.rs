@@ -38,17 +38,21 @@ impl Decision {
         let taken =
             comparison.matches.iter().filter_map(|matched| Some((id_of(&matched.step)?, matched.takes.clone()?)));
         let states: BTreeMap<StepId, String> = taken.collect();
-        let null_columns = null_columns(manifest, plan, comparison, &states);
+        let lineages = lineages_with(plan, &states);
+        let null_columns = null_columns(manifest, plan, comparison, &states, &lineages);
         if manifest.lineages.is_empty() {
             let mut decision = Decision::without_lineages(plan, &states, options);
             decision.backfill.null_columns = null_columns;
             return Ok(decision);
         }
         let manifest = &comparison.without_former_inputs(manifest);
-        let (empty, known) = Default::default();
-        let suppliers = Suppliers { plan, manifest, options, context, null_columns, empty, known };
-        let lineages = lineages_with(plan, &states);
+        let (empty, known, held) = Default::default();
+        let mut suppliers = Suppliers { plan, manifest, options, context, null_columns, held, empty, known };
         let stored = stored_lineages(manifest, plan, &states, &lineages);
+        let stays_outdated = |output: &StepId| {
+            !options.recompute && stored.get(output).is_some_and(|stored| stored.rows != lineages[output].rows)
+        };
+        plan.outputs().filter(stays_outdated).for_each(|output| suppliers.note_held_columns(output));
         let mut decider = Decider {
             plan,
             options,
@@ -114,14 +118,23 @@ fn null_columns(
     plan: &Plan,
     comparison: &Comparison,
     states: &BTreeMap<StepId, String>,
+    lineages: &BTreeMap<StepId, Lineage>,
 ) -> BTreeMap<StepId, BTreeSet<String>> {
     let of_step = |(id, state): (&StepId, &String)| {
         let step = &plan.steps[*id];
-        let earlier = manifest.lineages.get(state).into_iter().flat_map(|lineage| &lineage.null_columns);
+        let stored = manifest.lineages.get(state);
+        let earlier = stored.into_iter().flat_map(|stored| &stored.null_columns);
+        let digests = stored.into_iter().flat_map(|stored| &stored.columns);
+        let computed_otherwise =
+            digests.filter(|(name, then)| lineages[id].columns.get(*name).is_some_and(|now| now != *then));
         let new =
             comparison.null_columns.iter().filter(|(name, _)| *name == step.name).flat_map(|(_, columns)| columns);
-        let columns: BTreeSet<String> =
-            earlier.chain(new).filter(|name| step.schema.index_of(name).is_ok()).cloned().collect();
+        let columns: BTreeSet<String> = earlier
+            .chain(new)
+            .chain(computed_otherwise.map(|(name, _)| name))
+            .filter(|name| step.schema.index_of(name).is_ok())
+            .cloned()
+            .collect();
         (!columns.is_empty()).then_some((*id, columns))
     };
     states.iter().filter_map(of_step).collect()
@@ -254,6 +267,9 @@ impl Decider<'_> {
             let error =
                 Error::invalid(format!("the new step \"{name}\" needs the rows that were read so far, but {reason}"));
             self.decision.refusals.push(error.help(match is_gap {
+                _ if self.suppliers.is_held(&supplies) => {
+                    "--recompute fills them in for all queries; --from-now starts it with the values that state has"
+                }
                 true => "--accept-gap gives it the rows that are left; --from-now starts it without any",
                 false => "--from-now starts it without them",
             }));

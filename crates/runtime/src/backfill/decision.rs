@@ -58,7 +58,11 @@ impl Decision {
         for (id, columns) in self.backfill.null_columns.iter().filter(|_| is_changed) {
             let (step, columns) =
                 (&plan.steps[*id].name, Vec::from_iter(columns.iter().map(String::as_str)).join(", "));
-            warn!(step, columns, "no query has read these columns before: they are NULL in the rows already in state");
+            warn!(
+                step,
+                columns,
+                "the rows already in state lack these columns: they are NULL if no query has read them before, or else have their former values"
+            );
         }
     }
 }

@@ -116,14 +116,15 @@ impl Backfill {
 
     /// The lineages that the run's checkpoints have, by the `name` that each step has in them.
     pub(crate) fn lineages(&self, plan: &Plan, name: impl Fn(&Step) -> String) -> BTreeMap<String, StoredLineage> {
-        let stored = |(id, Lineage { rows, keys, keys_of_state }): (StepId, Lineage)| {
+        let stored = |(id, Lineage { rows, keys, keys_of_state, columns }): (StepId, Lineage)| {
             let null_columns = self.null_columns.get(&id).cloned().unwrap_or_default();
             let lineage = match self.outdated.get(&id) {
-                None => StoredLineage { rows, keys, keys_of_state, null_columns },
+                None => StoredLineage { rows, keys, keys_of_state, columns, null_columns },
                 Some(known) => StoredLineage {
                     rows: String::new(),
                     keys: if known.keys { keys } else { String::new() },
                     keys_of_state: if known.keys_of_state { keys_of_state } else { String::new() },
+                    columns,
                     null_columns,
                 },
             };

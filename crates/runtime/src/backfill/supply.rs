@@ -6,7 +6,9 @@ use highwater_connector::{Context, Gives, SplitStart};
 use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Watermark;
 use highwater_plan::copies::source_of;
-use highwater_plan::{Action, Emit, Grouping, Plan, Position, PresentEpochs, SourceStep, Step, StepId, Transform};
+use highwater_plan::{
+    Action, Emit, Grouping, Plan, Position, PresentEpochs, SourceStep, Step, StepId, Transform, upstream,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use tracing::debug;
 
@@ -120,6 +122,8 @@ pub(super) struct Suppliers<'a> {
     pub context: &'a Context,
     /// For the steps that keep the newest rows of a table: the columns that their state lacks.
     pub null_columns: BTreeMap<StepId, BTreeSet<String>>,
+    /// Those of them whose rows a query holds as they are. Filling in columns would alter the rows that they retract from it.
+    pub held: BTreeSet<StepId>,
     /// The steps that begin without state. All of those before a step have to be known when its supplies are asked for.
     pub empty: BTreeSet<StepId>,
     pub known: BTreeMap<StepId, Supply>,
@@ -148,6 +152,20 @@ impl Suppliers<'_> {
         let mut lacking = self.columns_lacking_in(from);
         lacking.retain(|column| reads_column(&self.plan.steps[reader], *column));
         lacking
+    }
+
+    /// Notes the tables of which `output`, a sink or view that keeps its rows, reads lacking columns.
+    pub(super) fn note_held_columns(&mut self, output: StepId) {
+        for reader in upstream(&self.plan.steps, output, |step| &step.inputs) {
+            let tables = self.plan.steps[reader].inputs.iter().map(|input| input.from);
+            let held: Vec<StepId> = tables.filter(|table| !self.lacking_columns(reader, *table).is_empty()).collect();
+            self.held.extend(held);
+        }
+    }
+
+    /// True if `supplies` lack columns of a table whose rows a query holds as they are.
+    pub(super) fn is_held(&self, supplies: &Supplies) -> bool {
+        supplies.0.iter().any(|(id, supply)| self.held.contains(id) && matches!(supply, Supply::PartOfState(_)))
     }
 
     /// The columns that the state of step `id` lacks.
@@ -220,7 +238,7 @@ impl Suppliers<'_> {
         if source.log().is_some() && !source.skips_earlier_rows() && !self.options.from_now {
             return Ok(Supply::StateAndSnapshot(table.clone()));
         }
-        if source.log().is_none() && self.of_inputs(id)?.gone().is_none() {
+        if source.log().is_none() && !self.held.contains(&id) && self.of_inputs(id)?.gone().is_none() {
             return Ok(Supply::StateAndInput);
         }
         let mut columns = self.null_columns[&id].clone();

@@ -282,6 +282,12 @@ pub(crate) fn read_clock_from_sources(plan: LogicalPlan, shared: &[TableReferenc
         let mut inputs: Vec<LogicalPlan> = node.inputs().into_iter().cloned().collect();
         let Some(input) = inputs.first_mut() else { return Err(no_source()) };
         let (wider, clock) = widened(input)?;
+        if matches!(node, LogicalPlan::Join(_)) && has_expression(&wider, reads_step_clock) {
+            let error = Error::invalid(
+                "in this ON, processing time would be that of the left side, whose rows may be much older",
+            );
+            return Err(to_datafusion(error.help("move the condition to WHERE, or write the stream first")));
+        }
         *input = wider;
         let exprs = node.expressions().into_iter().map(|expr| {
             let name = names.save(&expr);

@@ -6,7 +6,6 @@ use super::rank::place_of;
 use super::stream::{Bound, Place, Role, Stream};
 use super::windows::assign_windows;
 use super::{Needs, Planner, bare, collect_needs, interval};
-use crate::names::clock::CLOCK;
 use crate::names::compile::compile;
 use crate::queries::multiset::{Multiset, SetOperation};
 use crate::text::settings::Dialect;
@@ -22,9 +21,6 @@ use highwater_plan::{
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-const STALE_CLOCK: &str = "now() behind a join is the time at which the row of its left side was read, which may be long ago, or NULL \
-    where that side has no row. Write the stream first, and then the table that is looked up";
 
 impl Planner<'_> {
     pub(super) fn join(&mut self, join: &Join, emit_final: bool) -> Result<Stream> {
@@ -296,6 +292,7 @@ impl Planner<'_> {
         let kind = join_spec.kind;
         let (retention, hidden_time) =
             self.carry_retention(streams, &mut join_spec, edges.as_ref().map(|(inputs, _)| &inputs[0]));
+        self.warn_of_stale_clock(streams, &join_spec);
         let is_regular = matches!(join_spec.scope, JoinScope::Interval(_) | JoinScope::Always | JoinScope::Remembered);
         let mut fields: Vec<FieldRef> = Vec::new();
         let mut roles = Vec::new();
@@ -304,9 +301,6 @@ impl Planner<'_> {
             let optional = kind.gives_pairs() && kind.gives_unmatched(1 - side);
             for &row in &join_spec.sides[side].output {
                 let mut field = of_side.rows.fields()[row].as_ref().clone();
-                if field.name() == CLOCK && (optional || side != self.leading_side(streams, &join_spec)) {
-                    self.warnings.push(STALE_CLOCK.to_owned());
-                }
                 if is_regular && fields.iter().any(|other| other.name() == field.name()) {
                     field = field.clone().with_name(format!("right.{}", field.name()));
                 }

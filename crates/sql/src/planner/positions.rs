@@ -217,7 +217,7 @@ impl Planner<'_> {
 
     /// The side of `join` whose order its results have: the one that an outer join preserves, or else the one that is no lookup table, or
     /// else the left one.
-    pub(super) fn leading_side(&self, streams: &[Stream; 2], join: &JoinStep) -> usize {
+    fn leading_side(&self, streams: &[Stream; 2], join: &JoinStep) -> usize {
         let is_looked_up = |side: usize| {
             join.scope == JoinScope::WithTable { table: side }
                 || is_declared_key(&self.steps, streams[side].base, &join.sides[side].keys)

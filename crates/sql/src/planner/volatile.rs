@@ -19,7 +19,7 @@ use highwater_functions::volatile::{
 };
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::expr::tree::Tree;
-use highwater_plan::{Action, Emit, Input, Revision, Route, event_time_type};
+use highwater_plan::{Action, Emit, Input, JoinScope, JoinStep, KeyFit, Revision, Route, event_time_type, key_fit};
 use std::sync::Arc;
 
 impl Planner<'_> {
@@ -90,6 +90,27 @@ impl Planner<'_> {
         let replaced =
             exprs.iter().map(|expr| clock::replace_step_clock(expr.clone(), &column).map_err(from_datafusion));
         Ok((replaced.collect::<Result<_>>()?, schema.join(&field).map_err(from_datafusion)?))
+    }
+
+    /// Warns if `now()` is the time of the left row of `join`, and that row may wait long for its partners or be missing.
+    pub(super) fn warn_of_stale_clock(&mut self, streams: &[Stream; 2], join: &JoinStep) {
+        let compared = join.condition.iter().flat_map(|condition| &condition.reads).filter(|(side, _)| *side == 0);
+        let mut read = join.sides[0].output.iter().chain(compared.map(|(_, column)| column));
+        let has_clock = read.any(|column| streams[0].rows.field(*column).name().contains(clock::CLOCK));
+        let waits = match join.scope {
+            JoinScope::WithTable { table } => table == 0,
+            JoinScope::Always | JoinScope::Remembered => {
+                key_fit(&self.steps, streams[1].base, &join.sides[1].keys) != KeyFit::Unique
+            }
+            JoinScope::InWindows(_) | JoinScope::AsOf(_) | JoinScope::Interval(_) => false,
+        };
+        if has_clock && join.kind.gives_pairs() && (waits || join.kind.gives_unmatched(1)) {
+            self.warnings.push(
+                "now() in or behind a join is the time at which its left row was read: long ago if that row has waited for its partner, and \
+                 NULL if there is no left row. Write the side first whose rows come last, or bound the join by time"
+                    .to_owned(),
+            );
+        }
     }
 
     /// Adds a step whose `action` appends `column`, and returns the schema of that column.

@@ -7,11 +7,12 @@ mod aggregate_query;
 pub(crate) mod arrival;
 mod coalesce;
 mod computed_columns;
-mod correlated_aggregates;
+mod correlated_sets;
 mod deferred_columns;
 pub(crate) mod external_calls;
 mod grouping_sets;
 mod guards;
+mod lateral_aggregates;
 mod limited_queries;
 pub(crate) mod multiset;
 mod nullable_failures;
@@ -100,12 +101,11 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> 
     let plan = if catalog.revision.is_first() { plan } else { coalesce::keep_nested_calls(plan)? };
     // INTERSECT ALL and EXCEPT ALL become nodes. Before subqueries and rules add joins that look like theirs.
     let plan = multiset::build_multisets(plan)?;
-    // Correlated grouping sets become plain aggregates, for the next pass; what follows an aggregate after LATERAL moves above the join.
-    let plan = if catalog.revision < Revision::Third {
-        plan
-    } else {
-        correlated_aggregates::split_correlated_aggregates(plan)?
-    };
+    // What follows an aggregate after LATERAL moves above the join. Before the next pass, for the NOT EXISTS that a LEFT JOIN may get.
+    let plan =
+        if catalog.revision < Revision::Third { plan } else { lateral_aggregates::lift_lateral_aggregates(plan)? };
+    // Correlated grouping sets become plain aggregates, for the next pass.
+    let plan = if catalog.revision < Revision::Third { plan } else { correlated_sets::split_correlated_sets(plan)? };
     // IN, EXISTS, ANY and ALL over a correlated aggregate without GROUP BY become comparisons with scalar subqueries.
     let plan = if catalog.revision < Revision::Third { plan } else { single_rows::compare_with_single_rows(plan)? };
     // `= ANY`, `> ALL` and the like become IN and other subqueries, which the next three passes take further.

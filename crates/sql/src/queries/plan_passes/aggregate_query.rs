@@ -1,11 +1,13 @@
 //! A subquery that is an aggregate with projections and filters above it, as expressions over the aggregate's columns.
 
+use super::subqueries::rows_of;
 use datafusion_common::Result;
 use datafusion_common::tree_node::Transformed;
 use datafusion_expr::Expr;
 use datafusion_expr::logical_plan::{
     Aggregate, Distinct, FetchType, Filter, LogicalPlan, Projection, SkipType, SubqueryAlias,
 };
+use highwater_functions::volatile::has_part;
 use highwater_plan::expr::tree::Tree;
 
 /// Such a query.
@@ -59,6 +61,15 @@ impl<'a> AggregateQuery<'a> {
     /// True if the aggregate reads columns of a query around it.
     pub fn is_correlated(&self) -> bool {
         is_correlated(&LogicalPlan::Aggregate(self.aggregate.clone()))
+    }
+
+    /// True if a subquery above the aggregate reads columns of a query around it.
+    pub fn has_correlated_subquery(&self) -> bool {
+        let is_correlated = |part: &Expr| {
+            let subquery = if let Expr::ScalarSubquery(subquery) = part { Some(subquery) } else { rows_of(part) };
+            subquery.is_some_and(|subquery| !subquery.outer_ref_columns.is_empty())
+        };
+        self.values.iter().chain(&self.conditions).any(|expr| has_part(expr, is_correlated))
     }
 
     /// The query with other expressions in place of the aggregate's `columns`.

@@ -77,6 +77,11 @@ pub(super) fn has_grouping_sets(aggregate: &Aggregate) -> bool {
     matches!(aggregate.group_expr.as_slice(), [Expr::GroupingSet(_)])
 }
 
+/// True if one of the grouping sets of `aggregate` is empty.
+pub(super) fn has_total(aggregate: &Aggregate) -> Result<bool> {
+    Ok(Keys::of(aggregate)?.1.iter().any(Vec::is_empty))
+}
+
 /// A plain aggregate for each grouping set of `aggregate`. All have its columns, under other names.
 pub(super) fn one_for_each_set(aggregate: &Aggregate) -> Result<Vec<LogicalPlan>> {
     let (keys, sets) = Keys::of(aggregate)?;

@@ -4,12 +4,13 @@
 //! only for scalar subqueries, so `IN`, `EXISTS`, `ANY` and `ALL` over such an aggregate become comparisons with scalar subqueries.
 
 use super::aggregate_query::AggregateQuery;
+use super::subqueries::rows_of;
 use crate::names::fallible::{nullable, nullable_operation};
 use crate::names::simplifier::changed;
 use crate::text::settings::Dialect;
 use datafusion_common::tree_node::Transformed;
 use datafusion_common::{DFSchema, Result};
-use datafusion_expr::expr::{Exists, InSubquery, SetComparison, SetQuantifier};
+use datafusion_expr::expr::{InSubquery, SetComparison, SetQuantifier};
 use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder, Subquery};
 use datafusion_expr::{Expr, Operator, binary_expr, lit, when};
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
@@ -29,17 +30,7 @@ impl<'a> SingleRow<'a> {
 
     /// True if the aggregate is correlated, and no subquery above it is.
     fn can_be_lifted(&self) -> bool {
-        let is_correlated = |part: &Expr| {
-            let subquery = if let Expr::ScalarSubquery(subquery) = part { Some(subquery) } else { rows_of(part) };
-            Ok(subquery.is_some_and(|subquery| !subquery.outer_ref_columns.is_empty()))
-        };
-        !self.aggregate.all_out_ref_exprs().is_empty()
-            && !self
-                .query
-                .values
-                .iter()
-                .chain(&self.query.conditions)
-                .any(|expr| expr.exists(is_correlated).unwrap_or(true))
+        !self.aggregate.all_out_ref_exprs().is_empty() && !self.query.has_correlated_subquery()
     }
 
     /// `expr` for the query around `subquery`, whose columns are `outer`: each aggregate in it becomes a scalar subquery.
@@ -77,16 +68,6 @@ pub(super) fn compare_with_single_rows(plan: LogicalPlan) -> Result<LogicalPlan>
         false => Ok(Transformed::no(node)),
     };
     Ok(rewrite_plan(plan, rewrite)?.data)
-}
-
-/// The subquery whose rows `expr` tests.
-pub(super) fn rows_of(expr: &Expr) -> Option<&Subquery> {
-    match expr {
-        Expr::Exists(Exists { subquery, .. })
-        | Expr::InSubquery(InSubquery { subquery, .. })
-        | Expr::SetComparison(SetComparison { subquery, .. }) => Some(subquery),
-        _ => None,
-    }
 }
 
 fn comparison_for(expr: &Expr, outer: &DFSchema) -> Result<Option<Expr>> {

@@ -9,7 +9,7 @@
 
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, DFSchema, Result, ScalarValue, internal_err, plan_err};
-use datafusion_expr::expr::{Exists, InSubquery};
+use datafusion_expr::expr::{Exists, InSubquery, SetComparison};
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{Filter, LogicalPlan, LogicalPlanBuilder, Subquery};
 use datafusion_expr::utils::{conjunction, split_conjunction_owned};
@@ -82,6 +82,16 @@ pub(super) fn lift_scalar_subqueries(plan: LogicalPlan) -> Result<LogicalPlan> {
     computed.map(|computed| computed.data)
 }
 
+/// The subquery whose rows `expr` tests.
+pub(super) fn rows_of(expr: &Expr) -> Option<&Subquery> {
+    match expr {
+        Expr::Exists(Exists { subquery, .. })
+        | Expr::InSubquery(InSubquery { subquery, .. })
+        | Expr::SetComparison(SetComparison { subquery, .. }) => Some(subquery),
+        _ => None,
+    }
+}
+
 /// True if `expr` contains IN or EXISTS with a subquery.
 fn has_subquery(expr: &Expr) -> bool {
     let mut found = false;
@@ -99,7 +109,7 @@ fn filtered(filter: Filter, config: &dyn OptimizerConfig) -> Result<LogicalPlan>
     let mut all = Vec::new();
     for part in split_conjunction_owned(filter.predicate).into_iter().map(plain) {
         let part = match part {
-            Expr::InSubquery(predicate) if is_name_taken(&predicate.subquery, marks.rows.schema()) => {
+            Expr::InSubquery(predicate) if needs_name(&predicate.subquery, marks.rows.schema())? => {
                 Expr::InSubquery(with_renamed_column(predicate)?)
             }
             part => part,
@@ -169,16 +179,17 @@ fn null_rows(query: &Subquery) -> Result<Option<Subquery>> {
     Ok(Some(query.with_plan(Arc::new(rows))))
 }
 
-/// True if the optimiser can make no mark of `query`. It would select a column without a table's name twice, such as an aggregate: as that
-/// of the input and as that of the query. And it finds no column in VALUES.
-fn needs_name_for_mark(query: &Subquery) -> Result<bool> {
-    let own = Expr::Column(Column::from_name(query.subquery.schema().field(0).name()));
-    Ok(query.subquery.head_output_expr()?.is_none_or(|head| head.unalias() == own))
+/// True if the optimiser would not find the column of `query`: it is one of VALUES, or `outer` has one of that name without a table's.
+fn needs_name(query: &Subquery, outer: &DFSchema) -> Result<bool> {
+    let name = query.subquery.schema().field(0).name();
+    let is_taken = outer.iter().any(|(table, field)| table.is_none() && field.name() == name);
+    Ok(is_taken || query.subquery.head_output_expr()?.is_none())
 }
 
-/// True if the column of `query` has the name of one in `outer` that no table's name tells apart from it.
-fn is_name_taken(query: &Subquery, outer: &DFSchema) -> bool {
-    outer.iter().any(|(table, field)| table.is_none() && field.name() == query.subquery.schema().field(0).name())
+/// True if the column of `query` is one of its input without a table's name, such as an aggregate. For a mark the optimiser would select both.
+fn is_selected_twice(query: &Subquery) -> Result<bool> {
+    let own = Expr::Column(Column::from_name(query.subquery.schema().field(0).name()));
+    Ok(query.subquery.head_output_expr()?.is_some_and(|head| head.unalias() == own))
 }
 
 /// `predicate` with another name for the column of its query.
@@ -219,7 +230,7 @@ impl Marks<'_> {
     /// The value of `x IN (query)`, from marks.
     fn contains(&mut self, predicate: InSubquery, null_as_false: bool) -> Result<Expr> {
         let query = &predicate.subquery;
-        let is_renamed = needs_name_for_mark(query)? || is_name_taken(query, self.rows.schema());
+        let is_renamed = is_selected_twice(query)? || needs_name(query, self.rows.schema())?;
         let predicate = if is_renamed { with_renamed_column(predicate)? } else { predicate };
         let found = self.mark(Expr::InSubquery(predicate.clone()))?;
         if null_as_false {
