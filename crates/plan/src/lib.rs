@@ -425,7 +425,7 @@ impl SourceStep {
         (0..self.columns.len()).filter(is_value).collect()
     }
 
-    /// True if all columns of its rows are [values](SourceStep::value_columns).
+    /// True if re-reading gives identical rows: they have no position, and all columns are [deterministic](SourceStep::value_columns).
     pub fn has_only_values(&self) -> bool {
         !self.positions && self.value_columns().len() == self.columns.len()
     }

@@ -242,7 +242,7 @@ impl Decider<'_> {
         } else if !is_outdated {
             return Ok(());
         }
-        // once it gets rows from another state than before, no state tells all of its rows
+        // a later --recompute can retract the sink's rows only if the same states go on feeding it
         let is_restored = |(step, state)| self.states.get(step) == Some(state);
         let keys_of_state =
             !follows_new_changelog && former.as_ref().is_some_and(|former| former.iter().all(is_restored));

@@ -160,7 +160,7 @@ struct Clock {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Origin {
     Source,
-    /// The planner adds a step before the projection that has the call.
+    /// A `ProcessingTime` step, which the planner inserts below the projection that has the call.
     Step,
 }
 

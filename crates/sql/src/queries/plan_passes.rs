@@ -101,7 +101,7 @@ fn apply_second_half(plan: LogicalPlan, catalog: &Catalog, emit_final: bool) -> 
     let plan = if catalog.revision.is_first() { plan } else { coalesce::keep_nested_calls(plan)? };
     // INTERSECT ALL and EXCEPT ALL become nodes. Before subqueries and rules add joins that look like theirs.
     let plan = multiset::build_multisets(plan)?;
-    // What follows an aggregate after LATERAL moves above the join. Before the next pass, for the NOT EXISTS that a LEFT JOIN may get.
+    // HAVING and projections of a LATERAL aggregate are pulled above the join. Before the next pass: a LEFT JOIN may get a NOT EXISTS.
     let plan =
         if catalog.revision < Revision::Third { plan } else { lateral_aggregates::lift_lateral_aggregates(plan)? };
     // Correlated grouping sets become plain aggregates, for the next pass.

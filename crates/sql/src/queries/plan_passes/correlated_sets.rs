@@ -85,7 +85,7 @@ pub(super) fn filtered(rows: LogicalPlan, conditions: Vec<Expr>) -> Result<Logic
     conditions.into_iter().try_fold(LogicalPlanBuilder::from(rows), LogicalPlanBuilder::filter)?.build()
 }
 
-/// If `expr` tests the rows of a correlated query with grouping sets: the same test of each set, combined.
+/// Distributes a subquery predicate (EXISTS, IN, ANY, ALL) over the grouping sets of its correlated query, combined by OR or AND.
 fn test_of_each_set(expr: &Expr) -> Result<Option<Expr>> {
     let Some(subquery) = rows_of(expr) else { return Ok(None) };
     let query = AggregateQuery::of(tested_rows(&subquery.subquery, matches!(expr, Expr::Exists(_)))?)?;
@@ -114,7 +114,7 @@ fn test_of_each_set(expr: &Expr) -> Result<Option<Expr>> {
     Ok(tests.into_iter().reduce(if is_of_all { Expr::and } else { Expr::or }))
 }
 
-/// `query` without a DISTINCT, which changes no test of its rows; and without a LIMIT if it only `needs_any` row.
+/// `query` without a DISTINCT, which no subquery predicate depends on; and without a LIMIT if it only `needs_any` row.
 fn tested_rows(query: &LogicalPlan, needs_any: bool) -> Result<&LogicalPlan> {
     match query {
         LogicalPlan::Distinct(Distinct::All(rows)) => tested_rows(rows, needs_any),

@@ -55,7 +55,7 @@ pub(crate) fn nodes_with(plan: &LogicalPlan, has_call: fn(&Expr) -> bool) -> Res
     Ok(nodes)
 }
 
-/// Each further reference in `plan` to a CTE or inlined view that has random values and `is_wanted`. The last one is an innermost.
+/// The second and later references in `plan` to non-deterministic CTEs and inlined views that satisfy `is_wanted`, in pre-order.
 fn repeated(plan: &LogicalPlan, is_wanted: fn(&LogicalPlan) -> bool) -> Result<Vec<SubqueryAlias>> {
     let (mut seen, mut repeated) = (Vec::new(), Vec::new());
     for_each_node(plan, &mut |node| match node {

@@ -1,4 +1,4 @@
-//! `GROUP BY ()`: the empty grouping set, which DataFusion reads only within `GROUPING SETS`.
+//! `GROUP BY ()`: the empty grouping set, which DataFusion plans only within `GROUPING SETS`.
 
 use crate::text::walk::walk_mut;
 use sqlparser::ast::{Expr, GroupByExpr, Query, Select, VisitorMut};
