@@ -410,12 +410,10 @@ fn a_clock_that_would_be_stale_is_warned_of() {
             )
         };
         let keyed = table("users", ", PRIMARY KEY (id) NOT ENFORCED", "debezium-json");
-        let tables = [table("clicks", "", "json"), table("changes", "", "debezium-json"), keyed].concat();
+        let tables = table("clicks", "", "json") + &keyed;
         plan(&format!("SET 'unbounded_state' = 'true'; {tables} {query};")).unwrap().warnings.concat()
     };
-    assert_eq!(warnings("SELECT c.id, now() FROM clicks c JOIN users u ON u.id = c.id"), "");
-    assert!(
-        warnings("SELECT c.id FROM users u JOIN clicks c ON u.id = c.id WHERE c.ts <= now()").contains("its left row")
-    );
-    assert!(warnings("SELECT id, now() FROM changes").contains("without a PRIMARY KEY"));
+    assert_eq!(warnings("SELECT c.id, PROCTIME() FROM clicks c JOIN users u ON u.id = c.id"), "");
+    assert_eq!(warnings("SELECT c.id, now() FROM users u JOIN clicks c ON u.id = c.id"), "");
+    assert!(warnings("SELECT c.id, PROCTIME() FROM users u JOIN clicks c ON u.id = c.id").contains("its left row"));
 }

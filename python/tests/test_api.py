@@ -228,6 +228,19 @@ def test_a_change_stream_without_a_key_deletes_only_rows_that_it_has():
         assert values(pipeline.query("SELECT * FROM c")) == [(1,)]
 
 
+def test_a_deletion_without_a_key_finds_an_equal_row_in_another_form():
+    changes = """CREATE TABLE t (x DOUBLE, tags ARRAY<MAP<STRING, DOUBLE>>) WITH (
+      'connector' = 'kafka', 'topic' = 't', 'properties.bootstrap.servers' = '127.0.0.1:1', 'format' = 'debezium-json');
+    SET 'unbounded_state' = 'true';
+    CREATE MATERIALIZED VIEW texts AS SELECT CAST(x AS STRING) AS x, map_keys(tags[1]) AS keys FROM t;"""
+    nan = float("nan")
+    with hw.start(changes, feed=["t"]) as pipeline:
+        pipeline.feed("t", [{"x": x, "tags": [[("a", nan), ("b", -0.0)]]} for x in (-0.0, 0.0, -0.0, -nan)])
+        pipeline.delete("t", [{"x": 0.0, "tags": [[("a", nan), ("b", -0.0)]]}])
+        pipeline.delete("t", [{"x": x, "tags": [[("b", 0.0), ("a", -nan)]]} for x in (0.0, nan)])
+        assert values(pipeline.query("SELECT * FROM texts")) == [("-0.0", ["a", "b"])]
+
+
 def test_dictionaries_are_a_map_where_the_query_declares_one():
     table = "CREATE TABLE t (tags MAP<STRING, INT>, at ROW<x INT>) WITH ('connector' = 'memory');"
     rows = [{"tags": {"a": 1}, "at": {"x": 2}}, {"tags": {"b": 3}, "at": None}]

@@ -2,7 +2,7 @@
 //!
 //! State: none from one epoch to the next.
 
-use arrow::array::{ArrayRef, TimestampMicrosecondArray};
+use arrow::array::TimestampMicrosecondArray;
 use arrow::datatypes::SchemaRef;
 use highwater_core::batch::{Batch, batch_of};
 use highwater_core::error::Result;
@@ -14,14 +14,15 @@ use std::sync::Arc;
 /// The operator.
 pub struct ProcessingTime {
     schema: SchemaRef,
+    column: usize,
     rows: Vec<Batch>,
     now: Micros,
 }
 
 impl ProcessingTime {
-    /// Makes the operator; `schema` has the columns of its output.
-    pub fn new(schema: SchemaRef) -> Self {
-        ProcessingTime { schema, rows: Vec::new(), now: 0 }
+    /// Makes the operator. `schema` has the columns of its output, of which the time is number `column`.
+    pub fn new(schema: SchemaRef, column: usize) -> Self {
+        ProcessingTime { schema, column, rows: Vec::new(), now: 0 }
     }
 }
 
@@ -37,10 +38,11 @@ impl Operator for ProcessingTime {
 
     fn on_epoch(&mut self, _: Epoch, _: Watermark, out: &mut Output) -> Result<()> {
         for batch in self.rows.drain(..) {
-            let (rows, data_type) = (batch.num_rows(), self.schema.field(batch.num_columns()).data_type().clone());
-            let times: ArrayRef =
-                Arc::new(TimestampMicrosecondArray::from_value(self.now, rows).with_data_type(data_type));
-            out.push(batch_of(Arc::clone(&self.schema), [batch.columns(), &[times]].concat(), rows)?);
+            let (rows, data_type) = (batch.num_rows(), self.schema.field(self.column).data_type().clone());
+            let times = TimestampMicrosecondArray::from_value(self.now, rows).with_data_type(data_type);
+            let mut columns = batch.columns().to_vec();
+            columns.insert(self.column, Arc::new(times));
+            out.push(batch_of(Arc::clone(&self.schema), columns, rows)?);
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Plain copies: tables whose rows pass only projections, into sinks that write and delete by key. No step of them needs an old row.
 
 use crate::expr::Expr;
-use crate::{Action, KeyFit, Plan, SourceStep, Stage, Step, StepId, Transform, key_fit};
+use crate::{Action, KeyFit, Plan, SinkStep, SourceStep, Stage, Step, StepId, Transform, key_fit};
 use arrow::datatypes::Schema;
 use highwater_connector::Changes;
 use highwater_core::error::{Error, Result};
@@ -23,7 +23,10 @@ impl UnknownDeletions {
     pub fn of(plan: &Plan, id: StepId) -> Option<Self> {
         let step = &plan.steps[id];
         let Action::NetChanges(spec) = &step.action else { return None };
-        let takes_them = |reader: &Step| matches!(&reader.action, Action::Sink(sink) if sink.sink.changes() == Changes::Keyed && sink.sink.deletes_by_key_alone());
+        let takes_them = |reader: &Step| match &reader.action {
+            Action::Sink(SinkStep { sink, .. }) => sink.changes() == Changes::Keyed && sink.deletes_by_key_alone(),
+            _ => false,
+        };
         if !readers(plan, id).all(|(_, reader)| takes_them(reader))
             || key_fit(&plan.steps, id, &spec.key) != KeyFit::Unique
         {
@@ -45,7 +48,9 @@ impl UnknownDeletions {
 
 /// True if a copy reads the [`UnknownDeletions`] of step `id`.
 pub fn forwards_deletions(plan: &Plan, id: StepId) -> bool {
-    (id..plan.steps.len()).filter_map(|copy| UnknownDeletions::of(plan, copy)).any(|deletions| deletions.table == id)
+    let mut of_copies = (id..plan.steps.len()).filter_map(|copy| UnknownDeletions::of(plan, copy));
+    source_of(plan, id).is_some_and(|table| table.source.skips_earlier_rows())
+        && of_copies.any(|deletions| deletions.table == id)
 }
 
 /// The table that step `id` projects, and `values` over its key columns. None if they read other columns, or rows pass other steps.

@@ -18,9 +18,9 @@ pub fn net_changes_for(steps: &[Step], id: StepId, sink: &dyn Sink, primary: &[u
         let origin = &steps[retraction_origin(steps, id)].action;
         !crate::is_recomputed(steps, id) && matches!(origin, Action::Source(_) | Action::Aggregate(_) | Action::Top(_))
     };
-    // the changes of a key go through the workers of their arguments, and may overtake each other
+    // the changes of a key go through the workers of their arguments or values, and may overtake each other
     let is_reordered = crate::upstream(steps, id, crate::stateless_inputs)
-        .any(|before| matches!(steps[before].action, Action::KeptResults(_)));
+        .any(|before| matches!(steps[before].action, Action::KeptResults(_) | Action::MatchRetractions { .. }));
     let mode = match sink.changes() {
         _ if steps[id].emit != Emit::Updating || primary.is_empty() => None,
         Changes::All if is_reordered => Some(ChangeMode::Changes),
@@ -101,6 +101,7 @@ pub fn is_declared_key(steps: &[Step], id: StepId, columns: &[usize]) -> bool {
     match &steps[id].action {
         Action::Source(source) => !source.key.is_empty() && covers(columns, &source.key),
         Action::Transform(stages) => is_declared_key(steps, steps[id].inputs[0].from, &copied_from(stages, columns)),
+        Action::ProcessingTime => is_declared_key(steps, steps[id].inputs[0].from, columns),
         _ => key_fit(steps, id, columns) == KeyFit::Unique,
     }
 }
@@ -146,6 +147,7 @@ fn unique_keys(steps: &[Step], id: StepId) -> Vec<Key> {
         Action::Upsert { key, .. } => all(key),
         Action::NetChanges(_) | Action::CollectionInput(_) | Action::Consolidate | Action::EmitAtEnd => of_input(),
         Action::OfTouchedKeys | Action::KeptResults(_) => of_input(),
+        Action::ProcessingTime | Action::MatchRetractions { .. } => of_input(),
         // a row may lie in several windows
         Action::EmitOnClose(_) => Vec::new(),
         Action::Reduce(reduce_spec) => match reduce_spec.reduction {
@@ -272,7 +274,7 @@ fn drops_keys_itself(steps: &[Step], id: StepId) -> Option<StepId> {
         Action::Transform(stages) if stages.iter().any(drops) => Some(id),
         Action::Source(_)
         | Action::Upsert { .. }
-        | Action::MatchRetractions
+        | Action::MatchRetractions { .. }
         | Action::Reduce(_)
         | Action::Join(_)
         | Action::Recurse { .. } => Some(id),
@@ -293,7 +295,8 @@ pub fn retraction_origin(steps: &[Step], id: StepId) -> StepId {
         | Action::Union
         | Action::NetChanges(_)
         | Action::Upsert { .. }
-        | Action::MatchRetractions
+        | Action::MatchRetractions { .. }
+        | Action::ProcessingTime
         | Action::Consolidate
         | Action::OfTouchedKeys
         | Action::KeptResults(_)
@@ -389,9 +392,15 @@ impl Plan {
             Step { action: Action::Reduce(reduce_spec), .. } => {
                 matches!(reduce_spec.reduction, Reduction::Aggregate(_))
             }
-            Step { action: Action::OfTouchedKeys | Action::KeptResults(_), inputs, .. } => {
-                self.sources_of_groups(inputs[0].from)
-            }
+            Step {
+                action:
+                    Action::OfTouchedKeys
+                    | Action::KeptResults(_)
+                    | Action::ProcessingTime
+                    | Action::MatchRetractions { .. },
+                inputs,
+                ..
+            } => self.sources_of_groups(inputs[0].from),
             Step { action: Action::Transform(_) | Action::NetChanges(_) | Action::Consolidate, inputs, .. } => {
                 inputs.iter().any(|input| self.sources_of_groups(input.from))
             }

@@ -305,7 +305,8 @@ pub enum Action {
     Sort(Vec<SortColumn>),
     /// Adds the watermark at the end of the previous epoch as the last column: NULL until there is one.
     CurrentWatermark,
-    /// Adds the processing time of the epoch as the last column, for rows that have not brought it from a source.
+    /// Adds the processing time of the epoch as the last column, for rows that have not brought it from a source. Over a changelog
+    /// [`Action::MatchRetractions`] has to follow.
     ProcessingTime,
     /// Joins two inputs, which are partitioned alike.
     Join(Arc<JoinStep>),
@@ -355,9 +356,12 @@ pub enum Action {
         /// True if every row of a key in an epoch makes a change, not only the last one.
         every: bool,
     },
-    /// Gives each retraction in a change stream without a key the position of the oldest row with its values, and drops it if there is
-    /// none. The position is the last column, and the input is partitioned by the others.
-    MatchRetractions,
+    /// Replaces each retraction by that of the oldest row with its values, and drops it if there is none. The values are the first
+    /// columns, by which the input is partitioned. The others tell when a change was read, so a retraction comes with its own.
+    MatchRetractions {
+        /// True if the last column is the position of a change, false if it is the processing time.
+        by_position: bool,
+    },
     /// Consolidates the changes of each epoch by key, which the input is partitioned by.
     NetChanges(NetChangesStep),
     /// The rows of all inputs.

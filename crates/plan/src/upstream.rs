@@ -1,7 +1,7 @@
 //! Walks from a step towards its sources. Each step is visited once, however many paths lead to it: views that share views make
 //! exponentially many.
 
-use crate::{Action, Grouping, Input, Reduction, Step, StepId};
+use crate::{Action, Grouping, Input, Reduction, Step, StepId, is_fully_recomputed};
 
 /// Step `id` and the steps before it, depth first in the order of their inputs. `followed` chooses the inputs of a step that are walked.
 pub fn upstream<'a>(
@@ -52,6 +52,8 @@ pub fn unbounded_source(steps: &[Step], id: StepId) -> Option<StepId> {
         {
             &[]
         }
+        // whatever bounds the collections before it bounds its rows, too
+        Action::ProcessingTime if is_fully_recomputed(steps, step.inputs[0].from) => &[],
         Action::OfTouchedKeys => &step.inputs[..1],
         _ => &step.inputs,
     });

@@ -110,10 +110,14 @@ impl Pipeline {
             return Err(Error::invalid(format!("table '{table}' has ended, and takes no more rows")));
         }
         let within = |error: Error| error.within(format!("table '{table}'"));
-        let inputs = sources.iter().map(|source| source.rows_of(frame, weight)).collect::<Result<Vec<_>>>();
-        let inputs = inputs.map_err(within)?;
-        if let Some(present) = sources.first().and_then(|source| self.present.get_mut(&source.table)) {
-            present.apply(frame, weight).map_err(within)?;
+        let inputs_of = |frame: &Batch| {
+            sources.iter().map(|source| source.rows_of(frame, weight)).collect::<Result<Vec<_>>>().map_err(within)
+        };
+        let mut inputs = inputs_of(frame)?;
+        match sources.first().and_then(|source| self.present.get_mut(&source.table)) {
+            Some(present) if weight < 0 => inputs = inputs_of(&present.remove(frame).map_err(within)?)?,
+            Some(present) => present.add(frame).map_err(within)?,
+            None => {}
         }
         sources.iter().zip(inputs).for_each(|(source, input)| source.give(input));
         self.complete()

@@ -39,7 +39,7 @@ fn same_type(arguments: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
 }
 
 /// `values` with 0.0 for -0.0, and with one NaN, which has `sign`.
-fn normalize(values: &ArrayRef, sign: f32) -> Result<ArrayRef> {
+pub fn normalize(values: &ArrayRef, sign: f32) -> Result<ArrayRef> {
     Ok(match values.data_type() {
         DataType::Float32 => {
             let normal = |value: f32| if value.is_nan() { f32::NAN.copysign(sign) } else { value + 0.0 };

@@ -1,69 +1,75 @@
-//! Gives each retraction in a change stream without a key the position of the row that it retracts: the oldest one with its values.
+//! Gives each retraction the position and the times of the row that it retracts: the oldest one with its values.
 //!
-//! A retraction without such a row is dropped, as in a stream that is read from its middle. State: the rows that are present, with their
-//! positions. A delta has the changes since the last one.
+//! A retraction without such a row is dropped, as in a stream that is read from its middle. State: the rows that are present. A delta has
+//! the changes since the last one.
 
 use super::changelog::ChangelogState;
 use crate::aggregate::windowed::push_sliced;
-use arrow::array::{AsArray, Decimal128Array, Int64Array};
+use crate::forgetting::ChangeOrder;
+use crate::rows::{Bytes, FastMap};
+use arrow::array::Int64Array;
 use arrow::compute::concat_batches;
-use arrow::datatypes::{Decimal128Type, SchemaRef};
-use hashbrown::HashMap;
-use highwater_core::batch::changes::{consolidated, weights};
+use arrow::datatypes::SchemaRef;
+use highwater_core::batch::changes::{consolidated, weights, with_unit_weights};
 use highwater_core::batch::coder::Coder;
 use highwater_core::batch::{Batch, batch_of, from_arrow, with_types, with_weight};
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};
-use highwater_plan::Position;
 use highwater_plan::operator::{Operator, Output};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The encoded values of a row, its position and its weight.
-type Change = (Box<[u8]>, i128, i64);
+/// The encoded values of a row, its encoded stamp and its weight.
+type Change = (Bytes, Bytes, i64);
 
-/// The operator. The last column of its rows is their position.
+/// The operator. Its rows have their values first, then their *stamp*: the columns that tell when they were read. The last one has their order.
 pub struct MatchRetractions {
     changelog: ChangelogState,
-    /// Encodes all columns but the position.
     values: Coder,
+    /// Encodes the stamp backwards, so that older ones are less.
+    stamps: Coder,
+    /// None if the stamps tell the order within an epoch.
+    order: Option<ChangeOrder>,
     /// Changes of the open epoch.
     arrived: Vec<Batch>,
-    /// The positions of the rows with the same values, ascending.
-    rows: HashMap<Box<[u8]>, VecDeque<i128>, foldhash::fast::FixedState>,
+    /// The stamps of the rows with the same values, oldest first.
+    rows: FastMap<Box<[u8]>, VecDeque<Bytes>>,
     count: usize,
 }
 
 impl MatchRetractions {
-    /// Makes the operator for changes with the columns of `schema`, followed by the weight.
-    pub fn new(schema: &SchemaRef) -> Result<Self> {
-        let values: Vec<usize> = (0..schema.fields().len() - 1).collect();
+    /// Makes the operator for changes with the columns of `schema`, followed by the weight. So many are `values`. It applies the changes
+    /// of an epoch in `order`, or else by their stamps.
+    pub fn new(schema: &SchemaRef, values: usize, order: Option<ChangeOrder>) -> Result<Self> {
         Ok(MatchRetractions {
-            changelog: ChangelogState::new(with_weight(schema), values.clone()),
-            values: Coder::new(schema, values)?,
+            changelog: ChangelogState::new(with_weight(schema), (0..values).collect()),
+            values: Coder::new(schema, (0..values).collect())?,
+            stamps: Coder::new(schema, (values..schema.fields().len()).rev().collect())?,
+            order,
             arrived: Vec::new(),
-            rows: HashMap::default(),
+            rows: FastMap::default(),
             count: 0,
         })
     }
 
-    /// Applies `changes` in the order of their positions. Returns those that had an effect.
+    /// Applies `changes` in the order of their stamps. Returns those that had an effect.
     fn apply(&mut self, changes: &Batch) -> Result<Vec<Change>> {
-        let (values, weights) = (self.values.encode(changes)?, weights(changes));
-        let positions = changes.column(self.values.columns().len()).as_primitive::<Decimal128Type>().values();
+        let (values, stamps, weights) = (self.values.encode(changes)?, self.stamps.encode(changes)?, weights(changes));
         let mut order: Vec<usize> = (0..changes.num_rows()).collect();
-        order.sort_by_key(|row| positions[*row]);
+        order.sort_by_key(|row| stamps.row(*row));
         let mut applied = Vec::with_capacity(order.len());
         for row in order {
-            let values = values.row(row);
+            let (values, copies) = (values.row(row), weights[row].unsigned_abs() as usize);
             if weights[row] > 0 {
-                self.rows.entry_ref(values).or_default().push_back(positions[row]);
-                self.count += 1;
-                applied.push((values.into(), positions[row], 1));
+                let equal = self.rows.entry_ref(values).or_insert_with(|| VecDeque::with_capacity(copies));
+                equal.extend(std::iter::repeat_n(stamps.row(row).into(), copies));
+                self.count += copies;
+                applied.push((values.into(), stamps.row(row).into(), weights[row]));
             } else if let Some(equal) = self.rows.get_mut(values) {
-                applied.extend(equal.pop_front().map(|oldest| (values.into(), oldest, -1)));
-                self.count -= 1;
+                let copies = copies.min(equal.len());
+                applied.extend(equal.drain(..copies).map(|oldest| (values.into(), oldest, -1)));
+                self.count -= copies;
                 if equal.is_empty() {
                     self.rows.remove(values);
                 }
@@ -73,12 +79,17 @@ impl MatchRetractions {
     }
 
     fn batch(&self, changes: &[Change]) -> Result<Batch> {
-        let positions = Decimal128Array::from_iter_values(changes.iter().map(|(_, position, _)| *position));
         let mut columns = self.values.decode(changes.iter().map(|(values, ..)| &**values))?;
-        columns.push(Arc::new(positions.with_data_type(Position::field().data_type().clone())));
+        columns.extend(self.stamps.decode(changes.iter().map(|(_, stamp, _)| &**stamp))?.into_iter().rev());
         columns.push(Arc::new(changes.iter().map(|(.., weight)| *weight).collect::<Int64Array>()));
         let schema = self.changelog.schema();
         batch_of(Arc::clone(schema), with_types(&columns, schema)?, changes.len())
+    }
+
+    fn present_rows(&self) -> Result<Batch> {
+        let rows = self.rows.iter();
+        let rows = rows.flat_map(|(values, equal)| equal.iter().map(|stamp| (values[..].into(), stamp.clone(), 1)));
+        self.batch(&rows.collect::<Vec<_>>())
     }
 }
 
@@ -92,12 +103,18 @@ impl Operator for MatchRetractions {
         if self.arrived.is_empty() {
             return Ok(());
         }
-        let arrived =
-            concat_batches(self.changelog.schema(), &std::mem::take(&mut self.arrived)).map_err(from_arrow)?;
-        let applied = self.apply(&arrived)?;
-        let changes = consolidated(&[self.batch(&applied)?], self.changelog.schema())?;
+        let (arrived, schema) = (std::mem::take(&mut self.arrived), Arc::clone(self.changelog.schema()));
+        let parts = match self.order {
+            Some(order) => order.arrange(&arrived, &schema)?,
+            None => vec![concat_batches(&schema, &arrived).map_err(from_arrow)?],
+        };
+        let mut applied = Vec::new();
+        for part in &parts {
+            applied.extend(self.apply(part)?);
+        }
+        let changes = consolidated(&[self.batch(&applied)?], &schema)?;
         self.changelog.note(&changes);
-        push_sliced(changes, out);
+        push_sliced(with_unit_weights(changes)?, out);
         Ok(())
     }
 
@@ -119,18 +136,20 @@ impl Operator for MatchRetractions {
         self.apply(&rows).map(drop)
     }
 
+    fn emit_results(&mut self, out: &mut Output) -> Result<()> {
+        push_sliced(self.present_rows()?, out);
+        Ok(())
+    }
+
     fn snapshot(&mut self) -> Result<Delta> {
         self.restored(Watermark::NONE)?;
-        let rows = std::mem::take(&mut self.rows).into_iter();
-        let rows =
-            rows.flat_map(|(values, equal)| equal.into_iter().map(move |position| (values.clone(), position, 1)));
-        self.changelog.table(&[self.batch(&rows.collect::<Vec<_>>())?])
+        self.changelog.table(&[self.present_rows()?])
     }
 
     fn state_bytes(&self) -> usize {
         // one row stands for all, so that measuring does not walk over them
         let row_bytes = self.rows.keys().next().map_or(0, |row| row.len());
-        let entries = self.rows.capacity() * size_of::<(Box<[u8]>, VecDeque<i128>)>();
-        self.changelog.bytes() + entries + self.rows.len() * row_bytes + self.count * size_of::<i128>()
+        let entries = self.rows.capacity() * size_of::<(Box<[u8]>, VecDeque<Bytes>)>();
+        self.changelog.bytes() + entries + self.rows.len() * row_bytes + self.count * size_of::<Bytes>()
     }
 }

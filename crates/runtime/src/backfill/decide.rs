@@ -7,7 +7,8 @@ use crate::checkpointing::upgrade::Comparison;
 use highwater_checkpoint::manifest::{Manifest, StoredLineage};
 use highwater_connector::{Changes, Context};
 use highwater_core::error::{Error, Result};
-use highwater_plan::{Action, Emit, Lineage, Plan, Position, SinkStep, StepId, is_volatile, upstream};
+use highwater_plan::copies::source_of;
+use highwater_plan::{Action, Emit, Lineage, Plan, Position, SinkStep, SourceStep, StepId, is_volatile, upstream};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Decision {
@@ -70,6 +71,7 @@ impl Decision {
                 _ => {}
             }
         }
+        decider.refuse_skipped_changes();
         for (id, _) in plan.sinks().filter(|(_, sink)| shows_keyed_sinks && sink.replaces_by_key()) {
             let is_in_state = |before: StepId| {
                 !matches!(plan.steps[before].action, Action::Source(_))
@@ -411,6 +413,28 @@ impl Decider<'_> {
         let mut kept =
             with_rows.chain(self.plan.sinks().map(|(id, _)| id)).filter(|later| !self.filled.contains(later));
         self.filled.contains(&id) || !kept.any(|later| back_to_state(self.plan, later).any(|before| before == id))
+    }
+
+    /// A snapshot that fills in columns takes the place of the changes since the checkpoint, and has neither their order nor their times.
+    /// Refuses it if a sink or view that keeps its rows depends on these.
+    fn refuse_skipped_changes(&mut self) {
+        for &id in self.completed.iter().filter(|_| !self.options.accept_gap) {
+            let Some(step @ SourceStep { table, .. }) = source_of(self.plan, id) else { continue };
+            let mut kept = self.plan.outputs().filter(|output| !self.is_new(*output));
+            if self.decision.snapshots.contains(table)
+                && !self.suppliers.asks_for_snapshot(step)
+                && let Some(output) = kept.find(|output| self.suppliers.reads_arrival(*output, id))
+            {
+                let error = Error::invalid(format!(
+                    "table \"{table}\" needs a new snapshot for columns that were not read so far, but step \"{}\" goes by the order or the \
+                     times of its changes, and would miss those since the checkpoint",
+                    self.plan.steps[output].name
+                ));
+                self.decision.refusals.push(error.help(
+                    "--accept-gap takes the snapshot in their place; or declare the table a second time for the new query",
+                ));
+            }
+        }
     }
 
     fn refuse_recomputing(&mut self, id: StepId, Gone { reason, is_gap }: &Gone) {

@@ -1,7 +1,7 @@
 //! Keeps rows from a new query while they lack its columns.
 //!
-//! The state of a table has NULL in the columns that no query has read before, and may lack positions. A new snapshot, or the table read again, then completes these
-//! rows. A query that saw them in between could fail on a NULL which the table never had.
+//! The state of a table has NULL in the columns that no query has read before, and may lack positions. A new snapshot, or the table
+//! read again, then completes these rows. A query that saw them in between could fail on a NULL which the table never had.
 
 use crate::source::Reports;
 use crate::steps::epoch_buffer::{EpochBuffer, EpochInput};

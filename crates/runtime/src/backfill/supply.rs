@@ -1,6 +1,6 @@
 //! Finds where the rows come from that a step's inputs have given up to a checkpoint.
 
-use super::roles::{PastSplit, holds_rows};
+use super::roles::{PastSplit, back_to_state, holds_rows};
 use highwater_checkpoint::manifest::{Manifest, SplitState};
 use highwater_connector::{Context, Gives, SplitStart};
 use highwater_core::error::{Error, ErrorKind, Result};
@@ -19,7 +19,7 @@ pub struct BackfillOptions {
     pub from_now: bool,
     /// Steps that hold rows of a former query are computed again.
     pub recompute: bool,
-    /// The part of the past that sources still have is enough.
+    /// The part of the past that sources still have is enough, and a snapshot may take the place of changes.
     pub accept_gap: bool,
     /// Steps that take the place of dropped ones may begin without their past.
     pub drop_state: bool,
@@ -163,6 +163,24 @@ impl Suppliers<'_> {
         }
     }
 
+    /// True if `output` depends on the order in which the rows of `table` have come, or on their times.
+    pub(super) fn reads_arrival(&self, output: StepId, table: StepId) -> bool {
+        let Some(source) = source_of(self.plan, table) else { return false };
+        let others = [source.value_columns(), self.columns_lacking_in(table)].concat();
+        let arrival = (0..self.plan.steps[table].schema.fields().len()).filter(|column| !others.contains(column));
+        upstream(&self.plan.steps, output, |step| &step.inputs).map(|id| &self.plan.steps[id]).any(|reader| {
+            reader.inputs.iter().any(|input| input.from == table)
+                && arrival.clone().any(|column| reads_column(reader, column))
+        })
+    }
+
+    /// True if the definition itself asks for a new snapshot of the table of `step`.
+    pub(super) fn asks_for_snapshot(&self, step: &SourceStep) -> bool {
+        let saved = self.manifest.sources.iter().filter(|saved| saved.table == step.table);
+        let open = saved.flat_map(|saved| &saved.splits).filter(|split| split.watermark != Watermark::END);
+        step.source.wants_new_snapshot(&open.map(|split| split.start.clone()).collect::<Vec<_>>())
+    }
+
     /// True if `supplies` lack columns of a table whose rows a query holds as they are.
     pub(super) fn is_held(&self, supplies: &Supplies) -> bool {
         supplies.0.iter().any(|(id, supply)| self.held.contains(id) && matches!(supply, Supply::PartOfState(_)))
@@ -185,9 +203,12 @@ impl Suppliers<'_> {
             }
             // these rows tell what has happened to a run, not what its input was
             Action::DeadLetters | Action::LateRows { .. } => Supply::Nothing,
-            Action::OfTouchedKeys => Supply::gone(format!("step \"{}\" keeps no results", step.name)),
+            // the state before it no longer has the rows of the results that it has left alone
+            Action::OfTouchedKeys if !self.is_behind_empty_state(step.inputs[0].from) => {
+                Supply::gone(format!("step \"{}\" keeps no results", step.name))
+            }
             _ if !holds_rows(step) || self.empty.contains(&id) => Supply::Passed,
-            Action::Upsert { .. } | Action::Aggregate(_) | Action::Top(_)
+            Action::Upsert { .. } | Action::Aggregate(_) | Action::Top(_) | Action::MatchRetractions { .. }
                 if step.forgets() && has_results_in_state(step) =>
             {
                 let reason = format!("step \"{}\" forgets rows, under 'table.exec.state.ttl'", step.name);
@@ -205,6 +226,10 @@ impl Suppliers<'_> {
         };
         self.known.insert(id, supply.clone());
         Ok(supply)
+    }
+
+    fn is_behind_empty_state(&self, id: StepId) -> bool {
+        back_to_state(self.plan, id).all(|before| self.empty.contains(&before))
     }
 
     fn if_inputs_are_whole(&mut self, id: StepId, supply: Supply) -> Result<Supply> {
@@ -335,7 +360,7 @@ fn end_of(split: &SplitState) -> u64 {
 /// True if `step` can emit all rows that it has emitted and not retracted.
 pub(super) fn has_results_in_state(step: &Step) -> bool {
     match &step.action {
-        Action::Upsert { .. } | Action::Top(_) => true,
+        Action::Upsert { .. } | Action::Top(_) | Action::MatchRetractions { .. } => true,
         // the state has no results of calls; and as it only appends, forgotten keys can be computed again
         Action::Aggregate(spec) if step.keeps_distinct_keys() => spec.calls.is_empty() && !step.forgets(),
         Action::Aggregate(spec) => {

@@ -121,14 +121,22 @@ fn is_forgotten_later(plan: &Plan, id: StepId) -> bool {
 
 /// The order in which a step that forgets applies the changes of step `id`.
 fn order_of_changes(plan: &Plan, id: StepId) -> ChangeOrder {
-    let mut before = highwater_plan::upstream(&plan.steps, id, |step| match step.action {
-        Action::Transform(_) | Action::Union | Action::PreAggregate(_) | Action::KeptResults(_) => &step.inputs,
-        _ => &[],
-    });
+    let keeps_order = |action: &Action| {
+        matches!(
+            action,
+            Action::Transform(_)
+                | Action::Union
+                | Action::PreAggregate(_)
+                | Action::KeptResults(_)
+                | Action::ProcessingTime
+        )
+    };
+    let mut before =
+        highwater_plan::upstream(&plan.steps, id, |step| if keeps_order(&step.action) { &step.inputs } else { &[] });
     let retracts_only_older_rows = before.all(|id| match &plan.steps[id].action {
-        Action::Transform(_) | Action::Union | Action::PreAggregate(_) | Action::KeptResults(_) => true,
+        action if keeps_order(action) => true,
         Action::Upsert { every, .. } => !every,
-        Action::Aggregate(_) | Action::Top(_) | Action::OfTouchedKeys | Action::MatchRetractions => true,
+        Action::Aggregate(_) | Action::Top(_) | Action::OfTouchedKeys | Action::MatchRetractions { .. } => true,
         Action::Join(spec) if spec.scope == JoinScope::Remembered => true,
         _ => plan.steps[id].emit != Emit::Updating,
     });
@@ -227,7 +235,9 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
         }
         Action::Sort(order) => one(Box::new(Sort::new(order, input(0))?), input(0)),
         Action::CurrentWatermark => one(Box::new(CurrentWatermark::new(Arc::clone(&step.schema))), input(0)),
-        Action::ProcessingTime => one(Box::new(ProcessingTime::new(Arc::clone(&step.schema))), input(0)),
+        Action::ProcessingTime => {
+            one(Box::new(ProcessingTime::new(edge_schema(plan, id), step.schema.fields().len() - 1)), input(0))
+        }
         Action::Join(spec) => {
             let inputs = [input(0), input(1)];
             let (spec, output, of_inputs) = (Arc::clone(spec), Arc::clone(&step.schema), inputs.clone());
@@ -290,7 +300,11 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             let upsert = upsert.with_only_keys(copies::keeps_only_keys(plan, id));
             one(Box::new(upsert.with_repeats(is_forgotten_later(plan, id))), schema)
         }
-        Action::MatchRetractions => one(Box::new(MatchRetractions::new(&step.schema)?), input(0)),
+        Action::MatchRetractions { by_position } => {
+            let order = if step.forgets() { order_of_changes(plan, step.inputs[0].from) } else { ChangeOrder::Net };
+            let order = (!by_position).then_some(order);
+            one(Box::new(MatchRetractions::new(&step.schema, routed_by(step).len(), order)?), input(0))
+        }
         Action::NetChanges(spec) => one(Box::new(NetChanges::new(spec, &step.schema)?), input(0)),
         Action::Reduce(spec) if let Some(ranking) = UpdatingTop::ranking_of(spec, &rows(0)) => {
             one(Box::new(UpdatingTop::new(ranking, rows(0), &step.schema)?), input(0))

@@ -238,9 +238,11 @@ fn access(plan: &Plan, step: &Step) -> Option<Access> {
             JoinScope::Always | JoinScope::Remembered => Access::Keyed { timer: None },
             JoinScope::WithTable { table } => Access::TableJoin { table },
         },
-        Action::Top(_) | Action::Reduce(_) | Action::Earliest(_) | Action::Upsert { .. } | Action::MatchRetractions => {
-            Access::Keyed { timer: None }
-        }
+        Action::Top(_)
+        | Action::Reduce(_)
+        | Action::Earliest(_)
+        | Action::Upsert { .. }
+        | Action::MatchRetractions { .. } => Access::Keyed { timer: None },
         Action::KeptResults(_) => Access::Keyed { timer: None },
         Action::Keyed(_) => Access::Keyed { timer: Some(Timer::AfterKey) },
         Action::OverTime(spec) => {

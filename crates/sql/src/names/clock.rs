@@ -1,41 +1,41 @@
 //! The clock: `PROCTIME()`, `NOW()`, `CURRENT_TIMESTAMP` and related functions.
 //!
 //! They give the wall time at which the row's epoch began. It is recorded with the epoch, so it is the same in a replay and on all workers.
-//! A source adds it as a further column if a query needs it. In trees and plans the functions are calls of a hidden one, until that column
-//! takes its place. Rows that no single source row stands behind, such as those of a DISTINCT or a keyed function, get it from a step.
+//! A source adds it as a further column if a query needs it. In trees and plans the functions are calls of hidden ones, until that column
+//! takes their place. Rows that no single source row stands behind, such as those of a DISTINCT or a keyed function, get it from a step.
 
-use super::errors::to_datafusion;
-use super::keyed::KeyedCall;
-use super::match_recognize::MatchRows;
-use super::tables::{ColumnDef, TableDef, TableRead, ViewDef, ViewRead};
+mod columns;
+mod later;
+mod subqueries;
+
+use super::tables::{ColumnDef, TableDef};
 use crate::text::calls::{call, function_call, hidden};
 use crate::text::types::timestamp_ltz_type;
 use crate::text::walk::{walk, walk_mut};
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
 use datafusion_common::tree_node::Transformed;
-use datafusion_common::{Column, DataFusionError, NullEquality, Result, TableReference, internal_err};
-use datafusion_expr::expr_rewriter::NamePreserver;
-use datafusion_expr::logical_plan::{LogicalPlan, LogicalPlanBuilder, Unnest};
+use datafusion_common::{Column, Result, internal_err};
 use datafusion_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
-use datafusion_functions_aggregate::expr_fn::max;
-use highwater_core::error::Error;
-use highwater_functions::volatile::{has_expression, has_part};
-use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use highwater_functions::volatile::has_part;
+use highwater_plan::expr::tree::Tree;
 use sqlparser::ast::{self, CastKind, FunctionArguments, Ident, Spanned, VisitMut, Visitor, VisitorMut};
 use sqlparser::tokenizer::Span;
-use std::any::Any;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+
+pub(crate) use columns::{is_available, read_clock, view_with_clock};
+pub(crate) use later::left_time;
 
 /// The extra column, after those of a table, that holds the processing time.
 pub(crate) const CLOCK: &str = "wall clock";
 
-/// The name of the hidden function, after the prefix that hides it.
-const FUNCTION: &str = "CLOCK";
+/// The names of the hidden functions, after the prefix that hides them.
+const PROCTIME: &str = "CLOCK";
+const NOW: &str = "NOW";
 
-/// Replaces the functions in `tree` by calls of the hidden one.
+/// Replaces the functions in `tree` by calls of the hidden ones.
 pub(crate) fn replace_clock_calls(tree: &mut impl VisitMut) {
     let _ = walk_mut(tree, &mut Calls);
 }
@@ -63,12 +63,13 @@ fn value_of(function: &ast::Function) -> Option<ast::Expr> {
     };
     let [name] = function.name.0.as_slice() else { return None };
     let (name, span) = (name.as_ident()?.value.to_lowercase(), function.span());
-    let now = || call(FUNCTION, Vec::new(), span);
+    let now = || call(NOW, Vec::new(), span);
     let local = |types: &[ast::DataType]| types.iter().fold(now(), |value, data_type| cast(value, data_type.clone()));
     let timestamp = ast::DataType::Timestamp(None, ast::TimezoneInfo::None);
     Some(match name.as_str() {
         _ if !bare => return None,
-        "proctime" | "now" | "current_timestamp" | "current_row_timestamp" => now(),
+        "proctime" => call(PROCTIME, Vec::new(), span),
+        "now" | "current_timestamp" | "current_row_timestamp" => now(),
         "localtimestamp" => local(&[timestamp]),
         "current_date" | "today" => local(&[timestamp, ast::DataType::Date]),
         "current_time" | "localtime" => local(&[timestamp, ast::DataType::Time(None, ast::TimezoneInfo::None)]),
@@ -128,26 +129,24 @@ impl Visitor for Reads {
     }
 }
 
-/// True for the call `PROCTIME()`, before or after it is rewritten.
+/// True for the call `PROCTIME()`, before or after it is rewritten, and for `now()` after that.
 pub(crate) fn is_proctime(expr: &ast::Expr) -> bool {
-    let hidden = call(FUNCTION, Vec::new(), Span::empty());
     matches!(expr, ast::Expr::Function(call) if call.name.to_string().eq_ignore_ascii_case("proctime"))
-        || *expr == hidden
+        || [PROCTIME, NOW].into_iter().any(|name| *expr == call(name, Vec::new(), Span::empty()))
 }
 
-/// The hidden function, if `name` is its name.
+/// The hidden function with this `name`, if there is one.
 pub(super) fn function(name: &str) -> Option<Arc<ScalarUDF>> {
-    (hidden(name) == Some(FUNCTION)).then(|| Arc::new(Clock::of(Origin::Source)))
+    match hidden(name)? {
+        PROCTIME => Some(Arc::new(Clock::of(Origin::Source))),
+        NOW => Some(Arc::new(Clock::of(Origin::LatestSource))),
+        _ => None,
+    }
 }
 
 /// The expression `PROCTIME()`.
 pub(crate) fn proctime() -> Expr {
     Clock::of(Origin::Source).call(Vec::new())
-}
-
-/// True if the sources of `plan` can provide the processing time of its rows.
-pub(crate) fn is_available(plan: &LogicalPlan) -> bool {
-    widened(plan).is_ok_and(|(wider, _)| !has_expression(&wider, reads_step_clock))
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -159,10 +158,16 @@ struct Clock {
 /// What adds the column of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Origin {
+    /// `PROCTIME()`: behind a join, the source of the left row. So the order of rows by it does not depend on when their partners came.
     Source,
+    /// `now()`: behind a join, the side that came last.
+    LatestSource,
     /// A `ProcessingTime` step, which the planner inserts below the projection that has the call.
     Step,
 }
+
+/// The origins of the calls that a query has as it is written.
+const WRITTEN: [Origin; 2] = [Origin::LatestSource, Origin::Source];
 
 impl Clock {
     fn of(origin: Origin) -> ScalarUDF {
@@ -184,7 +189,7 @@ impl ScalarUDFImpl for Clock {
     }
 
     fn return_field_from_args(&self, _: ReturnFieldArgs) -> Result<FieldRef> {
-        Ok(Arc::new(Field::new(self.name(), timestamp_ltz_type(), self.origin == Origin::Source)))
+        Ok(Arc::new(Field::new(self.name(), timestamp_ltz_type(), self.origin != Origin::Step)))
     }
 
     fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
@@ -196,8 +201,22 @@ fn is_clock(expr: &Expr, origin: Origin) -> bool {
     matches!(expr, Expr::ScalarFunction(call) if call.func.inner().downcast_ref::<Clock>().is_some_and(|clock| clock.origin == origin))
 }
 
-fn reads_source_clock(expr: &Expr) -> bool {
-    has_part(expr, |part| is_clock(part, Origin::Source))
+fn is_written_call(expr: &Expr) -> bool {
+    WRITTEN.into_iter().any(|origin| is_clock(expr, origin))
+}
+
+fn has_written_call(expr: &Expr) -> bool {
+    has_part(expr, is_written_call)
+}
+
+/// `value` with `time` in place of the calls that the query has written.
+fn with_written_calls_replaced(value: Expr, time: &Expr) -> Result<Expr> {
+    WRITTEN.into_iter().try_fold(value, |value, origin| replaced(value, origin, time))
+}
+
+/// The time from a step.
+fn step_clock() -> Expr {
+    Clock::of(Origin::Step).call(Vec::new())
 }
 
 /// True if `expr` needs a step that adds the processing time.
@@ -207,7 +226,7 @@ pub(crate) fn reads_step_clock(expr: &Expr) -> bool {
 
 /// `value` with `column`, which such a step has added, in place of the function.
 pub(crate) fn replace_step_clock(value: Expr, column: &Column) -> Result<Expr> {
-    replaced(value, Origin::Step, column)
+    replaced(value, Origin::Step, &Expr::Column(column.clone()))
 }
 
 fn field() -> FieldRef {
@@ -253,158 +272,14 @@ pub(crate) fn with_clock_column(table: &TableDef) -> TableDef {
 
 /// `value`, an expression of CREATE TABLE, with the clock's column in place of the function.
 pub(crate) fn as_column(value: Expr) -> Result<Expr> {
-    replaced(value, Origin::Source, &Column::from_name(CLOCK))
+    with_written_calls_replaced(value, &Expr::Column(Column::from_name(CLOCK)))
 }
 
-fn replaced(value: Expr, origin: Origin, clock: &Column) -> Result<Expr> {
+/// `value` with `time` in place of the calls of `origin`.
+fn replaced(value: Expr, origin: Origin, time: &Expr) -> Result<Expr> {
     let replaced = value.transform_up(|part| match is_clock(&part, origin) {
-        true => Ok(Transformed::yes(Expr::Column(clock.clone()))),
+        true => Ok(Transformed::yes(time.clone())),
         false => Ok(Transformed::no(part)),
     });
     replaced.map(|replaced| replaced.data)
-}
-
-/// `plan` with the clock's column, which its sources give, in place of the function. The copies of each CTE in `shared` all get the
-/// column, so that they stay equal.
-pub(crate) fn read_clock_from_sources(plan: LogicalPlan, shared: &[TableReference]) -> Result<LogicalPlan> {
-    let has_readers = !shared.is_empty() && has_expression(&plan, reads_source_clock);
-    let read = rewrite_plan(plan, |node| {
-        if matches!(&node, LogicalPlan::SubqueryAlias(cte) if has_readers && shared.contains(&cte.alias))
-            && let Ok((wider, _)) = widened(&node)
-        {
-            let own = node.schema().columns().into_iter().map(Expr::Column);
-            return LogicalPlanBuilder::from(wider).project(own)?.build().map(Transformed::yes);
-        }
-        if !node.expressions().iter().any(reads_source_clock) {
-            return Ok(Transformed::no(node));
-        }
-        let names = NamePreserver::new(&node);
-        let mut inputs: Vec<LogicalPlan> = node.inputs().into_iter().cloned().collect();
-        let Some(input) = inputs.first_mut() else { return Err(no_source()) };
-        let (wider, clock) = widened(input)?;
-        if matches!(node, LogicalPlan::Join(_)) && has_expression(&wider, reads_step_clock) {
-            let error = Error::invalid(
-                "in this ON, processing time would be that of the left side, whose rows may be much older",
-            );
-            return Err(to_datafusion(error.help("move the condition to WHERE, or write the stream first")));
-        }
-        *input = wider;
-        let exprs = node.expressions().into_iter().map(|expr| {
-            let name = names.save(&expr);
-            Ok(name.restore(replaced(expr, Origin::Source, &clock)?))
-        });
-        let exprs = exprs.collect::<Result<Vec<_>>>()?;
-        let wanted: Vec<Expr> = node.schema().columns().into_iter().map(Expr::Column).collect();
-        let node = node.with_new_exprs(exprs, inputs)?.recompute_schema()?;
-        match node.schema().fields().len() == wanted.len() {
-            true => Ok(Transformed::yes(node)),
-            false => LogicalPlanBuilder::from(node).project(wanted)?.build().map(Transformed::yes),
-        }
-    });
-    read.map(|read| read.data)
-}
-
-/// `view` with the clock as its last column.
-pub(crate) fn view_with_clock(view: &ViewDef) -> Result<ViewDef> {
-    let (rows, clock) = widened(&view.plan)?;
-    let columns = view.plan.schema().columns().into_iter().chain([clock]).map(Expr::Column);
-    let plan = LogicalPlanBuilder::from(rows).project(columns)?.build()?;
-    Ok(ViewDef { plan, schema: with_clock(&view.schema), ..*view })
-}
-
-/// `plan` with the clock's column, and that column. A join has the time of its first input, a group that of its last row.
-/// A query without FROM has none: as a subquery it would keep the time at which the pipeline began.
-fn widened(plan: &LogicalPlan) -> Result<(LogicalPlan, Column)> {
-    let (wider, clock) = match plan {
-        LogicalPlan::TableScan(scan) => {
-            let name = scan.table_name.clone();
-            let clock = Column::new(Some(name.clone()), CLOCK);
-            if scan.source.schema().index_of(CLOCK).is_ok() {
-                return Ok((plan.clone(), clock));
-            }
-            if let Some(view) = scan.source.downcast_ref::<ViewRead>() {
-                let rows = match view.0.keeps_values {
-                    true => {
-                        LogicalPlanBuilder::scan(name, Arc::new(ViewRead(Arc::new(view_with_clock(&view.0)?))), None)?
-                    }
-                    false => LogicalPlanBuilder::from(widened(&view.0.plan)?.0).alias(name)?,
-                };
-                return Ok((rows.build()?, clock));
-            }
-            let Some(table) = scan.source.downcast_ref::<TableRead>() else { return Err(no_source()) };
-            let table = TableRead(Arc::new(with_clock_column(&table.0)));
-            (LogicalPlanBuilder::scan(name, Arc::new(table), None)?.build()?, clock)
-        }
-        LogicalPlan::SubqueryAlias(_) | LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_)
-            if let Ok(clock) = plan.schema().qualified_field_with_unqualified_name(CLOCK) =>
-        {
-            (plan.clone(), Column::from(clock))
-        }
-        LogicalPlan::SubqueryAlias(alias) => {
-            let (rows, _) = widened(&alias.input)?;
-            let rows = LogicalPlanBuilder::from(rows).alias(alias.alias.clone())?.build()?;
-            (rows, Column::new(Some(alias.alias.clone()), CLOCK))
-        }
-        LogicalPlan::Projection(projection) => {
-            let (rows, clock) = widened(&projection.input)?;
-            let columns = projection.expr.iter().cloned().chain([Expr::Column(clock.clone())]);
-            (LogicalPlanBuilder::from(rows).project(columns.collect::<Vec<_>>())?.build()?, clock)
-        }
-        LogicalPlan::Aggregate(aggregate) => {
-            let (rows, clock) = widened(&aggregate.input)?;
-            let last = max(Expr::Column(clock)).alias(CLOCK);
-            let calls: Vec<Expr> = aggregate.aggr_expr.iter().cloned().chain([last]).collect();
-            let rows = LogicalPlanBuilder::from(rows).aggregate(aggregate.group_expr.clone(), calls)?.build()?;
-            (rows, Column::from_name(CLOCK))
-        }
-        LogicalPlan::Unnest(unnest) => {
-            let (rows, clock) = widened(&unnest.input)?;
-            let rows = Unnest::try_new(Arc::new(rows), unnest.exec_columns.clone(), unnest.options.clone())?;
-            (LogicalPlan::Unnest(rows), clock)
-        }
-        LogicalPlan::Extension(extension) if makes_new_rows(extension.node.as_any()) => with_step_clock(plan)?,
-        LogicalPlan::Distinct(_) | LogicalPlan::Union(_) | LogicalPlan::Values(_) => with_step_clock(plan)?,
-        // INTERSECT and EXCEPT compare all columns
-        LogicalPlan::Join(join) if join.null_equality == NullEquality::NullEqualsNull => with_step_clock(plan)?,
-        LogicalPlan::Filter(_)
-        | LogicalPlan::Sort(_)
-        | LogicalPlan::Limit(_)
-        | LogicalPlan::Window(_)
-        | LogicalPlan::Join(_)
-        | LogicalPlan::Extension(_) => {
-            let mut inputs: Vec<LogicalPlan> = plan.inputs().into_iter().cloned().collect();
-            let Some(first) = inputs.first_mut() else { return Err(no_source()) };
-            let (input, clock) = widened(first)?;
-            // its rows may be much older than those that join them
-            if matches!(plan, LogicalPlan::Join(_)) && has_expression(&input, reads_step_clock) {
-                return with_step_clock(plan);
-            }
-            *first = input;
-            (plan.with_new_exprs(plan.expressions(), inputs)?.recompute_schema()?, clock)
-        }
-        _ => return Err(no_source()),
-    };
-    match wider.schema().maybe_index_of_column(&clock) {
-        Some(_) => Ok((wider, clock)),
-        None => Err(no_source()),
-    }
-}
-
-/// True for the nodes whose results lack the columns of their input.
-fn makes_new_rows(node: &dyn Any) -> bool {
-    node.is::<KeyedCall>() || node.is::<MatchRows>()
-}
-
-/// `plan` with the clock's column from a step, and that column.
-fn with_step_clock(plan: &LogicalPlan) -> Result<(LogicalPlan, Column)> {
-    let clock = Clock::of(Origin::Step).call(Vec::new()).alias(CLOCK);
-    let columns: Vec<Expr> = plan.schema().columns().into_iter().map(Expr::Column).chain([clock]).collect();
-    Ok((LogicalPlanBuilder::from(plan.clone()).project(columns)?.build()?, Column::from_name(CLOCK)))
-}
-
-fn no_source() -> DataFusionError {
-    let error =
-        Error::invalid("processing time is the time at which a row was read, and here it is unclear from which table");
-    let help = "write it in a SELECT … FROM table, or declare a column of the table: read_at AS PROCTIME()";
-    to_datafusion(error.help(help))
 }

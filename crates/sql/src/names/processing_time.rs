@@ -149,10 +149,16 @@ fn rows_by_clock(plan: &LogicalPlan, column: usize) -> Result<Option<LogicalPlan
             None => Ok(None),
         },
         LogicalPlan::Projection(projection) => {
-            let Expr::Column(from) = projection.expr[column].clone().unalias_nested().data else { return Ok(None) };
+            let mut values = projection.expr.clone();
+            // a watermark covers only the time of one side of a join
+            if let Some(left) = clock::left_time(&values[column]) {
+                let (table, name) = values[column].qualified_name();
+                values[column] = left.clone().alias_qualified(table, name);
+            }
+            let Expr::Column(from) = values[column].clone().unalias_nested().data else { return Ok(None) };
             let Some(from) = projection.input.schema().maybe_index_of_column(&from) else { return Ok(None) };
             let Some(rows) = rows_by_clock(&projection.input, from)? else { return Ok(None) };
-            Projection::try_new(projection.expr.clone(), Arc::new(rows)).map(LogicalPlan::Projection).map(Some)
+            Projection::try_new(values, Arc::new(rows)).map(LogicalPlan::Projection).map(Some)
         }
         LogicalPlan::Union(union) => {
             let inputs = union.inputs.iter().map(|input| Ok(rows_by_clock(input, column)?.map(Arc::new)));

@@ -1,16 +1,18 @@
 //! Changelogs: tables whose rows may be retracted, and the reduction of changes before they are written.
 
 use super::Planner;
+use super::positions::{Carry, Demand};
 use super::stream::{Role, Stream};
 use super::windows::assign_windows;
-use crate::names::tables::{ColumnDef, TableDef};
+use crate::names::tables::{ColumnDef, TableDef, table_of_source};
 use arrow::datatypes::{Schema, SchemaRef};
 use highwater_connector::{self as connector, Changes, Gives, Sink};
 use highwater_core::error::{Error, Result};
 use highwater_plan::{
-    Action, ChangeMode, Emit, ExpressionErrors, Input, NetChangesStep, Route, Step, StepId, WindowBounds,
+    Action, ChangeMode, Emit, ExpressionErrors, Input, NetChangesStep, Revision, Route, Step, StepId, WindowBounds,
     net_changes_for,
 };
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The columns of the PRIMARY KEY of `table`.
@@ -59,22 +61,35 @@ impl Planner<'_> {
         Ok((base, emit))
     }
 
-    /// In a change stream without a key, the source gives a retraction another position than its row. So a scan of one either drops
-    /// positions, or passes a step that matches them.
-    pub(super) fn match_retractions(&mut self, stream: &mut Stream) -> Result<()> {
-        let name = match &self.steps[stream.base].action {
-            Action::Source(source) if source.positions && stream.emit == Emit::Updating => {
-                format!("present rows of {}", source.table)
-            }
-            _ => return Ok(()),
-        };
+    /// In a change stream without a key, the source gives a retraction another position and other times than its row. So a scan of one
+    /// that reads any of these passes a step that matches them.
+    pub(super) fn match_scanned_retractions(&mut self, stream: &mut Stream) -> Result<()> {
+        let Action::Source(source) = &self.steps[stream.base].action else { return Ok(()) };
+        let (table, of_source) = (source.table.clone(), source.value_columns());
+        let read: BTreeSet<usize> = stream.row_places().into_iter().chain(stream.expiry_column()).collect();
+        let (values, times): (Vec<usize>, Vec<usize>) =
+            read.into_iter().partition(|row| of_source.contains(row) || self.settings.revision() < Revision::Third);
+        if stream.emit != Emit::Updating || (times.is_empty() && self.window_options.carry == Carry::Nothing) {
+            return Ok(());
+        }
+        if !source.positions {
+            self.demand(Demand::Read(table_of_source(&table).to_owned(), Carry::Rows));
+            return Ok(());
+        }
+        if !times.is_empty() {
+            stream.put_first(&values);
+        }
         stream.compact();
-        let [position] = stream.positions()[..] else { return Ok(()) };
         self.materialize(stream)?;
-        let route = if position == 0 { Route::Single } else { Route::Key((0..position).collect()) };
-        let input = Input { from: stream.base, route };
-        stream.base = self.step(name, Action::MatchRetractions, vec![input], Arc::clone(&stream.rows), Emit::Updating);
+        self.match_retractions(stream, format!("present rows of {table}"), values.len(), true);
         Ok(())
+    }
+
+    /// Adds an [`Action::MatchRetractions`] for `stream`, which has no pending stages and so many columns with `values`.
+    pub(super) fn match_retractions(&mut self, stream: &mut Stream, name: String, values: usize, by_position: bool) {
+        let route = if values == 0 { Route::Single } else { Route::Key((0..values).collect()) };
+        let (action, input) = (Action::MatchRetractions { by_position }, Input { from: stream.base, route });
+        stream.base = self.step(name, action, vec![input], Arc::clone(&stream.rows), Emit::Updating);
     }
 
     /// A description of the rows of step `id`, which may be retracted, for messages.
@@ -84,7 +99,12 @@ impl Planner<'_> {
                 format!("table '{}', which is a stream of changes,", source.table)
             }
             Step {
-                action: Action::Transform(_) | Action::Upsert { .. } | Action::MatchRetractions | Action::KeptResults(_),
+                action:
+                    Action::Transform(_)
+                    | Action::Upsert { .. }
+                    | Action::MatchRetractions { .. }
+                    | Action::KeptResults(_)
+                    | Action::ProcessingTime,
                 inputs,
                 ..
             } => match inputs.first() {

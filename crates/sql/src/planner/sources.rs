@@ -20,7 +20,7 @@ use highwater_core::batch::event_time_type;
 use highwater_core::error::{Error, Result};
 use highwater_functions::volatile::{nondeterministic_function, over_changelog};
 use highwater_plan::expr::{Expr, from_datafusion};
-use highwater_plan::{Action, BadRecords, Emit, Position, Settings, SourceStep, TimeAttribute, WhenAllIdle};
+use highwater_plan::{Action, BadRecords, Emit, Position, Revision, Settings, SourceStep, TimeAttribute, WhenAllIdle};
 use sqlparser::tokenizer::Location;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -91,7 +91,7 @@ impl Planner<'_> {
         };
         let clocks = table.columns.iter().zip(&places).filter(|(column, _)| clock::is_clock_column(column));
         let clocks: Vec<usize> = clocks.filter_map(|(_, place)| *place).collect();
-        if gives != Gives::Rows && key.is_empty() && !clocks.is_empty() {
+        if gives != Gives::Rows && key.is_empty() && !clocks.is_empty() && self.settings.revision() < Revision::Third {
             self.warnings.push(format!(
                 "table '{}' is a stream of changes without a PRIMARY KEY, and a query reads the clock: a retraction has another time than its \
                  row, and may not remove it. Declare the key",
@@ -241,17 +241,17 @@ impl Planner<'_> {
         let reader = reader.ok_or_else(|| Error::internal(format!("table {} is not planned", scan.table_name)))?;
         let mut stream = reader.stream.clone();
         stream.place = stream.place.filter(|_| self.window_options.places);
-        stream.keep_only(self.window_options.carry);
         let all = || (0..scan.projected_schema.fields().len()).collect();
         let columns = scan.projection.clone().unwrap_or_else(all).into_iter().map(|column| {
             let place = reader.columns[column].map(Place::Row);
             place.ok_or_else(|| Error::internal(format!("column {column} of {} is not read", scan.table_name)))
         });
         stream.columns = columns.collect::<Result<_>>()?;
+        self.match_scanned_retractions(&mut stream)?;
+        stream.keep_only(self.window_options.carry);
         for filter in &scan.filters {
             self.filter(&mut stream, filter, &scan.projected_schema)?;
         }
-        self.match_retractions(&mut stream)?;
         Ok(stream)
     }
 }

@@ -3,7 +3,7 @@
 use super::stream::{PLACE_COLUMN, PendingWindows, Place, ProjectBuilder, Role, Stream};
 use super::windows::assign_windows;
 use super::{Planner, bare};
-use crate::names::clock::reads_step_clock;
+use crate::names::clock::{self, reads_step_clock};
 use crate::names::compile::compile_with_random;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
 use datafusion_common::DFSchema;
@@ -113,7 +113,7 @@ impl Planner<'_> {
                 None => Place::Row(builder.add(
                     compile_with_random(expr, &bound, &stream.rows)?,
                     Arc::clone(field),
-                    Role::None,
+                    if clock::left_time(expr).is_some() { Role::Clock } else { Role::None },
                 )),
             });
         }

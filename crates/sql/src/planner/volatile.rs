@@ -1,6 +1,6 @@
 //! Filters and projections that call random or external functions, `current_watermark`, or the clock of a step.
 //!
-//! A row must get such a value once. So the input is append-only, and the step does not count as [recomputed](highwater_plan::is_recomputed):
+//! A row must get such a value once. So the input is append-only, or the value is kept, and the step does not count as [recomputed](highwater_plan::is_recomputed):
 //! collections and views after it keep its rows in checkpoints.
 
 use super::Planner;
@@ -78,25 +78,29 @@ impl Planner<'_> {
         exprs: &[Logical],
         schema: &DFSchema,
     ) -> Result<(Vec<Logical>, DFSchema)> {
-        if stream.emit == Emit::Updating {
-            return Err(Error::invalid(
-                "processing time cannot be read here, over updating rows: a retraction would get another time than the row that it retracts",
-            )
-            .help("select it as a column before the DISTINCT or UNION, or declare a column of the table: read_at AS PROCTIME()"));
-        }
+        stream.compact();
+        let values = stream.rows.fields().len();
         let time = Field::new("processing time", timestamp_ltz_type(), false);
         let field = self.column_step(stream, Action::ProcessingTime, time, Role::Clock)?;
+        if stream.emit == Emit::Updating {
+            self.match_retractions(stream, "times of present rows".to_owned(), values, false);
+            self.set_forgetting(stream.base, stream);
+        }
         let column = Column::from_name(field.field(0).name());
         let replaced =
             exprs.iter().map(|expr| clock::replace_step_clock(expr.clone(), &column).map_err(from_datafusion));
         Ok((replaced.collect::<Result<_>>()?, schema.join(&field).map_err(from_datafusion)?))
     }
 
-    /// Warns if `now()` is the time of the left row of `join`, and that row may wait long for its partners or be missing.
+    /// Warns if the clock gives the time of the left row of `join` alone, and that row may wait long for its partners or be missing.
     pub(super) fn warn_of_stale_clock(&mut self, streams: &[Stream; 2], join: &JoinStep) {
-        let compared = join.condition.iter().flat_map(|condition| &condition.reads).filter(|(side, _)| *side == 0);
-        let mut read = join.sides[0].output.iter().chain(compared.map(|(_, column)| column));
-        let has_clock = read.any(|column| streams[0].rows.field(*column).name().contains(clock::CLOCK));
+        let read = |side: usize| {
+            let compared =
+                join.condition.iter().flat_map(|condition| &condition.reads).filter(move |(of, _)| *of == side);
+            join.sides[side].output.iter().chain(compared.map(|(_, column)| column)).copied()
+        };
+        let has_clock = read(0).any(|column| streams[0].rows.field(column).name().contains(clock::CLOCK))
+            && !read(1).any(|column| streams[1].roles[column] == Role::Clock);
         let waits = match join.scope {
             JoinScope::WithTable { table } => table == 0,
             JoinScope::Always | JoinScope::Remembered => {
@@ -105,11 +109,12 @@ impl Planner<'_> {
             JoinScope::InWindows(_) | JoinScope::AsOf(_) | JoinScope::Interval(_) => false,
         };
         if has_clock && join.kind.gives_pairs() && (waits || join.kind.gives_unmatched(1)) {
-            self.warnings.push(
-                "now() in or behind a join is the time at which its left row was read: long ago if that row has waited for its partner, and \
-                 NULL if there is no left row. Write the side first whose rows come last, or bound the join by time"
-                    .to_owned(),
-            );
+            self.warnings.push(match self.settings.revision() >= Revision::Third {
+                true => "PROCTIME() behind a join is the time at which its left row was read: long ago if that row has waited for its partner. \
+                         Write the side first whose rows come last, or call now(), which gives the later time",
+                false => "now() in or behind a join is the time at which its left row was read: long ago if that row has waited for its partner, \
+                          and NULL if there is no left row. Write the side first whose rows come last, or bound the join by time",
+            }.to_owned());
         }
     }
 

@@ -61,9 +61,9 @@ pub(super) fn complete_plan(plan: LogicalPlan, catalog: &Catalog) -> Result<Logi
     // Flink's FIRST_VALUE, LISTAGG and the like get an ORDER BY time where rows have no positions. Before the clock's passes, as that may be PROCTIME().
     let plan =
         if dialect == Dialect::Flink { arrival::order_aggregates_by_time(plan, catalog.revision)? } else { plan };
-    // The hidden call from `replace_clock_calls` becomes a column that the sources add.
+    // The hidden call from `replace_clock_calls` becomes a column that sources or steps add.
     let shared = if catalog.revision < Revision::Third { Vec::new() } else { random_queries::repeated_names(&plan)? };
-    let plan = clock::read_clock_from_sources(plan, &shared)?;
+    let plan = clock::read_clock(plan, &shared, catalog.revision)?;
     // Windows, OVER and patterns by that column read their tables with a watermark that follows the clock.
     let plan = processing_time::scan_tables_by_clock(plan)?;
     // Flink's windows go by local time, and its sessions are of all rows. Before `localize_results`, which converts other bounds.

@@ -1,0 +1,303 @@
+//! Replaces the calls of the clock by columns, and passes these up from the sources and steps that add them.
+
+use super::later::later;
+use super::{
+    CLOCK, Origin, WRITTEN, has_written_call, is_clock, reads_step_clock, replaced, step_clock, subqueries, with_clock,
+    with_clock_column,
+};
+use crate::names::errors::to_datafusion;
+use crate::names::keyed::KeyedCall;
+use crate::names::match_recognize::MatchRows;
+use crate::names::processing_time;
+use crate::names::tables::{TableRead, ViewDef, ViewRead, WorkTable};
+use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion_common::{Column, DataFusionError, JoinType, NullEquality, Result, TableReference};
+use datafusion_expr::Expr;
+use datafusion_expr::expr_rewriter::NamePreserver;
+use datafusion_expr::logical_plan::{Join, LogicalPlan, LogicalPlanBuilder, Unnest};
+use datafusion_expr::utils::split_conjunction;
+use datafusion_functions_aggregate::expr_fn::max;
+use highwater_core::error::Error;
+use highwater_functions::volatile::{has_expression, has_part};
+use highwater_plan::Revision;
+use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use std::any::Any;
+use std::sync::Arc;
+
+/// The column with the time of joined rows.
+const JOINED: &str = "joined wall clock";
+
+/// The time that a joined row has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum JoinTime {
+    /// That of its left row.
+    Left,
+    /// As `Left`, but as `Later` in a join whose left row may be missing.
+    LeftIfPresent,
+    /// The later of the times of its rows.
+    Later,
+}
+
+/// `plan` with columns in place of the calls of the clock. The copies of each CTE in `shared` all get them, so that they stay equal.
+pub(crate) fn read_clock(plan: LogicalPlan, shared: &[TableReference], revision: Revision) -> Result<LogicalPlan> {
+    if !has_expression(&plan, has_written_call) {
+        return Ok(plan);
+    }
+    let plan = if revision < Revision::Third { plan } else { subqueries::include_subqueries(plan)? };
+    let read = rewrite_plan(plan, |node| {
+        if matches!(&node, LogicalPlan::SubqueryAlias(cte) if shared.contains(&cte.alias))
+            && let Ok((wider, _)) = widened(&node, JoinTime::Later).and_then(|(rows, _)| widened(&rows, JoinTime::Left))
+        {
+            return projected(wider, own_columns(&node)).map(Transformed::yes);
+        }
+        match node.expressions().iter().any(has_written_call) {
+            true => with_columns_for_calls(&node, revision).map(Transformed::yes),
+            false => Ok(Transformed::no(node)),
+        }
+    });
+    read.map(|read| read.data)
+}
+
+fn with_columns_for_calls(node: &LogicalPlan, revision: Revision) -> Result<LogicalPlan> {
+    let (names, mut exprs, mut inputs) = (NamePreserver::new(node), node.expressions(), inputs_of(node));
+    for origin in WRITTEN {
+        if !exprs.iter().any(|expr| has_part(expr, |part| is_clock(part, origin))) {
+            continue;
+        }
+        let time = match (node, join_time(node, origin, revision)) {
+            (LogicalPlan::Join(_), JoinTime::Later) => widen_both(&mut inputs)?,
+            (_, in_joins) => widen_first(&mut inputs, in_joins)?,
+        };
+        for expr in &mut exprs {
+            *expr = names.save(expr).restore(replaced(expr.clone(), origin, &time)?);
+        }
+    }
+    rebuilt(node, exprs, inputs)
+}
+
+/// The time of joined rows for the calls of `origin` in `node`.
+fn join_time(node: &LogicalPlan, origin: Origin, revision: Revision) -> JoinTime {
+    let is_read_time = |column: &Column| {
+        node.inputs().into_iter().any(|input| {
+            input.schema().maybe_index_of_column(column).is_some_and(|place| processing_time::is_clock(input, place))
+        })
+    };
+    // an interval join by processing time needs the time that the watermark covers
+    let may_bound_join = |condition: &Expr| {
+        let mut parts = split_conjunction(condition).into_iter();
+        parts.any(|part| has_written_call(part) && part.column_refs().into_iter().any(is_read_time))
+    };
+    let is_condition = matches!(node, LogicalPlan::Filter(_) | LogicalPlan::Join(_));
+    if revision < Revision::Third || (is_condition && node.expressions().iter().any(may_bound_join)) {
+        JoinTime::Left
+    } else if is_condition || origin == Origin::LatestSource {
+        JoinTime::Later
+    } else {
+        JoinTime::LeftIfPresent
+    }
+}
+
+/// True if the sources of `plan` can provide the processing time of its rows.
+pub(crate) fn is_available(plan: &LogicalPlan) -> bool {
+    widened(plan, JoinTime::Left).is_ok_and(|(wider, _)| !has_expression(&wider, reads_step_clock))
+}
+
+/// `view` with the clock as its last column.
+pub(crate) fn view_with_clock(view: &ViewDef) -> Result<ViewDef> {
+    let (rows, time) = widened(&view.plan, JoinTime::Later)?;
+    let plan = projected(rows, own_columns(&view.plan).chain([time.alias(CLOCK)]))?;
+    Ok(ViewDef { plan, schema: with_clock(&view.schema), ..*view })
+}
+
+/// `plan` with the columns from which the time of its rows follows, and that time. A group has the time of its last row. A query without
+/// FROM has none: as a subquery it would keep the time at which the pipeline began.
+pub(super) fn widened(plan: &LogicalPlan, in_joins: JoinTime) -> Result<(LogicalPlan, Expr)> {
+    let (wider, time) = match plan {
+        LogicalPlan::TableScan(scan) => {
+            let name = scan.table_name.clone();
+            let rows = match (scan.source.downcast_ref::<ViewRead>(), scan.source.downcast_ref::<TableRead>()) {
+                _ if scan.source.schema().index_of(CLOCK).is_ok() => plan.clone(),
+                (Some(ViewRead(view)), _) if !view.keeps_values => return aliased(&view.plan, &name, in_joins),
+                (Some(ViewRead(view)), _) => {
+                    let view = ViewRead(Arc::new(view_with_clock(view)?));
+                    LogicalPlanBuilder::scan(name.clone(), Arc::new(view), None)?.build()?
+                }
+                (_, Some(TableRead(table))) => {
+                    let table = TableRead(Arc::new(with_clock_column(table)));
+                    LogicalPlanBuilder::scan(name.clone(), Arc::new(table), None)?.build()?
+                }
+                (None, None) => return Err(no_source()),
+            };
+            (rows, Expr::Column(Column::new(Some(name), CLOCK)))
+        }
+        LogicalPlan::SubqueryAlias(alias) => aliased(&alias.input, &alias.alias, in_joins)?,
+        LogicalPlan::Projection(projection) => {
+            let (rows, time) = widened(&projection.input, in_joins)?;
+            with_time_column(plan, &time, || projected(rows, projection.expr.iter().cloned().chain([named(&time)])))?
+        }
+        LogicalPlan::Aggregate(aggregate) => {
+            let (rows, time) = widened(&aggregate.input, in_joins)?;
+            let calls = aggregate.aggr_expr.iter().cloned().chain([max(time.clone()).alias(name_of(&time))]);
+            with_time_column(plan, &time, || {
+                LogicalPlanBuilder::from(rows).aggregate(aggregate.group_expr.clone(), Vec::from_iter(calls))?.build()
+            })?
+        }
+        LogicalPlan::Unnest(unnest) => {
+            let (rows, time) = widened(&unnest.input, in_joins)?;
+            let rows = Unnest::try_new(Arc::new(rows), unnest.exec_columns.clone(), unnest.options.clone())?;
+            (LogicalPlan::Unnest(rows), time)
+        }
+        LogicalPlan::Extension(extension) if makes_new_rows(extension.node.as_any()) => with_step_clock(plan, CLOCK)?,
+        LogicalPlan::Distinct(_) | LogicalPlan::Union(_) | LogicalPlan::Values(_) => with_step_clock(plan, CLOCK)?,
+        // INTERSECT and EXCEPT compare all columns
+        LogicalPlan::Join(join) if join.null_equality == NullEquality::NullEqualsNull => with_step_clock(plan, CLOCK)?,
+        LogicalPlan::Join(join) if has_later_time(join, in_joins) => match is_lateral(&join.right) {
+            // a step within the subquery would keep it from becoming a join
+            true if can_have_step(plan) => with_step_clock(plan, JOINED)?,
+            _ => with_wider_inputs(plan, widen_both)?,
+        },
+        LogicalPlan::Filter(_)
+        | LogicalPlan::Sort(_)
+        | LogicalPlan::Limit(_)
+        | LogicalPlan::Window(_)
+        | LogicalPlan::Join(_)
+        | LogicalPlan::Extension(_) => with_wider_inputs(plan, |inputs| widen_first(inputs, in_joins))?,
+        _ => return Err(no_source()),
+    };
+    match time.column_refs().into_iter().all(|column| wider.schema().maybe_index_of_column(column).is_some()) {
+        true => Ok((wider, time)),
+        false => Err(no_source()),
+    }
+}
+
+fn has_later_time(join: &Join, in_joins: JoinTime) -> bool {
+    match join.join_type {
+        JoinType::Inner | JoinType::Left => in_joins == JoinTime::Later,
+        JoinType::Right | JoinType::Full => in_joins != JoinTime::Left,
+        _ => false,
+    }
+}
+
+fn with_wider_inputs(
+    plan: &LogicalPlan,
+    widen: impl FnOnce(&mut [LogicalPlan]) -> Result<Expr>,
+) -> Result<(LogicalPlan, Expr)> {
+    let mut inputs = inputs_of(plan);
+    let time = widen(&mut inputs)?;
+    Ok((plan.with_new_exprs(plan.expressions(), inputs)?.recompute_schema()?, time))
+}
+
+/// Widens the first of `inputs`, and returns the time of its rows.
+fn widen_first(inputs: &mut [LogicalPlan], in_joins: JoinTime) -> Result<Expr> {
+    let first = inputs.first_mut().ok_or_else(no_source)?;
+    let time;
+    (*first, time) = widened(first, in_joins)?;
+    Ok(time)
+}
+
+/// Widens the `inputs` of a join, and returns the time of a pair. The right rows get theirs from a step: a column from the source would
+/// make each of them change whenever it is read again, and each group with every row.
+fn widen_both(inputs: &mut [LogicalPlan]) -> Result<Expr> {
+    let left = widen_first(inputs, JoinTime::Later)?;
+    let right = &mut inputs[1];
+    if is_lateral(right) || !can_have_step(right) {
+        return Ok(left);
+    }
+    // joins of several tables have one such column for each
+    let name = format!("time of side {}", left.column_refs().len() + 1);
+    if !right.schema().has_column_with_unqualified_name(&name) {
+        *right = with_step_clock(right, &name)?.0;
+    }
+    Ok(later(left, Expr::Column(Column::from_name(name))))
+}
+
+/// The widened `rows` under the name `alias`, and their time.
+fn aliased(rows: &LogicalPlan, alias: &TableReference, in_joins: JoinTime) -> Result<(LogicalPlan, Expr)> {
+    let (mut wider, time) = widened(rows, in_joins)?;
+    if time.try_as_col().is_none() {
+        wider = projected(wider, own_columns(rows).chain([named(&time)]))?;
+    }
+    let column = Column::new(Some(alias.clone()), name_of(&time));
+    Ok((LogicalPlanBuilder::from(wider).alias(alias.clone())?.build()?, Expr::Column(column)))
+}
+
+/// `plan` with a column for the `time` of its input, and that column. `add` adds it, unless an earlier call of the clock has.
+fn with_time_column(
+    plan: &LogicalPlan,
+    time: &Expr,
+    add: impl FnOnce() -> Result<LogicalPlan>,
+) -> Result<(LogicalPlan, Expr)> {
+    let wider = if plan.schema().has_column_with_unqualified_name(name_of(time)) { plan.clone() } else { add()? };
+    let column = Column::from(wider.schema().qualified_field_with_unqualified_name(name_of(time))?);
+    Ok((wider, Expr::Column(column)))
+}
+
+/// The name of the column for `time`.
+fn name_of(time: &Expr) -> &str {
+    time.try_as_col().map_or(JOINED, |column| &column.name)
+}
+
+fn named(time: &Expr) -> Expr {
+    if time.try_as_col().is_some() { time.clone() } else { time.clone().alias(JOINED) }
+}
+
+/// True for the nodes whose results lack the columns of their input.
+fn makes_new_rows(node: &dyn Any) -> bool {
+    node.is::<KeyedCall>() || node.is::<MatchRows>()
+}
+
+/// True if `side` of a join is a LATERAL subquery.
+pub(super) fn is_lateral(side: &LogicalPlan) -> bool {
+    match side {
+        LogicalPlan::SubqueryAlias(alias) => is_lateral(&alias.input),
+        side => matches!(side, LogicalPlan::Subquery(_)),
+    }
+}
+
+/// False if the rows of `plan` depend on those of an outer query, or on the rounds of a recursion around it.
+pub(super) fn can_have_step(plan: &LogicalPlan) -> bool {
+    let is_dependent = |node: &LogicalPlan| {
+        Ok(match node {
+            LogicalPlan::Subquery(_) | LogicalPlan::RecursiveQuery(_) => TreeNodeRecursion::Jump,
+            LogicalPlan::TableScan(scan) if scan.source.is::<WorkTable>() => TreeNodeRecursion::Stop,
+            _ if node.contains_outer_reference() => TreeNodeRecursion::Stop,
+            _ => TreeNodeRecursion::Continue,
+        })
+    };
+    plan.apply(is_dependent).is_ok_and(|walk| walk != TreeNodeRecursion::Stop)
+}
+
+/// `plan` with the time from a step as the column `name`, and that column.
+pub(super) fn with_step_clock(plan: &LogicalPlan, name: &str) -> Result<(LogicalPlan, Expr)> {
+    let rows = projected(plan.clone(), own_columns(plan).chain([step_clock().alias(name)]))?;
+    Ok((rows, Expr::Column(Column::from_name(name))))
+}
+
+/// `node` with other `exprs` and `inputs`, and without the columns that it would get from these.
+pub(super) fn rebuilt(node: &LogicalPlan, exprs: Vec<Expr>, inputs: Vec<LogicalPlan>) -> Result<LogicalPlan> {
+    let rows = node.with_new_exprs(exprs, inputs)?.recompute_schema()?;
+    if rows.schema().fields().len() == node.schema().fields().len() {
+        Ok(rows)
+    } else {
+        projected(rows, own_columns(node))
+    }
+}
+
+pub(super) fn inputs_of(plan: &LogicalPlan) -> Vec<LogicalPlan> {
+    plan.inputs().into_iter().cloned().collect()
+}
+
+pub(super) fn own_columns(plan: &LogicalPlan) -> impl Iterator<Item = Expr> + use<> {
+    plan.schema().columns().into_iter().map(Expr::Column)
+}
+
+pub(super) fn projected(rows: LogicalPlan, columns: impl Iterator<Item = Expr>) -> Result<LogicalPlan> {
+    LogicalPlanBuilder::from(rows).project(Vec::from_iter(columns))?.build()
+}
+
+fn no_source() -> DataFusionError {
+    let error =
+        Error::invalid("processing time is the time at which a row was read, and here it is unclear from which table");
+    let help = "write it in a SELECT … FROM table, or declare a column of the table: read_at AS PROCTIME()";
+    to_datafusion(error.help(help))
+}

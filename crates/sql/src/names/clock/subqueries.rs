@@ -1,0 +1,117 @@
+//! The clock where a query meets its subqueries. These become joins, so what compares the two needs the later of their times.
+
+use super::columns::{
+    JoinTime, can_have_step, inputs_of, is_lateral, own_columns, projected, rebuilt, widened, with_step_clock,
+};
+use super::later::later;
+use super::{has_written_call, is_written_call, with_written_calls_replaced};
+use crate::text::types::timestamp_ltz_type;
+use arrow::datatypes::Field;
+use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
+use datafusion_common::{Column, Result};
+use datafusion_expr::Expr;
+use datafusion_expr::expr_rewriter::NamePreserver;
+use datafusion_expr::logical_plan::{Filter, LogicalPlan};
+use datafusion_expr::utils::{conjunction, split_conjunction_owned};
+use highwater_functions::volatile::has_part;
+use highwater_plan::expr::tree::{Tree, rewrite_plan};
+use std::sync::Arc;
+
+/// Rewrites the calls of the clock in correlated conditions, and beside scalar subqueries.
+pub(super) fn include_subqueries(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let mut count = 0;
+    let plan = rewrite_plan(plan, |node| {
+        let rewritten = with_outer_time(node, &format!("time of outer row {}", count + 1))?;
+        count += usize::from(rewritten.transformed);
+        Ok(rewritten)
+    })?;
+    rewrite_plan(plan.data, after_scalar_subqueries).map(|plan| plan.data)
+}
+
+/// Passes the time of the rows of `node`, as the column `name`, to those conditions of its subqueries that read both these rows and the clock.
+fn with_outer_time(node: LogicalPlan, name: &str) -> Result<Transformed<LogicalPlan>> {
+    let field = Arc::new(Field::new(name, timestamp_ltz_type(), true));
+    let outer = Expr::OuterReferenceColumn(field, Column::from_name(name));
+    let correlate = |subquery| correlated_with(subquery, &outer);
+    let rewritten = match &node {
+        LogicalPlan::Filter(_) | LogicalPlan::Projection(_) => node.clone().map_subqueries(correlate)?,
+        LogicalPlan::Join(join) if is_lateral(&join.right) => correlate(join.right.as_ref().clone())?
+            .map_data(|right| node.with_new_exprs(node.expressions(), vec![join.left.as_ref().clone(), right]))?,
+        _ => return Ok(Transformed::no(node)),
+    };
+    let mut inputs = inputs_of(&rewritten.data);
+    let Some(Ok((rows, time))) = rewritten.transformed.then(|| widened(&inputs[0], JoinTime::Later)) else {
+        return Ok(Transformed::no(node));
+    };
+    inputs[0] = projected(rows, own_columns(&inputs[0]).chain([time.alias(name)]))?;
+    rebuilt(&node, rewritten.data.expressions(), inputs).map(Transformed::yes)
+}
+
+/// `subquery`, in whose correlated conditions the clock is at least the `outer` time.
+fn correlated_with(subquery: LogicalPlan, outer: &Expr) -> Result<Transformed<LogicalPlan>> {
+    let at_least_outer = |part: Expr| match is_written_call(&part) {
+        true => Ok(Transformed::yes(later(part, outer.clone()))),
+        false => Ok(Transformed::no(part)),
+    };
+    let is_meant = |part: &Expr| part.contains_outer() && has_written_call(part);
+    let in_filter = |node: LogicalPlan| match node {
+        // it is correlated with rows of its own
+        LogicalPlan::Subquery(_) => Ok(Transformed::new(node, false, TreeNodeRecursion::Jump)),
+        LogicalPlan::Filter(Filter { predicate, input, .. }) => {
+            let predicate = map_conjuncts(predicate, is_meant, |part| Ok(part.transform_up(at_least_outer)?.data))?;
+            predicate.map_data(|predicate| Filter::try_new(predicate, input).map(LogicalPlan::Filter))
+        }
+        _ => Ok(Transformed::no(node)),
+    };
+    let LogicalPlan::Subquery(mut subquery) = subquery else {
+        return subquery.map_children(|aliased| correlated_with(aliased, outer));
+    };
+    let rows = Arc::unwrap_or_clone(subquery.subquery).transform_down(in_filter)?;
+    subquery.subquery = Arc::new(rows.data);
+    subquery.outer_ref_columns.extend(rows.transformed.then(|| outer.clone()));
+    Ok(Transformed::new_transformed(LogicalPlan::Subquery(subquery), rows.transformed))
+}
+
+/// Lets those expressions of `node` that have both a scalar subquery and the clock read it in a step behind the subquery's join.
+fn after_scalar_subqueries(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let is_meant =
+        |expr: &Expr| has_written_call(expr) && has_part(expr, |part| matches!(part, Expr::ScalarSubquery(_)));
+    let applies = matches!(node, LogicalPlan::Filter(_) | LogicalPlan::Projection(_));
+    if !applies || !node.expressions().iter().any(is_meant) || !can_have_step(&node) {
+        return Ok(Transformed::no(node));
+    }
+    let (input, names, mut values) = (node.inputs()[0], NamePreserver::new(&node), Vec::new());
+    let time = Column::from_name("time of subqueries");
+    let mut lifted = |expr: Expr| {
+        let with_columns = expr.transform_up(|part| {
+            if !matches!(part, Expr::ScalarSubquery(_)) {
+                return Ok(Transformed::no(part));
+            }
+            let name = format!("subquery {}", values.len() + 1);
+            values.push(part.alias(&name));
+            Ok(Transformed::yes(Expr::Column(Column::from_name(name))))
+        });
+        with_written_calls_replaced(with_columns?.data, &Expr::Column(time.clone()))
+    };
+    let rewritten = |expr: Expr| Ok(names.save(&expr).restore(map_conjuncts(expr, is_meant, &mut lifted)?.data));
+    let exprs = node.expressions().into_iter().map(rewritten).collect::<Result<Vec<_>>>()?;
+    if values.is_empty() {
+        return Ok(Transformed::no(node));
+    }
+    let (rows, _) = with_step_clock(&projected(input.clone(), own_columns(input).chain(values))?, &time.name)?;
+    rebuilt(&node, exprs, vec![rows]).map(Transformed::yes)
+}
+
+/// `condition` with `rewrite` applied to those of its conjuncts that are `chosen`.
+fn map_conjuncts(
+    condition: Expr,
+    chosen: impl Fn(&Expr) -> bool,
+    mut rewrite: impl FnMut(Expr) -> Result<Expr>,
+) -> Result<Transformed<Expr>> {
+    let parts = split_conjunction_owned(condition.clone());
+    if !parts.iter().any(&chosen) {
+        return Ok(Transformed::no(condition));
+    }
+    let parts = parts.into_iter().map(|part| if chosen(&part) { rewrite(part) } else { Ok(part) });
+    Ok(Transformed::yes(conjunction(parts.collect::<Result<Vec<_>>>()?).unwrap_or(condition)))
+}
