@@ -392,6 +392,23 @@ fn a_past_that_is_gone_is_refused_unless_the_step_may_begin_now() {
 }
 
 #[test]
+fn a_new_ranking_of_changes_under_flinks_time_to_live_takes_the_rows_that_are_not_forgotten() {
+    let mut world = World::new();
+    world.settings = "SET 'table.exec.state.ttl' = '1 h';".to_owned();
+    world.change_users(&[(1, Some((1, 5))), (2, Some((1, 6)))]);
+    let old = "INSERT INTO log SELECT id, age FROM users;";
+    let run = world.start(old, StartOptions::default());
+    wait_for_rows(&run, "source users", 2);
+    run.stop();
+    let oldest = "SELECT 1, id FROM (SELECT id FROM users ORDER BY age DESC LIMIT 1)";
+    let added = format!("{old}{}", keyed("t", oldest));
+    let error = world.start(&added, StartOptions::default()).error().to_string();
+    assert!(error.contains("forgets rows") && !error.contains("keeps no results"), "{error}");
+    world.start(&added, with(|options| options.from_now = true)).stop();
+    assert_eq!(world.tables["t"].rows(), ["1 2"]);
+}
+
+#[test]
 fn a_renamed_table_without_a_key_gets_no_row_twice() {
     let mut world = World::new();
     world.run(COPY, StartOptions::default(), &[(1, 1)]).stop();

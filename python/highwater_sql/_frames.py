@@ -63,7 +63,9 @@ def type_of(name: Any, fields: Iterable[pa.Field]) -> pa.DataType | None:
 
 
 def column_of(name: str, values: Any, wanted: pa.DataType | None) -> pa.Array:
-    if isinstance(values, (list, tuple)):
+    if hasattr(getattr(values, "dtype", None), "pyarrow_dtype"):
+        values = pa.array(values)
+    elif isinstance(values, (list, tuple)):
         values = [None if type(value).__name__ in ("NAType", "NaTType") else value for value in values]
     try:
         is_arrow = isinstance(values, (pa.Array, pa.ChunkedArray))

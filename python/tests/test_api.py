@@ -246,6 +246,8 @@ def test_dictionaries_are_a_map_where_the_query_declares_one():
     rows = [{"tags": {"a": 1}, "at": {"x": 2}}, {"tags": {"b": 3}, "at": None}]
     assert hw.sql(table + "SELECT * FROM t ORDER BY tags['a']", t=rows) == rows
     assert values(hw.sql(table + "SELECT count(tags) FROM t", t=pd.DataFrame([{"tags": {"a": 1}}, {}]))) == [(1,)]
+    backed_by_arrow = pd.Series([[("a", 1)], None], dtype=pd.ArrowDtype(pa.map_(pa.string(), pa.int32())))
+    assert values(hw.sql(table + "SELECT count(tags) FROM t", t=pd.DataFrame({"tags": backed_by_arrow}))) == [(1,)]
 
 
 def test_only_the_tables_in_write_are_written(project):

@@ -84,7 +84,11 @@ pub fn run(extensions: &Extensions) -> Result<()> {
         let answer = catch_unwind(AssertUnwindSafe(|| {
             message.and_then(|(request, frames)| answer(request, &frames, &mut pipeline, extensions))
         }));
-        socket.send(answer.unwrap_or_else(|_| Err(Error::internal("the request has ended in a panic"))))?;
+        let panicked = || {
+            Error::internal("the request has ended in a panic, whose message is on the standard error")
+                .help("this is a bug in Highwater: close the pipeline, and start it again")
+        };
+        socket.send(answer.unwrap_or_else(|_| Err(panicked())))?;
     }
     Ok(())
 }

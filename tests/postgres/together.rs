@@ -373,6 +373,46 @@ fn a_new_snapshot_changes_the_time_of_no_row_but_those_that_differ() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
+fn a_snapshot_for_a_new_column_needs_consent_if_it_hides_the_order_of_changes() {
+    let url = accounts("hidden_order");
+    let folder = folder_with("");
+    let folder = folder.path();
+    let tables = ["a", "a_copy", "total"].map(|name| table(&url, name, "")).concat();
+    let last_changed = format!("{tables} INSERT INTO total SELECT 1, id FROM a ON CONFLICT DO DEDUPLICATE;");
+    define(folder, &last_changed);
+    let mut run = Program::run(folder, "", None);
+    run.until(|_| sql(&url, "SELECT count(*) FROM total") == "1");
+    sql(&url, "UPDATE a SET x = 1 WHERE id = 7");
+    run.until(|_| sql(&url, "SELECT x FROM total") == "7");
+    run.stop();
+    define(folder, &format!("{last_changed} INSERT INTO a_copy SELECT * FROM a;"));
+    let mut run = Program::run(folder, "", None);
+    assert!(!run.wait().success() && run.log().contains("goes by the order or the times"), "{}", run.log());
+    Program::run(folder, "--accept-gap", None).until(|_| are_copied(&url, &["a"]));
+    assert_eq!(sql(&url, "SELECT x FROM total"), "7");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_retraction_without_a_key_has_the_time_of_its_row() {
+    let url = accounts("keyless_times");
+    sql(&url, "ALTER TABLE a REPLICA IDENTITY FULL");
+    let folder = folder_with("");
+    let source = table(&url, "a", "").replace("PRIMARY KEY (id) NOT ENFORCED", "seen AS PROCTIME()");
+    let rows = "(SELECT seen, count(*) AS n FROM a GROUP BY seen)";
+    define(
+        folder.path(),
+        &format!("{source} {} INSERT INTO total SELECT 1, sum(abs(n)) FROM {rows};", table(&url, "total", "")),
+    );
+    let mut run = Program::run(folder.path(), "", None);
+    run.until(|_| sql(&url, "SELECT x FROM total") == "100");
+    run.stop();
+    sql(&url, "DELETE FROM a WHERE id > 10");
+    Program::run(folder.path(), "--workers 2", None).until(|_| sql(&url, "SELECT x FROM total") == "10");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
 fn a_publication_that_all_tables_name_is_created_for_all_and_an_owner_gets_all_statements_at_once() {
     let url = accounts("published_together");
     let folder = folder_with("");

@@ -7,7 +7,7 @@ CREATE TABLE clicks (uid BIGINT, page BIGINT, ts TIMESTAMP(3))
 WITH ('connector' = 'kafka', 'topic' = 'clicks', 'properties.bootstrap.servers' = '127.0.0.1:1', 'format' = 'json');
 CREATE TABLE pages (no BIGINT)
 WITH ('connector' = 'kafka', 'topic' = 'pages', 'properties.bootstrap.servers' = '127.0.0.1:1', 'format' = 'json');
-CREATE TABLE stock (item BIGINT, second AS CAST(extract(second FROM now()) AS INT))
+CREATE TABLE stock (item BIGINT, second AS CAST(extract(second FROM now()) AS INT), sum AS item + extract(second FROM now()))
 WITH ('connector' = 'kafka', 'topic' = 'stock', 'properties.bootstrap.servers' = '127.0.0.1:1', 'format' = 'debezium-json');
 
 CREATE MATERIALIZED VIEW past AS
@@ -21,6 +21,15 @@ CREATE MATERIALIZED VIEW by_subquery AS
 SELECT id FROM users WHERE (SELECT max(ts) FROM clicks WHERE uid = id) <= localtimestamp;
 CREATE MATERIALIZED VIEW by_lateral AS
 SELECT id FROM users, LATERAL (SELECT ts FROM clicks WHERE uid = id) AS c WHERE c.ts <= localtimestamp;
+CREATE MATERIALIZED VIEW on_lateral AS
+SELECT id, page FROM users LEFT JOIN LATERAL (SELECT page, ts FROM clicks WHERE uid = id) AS c ON c.ts <= localtimestamp;
+CREATE MATERIALIZED VIEW by_column AS
+SELECT id FROM (SELECT id, (SELECT max(ts) FROM clicks WHERE uid = id) AS last FROM users) WHERE last <= localtimestamp;
+CREATE MATERIALIZED VIEW read_before AS
+SELECT page FROM users JOIN (SELECT *, PROCTIME() AS read FROM clicks) ON id = uid WHERE read <= now();
+CREATE MATERIALIZED VIEW both_times AS
+SELECT CAST(extract(second FROM now()) AS INT) AS joined, CAST(extract(second FROM PROCTIME()) AS INT) AS read
+FROM (SELECT id FROM users FULL JOIN clicks ON id = uid JOIN pages ON no = page);
 CREATE MATERIALIZED VIEW named AS
 SELECT page, name, CAST(extract(second FROM now()) AS INT) AS joined, CAST(extract(second FROM PROCTIME()) AS INT) AS read
 FROM clicks JOIN users ON id = uid;
@@ -30,6 +39,7 @@ CREATE MATERIALIZED VIEW of_three AS
 SELECT no, CAST(extract(second FROM now()) AS INT) FROM users, pages, clicks WHERE id = uid AND no = page;
 CREATE MATERIALIZED VIEW names AS SELECT name, CAST(extract(second FROM now()) AS INT) FROM (SELECT DISTINCT name FROM users);
 CREATE MATERIALIZED VIEW items AS SELECT item, second FROM stock;
+CREATE MATERIALIZED VIEW sums AS SELECT CAST(sum AS INT) FROM stock;
 
 TEST 'the left row waits for its partner';
 
@@ -45,6 +55,10 @@ ASSERT VIEW active IS VALUES (1);
 ASSERT VIEW known IS VALUES (7);
 ASSERT VIEW by_subquery IS VALUES (1);
 ASSERT VIEW by_lateral IS VALUES (1);
+ASSERT VIEW on_lateral IS VALUES (1, 7), (2, NULL);
+ASSERT VIEW by_column IS VALUES (1);
+ASSERT VIEW read_before IS VALUES (7), (8);
+ASSERT VIEW both_times IS VALUES (30, 20);
 ASSERT VIEW either IS VALUES (1, 7, 20), (2, 8, 20), (NULL, 9, 20);
 ASSERT VIEW of_three IS VALUES (7, 30);
 
@@ -77,3 +91,7 @@ INSERT INTO stock VALUES (1);
 ADVANCE TIME TO TIMESTAMP '2026-01-01 00:00:30';
 DELETE FROM stock VALUES (1), (2);
 ASSERT VIEW items IS VALUES (1, 20);
+INSERT INTO stock VALUES (100);
+ADVANCE TIME TO TIMESTAMP '2026-01-01 00:00:40';
+DELETE FROM stock VALUES (100);
+ASSERT VIEW sums IS VALUES (21);

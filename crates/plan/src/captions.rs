@@ -94,7 +94,7 @@ impl Plan {
             Action::Consolidate => "net changes".to_owned(),
             Action::CollectionInput(_) => "rows kept as state".to_owned(),
             Action::OfTouchedKeys => "changes of keys with new rows".to_owned(),
-            Action::MatchRetractions { .. } => "rows that deletions are matched with".to_owned(),
+            Action::MatchRetractions(_) => "rows that deletions are matched with".to_owned(),
             Action::Round => "rows of the previous round".to_owned(),
             Action::DeadLetters => "bad records".to_owned(),
             Action::KeptResults(spec) => format!("kept results of {}", spec.call),

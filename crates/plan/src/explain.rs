@@ -176,7 +176,7 @@ impl Plan {
             Action::EmitAtEnd | Action::Consolidate => Vec::new(),
             Action::EmitOnClose(_) => vec!["rows that are there when their window closes".into()],
             Action::OfTouchedKeys => vec!["changes of keys that had input in the epoch, not of forgotten ones".into()],
-            Action::MatchRetractions { .. } => vec!["a retraction takes the oldest row with its values".into()],
+            Action::MatchRetractions(_) => vec!["a retraction takes the oldest row with its values".into()],
             Action::Round => vec!["the rows of the round before".into()],
             Action::Recurse { distinct: true, .. } => {
                 vec!["each row once, round by round until there are no new ones".into()]
@@ -302,7 +302,7 @@ impl Plan {
             Action::View(_) => self.held_text(id),
             Action::EmitOnClose(_) | Action::AssignSessions(_) => self.window_bound(id),
             Action::Upsert { .. } => "by keys".into(),
-            Action::MatchRetractions { .. } => "rows that are not retracted".into(),
+            Action::MatchRetractions(_) => "rows that are not retracted".into(),
             Action::Top(top) => match (top.keys.is_empty(), top.kept()) {
                 (true, 1) => "1 row".into(),
                 (true, kept) => format!("{kept} rows"),
@@ -601,7 +601,7 @@ fn kind(action: &Action) -> &'static str {
         Action::Round => "round",
         Action::Recurse { .. } => "recurse",
         Action::Upsert { .. } => "upsert",
-        Action::MatchRetractions { .. } => "match retractions",
+        Action::MatchRetractions(_) => "match retractions",
         Action::NetChanges(_) => "settle",
         Action::Join(_) => "join",
         Action::Lookup(_) => "lookup",

@@ -107,7 +107,7 @@ pub(crate) fn action(step: &Step, out: &mut impl Write) -> fmt::Result {
         Action::EmitOnClose(windows) => writeln!(out, "  closing {windows:?}"),
         Action::Consolidate => writeln!(out, "  consolidate"),
         Action::OfTouchedKeys => writeln!(out, "  of touched keys"),
-        Action::MatchRetractions { .. } => writeln!(out, "  match retractions"),
+        Action::MatchRetractions(_) => writeln!(out, "  match retractions"),
         Action::Round => writeln!(out, "  round"),
         Action::Recurse { round, distinct } => writeln!(out, "  recurse {round} distinct {distinct}"),
         Action::Reduce(reduce_spec) => {

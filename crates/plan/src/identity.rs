@@ -240,7 +240,7 @@ pub(crate) fn has_state(action: &Action) -> bool {
         | Action::CurrentWatermark
         | Action::CollectionInput(_)
         | Action::Upsert { .. }
-        | Action::MatchRetractions { .. }
+        | Action::MatchRetractions(_)
         | Action::EmitAtEnd
         | Action::EmitOnClose(_) => true,
         // it keeps no rows, but stored checkpoints list it, and would not be accepted without `--allow-dropped-state`

@@ -20,7 +20,7 @@ pub fn net_changes_for(steps: &[Step], id: StepId, sink: &dyn Sink, primary: &[u
     };
     // the changes of a key go through the workers of their arguments or values, and may overtake each other
     let is_reordered = crate::upstream(steps, id, crate::stateless_inputs)
-        .any(|before| matches!(steps[before].action, Action::KeptResults(_) | Action::MatchRetractions { .. }));
+        .any(|before| matches!(steps[before].action, Action::KeptResults(_) | Action::MatchRetractions(_)));
     let mode = match sink.changes() {
         _ if steps[id].emit != Emit::Updating || primary.is_empty() => None,
         Changes::All if is_reordered => Some(ChangeMode::Changes),
@@ -147,7 +147,7 @@ fn unique_keys(steps: &[Step], id: StepId) -> Vec<Key> {
         Action::Upsert { key, .. } => all(key),
         Action::NetChanges(_) | Action::CollectionInput(_) | Action::Consolidate | Action::EmitAtEnd => of_input(),
         Action::OfTouchedKeys | Action::KeptResults(_) => of_input(),
-        Action::ProcessingTime | Action::MatchRetractions { .. } => of_input(),
+        Action::ProcessingTime | Action::MatchRetractions(_) => of_input(),
         // a row may lie in several windows
         Action::EmitOnClose(_) => Vec::new(),
         Action::Reduce(reduce_spec) => match reduce_spec.reduction {
@@ -274,7 +274,7 @@ fn drops_keys_itself(steps: &[Step], id: StepId) -> Option<StepId> {
         Action::Transform(stages) if stages.iter().any(drops) => Some(id),
         Action::Source(_)
         | Action::Upsert { .. }
-        | Action::MatchRetractions { .. }
+        | Action::MatchRetractions(_)
         | Action::Reduce(_)
         | Action::Join(_)
         | Action::Recurse { .. } => Some(id),
@@ -295,7 +295,7 @@ pub fn retraction_origin(steps: &[Step], id: StepId) -> StepId {
         | Action::Union
         | Action::NetChanges(_)
         | Action::Upsert { .. }
-        | Action::MatchRetractions { .. }
+        | Action::MatchRetractions(_)
         | Action::ProcessingTime
         | Action::Consolidate
         | Action::OfTouchedKeys
@@ -394,10 +394,7 @@ impl Plan {
             }
             Step {
                 action:
-                    Action::OfTouchedKeys
-                    | Action::KeptResults(_)
-                    | Action::ProcessingTime
-                    | Action::MatchRetractions { .. },
+                    Action::OfTouchedKeys | Action::KeptResults(_) | Action::ProcessingTime | Action::MatchRetractions(_),
                 inputs,
                 ..
             } => self.sources_of_groups(inputs[0].from),

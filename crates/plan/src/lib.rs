@@ -356,12 +356,9 @@ pub enum Action {
         /// True if every row of a key in an epoch makes a change, not only the last one.
         every: bool,
     },
-    /// Replaces each retraction by that of the oldest row with its values, and drops it if there is none. The values are the first
-    /// columns, by which the input is partitioned. The others tell when a change was read, so a retraction comes with its own.
-    MatchRetractions {
-        /// True if the last column is the position of a change, false if it is the processing time.
-        by_position: bool,
-    },
+    /// Replaces each retraction by that of the oldest row with its values. The values are the first columns, by which the input is
+    /// partitioned. The others tell when a change was read, so a retraction comes with its own.
+    MatchRetractions(RetractionMatching),
     /// Consolidates the changes of each epoch by key, which the input is partitioned by.
     NetChanges(NetChangesStep),
     /// The rows of all inputs.
@@ -384,6 +381,17 @@ impl Action {
             _ => false,
         }
     }
+}
+
+/// What an [`Action::MatchRetractions`] is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RetractionMatching {
+    /// The positions of a change stream without a key, which are the last column. A retraction without a row is dropped.
+    Positions,
+    /// The processing times of such a stream. A retraction without a row passes, as it does in a query without the clock.
+    TimesOfSource,
+    /// The times that an [`Action::ProcessingTime`] has added. A retraction without a row is dropped.
+    TimesOfStep,
 }
 
 /// A source table.
@@ -418,9 +426,14 @@ pub struct SourceStep {
 }
 
 impl SourceStep {
+    /// The index by which its expressions read the processing time: that after the columns of the source.
+    pub fn clock_column(&self) -> usize {
+        self.source.schema().fields().len()
+    }
+
     /// The columns that are the same whenever a row is read: they depend neither on the time of a change, nor on the clock, nor on the position.
     pub fn value_columns(&self) -> Vec<usize> {
-        let (times, clock) = (self.source.change_time_columns(), self.source.schema().fields().len());
+        let (times, clock) = (self.source.change_time_columns(), self.clock_column());
         let is_value = |column: &usize| {
             let mut inputs = Vec::new();
             self.columns[*column].collect_columns(&mut inputs);

@@ -23,8 +23,8 @@ pub struct PresentRows {
     /// Those that are compared, all nullable: a frame may leave out the ones that no query reads.
     columns: SchemaRef,
     coder: Coder,
-    /// By normal form: the rows as they were fed, since a retraction has to have their very bits.
-    rows: HashMap<Encoded, Vec<Encoded>>,
+    /// By normal form: the forms in which rows were fed, each with their number, since a retraction has to have their very bits.
+    rows: HashMap<Encoded, Vec<(Encoded, usize)>>,
 }
 
 impl PresentRows {
@@ -41,7 +41,11 @@ impl PresentRows {
     /// Adds the rows of `frame`.
     pub fn add(&mut self, frame: &Batch) -> Result<()> {
         for (normal, as_fed) in self.encoded(frame)? {
-            self.rows.entry(normal).or_default().push(as_fed);
+            let forms = self.rows.entry(normal).or_default();
+            match forms.iter_mut().find(|(form, _)| *form == as_fed) {
+                Some((_, count)) => *count += 1,
+                None => forms.push((as_fed, 1)),
+            }
         }
         Ok(())
     }
@@ -53,7 +57,7 @@ impl PresentRows {
         for (number, (normal, _)) in given.iter().enumerate() {
             let count = counts.entry(normal).or_default();
             *count += 1;
-            if self.rows.get(normal).is_none_or(|equal| equal.len() < *count) {
+            if self.rows.get(normal).is_none_or(|forms| forms.iter().map(|(_, fed)| fed).sum::<usize>() < *count) {
                 return Err(Error::data(format!(
                     "row {number} of the frame cannot be deleted: the table has no such row"
                 ))
@@ -63,9 +67,12 @@ impl PresentRows {
         let mut removed = Vec::new();
         for (normal, as_given) in given {
             let Entry::Occupied(mut entry) = self.rows.entry(normal) else { continue };
-            let equal = entry.get_mut();
-            removed.push(equal.swap_remove(equal.iter().position(|as_fed| *as_fed == as_given).unwrap_or(0)));
-            if equal.is_empty() {
+            let forms = entry.get_mut();
+            let place = forms.iter().position(|(form, _)| *form == as_given).unwrap_or(0);
+            removed.push(forms[place].0.clone());
+            forms[place].1 -= 1;
+            forms.retain(|(_, count)| *count > 0);
+            if forms.is_empty() {
                 entry.remove();
             }
         }

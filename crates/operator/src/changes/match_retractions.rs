@@ -1,6 +1,6 @@
 //! Gives each retraction the position and the times of the row that it retracts: the oldest one with its values.
 //!
-//! A retraction without such a row is dropped, as in a stream that is read from its middle. State: the rows that are present. A delta has
+//! A stream that is read from its middle has retractions without such a row. State: the rows that are present. A delta has
 //! the changes since the last one.
 
 use super::changelog::ChangelogState;
@@ -16,6 +16,7 @@ use highwater_core::batch::{Batch, batch_of, from_arrow, with_types, with_weight
 use highwater_core::error::Result;
 use highwater_core::state::Delta;
 use highwater_core::time::{Epoch, Watermark};
+use highwater_plan::RetractionMatching;
 use highwater_plan::operator::{Operator, Output};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,8 +30,8 @@ pub struct MatchRetractions {
     values: Coder,
     /// Encodes the stamp backwards, so that older ones are less.
     stamps: Coder,
-    /// None if the stamps tell the order within an epoch.
-    order: Option<ChangeOrder>,
+    matching: RetractionMatching,
+    order: ChangeOrder,
     /// Changes of the open epoch.
     arrived: Vec<Batch>,
     /// The stamps of the rows with the same values, oldest first.
@@ -39,13 +40,14 @@ pub struct MatchRetractions {
 }
 
 impl MatchRetractions {
-    /// Makes the operator for changes with the columns of `schema`, followed by the weight. So many are `values`. It applies the changes
-    /// of an epoch in `order`, or else by their stamps.
-    pub fn new(schema: &SchemaRef, values: usize, order: Option<ChangeOrder>) -> Result<Self> {
+    /// Makes the operator for changes with the columns of `schema`, followed by the weight. So many are `values`. Changes without
+    /// positions are applied in `order`.
+    pub fn new(schema: &SchemaRef, values: usize, matching: RetractionMatching, order: ChangeOrder) -> Result<Self> {
         Ok(MatchRetractions {
             changelog: ChangelogState::new(with_weight(schema), (0..values).collect()),
             values: Coder::new(schema, (0..values).collect())?,
             stamps: Coder::new(schema, (values..schema.fields().len()).rev().collect())?,
+            matching,
             order,
             arrived: Vec::new(),
             rows: FastMap::default(),
@@ -53,12 +55,11 @@ impl MatchRetractions {
         })
     }
 
-    /// Applies `changes` in the order of their stamps. Returns those that had an effect.
-    fn apply(&mut self, changes: &Batch) -> Result<Vec<Change>> {
+    /// Applies `changes` in the order of their stamps. Adds those that had an effect to `applied`, and the others to `unknown`.
+    fn apply(&mut self, changes: &Batch, applied: &mut Vec<Change>, unknown: &mut Vec<Change>) -> Result<()> {
         let (values, stamps, weights) = (self.values.encode(changes)?, self.stamps.encode(changes)?, weights(changes));
         let mut order: Vec<usize> = (0..changes.num_rows()).collect();
         order.sort_by_key(|row| stamps.row(*row));
-        let mut applied = Vec::with_capacity(order.len());
         for row in order {
             let (values, copies) = (values.row(row), weights[row].unsigned_abs() as usize);
             if weights[row] > 0 {
@@ -66,16 +67,20 @@ impl MatchRetractions {
                 equal.extend(std::iter::repeat_n(stamps.row(row).into(), copies));
                 self.count += copies;
                 applied.push((values.into(), stamps.row(row).into(), weights[row]));
-            } else if let Some(equal) = self.rows.get_mut(values) {
-                let copies = copies.min(equal.len());
-                applied.extend(equal.drain(..copies).map(|oldest| (values.into(), oldest, -1)));
-                self.count -= copies;
+                continue;
+            }
+            let mut found = 0;
+            if let Some(equal) = self.rows.get_mut(values) {
+                found = copies.min(equal.len());
+                applied.extend(equal.drain(..found).map(|oldest| (values.into(), oldest, -1)));
+                self.count -= found;
                 if equal.is_empty() {
                     self.rows.remove(values);
                 }
             }
+            unknown.extend((found..copies).map(|_| (values.into(), stamps.row(row).into(), -1)));
         }
-        Ok(applied)
+        Ok(())
     }
 
     fn batch(&self, changes: &[Change]) -> Result<Batch> {
@@ -104,16 +109,17 @@ impl Operator for MatchRetractions {
             return Ok(());
         }
         let (arrived, schema) = (std::mem::take(&mut self.arrived), Arc::clone(self.changelog.schema()));
-        let parts = match self.order {
-            Some(order) => order.arrange(&arrived, &schema)?,
-            None => vec![concat_batches(&schema, &arrived).map_err(from_arrow)?],
+        let parts = match self.matching {
+            RetractionMatching::TimesOfStep => self.order.arrange(&arrived, &schema)?,
+            _ => vec![concat_batches(&schema, &arrived).map_err(from_arrow)?],
         };
-        let mut applied = Vec::new();
-        for part in &parts {
-            applied.extend(self.apply(part)?);
-        }
+        let (mut applied, mut unknown) = (Vec::new(), Vec::new());
+        parts.iter().try_for_each(|part| self.apply(part, &mut applied, &mut unknown))?;
         let changes = consolidated(&[self.batch(&applied)?], &schema)?;
         self.changelog.note(&changes);
+        if self.matching == RetractionMatching::TimesOfSource {
+            push_sliced(self.batch(&unknown)?, out);
+        }
         push_sliced(with_unit_weights(changes)?, out);
         Ok(())
     }
@@ -133,7 +139,7 @@ impl Operator for MatchRetractions {
     fn restored(&mut self, _: Watermark) -> Result<()> {
         let rows = self.changelog.restored()?;
         self.changelog.take_restored();
-        self.apply(&rows).map(drop)
+        self.apply(&rows, &mut Vec::new(), &mut Vec::new())
     }
 
     fn emit_results(&mut self, out: &mut Output) -> Result<()> {

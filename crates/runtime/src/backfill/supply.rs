@@ -7,7 +7,8 @@ use highwater_core::error::{Error, ErrorKind, Result};
 use highwater_core::time::Watermark;
 use highwater_plan::copies::source_of;
 use highwater_plan::{
-    Action, Emit, Grouping, Plan, Position, PresentEpochs, SourceStep, Step, StepId, Transform, upstream,
+    Action, Emit, Grouping, JoinScope, Plan, Position, PresentEpochs, SourceStep, Step, StepId, Transform,
+    stateless_inputs, upstream,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use tracing::debug;
@@ -163,14 +164,20 @@ impl Suppliers<'_> {
         }
     }
 
-    /// True if `output` depends on the order in which the rows of `table` have come, or on their times.
+    /// True if `output` depends on the order in which the rows of `table` have come, on their times, or on each of their versions.
     pub(super) fn reads_arrival(&self, output: StepId, table: StepId) -> bool {
         let Some(source) = source_of(self.plan, table) else { return false };
         let others = [source.value_columns(), self.columns_lacking_in(table)].concat();
         let arrival = (0..self.plan.steps[table].schema.fields().len()).filter(|column| !others.contains(column));
-        upstream(&self.plan.steps, output, |step| &step.inputs).map(|id| &self.plan.steps[id]).any(|reader| {
-            reader.inputs.iter().any(|input| input.from == table)
-                && arrival.clone().any(|column| reads_column(reader, column))
+        let steps = &self.plan.steps;
+        upstream(steps, output, |step| &step.inputs).map(|id| &steps[id]).any(|reader| match &reader.action {
+            Action::Join(join) if matches!(join.scope, JoinScope::AsOf(_)) => {
+                upstream(steps, reader.inputs[1].from, stateless_inputs).any(|before| before == table)
+            }
+            _ => {
+                reader.inputs.iter().any(|input| input.from == table)
+                    && arrival.clone().any(|column| reads_column(reader, column))
+            }
         })
     }
 
@@ -205,14 +212,13 @@ impl Suppliers<'_> {
             Action::DeadLetters | Action::LateRows { .. } => Supply::Nothing,
             // the state before it no longer has the rows of the results that it has left alone
             Action::OfTouchedKeys if !self.is_behind_empty_state(step.inputs[0].from) => {
-                Supply::gone(format!("step \"{}\" keeps no results", step.name))
+                Supply::gone(forgets_rows(step))
             }
             _ if !holds_rows(step) || self.empty.contains(&id) => Supply::Passed,
-            Action::Upsert { .. } | Action::Aggregate(_) | Action::Top(_) | Action::MatchRetractions { .. }
+            Action::Upsert { .. } | Action::Aggregate(_) | Action::Top(_) | Action::MatchRetractions(_)
                 if step.forgets() && has_results_in_state(step) =>
             {
-                let reason = format!("step \"{}\" forgets rows, under 'table.exec.state.ttl'", step.name);
-                Supply::PartOfState(Gone { reason, is_gap: false })
+                Supply::PartOfState(Gone { reason: forgets_rows(step), is_gap: false })
             }
             Action::Upsert { every, .. } => self.of_newest_rows(id, *every)?,
             _ if has_results_in_state(step) => Supply::State,
@@ -336,6 +342,10 @@ impl Suppliers<'_> {
     }
 }
 
+fn forgets_rows(step: &Step) -> String {
+    format!("step \"{}\" forgets rows, under 'table.exec.state.ttl'", step.name)
+}
+
 /// True if `step` may read `column` of its input.
 fn reads_column(step: &Step, column: usize) -> bool {
     let Action::Transform(stages) = &step.action else { return true };
@@ -360,7 +370,7 @@ fn end_of(split: &SplitState) -> u64 {
 /// True if `step` can emit all rows that it has emitted and not retracted.
 pub(super) fn has_results_in_state(step: &Step) -> bool {
     match &step.action {
-        Action::Upsert { .. } | Action::Top(_) | Action::MatchRetractions { .. } => true,
+        Action::Upsert { .. } | Action::Top(_) | Action::MatchRetractions(_) => true,
         // the state has no results of calls; and as it only appends, forgotten keys can be computed again
         Action::Aggregate(spec) if step.keeps_distinct_keys() => spec.calls.is_empty() && !step.forgets(),
         Action::Aggregate(spec) => {

@@ -19,8 +19,8 @@ pub struct Comparison {
     pub dropped: Vec<String>,
     /// Steps that keep rows, each with the columns that those rows lack.
     pub(crate) null_columns: Vec<(String, Vec<String>)>,
-    /// True if some state is dropped because its rows lack a NOT NULL column.
-    lacks_columns: bool,
+    /// The ways on if state is dropped.
+    advice: &'static str,
     /// The entries of `dropped` about failing rows whose retractions would not match them.
     unmatched_retractions: Vec<String>,
     changed_inputs: Vec<ChangedInput>,
@@ -41,7 +41,8 @@ impl Comparison {
             known.flat_map(|output| upstream(&plan.steps, output, |step| &step.inputs)).collect();
         let mut matches =
             match_steps_preferring(&manifest.steps, &identities, |identity| established.contains(&identity.step));
-        let (mut dropped, mut null_columns, mut lacks_columns) = (Vec::new(), Vec::new(), false);
+        let (mut dropped, mut null_columns) = (Vec::new(), Vec::new());
+        let mut advice = "change the definition back, or say --allow-dropped-state";
         for Match { step, takes, verdict } in &mut matches {
             let planned = identities.iter().find(|identity| identity.name == *step);
             let stored = manifest.steps.iter().find(|state| state.name == *takes.as_ref().unwrap_or(step));
@@ -67,8 +68,13 @@ impl Comparison {
                 Verdict::Changed if lacks_only_positions => {
                     dropped.push(format!("step \"{step}\", which lacks the order of arrival that a query now needs,"));
                 }
+                Verdict::Changed if planned.is_some_and(|planned| has_clock(plan, planned.step, &unread(false))) => {
+                    advice = "in place of now(), read a column of the table: read_at AS PROCTIME(); or read the input again with --reprocess";
+                    dropped.push(format!("step \"{step}\", which lacks the times at which its rows were read,"));
+                }
                 Verdict::Changed if !unread(false).is_empty() => {
-                    lacks_columns = true;
+                    advice =
+                        "declare columns that no query has read before without NOT NULL, or say --allow-dropped-state";
                     dropped
                         .push(format!("step \"{step}\", which lacks NOT NULL columns ({})", unread(false).join(", ")));
                 }
@@ -91,7 +97,7 @@ impl Comparison {
             matches,
             dropped,
             null_columns,
-            lacks_columns,
+            advice,
             unmatched_retractions,
             changed_inputs,
             is_same_plan,
@@ -129,10 +135,7 @@ impl Comparison {
         }
         let error =
             format!("the definition has changed since checkpoint {epoch}: the state of {dropped} would be dropped");
-        Some(Error::invalid(error).help(match self.lacks_columns {
-            true => "declare columns that no query has read before without NOT NULL, or say --allow-dropped-state",
-            false => "change the definition back, or say --allow-dropped-state",
-        }))
+        Some(Error::invalid(error).help(self.advice))
     }
 
     /// Logs the verdicts.
@@ -175,6 +178,13 @@ impl Comparison {
 fn source_of_newest_rows(plan: &Plan, id: StepId) -> Option<&SourceStep> {
     let is_enough = matches!(plan.steps[id].action, Action::Upsert { every: false, .. });
     copies::source_of(plan, id).filter(|_| is_enough)
+}
+
+/// True if one of these `columns` of step `id`, which keeps the newest rows of a table, is the processing time.
+fn has_clock(plan: &Plan, id: StepId, columns: &[String]) -> bool {
+    let Some(source) = copies::source_of(plan, id) else { return false };
+    let mut read = columns.iter().filter_map(|name| source.columns.get(plan.steps[id].schema.index_of(name).ok()?));
+    read.any(|value| value.as_column() == Some(source.clock_column()))
 }
 
 /// Describes the steps in which `plan` would treat the retraction of a failing row otherwise than the row was treated.

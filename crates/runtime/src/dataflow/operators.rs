@@ -136,7 +136,7 @@ fn order_of_changes(plan: &Plan, id: StepId) -> ChangeOrder {
     let retracts_only_older_rows = before.all(|id| match &plan.steps[id].action {
         action if keeps_order(action) => true,
         Action::Upsert { every, .. } => !every,
-        Action::Aggregate(_) | Action::Top(_) | Action::OfTouchedKeys | Action::MatchRetractions { .. } => true,
+        Action::Aggregate(_) | Action::Top(_) | Action::OfTouchedKeys | Action::MatchRetractions(_) => true,
         Action::Join(spec) if spec.scope == JoinScope::Remembered => true,
         _ => plan.steps[id].emit != Emit::Updating,
     });
@@ -300,10 +300,9 @@ fn plain_operator(plan: &Plan, id: StepId, worker: usize, workers: usize) -> Res
             let upsert = upsert.with_only_keys(copies::keeps_only_keys(plan, id));
             one(Box::new(upsert.with_repeats(is_forgotten_later(plan, id))), schema)
         }
-        Action::MatchRetractions { by_position } => {
+        Action::MatchRetractions(matching) => {
             let order = if step.forgets() { order_of_changes(plan, step.inputs[0].from) } else { ChangeOrder::Net };
-            let order = (!by_position).then_some(order);
-            one(Box::new(MatchRetractions::new(&step.schema, routed_by(step).len(), order)?), input(0))
+            one(Box::new(MatchRetractions::new(&step.schema, routed_by(step).len(), *matching, order)?), input(0))
         }
         Action::NetChanges(spec) => one(Box::new(NetChanges::new(spec, &step.schema)?), input(0)),
         Action::Reduce(spec) if let Some(ranking) = UpdatingTop::ranking_of(spec, &rows(0)) => {

@@ -242,7 +242,7 @@ fn access(plan: &Plan, step: &Step) -> Option<Access> {
         | Action::Reduce(_)
         | Action::Earliest(_)
         | Action::Upsert { .. }
-        | Action::MatchRetractions { .. } => Access::Keyed { timer: None },
+        | Action::MatchRetractions(_) => Access::Keyed { timer: None },
         Action::KeptResults(_) => Access::Keyed { timer: None },
         Action::Keyed(_) => Access::Keyed { timer: Some(Timer::AfterKey) },
         Action::OverTime(spec) => {

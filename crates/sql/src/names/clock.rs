@@ -19,6 +19,7 @@ use datafusion_expr::{
     ColumnarValue, Expr, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 use highwater_functions::volatile::has_part;
+use highwater_plan::Revision;
 use highwater_plan::expr::tree::Tree;
 use sqlparser::ast::{self, CastKind, FunctionArguments, Ident, Spanned, VisitMut, Visitor, VisitorMut};
 use sqlparser::tokenizer::Span;
@@ -31,23 +32,26 @@ pub(crate) use later::left_time;
 /// The extra column, after those of a table, that holds the processing time.
 pub(crate) const CLOCK: &str = "wall clock";
 
-/// The names of the hidden functions, after the prefix that hides them.
-const PROCTIME: &str = "CLOCK";
-const NOW: &str = "NOW";
+/// The names of the hidden functions, after the prefix that hides them. They are in the names of columns, and so in stored state.
+const NOW: &str = "CLOCK";
+const PROCTIME: &str = "PROCTIME";
 
 /// Replaces the functions in `tree` by calls of the hidden ones.
-pub(crate) fn replace_clock_calls(tree: &mut impl VisitMut) {
-    let _ = walk_mut(tree, &mut Calls);
+pub(crate) fn replace_clock_calls(tree: &mut impl VisitMut, revision: Revision) {
+    let _ = walk_mut(tree, &mut Calls { proctime: if revision < Revision::Third { NOW } else { PROCTIME } });
 }
 
-struct Calls;
+struct Calls {
+    /// The hidden function for `PROCTIME()`.
+    proctime: &'static str,
+}
 
 impl VisitorMut for Calls {
     type Break = ();
 
     fn post_visit_expr(&mut self, expr: &mut ast::Expr) -> ControlFlow<()> {
         if let ast::Expr::Function(function) = &*expr
-            && let Some(value) = value_of(function)
+            && let Some(value) = value_of(function, self.proctime)
         {
             *expr = value;
         }
@@ -55,7 +59,7 @@ impl VisitorMut for Calls {
     }
 }
 
-fn value_of(function: &ast::Function) -> Option<ast::Expr> {
+fn value_of(function: &ast::Function, proctime: &str) -> Option<ast::Expr> {
     let bare = match &function.args {
         FunctionArguments::None => true,
         FunctionArguments::List(list) => list.args.is_empty(),
@@ -68,7 +72,7 @@ fn value_of(function: &ast::Function) -> Option<ast::Expr> {
     let timestamp = ast::DataType::Timestamp(None, ast::TimezoneInfo::None);
     Some(match name.as_str() {
         _ if !bare => return None,
-        "proctime" => call(PROCTIME, Vec::new(), span),
+        "proctime" => call(proctime, Vec::new(), span),
         "now" | "current_timestamp" | "current_row_timestamp" => now(),
         "localtimestamp" => local(&[timestamp]),
         "current_date" | "today" => local(&[timestamp, ast::DataType::Date]),
@@ -123,7 +127,7 @@ impl Visitor for Reads {
     type Break = ();
 
     fn pre_visit_expr(&mut self, expr: &ast::Expr) -> ControlFlow<()> {
-        self.clock |= matches!(expr, ast::Expr::Function(function) if value_of(function).is_some());
+        self.clock |= matches!(expr, ast::Expr::Function(function) if value_of(function, PROCTIME).is_some());
         self.column |= matches!(expr, ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_));
         ControlFlow::Continue(())
     }

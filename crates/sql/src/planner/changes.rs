@@ -9,8 +9,8 @@ use arrow::datatypes::{Schema, SchemaRef};
 use highwater_connector::{self as connector, Changes, Gives, Sink};
 use highwater_core::error::{Error, Result};
 use highwater_plan::{
-    Action, ChangeMode, Emit, ExpressionErrors, Input, NetChangesStep, Revision, Route, Step, StepId, WindowBounds,
-    net_changes_for,
+    Action, ChangeMode, Emit, ExpressionErrors, Input, NetChangesStep, RetractionMatching, Revision, Route, Step,
+    StepId, WindowBounds, net_changes_for,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -67,28 +67,42 @@ impl Planner<'_> {
         let Action::Source(source) = &self.steps[stream.base].action else { return Ok(()) };
         let (table, of_source) = (source.table.clone(), source.value_columns());
         let read: BTreeSet<usize> = stream.row_places().into_iter().chain(stream.expiry_column()).collect();
-        let (values, times): (Vec<usize>, Vec<usize>) =
+        let (mut values, times): (Vec<usize>, Vec<usize>) =
             read.into_iter().partition(|row| of_source.contains(row) || self.settings.revision() < Revision::Third);
-        if stream.emit != Emit::Updating || (times.is_empty() && self.window_options.carry == Carry::Nothing) {
+        let needs_positions = self.window_options.carry != Carry::Nothing;
+        if stream.emit != Emit::Updating || (times.is_empty() && !needs_positions) {
             return Ok(());
         }
         if !source.positions {
             self.demand(Demand::Read(table_of_source(&table).to_owned(), Carry::Rows));
             return Ok(());
         }
-        if !times.is_empty() {
+        if times.is_empty() {
+            stream.compact();
+        } else {
+            let mut inputs = Vec::new();
+            times.iter().for_each(|time| source.columns[*time].collect_columns(&mut inputs));
+            let is_input = |row: &usize| source.columns[*row].as_column().is_some_and(|input| inputs.contains(&input));
+            values = of_source.into_iter().filter(|row| values.contains(row) || is_input(row)).collect();
             stream.put_first(&values);
+            stream.compact_except(&(0..values.len()).collect());
         }
-        stream.compact();
         self.materialize(stream)?;
-        self.match_retractions(stream, format!("present rows of {table}"), values.len(), true);
+        let matching = if needs_positions { RetractionMatching::Positions } else { RetractionMatching::TimesOfSource };
+        self.match_retractions(stream, format!("present rows of {table}"), values.len(), matching);
         Ok(())
     }
 
     /// Adds an [`Action::MatchRetractions`] for `stream`, which has no pending stages and so many columns with `values`.
-    pub(super) fn match_retractions(&mut self, stream: &mut Stream, name: String, values: usize, by_position: bool) {
+    pub(super) fn match_retractions(
+        &mut self,
+        stream: &mut Stream,
+        name: String,
+        values: usize,
+        matching: RetractionMatching,
+    ) {
         let route = if values == 0 { Route::Single } else { Route::Key((0..values).collect()) };
-        let (action, input) = (Action::MatchRetractions { by_position }, Input { from: stream.base, route });
+        let (action, input) = (Action::MatchRetractions(matching), Input { from: stream.base, route });
         stream.base = self.step(name, action, vec![input], Arc::clone(&stream.rows), Emit::Updating);
     }
 
@@ -102,7 +116,7 @@ impl Planner<'_> {
                 action:
                     Action::Transform(_)
                     | Action::Upsert { .. }
-                    | Action::MatchRetractions { .. }
+                    | Action::MatchRetractions(_)
                     | Action::KeptResults(_)
                     | Action::ProcessingTime,
                 inputs,

@@ -71,6 +71,9 @@ impl Planner<'_> {
             physical.dedup();
             source = self.connectors.source(definition, &physical)?;
         }
+        if gives != Gives::Rows && key.is_empty() && self.settings.revision() >= Revision::Third {
+            needed.extend(inputs_of_times(table, &needed));
+        }
         let (mut columns, places) = read_columns(table, &needed, &source.schema(), gives)?;
         for &column in key.iter().filter(|_| gives.newest(&key)) {
             let value = &mut columns[places[column].expect("the key of newest rows is always read")];
@@ -266,6 +269,22 @@ fn with_event_time(table: &TableDef, needed: &BTreeSet<usize>) -> Result<BTreeSe
         }
     }
     Ok(needed)
+}
+
+/// The columns of `table` from which those of the `needed` ones are computed that also read the clock. A retraction
+/// gets such a column from its row, and so has to find that by these.
+fn inputs_of_times(table: &TableDef, needed: &BTreeSet<usize>) -> Vec<usize> {
+    let inputs = needed.iter().filter_map(|column| match &table.columns[*column] {
+        ColumnDef::Computed(value) => {
+            Some(value.column_refs()).filter(|inputs| inputs.iter().any(|input| input.name == CLOCK))
+        }
+        ColumnDef::Physical(_) => None,
+    });
+    inputs
+        .flatten()
+        .filter(|input| input.name != CLOCK)
+        .filter_map(|input| table.schema.index_of(&input.name).ok())
+        .collect()
 }
 
 /// The columns of the records from which the `needed` columns of `table` are computed.

@@ -47,6 +47,12 @@ impl Planner<'_> {
             stream.columns.pop();
             return Ok(());
         }
+        if reads_step_clock(predicate) {
+            let (predicates, schema) = self.with_processing_time(stream, slice::from_ref(predicate), schema)?;
+            self.filter(stream, &predicates[0], &schema)?;
+            stream.columns.pop();
+            return Ok(());
+        }
         if self.needs_call_steps(stream, slice::from_ref(predicate)) {
             let width = stream.columns.len();
             let (predicates, schema) = self.with_call_steps(stream, slice::from_ref(predicate), schema, true)?;

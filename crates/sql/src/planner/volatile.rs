@@ -19,7 +19,9 @@ use highwater_functions::volatile::{
 };
 use highwater_plan::expr::from_datafusion;
 use highwater_plan::expr::tree::Tree;
-use highwater_plan::{Action, Emit, Input, JoinScope, JoinStep, KeyFit, Revision, Route, event_time_type, key_fit};
+use highwater_plan::{
+    Action, Emit, Input, JoinScope, JoinStep, KeyFit, RetractionMatching, Revision, Route, event_time_type, key_fit,
+};
 use std::sync::Arc;
 
 impl Planner<'_> {
@@ -83,7 +85,7 @@ impl Planner<'_> {
         let time = Field::new("processing time", timestamp_ltz_type(), false);
         let field = self.column_step(stream, Action::ProcessingTime, time, Role::Clock)?;
         if stream.emit == Emit::Updating {
-            self.match_retractions(stream, "times of present rows".to_owned(), values, false);
+            self.match_retractions(stream, "times of present rows".to_owned(), values, RetractionMatching::TimesOfStep);
             self.set_forgetting(stream.base, stream);
         }
         let column = Column::from_name(field.field(0).name());

@@ -26,8 +26,8 @@ use sqlparser::ast::{Expr, Query};
 pub(super) fn rewrite_query(query: &mut Query, catalog: &Catalog) {
     // The query before a MATCH_RECOGNIZE becomes a query in FROM. First: the other passes do not know its marker.
     matched_queries::unwrap_matched_queries(query);
-    // NOW(), PROCTIME() and the like become one hidden call. Early: windows and temporal joins then take each for processing time.
-    clock::replace_clock_calls(query);
+    // NOW(), PROCTIME() and the like become hidden calls. Early: windows and temporal joins then take each for processing time.
+    clock::replace_clock_calls(query, catalog.revision);
     // OVER w gets the definition from WINDOW w AS (…). Before the group windows, whose TUMBLE_END(…) a definition may use.
     named_windows::inline_named_windows(query);
     // GROUP BY () becomes a grouping set.

@@ -260,7 +260,7 @@ impl Session<'_> {
         let schema =
             DFSchema::from_unqualified_fields(fields.to_vec().into(), Default::default()).map_err(from_datafusion)?;
         let mut value = value.clone();
-        clock::replace_clock_calls(&mut value);
+        clock::replace_clock_calls(&mut value, self.catalog.revision);
         let value = self.queries().value(&value, &schema, at)?;
         let data_type =
             value.get_type(&schema).map_err(|error| self.text.datafusion_error(error, Span::new(at, at)))?;

@@ -1,9 +1,10 @@
 //! Replaces the calls of the clock by columns, and passes these up from the sources and steps that add them.
 
 use super::later::later;
+use super::subqueries::{has_scalar_subquery, include_subqueries, map_conjuncts};
 use super::{
-    CLOCK, Origin, WRITTEN, has_written_call, is_clock, reads_step_clock, replaced, step_clock, subqueries, with_clock,
-    with_clock_column,
+    CLOCK, Origin, WRITTEN, has_written_call, is_clock, is_written_call, reads_step_clock, replaced, step_clock,
+    with_clock, with_clock_column, with_written_calls_replaced,
 };
 use crate::names::errors::to_datafusion;
 use crate::names::keyed::KeyedCall;
@@ -13,9 +14,10 @@ use crate::names::tables::{TableRead, ViewDef, ViewRead, WorkTable};
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion_common::{Column, DataFusionError, JoinType, NullEquality, Result, TableReference};
 use datafusion_expr::Expr;
+use datafusion_expr::expr::Sort;
 use datafusion_expr::expr_rewriter::NamePreserver;
 use datafusion_expr::logical_plan::{Join, LogicalPlan, LogicalPlanBuilder, Unnest};
-use datafusion_expr::utils::split_conjunction;
+use datafusion_expr::utils::split_conjunction_owned;
 use datafusion_functions_aggregate::expr_fn::max;
 use highwater_core::error::Error;
 use highwater_functions::volatile::{has_expression, has_part};
@@ -23,9 +25,6 @@ use highwater_plan::Revision;
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
 use std::any::Any;
 use std::sync::Arc;
-
-/// The column with the time of joined rows.
-const JOINED: &str = "joined wall clock";
 
 /// The time that a joined row has.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,12 +37,27 @@ pub(super) enum JoinTime {
     Later,
 }
 
+impl JoinTime {
+    /// The name of the column for `time`, which is of this kind.
+    fn name(self, time: &Expr) -> &str {
+        let computed = if self == JoinTime::Later { JOINED } else { "wall clock of an outer join" };
+        time.try_as_col().map_or(computed, |column| &column.name)
+    }
+
+    fn named(self, time: &Expr) -> Expr {
+        if time.try_as_col().is_some() { time.clone() } else { time.clone().alias(self.name(time)) }
+    }
+}
+
+/// The column with the time of [`JoinTime::Later`], where that differs from the left row's.
+const JOINED: &str = "wall clock of a join";
+
 /// `plan` with columns in place of the calls of the clock. The copies of each CTE in `shared` all get them, so that they stay equal.
 pub(crate) fn read_clock(plan: LogicalPlan, shared: &[TableReference], revision: Revision) -> Result<LogicalPlan> {
     if !has_expression(&plan, has_written_call) {
         return Ok(plan);
     }
-    let plan = if revision < Revision::Third { plan } else { subqueries::include_subqueries(plan)? };
+    let plan = if revision < Revision::Third { plan } else { include_subqueries(plan)? };
     let read = rewrite_plan(plan, |node| {
         if matches!(&node, LogicalPlan::SubqueryAlias(cte) if shared.contains(&cte.alias))
             && let Ok((wider, _)) = widened(&node, JoinTime::Later).and_then(|(rows, _)| widened(&rows, JoinTime::Left))
@@ -60,13 +74,26 @@ pub(crate) fn read_clock(plan: LogicalPlan, shared: &[TableReference], revision:
 
 fn with_columns_for_calls(node: &LogicalPlan, revision: Revision) -> Result<LogicalPlan> {
     let (names, mut exprs, mut inputs) = (NamePreserver::new(node), node.expressions(), inputs_of(node));
+    let is_condition = matches!(node, LogicalPlan::Filter(_) | LogicalPlan::Join(_));
+    let bounds = if is_condition { interval_bounds(node) } else { Vec::new() };
+    if bounds.iter().any(has_written_call) {
+        let time = widen_first(&mut inputs, JoinTime::Left)?;
+        for expr in &mut exprs {
+            let with_time = |bound| with_written_calls_replaced(bound, &time);
+            *expr = map_conjuncts(expr.clone(), |part| bounds.contains(part), with_time)?.data;
+        }
+    }
     for origin in WRITTEN {
         if !exprs.iter().any(|expr| has_part(expr, |part| is_clock(part, origin))) {
             continue;
         }
-        let time = match (node, join_time(node, origin, revision)) {
-            (LogicalPlan::Join(_), JoinTime::Later) => widen_both(&mut inputs)?,
-            (_, in_joins) => widen_first(&mut inputs, in_joins)?,
+        let time = match node {
+            _ if revision < Revision::Third => widen_first(&mut inputs, JoinTime::Left)?,
+            LogicalPlan::Join(_) => widen_both(&mut inputs)?,
+            _ if is_condition || (origin == Origin::LatestSource && !orders_by_clock(node)) => {
+                widen_first(&mut inputs, JoinTime::Later)?
+            }
+            _ => widen_first(&mut inputs, JoinTime::LeftIfPresent)?,
         };
         for expr in &mut exprs {
             *expr = names.save(expr).restore(replaced(expr.clone(), origin, &time)?);
@@ -75,26 +102,31 @@ fn with_columns_for_calls(node: &LogicalPlan, revision: Revision) -> Result<Logi
     rebuilt(node, exprs, inputs)
 }
 
-/// The time of joined rows for the calls of `origin` in `node`.
-fn join_time(node: &LogicalPlan, origin: Origin, revision: Revision) -> JoinTime {
-    let is_read_time = |column: &Column| {
+/// The conditions of `node` that may bound an interval join by processing time from both sides. They need the time that a watermark covers.
+fn interval_bounds(node: &LogicalPlan) -> Vec<Expr> {
+    let is_read_time = |column: &&Column| {
         node.inputs().into_iter().any(|input| {
             input.schema().maybe_index_of_column(column).is_some_and(|place| processing_time::is_clock(input, place))
         })
     };
-    // an interval join by processing time needs the time that the watermark covers
-    let may_bound_join = |condition: &Expr| {
-        let mut parts = split_conjunction(condition).into_iter();
-        parts.any(|part| has_written_call(part) && part.column_refs().into_iter().any(is_read_time))
+    let compares_times = |part: &Expr| {
+        part.column_refs().into_iter().filter(is_read_time).count() + usize::from(has_written_call(part)) > 1
     };
-    let is_condition = matches!(node, LogicalPlan::Filter(_) | LogicalPlan::Join(_));
-    if revision < Revision::Third || (is_condition && node.expressions().iter().any(may_bound_join)) {
-        JoinTime::Left
-    } else if is_condition || origin == Origin::LatestSource {
-        JoinTime::Later
-    } else {
-        JoinTime::LeftIfPresent
-    }
+    let bounds: Vec<Expr> =
+        node.expressions().into_iter().flat_map(split_conjunction_owned).filter(compares_times).collect();
+    if bounds.len() > 1 || matches!(bounds[..], [Expr::Between(_)]) { bounds } else { Vec::new() }
+}
+
+/// True if the clock itself is in an ORDER BY of `node`, and so stands for the order of arrival.
+fn orders_by_clock(node: &LogicalPlan) -> bool {
+    let has_clock = |order: &[Sort]| order.iter().any(|sort| is_written_call(&sort.expr.clone().unalias()));
+    let is_ordered = |part: &Expr| match part {
+        Expr::WindowFunction(call) => has_clock(&call.params.order_by),
+        Expr::AggregateFunction(call) => has_clock(&call.params.order_by),
+        _ => false,
+    };
+    matches!(node, LogicalPlan::Sort(sort) if has_clock(&sort.expr))
+        || node.expressions().iter().any(|expr| has_part(expr, is_ordered))
 }
 
 /// True if the sources of `plan` can provide the processing time of its rows.
@@ -131,14 +163,27 @@ pub(super) fn widened(plan: &LogicalPlan, in_joins: JoinTime) -> Result<(Logical
             (rows, Expr::Column(Column::new(Some(name), CLOCK)))
         }
         LogicalPlan::SubqueryAlias(alias) => aliased(&alias.input, &alias.alias, in_joins)?,
+        LogicalPlan::Projection(_)
+            if in_joins == JoinTime::Later
+                && let Ok(joined) = plan.schema().qualified_field_with_unqualified_name(JOINED) =>
+        {
+            (plan.clone(), Expr::Column(joined.into()))
+        }
         LogicalPlan::Projection(projection) => {
             let (rows, time) = widened(&projection.input, in_joins)?;
-            with_time_column(plan, &time, || projected(rows, projection.expr.iter().cloned().chain([named(&time)])))?
+            let columns = projection.expr.iter().cloned().chain([in_joins.named(&time)]);
+            let (rows, time) = with_column(plan, in_joins.name(&time), || projected(rows, columns))?;
+            // a scalar subquery becomes a join
+            if in_joins == JoinTime::Later && projection.expr.iter().any(has_scalar_subquery) && can_have_step(plan) {
+                let columns = own_columns(plan).chain([later(time, step_clock()).alias(JOINED)]);
+                return Ok((projected(rows, columns)?, Expr::Column(Column::from_name(JOINED))));
+            }
+            (rows, time)
         }
         LogicalPlan::Aggregate(aggregate) => {
             let (rows, time) = widened(&aggregate.input, in_joins)?;
-            let calls = aggregate.aggr_expr.iter().cloned().chain([max(time.clone()).alias(name_of(&time))]);
-            with_time_column(plan, &time, || {
+            let calls = aggregate.aggr_expr.iter().cloned().chain([max(time.clone()).alias(in_joins.name(&time))]);
+            with_column(plan, in_joins.name(&time), || {
                 LogicalPlanBuilder::from(rows).aggregate(aggregate.group_expr.clone(), Vec::from_iter(calls))?.build()
             })?
         }
@@ -151,11 +196,7 @@ pub(super) fn widened(plan: &LogicalPlan, in_joins: JoinTime) -> Result<(Logical
         LogicalPlan::Distinct(_) | LogicalPlan::Union(_) | LogicalPlan::Values(_) => with_step_clock(plan, CLOCK)?,
         // INTERSECT and EXCEPT compare all columns
         LogicalPlan::Join(join) if join.null_equality == NullEquality::NullEqualsNull => with_step_clock(plan, CLOCK)?,
-        LogicalPlan::Join(join) if has_later_time(join, in_joins) => match is_lateral(&join.right) {
-            // a step within the subquery would keep it from becoming a join
-            true if can_have_step(plan) => with_step_clock(plan, JOINED)?,
-            _ => with_wider_inputs(plan, widen_both)?,
-        },
+        LogicalPlan::Join(join) if has_later_time(join, in_joins) => with_wider_inputs(plan, widen_both)?,
         LogicalPlan::Filter(_)
         | LogicalPlan::Sort(_)
         | LogicalPlan::Limit(_)
@@ -200,45 +241,48 @@ fn widen_first(inputs: &mut [LogicalPlan], in_joins: JoinTime) -> Result<Expr> {
 fn widen_both(inputs: &mut [LogicalPlan]) -> Result<Expr> {
     let left = widen_first(inputs, JoinTime::Later)?;
     let right = &mut inputs[1];
-    if is_lateral(right) || !can_have_step(right) {
+    if !can_have_step(right) {
         return Ok(left);
     }
     // joins of several tables have one such column for each
     let name = format!("time of side {}", left.column_refs().len() + 1);
-    if !right.schema().has_column_with_unqualified_name(&name) {
-        *right = with_step_clock(right, &name)?.0;
+    let time;
+    (*right, time) = with_column(right, &name, || with_step_clock_within(right, &name))?;
+    Ok(later(left, time))
+}
+
+/// As [`with_step_clock`]. A LATERAL subquery has to stay the side of its join, so it gets the step itself.
+fn with_step_clock_within(side: &LogicalPlan, name: &str) -> Result<LogicalPlan> {
+    match side {
+        LogicalPlan::SubqueryAlias(alias) if is_lateral(side) => {
+            LogicalPlanBuilder::from(with_step_clock_within(&alias.input, name)?).alias(alias.alias.clone())?.build()
+        }
+        LogicalPlan::Subquery(lateral) => {
+            Ok(LogicalPlan::Subquery(lateral.with_plan(Arc::new(with_step_clock(&lateral.subquery, name)?.0))))
+        }
+        _ => Ok(with_step_clock(side, name)?.0),
     }
-    Ok(later(left, Expr::Column(Column::from_name(name))))
 }
 
 /// The widened `rows` under the name `alias`, and their time.
 fn aliased(rows: &LogicalPlan, alias: &TableReference, in_joins: JoinTime) -> Result<(LogicalPlan, Expr)> {
     let (mut wider, time) = widened(rows, in_joins)?;
     if time.try_as_col().is_none() {
-        wider = projected(wider, own_columns(rows).chain([named(&time)]))?;
+        wider = projected(wider, own_columns(rows).chain([in_joins.named(&time)]))?;
     }
-    let column = Column::new(Some(alias.clone()), name_of(&time));
+    let column = Column::new(Some(alias.clone()), in_joins.name(&time));
     Ok((LogicalPlanBuilder::from(wider).alias(alias.clone())?.build()?, Expr::Column(column)))
 }
 
-/// `plan` with a column for the `time` of its input, and that column. `add` adds it, unless an earlier call of the clock has.
-fn with_time_column(
+/// `plan` with the column `name`, and that column. `add` adds it, unless an earlier call of the clock has.
+fn with_column(
     plan: &LogicalPlan,
-    time: &Expr,
+    name: &str,
     add: impl FnOnce() -> Result<LogicalPlan>,
 ) -> Result<(LogicalPlan, Expr)> {
-    let wider = if plan.schema().has_column_with_unqualified_name(name_of(time)) { plan.clone() } else { add()? };
-    let column = Column::from(wider.schema().qualified_field_with_unqualified_name(name_of(time))?);
+    let wider = if plan.schema().has_column_with_unqualified_name(name) { plan.clone() } else { add()? };
+    let column = Column::from(wider.schema().qualified_field_with_unqualified_name(name)?);
     Ok((wider, Expr::Column(column)))
-}
-
-/// The name of the column for `time`.
-fn name_of(time: &Expr) -> &str {
-    time.try_as_col().map_or(JOINED, |column| &column.name)
-}
-
-fn named(time: &Expr) -> Expr {
-    if time.try_as_col().is_some() { time.clone() } else { time.clone().alias(JOINED) }
 }
 
 /// True for the nodes whose results lack the columns of their input.

@@ -8,10 +8,10 @@ use super::{has_written_call, is_written_call, with_written_calls_replaced};
 use crate::text::types::timestamp_ltz_type;
 use arrow::datatypes::Field;
 use datafusion_common::tree_node::{Transformed, TreeNodeRecursion};
-use datafusion_common::{Column, Result};
+use datafusion_common::{Column, JoinType, Result};
 use datafusion_expr::Expr;
 use datafusion_expr::expr_rewriter::NamePreserver;
-use datafusion_expr::logical_plan::{Filter, LogicalPlan};
+use datafusion_expr::logical_plan::{Filter, Join, LogicalPlan};
 use datafusion_expr::utils::{conjunction, split_conjunction_owned};
 use highwater_functions::volatile::has_part;
 use highwater_plan::expr::tree::{Tree, rewrite_plan};
@@ -20,12 +20,25 @@ use std::sync::Arc;
 /// Rewrites the calls of the clock in correlated conditions, and beside scalar subqueries.
 pub(super) fn include_subqueries(plan: LogicalPlan) -> Result<LogicalPlan> {
     let mut count = 0;
-    let plan = rewrite_plan(plan, |node| {
+    let plan = rewrite_plan(rewrite_plan(plan, with_filter_above_join)?.data, |node| {
         let rewritten = with_outer_time(node, &format!("time of outer row {}", count + 1))?;
         count += usize::from(rewritten.transformed);
         Ok(rewritten)
     })?;
     rewrite_plan(plan.data, after_scalar_subqueries).map(|plan| plan.data)
+}
+
+/// Moves the conditions of an inner join that have both the clock and an outer row or a scalar subquery to a filter, where the passes
+/// below find them.
+fn with_filter_above_join(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let LogicalPlan::Join(join @ Join { join_type: JoinType::Inner, filter: Some(filter), .. }) = &node else {
+        return Ok(Transformed::no(node));
+    };
+    let moves = |part: &Expr| has_written_call(part) && (part.contains_outer() || has_scalar_subquery(part));
+    let (moved, kept): (Vec<Expr>, Vec<Expr>) = split_conjunction_owned(filter.clone()).into_iter().partition(moves);
+    let Some(predicate) = conjunction(moved) else { return Ok(Transformed::no(node)) };
+    let rows = LogicalPlan::Join(Join { filter: conjunction(kept), ..join.clone() });
+    Filter::try_new(predicate, Arc::new(rows)).map(LogicalPlan::Filter).map(Transformed::yes)
 }
 
 /// Passes the time of the rows of `node`, as the column `name`, to those conditions of its subqueries that read both these rows and the clock.
@@ -74,9 +87,11 @@ fn correlated_with(subquery: LogicalPlan, outer: &Expr) -> Result<Transformed<Lo
 
 /// Lets those expressions of `node` that have both a scalar subquery and the clock read it in a step behind the subquery's join.
 fn after_scalar_subqueries(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    let is_meant =
-        |expr: &Expr| has_written_call(expr) && has_part(expr, |part| matches!(part, Expr::ScalarSubquery(_)));
-    let applies = matches!(node, LogicalPlan::Filter(_) | LogicalPlan::Projection(_));
+    let is_meant = |expr: &Expr| has_written_call(expr) && has_scalar_subquery(expr);
+    let applies = matches!(
+        node,
+        LogicalPlan::Filter(_) | LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Window(_)
+    );
     if !applies || !node.expressions().iter().any(is_meant) || !can_have_step(&node) {
         return Ok(Transformed::no(node));
     }
@@ -102,8 +117,12 @@ fn after_scalar_subqueries(node: LogicalPlan) -> Result<Transformed<LogicalPlan>
     rebuilt(&node, exprs, vec![rows]).map(Transformed::yes)
 }
 
+pub(super) fn has_scalar_subquery(expr: &Expr) -> bool {
+    has_part(expr, |part| matches!(part, Expr::ScalarSubquery(_)))
+}
+
 /// `condition` with `rewrite` applied to those of its conjuncts that are `chosen`.
-fn map_conjuncts(
+pub(super) fn map_conjuncts(
     condition: Expr,
     chosen: impl Fn(&Expr) -> bool,
     mut rewrite: impl FnMut(Expr) -> Result<Expr>,
